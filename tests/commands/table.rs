@@ -52,8 +52,9 @@ fn info(server: &mut dyn Speaker, name: &str) -> Option<String> {
 fn command_info_agrees_with_valkey() {
     let Some(valkey) = Valkey::start() else { return };
     // Valkey has SENTINEL only in its Sentinel mode, and JSON and Bloom filters only with modules.
-    let is_in_valkey =
-        |spec: &&Spec| !matches!(spec.group, "mesh" | "sentinel" | "json" | "bloom") && spec.name != "client|maint_notifications";
+    let is_in_valkey = |spec: &&Spec| {
+        !matches!(spec.group, "mesh" | "sentinel" | "json" | "bloom") && spec.name != "client|maint_notifications"
+    };
     assert_same_info(
         valkey,
         all().filter(is_in_valkey).map(|spec| spec.name).filter(|name| !REDIS_ONLY.contains(name)),

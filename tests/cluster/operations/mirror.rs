@@ -177,6 +177,38 @@ fn mirrors_of_a_busy_mesh_end_with_no_difference_after_a_node_is_killed_on_each_
 }
 
 #[test]
+fn documents_filters_and_the_stream_state_of_redis_8_reach_a_mesh_and_stop_a_mirror_into_valkey() {
+    let (source, target) = (start_mesh(1), start_mesh(1));
+    let (at, to) = (&source.nodes[0].client, &target.nodes[0].client);
+    let client = &mut connect(at);
+    let large = format!("JSON.SET large $ [{}]", vec![format!("\"{}\"", "x".repeat(500)); 1_000].join(","));
+    for command in [&large[..], "JSON.SET small $ [1]", "BF.RESERVE filter 0.01 10000", "XGROUP CREATE s g 0 MKSTREAM"]
+    {
+        run(client, command);
+    }
+    run(client, &format!("BF.MADD filter {}", repeat("i#", 500)));
+    let tool = follow(at, to, &[]);
+    for command in [
+        "JSON.ARRAPPEND large $ 1",
+        "JSON.ARRPOP small",
+        "BF.ADD filter new",
+        "BF.ADD other new",
+        "XADD s 1-1 f v",
+        "XNACK s g FATAL IDS 1 1-1 FORCE",
+    ] {
+        run(client, command);
+    }
+    let add = ["XADD", "s", "IDMP", "producer", "first", "*", "f", "v"];
+    let id = client.call(&add).expect("an ID");
+    tool.cut_over();
+    mirror(at, to, &["--verify"]).succeeds();
+    assert_eq!(connect(to).call(&add).expect("an ID"), id);
+
+    let Some(valkey) = start_valkey() else { return };
+    mirror(at, &valkey.address, &[]).fails_with("cannot hold the key");
+}
+
+#[test]
 fn a_restart_copies_only_the_range_that_fell_behind_and_drops_its_deleted_keys() {
     let Some(valkey) = start_valkey() else { return };
     let source = start_mesh(1);

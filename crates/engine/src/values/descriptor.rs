@@ -20,6 +20,8 @@ pub struct Descriptor {
     pub has_named_items: bool,
     /// Whether a named item can expire by itself.
     pub has_expiring_items: bool,
+    /// Whether a value is one tree. Its elements then mean nothing alone, and its text may be longer than the longest string.
+    pub is_document: bool,
     /// The class of its keyspace notifications.
     pub events: KeyspaceEvents,
     /// The type bytes of its RDB encodings.

@@ -84,7 +84,10 @@ impl Assembler {
 
 /// Refuses an oversized key or value, or an implausible expiry. Checking here lets the error name the line of the file.
 fn check_key(key: &Key) -> Result<(), String> {
-    if key.name.len() > MAX_VALUE_BYTES || key.value.blobs().any(|blob| blob.len() > MAX_VALUE_BYTES) {
+    // A document is written in pieces, and its type checks its size.
+    let is_too_long =
+        !key.value.kind().descriptor().is_document && key.value.blobs().any(|blob| blob.len() > MAX_VALUE_BYTES);
+    if key.name.len() > MAX_VALUE_BYTES || is_too_long {
         return Err(format!("a key or value must be at most {}MiB", MAX_VALUE_BYTES >> 20));
     }
     check_expiry(key.expires_ms)

@@ -19,7 +19,7 @@ pub struct ExportOptions {
     /// Write an RDB file, which Redis from 7.0 on and Valkey load. This is the default for a name that ends in .rdb.
     #[arg(long, conflicts_with = "cbor")]
     rdb: bool,
-    /// Write the RDB version of one server, which is needed if a hash field has an expiry.
+    /// Write the RDB version of one server, which is needed for field expiry and Bloom filters.
     #[arg(long = "for", value_name = "SERVER", conflicts_with = "cbor", ignore_case = true)]
     server: Option<Server>,
 }

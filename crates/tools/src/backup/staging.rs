@@ -34,6 +34,14 @@ const MAX_ATTEMPTS: u32 = 10;
 /// How far a node's clock may be ahead of ours.
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 
+/// How the core commands, those of Bloom filters and those of JSON report a missing key.
+const MISSING_KEY_ERRORS: [&str; 4] = [
+    "ERR no such key",
+    "ERR not found",
+    "ERR new objects must be created at the root",
+    "ERR could not perform this operation on a key that doesn't exist",
+];
+
 /// A collection that can be written under a temporary key, several times if an attempt fails.
 pub trait Collection {
     fn name(&self) -> &Bytes;
@@ -180,8 +188,7 @@ impl<'a> Staging<'a> {
     }
 
     fn handle_refusal(&mut self, cause: ClientError) -> Step {
-        // The second is how `BF.LOADCHUNK` reports a missing key.
-        let is_gone = matches!(&cause, ClientError::Refused(why) if why == "ERR no such key" || why == "ERR not found");
+        let is_gone = matches!(&cause, ClientError::Refused(why) if MISSING_KEY_ERRORS.contains(&why.as_str()));
         match &mut self.phase {
             Phase::Discarding(failure) => Step::Failed(failure.take().unwrap_or(cause.into())),
             Phase::Renaming if is_gone && may_have_expired(self.key, wall_ms() + MAX_CLOCK_SKEW_MS) => Step::Expired,

@@ -8,6 +8,9 @@ use keyval_types::RangeId;
 /// The most elements in one command. It is even, so that it splits no pair.
 pub const MAX_ARGUMENTS: usize = 512;
 
+/// How Redis refuses `XIDMPRECORD` for an entry that was deleted.
+pub const ENTRY_IS_GONE: &str = "No such message";
+
 #[derive(Clone, Copy, Debug)]
 pub enum Expect {
     Success,
@@ -35,6 +38,16 @@ pub struct Command {
     /// In RESP.
     pub bytes: Vec<u8>,
     pub expect: Expect,
+}
+
+impl Command {
+    /// Whether an error says that the target does not have this command, or not yet.
+    pub fn is_missing_by(&self, why: &str) -> bool {
+        // The lengths of the array and of the name come first.
+        let name = self.bytes.split(|byte| *byte == b'\n').nth(2).unwrap_or_default().trim_ascii_end();
+        let (name, why) = (String::from_utf8_lossy(name).to_lowercase(), why.to_lowercase());
+        why.contains(&format!("unknown command '{name}'")) || why.contains(&format!("'{name}' needs feature level"))
+    }
 }
 
 /// What an edit relies on.
@@ -90,6 +103,11 @@ impl Commands {
             let all: Vec<&[u8]> = arguments.iter().copied().chain(batch.iter().map(AsRef::as_ref)).collect();
             self.push(name, &all);
         }
+    }
+
+    /// Adds commands that the engine has encoded for this key.
+    pub fn extend(&mut self, encoded: impl IntoIterator<Item = Vec<u8>>) {
+        self.list.extend(encoded.into_iter().map(|bytes| Command { bytes, expect: Expect::SuccessOr(ENTRY_IS_GONE) }));
     }
 
     pub fn set_expiry(&mut self, expires_ms: Option<u64>) {

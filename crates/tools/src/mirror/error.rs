@@ -26,6 +26,12 @@ pub enum Error {
     #[error("the target keeps refusing the key `{}` of database {database}: {why}", .key.escape_ascii())]
     Key { database: u64, key: Bytes, why: String },
     #[error(
+        "the target cannot hold the key `{}` of database {database} ({why}); JSON documents, Bloom filters, and streams with \
+         released entries or idempotent producers need a mesh at feature level 9, or Redis 8.8 with its modules",
+        .key.escape_ascii()
+    )]
+    Unfit { database: u64, key: Bytes, why: String },
+    #[error(
         "range {0} of the source has lost its data, which the target still has; to use the target run with --promote, \
          and to delete those keys there too run with --accept-loss"
     )]

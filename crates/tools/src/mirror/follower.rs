@@ -18,6 +18,7 @@ use keyval_types::{Database, RangeId, Stamp};
 
 use super::checkpoint::{self, Checkpoint, Keys, SavedRange, is_own_key};
 use super::edit::{Basis, Edit};
+use super::kept::{self, MAX_KEPT_BYTES};
 use super::range::Range;
 use super::server::{NOTICE_INTERVAL, RETRY_PAUSE, Server};
 use super::source::{Source, upstream};
@@ -300,6 +301,7 @@ impl Follower {
             });
         }
         contested.iter().for_each(|(range, key)| self.recopy(*range, key));
+        kept::trim(self.ranges.iter_mut().map(|range| &mut range.kept).collect(), MAX_KEPT_BYTES);
         edits
     }
 

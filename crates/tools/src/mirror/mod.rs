@@ -8,6 +8,7 @@ mod checkpoint;
 mod edit;
 mod error;
 mod follower;
+mod kept;
 mod range;
 mod server;
 mod source;

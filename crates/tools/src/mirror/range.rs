@@ -10,6 +10,7 @@ use keyval_types::{RangeId, Stamp};
 
 use super::checkpoint::{self, Field, SavedRange, is_own_key, staging_key};
 use super::edit::{Basis, Commands, Edit, Expect};
+use super::kept::Kept;
 use super::types::{self, Header, Translator};
 
 /// An idle range is asked this often, because its head keeps a backlog only for a minute after a request.
@@ -38,6 +39,7 @@ pub struct Range {
     /// ignored. Only these may have a staging key.
     wanted: BTreeMap<Bytes, u64>,
     copy: Option<StagedCopy>,
+    pub kept: Kept,
     /// The Unix time up to which the target has the writes to all other keys.
     as_of_ms: u64,
     asked: Option<Instant>,
@@ -46,8 +48,19 @@ pub struct Range {
 
 impl Range {
     pub fn new(id: RangeId, database: u64, saved: SavedRange, as_of_ms: u64) -> Self {
-        let wanted = BTreeMap::new();
-        Self { id, database, saved, is_changed: false, wanted, copy: None, as_of_ms, asked: None, has_intents: false }
+        let (wanted, kept) = (BTreeMap::new(), Kept::default());
+        Self {
+            id,
+            database,
+            saved,
+            is_changed: false,
+            wanted,
+            copy: None,
+            kept,
+            as_of_ms,
+            asked: None,
+            has_intents: false,
+        }
     }
 
     fn has_all_keys(&self) -> bool {
@@ -91,6 +104,7 @@ impl Range {
     /// Has a key copied again from its start. The target has its writes up to `as_of_ms` at best.
     pub fn want(&mut self, key: &Bytes, as_of_ms: u64) {
         self.copy.take_if(|copy| copy.key == *key);
+        self.kept.take(key);
         self.wanted.entry(key.clone()).or_insert(as_of_ms);
     }
 
@@ -114,7 +128,7 @@ impl Range {
     pub fn apply(&mut self, response: Response, time_ms: u64, edits: &mut Vec<Edit>) {
         if response.starts_over {
             self.saved.needs_sweep |= self.saved.position.is_some();
-            self.as_of_ms = self.as_of_ms();
+            (self.as_of_ms, self.kept) = (self.as_of_ms(), Kept::default());
             let wanted: Vec<Bytes> = self.wanted.keys().cloned().collect();
             wanted.iter().for_each(|key| self.settle(key, edits));
         }
@@ -128,9 +142,9 @@ impl Range {
     }
 
     fn update(&mut self, key: &Bytes, update: &Update, edits: &mut Vec<Edit>) {
-        let mut commands = Commands::on(key.clone());
+        let (mut commands, kept) = (Commands::on(key.clone()), self.kept.take(key));
         match update {
-            Update::Patch(patch) => return self.patch(key, patch, edits),
+            Update::Patch(patch) => return self.patch(key, patch, kept.filter(|_| !patch.is_new), edits),
             Update::Deferred => return self.want(key, self.as_of_ms),
             Update::Expiry(_) if self.wanted.contains_key(key) => return,
             Update::Expiry(expires_ms) => {
@@ -156,11 +170,12 @@ impl Range {
         self.settle(key, edits);
     }
 
-    fn patch(&mut self, key: &Bytes, patch: &Patch, edits: &mut Vec<Edit>) {
+    fn patch(&mut self, key: &Bytes, patch: &Patch, kept: Option<Box<dyn Translator>>, edits: &mut Vec<Edit>) {
         let header = Header::new(&patch.header);
         let continued = self.copy.take_if(|copy| copy.key == *key).filter(|_| !patch.is_new);
         let is_staged = continued.is_some() || patch.until.is_some();
-        let mut translator = continued.map_or_else(|| types::translator(header.kind()), |copy| copy.translator);
+        let known = continued.map(|copy| copy.translator).or(kept);
+        let mut translator = known.unwrap_or_else(|| types::translator(header.kind()));
         let mut commands = Commands::on(if is_staged { staging_key(self.id, key) } else { key.clone() });
         let basis = match (patch.is_new, is_staged) {
             (_, true) => Basis::Staging,
@@ -188,6 +203,7 @@ impl Range {
         }
         edits.push(self.edit(key, basis, commands));
         self.settle(key, edits);
+        self.kept.offer(key, translator);
     }
 
     fn long_string(&self, key: &Bytes, value: &Value) -> Edit {

@@ -161,7 +161,7 @@ impl Target {
 
     fn write_batch<'a>(&mut self, batch: &[(&'a Edit, &Command)], fields: &[Field]) -> Result<Vec<Doubt<'a>>> {
         let commands: Vec<_> = batch.iter().map(|(edit, command)| (edit.database, &command.bytes[..])).collect();
-        let Some(replies) = self.commit(&commands, fields)? else {
+        let Some(replies) = self.commit(&commands, fields).map_err(|error| blame_key(error, batch))? else {
             let unchecked = batch.iter().filter(|(edit, _)| edit.basis != Basis::Nothing);
             return Ok(unchecked.map(|&(edit, _)| Doubt { edit, refusal: None }).collect());
         };
@@ -205,6 +205,19 @@ impl Target {
             }
         }
         Ok(Some(of_commands))
+    }
+}
+
+/// A command that the target lacks aborts the whole transaction. This names the first key that needs it.
+fn blame_key(error: Error, batch: &[(&Edit, &Command)]) -> Error {
+    let Error::Refused(side, why) = error else { return error };
+    match batch.iter().find(|(_, command)| command.is_missing_by(&why)) {
+        Some((edit, _)) => {
+            // The arguments that an error quotes may be the key's data.
+            let why = why.split(", with args").next().unwrap_or_default().to_owned();
+            Error::Unfit { database: edit.database, key: edit.key.clone(), why }
+        }
+        None => Error::Refused(side, why),
     }
 }
 

@@ -7,12 +7,15 @@ use keyval_engine::commands::execute;
 use keyval_engine::keyspace::updates::{Changed, Cursor, Position, Reader, Response, Update};
 use keyval_engine::keyspace::{Keyspace, Kind};
 use keyval_engine::resp;
+use keyval_engine::values::stream::StreamSnapshot;
+use keyval_engine::values::{StoredValue, Value};
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_messages::client::Reply;
 use keyval_types::{Epoch, Now, RangeId, Sequence, Stamp};
 
 use super::checkpoint::SavedRange;
 use super::edit::{Command, Commands};
+use super::kept;
 use super::range::Range;
 use super::server::strings;
 use super::sweep::Schedule;
@@ -182,6 +185,99 @@ fn a_stream_keeps_its_groups_and_the_pending_entries_that_were_deleted() {
     }
     pair.write("XADD k MAXLEN 8000 9004-1 f v");
     assert!(pair.sync() < 1_000);
+}
+
+/// The value of the key `k`.
+fn value(keyspace: &Keyspace) -> Value {
+    StoredValue::of(keyspace, keyspace.peek(b"k").unwrap()).to_value()
+}
+
+#[test]
+fn a_stream_keeps_its_released_entries_in_order_and_its_idempotent_producers() {
+    let state = |keyspace: &Keyspace| {
+        let stream = StreamSnapshot::of(keyspace.collection(keyspace.peek(b"k").unwrap()).unwrap());
+        (stream.groups[0].released.clone(), stream.idempotency.settings(), stream.produced)
+    };
+    for entries in [5, LARGE] {
+        let mut pair = Pair::new();
+        (1..=entries).for_each(|number| pair.write(&format!("XADD k {number}-1 f v")));
+        pair.write("XGROUP CREATE k g 0;XREADGROUP GROUP g alice COUNT 4 STREAMS k >");
+        for write in [
+            format!("XNACK k g FATAL IDS 3 {entries}-1 3-1 1-1 FORCE;XDEL k 3-1;XADD k IDMP p a * f v"),
+            "XNACK k g SILENT IDS 2 4-1 2-1;XACK k g 1-1;XADD k IDMP p b * f v".into(),
+            "XREADGROUP GROUP g bob CLAIM 0 COUNT 1 STREAMS k >;XACKDEL k g DELREF IDS 1 4-1".into(),
+            "XCFGSET k IDMP-MAXSIZE 1;XADD k IDMP p c * f v".into(),
+            "XADD k IDMP p d * f v".into(),
+            "XCFGSET k IDMP-MAXSIZE 100".into(),
+        ] {
+            pair.write(&write);
+            pair.sync();
+            assert_eq!(state(&pair.target), state(&pair.source), "{entries}: {write}");
+        }
+    }
+}
+
+/// A document with this many members in an object, and as many items in an array.
+fn set_document(pair: &mut Pair, count: usize) {
+    let members: Vec<String> = (0..count).map(|number| format!(r#""m{number}":{{"n":{number}}}"#)).collect();
+    let items: Vec<String> = (0..count).map(|number| number.to_string()).collect();
+    pair.write(&format!(r#"JSON.SET k $ {{"o":{{{}}},"a":[{}],"s":"x"}}"#, members.join(","), items.join(",")));
+}
+
+#[test]
+fn a_small_write_to_a_document_of_any_size_sends_little() {
+    for (count, max_bytes) in [(3, 1_000), (500, 20_000), (LARGE, 1_000)] {
+        let mut pair = Pair::new();
+        set_document(&mut pair, count);
+        pair.round();
+        pair.write("JSON.NUMINCRBY k $.o.m0.n 0.5");
+        pair.sync();
+        for write in [
+            "JSON.SET k $.o.m1.n null;JSON.DEL k $.o.m0;JSON.SET k $.o.m0 []",
+            "JSON.ARRPOP k $.a 0;JSON.ARRAPPEND k $.a true;PEXPIREAT k 99999",
+            r#"JSON.STRAPPEND k $.s "y";JSON.ARRINSERT k $.a 1 {}"#,
+        ] {
+            pair.write(write);
+            assert!(pair.round() < max_bytes && !pair.range.needs_page(), "{count}: {write}");
+            pair.assert_same();
+            assert!(value(&pair.target) == value(&pair.source), "{count}: {write}");
+        }
+    }
+}
+
+#[test]
+fn an_item_in_a_bloom_filter_of_any_size_sends_only_its_blocks() {
+    for (capacity, items) in [(2, 1), (1_000, 990), (300_000, 10_000), (3_000_000, 1)] {
+        let mut pair = Pair::new();
+        pair.write(&format!("BF.RESERVE k 0.01 {capacity}"));
+        pair.fill("BF.MADD k", "i#", items);
+        pair.sync();
+        // The smaller filters get another layer.
+        for number in 0..if capacity <= 1_000 { 20 } else { 2 } {
+            pair.write(&format!("BF.ADD k new{number}"));
+            assert!(pair.round() < 100_000 && !pair.range.needs_page(), "{capacity}");
+            assert!(value(&pair.target) == value(&pair.source), "{capacity}");
+        }
+    }
+}
+
+#[test]
+fn a_document_that_was_not_kept_is_copied_again() {
+    let mut pair = Pair::new();
+    set_document(&mut pair, LARGE);
+    pair.sync();
+    kept::trim(vec![&mut pair.range.kept], 1_000);
+    pair.write("JSON.DEL k $.s");
+    assert!(pair.sync() > 100_000);
+}
+
+#[test]
+fn a_command_that_the_target_lacks_is_recognized() {
+    let mut commands = Commands::on("k".into());
+    let command = commands.push("JSON.SET", &[b"$", b"1"]);
+    assert!(command.is_missing_by("ERR unknown command 'JSON.SET', with args beginning with: 'k'"));
+    assert!(command.is_missing_by("ERR 'json.set' needs feature level 9"));
+    assert!(!command.is_missing_by("ERR unknown command 'XNACK'"));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use self::options::Creation;
 use super::{Args, CommandError, DataCommand, DataWork, Editor, Flags, Handler, KeyPlaces, ReplyWriter, Txn};
 use crate::keyspace::{Collection, Kind};
 use crate::rdb::DecodeError;
-use crate::values::bloom::{Filter, Header, MAX_BYTES, MAX_LAYERS, Refusal};
+use crate::values::bloom::{Filter, Header, LATER_HEADER, MAX_BYTES, MAX_LAYERS, Refusal};
 
 /// The most bytes in a reply of `BF.SCANDUMP`, so that neither it nor its `BF.LOADCHUNK` holds up other clients.
 const MAX_CHUNK_BYTES: usize = 1 << 20;
@@ -215,7 +215,9 @@ fn locate(header: &Header, iterator: i64) -> Option<(usize, usize)> {
 fn loadchunk(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let iterator = args.integer(2).map_err(|_| CommandError::other("ERR Second argument must be numeric"))?;
     let editor = txn.edit(args[1], Kind::Bloom)?;
-    if editor.existed() {
+    if editor.existed() && iterator == LATER_HEADER {
+        load_later_header(editor, args[3])?;
+    } else if editor.existed() {
         load_bytes(editor, iterator, args[3])?;
     } else if iterator == 1 {
         let header = Header::decode(args[3]).map_err(|error| match error {
@@ -227,6 +229,18 @@ fn loadchunk(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> 
         return Err(CommandError::other(NOT_FOUND));
     }
     reply.ok();
+    Ok(())
+}
+
+fn load_later_header(mut editor: Editor<'_, '_>, chunk: &[u8]) -> Result<(), CommandError> {
+    let mut filter = open(editor.view())?;
+    if !Header::decode(chunk).is_ok_and(|header| filter.advance(header)) {
+        return Err(CommandError::other(BAD_DATA));
+    }
+    let changes = filter.into_changes();
+    changes.apply(&mut editor);
+    editor.notify("bloom.loadchunk");
+    editor.save();
     Ok(())
 }
 

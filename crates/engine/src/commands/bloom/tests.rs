@@ -112,6 +112,7 @@ fn bad_arguments_get_the_errors_of_redis_and_create_nothing() {
         BF.INFO k what => -Invalid information value
         BF.SCANDUMP k x => -Second argument must be numeric
         BF.LOADCHUNK k x a => -ERR Second argument must be numeric
+        BF.LOADCHUNK k -1 ab => -ERR received bad data
         BF.LOADCHUNK k 1 ab => -ERR received bad data
         BF.LOADCHUNK k 10 a => -ERR invalid offset - no link found
         BF.LOADCHUNK k 10 ab => -ERR invalid chunk - Too big for current filter

@@ -5,7 +5,7 @@ use keyval_types::KeyspaceEvents;
 use super::{CHANGE, GROW, NO_KEY, OTHER_TYPE, check_nesting, edit, last_path, outermost, work};
 use crate::commands::{Args, CommandError, DataCommand, KeyPlaces, ReplyWriter, Txn};
 use crate::keyspace::Kind;
-use crate::values::json::{Addition, Draft, FloatType, Node, Number, Parsed, Path, Search, Type, create};
+use crate::values::json::{Addition, Draft, FloatType, Node, Number, Parsed, Path, Search, Type};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Condition {
@@ -55,7 +55,9 @@ impl<'a> Assignment<'a> {
             (Some(_), Condition::IfMissing) | (None, Condition::IfPresent) => return Ok(false),
             (old, _) => old.and_then(|old| old.expires_ms),
         };
-        let mut editor = create(txn, self.key, self.value.node());
+        let draft = Draft::of(self.value.node(), txn.packed_bytes());
+        draft.check_size()?;
+        let mut editor = draft.store(txn, self.key);
         editor.set_expiry(expires_ms);
         editor.notify(self.event);
         editor.save();

@@ -167,6 +167,10 @@ impl<'a> Reader<'a> {
             Cursor::End => true,
         };
         let update = match entry.collection_id() {
+            // A mirror can apply the elements of a document only if it holds all others, which is not worth it for a small one.
+            Some(id) if id.kind().descriptor().is_document && self.element_bytes(entry) <= PAGE_BYTES => {
+                return self.add_whole(key);
+            }
             Some(id) if is_received && self.changed.can_patch(id) => Update::Patch(self.patch(entry, id, Held::All, 0)),
             Some(_) => return self.add_whole(key),
             None if is_received && !has_new_value && entry.data().len() > MAX_RESENT_BYTES => {
@@ -187,10 +191,14 @@ impl<'a> Reader<'a> {
         self.push(key, update);
     }
 
-    fn whole(&mut self, entry: Entry<'_>) -> Update {
+    /// What the elements of a large collection count toward a page.
+    fn element_bytes(&self, entry: Entry<'_>) -> usize {
         let collection = self.changed.keyspace.collection(entry).filter(|collection| !collection.is_packed());
-        let elements = collection.map_or(0, |collection| collection.data_bytes() + RECORD_BYTES * collection.len());
-        let room = self.room;
+        collection.map_or(0, |collection| collection.data_bytes() + RECORD_BYTES * collection.len())
+    }
+
+    fn whole(&mut self, entry: Entry<'_>) -> Update {
+        let (elements, room) = (self.element_bytes(entry), self.room);
         let update = match entry.collection_id() {
             None if room > 0 => record(entry),
             Some(id) if elements <= room => Update::Patch(self.patch(entry, id, Held::Nothing, usize::MAX)),

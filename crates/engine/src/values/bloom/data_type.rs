@@ -22,6 +22,7 @@ impl DataType for BloomType {
         keeps_empty: false,
         has_named_items: false,
         has_expiring_items: false,
+        is_document: false,
         events: KeyspaceEvents::MODULE,
         rdb_tags: &[],
         rdb_modules: rdb::MODULES,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::hashing::Hashes;
-use super::header::{Header, MAX_ITEMS, Refusal};
+use super::header::{Header, Layer, MAX_ITEMS, Refusal};
 use super::trim_zeros;
 use crate::commands::Editor;
 use crate::keyspace::Collection;
@@ -12,7 +12,7 @@ use crate::keyspace::Collection;
 /// Adding an item replicates one block for each hash. Smaller blocks would spend more memory on their records.
 pub(super) const BLOCK_BYTES: usize = 256;
 
-const HEADER_SUBKEY: [u8; 4] = [0; 4];
+pub(super) const HEADER_SUBKEY: [u8; 4] = [0; 4];
 
 /// Whole blocks by their numbers.
 type Blocks = BTreeMap<usize, Vec<u8>>;
@@ -81,6 +81,19 @@ impl<'a> Filter<'a> {
             self.block_mut(offset / BLOCK_BYTES)[offset % BLOCK_BYTES] |= mask;
         }
         Ok(true)
+    }
+
+    /// Takes the layers and the item count of a later state of this filter. Returns false for the header of another filter.
+    pub fn advance(&mut self, later: Header) -> bool {
+        let own = &self.header;
+        let Some((last, full)) = own.layers.split_last() else { return false };
+        let is_later = (later.options, later.expansion, later.valkey) == (own.options, own.expansion, own.valkey)
+            && later.layers.starts_with(full)
+            && later.layers.get(full.len()).is_some_and(|layer| *last == Layer { items: last.items, ..*layer });
+        if is_later {
+            self.header = later;
+        }
+        is_later
     }
 
     /// Overwrites the bytes from `offset` on, which must lie within the filter.
@@ -171,6 +184,6 @@ fn subkey(block_number: usize) -> [u8; 4] {
     (block_number as u32 + 1).to_be_bytes()
 }
 
-fn block_number(subkey: &[u8]) -> Option<usize> {
+pub(super) fn block_number(subkey: &[u8]) -> Option<usize> {
     (u32::from_be_bytes(subkey.try_into().ok()?) as usize).checked_sub(1)
 }

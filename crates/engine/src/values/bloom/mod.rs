@@ -18,6 +18,7 @@ mod hashing;
 mod header;
 mod items;
 mod rdb;
+mod shape;
 #[cfg(test)]
 mod tests;
 
@@ -25,6 +26,8 @@ pub use data_type::BloomType;
 pub(crate) use filter::Filter;
 pub(crate) use header::{Header, MAX_BYTES, MAX_LAYERS, Refusal, ValkeyParameters};
 pub use items::{BloomItem, Chunk};
+pub(crate) use shape::LATER_HEADER;
+pub use shape::Shape;
 
 fn trim_zeros(bytes: &[u8]) -> &[u8] {
     &bytes[..bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)]

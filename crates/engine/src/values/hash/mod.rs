@@ -54,6 +54,7 @@ impl DataType for HashType {
         keeps_empty: false,
         has_named_items: true,
         has_expiring_items: true,
+        is_document: false,
         events: KeyspaceEvents::HASH,
         rdb_tags: rdb::TAGS,
         rdb_modules: &[],

@@ -1,7 +1,8 @@
 //! Reads a document from CBOR (RFC 8949) with little-endian typed arrays (RFC 8746), the binary form in Redis's dumps.
 
+use super::draft::MAX_DOCUMENT_BYTES;
 use super::node::{self, Node, Number, tag};
-use super::parse::{MAX_NESTING, MAX_TEXT_BYTES, close_object};
+use super::parse::{MAX_NESTING, close_object};
 use super::{FloatType, Parsed};
 
 /// RFC 8746 has no tag for an array of bfloat16, so Redis uses this one.
@@ -9,7 +10,7 @@ const BRAIN_ARRAY: u64 = 0x1_0000;
 
 /// None if the input is not exactly one value that JSON can express.
 pub(super) fn decode(input: &[u8]) -> Option<Parsed> {
-    if input.len() > MAX_TEXT_BYTES / 2 {
+    if input.len() > MAX_DOCUMENT_BYTES {
         return None;
     }
     let mut reader = Reader { input, output: Vec::new() };

@@ -11,7 +11,7 @@ use crate::commands::{CommandError, Editor, Txn};
 use crate::keyspace::Kind;
 
 /// A document does not grow beyond the size of the longest string.
-const MAX_DOCUMENT_BYTES: usize = 512 << 20;
+pub(super) const MAX_DOCUMENT_BYTES: usize = 512 << 20;
 
 /// A link is shorter than this, and a branch has room for three.
 const MIN_INLINE_BYTES: usize = 24;
@@ -58,15 +58,6 @@ impl Changes {
     }
 }
 
-/// Replaces whatever the key holds with a new document, once the editor is saved. The head sweeps the old records later.
-pub fn create<'t, 'a>(txn: &'t mut Txn<'a>, key: &'t [u8], root: Node<'_>) -> Editor<'t, 'a> {
-    let mut draft = Draft::new(Document::inline(root), txn.packed_bytes());
-    draft.document.root = draft.place(root);
-    let mut editor = txn.replace(key, Kind::Json);
-    draft.finish().apply(&mut editor);
-    editor
-}
-
 impl<'a> Draft<'a> {
     /// `packed_bytes` sets the sizes of the records. The document may have been written with other sizes.
     pub fn new(document: Document<'a>, packed_bytes: usize) -> Self {
@@ -74,6 +65,20 @@ impl<'a> Draft<'a> {
         let next_id = after_root.and_then(|bytes| bytes.first_chunk()).map_or(0, |id| u64::from_le_bytes(*id));
         let (inline_bytes, page_bytes) = (MIN_INLINE_BYTES.max(2 * packed_bytes), MIN_PAGE_BYTES.max(packed_bytes));
         Self { document, inline_bytes, page_bytes, first_new_id: next_id, next_id, growth: 0 }
+    }
+
+    /// A new document, from a value that has no links.
+    pub fn of(root: Node<'a>, packed_bytes: usize) -> Self {
+        let mut draft = Self::new(Document::inline(root), packed_bytes);
+        draft.document.root = draft.place(root);
+        draft
+    }
+
+    /// Replaces whatever the key holds with a new document, once the editor is saved. The head sweeps the old records later.
+    pub fn store<'t, 'k>(self, txn: &'t mut Txn<'k>, key: &'t [u8]) -> Editor<'t, 'k> {
+        let mut editor = txn.replace(key, Kind::Json);
+        self.finish().apply(&mut editor);
+        editor
     }
 
     /// The document with all changes so far.
@@ -97,6 +102,10 @@ impl<'a> Draft<'a> {
     ) -> Result<(), CommandError> {
         let root = self.document.root.clone();
         self.document.root = Cow::Owned(self.update_below(Node::of(&root), location, edit)?);
+        self.check_size()
+    }
+
+    pub fn check_size(&self) -> Result<(), CommandError> {
         if self.growth > 0 && self.document.stored_bytes() + self.growth as usize > MAX_DOCUMENT_BYTES {
             return Err(CommandError::other("ERR the JSON document would be larger than 512 MiB"));
         }

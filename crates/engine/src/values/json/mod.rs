@@ -33,19 +33,21 @@ mod node;
 mod pages;
 mod parse;
 mod path;
+mod script;
 mod text;
 
 use bytes::Bytes;
 use keyval_types::{FeatureLevel, KeyspaceEvents};
 
 pub(crate) use self::document::{Document, Step};
-pub(crate) use self::draft::{Draft, create};
+pub(crate) use self::draft::Draft;
 pub(crate) use self::floats::FloatType;
 pub(crate) use self::node::{Node, Number, Type};
 pub(crate) use self::parse::{MAX_NESTING, Parsed};
 pub(crate) use self::path::{Addition, Location, Path, Search};
+pub use self::script::commands;
 pub(crate) use self::text::{Style, Writer};
-use super::rebuild::{Commands, with};
+use super::rebuild::Commands;
 use super::scalars::Blob;
 use super::{DataType, Descriptor, Digest, Fingerprint, Order, Pager, StoredValue, View};
 use crate::commands::Txn;
@@ -68,6 +70,7 @@ impl DataType for JsonType {
         keeps_empty: true,
         has_named_items: false,
         has_expiring_items: false,
+        is_document: true,
         events: KeyspaceEvents::MODULE,
         rdb_tags: &[],
         rdb_modules: &[TEXT_WITH_INDEX, TEXT, CBOR],
@@ -92,7 +95,8 @@ impl DataType for JsonType {
 
     fn store(text: &Blob, txn: &mut Txn<'_>, key: &[u8]) {
         let value = Parsed::new(text).expect("a document is checked when it is decoded or imported");
-        create(txn, key, value.node()).save();
+        let draft = Draft::of(value.node(), txn.packed_bytes());
+        draft.store(txn, key).save();
     }
 
     fn encoding(_stored: StoredValue<'_>) -> &'static str {
@@ -119,6 +123,9 @@ impl DataType for JsonType {
         }
         let value = if parts.module == Some(CBOR) { cbor::decode(&encoded) } else { Parsed::new(&encoded).ok() };
         let value = value.ok_or(DecodeError::Corrupt)?;
+        if value.bytes.len() > draft::MAX_DOCUMENT_BYTES {
+            return Err(DecodeError::TooLarge);
+        }
         let mut writer = Writer::with_limit(parse::MAX_TEXT_BYTES);
         writer.node(&Document::inline(value.node()), value.node());
         writer.finish().map(|text| Blob(text.into())).map_err(|_| DecodeError::TooLarge)
@@ -133,7 +140,7 @@ impl DataType for JsonType {
     }
 
     fn rebuild(text: &Blob, key: Bytes) -> Commands<'_> {
-        Box::new(std::iter::once(with(&[b"JSON.SET", &key, b"$"], [text])))
+        Box::new(commands(&key, None, text).into_iter())
     }
 }
 

@@ -269,6 +269,6 @@ pub fn close(output: &mut Vec<u8>, tag: u8, body: usize) {
 }
 
 fn wide_header(tag: u8, len: usize) -> [u8; WIDE_HEADER_BYTES] {
-    let [a, b, c, d] = u32::try_from(len).expect("the limit on a text bounds its nodes").to_le_bytes();
+    let [a, b, c, d] = u32::try_from(len).expect("the parsers bound the length of a node").to_le_bytes();
     [tag | WIDE, a, b, c, d]
 }

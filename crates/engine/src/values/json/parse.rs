@@ -7,14 +7,15 @@ use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
 
 use super::FloatType;
+use super::draft::MAX_DOCUMENT_BYTES;
 use super::node::{self, Node, Nodes, Number, tag};
 use crate::commands::CommandError;
 
 /// The most arrays and objects around a value. serde_json has the same limit, so the text of every document can be parsed again.
 pub const MAX_NESTING: usize = 127;
 
-/// The node of such a text has a length that fits 32 bits.
-pub const MAX_TEXT_BYTES: usize = 1 << 30;
+/// The longest text of a stored document, in which an escape takes six bytes for one.
+pub const MAX_TEXT_BYTES: usize = 6 * MAX_DOCUMENT_BYTES;
 
 /// A value that is not part of a document.
 #[derive(Debug)]
@@ -32,7 +33,7 @@ impl Parsed {
     /// Also rounds each array that has a float, and nothing but numbers, to `floats`.
     pub fn with_floats(text: &[u8], floats: Option<FloatType>) -> Result<Self, CommandError> {
         if text.len() > MAX_TEXT_BYTES {
-            return Err(CommandError::other("ERR the JSON text is longer than 1 GiB"));
+            return Err(CommandError::other("ERR the JSON text is longer than 3 GiB"));
         }
         let (mut bytes, mut input) = (Vec::with_capacity(text.len() + 16), serde_json::Deserializer::from_slice(text));
         let nesting = Builder { output: &mut bytes, floats }.deserialize(&mut input);
@@ -56,6 +57,11 @@ struct Builder<'o> {
 impl Builder<'_> {
     fn child(&mut self) -> Builder<'_> {
         Builder { output: &mut *self.output, floats: self.floats }
+    }
+
+    /// The length of a node must fit 32 bits.
+    fn check_length<E: Error>(&self) -> Result<(), E> {
+        u32::try_from(self.output.len()).map(drop).map_err(|_| E::custom("the value is too large"))
     }
 
     fn scalar<E>(self, tag: u8, body: &[u8]) -> Result<usize, E> {
@@ -117,6 +123,7 @@ impl<'de> Visitor<'de> for Builder<'_> {
             narrow(self.output, body, floats)
                 .ok_or_else(|| A::Error::custom(format_args!("value out of range for {}", floats.name())))?;
         }
+        self.check_length::<A::Error>()?;
         node::close(self.output, tag::ARRAY, body);
         Ok(nesting + 1)
     }
@@ -126,6 +133,7 @@ impl<'de> Visitor<'de> for Builder<'_> {
         while members.next_key_seed(self.child())?.is_some() {
             nesting = members.next_value_seed(self.child())?.max(nesting);
         }
+        self.check_length::<A::Error>()?;
         close_object(self.output, body);
         Ok(nesting + 1)
     }

@@ -27,6 +27,7 @@ impl DataType for ListType {
         keeps_empty: false,
         has_named_items: false,
         has_expiring_items: false,
+        is_document: false,
         events: KeyspaceEvents::LIST,
         rdb_tags: &[tag::LIST, tag::LIST_ZIPLIST, tag::LIST_QUICKLIST, tag::LIST_QUICKLIST_2],
         rdb_modules: &[],

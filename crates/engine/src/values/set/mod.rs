@@ -22,6 +22,7 @@ impl DataType for SetType {
         keeps_empty: false,
         has_named_items: true,
         has_expiring_items: false,
+        is_document: false,
         events: KeyspaceEvents::SET,
         rdb_tags: &[tag::SET, tag::SET_INTSET, tag::SET_LISTPACK],
         rdb_modules: &[],

@@ -43,6 +43,7 @@ impl DataType for SortedSetType {
         keeps_empty: false,
         has_named_items: true,
         has_expiring_items: false,
+        is_document: false,
         events: KeyspaceEvents::SORTED_SET,
         rdb_tags: &[tag::ZSET, tag::ZSET_2, tag::ZSET_ZIPLIST, tag::ZSET_LISTPACK],
         rdb_modules: &[],

@@ -25,6 +25,7 @@ impl DataType for StreamType {
         keeps_empty: true,
         has_named_items: false,
         has_expiring_items: false,
+        is_document: false,
         events: KeyspaceEvents::STREAM,
         rdb_tags: &[tag::STREAM, tag::STREAM_2, tag::STREAM_3, tag::REDIS_STREAM_4, tag::REDIS_STREAM_5],
         rdb_modules: &[],

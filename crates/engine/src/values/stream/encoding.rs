@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use smallvec::SmallVec;
 
-use super::producers::Record;
+use super::producers::Production;
 use super::{Consumer, Group, Idempotency, Meta, Pending, StreamId};
 
 const RELEASED: [u8; 2] = [0, 1];
@@ -255,7 +255,7 @@ impl<'a> Pending<'a> {
     }
 }
 
-impl<'a> Record<'a> {
+impl<'a> Production<'a> {
     pub(super) fn history_key(self) -> Encoded {
         prefix::history(self.producer).key_id(self.id).name(self.iid)
     }
@@ -280,11 +280,13 @@ pub enum Record<'a> {
     Pending(&'a [u8], Pending<'a>),
     /// An entry.
     Entry(StreamId, Fields<'a>),
+    /// A producer, one of its IIDs, and the entry that it added under that.
+    Produced(&'a [u8], &'a [u8], StreamId),
 }
 
 impl<'a> Record<'a> {
-    /// None for an element of the owner index, which follows from the pending entries. With an empty `value`, only the names and IDs
-    /// of the result are meaningful.
+    /// None for an element of an index, which follows from the others. With an empty `value`, only the names and IDs of the result
+    /// are meaningful.
     pub fn decode(subkey: &'a [u8], value: &'a [u8]) -> Option<Self> {
         let (tag, rest) = subkey.split_first()?;
         let mut decoder = Decoder(rest);
@@ -293,6 +295,10 @@ impl<'a> Record<'a> {
             CONSUMER => Some(Self::Consumer(decoder.string()?, decoder.0)),
             PENDING => Some(Self::Pending(decoder.string()?, Pending::decode(key_id(subkey), value))),
             ENTRY => Some(Self::Entry(key_id(subkey), Fields::decode(value))),
+            _ if subkey.starts_with(&HISTORY) => {
+                let Production { producer, iid, id } = Production::decode(subkey);
+                Some(Self::Produced(producer, iid, id))
+            }
             _ => None,
         }
     }

@@ -47,7 +47,7 @@ impl Idempotency {
     pub const MAX_SIZE: u64 = 10_000;
 
     /// The duration and the size, unless both have their defaults.
-    pub(super) fn settings(self) -> Option<(u64, u64)> {
+    pub fn settings(self) -> Option<(u64, u64)> {
         let settings = (self.duration_seconds, self.max_size);
         (settings != (Self::UNUSED.duration_seconds, Self::UNUSED.max_size)).then_some(settings)
     }
@@ -64,7 +64,7 @@ impl Idempotency {
 
 /// The record of an entry that a producer added under an IID.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Record<'a> {
+pub(super) struct Production<'a> {
     pub producer: &'a [u8],
     pub iid: &'a [u8],
     pub id: StreamId,
@@ -103,7 +103,7 @@ impl<'a> Stream<'a> {
         {
             let history = prefix::history(record.producer);
             let is_before = |subkey: &[u8], _: &[u8]| match subkey.starts_with(&history) {
-                true => idempotency.has_expired(Record::decode(subkey).id, wall_ms),
+                true => idempotency.has_expired(Production::decode(subkey).id, wall_ms),
                 false => subkey < &history[..],
             };
             let end = self.ranks(&history).end;
@@ -114,12 +114,12 @@ impl<'a> Stream<'a> {
     }
 
     /// The records under a prefix of the histories, including those that have expired.
-    pub(super) fn records(self, prefix: &[u8]) -> impl ExactSizeIterator<Item = Record<'a>> + use<'a> {
-        self.0.range(self.ranks(prefix)).map(|element| Record::decode(element.subkey))
+    pub(super) fn records(self, prefix: &[u8]) -> impl ExactSizeIterator<Item = Production<'a>> + use<'a> {
+        self.0.range(self.ranks(prefix)).map(|element| Production::decode(element.subkey))
     }
 
-    fn record_at(self, rank: usize) -> Option<Record<'a>> {
-        self.0.range(rank..rank + 1).next().map(|element| Record::decode(element.subkey))
+    fn record_at(self, rank: usize) -> Option<Production<'a>> {
+        self.0.range(rank..rank + 1).next().map(|element| Production::decode(element.subkey))
     }
 
     fn recorded(self, producer: &[u8], iid: &[u8]) -> Option<StreamId> {
@@ -132,9 +132,9 @@ impl StreamMut<'_, '_> {
     pub fn record_production(&mut self, producer: &[u8], iid: &[u8], id: StreamId) {
         let earlier = self.view().recorded(producer, iid);
         if let Some(id) = earlier {
-            self.0.remove(&Record { producer, iid, id }.history_key());
+            self.0.remove(&Production { producer, iid, id }.history_key());
         }
-        self.put_record(Record { producer, iid, id });
+        self.put_record(Production { producer, iid, id });
         let meta = self.meta();
         let length = self.view().ranks(&prefix::history(producer)).len();
         self.forget_oldest(producer, length.saturating_sub(meta.idempotency.max_size as usize), |_| true);
@@ -173,7 +173,7 @@ impl StreamMut<'_, '_> {
         }
     }
 
-    pub(super) fn put_record(&mut self, record: Record<'_>) {
+    pub(super) fn put_record(&mut self, record: Production<'_>) {
         self.0.put(&prefix::iids(record.producer).name(record.iid), &record.id.to_bytes());
         self.0.put(&record.history_key(), b"");
     }
@@ -184,7 +184,7 @@ impl StreamMut<'_, '_> {
         let oldest: Vec<_> = oldest.map(|record| (record.iid.to_vec(), record.id)).collect();
         for (iid, id) in oldest {
             self.0.remove(&prefix::iids(producer).name(&iid));
-            self.0.remove(&Record { producer, iid: &iid, id }.history_key());
+            self.0.remove(&Production { producer, iid: &iid, id }.history_key());
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::encoding::prefix;
 use super::items::Produced;
-use super::producers::Record;
+use super::producers::Production;
 use super::{Consumer, Group, Idempotency, MAX_NAME_BYTES, Meta, Pending, Stream, StreamId, StreamMut};
 use crate::commands::Txn;
 use crate::keyspace::Collection;
@@ -87,7 +87,7 @@ impl StreamSnapshot {
             fields: entry.fields.map(|(field, value)| (field.to_vec(), value.to_vec())).collect(),
         });
         let groups = stream.groups().map(|(name, group)| GroupSnapshot::of(stream, name, group));
-        let produced = stream.records(&prefix::histories()).map(|Record { producer, iid, id }| Produced {
+        let produced = stream.records(&prefix::histories()).map(|Production { producer, iid, id }| Produced {
             producer: Blob::copy_of(producer),
             iid: Blob::copy_of(iid),
             id,
@@ -138,7 +138,7 @@ impl StreamSnapshot {
             group.store(&mut stream);
         }
         for Produced { producer, iid, id } in &self.produced {
-            stream.put_record(Record { producer: &producer[..], iid: &iid[..], id: *id });
+            stream.put_record(Production { producer: &producer[..], iid: &iid[..], id: *id });
         }
         stream
     }

@@ -26,6 +26,7 @@ impl DataType for StringType {
         keeps_empty: true,
         has_named_items: false,
         has_expiring_items: false,
+        is_document: false,
         events: KeyspaceEvents::STRING,
         rdb_tags: &[tag::STRING],
         rdb_modules: &[],

@@ -2,7 +2,9 @@
 //!
 //! A type needs no entry here. Without one it gets [`Whole`], which copies the key again after each change.
 
+mod bloom;
 mod hash;
+mod json;
 mod list;
 mod set;
 mod sorted_set;
@@ -20,14 +22,19 @@ use super::edit::Commands;
 /// The name of the only key in a keyspace that serves to decode a value.
 const KEY: &[u8] = b"key";
 
-/// Translates the patches of one collection: either a single one, or all those of a copy in their order.
+/// Translates the patches of one collection in their order: a single one or all those of a copy, and later ones while it is kept.
 pub trait Translator {
     /// Adds the commands that apply a patch. The key is absent if the patch is new. The caller sets the key's expiry.
     fn translate(&mut self, patch: &Patch, header: &Header, commands: &mut Commands);
 
-    /// Whether it can translate a patch without having seen the rest of the collection.
+    /// Whether it can translate a patch of a collection that the target has.
     fn can_patch(&self) -> bool {
         true
+    }
+
+    /// The memory that it takes, if it should be kept for the collection's next patch.
+    fn kept_bytes(&self) -> Option<usize> {
+        None
     }
 }
 
@@ -39,14 +46,18 @@ pub fn translator(kind: Kind) -> Box<dyn Translator> {
         Kind::SortedSet => Box::new(sorted_set::SortedSet),
         Kind::Hash => Box::new(hash::Hash),
         Kind::Stream => Box::<stream::Stream>::default(),
+        Kind::Json => Box::<json::Json>::default(),
+        Kind::Bloom => Box::<bloom::Bloom>::default(),
         #[allow(unreachable_patterns, reason = "a new data type needs no translator")]
         _ => Box::<Whole>::default(),
     }
 }
 
-/// Adds the command that replaces a key with a packed collection of any type.
+/// Adds the commands that replace a key with a packed collection of any type.
 pub fn restore_packed(value: &Value, commands: &mut Commands) {
-    Whole::default().restore(value, value.expires_ms, commands);
+    let mut whole = Whole::default();
+    whole.set_record(value);
+    whole.write(value.expires_ms, commands);
 }
 
 /// The type and metadata of a large collection, without its elements.

@@ -2,15 +2,16 @@
 //!
 //! The commands have to come in an order of their own. `XCLAIM` makes only an existing entry pending, so a claim waits for its entry,
 //! which a copy receives last. A pending entry that was deleted is added as a placeholder, and deleted again. A group's count of read
-//! entries is limited by the stream's counters, so it is set after them.
+//! entries is limited by the stream's counters, so it is set after them. Released entries and idempotent IDs have their own order, so
+//! they come last.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyval_engine::keyspace::updates::Patch;
-use keyval_engine::values::stream::{self, Fields, Group, Meta, Record, StreamId};
+use keyval_engine::values::stream::{self, Fields, Group, Idempotency, Meta, Record, StreamId};
 
 use super::{Header, Translator};
-use crate::mirror::edit::{Commands, Expect};
+use crate::mirror::edit::{Commands, ENTRY_IS_GONE, Expect};
 
 #[derive(Default)]
 pub struct Stream {
@@ -20,12 +21,19 @@ pub struct Stream {
     groups: BTreeMap<Vec<u8>, Group>,
     /// During a copy, the ID up to which the target has the entries.
     copied: Option<StreamId>,
+    /// The place and the delivery count of each released entry that is not in its place yet, by ID and group.
+    released: BTreeMap<(StreamId, Vec<u8>), (u64, u64)>,
+    /// The entry, the producer and the IID of each idempotent ID that is not recorded yet.
+    produced: BTreeSet<(StreamId, Vec<u8>, Vec<u8>)>,
+    /// Whether the target's settings for idempotent IDs are not the defaults. A patch does not show that they return to those.
+    is_configured: bool,
 }
 
 struct Claim {
     consumer: Vec<u8>,
     delivered_ms: u64,
     deliveries: u64,
+    is_released: bool,
 }
 
 /// What one patch does, sorted by the commands that it needs.
@@ -56,7 +64,11 @@ impl Translator for Stream {
         let claims = self.take_claims(patch, &mut changes);
         changes.add_entries(commands);
         changes.change_groups(commands);
-        for ((id, group), Claim { consumer, delivered_ms, deliveries }) in claims {
+        for ((id, group), Claim { consumer, delivered_ms, deliveries, is_released }) in claims {
+            if is_released {
+                commands.push_text("XNACK", &[&group], &format!("FAIL IDS 1 {id} FORCE")).expect = Expect::Integer(1);
+                continue;
+            }
             let options = format!("0 {id} TIME {delivered_ms} RETRYCOUNT {deliveries} FORCE JUSTID");
             commands.push_text("XCLAIM", &[&group, &consumer], &options).expect = Expect::Elements;
         }
@@ -64,6 +76,10 @@ impl Translator for Stream {
         if patch.until.is_none() {
             self.finish(stream::Stream::of(header.collection()).meta(), commands);
         }
+    }
+
+    fn kept_bytes(&self) -> Option<usize> {
+        self.is_configured.then_some(size_of::<Self>())
     }
 }
 
@@ -89,12 +105,26 @@ impl Stream {
                 (Record::Consumer(group, name), exists) => changes.consumers.push((group, name, exists)),
                 (Record::Pending(group, pending), true) => {
                     let (delivered_ms, deliveries) = (pending.delivered_ms, pending.deliveries);
-                    let claim = Claim { consumer: pending.consumer.to_vec(), delivered_ms, deliveries };
-                    self.claims.insert((pending.id, group.to_vec()), claim);
+                    let (name, is_released) = ((pending.id, group.to_vec()), pending.released.is_some());
+                    match pending.released {
+                        Some(place) => self.released.insert(name.clone(), (place, deliveries)),
+                        None => self.released.remove(&name),
+                    };
+                    let consumer = pending.consumer.to_vec();
+                    self.claims.insert(name, Claim { consumer, delivered_ms, deliveries, is_released });
                 }
                 (Record::Pending(group, pending), false) => {
-                    self.claims.remove(&(pending.id, group.to_vec()));
+                    let name = (pending.id, group.to_vec());
+                    self.claims.remove(&name);
+                    self.released.remove(&name);
                     changes.acknowledged.entry(group).or_default().push(pending.id.to_string());
+                }
+                (Record::Produced(producer, iid, id), true) => {
+                    self.produced.insert((id, producer.to_vec(), iid.to_vec()));
+                }
+                // The target forgets an IID by the same rules.
+                (Record::Produced(producer, iid, id), false) => {
+                    self.produced.remove(&(id, producer.to_vec(), iid.to_vec()));
                 }
             }
         }
@@ -117,12 +147,37 @@ impl Stream {
         claims
     }
 
-    fn finish(&mut self, Meta { last_id, max_deleted_id, entries_added }: Meta, commands: &mut Commands) {
+    fn finish(&mut self, meta: Meta, commands: &mut Commands) {
+        let Meta { last_id, max_deleted_id, entries_added, idempotency, .. } = meta;
         let counters = format!("{last_id} ENTRIESADDED {entries_added} MAXDELETEDID {max_deleted_id}");
         commands.push_text("XSETID", &[], &counters);
         for (name, Group { last_id, entries_read }) in std::mem::take(&mut self.groups) {
             let read = entries_read.map_or_else(|| "-1".to_owned(), |read| read.to_string());
             commands.push_text("XGROUP SETID", &[&name], &format!("{last_id} ENTRIESREAD {read}"));
+        }
+        self.order_released(commands);
+        self.record_producers(idempotency, commands);
+        self.copied = None;
+    }
+
+    /// Releasing an entry again moves it behind the others.
+    fn order_released(&mut self, commands: &mut Commands) {
+        let mut released: Vec<_> = std::mem::take(&mut self.released).into_iter().collect();
+        released.sort_by_key(|(_, (place, _))| *place);
+        for ((id, group), (_, deliveries)) in released {
+            commands.push_text("XNACK", &[&group], &format!("FAIL IDS 1 {id} RETRYCOUNT {deliveries}"));
+        }
+    }
+
+    fn record_producers(&mut self, idempotency: Idempotency, commands: &mut Commands) {
+        let was_configured = std::mem::replace(&mut self.is_configured, idempotency.settings().is_some());
+        if was_configured || self.is_configured {
+            let Idempotency { duration_seconds, max_size, .. } = idempotency;
+            commands.push_text("XCFGSET", &[], &format!("IDMP-DURATION {duration_seconds} IDMP-MAXSIZE {max_size}"));
+        }
+        for (id, producer, iid) in std::mem::take(&mut self.produced) {
+            let command = commands.push_text("XIDMPRECORD", &[&producer, &iid], &id.to_string());
+            command.expect = Expect::SuccessOr(ENTRY_IS_GONE);
         }
     }
 }
