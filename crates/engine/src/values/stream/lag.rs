@@ -48,7 +48,7 @@ impl Extent {
 
     /// How many of the entries ever added lie at or before `id`. That is known only at the ends of the stream.
     fn entries_up_to(self, id: StreamId) -> Option<u64> {
-        let Meta { last_id, max_deleted_id, entries_added } = self.meta;
+        let Meta { last_id, max_deleted_id, entries_added, .. } = self.meta;
         if id > last_id {
             return None;
         }

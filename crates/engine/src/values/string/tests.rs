@@ -104,11 +104,14 @@ proptest! {
             let len = a.len().max(b.len());
             a.resize(len, 0);
             b.resize(len, 0);
-            for operation in [Operation::And, Operation::Or, Operation::Xor, Operation::Not] {
+            let newer = [Operation::Diff, Operation::Diff1, Operation::AndOr, Operation::One];
+            for operation in [Operation::And, Operation::Or, Operation::Xor, Operation::Not].into_iter().chain(newer) {
                 let combine = |(a, b): (&u8, &u8)| match operation {
-                    Operation::And => a & b,
+                    Operation::And | Operation::AndOr => a & b,
                     Operation::Or => a | b,
-                    Operation::Xor => a ^ b,
+                    Operation::Xor | Operation::One => a ^ b,
+                    Operation::Diff => a & !b,
+                    Operation::Diff1 => !a & b,
                     Operation::Not => !a,
                 };
                 let keys: &[&[u8]] = if operation == Operation::Not { &[b"a"] } else { &[b"a", b"b"] };
