@@ -25,7 +25,7 @@ pub use receipts::RECEIPT_LIFETIME;
 pub(super) use receipts::{MAX_RECEIPT_BYTES, MAX_RECEIPTS};
 pub(super) use waiters::Waiters;
 #[cfg(test)]
-pub(super) use waiters::{BACKLOG, GRACE};
+pub(super) use waiters::{BACKLOG, GRACE, MAX_IN_TURN};
 
 use self::waiters::Role;
 use crate::chain::execute::Handled;

@@ -27,6 +27,9 @@ const KEY_BYTES: usize = 200;
 /// so several attempt at once, and may get the elements in another order.
 pub(in crate::chain) const BACKLOG: usize = 8;
 
+/// Up to this many elements are no backlog if a client waits for each, so a push for a pool of idle consumers is served in order.
+pub(in crate::chain) const MAX_IN_TURN: usize = 32;
+
 /// The most waiters of one line that are entitled at once, which bounds the work per request.
 const MAX_ENTITLED: usize = 128;
 
@@ -173,25 +176,20 @@ impl Waiters {
         wall_ms: u64,
     ) -> bool {
         conditions.iter().filter(|(_, condition)| condition.is_exclusive()).any(|(key, condition)| {
-            let mut ahead =
-                self.line(key.as_ref(), condition).into_iter().flat_map(|line| line.range(..arrival)).peekable();
-            ahead.peek().is_some() && {
+            let line = self.line(key.as_ref(), condition);
+            line.filter(|line| line.first().is_some_and(|first| *first < arrival)).is_some_and(|line| {
                 let elements = condition.elements(keyspace, key.as_ref(), wall_ms);
-                elements > 0 && !self.deal(ahead, elements, |_| {})
-            }
+                elements > 0 && !self.deal(line, arrival, elements, |_| {})
+            })
         })
     }
 
-    /// Deals a key's elements out to the first waiters of its line, and visits those that get some. Returns whether a waiter behind all
-    /// of them would be entitled too.
-    fn deal<'a>(
-        &self,
-        line: impl Iterator<Item = &'a Arrival>,
-        elements: usize,
-        mut visit: impl FnMut(Arrival),
-    ) -> bool {
-        let (mut left, places) = (elements, if elements > BACKLOG { MAX_ENTITLED } else { 1 });
-        line.zip(1..).all(|(arrival, place)| {
+    /// Deals a key's elements out to the waiters of its line that arrived before `end`, and visits those that get some. Returns whether
+    /// a waiter behind all of them would be entitled too.
+    fn deal(&self, line: &BTreeSet<Arrival>, end: Arrival, elements: usize, mut visit: impl FnMut(Arrival)) -> bool {
+        let has_backlog = elements > line.len().clamp(BACKLOG, MAX_IN_TURN);
+        let (mut left, places) = (elements, if has_backlog { MAX_ENTITLED } else { 1 });
+        line.range(..end).zip(1..).all(|(arrival, place)| {
             visit(*arrival);
             left = left.saturating_sub(match self.waiters[arrival].role {
                 Role::Client(demand) => demand as usize,
@@ -335,7 +333,9 @@ impl Waiters {
         for (condition, line) in self.lines.get(key).into_iter().flatten() {
             match condition.elements(keyspace, key, wall_ms) {
                 0 => {}
-                elements if condition.is_exclusive() => _ = self.deal(line.iter(), elements, |it| entitled.push(it)),
+                elements if condition.is_exclusive() => {
+                    _ = self.deal(line, Arrival::MAX, elements, |it| entitled.push(it))
+                }
                 _ => entitled.extend(line),
             }
         }

@@ -7,7 +7,7 @@ use keyval_messages::client::CommandArgs;
 
 use super::*;
 use crate::chain::RECEIPT_LIFETIME;
-use crate::chain::blocking::{BACKLOG, GRACE, MAX_RECEIPT_BYTES, MAX_RECEIPTS, MAX_WAITER_BYTES};
+use crate::chain::blocking::{BACKLOG, GRACE, MAX_IN_TURN, MAX_RECEIPT_BYTES, MAX_RECEIPTS, MAX_WAITER_BYTES};
 
 const HOLD: Duration = Duration::from_millis(100);
 const BLOCKED: BlockingReply = BlockingReply::Blocked(Vec::new());
@@ -102,6 +102,20 @@ fn waiters_are_served_in_the_order_of_their_arrival() {
     assert!(mesh.is_woken(third));
     assert_eq!(mesh.attempt(A, 3, 1, "BLPOP k 0"), popped("k", "c"));
     assert_eq!(mesh.waiter_bytes(), 0);
+}
+
+#[test]
+fn a_push_of_one_element_for_each_idle_consumer_is_served_in_order() {
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let clients = 1..=MAX_IN_TURN as u64;
+    let tickets: Vec<u64> = clients.clone().map(|client| mesh.block(client, "BLPOP k 0")).collect();
+    let elements: Vec<String> = clients.clone().map(|client| client.to_string()).collect();
+    mesh.execute(A, &format!("RPUSH k {}", elements.join(" ")));
+    for (place, client) in clients.enumerate() {
+        assert!(mesh.is_woken(tickets[place]));
+        assert!(tickets[place + 1..].iter().all(|later| !mesh.is_woken(*later)), "client {client} is woken alone");
+        assert_eq!(mesh.attempt(A, client, 1, "BLPOP k 0"), popped("k", &elements[place]));
+    }
 }
 
 #[test]
