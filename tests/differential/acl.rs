@@ -32,7 +32,7 @@ fn shared_commands() -> impl Iterator<Item = &'static Spec> {
     let all = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
     // Valkey has SENTINEL only in sentinel mode, and then no data commands.
     let is_ours = |name: &str| name.starts_with("mesh") || name.starts_with("sentinel") || REDIS_ONLY.contains(&name);
-    let all = all.filter(|spec| !spec.categories.iter().any(|name| MODULE_CATEGORIES.contains(name)));
+    let all = all.filter(|spec| !spec.name.starts_with("json.") && !spec.name.starts_with("bf."));
     all.filter(move |spec| !is_ours(spec.name) && spec.name != "client|maint_notifications")
 }
 

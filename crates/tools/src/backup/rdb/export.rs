@@ -96,7 +96,7 @@ fn write_mesh(connection: &mut Connection, format: Format, output: &mut dyn Writ
     drop(line);
     if let count @ 1.. = writer.approximated_consumers {
         complain(format_args!(
-            "{count} details of streams are lost: the inactive times of consumers, which --for redis and --for valkey keep, or \
+            "{count} details of streams are lost: the inactive times of stream consumers, which --for redis and --for valkey keep, or \
              released entries and idempotent producers, which only --for redis keeps"
         ));
     }
