@@ -121,6 +121,8 @@ struct Inspection {
     legacy_no_match: Option<&'static str>,
     /// None for the error that names the expected type.
     legacy_wrong_type: Option<&'static str>,
+    /// Whether a short reply takes reading the whole match, so that only the budget of the search bounds the work.
+    scans: bool,
 }
 
 impl Inspection {
@@ -131,6 +133,7 @@ impl Inspection {
             legacy_no_key: None,
             legacy_no_match: Some(NO_PATH),
             legacy_wrong_type: None,
+            scans: false,
         }
     }
 
@@ -144,7 +147,8 @@ impl Inspection {
         let Some(document) = document else {
             return error_or_null(if path.is_legacy { self.legacy_no_key } else { self.no_key }, reply);
         };
-        let matches = Search::new(&document).find(path)?;
+        let mut search = Search::new(&document);
+        let matches = search.find(path)?;
         let expected = |node: Node<'_>| self.kind.filter(|kind| *kind != node.kind());
         if path.is_legacy {
             let Some(&first) = matches.first() else { return error_or_null(self.legacy_no_match, reply) };
@@ -152,6 +156,11 @@ impl Inspection {
                 Some(kind) => Err(self.legacy_wrong_type.map_or_else(|| wrong_type(kind), CommandError::other)),
                 None => describe(&document, first, reply),
             };
+        }
+        if self.scans {
+            for node in matches.iter().skip(1).filter(|node| expected(**node).is_none()) {
+                search.spend(document.bytes_of(*node) / 2)?;
+            }
         }
         reply.array(matches.len());
         for node in matches {
@@ -177,9 +186,14 @@ const ARRLEN: Inspection = Inspection { legacy_wrong_type: Some(NO_ARRAY), ..Ins
 const OBJLEN: Inspection =
     Inspection { no_key: Some(NO_OBJECT), legacy_no_match: None, ..Inspection::of(Some(Type::Object)) };
 const OBJKEYS: Inspection = Inspection { no_key: Some(NO_KEY), legacy_wrong_type: Some(NO_OBJECT), ..OBJLEN };
-const ARRINDEX: Inspection =
-    Inspection { no_key: Some(NO_PATH), legacy_no_key: Some(NO_PATH), ..Inspection::of(Some(Type::Array)) };
+const ARRINDEX: Inspection = Inspection {
+    no_key: Some(NO_PATH),
+    legacy_no_key: Some(NO_PATH),
+    scans: true,
+    ..Inspection::of(Some(Type::Array))
+};
 const ANY: Inspection = Inspection { no_key: None, ..Inspection::of(None) };
+const MEMORY: Inspection = Inspection { scans: true, ..ANY };
 
 fn error_or_null(error: Option<&'static str>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     match error {
@@ -275,7 +289,7 @@ fn memory(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
     match read(txn, args[2])? {
         None if path.is_legacy => reply.count(0),
         None => reply.array(0),
-        document => ANY.run(document, &path, reply, |document, node, reply| {
+        document => MEMORY.run(document, &path, reply, |document, node, reply| {
             reply.count(document.bytes_of(node));
             Ok(())
         })?,

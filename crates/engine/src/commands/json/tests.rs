@@ -210,6 +210,62 @@ fn a_path_beyond_the_limits_is_refused() {
     }
 }
 
+#[test]
+fn work_that_is_repeated_for_each_match_counts_against_the_budget() {
+    let list = |item: &str, count: usize| format!("[{}]", vec![item; count].join(","));
+    let (long, repeated) = (format!("[{}]", list("null", 20_000)), list("0", 1000));
+    let nulls: Vec<String> = (0..2000).map(|number| format!(r#""{number}":null"#)).collect();
+    for (document, line) in [
+        (long.clone(), format!("JSON.ARRINDEX k ${repeated} 1")),
+        (long, format!("JSON.DEBUG MEMORY k ${repeated}")),
+        (list("{}", 2000), format!("JSON.MERGE k $[*] {{{}}}", nulls.join(","))),
+        (format!(r#"[["{}"]]"#, "a".repeat(1900)), format!("JSON.GET k ${repeated}{}.none", list("-1", 1000))),
+    ] {
+        let mut server = Server::new(960);
+        assert_eq!(server.run(&format!("JSON.SET k $ {document}")), "OK");
+        assert!(server.run(&line).contains("too many times"), "{line:.40}");
+    }
+}
+
+#[test]
+fn a_write_with_too_many_deep_or_long_named_matches_is_refused() {
+    let items = format!("[{}1]", "1,".repeat(5000));
+    let deep = format!("{}{items}{}", "[".repeat(120), "]".repeat(120));
+    for document in [deep, format!(r#"{{"{}":{items}}}"#, "n".repeat(10_000))] {
+        let mut server = Server::new(960);
+        assert_eq!(server.run(&format!("JSON.SET k $ {document}")), "OK");
+        assert!(server.run("JSON.NUMINCRBY k $..* 1").contains("too many values"));
+    }
+}
+
+#[test]
+fn a_costly_regular_expression_is_refused_before_it_runs() {
+    let mut server = Server::new(960);
+    server.run(&format!(r#"JSON.SET k $ ["{}"]"#, "ab".repeat(50_000)));
+    for (pattern, why) in [
+        ("[ab]*a[ab]{5000}[cd]".to_owned(), "too many times"),
+        (format!("(?i){}", r"\p{Any}".repeat(100)), "too many times"),
+        ("(a)".repeat(1000), "too large"),
+        ("(?x)(a{200})␣{2␣0␣0}".to_owned(), "too large"),
+    ] {
+        let reply = server.run(&format!("JSON.GET k $[?(@=~'{pattern}')]"));
+        assert!(reply.contains(why), "{pattern:.40}: {reply:.100}");
+    }
+}
+
+#[test]
+fn everyday_regular_expressions_fit_the_limits() {
+    let mut server = Server::new(960);
+    server.run(r#"JSON.SET k $ ["ada_1815","Ada@example.org","10.0.0.1"]"#);
+    for (pattern, expected) in [
+        (r"^\w{3,30}$", r#"["ada_1815"]"#),
+        (r"(?i)^[a-z0-9._]+@[a-z.]+\.[a-z]{2,}$", r#"["Ada@example.org"]"#),
+        (r"^(\d{1,3}\.){3}\d{1,3}$", r#"["10.0.0.1"]"#),
+    ] {
+        assert_eq!(server.run(&format!("JSON.GET k $[?(@=~'{pattern}')]")), expected);
+    }
+}
+
 fn decoded(version: u16, write: impl FnOnce(&mut Encoder)) -> Result<Value, DecodeError> {
     let mut encoder = Encoder::default();
     encoder.module(ModuleId::new(b"ReJSON-RL", version), write);

@@ -71,6 +71,10 @@ impl<'a> Assignment<'a> {
             (true, _) => return self.add(draft),
             (false, _) => {}
         }
+        // The limit on the document's size does not bound a patch, which may add nothing.
+        if self.merges && value.kind() == Type::Object {
+            Search::new(draft.document()).spend((locations.len() - 1).saturating_mul(value.bytes.len() / 2))?;
+        }
         for location in &locations {
             check_nesting(&self.value, location.len())?;
             draft.update(location, |draft, old| {

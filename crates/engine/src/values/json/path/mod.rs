@@ -4,6 +4,7 @@
 //! `$`, but a command replies for one of them instead of all.
 
 mod parse;
+mod pattern;
 mod search;
 
 use std::borrow::Cow;

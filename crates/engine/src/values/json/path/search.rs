@@ -4,8 +4,7 @@
 
 use std::cmp::Ordering;
 
-use regex::bytes::{Regex, RegexBuilder};
-
+use super::pattern::Pattern;
 use super::{Filter, Operator, Path, Segment, Selector, Term};
 use crate::commands::CommandError;
 use crate::values::json::{Document, Node, Step, Type};
@@ -15,9 +14,14 @@ const BASE_STEPS: usize = 4_000_000;
 const STEPS_PER_BYTE: usize = 8;
 const BASE_MATCHES: usize = 100_000;
 
-/// The size of a compiled regular expression, the steps that compiling one counts as, and how many are kept.
-const MAX_PATTERN_BYTES: usize = 1 << 20;
-const PATTERN_STEPS: usize = 10_000;
+/// Finding a member or an item skips over those before it, or reads records.
+const SKIPPED_BYTES_PER_STEP: usize = 128;
+const LINK_STEPS: usize = 8;
+
+/// The most levels in all locations of a write, which rewrites each level for each match. A long name counts as several.
+const MAX_LEVELS: usize = 500_000;
+const NAME_BYTES_PER_LEVEL: usize = 64;
+
 const KEPT_PATTERNS: usize = 32;
 
 /// The steps from the root to a value.
@@ -38,6 +42,15 @@ enum Trail<'t> {
 }
 
 impl Trail<'_> {
+    /// The cost of the location, which has a copy of each name.
+    fn levels(&self) -> usize {
+        match *self {
+            Self::Root => 0,
+            Self::Member(parent, name) => parent.levels() + 1 + name.len() / NAME_BYTES_PER_LEVEL,
+            Self::Item(parent, _) => parent.levels() + 1,
+        }
+    }
+
     fn to_location(&self) -> Location {
         let (parent, step) = match *self {
             Self::Root => return Vec::new(),
@@ -58,8 +71,7 @@ pub struct Search<'d> {
     document: &'d Document<'d>,
     steps_left: usize,
     matches_left: usize,
-    /// An invalid pattern has no expression, and matches nothing.
-    patterns: Vec<(Vec<u8>, Option<Regex>)>,
+    patterns: Vec<(Vec<u8>, Pattern)>,
 }
 
 impl<'d> Search<'d> {
@@ -72,7 +84,7 @@ impl<'d> Search<'d> {
 
     /// The matches of a path.
     pub fn find(&mut self, path: &Path<'_>) -> Result<Vec<Node<'d>>, CommandError> {
-        self.collect(&path.segments, |node, _| node)
+        self.collect(&path.segments, |node, _| Ok(node))
     }
 
     /// For each match, its location if `is_wanted` holds for it.
@@ -81,7 +93,19 @@ impl<'d> Search<'d> {
         path: &Path<'_>,
         is_wanted: impl Fn(Node<'d>) -> bool,
     ) -> Result<Vec<Option<Location>>, CommandError> {
-        self.collect(&path.segments, |node, trail| is_wanted(node).then(|| trail.to_location()))
+        let mut levels = 0;
+        self.collect(&path.segments, |node, trail| {
+            if !is_wanted(node) {
+                return Ok(None);
+            }
+            levels += trail.levels();
+            if levels > MAX_LEVELS {
+                return Err(CommandError::other(
+                    "ERR the path matches too many values for one write; change them in parts",
+                ));
+            }
+            Ok(Some(trail.to_location()))
+        })
     }
 
     /// Where a path without a match adds a member. None if the object for it is missing.
@@ -96,18 +120,18 @@ impl<'d> Search<'d> {
             return Err(CommandError::other("ERR index out of bounds"));
         };
         let mut objects =
-            self.collect(parent, |node, trail| (node.kind() == Type::Object).then(|| trail.to_location()))?;
+            self.collect(parent, |node, trail| Ok((node.kind() == Type::Object).then(|| trail.to_location())))?;
         Ok(objects.pop().flatten().map(|object| Addition { object, name: name.to_vec() }))
     }
 
     fn collect<T>(
         &mut self,
         segments: &[Segment<'_>],
-        convert: impl Fn(Node<'d>, &Trail<'_>) -> T,
+        mut convert: impl FnMut(Node<'d>, &Trail<'_>) -> Result<T, CommandError>,
     ) -> Result<Vec<T>, CommandError> {
         let (mut matches, limit, document) = (Vec::new(), self.matches_left, self.document);
         self.walk(segments, document.root(), &Trail::Root, &mut |node, trail| {
-            matches.push(convert(node, trail));
+            matches.push(convert(node, trail)?);
             if matches.len() > limit { Err(too_costly()) } else { Ok(()) }
         })?;
         self.matches_left -= matches.len();
@@ -136,7 +160,7 @@ impl<'d> Search<'d> {
         visit: &mut Visit<'_, 'd>,
     ) -> Result<(), CommandError> {
         let document = self.document;
-        self.spend(1)?;
+        self.spend(1 + lookup_steps(selector, node))?;
         match selector {
             Selector::Name(name) => {
                 if let Some(value) = document.member(node, name) {
@@ -252,7 +276,8 @@ impl<'d> Search<'d> {
     fn compare(&mut self, left: Node<'_>, operator: Operator, right: Node<'_>) -> Result<bool, CommandError> {
         let document = self.document;
         if left.kind() == right.kind() {
-            self.spend((document.bytes_of(left) + document.bytes_of(right)) / 16)?;
+            let bytes_per_step = if matches!(left.kind(), Type::Array | Type::Object) { 2 } else { 16 };
+            self.spend((document.bytes_of(left) + document.bytes_of(right)) / bytes_per_step)?;
         }
         let order = match (left.kind(), right.kind(), left.number().zip(right.number())) {
             (Type::String, Type::String, _) if matches!(operator, Operator::Matches) => {
@@ -275,31 +300,36 @@ impl<'d> Search<'d> {
     }
 
     fn is_match(&mut self, pattern: &[u8], text: &[u8]) -> Result<bool, CommandError> {
-        self.spend(text.len())?;
         let index = match self.patterns.iter().position(|(known, _)| known == pattern) {
             Some(index) => index,
             None => {
-                self.spend(PATTERN_STEPS + 100 * pattern.len())?;
+                let compiled = Pattern::compile(pattern, |steps| self.spend(steps))?;
                 self.patterns.truncate(KEPT_PATTERNS - 1);
-                self.patterns.push((pattern.to_vec(), compile(pattern)?));
+                self.patterns.push((pattern.to_vec(), compiled));
                 self.patterns.len() - 1
             }
         };
-        Ok(self.patterns[index].1.as_ref().is_some_and(|regex| regex.is_match(text)))
+        let steps = self.patterns[index].1.steps_for(text);
+        self.spend(steps)?;
+        Ok(self.patterns[index].1.is_match(text))
     }
 
+    /// Also for the work that a command repeats for each match.
     #[inline]
-    fn spend(&mut self, steps: usize) -> Result<(), CommandError> {
+    pub fn spend(&mut self, steps: usize) -> Result<(), CommandError> {
         self.steps_left = self.steps_left.checked_sub(steps).ok_or_else(too_costly)?;
         Ok(())
     }
 }
 
-fn compile(pattern: &[u8]) -> Result<Option<Regex>, CommandError> {
-    match RegexBuilder::new(&String::from_utf8_lossy(pattern)).size_limit(MAX_PATTERN_BYTES).build() {
-        Err(regex::Error::CompiledTooBig(_)) => Err(CommandError::other("ERR the regular expression is too large")),
-        compiled => Ok(compiled.ok()),
-    }
+#[inline]
+fn lookup_steps(selector: &Selector<'_>, node: Node<'_>) -> usize {
+    let name_bytes = match selector {
+        Selector::Name(name) if node.kind() == Type::Object => name.len(),
+        Selector::Index(_) | Selector::Slice { .. } if node.kind() == Type::Array => 0,
+        _ => return 0,
+    };
+    node.link().map_or(0, |_| LINK_STEPS) + (node.bytes.len() + name_bytes) / SKIPPED_BYTES_PER_STEP
 }
 
 #[cold]
