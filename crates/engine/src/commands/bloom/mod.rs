@@ -12,7 +12,7 @@ use self::options::Creation;
 use super::{Args, CommandError, DataCommand, DataWork, Editor, Flags, Handler, KeyPlaces, ReplyWriter, Txn};
 use crate::keyspace::{Collection, Kind};
 use crate::rdb::DecodeError;
-use crate::values::bloom::{Filter, Header, LATER_HEADER, MAX_BYTES, MAX_LAYERS, Refusal};
+use crate::values::bloom::{Filter, Header, LATER_HEADER, MAX_BYTES, MAX_LAYERS, MAX_PROBES, Refusal};
 
 /// The most bytes in a reply of `BF.SCANDUMP`, so that neither it nor its `BF.LOADCHUNK` holds up other clients.
 const MAX_CHUNK_BYTES: usize = 1 << 20;
@@ -35,6 +35,16 @@ fn too_large(start: &str) -> CommandError {
     CommandError::other(format!(
         "{start}: a filter has at most {mib} MiB in {MAX_LAYERS} layers, and an error rate above 0"
     ))
+}
+
+/// Refuses a command whose remaining items would hold up the worker.
+fn limit_probes(filter: &Filter<'_>, remaining: usize) -> Result<(), CommandError> {
+    if filter.can_probe(remaining) {
+        return Ok(());
+    }
+    Err(CommandError::other(format!(
+        "ERR too many items for this filter: a command tests and sets at most {MAX_PROBES} bits; send fewer items at once"
+    )))
 }
 
 fn open(collection: Collection<'_>) -> Result<Filter<'_>, CommandError> {
@@ -80,6 +90,7 @@ fn add_items(
     };
     let mut results = Vec::with_capacity(items.len());
     for item in items {
+        limit_probes(&filter, items.len() - results.len())?;
         match filter.add(item) {
             Ok(is_new) => results.push(is_new),
             Err(Refusal::Full) => break,
@@ -133,7 +144,11 @@ fn insert(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
 /// Replies for each item whether the filter may contain it. As in Redis, a key of another type contains nothing.
 fn check_items(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let filter = txn.read(args[1], Kind::Bloom).ok().flatten().map(open).transpose()?;
-    for item in &args[2..] {
+    let items = &args[2..];
+    for (index, item) in items.iter().enumerate() {
+        if let Some(filter) = &filter {
+            limit_probes(filter, items.len() - index)?;
+        }
         reply.reply(Reply::Boolean(filter.as_ref().is_some_and(|filter| filter.contains(item))));
     }
     Ok(())

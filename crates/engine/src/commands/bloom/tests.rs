@@ -8,6 +8,7 @@ use keyval_types::Now;
 use crate::commands::{Executed, execute};
 use crate::keyspace::Keyspace;
 use crate::resp::{self, Protocol};
+use crate::values::bloom::{Header, MAX_PROBES};
 
 /// A filter of 103 MB, with eight hashes.
 const RESERVE_LARGE: &str = "BF.RESERVE k 0.01 75000000";
@@ -197,6 +198,22 @@ fn a_filter_beyond_the_size_limit_is_refused_without_a_change() {
         let Executed { reply, changes } = commit(keyspace, line, None);
         assert!(matches!(&reply, Reply::Error(why) if why.starts_with(start) && why.contains("512 MiB")), "{line:.40}");
         assert!(changes.is_empty());
+    }
+}
+
+#[test]
+fn a_command_that_would_probe_too_many_bits_is_refused_without_a_change() {
+    let keyspace = &mut Keyspace::new();
+    run(keyspace, "BF.RESERVE k 1e-200 1 EXPANSION 1");
+    count_true(keyspace, "BF.MADD k", "item", 100);
+    let hashes = Header::decode(&scan(keyspace, 0).1).unwrap().layers.last().unwrap().hashes as usize;
+    // The smaller count exceeds the limit only with the bits of the earlier layers.
+    for count in [MAX_PROBES / hashes + 1, MAX_PROBES / hashes] {
+        for command in ["BF.MADD k", "BF.INSERT k ITEMS", "BF.MEXISTS k"] {
+            let Executed { reply, changes } = commit(keyspace, &format!("{command}{}", " item:99".repeat(count)), None);
+            assert!(matches!(&reply, Reply::Error(why) if why.starts_with("ERR too many items")), "{command} {count}");
+            assert!(changes.is_empty());
+        }
     }
 }
 

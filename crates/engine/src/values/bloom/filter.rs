@@ -1,5 +1,6 @@
 //! Reads and changes a filter in its collection.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -11,6 +12,9 @@ use crate::keyspace::Collection;
 
 /// Adding an item replicates one block for each hash. Smaller blocks would spend more memory on their records.
 pub(super) const BLOCK_BYTES: usize = 256;
+
+/// The most bits that one command tests and sets. Each takes a lookup, and one item can have thousands.
+pub(crate) const MAX_PROBES: usize = 1 << 23;
 
 pub(super) const HEADER_SUBKEY: [u8; 4] = [0; 4];
 
@@ -24,6 +28,8 @@ pub(crate) struct Filter<'a> {
     stored: Option<Collection<'a>>,
     stored_layers: usize,
     changed: Blocks,
+    /// The number of bits tested and set so far.
+    probes: Cell<usize>,
 }
 
 /// What a command has changed in a filter.
@@ -39,18 +45,24 @@ pub(crate) struct Changes {
 impl<'a> Filter<'a> {
     /// A filter that is not stored yet, and has no bit set.
     pub fn new(header: Header) -> Self {
-        Self { header, stored: None, stored_layers: 0, changed: Blocks::new() }
+        Self { header, stored: None, stored_layers: 0, changed: Blocks::new(), probes: Cell::new(0) }
     }
 
     /// The filter in a collection. None if its records are damaged.
     pub fn of(collection: Collection<'a>) -> Option<Self> {
         let mut header = Header::decode(collection.get(&HEADER_SUBKEY)?.value.slice()).ok()?;
         header.last().items = u64::from_be_bytes(collection.meta().try_into().ok()?).min(MAX_ITEMS);
-        Some(Self { stored: Some(collection), stored_layers: header.layers.len(), header, changed: Blocks::new() })
+        Some(Self { stored: Some(collection), stored_layers: header.layers.len(), ..Self::new(header) })
     }
 
     pub fn header(&self) -> &Header {
         &self.header
+    }
+
+    /// Whether this many more items may fit within [`MAX_PROBES`], if each takes the hashes of the last layer.
+    pub fn can_probe(&self, items: usize) -> bool {
+        let hashes = self.header.layers.last().map_or(0, |layer| layer.hashes as usize);
+        self.probes.get().saturating_add(items.saturating_mul(hashes)) <= MAX_PROBES
     }
 
     /// Whether the item may have been added.
@@ -60,6 +72,7 @@ impl<'a> Filter<'a> {
 
     fn has(&self, hashes: Hashes) -> bool {
         let is_set = |(offset, mask): (usize, u8)| {
+            self.probes.set(self.probes.get() + 1);
             self.block(offset / BLOCK_BYTES).get(offset % BLOCK_BYTES).is_some_and(|byte| byte & mask != 0)
         };
         self.header.spans().any(|(layer, span)| hashes.bits(*layer, span.start).all(is_set))
@@ -77,6 +90,7 @@ impl<'a> Filter<'a> {
         }
         self.header.last().items += 1;
         let last = *self.header.last();
+        *self.probes.get_mut() += last.hashes as usize;
         for (offset, mask) in hashes.bits(last, self.header.bytes() - last.bytes as usize) {
             self.block_mut(offset / BLOCK_BYTES)[offset % BLOCK_BYTES] |= mask;
         }

@@ -23,7 +23,7 @@ mod shape;
 mod tests;
 
 pub use data_type::BloomType;
-pub(crate) use filter::Filter;
+pub(crate) use filter::{Filter, MAX_PROBES};
 pub(crate) use header::{Header, MAX_BYTES, MAX_LAYERS, Refusal, ValkeyParameters};
 pub use items::{BloomItem, Chunk};
 pub(crate) use shape::LATER_HEADER;
