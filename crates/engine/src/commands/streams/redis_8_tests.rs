@@ -72,6 +72,21 @@ fn a_destroyed_group_leaves_no_element_behind() {
 }
 
 #[test]
+fn a_deleted_entry_stays_pending_but_leaves_the_time_index() {
+    let mut server = Server::with_entries(4);
+    for line in ["XGROUP CREATE s g 0", "XREADGROUP GROUP g a STREAMS s >", "XDEL s 1"] {
+        server.run(line);
+    }
+    // The group, the consumer, and two for each pending entry.
+    let others = 2 + 2 * 4;
+    for (line, entries) in [("XREADGROUP GROUP g a CLAIM 9 STREAMS s >", 3), ("XDEL s 4", 2), ("XTRIM s MAXLEN 1", 1)] {
+        server.run(line);
+        assert_eq!(server.elements(), others + 2 * entries, "{line}");
+    }
+    assert_eq!(server.run("XREADGROUP GROUP g a CLAIM 0 STREAMS s >"), "s 3-0 f v 0 1");
+}
+
+#[test]
 fn small_writes_to_an_indexed_stream_change_few_elements() {
     let mut server = Server::with_entries(2000);
     server.run("XGROUP CREATE s g 0");

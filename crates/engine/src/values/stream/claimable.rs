@@ -2,6 +2,8 @@
 //!
 //! The time index costs an element for each pending entry, so a stream gets it only with its first `CLAIM`.
 
+use std::ops::RangeInclusive;
+
 use super::encoding::prefix;
 use super::{Meta, Pending, Stream, StreamId, StreamMut};
 
@@ -55,22 +57,28 @@ impl StreamMut<'_, '_> {
     /// The first `count` pending entries that have been idle for `min_idle_ms` and are still in the stream.
     pub fn claimable(&mut self, group: &[u8], min_idle_ms: u64, count: usize) -> Vec<Delivery> {
         let wall_ms = self.0.wall_ms();
-        let (stream, mut found, mut deleted) = (self.view(), Vec::new(), Vec::new());
-        for pending in stream.longest_idle_first(group) {
-            let idle_ms = pending.idle_ms(wall_ms);
-            if idle_ms < min_idle_ms || found.len() == count {
-                break;
-            }
-            match stream.entry(pending.id) {
-                Some(_) => found.push(Delivery { id: pending.id, idle_ms, deliveries: pending.deliveries }),
-                None => deleted.extend(pending.time_key(group)),
-            }
+        let delivery = |pending: Pending<'_>| Delivery {
+            id: pending.id,
+            idle_ms: pending.idle_ms(wall_ms),
+            deliveries: pending.deliveries,
+        };
+        let deliveries = self.view().claim_order(group).map(delivery);
+        deliveries.take_while(|delivery| delivery.idle_ms >= min_idle_ms).take(count).collect()
+    }
+
+    /// Takes deleted entries out of the time index. They stay pending, and the head would otherwise skip them all after each write
+    /// while a client is blocked with `CLAIM`.
+    pub(super) fn unindex(&mut self, ids: RangeInclusive<StreamId>) {
+        if !self.meta().has_time_index {
+            return;
         }
-        // A deleted entry stays pending, but later reads need not skip it again.
-        for subkey in deleted {
+        let (stream, mut subkeys) = (self.view(), Vec::new());
+        for (group, _) in stream.groups() {
+            subkeys.extend(stream.pending(group, ids.clone()).filter_map(|pending| pending.time_key(group)));
+        }
+        for subkey in subkeys {
             self.0.remove(&subkey);
         }
-        found
     }
 
     /// Indexes the pending entries of all groups by their delivery times, unless they are already.
@@ -81,7 +89,7 @@ impl StreamMut<'_, '_> {
         }
         let (stream, mut subkeys) = (self.view(), Vec::new());
         for (group, _) in stream.groups() {
-            let pending = stream.pending(group, StreamId::ALL);
+            let pending = stream.pending(group, StreamId::ALL).filter(|pending| stream.entry(pending.id).is_some());
             subkeys.extend(pending.filter_map(|pending| pending.time_key(group)).map(|subkey| subkey.to_vec()));
         }
         for subkey in subkeys {

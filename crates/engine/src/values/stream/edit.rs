@@ -107,6 +107,9 @@ impl<'t, 'a> StreamMut<'t, 'a> {
     pub fn delete(&mut self, id: StreamId) -> bool {
         let meta = self.meta();
         let existed = self.0.remove(&entry_key(id));
+        if existed {
+            self.unindex(id..=id);
+        }
         if existed && id > meta.max_deleted_id {
             self.set_meta(Meta { max_deleted_id: id, ..meta });
         }
@@ -142,6 +145,12 @@ impl<'t, 'a> StreamMut<'t, 'a> {
         if trim.references == References::Delete {
             self.remove_references_to(start..start + count);
             // The pending entries precede the entries, whose ranks have therefore changed.
+            start = self.view().ranks(&prefix::entries()).start;
+        } else if count > 0 && self.meta().has_time_index {
+            let ids = self.view().ids_at(start..start + count);
+            if let Some(ids) = ids {
+                self.unindex(ids);
+            }
             start = self.view().ranks(&prefix::entries()).start;
         }
         self.0.remove_range(start..start + count);

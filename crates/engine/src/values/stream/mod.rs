@@ -27,7 +27,7 @@
 //! Invariants:
 //!
 //! - Each pending entry has exactly one element among the released or in the owner index, under a consumer that exists.
-//! - If there is a time index, it has every pending entry that has a consumer and is still in the stream.
+//! - If there is a time index, it has exactly the pending entries that have a consumer and are still in the stream.
 //! - Each IID has exactly one element in its producer's history.
 //! - No count is stored. Each is the distance between two ranks, which takes O(log n).
 //!

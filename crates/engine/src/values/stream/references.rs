@@ -22,6 +22,12 @@ impl Stream<'_> {
         self.groups().any(|(name, group)| group.last_id < id || self.pending_entry(name, id).is_some())
     }
 
+    /// The IDs from the first to the last entry with these ranks.
+    pub(super) fn ids_at(self, ranks: Range<usize>) -> Option<RangeInclusive<StreamId>> {
+        let id_at = |rank: usize| self.entry_at(rank).map(|entry| entry.id);
+        Some(ranks.clone().next().and_then(id_at)?..=ranks.clone().next_back().and_then(id_at)?)
+    }
+
     /// The oldest entries up to `last` that no group refers to. It visits those in between too.
     fn unreferenced(self, last: StreamId, count: usize) -> Vec<StreamId> {
         let ids = StreamId::MIN..=self.groups().map(|(_, group)| group.last_id).fold(last, StreamId::min);
@@ -45,11 +51,9 @@ impl StreamMut<'_, '_> {
 
     /// Removes the entries with these ranks from the pending entries of every group.
     pub(super) fn remove_references_to(&mut self, ranks: Range<usize>) {
-        let stream = self.view();
-        let id_at = |rank: usize| stream.entry_at(rank).map(|entry| entry.id);
-        let ends = ranks.clone().next().and_then(id_at).zip(ranks.clone().next_back().and_then(id_at));
-        if let Some((first, last)) = ends {
-            self.remove_pending_where(first..=last, |stream, id| stream.entry(id).is_some());
+        let ids = self.view().ids_at(ranks);
+        if let Some(ids) = ids {
+            self.remove_pending_where(ids, |stream, id| stream.entry(id).is_some());
         }
     }
 
