@@ -112,6 +112,10 @@ impl Release {
         let (mut ids, mut is_forced, mut index) = (None, false, 4);
         while index < args.len() {
             if has_option(args, index, "IDS") {
+                // Redis reads this count as a 32-bit number, unlike that of `XACKDEL` and `XDELEX`.
+                if args.integer(index + 1).is_ok_and(|count| count > i64::from(i32::MAX)) {
+                    return Err(CommandError::other(errors[0]));
+                }
                 let given = counted_ids(args, index, errors)?;
                 (ids, index) = (Some(given), index + 2 + given.len());
             } else if has_option(args, index, "RETRYCOUNT") {
