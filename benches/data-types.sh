@@ -8,7 +8,7 @@ set -euo pipefail
 
 rounds=${ROUNDS:-5}
 requests=${REQUESTS:-300000}
-port=${PORT:-36230}
+port=${PORT:-26230}
 # shellcheck source=benches/servers.sh
 . "$(dirname "$0")/servers.sh"
 launcher=(taskset -c 1)

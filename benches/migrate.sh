@@ -11,7 +11,7 @@ shopt -s inherit_errexit
 
 duration=${DURATION:-30}
 keys=${KEYS:-100000}
-port=${PORT:-36530}
+port=${PORT:-26530}
 source_port=$((port + 5))
 # shellcheck source=benches/servers.sh
 . "$(dirname "$0")/servers.sh"

@@ -14,7 +14,7 @@ shopt -s inherit_errexit
 root=$(realpath "$(dirname "$0")/..")
 rounds=${ROUNDS:-5}
 jobs=${JOBS:-10000}
-port=${PORT:-36330}
+port=${PORT:-26330}
 valkey_port=$((port + 5))
 # shellcheck source=benches/servers.sh
 . "$root/benches/servers.sh"

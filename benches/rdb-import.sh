@@ -10,7 +10,7 @@ shopt -s inherit_errexit
 
 rounds=${ROUNDS:-3}
 database=${DB:-0}
-port=${PORT:-36430}
+port=${PORT:-26430}
 # shellcheck source=benches/servers.sh
 . "$(dirname "$0")/servers.sh"
 # Unlike the other files in the folder, hidden ones outlast stop_all.
