@@ -22,6 +22,8 @@ ONLY ?=
 IMAGE ?= keyval
 ACTIONLINT ?= actionlint
 BUILD_FLAGS ?=
+# If set, `make package` and `make image` use profile-guided optimisation, as releases do.
+PGO ?=
 
 # Tests keep their data directories in memory if 4 GiB are free there: a busy disk delays Raft writes and causes elections.
 TEST_TMPDIR ?= $(shell [ "$$(df --output=avail -BG /dev/shm 2>/dev/null | tr -dc 0-9)" -ge 4 ] 2>/dev/null && echo /dev/shm || echo "$${TMPDIR:-/tmp}")
@@ -83,11 +85,11 @@ fix: ## Format, and apply the fixes that the linter suggests
 build: ## Build the release binary
 	$(CARGO) build --release --locked $(BUILD_FLAGS)
 
-package: $(if $(KEYVAL_BINARY),,build) ## Build a tarball and a .deb in target/package, from the release binary or KEYVAL_BINARY
-	KEYVAL_BINARY=$(or $(KEYVAL_BINARY),$(TARGET)/release/keyval) packaging/build.sh $(TARGET)/package
+package: $(if $(KEYVAL_BINARY),,$(if $(PGO),dist,build)) ## Build a tarball and a .deb in target/package, from the release binary, that of PGO=1, or KEYVAL_BINARY
+	KEYVAL_BINARY=$(or $(KEYVAL_BINARY),$(if $(PGO),$(DIST),$(TARGET))/release/keyval) packaging/build.sh $(TARGET)/package
 
-image: ## Build the container image: make image IMAGE=registry.example/keyval:VERSION
-	docker build -f docker/Dockerfile -t $(IMAGE) .
+image: ## Build the container image: make image PGO=1 IMAGE=registry.example/keyval:VERSION
+	docker build -f docker/Dockerfile --build-arg PGO=$(PGO) -t $(IMAGE) .
 
 dist: ## Build target/dist/release/keyval with profile-guided optimisation (two release builds and a minute of training)
 	CARGO=$(CARGO) packaging/pgo.sh $(DIST)

@@ -32,12 +32,16 @@ RUN find benches crates src -type f ! -name Cargo.toml ! -name lib.rs ! -path '*
  && echo 'fn main() {}' > src/main.rs
 
 FROM rust:1.95-bookworm AS build
+# If set, the build uses profile-guided optimisation, as releases do. It then compiles everything twice, and caches no dependencies.
+ARG PGO=
 WORKDIR /src
 COPY --from=skeleton /src ./
-RUN cargo build --release --locked
+RUN if [ -n "$PGO" ]; then rustup component add llvm-tools; else cargo build --release --locked; fi
+COPY packaging/pgo.sh packaging/
 COPY --from=sources /src ./
 RUN find crates src -name '*.rs' -exec touch {} + \
- && cargo build --release --locked && strip -o /keyval target/release/keyval
+ && if [ -n "$PGO" ]; then packaging/pgo.sh target; else cargo build --release --locked; fi \
+ && strip -o /keyval target/release/keyval
 
 FROM bare
 # Whom to trust, for backups in object stores and encrypted databases.

@@ -28,11 +28,12 @@ jobs:
     runs-on: ubuntu-24.04
     # The packages must run with Debian 12's C library.
     container: rust:1.95-bookworm
-    timeout-minutes: 60
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
-      - run: make package
+      - run: rustup component add llvm-tools
+      - run: make package PGO=1
       - uses: actions/upload-artifact@v4
         with:
           name: packages
@@ -41,7 +42,7 @@ jobs:
   image:
     needs: test
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     permissions:
       contents: read
       packages: write
@@ -52,7 +53,7 @@ jobs:
           TOKEN: ${{ github.token }}
         run: |
           image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
-          make image IMAGE="$image"
+          make image PGO=1 IMAGE="$image"
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           docker push "$image"
 
