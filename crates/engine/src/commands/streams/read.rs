@@ -125,7 +125,7 @@ impl<'a> Request<'a> {
         let Some(mut stream) = StreamMut::existing(txn, key)? else { return Ok(None) };
         if reader.min_idle_ms.is_some() {
             // A read of the history does this too, because that is all that a coordinator sends for a client that blocks.
-            stream.build_time_index();
+            stream.extend_time_index(self.count);
         }
         let (batch, has_claimed) = match (after.next(), reader.min_idle_ms) {
             (Some(start), _) => (Some(reader.redeliver(&mut stream, start, self.count, wall_ms)), false),

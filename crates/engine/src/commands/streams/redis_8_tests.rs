@@ -5,6 +5,7 @@ use keyval_messages::client::Reply;
 use keyval_types::{FeatureLevel, Now};
 
 use super::tests::Server;
+use crate::commands::blocking::Condition;
 use crate::commands::execute_with;
 use crate::rdb::{self, Format};
 use crate::values::stream::automatic_iid;
@@ -102,6 +103,53 @@ fn small_writes_to_an_indexed_stream_change_few_elements() {
         let changes = server.execute(line).changes;
         assert!((1..=8).contains(&changes.len()), "{line}: {changes:?}");
     }
+}
+
+/// A stream whose entries are all pending in each of the groups, since the time 0.
+fn with_backlog(length: u64, groups: &[&str]) -> Server {
+    let mut server = Server::with_entries(length);
+    for group in groups {
+        server.run(&format!("XGROUP CREATE s {group} 0"));
+        server.execute(&format!("XREADGROUP GROUP {group} a STREAMS s >"));
+    }
+    server.wall_ms = 5000;
+    server
+}
+
+#[test]
+fn a_large_backlog_is_indexed_in_batches_and_claimed_in_order() {
+    let mut server = with_backlog(6000, &["g", "h"]);
+    let (line, unindexed) = ("XREADGROUP GROUP g b CLAIM 9000 COUNT 1 STREAMS s >", server.elements());
+    let mut claim = || server.execute(line).changes.len();
+    assert!((8192..8200).contains(&claim()));
+    assert!((256..264).contains(&claim()));
+
+    // Entries on both sides of the end of the index change before it is complete.
+    server.expect(&[
+        (5000, "XACK s g 1 5001", "2"),
+        (5000, "XDEL s 2 5002", "2"),
+        (5000, "XCLAIM s g b 0 3 5003 JUSTID", "3-0 5003-0"),
+        (5000, "XNACK s g FAIL IDS 1 5004", "1"),
+    ]);
+    server.wall_ms = 6000;
+    let mut claimed = Vec::new();
+    for _ in 0..12 {
+        let reply = server.run("XREADGROUP GROUP g b CLAIM 1 COUNT 500 STREAMS s >");
+        claimed.extend(reply.split(' ').filter_map(|word| word.strip_suffix("-0")?.parse::<u64>().ok()));
+    }
+    let expected: Vec<u64> = [5004].into_iter().chain(4..=5000).chain(5005..=6000).chain([3, 5003]).collect();
+    assert_eq!(claimed, expected);
+    // One consumer is new, and two entries and two pending entries are gone.
+    assert_eq!(server.elements(), unindexed + 1 - 2 - 2 * 2 + expected.len() + 5998);
+}
+
+#[test]
+fn an_entry_beyond_an_incomplete_index_wakes_a_blocked_client() {
+    let mut server = with_backlog(9000, &["g"]);
+    server.run("XREADGROUP GROUP g b CLAIM 9000 STREAMS s >");
+    server.run("XTRIM s MAXLEN 1");
+    assert_eq!(Condition::Claimable("g".into(), 9000).due_ms(&server.keyspace, b"s", 5000), Some(9000));
+    server.expect(&[(9000, "XREADGROUP GROUP g b CLAIM 9000 STREAMS s >", "s 9000-0 f v 9000 1")]);
 }
 
 #[test]

@@ -146,7 +146,7 @@ impl<'t, 'a> StreamMut<'t, 'a> {
             self.remove_references_to(start..start + count);
             // The pending entries precede the entries, whose ranks have therefore changed.
             start = self.view().ranks(&prefix::entries()).start;
-        } else if count > 0 && self.meta().has_time_index {
+        } else if count > 0 && self.meta().indexed_to.is_some() {
             let ids = self.view().ids_at(start..start + count);
             if let Some(ids) = ids {
                 self.unindex(ids);
@@ -207,7 +207,7 @@ impl<'t, 'a> StreamMut<'t, 'a> {
             }
             self.0.put(&index, b"");
         }
-        if self.meta().has_time_index {
+        if self.meta().is_indexed(id) {
             self.remove_from_time_index(group, id);
             if let Some(subkey) = pending.time_key(group) {
                 self.0.put(&subkey, b"");
@@ -226,7 +226,7 @@ impl<'t, 'a> StreamMut<'t, 'a> {
     }
 
     fn remove_from_time_index(&mut self, group: &[u8], id: StreamId) {
-        if !self.meta().has_time_index {
+        if !self.meta().is_indexed(id) {
             return;
         }
         let subkey = self.view().pending_entry(group, id).and_then(|pending| pending.time_key(group));

@@ -176,15 +176,18 @@ impl<'a> Decoder<'a> {
 
 impl Meta {
     pub(super) fn encode(self) -> Encoded {
-        let Self { last_id, max_deleted_id, entries_added, has_time_index, idempotency } = self;
+        let Self { last_id, max_deleted_id, entries_added, indexed_to, idempotency } = self;
         let mut encoded = Encoded::default();
         for number in [last_id.ms, last_id.seq, max_deleted_id.ms, max_deleted_id.seq, entries_added] {
             encoded.push_number(number);
         }
-        if has_time_index || idempotency != Idempotency::UNUSED {
+        if indexed_to.is_some() || idempotency != Idempotency::UNUSED {
             let Idempotency { duration_seconds, max_size, added, duplicates } = idempotency;
-            for number in [u64::from(has_time_index), duration_seconds, max_size, added, duplicates] {
+            for number in [u64::from(indexed_to.is_some()), duration_seconds, max_size, added, duplicates] {
                 encoded.push_number(number);
+            }
+            if let Some(id) = indexed_to.filter(|id| *id != StreamId::MAX) {
+                encoded = encoded.id(id);
             }
         }
         encoded
@@ -200,7 +203,8 @@ impl Meta {
             added: decoder.number(),
             duplicates: decoder.number(),
         });
-        Self { last_id, max_deleted_id, entries_added, has_time_index: flag == Some(1), idempotency }
+        let indexed_to = (flag == Some(1)).then(|| if decoder.0.is_empty() { StreamId::MAX } else { decoder.id() });
+        Self { last_id, max_deleted_id, entries_added, indexed_to, idempotency }
     }
 }
 

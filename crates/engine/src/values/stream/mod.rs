@@ -16,8 +16,8 @@
 //! | entry | `05`, key ID | field, value, field, value, ... |
 //!
 //! The metadata is the last ID, the greatest deleted ID, and the number of entries ever added. Five more numbers follow unless all
-//! have their defaults: 1 if there is a time index, and the four of [`Idempotency`]. Those, and the elements under `00`, are written
-//! only from `FeatureLevel::REDIS_8` on.
+//! have their defaults: 1 if there is a time index, and the four of [`Idempotency`]. While the time index is incomplete, the last ID
+//! that it covers follows them. Those, and the elements under `00`, are written only from `FeatureLevel::REDIS_8` on.
 //!
 //! - A number is unsigned LEB128. A time is a number of Unix milliseconds. An optional number comes last, or is left out.
 //! - An ID is two numbers. A *key ID* is two big-endian 64-bit integers, so that it sorts. A *key number* is one.
@@ -27,7 +27,7 @@
 //! Invariants:
 //!
 //! - Each pending entry has exactly one element among the released or in the owner index, under a consumer that exists.
-//! - If there is a time index, it has exactly the pending entries that have a consumer and are still in the stream.
+//! - If there is a time index, it has exactly the pending entries that it covers, that have a consumer and are still in the stream.
 //! - Each IID has exactly one element in its producer's history.
 //! - No count is stored. Each is the distance between two ranks, which takes O(log n).
 //!
@@ -78,8 +78,8 @@ pub struct Meta {
     pub max_deleted_id: StreamId,
     /// The number of entries ever added.
     pub entries_added: u64,
-    /// Whether the pending entries are also indexed by their delivery times.
-    pub has_time_index: bool,
+    /// The pending entries up to this ID are also indexed by their delivery times. [`StreamId::MAX`] once that index is complete.
+    pub indexed_to: Option<StreamId>,
     /// The settings and counters for idempotent producers.
     pub idempotency: Idempotency,
 }

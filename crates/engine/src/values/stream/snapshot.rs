@@ -133,7 +133,7 @@ impl StreamSnapshot {
     pub(super) fn store_state<'t, 'a>(&self, txn: &'t mut Txn<'a>, key: &'t [u8]) -> StreamMut<'t, 'a> {
         let Self { last_id, max_deleted_id, entries_added, idempotency, .. } = *self;
         let mut stream = StreamMut::replace(txn, key);
-        stream.set_meta(Meta { last_id, max_deleted_id, entries_added, has_time_index: false, idempotency });
+        stream.set_meta(Meta { last_id, max_deleted_id, entries_added, indexed_to: None, idempotency });
         for group in &self.groups {
             group.store(&mut stream);
         }
