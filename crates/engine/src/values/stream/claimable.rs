@@ -69,14 +69,16 @@ impl<'a> Stream<'a> {
 
     /// The pending entries within a range of IDs that are still in the stream. A run of deleted ones is skipped in O(log n).
     fn undeleted(self, group: &[u8], ids: RangeInclusive<StreamId>) -> impl Iterator<Item = Pending<'a>> {
-        let (mut list, last) = (self.pending(group, ids.clone()), *ids.end());
+        let (mut list, (mut first, last)) = (self.pending(group, ids.clone()), ids.into_inner());
         from_fn(move || {
             loop {
                 let pending = list.next()?;
                 if self.entry(pending.id).is_some() {
                     return Some(pending);
                 }
-                list = self.pending(group, self.entries(pending.id..=last).next()?.id..=last);
+                // In a damaged stream, the IDs may not ascend.
+                first = self.entries(pending.id..=last).next().map(|entry| entry.id).filter(|next| *next > first)?;
+                list = self.pending(group, first..=last);
             }
         })
     }
