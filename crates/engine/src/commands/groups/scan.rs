@@ -34,6 +34,8 @@ pub struct ScanOrder {
     early: usize,
     /// The number of the range of stop 0.
     first: u64,
+    /// The first stop that can be a group's, if the database is sharded.
+    first_group: Option<u64>,
     stops: u64,
     tags: u64,
     tag: u64,
@@ -55,7 +57,8 @@ impl ScanOrder {
         let stops = before_groups + MAX_GROUPS as u64 + EARLY;
         let tags = (UPPER_VALUES / stops).max(MIN_TAGS);
         let tag = departures.checked_sub(1).map_or(0, |earlier| 1 + earlier % (tags - 1));
-        Self { ranges, early, first: locator.map().ids().start.into(), stops, tags, tag }
+        let first_group = matches!(locator.map(), KeyMap::Sharded(_)).then(|| before_groups - 1);
+        Self { ranges, early, first: locator.map().ids().start.into(), first_group, stops, tags, tag }
     }
 
     /// The ranges in the order of their visits. A group with leaving rules occurs twice.
@@ -79,6 +82,10 @@ impl ScanOrder {
             false => (self.early, &self.ranges[self.early..], self.first + stop),
         };
         let index = ranges.partition_point(|range| u64::from(range.0) < number);
+        if skipped + index == self.ranges.len() && self.first_group.is_some_and(|first| stop >= first) {
+            // The cursor's group may be newer than this table. Visiting the last range again lets its head check the table's version.
+            return (self.ranges.len() - 1, 0);
+        }
         // If the cursor's group is gone, the scan goes on at the start of the next range.
         let is_present = ranges.get(index).is_some_and(|range| u64::from(range.0) == number);
         (skipped + index, if is_present { position } else { 0 })

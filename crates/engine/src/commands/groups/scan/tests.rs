@@ -157,6 +157,17 @@ fn a_scan_restarts_if_the_database_is_pinned_between_two_calls() {
 }
 
 #[test]
+fn a_node_that_does_not_know_the_group_of_a_cursor_does_not_end_the_scan() {
+    for event in [Event::Toggle(0), Event::TogglePin] {
+        let (behind, mut current) = (Model::new(false), Model::new(false));
+        current.apply(event);
+        let cursor = ScanOrder::new(current.locator(), 0).cursor(SHARDED, 7);
+        assert_ne!(cursor, 0, "{event:?}");
+        assert_eq!(ScanOrder::new(behind.locator(), 0).resolve(cursor), (SHARDED - 1, 0), "{event:?}");
+    }
+}
+
+#[test]
 fn without_groups_a_cursor_is_a_range_and_a_position() {
     let (sharded, cursor) = (ScanOrder::new(KeyMap::Sharded(1024).into(), 0), (1023 << CURSOR_BITS) | 7);
     assert_eq!((sharded.cursor(1023, 7), sharded.resolve(cursor)), (cursor, (1023, 7)));
