@@ -215,7 +215,9 @@ pub fn rdb_files(data: &[u8]) {
 
 fn rewrite_rdb_key(key: rdb_file::Key, value: rdb::Value) {
     let mut file = Vec::new();
-    let format = if value.clone().fit(Format::Valkey).is_ok() { Format::Valkey } else { Format::Redis };
+    // Fitting drops the parts of a stream that only Redis has.
+    let mut fitted = value.clone();
+    let format = if fitted.fit(Format::Valkey).is_ok() && fitted == value { Format::Valkey } else { Format::Redis };
     let mut writer = rdb_file::Writer::new(&mut file, format).expect("written to memory");
     writer.key(&key, value.clone()).expect("one of the two formats holds every value");
     writer.finish().expect("written to memory");
