@@ -55,6 +55,19 @@ pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), Cod
     Ok((decode(&bytes[..validator.offset])?, validator.offset))
 }
 
+/// Decodes only the first field of an encoded struct, so that the size of the others costs nothing.
+///
+/// # Errors
+/// If the bytes do not begin like a struct of fewer than 24 fields whose first is a `T`.
+#[doc(hidden)]
+pub fn decode_first_field<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+    match bytes {
+        // A map whose first key is the position 0.
+        [0xa1..=0xb7, 0, fields @ ..] => Ok(decode_first(fields)?.0),
+        _ => Err(CodecError("not a struct".into())),
+    }
+}
+
 /// Checks without allocating that the bytes are exactly one complete item, nested at most `max_depth` deep, in the forms that
 /// [`encode`] writes.
 ///
@@ -150,6 +163,7 @@ mod tests {
 
     use super::*;
     use keyval_messages::client::{Outcome, RelayMessage, Reply, Request};
+    use keyval_messages::cross_range::{Intent, LockSet};
     use keyval_messages::election::{ElectionMessage, Entry, JournalWrite, MessageKind, Payload};
     use keyval_messages::heartbeat::{HeartbeatMessage, HeartbeatPayload, Progress};
     use keyval_messages::joining::JoinAnswer;
@@ -158,6 +172,15 @@ mod tests {
     };
     use keyval_messages::peer::{Greeting, HandshakeReply, PeerMessage};
     use keyval_types::{Epoch, MeshId, NodeId, RangeId, Term, Timing};
+
+    #[test]
+    fn the_primary_range_of_an_intent_is_decoded_without_the_rest() {
+        let intent = Intent { primary: RangeId(1023), locks: LockSet::All, changes: Vec::new(), messages: Vec::new() };
+        let bytes = encode(&intent);
+        assert_eq!(decode_first_field(&bytes[..bytes.len() - 1]), Ok(RangeId(1023)));
+        assert!(decode_first_field::<RangeId>(&bytes[..3]).is_err());
+        assert!(decode_first_field::<RangeId>(&encode(&[0, 0])).is_err());
+    }
 
     #[test]
     fn a_128_bit_mesh_id_round_trips() {

@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{Addr, AsyncContext, Context, Handler, Message, Recipient};
 use bytes::Bytes;
@@ -19,7 +20,7 @@ use keyval_messages::client::{RelayMessage, Reply, Request};
 use keyval_messages::cross_range::Report;
 use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::peer::PeerMessage;
-use keyval_types::{NodeId, Version};
+use keyval_types::{Instant, NodeId, Version};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
@@ -35,6 +36,9 @@ use crate::actors::store::addresses::Stores;
 use crate::actors::store::batches::{Runs, split};
 use crate::actors::store::waiting::{Requester, Run};
 use crate::actors::store::worker::Worker;
+
+/// The router yields its thread once it has been busy for this long.
+const TIME_SLICE: Duration = Duration::from_millis(5);
 
 /// A batch of commands from a session.
 #[derive(Debug, Message)]
@@ -113,6 +117,8 @@ pub struct Router {
     unsent: Vec<(NodeId, u64)>,
     /// The version of the node's list of large values in transit that was last passed to the state machine.
     transfers_version: u64,
+    /// When the router took its first message after it had last been idle or yielded.
+    busy_since: Option<Instant>,
 }
 
 impl Router {
@@ -141,6 +147,7 @@ impl Router {
             answers: Vec::new(),
             unsent: Vec::new(),
             transfers_version: 0,
+            busy_since: None,
         }
     }
 
@@ -187,6 +194,18 @@ impl Router {
         }
     }
 
+    /// Steps the state machine, and yields if the time slice is over. This worker's store runs a batch inline and replies to the router's
+    /// mailbox, so all waves of a large transaction would otherwise run before any other client is read.
+    fn step_and_yield(&mut self, inputs: impl IntoIterator<Item = Input>, context: &mut Context<Self>) {
+        let (now, transfers) = (self.now().instant, self.changed_transfers());
+        let began = *self.busy_since.get_or_insert(now);
+        self.step_all(transfers.into_iter().chain(inputs), context);
+        self.report_unsent(context);
+        if self.now().instant.since(began) >= TIME_SLICE {
+            self.pause(context);
+        }
+    }
+
     fn send_to_stores(&self, ticket: u64, requests: Vec<Request>) {
         let requester = Requester::Router { router: self.reply_to.clone(), ticket };
         for (store, batch) in split(requests, self.node.workers, &requester) {
@@ -218,7 +237,7 @@ impl Handler<Submit> for Router {
         let Submit { client: session, requests, forwards: passes_on, accepts_replica_reads: reads_here, .. } = submit;
         self.node.record_progress(requests.iter().flat_map(|request| request.words.iter()).map(Bytes::len).sum());
         let input = Input::Submit { ticket, session, requests, passes_on, reads_here };
-        self.step(input, context);
+        self.step_and_yield([input], context);
     }
 }
 
@@ -289,9 +308,7 @@ impl Handler<Runs> for Router {
 
     fn handle(&mut self, Runs { ticket, runs }: Runs, context: &mut Context<Self>) {
         let input = |(from, outcomes): Run| Input::Outcomes { ticket, from, outcomes: outcomes.into_vec() };
-        let transfers = self.changed_transfers();
-        self.step_all(transfers.into_iter().chain(runs.into_iter().map(input)), context);
-        self.report_unsent(context);
+        self.step_and_yield(runs.into_iter().map(input), context);
     }
 }
 
@@ -311,7 +328,7 @@ impl Handler<Input> for Router {
             }
             _ => {}
         }
-        self.step(input, context);
+        self.step_and_yield([input], context);
     }
 }
 
@@ -348,6 +365,7 @@ impl MachineActor for Router {
     }
 
     fn flush(&mut self, _context: &mut Context<Self>) {
+        self.busy_since = None;
         for (ticket, answers) in std::mem::take(&mut self.answers) {
             self.send_replies(ticket, answers);
         }

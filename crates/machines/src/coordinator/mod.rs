@@ -19,6 +19,7 @@ mod snapshots;
 mod sweep;
 mod transaction;
 mod waits;
+mod waves;
 
 #[cfg(test)]
 mod tests;

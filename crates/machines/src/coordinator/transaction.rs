@@ -29,6 +29,7 @@ use keyval_types::{FeatureLevel, Instant, RangeId};
 use super::links::{Links, Purpose, has_code};
 use super::pipeline::Origin;
 use super::program::{Job, Program, Progress, Suspension};
+use super::waves::in_waves;
 use crate::chain::DECISION_LIFETIME;
 use crate::dictionary::Dictionary;
 
@@ -46,9 +47,6 @@ const MAX_STALE_PAUSE: Duration = Duration::from_millis(640);
 
 /// How long a script yields after it has used up its time slice.
 const SCRIPT_PAUSE: Duration = Duration::from_micros(100);
-
-/// Ranges prepare, and later apply, this many bytes of changes at a time, so that no head is busy with one transaction for long.
-const WAVE_BYTES: usize = 512 << 10;
 
 /// For this many restarts, a script's overlong time slice is blamed on the host's load rather than on the script.
 const SLOW_SLICE_RESTARTS: u32 = 3;
@@ -149,9 +147,11 @@ struct Attempt {
     participants: BTreeMap<RangeId, Participant>,
     /// The ranges that were last sent steps, in the order in which the coroutine expects their results.
     asked: Vec<RangeId>,
+    /// The waves of steps that have yet to be sent before the coroutine resumes.
+    unsent: std::vec::IntoIter<Vec<Work>>,
     /// How many replies to the last batch of requests to the heads are still missing.
     outstanding: usize,
-    /// The total size of the replies to the last batch of requests so far.
+    /// The total size of the replies since the coroutine last ran.
     received_bytes: usize,
     /// The first range that ran a `PUBLISH` of this transaction, and so holds messages to send at the commit.
     publisher: Option<RangeId>,
@@ -261,6 +261,7 @@ impl Transaction {
             renewing: BTreeSet::new(),
             participants: BTreeMap::new(),
             asked: Vec::new(),
+            unsent: std::vec::IntoIter::default(),
             outstanding: 0,
             received_bytes: 0,
             publisher: None,
@@ -378,6 +379,7 @@ impl Transaction {
         attempt.outstanding -= 1;
         match &mut attempt.phase {
             _ if attempt.outstanding > 0 => {}
+            Phase::Running(_) if attempt.unsent.len() > 0 => self.send_steps(links),
             Phase::Running(_) => self.resume(links),
             Phase::Validating(finished) => {
                 let finished = std::mem::take(finished);
@@ -389,12 +391,17 @@ impl Transaction {
 
     /// Resumes the coroutine that runs the transaction's commands, with the results that the heads have returned.
     fn resume(&mut self, links: &mut Links) {
-        let Some(Attempt { phase: Phase::Running(program), participants, asked, .. }) = &mut self.attempt else {
+        let Some(Attempt { phase: Phase::Running(program), participants, asked, unsent, received_bytes, .. }) =
+            &mut self.attempt
+        else {
             unreachable!("only a running attempt is resumed");
         };
         match program.resume(asked.drain(..).filter_map(|range| participants.get_mut(&range)?.results.take()).collect())
         {
-            Progress::Suspended(Suspension::Steps(work)) => self.send_steps(work, links),
+            Progress::Suspended(Suspension::Steps(work)) => {
+                (*unsent, *received_bytes) = (in_waves(work.into_iter().map(|it| (it.bytes(), it))).into_iter(), 0);
+                self.send_steps(links);
+            }
             Progress::Suspended(Suspension::Pause) => self.wake_at = Some(links.now.instant + SCRIPT_PAUSE),
             Progress::Finished(Ok(executed)) => self.confirm(executed, links),
             Progress::Finished(Err(Failure::Retry(error))) => self.restart_later(error, links),
@@ -403,9 +410,10 @@ impl Transaction {
         }
     }
 
-    fn send_steps(&mut self, work: Vec<Work>, links: &mut Links) {
+    /// Sends the next wave of steps.
+    fn send_steps(&mut self, links: &mut Links) {
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
-        let priority = attempt.priority;
+        let (priority, work) = (attempt.priority, attempt.unsent.next().unwrap_or_default());
         let request = |Work { range, steps, plan }| {
             attempt.publisher = attempt.publisher.or(steps.iter().any(publishes).then_some(range));
             attempt.asked.push(range);
@@ -418,7 +426,7 @@ impl Transaction {
 
     fn send_round(&mut self, phase: Round, requests: Vec<(RangeId, ParticipantRequest)>, links: &mut Links) {
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
-        (attempt.outstanding, attempt.received_bytes) = (requests.len(), 0);
+        attempt.outstanding = requests.len();
         links.send(Purpose::Attempt { transaction: self.number, id: attempt.id, phase }, requests);
     }
 
@@ -626,20 +634,10 @@ impl Attempt {
         self.participants[&range].token.expect("every participant has run its steps")
     }
 
-    /// All ranges but the primary one, in waves of about [`WAVE_BYTES`].
+    /// All ranges but the primary one, in waves by the size of their changes.
     fn waves(&self, primary: RangeId) -> Vec<Vec<RangeId>> {
-        let (mut waves, mut bytes) = (Vec::<Vec<RangeId>>::new(), 0);
-        for (range, participant) in self.participants.iter().filter(|(range, _)| **range != primary) {
-            bytes += participant.bytes;
-            match waves.last_mut() {
-                Some(wave) if bytes <= WAVE_BYTES => wave.push(*range),
-                _ => {
-                    waves.push(vec![*range]);
-                    bytes = participant.bytes;
-                }
-            }
-        }
-        waves
+        let others = self.participants.iter().filter(|(range, _)| **range != primary);
+        in_waves(others.map(|(range, participant)| (participant.bytes, *range)))
     }
 }
 

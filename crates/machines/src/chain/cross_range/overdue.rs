@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use keyval_engine::keyspace::{Keyspace, Ledger};
-use keyval_messages::cross_range::{AttemptId, Decision, Intent, Overdue};
+use keyval_messages::cross_range::{AttemptId, Decision, Overdue};
 use keyval_types::{Instant, RangeId};
 use keyval_wire::codec;
 
@@ -67,8 +67,8 @@ impl Audit {
         let intents =
             self.intents.run((keyspace, Ledger::Intents), now, 2 * ctx.shared.mesh.timing().heartbeat_interval());
         let decisions = self.decisions.run((keyspace, Ledger::Decisions), now, DECISION_LIFETIME);
-        let intent =
-            |(id, value)| Some(Overdue::Intent { id, range, primary: codec::decode::<Intent>(value).ok()?.primary });
+        // Decoding whole intents at every check would slow a large transaction down so much that it stayed overdue.
+        let intent = |(id, value)| Some(Overdue::Intent { id, range, primary: codec::decode_first_field(value).ok()? });
         let decision =
             |(id, value)| Some(Overdue::Decision { id, range, others: codec::decode::<Decision>(value).ok()?.others });
         let overdue = intents.into_iter().filter_map(intent).chain(decisions.into_iter().filter_map(decision));
