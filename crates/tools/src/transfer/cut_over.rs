@@ -50,7 +50,8 @@ pub fn announce(progress: &Progress, triggers: &Triggers) {
     progress.notice(format_args!("to cut over, stop the source's writers, then {key}run: kill -USR1 {pid}"));
 }
 
-/// Returns once the cut-over is complete. `timeout` counts from when the target first catches up during a cut-over.
+/// Returns once the cut-over is complete. `timeout` counts from when the target has first caught up and been repaired during a cut-over,
+/// because after a failure in the target the repair alone can take longer.
 pub fn follow<F: Following>(follower: &mut F, triggers: &Triggers, timeout: Duration) -> Result<(), F::Error> {
     follower.progress().enter(Phase::Following);
     loop {
@@ -86,9 +87,9 @@ fn try_cut_over<F: Following>(
     timeout: Duration,
 ) -> Result<(), F::Error> {
     follower.catch_up()?;
-    deadline.get_or_insert_with(|| Instant::now() + timeout);
     let (writes, start) = (follower.client_writes(), Instant::now());
     follower.repair()?;
+    deadline.get_or_insert_with(|| Instant::now() + timeout);
     while start.elapsed() < QUIET_TIME && follower.client_writes() == writes {
         follower.advance()?;
     }
@@ -98,4 +99,53 @@ fn try_cut_over<F: Following>(
     }
     follower.repair()?;
     follower.complete()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::migrate::Error;
+
+    /// Sees another write whenever it catches up.
+    struct Busy {
+        writes: u64,
+        repaired_at: Instant,
+    }
+
+    impl Following for Busy {
+        type Error = Error;
+
+        fn progress(&self) -> &Progress {
+            unreachable!("one try reports no progress")
+        }
+
+        fn client_writes(&self) -> u64 {
+            self.writes
+        }
+
+        fn advance(&mut self) -> Result<(), Error> {
+            self.catch_up()
+        }
+
+        fn catch_up(&mut self) -> Result<(), Error> {
+            self.writes += 1;
+            Ok(())
+        }
+
+        fn repair(&mut self) -> Result<(), Error> {
+            self.repaired_at = Instant::now();
+            Ok(())
+        }
+
+        fn complete(&mut self) -> Result<(), Error> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn the_first_repair_does_not_count_toward_the_timeout() {
+        let (mut follower, mut deadline) = (Busy { writes: 0, repaired_at: Instant::now() }, None);
+        assert!(try_cut_over(&mut follower, &mut deadline, QUIET_TIME).is_err_and(|error| error.is_cut_over()));
+        assert!(deadline >= Some(follower.repaired_at + QUIET_TIME));
+    }
 }
