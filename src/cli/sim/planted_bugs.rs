@@ -1,16 +1,17 @@
-//! `keyval sim plants` and `keyval sim teeth`: lists the bugs that can be planted, and measures how many seeds it takes to find each.
+//! `keyval sim plants` and `keyval sim teeth`: lists the bugs that can be planted, and checks that the simulator finds each.
 //!
-//! A bug counts as found when a seed breaks a rule with it, and a replay of that seed gives the same violation and digest.
+//! A bug counts as found when a seed breaks a rule with it, does so again with the same digest, and breaks none without it.
 
 use std::io::Write;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use clap::Args;
+use clap::{Args, Parser};
 use keyval_faults::planted::{Bug, plant};
-use keyval_sim::swarm::Options;
+use keyval_sim::swarm::Outcome;
+use keyval_sim::trace::TraceLevel;
 
-use super::RunOptions;
+use super::MeshArgs;
 use super::run::{run_seeds, seeds};
 
 /// Arguments of `keyval sim teeth`.
@@ -18,15 +19,33 @@ use super::run::{run_seeds, seeds};
 pub struct TeethArgs {
     /// The bugs to plant; defaults to all
     pub bugs: Vec<Bug>,
-    /// The seeds to try, in order, as a range that excludes its end
+    /// The seeds to try, in order, if a bug's known seed misses it, as a range that excludes its end
     #[arg(long, value_parser = seeds, default_value = "1..301")]
     pub seeds: (u64, u64),
-    /// Simulated minutes of fault injection per seed
-    #[arg(long, default_value_t = 10.0)]
-    pub minutes: f64,
+    /// Simulated minutes of fault injection per seed; defaults to those of each bug's known run
+    #[arg(long)]
+    pub minutes: Option<f64>,
     /// Number of seeds to run in parallel; defaults to one per core
     #[arg(long)]
     pub threads: Option<usize>,
+}
+
+/// A line of `planted_bugs.txt`: a run that has found a bug.
+#[derive(Parser)]
+#[command(no_binary_name = true)]
+struct KnownRun {
+    bug: Bug,
+    seed: u64,
+    #[command(flatten)]
+    mesh: MeshArgs,
+}
+
+impl KnownRun {
+    fn of(bug: Bug) -> Result<Self, String> {
+        let mut lines = include_str!("planted_bugs.txt").lines().map(str::split_whitespace);
+        let line = lines.find(|line| line.clone().next() == Some(bug.name())).ok_or("it has no known run")?;
+        Self::try_parse_from(line).map_err(|error| format!("its known run is invalid: {}", error.kind()))
+    }
 }
 
 /// Lists the bugs.
@@ -57,7 +76,7 @@ pub fn run(args: &TeethArgs) -> ExitCode {
 /// Prints a row for each bug. Returns whether all were found.
 fn table(bugs: &[Bug], args: &TeethArgs, out: &mut impl Write) -> std::io::Result<bool> {
     let mut all = true;
-    writeln!(out, "| bug | what is wrong | seeds until found | checker | time |\n|---|---|---|---|---|")?;
+    writeln!(out, "| bug | what is wrong | seed | checker | time |\n|---|---|---|---|---|")?;
     for bug in bugs {
         let began = Instant::now();
         let row = find_bug(*bug, args);
@@ -70,19 +89,26 @@ fn table(bugs: &[Bug], args: &TeethArgs, out: &mut impl Write) -> std::io::Resul
     Ok(all)
 }
 
-/// Runs seeds with a bug until one breaks a rule, then replays that seed. Returns the table cells for the number of seeds and the
-/// checker, or the reason why the bug does not count as found.
+/// Runs the bug's known seed, and if need be others until one breaks a rule. Returns the table cells for the seed and the checker, or
+/// the reason why the bug does not count as found.
 fn find_bug(bug: Bug, args: &TeethArgs) -> Result<String, String> {
-    let options = Options { harm: Duration::from_secs_f64(args.minutes * 60.0), ..Options::default() };
-    let options = RunOptions { options, memory_pressure: matches!(bug, Bug::EvictsProtected | Bug::ScopeUnlimited) };
+    let KnownRun { seed, mut mesh, .. } = KnownRun::of(bug)?;
+    mesh.minutes = args.minutes.unwrap_or(mesh.minutes);
+    let options = mesh.options(TraceLevel::Nothing);
     plant(Some(bug));
-    let total = run_seeds(args.seeds, args.threads, &options);
-    let broken = total.broken.ok_or_else(|| format!("not found in {} seeds", total.counts.seeds))?;
-    let replay = options.run(broken.seed);
-    let violation = broken.violation.ok_or("a seed breaks no rule")?;
-    eprintln!("{}: seed {} breaks a rule: {violation}", bug.name(), broken.seed);
-    if replay.violation.as_ref() != Some(&violation) || replay.digest != broken.digest {
-        return Err(format!("seed {} is not deterministic", broken.seed));
+    let known = Some(options.run(seed)).filter(|outcome| outcome.violation.is_some());
+    let broken = known.or_else(|| run_seeds(args.seeds, args.threads, &options).broken);
+    let Some(Outcome { seed, digest, violation: Some(violation), .. }) = broken else {
+        return Err(format!("not found by seed {seed}, nor by {}..{}", args.seeds.0, args.seeds.1));
+    };
+    eprintln!("{}: seed {seed} breaks a rule: {violation}", bug.name());
+    let replay = options.run(seed);
+    if replay.violation.as_ref() != Some(&violation) || replay.digest != digest {
+        return Err(format!("seed {seed} is not deterministic"));
     }
-    Ok(format!("{} | {}", total.counts.seeds, violation.checker))
+    plant(None);
+    match options.run(seed).violation {
+        Some(violation) => Err(format!("seed {seed} breaks {} without the bug", violation.checker)),
+        None => Ok(format!("{seed} | {}", violation.checker)),
+    }
 }
