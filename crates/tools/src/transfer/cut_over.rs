@@ -104,7 +104,20 @@ fn try_cut_over<F: Following>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::migrate::Error;
+
+    impl CutOverError for String {
+        fn cut_over(why: String) -> Self {
+            why
+        }
+
+        fn is_cut_over(&self) -> bool {
+            true
+        }
+
+        fn is_unavailable(&self) -> bool {
+            false
+        }
+    }
 
     /// Sees another write whenever it catches up.
     struct Busy {
@@ -113,7 +126,7 @@ mod tests {
     }
 
     impl Following for Busy {
-        type Error = Error;
+        type Error = String;
 
         fn progress(&self) -> &Progress {
             unreachable!("one try reports no progress")
@@ -123,21 +136,21 @@ mod tests {
             self.writes
         }
 
-        fn advance(&mut self) -> Result<(), Error> {
+        fn advance(&mut self) -> Result<(), String> {
             self.catch_up()
         }
 
-        fn catch_up(&mut self) -> Result<(), Error> {
+        fn catch_up(&mut self) -> Result<(), String> {
             self.writes += 1;
             Ok(())
         }
 
-        fn repair(&mut self) -> Result<(), Error> {
+        fn repair(&mut self) -> Result<(), String> {
             self.repaired_at = Instant::now();
             Ok(())
         }
 
-        fn complete(&mut self) -> Result<(), Error> {
+        fn complete(&mut self) -> Result<(), String> {
             Ok(())
         }
     }
@@ -145,7 +158,9 @@ mod tests {
     #[test]
     fn the_first_repair_does_not_count_toward_the_timeout() {
         let (mut follower, mut deadline) = (Busy { writes: 0, repaired_at: Instant::now() }, None);
-        assert!(try_cut_over(&mut follower, &mut deadline, QUIET_TIME).is_err_and(|error| error.is_cut_over()));
+        assert!(
+            try_cut_over(&mut follower, &mut deadline, QUIET_TIME).is_err_and(|error| error.contains("being written"))
+        );
         assert!(deadline >= Some(follower.repaired_at + QUIET_TIME));
     }
 }
