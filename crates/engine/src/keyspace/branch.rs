@@ -1,7 +1,7 @@
 //! The middle level of the keyspace's tree: up to a few hundred consecutive pages, and the lowest hash of each.
 //!
 //! A key belongs to the last page whose lower bound is at most the key's hash. If keys with one hash fill several pages, those
-//! pages have the same bound, and their first keys decide. The first page also takes hashes below its bound.
+//! pages have the same bound, and their first keys decide. The first page has the bound of its branch.
 
 use super::order::{Hash, partition_point};
 use super::page::Page;
@@ -163,9 +163,14 @@ impl Branch {
         (right.lows[0], right)
     }
 
+    /// Lowers the bound of the first page, which would otherwise split into a page with a smaller bound than its own.
+    pub fn extend_down_to(&mut self, low: u64) {
+        self.lows[0] = low;
+    }
+
     /// Appends the following branch, whose lower bound is `low`.
     pub fn append(&mut self, low: u64, mut right: Self) {
-        right.lows[0] = low;
+        right.extend_down_to(low);
         self.lows.append(&mut right.lows);
         self.page_expiries.append(&mut right.page_expiries);
         self.pages.append(&mut right.pages);
@@ -213,9 +218,9 @@ pub(super) fn find_child(lows: &[u64], hash: u64, starts_at_or_before: impl Fn(u
 
 #[cfg(test)]
 impl Branch {
-    /// Asserts that the branch's hash bounds and cached expiries agree with its pages, and that no bound is below `from`.
+    /// Asserts that the branch's hash bounds and cached expiries agree with its pages, and that the first bound is `from`.
     pub fn check(&self, from: u64) {
-        assert!(from <= self.lows[0] && self.lows.is_sorted(), "{from} {:?}", self.lows);
+        assert!(from == self.lows[0] && self.lows.is_sorted(), "{from} {:?}", self.lows);
         assert!(self.lows.len() == self.pages.len() && self.pages.len() <= MAX_PAGES);
         let page_expiries: Vec<u64> = self.pages.iter().map(Page::next_expiry).collect();
         assert_eq!((&self.page_expiries, Some(&self.next_expiry)), (&page_expiries, page_expiries.iter().min()));

@@ -455,9 +455,13 @@ impl Keyspace {
     fn rebalance_branches(&mut self, at: usize) {
         let branch = &mut self.branches[at];
         if branch.pages.is_empty() {
-            // A new first branch inherits the lower bound of the old one.
-            self.lows.remove(if at == 0 && self.branches.len() > 1 { 1 } else { at });
+            let low = self.lows.remove(at);
             self.branches.remove(at);
+            // A new first branch inherits the lower bound of the old one.
+            if let Some(first) = self.branches.first_mut().filter(|_| at == 0) {
+                self.lows[0] = low;
+                first.extend_down_to(low);
+            }
         } else if branch.is_overfull() {
             let (low, right) = branch.split();
             self.insert_branch(at + 1, low, right);

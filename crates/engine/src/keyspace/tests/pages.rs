@@ -357,3 +357,19 @@ fn an_insertion_moves_no_record_unless_the_page_grows() {
     }
     assert!(in_place > 30, "{in_place}");
 }
+
+/// As when the keys of a `SCAN` are deleted, and then written again.
+#[test]
+fn keys_that_return_after_the_first_branch_was_emptied_are_found() {
+    let mut keyspace = Keyspace::new();
+    let put = |keyspace: &mut Keyspace, key: &[u8]| keyspace.apply(ChangeRef::Put(key, DataRef::Among(b"v"), None));
+    (0..20_000).for_each(|number| put(&mut keyspace, number.to_string().as_bytes()));
+    let is_in_first_branch = |key: &Bytes| order::hash(key) < keyspace.lows[1];
+    let keys: Vec<Bytes> = keyspace.keys().map(|entry| entry.to_key()).filter(is_in_first_branch).collect();
+    keys.iter().for_each(|key| keyspace.apply(ChangeRef::Delete(key)));
+    for key in &keys {
+        put(&mut keyspace, key);
+    }
+    assert_eq!(keys.iter().filter(|key| keyspace.peek(key).is_none()).collect::<Vec<_>>(), [] as [&Bytes; 0]);
+    keyspace.check();
+}
