@@ -34,7 +34,8 @@ impl TestMesh {
         let ticket = self.tickets;
         self.tickets += requests.len() as u64;
         let requests = requests.into_iter().map(|request| Request { session, ..request }).collect();
-        self.step(A, Input::Batch { ticket, from: C, requests });
+        let head = self.chain().head().expect("a head").node;
+        self.step(head, Input::Batch { ticket, from: C, requests });
         self.deliver();
         ticket
     }
@@ -173,6 +174,19 @@ fn a_write_that_also_waits_for_another_key_holds_back_no_later_write() {
     mesh.coordinate(ParticipantRequest::Apply(attempt(2)));
     assert!(mesh.ok(both) && mesh.ok(both + 1));
     mesh.lock_token(younger);
+}
+
+#[test]
+fn a_new_head_that_may_not_reply_yet_makes_the_router_of_an_aborted_attempt_back_off() {
+    let mut mesh = TestMesh::chain_of(&[A, B, C], 3, 3);
+    mesh.serving(&[B, C]);
+    mesh.adopt_all();
+    mesh.deliver();
+    mesh.run_step(1, None, &set("hot"));
+    let waiting = mesh.run_step(3, None, &set("hot"));
+    assert_eq!((mesh.answers(B), mesh.outcome(waiting)), (false, None));
+    mesh.coordinate(ParticipantRequest::Abort(attempt(3)));
+    assert_eq!(mesh.outcome(waiting), Some(&Outcome::NotApplied(NotApplied::Busy)));
 }
 
 #[test]

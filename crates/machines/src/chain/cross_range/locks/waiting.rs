@@ -167,7 +167,8 @@ impl RangeReplica {
         if self.may_reply(ctx) {
             pending.answer(Reply::bulk(codec::encode(&ParticipantReply::Lost)), ctx);
         } else {
-            pending.refuse(NotApplied::Held, ctx);
+            // The router resends a `Held` request at once, and would spin if the head cancelled it each time.
+            pending.refuse(NotApplied::Busy, ctx);
         }
     }
 
