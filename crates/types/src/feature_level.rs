@@ -66,9 +66,13 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const MESH_CLIENTS: Self = Self::UNATTENDED_RECOVERY;
 
+    /// Stores the release whose defaults a mesh keeps, and lets it be raised.
+    #[doc(hidden)]
+    pub const COMPATIBILITY: Self = Self(10);
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
-    pub const HIGHEST: Self = Self::UNATTENDED_RECOVERY;
+    pub const HIGHEST: Self = Self::COMPATIBILITY;
 
     /// The peer protocol version of this level.
     pub const fn protocol_version(self) -> u16 {
