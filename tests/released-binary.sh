@@ -8,6 +8,7 @@ version=${1:-0.1.0}
 case $version in
     0.1.0) commit=0bdd7d9 ;;
     0.2.0) commit=392de0ab ;;
+    0.3.0) commit=39107e85 ;;
     *) echo "unknown release: $version" >&2 && exit 2 ;;
 esac
 root=$(cd "$(dirname "$0")/.." && pwd)
