@@ -11,7 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const MIB: u64 = 1 << 20;
 
 /// Writes the files of a version 2 cgroup whose parent has this limit.
-fn set_limit(root: &Path, limit: &str) {
+pub fn set_limit(root: &Path, limit: &str) {
     for (name, text) in [
         ("proc/self/cgroup", "0::/pod/node\n"),
         ("proc/self/mountinfo", "46 36 0:42 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n"),

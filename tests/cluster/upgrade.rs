@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::backup::verify;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
-use crate::releases::{Release, V0_1, V0_2};
+use crate::releases::{Release, V0_1, V0_2, V0_3};
 use crate::shift::{Bell, Shift};
 
 const NODES: usize = 3;
@@ -185,6 +185,8 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
         }
     }
     assert_eq!(verify(&mesh)["well"], true);
+    let kept = if release.level < V0_3.level { "0.2" } else { "0.3" };
+    assert_eq!(mesh.ctl(0, &["compatibility"]).expect("a report")["compatibility"], kept);
 
     mesh.binary = old;
     let joiner = mesh.add(0);
@@ -206,6 +208,12 @@ fn a_mesh_of_0_1_0_is_upgraded_node_by_node_without_losing_a_write() {
 #[ignore = "needs a released binary: make test-long"]
 fn a_mesh_of_0_2_0_is_upgraded_node_by_node_without_losing_a_write() {
     assert_upgrades_without_losing_a_write(V0_2);
+}
+
+#[test]
+#[ignore = "needs a released binary: make test-long"]
+fn a_mesh_of_0_3_0_is_upgraded_node_by_node_without_losing_a_write() {
+    assert_upgrades_without_losing_a_write(V0_3);
 }
 
 #[test]

@@ -139,11 +139,14 @@ fn snapshots_keep_their_bytes() {
     apply(&mut pinned, &Command::RaiseFeatureLevel(FeatureLevel::TRANSACTIONS));
     apply(&mut pinned, &Command::CreateRanges { first: RangeId(16), chains: vec![vec![holder]] });
     apply(&mut pinned, &Command::Configure { key: "databases.pin_zero".into(), value: "true".into() });
+    let mut upgraded = dictionary();
+    apply(&mut upgraded, &Command::RaiseFeatureLevel(FeatureLevel::COMPATIBILITY));
     Golden::open("snapshot.txt")
         .cbor(case("Snapshot", snapshot(vec![1, 2])))
         .cbor(case("Dictionary/level-1", dictionary()))
         .cbor(case("Dictionary/level-2", raised))
         .cbor(case("Dictionary/pinned", pinned))
+        .cbor(case("Dictionary/compatibility", upgraded))
         .finish();
 }
 

@@ -63,6 +63,11 @@ mod work;
 #[cfg(test)]
 mod tests;
 
+/// Recognizes client libraries that need a reply of their own.
+pub mod libraries {
+    pub use crate::discovery::{is_go_redis_probe, subscribes_on_one_node};
+}
+
 #[doc(hidden)]
 pub use database::Planner;
 pub use database::{Layout, plan_in};

@@ -12,6 +12,7 @@ pub mod availability;
 pub mod backups;
 pub mod broker;
 pub mod chain;
+pub mod compatibility;
 pub mod coordinator;
 pub mod deprecated;
 pub mod dictionary;
@@ -32,6 +33,7 @@ pub mod links;
 mod mailbox;
 #[doc(hidden)]
 pub mod memory_rules;
+pub mod own_limits;
 pub mod ownership;
 pub mod placement;
 pub mod preview;

@@ -93,6 +93,14 @@ impl Stages {
         self.ordering
     }
 
+    /// Changes the ordering, unless a command is unfinished.
+    #[inline]
+    pub fn set_ordering(&mut self, ordering: Ordering) {
+        if self.is_empty() {
+            self.ordering = ordering;
+        }
+    }
+
     /// Whether any command is unfinished.
     #[inline]
     pub fn is_empty(&self) -> bool {

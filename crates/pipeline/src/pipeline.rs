@@ -114,6 +114,14 @@ impl Pipeline {
         Self { batch: Batch::new(ordering), round: None, rounds: 0, direct: None, hold: Hold::default() }
     }
 
+    /// Changes the ordering, unless commands are unfinished. Call it before each turn.
+    #[inline]
+    pub fn set_ordering(&mut self, ordering: Ordering) {
+        if self.is_done() {
+            self.batch.set_ordering(ordering);
+        }
+    }
+
     /// Whether all replies are in the output.
     #[inline]
     pub fn is_done(&self) -> bool {

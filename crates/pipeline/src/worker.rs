@@ -32,6 +32,11 @@ impl WorkerState {
         Self { number: worker, workers, park, routes, sender, numbers: Numbers::default(), spares: Spares::default() }
     }
 
+    /// Takes a new value of `client.park`.
+    pub fn set_park(&mut self, park: Duration) {
+        self.park = park;
+    }
+
     /// Whether another worker or node serves a key. The store would decline its command, but only after loading a range that is
     /// rarely in the CPU cache.
     #[inline]

@@ -4,6 +4,8 @@ use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use keyval_machines::compatibility::Compatibility;
+
 use crate::{BackupSettings, Container, Discovery, Key, Secret, Settings, SocketPermissions, keys};
 
 /// The released [`Settings`], whose shape is fixed, and all later ones. It dereferences to the former, so that code reads any setting
@@ -49,6 +51,8 @@ pub struct AllSettings {
     pub backup: BackupSettings,
     /// The memory limit that the settings were fitted into, if there is one. It is no setting.
     pub container: Option<Container>,
+    /// The release whose defaults these settings have. The mesh decides it, so it is no setting of a node.
+    pub compatibility: Compatibility,
     /// The keys that were set explicitly. It is no setting.
     pub given: crate::GivenKeys,
 }

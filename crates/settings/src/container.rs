@@ -9,7 +9,7 @@ const MAX: &str = "memory.max";
 const CLIENTS: &str = "client.memory_limit";
 const SCRIPTS: &str = "scripts.memory_limit";
 
-/// The keys that may be `"auto"`, which means the same as leaving them out.
+/// The keys that follow from the limit if they are `"auto"` or left out.
 pub(super) const DERIVED_KEYS: [&str; 3] = [MAX, CLIENTS, SCRIPTS];
 
 const MIN_CLIENT_BYTES: usize = 16 * MIB;
@@ -51,6 +51,14 @@ impl Container {
             settings.memory.max = max;
         }
         settings.container = Some(self);
+    }
+
+    pub(super) fn derives(&self, key: &str) -> bool {
+        self.derived.contains(&key)
+    }
+
+    pub(super) fn stop_deriving(&mut self, key: &str) {
+        self.derived.retain(|derived| *derived != key);
     }
 
     /// The bytes that this node may take.

@@ -6,6 +6,7 @@
 //! [`AllSettings`] holds every setting, and says how to add one. `sections` has the released types. `load` merges what `file` and
 //! `environment` read, `keys` is the table of keys, `text` parses and formats values, `check` validates combinations, and `address`
 //! finds the address that a node announces. `memory` sizes the buffers, and `container` fits the limits into a cgroup's.
+//! `compatibility` has the defaults that depend on the mesh.
 //!
 //! Some settings are mesh-wide. The founding node's values are stored in the dictionary ([`Settings::mesh_settings`]), and those of a
 //! joining node are ignored.
@@ -14,6 +15,7 @@ mod address;
 mod all;
 mod backup;
 mod check;
+mod compatibility;
 mod container;
 pub mod deprecated;
 mod environment;
@@ -42,6 +44,7 @@ use keyval_types::{Incarnation, NodeId, Timing, Version};
 pub use all::{AllSettings, GroupSettings, ListScope, MultiKey, OnByDefault, Ordering, ScriptSettings};
 pub use backup::BackupSettings;
 pub use check::MIN_MEMORY;
+pub use compatibility::park_for_failover;
 pub use container::{Container, MemoryWarning};
 pub use error::SettingsError;
 pub use given::GivenKeys;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use config::{Config, ConfigError, Map, Source, Value, ValueKind};
 
+use crate::compatibility::PARK;
 use crate::container::DERIVED_KEYS;
 use crate::{AllSettings, Container, LogFormat, SettingsError, check, environment, file, keys, secret_files, text};
 
@@ -61,7 +62,9 @@ fn from_written(
         if text.is_list && !key.list {
             return Err(bad("expected one value, not a list".into()));
         }
-        if DERIVED_KEYS.contains(&key.name) && text::clean(&text.written).eq_ignore_ascii_case("auto") {
+        let may_be_auto = DERIVED_KEYS.contains(&key.name) || key.name == PARK;
+        if may_be_auto && text::clean(&text.written).eq_ignore_ascii_case("auto") {
+            settings.given.auto.push(key.name);
             continue;
         }
         // Unlike a password, a URL cannot begin or end with white space.
@@ -77,7 +80,7 @@ fn from_written(
     if let Some(container) = container {
         container.fit(&mut settings, &said);
     }
-    settings.given.0 = said;
+    settings.given.values = said;
     Ok(settings)
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use actix_rt::time::timeout;
 use bytes::Bytes;
 use keyval_commands::mesh;
+use keyval_machines::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Order;
 use keyval_messages::status::ArchiveCheck;
@@ -63,7 +64,8 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
     }
     node_problems.extend(backups::unscheduled(node));
     let settings = node.effective_settings();
-    node_problems.extend(settings.memory_warning().map(|warning| keyval_messages::status::Problem {
+    let memory_warning = settings.memory_warning().filter(|_| settings.compatibility >= Compatibility::V0_3);
+    node_problems.extend(memory_warning.map(|warning| keyval_messages::status::Problem {
         code: "memory-overcommitted".into(),
         grave: false,
         what: warning.what,

@@ -265,7 +265,7 @@ async fn own_page(node: &Node, arguments: &[Bytes], caller: u64, first: u64) -> 
 /// A view with one step's worth of the clients that have these ids.
 fn view_of(node: &Node, ids: RangeInclusive<u64>) -> View {
     View {
-        me: node.identity.clone(),
+        me: node.settings.identity().clone(),
         published: node.observed(),
         door: PortKind::Plain,
         now: node.now(),

@@ -123,8 +123,7 @@ pub struct Router {
 
 impl Router {
     pub fn new(node: Arc<Node>, stores: Stores, worker: usize, address: Addr<Self>) -> Self {
-        let config =
-            router::Config { me: node.me.id, incarnation: node.me.incarnation, park: node.settings.client.park };
+        let config = router::Config { me: node.me.id, incarnation: node.me.incarnation, park: node.settings.park() };
         let confinement = node.scripts.confinement.clone();
         let mut machine = Coordinator::new(coordinator::Config {
             router: config,
@@ -317,7 +316,11 @@ impl Handler<Input> for Router {
 
     fn handle(&mut self, input: Input, context: &mut Context<Self>) {
         match &input {
-            Input::Adopt(adoption) => self.version = adoption.published.dictionary.version,
+            Input::Adopt(adoption) => {
+                let dictionary = &adoption.published.dictionary;
+                self.version = dictionary.version;
+                self.node.settings.limits_in(dictionary).apply_to_coordinator(self.driver.machine_mut());
+            }
             // Commands still queued for the lost peer were never sent, so they can safely be routed elsewhere.
             Input::LinkDown(peer) => {
                 let workers = self.node.workers as u64;

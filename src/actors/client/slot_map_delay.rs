@@ -53,7 +53,7 @@ impl Drop for SlotMapDelay {
 
 /// When the delay ends at the latest, or `None` if no head was lost recently.
 fn deadline(node: &Node) -> Option<Instant> {
-    let max_delay = MAX_DELAY.min(node.settings.client.park);
+    let max_delay = MAX_DELAY.min(node.settings.park());
     let lost = node.lost_peers.snapshot();
     let published = node.adopted().filter(|_| !lost.is_empty())?;
     let is_head = |peer: NodeId| {

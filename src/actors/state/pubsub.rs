@@ -13,6 +13,7 @@ use bytes::Bytes;
 use keyval_commands::pubsub::tracking;
 use keyval_engine::commands::Audience;
 use keyval_machines::broker::{Broker, Effect, Flush, Mesh};
+use keyval_machines::compatibility::effective_config;
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::peer::PeerMessage;
 use keyval_messages::pubsub::{Announcement, PubSubMessage, Topic};
@@ -238,7 +239,7 @@ pub async fn follow_dictionary(node: Arc<Node>) {
                 }
             });
             node.pubsub.peers_changed.notify_waiters();
-            let max_keys = tracking::max_keys(&dictionary.config);
+            let max_keys = tracking::max_keys(&effective_config(&dictionary));
             if !node.pubsub.with(|broker, effects| broker.limit_tracked_keys(max_keys, effects)) {
                 yield_now().await;
                 continue;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use keyval_commands::connection::{self, Need};
 use keyval_commands::view::{Identity, NodeStats, PortKind, View};
 use keyval_commands::{Spec, sentinel};
+use keyval_machines::compatibility::Compatibility;
 use keyval_machines::election::Published;
 use keyval_settings::Settings;
 
@@ -18,7 +19,11 @@ pub fn view_for(node: &Node, spec: &Spec, client: u64, port: PortKind, published
     let need = connection::need(spec);
     let facts_need = need.filter(|need| !matches!(need, Need::Clients | Need::Client));
     View {
-        me: if need == Some(Need::Settings) { Arc::new(identity(node, published)) } else { node.identity.clone() },
+        me: if need == Some(Need::Settings) {
+            Arc::new(identity(node, published))
+        } else {
+            node.settings.identity().clone()
+        },
         published: if sentinel::is_discovery(spec) { discovery_state(node) } else { published.cloned() },
         door: port,
         now: node.now(),
@@ -43,12 +48,13 @@ fn facts(node: &Node, need: Need, port: PortKind, published: Option<&Arc<Publish
 
 /// The node's identity, with the mesh-wide settings in place of its own.
 fn identity(node: &Node, published: Option<&Arc<Published>>) -> Identity {
-    let mut identity = (*node.identity).clone();
+    let mut identity = Identity::clone(node.settings.identity());
     identity.settings.extend(node.effective_settings().entries().into_iter().map(|(key, value)| (key.into(), value)));
     identity.settings.extend(node.script_limits().parameters().map(|(name, value)| (name.into(), value)));
     if let Some(published) = published {
         let of_mesh = Settings::mesh_entries(&published.dictionary.settings).into_iter();
         identity.settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));
+        identity.settings.insert(Compatibility::KEY.to_owned(), Compatibility::of(&published.dictionary).to_string());
     }
     identity
 }

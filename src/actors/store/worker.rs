@@ -409,7 +409,7 @@ impl Worker {
 /// The configuration of a worker's store.
 pub fn store_config(node: &Node, worker: usize) -> Config {
     let (me, incarnation) = (node.me.id, node.me.incarnation);
-    Config { me, incarnation, worker, workers: node.workers, park: node.settings.client.park }
+    Config { me, incarnation, worker, workers: node.workers, park: node.settings.park() }
 }
 
 fn name(node: &Node, number: usize) -> Name {
@@ -423,6 +423,12 @@ impl Machine for Shared {
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         if let Some(transfers) = self.0.changed_transfers() {
             self.0.store().step(now, transfers, effects);
+        }
+        if let Input::Adopt(adoption) = &input {
+            let limits = self.0.node.settings.limits_in(&adoption.published.dictionary);
+            limits.apply_to_store(&mut self.0.store());
+            self.0.pipelines.borrow_mut().set_park(limits.park);
+            self.0.forwarded.borrow_mut().set_park(limits.park);
         }
         self.0.store().step(now, input, effects);
     }

@@ -172,7 +172,7 @@ fn store_limits(node: &Node, has_archive: bool) -> store::Limits {
             _ => store::Archiving::Off,
         },
         shared: settings.archive.is_shared(),
-        memory: if settings.memory.max > 0 { settings.memory.max / workers } else { usize::MAX },
+        memory: settings.limits().worker_memory,
         unarchived_bytes: Buffers::of(settings).unarchived / workers,
         eviction: settings.memory.policy,
         ..defaults

@@ -13,6 +13,9 @@ const NO_CLUSTER: &str = "-ERR This instance has cluster support disabled";
 const CLUSTER_PROBES: [&str; 4] = ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES", "CLUSTER INFO"];
 const PRIMARY_ROLE: &str = "[master 0 []]";
 
+pub const RUEIDIS: &str = "HELLO 2,CLIENT SETINFO LIB-NAME rueidis,CLIENT SETINFO LIB-VER 1.0.60";
+pub const GO_REDIS: &str = "hello 2,client setinfo LIB-NAME go-redis(go1.24),client setinfo LIB-VER 9.7.3";
+
 /// What StackExchange.Redis sends to a data node.
 const STACK_EXCHANGE: &str = "CLIENT SETNAME app,CLIENT SETINFO lib-name SE.Redis,CLIENT ID,CONFIG GET databases,\
                               SENTINEL MASTERS,INFO replication,INFO server,CLUSTER NODES";
@@ -25,7 +28,7 @@ fn connect(address: &str) -> Client {
 }
 
 /// Connects, and sends commands, which commas separate, in one write. Returns the connection and the replies.
-fn replay(address: &str, handshake: &str) -> (Client, Vec<String>) {
+pub fn replay(address: &str, handshake: &str) -> (Client, Vec<String>) {
     let lines: Vec<String> = handshake.split(',').map(str::to_owned).collect();
     let mut client = connect(address);
     client.send_lines(&lines).expect("a connection");
@@ -33,7 +36,7 @@ fn replay(address: &str, handshake: &str) -> (Client, Vec<String>) {
     (client, replies)
 }
 
-fn finds_cluster(address: &str, introduction: &str) -> bool {
+pub fn finds_cluster(address: &str, introduction: &str) -> bool {
     let (_, replies) = replay(address, &format!("{introduction},{}", CLUSTER_PROBES.join(",")));
     let probes = &replies[replies.len() - CLUSTER_PROBES.len()..];
     let is_cluster = probes.iter().all(|reply| !reply.starts_with('-'));
@@ -45,14 +48,14 @@ fn finds_cluster(address: &str, introduction: &str) -> bool {
 fn clients_that_probe_find_a_standalone_server_on_the_client_port_only() {
     let mesh = pinned::start(plan(1, 1));
     let node = &mesh.nodes[0];
-    for library in ["redis-py", "valkey-py", "ioredis", "Lettuce", "go-redis(go1.24)"] {
+    for library in ["redis-py", "valkey-py", "ioredis", "Lettuce"] {
         assert!(finds_cluster(&node.client, &format!("CLIENT SETINFO LIB-NAME {library}")), "{library}");
     }
     for introduction in [
         STACK_EXCHANGE,
         "CLIENT SETINFO lib-name SE.Redis-aspnet-DC",
         "CLIENT SETNAME host(SE.Redis-v2.6.66.47313)",
-        "HELLO 2,CLIENT SETINFO LIB-NAME rueidis,CLIENT SETINFO LIB-VER 1.0.60",
+        RUEIDIS,
         "CLIENT SETINFO LIB-NAME valkey",
         "client setname redisinsight-common-0a1b2c3d",
     ] {
@@ -68,6 +71,16 @@ fn clients_that_probe_find_a_standalone_server_on_the_client_port_only() {
     let handshake = "client setname redisinsight-common,sentinel masters,sentinel get-master-addr-by-name mymaster";
     let (_, replies) = replay(&node.client, handshake);
     assert!(replies[1].starts_with("-ERR unknown command") && replies[2].starts_with('['), "{replies:?}");
+}
+
+#[test]
+fn juicefs_finds_a_standalone_server_and_the_cluster_client_of_go_redis_its_slots() {
+    let mesh = pinned::start(plan(1, 1));
+    let last_reply = |address, command| replay(address, &format!("{GO_REDIS},{command}")).1.pop().expect("a reply");
+    let node = &mesh.nodes[0];
+    assert_eq!(last_reply(&node.client, "cluster info"), NO_CLUSTER);
+    assert!(last_reply(&node.client, "cluster slots").starts_with("[[0 16383 "));
+    assert!(last_reply(&node.cluster, "cluster info").contains("cluster_state:ok"));
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod discovery;
 mod keyspace_events;
 mod libraries;
 mod migration;
+mod old_defaults;
 mod parameters;
 mod scripts;
 mod server_files;

@@ -201,3 +201,32 @@ fn a_setting_that_the_mesh_cannot_meet_is_refused_with_the_reason() {
     });
     assert_refused(&mesh, "replication.factor", "3", "whose memory.max is");
 }
+
+#[test]
+fn a_failover_with_a_longer_timeout_is_still_only_a_pause() {
+    let mesh = Mesh::of(small(3));
+    mesh.until_spread(0, PATIENCE);
+    set(&mesh, "failure_timeout", "4s");
+    until("every node waits longer", PATIENCE, || {
+        (0..3).all(|node| value_at(&mesh, node, "client.park").as_deref() == Some("12s"))
+    });
+    let commander = mesh.commander(&[0, 1, 2]).0;
+    let frozen = mesh.others(commander)[0];
+    let mut keys = (0..).map(|number| format!("key:{number}")).filter(|key| mesh.holders(0, key)[0] == frozen);
+    let keys: [String; 3] = std::array::from_fn(|_| keys.next().expect("a key"));
+    let mut client = connect(&mesh.nodes[commander].client);
+    let mut scripting = connect(&mesh.nodes[commander].client);
+
+    mesh.pause(frozen);
+    client.send(&["INCR", &keys[0]]).expect("it is sent");
+    let script = "return redis.call('INCR', KEYS[1]) + redis.call('INCR', KEYS[2])";
+    assert_eq!(scripting.ask(&["EVAL", script, "2", &keys[1], &keys[2]]).expect("a reply"), Reply::Integer(2));
+    assert_eq!(client.reply().expect("a reply"), Reply::Integer(1));
+}
+
+#[test]
+fn a_timeout_that_outlasts_a_fixed_client_park_gets_a_warning() {
+    let mesh = Mesh::of(small(1).with("KEYVAL__CLIENT__PARK", "1.5s"));
+    let (is_ok, text) = config(&mesh, "set failure_timeout 2s");
+    assert!(is_ok && text.contains("warning: client.park is 1s 500ms"), "{text}");
+}

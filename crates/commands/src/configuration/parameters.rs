@@ -7,6 +7,7 @@ use keyval_acl::ChannelDefault;
 use keyval_acl::log::Log;
 use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_engine::values::stream::NodeLimits;
+use keyval_machines::compatibility::effective_config;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::statistics::{Config, Percentiles};
 use keyval_types::FeatureLevel;
@@ -230,7 +231,8 @@ impl Parameter {
                 values.into_iter().find(|(name, _)| *name == stored).map(|(_, value)| value).unwrap_or_default()
             }
             Kind::Remembered(default, _) => {
-                let stored = view.config().and_then(|config| config.remembered.get(self.name));
+                let config = view.published.as_ref().map(|published| effective_config(&published.dictionary));
+                let stored = config.as_ref().and_then(|config| config.remembered.get(self.name));
                 stored.map_or(default, String::as_str).into()
             }
         }

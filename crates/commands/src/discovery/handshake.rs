@@ -3,6 +3,7 @@
 //! The client port answers the discovery commands of both Cluster and Sentinel, which no Redis server does. A client that is told its
 //! mode never notices. One that probes would take the first answer for the kind of server.
 
+use keyval_engine::resp::Protocol;
 use keyval_messages::client::Reply;
 
 use crate::spec::Spec;
@@ -31,6 +32,18 @@ pub fn is_probe(state: &ConnectionState, spec: &Spec) -> bool {
     }
     // The other subcommands stay, because a client that is configured for Sentinel needs them.
     spec.name == "sentinel|masters" && is_redis_insight(state)
+}
+
+/// Whether this is go-redis asking for `CLUSTER INFO`, from which programs such as JuiceFS guess the kind of server. Its cluster
+/// client sends only `CLUSTER SLOTS` to the address that it was given. Before 9.1, go-redis negotiates RESP3 and announces no name.
+pub fn is_go_redis_probe(state: &ConnectionState, spec: &Spec) -> bool {
+    let is_go_redis = || library(state) == "go-redis" || state.library.is_empty() && state.protocol == Protocol::Resp3;
+    spec.name == "cluster|info" && is_go_redis()
+}
+
+/// Whether the client is a cluster client that subscribes on one node for the whole cluster, as valkey-glide does in every language.
+pub fn subscribes_on_one_node(state: &ConnectionState) -> bool {
+    state.library.starts_with("Glide")
 }
 
 /// Whether the command shows that the mesh has a Sentinel client. StackExchange.Redis sends `SENTINEL MASTERS` to every data node.

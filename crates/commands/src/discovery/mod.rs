@@ -19,7 +19,9 @@ use keyval_messages::pubsub::Publication;
 use keyval_types::{MeshId, NodeId};
 
 pub(crate) use handshake::library;
-pub use handshake::{Handshake, counts_as_use, is_probe, standalone_refusal};
+pub use handshake::{
+    Handshake, counts_as_use, is_go_redis_probe, is_probe, standalone_refusal, subscribes_on_one_node,
+};
 pub use roles::{Roles, basis, first_use, pending_record, primary_in_use, record_of};
 pub(super) use table::COMMANDS;
 pub use table::{is_discovery, lists_replicas};

@@ -137,3 +137,15 @@ fn only_a_listed_replica_of_a_mesh_with_sentinel_clients_reports_that_role() {
     assert_eq!(first_use(&used), None);
     assert_eq!([1, 2, 3].map(|node| replica_role(&used, NodeId(node)).is_some()), [false, true, false]);
 }
+
+#[test]
+fn go_redis_is_known_by_its_name_or_else_by_its_protocol() {
+    use keyval_engine::resp::Protocol::{Resp2, Resp3};
+    let is_probe = |library: &str, protocol, subcommand: &'static str| {
+        let state = ConnectionState { library: library.into(), protocol, ..ConnectionState::new(1, false) };
+        is_go_redis_probe(&state, crate::resolve(&["cluster".into(), subcommand.into()]).expect("a command"))
+    };
+    assert!(is_probe("go-redis(,go1.24)", Resp2, "info") && is_probe("", Resp3, "info"));
+    assert!(!is_probe("", Resp2, "info") && !is_probe("ioredis", Resp3, "info"));
+    assert!(!is_probe("go-redis(,go1.24)", Resp3, "slots"));
+}

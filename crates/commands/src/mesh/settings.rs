@@ -145,10 +145,8 @@ mod tests {
         let mesh = MeshSettings::default();
         let (restored, compared) = (settings(&mesh), sizing(&mesh));
         for key in keyval_machines::ownership::CHANGEABLE {
-            assert!(
-                restored.contains_key(*key) || compared.contains_key(*key) || *key == "databases.pin_zero",
-                "{key}"
-            );
+            let has_own_field = ["compatibility", "databases.pin_zero"].contains(key);
+            assert!(restored.contains_key(*key) || compared.contains_key(*key) || has_own_field, "{key}");
         }
     }
 

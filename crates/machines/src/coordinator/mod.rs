@@ -48,6 +48,7 @@ use crate::Machine;
 use crate::dictionary::Dictionary;
 use crate::exactly_once::WriteId;
 use crate::groups::{Evidence, GroupChange, MoveProgress};
+use crate::own_limits::OwnLimits;
 use crate::router::diversion::{Run, RunId};
 use crate::router::{self, Effect, Input, Router};
 
@@ -187,6 +188,12 @@ impl Coordinator {
     /// Which keys the transactions have used together since the last call.
     pub fn take_evidence(&mut self) -> Evidence {
         std::mem::take(&mut self.links.evidence)
+    }
+
+    pub(crate) fn set_own_limits(&mut self, limits: OwnLimits) {
+        self.router.set_park(limits.park);
+        self.links.config.router.park = limits.park;
+        self.links.config.script_limits = limits.scripts;
     }
 
     /// Updates the coordinator's own state from an input that is meant for the router.

@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::compatibility::Compatibility;
 use crate::dictionary::Dictionary;
 use keyval_engine::commands::DataCommand;
 use keyval_messages::client::Reply;
@@ -148,6 +149,7 @@ impl Dictionary {
     #[cfg(test)]
     pub(crate) fn with_feature_level(mut self, level: FeatureLevel) -> Self {
         self.feature_level = level;
+        self.compatibility = Compatibility::of_level(level);
         self
     }
 
@@ -156,6 +158,10 @@ impl Dictionary {
             return Err(format!("the feature level is already {}", self.feature_level));
         }
         self.feature_level = level;
+        // The releases below that level know no `compatibility`, and use their own defaults.
+        if level < FeatureLevel::COMPATIBILITY {
+            self.compatibility = Compatibility::of_level(level);
+        }
         let text = format!("feature level {level} is committed; builds that do not support it are refused from now on");
         Ok(vec![self.event(EventKind::SettingChanged, None, Vec::new(), text)])
     }

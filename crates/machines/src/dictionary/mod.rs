@@ -12,6 +12,7 @@
 
 mod backups;
 mod chains;
+mod compatibility;
 mod config;
 mod databases;
 mod feature_level;
@@ -54,6 +55,7 @@ use keyval_messages::scripts::Scripts;
 use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, RangeId, Term, Version};
 
 use crate::backups::Backups;
+use crate::compatibility::Compatibility;
 pub use crate::deprecated::dictionary::*;
 use crate::groups::{Affinities, Footprints};
 use crate::memory_rules::MemoryRules;
@@ -104,6 +106,8 @@ pub struct Dictionary {
     counts: Counts,
     /// The committed feature level. It never falls.
     feature_level: FeatureLevel,
+    /// The release whose defaults the mesh uses.
+    pub(crate) compatibility: Compatibility,
     /// The feature level that each node supports, as this node has learnt from handshakes. Neither replicated nor stored.
     pub(crate) reported: ReportedLevels,
 }
@@ -209,6 +213,7 @@ impl Dictionary {
             lease_terms: LeaseTerms::default(),
             backups: Arc::default(),
             feature_level,
+            compatibility: Compatibility::of_level(feature_level),
             reported: ReportedLevels::default(),
         }
     }
@@ -246,6 +251,7 @@ impl Dictionary {
             lease_terms: LeaseTerms::default(),
             backups: Arc::default(),
             feature_level,
+            compatibility: Compatibility::of_level(feature_level),
             reported,
         }
     }

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::backups::BackupChange;
+use crate::compatibility::Compatibility;
 use crate::dictionary::{Dictionary, Transition};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Chain, GiveUp, Member, MeshSettings, OnTotalLoss, Pause, Replica, ReplicationMode};
@@ -37,6 +38,9 @@ impl Dictionary {
         }
         if let Some(change) = self.group_change(key, value) {
             return self.change_groups(&change?);
+        }
+        if key == Compatibility::KEY {
+            return self.change_compatibility(value);
         }
         if key == Transition::KEY {
             return self.end_transition(value);
@@ -98,6 +102,9 @@ impl Dictionary {
         }
         if let Some(change) = self.group_change(key, value) {
             return self.would_change_groups(&change?);
+        }
+        if key == Compatibility::KEY {
+            return self.changed_compatibility(value).map(|changed| changed.is_some());
         }
         if LEVEL_9_SETTINGS.contains(&key) {
             self.require_feature_level(FeatureLevel::KEY_GROUPS).map_err(|why| format!("changing {key} {why}"))?;

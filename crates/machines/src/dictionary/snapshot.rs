@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::backups::Backups;
+use crate::compatibility::Compatibility;
 use crate::dictionary::chains::well_formed;
 use crate::dictionary::groups::check_table;
 use crate::dictionary::lease_terms::LeaseTerms;
@@ -83,6 +84,9 @@ pub(super) struct Snapshot {
     /// Present while a head follows its clients, which needs feature level 9.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     affinities: Affinities,
+    /// Present from feature level 10 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    compatibility: Option<Compatibility>,
 }
 
 /// Encodes the dictionary and the event history as the data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the
@@ -164,6 +168,7 @@ impl From<Dictionary> for Snapshot {
             memory_rules: dictionary.memory_rules.iter().collect(),
             lease_terms: dictionary.lease_terms,
             backups: dictionary.backups,
+            compatibility: (level >= FeatureLevel::COMPATIBILITY).then_some(dictionary.compatibility),
             history: None,
             incarnations: incarnations.list,
             causes,
@@ -184,6 +189,9 @@ impl TryFrom<Snapshot> for Dictionary {
             _ => return Err("the header contradicts the feature level".into()),
         };
         check_supported(feature_level, FeatureLevel::HIGHEST)?;
+        if snapshot.compatibility.is_some() != (feature_level >= FeatureLevel::COMPATIBILITY) {
+            return Err("the compatibility contradicts the feature level".into());
+        }
         let sharded = usize::from(snapshot.settings.ranges);
         let pinned = if feature_level >= FeatureLevel::TRANSACTIONS { Database::COUNT } else { 0 };
         let grouped = if feature_level >= FeatureLevel::KEY_GROUPS { MAX_GROUPS } else { 0 };
@@ -219,6 +227,7 @@ impl TryFrom<Snapshot> for Dictionary {
         Ok(Self {
             mesh,
             feature_level,
+            compatibility: snapshot.compatibility.unwrap_or(Compatibility::of_level(feature_level)),
             reported: ReportedLevels::default(),
             version: snapshot.version,
             settings: snapshot.settings,

@@ -12,6 +12,7 @@ use super::roster::{Reply, Requester};
 /// The settings that can change at runtime. Guards G26 and G32 in docs/protocol.md cover those that leases depend on.
 pub const CHANGEABLE: &[&str] = &[
     "archive.wait_for_members",
+    "compatibility",
     "databases.pin_zero",
     "failure_timeout",
     "node_expiry",

@@ -22,6 +22,10 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 const NO_ROOM_PAUSE: Duration = Duration::from_millis(100);
 
 impl Router {
+    pub(crate) fn set_park(&mut self, park: Duration) {
+        self.config.park = park;
+    }
+
     /// From when a command that would have to wait is refused instead. A transaction that was resent with `ONCE` gets no
     /// extension: a later resend could arrive after the head has deleted the stored reply that prevents a second execution.
     pub(super) fn command_deadline(&self, command: CommandId) -> Instant {

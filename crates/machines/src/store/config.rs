@@ -1,10 +1,18 @@
-//! Applies the parameters of `CONFIG SET` to a store.
+//! Applies the node's own limits and the parameters of `CONFIG SET` to a store.
 
 use keyval_messages::config::RuntimeConfig;
 
 use super::Store;
+use crate::own_limits::OwnLimits;
 
 impl Store {
+    pub(crate) fn set_own_limits(&mut self, limits: OwnLimits) {
+        self.config.park = limits.park;
+        self.shared.park = limits.park;
+        self.shared.scripts.limits = limits.scripts;
+        self.limits.memory = limits.worker_memory;
+    }
+
     /// Applies the mesh-wide memory limit and eviction policy. Where one is not set, the node's own setting in `self.limits` applies.
     pub(super) fn adopt_config(&mut self, config: &RuntimeConfig) {
         self.shared.limits.memory = match config.max_memory {

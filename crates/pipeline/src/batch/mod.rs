@@ -118,6 +118,11 @@ impl Batch {
         Self { stages: Stages::new(ordering), ..Self::default() }
     }
 
+    #[inline]
+    pub(crate) fn set_ordering(&mut self, ordering: Ordering) {
+        self.stages.set_ordering(ordering);
+    }
+
     /// Whether every command is answered.
     pub fn is_done(&self) -> bool {
         self.slots.is_empty()

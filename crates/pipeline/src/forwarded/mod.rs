@@ -90,6 +90,11 @@ impl<T> Forwarded<T> {
         Self { config, last_number: 0, outstanding: FxHashMap::default() }
     }
 
+    /// Takes a new value of `client.park`, for the batches that are sent from now on.
+    pub fn set_park(&mut self, park: Duration) {
+        self.config.park = park;
+    }
+
     /// Whether no bundle is unanswered.
     pub fn is_empty(&self) -> bool {
         self.outstanding.is_empty()

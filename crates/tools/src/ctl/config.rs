@@ -5,24 +5,27 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use keyval_client::{Client, ClientError};
+use keyval_machines::compatibility::Compatibility;
 use keyval_machines::ownership::CHANGEABLE;
 use keyval_messages::client::Reply;
 use keyval_messages::status::OrderDone;
-use keyval_os::output::{say_to, table};
-use keyval_settings::{Scope, keys};
+use keyval_os::output::{complain, say_to, table};
+use keyval_settings::{Scope, keys, park_for_failover};
 
 use super::{POLL_INTERVAL, Session, render, to_json};
 
 /// A shorter value of this setting takes effect only once the leases of the longer one have expired.
 const FAILURE_TIMEOUT: &str = "failure_timeout";
 
+const PARK: &str = "client.park";
+
 /// Allows for an election and for slow commits, on top of the old leases.
 const WAIT_MARGIN: Duration = Duration::from_secs(30);
 
 /// Prints the settings that match a pattern, or else the mesh-wide ones.
 pub(super) fn get(session: &mut Session<'_>, pattern: Option<&str>) -> Result<bool, ClientError> {
-    let mesh_wide = || keys().iter().filter(|key| key.scope != Scope::Node).map(|key| key.name).collect();
-    let patterns: Vec<&str> = pattern.map_or_else(mesh_wide, |pattern| vec![pattern]);
+    let mesh_wide = keys().iter().filter(|key| key.scope != Scope::Node).map(|key| key.name);
+    let patterns = pattern.map_or_else(|| mesh_wide.chain([Compatibility::KEY]).collect(), |pattern| vec![pattern]);
     let values = fetch(session.client, &patterns)?;
     if values.is_empty() {
         let pattern = pattern.unwrap_or("*");
@@ -37,6 +40,9 @@ pub(super) fn set(session: &mut Session<'_>, key: &str, value: &str, waits: bool
     let before = if key == FAILURE_TIMEOUT && waits { Some(fetch(session.client, &[key])?) } else { None };
     let done: OrderDone = session.client.json(&["MESH", "CONFIGURE", key, value])?;
     say_to(session.output, if session.json { to_json(&done) } else { render::done(&done) });
+    if key == FAILURE_TIMEOUT {
+        warn_of_short_park(session.client, value);
+    }
     let Some(before) = before.filter(|_| done.lines != [format!("{key} is {value}")]) else { return Ok(true) };
     let (started, limit) = (Instant::now(), wait_limit(before.get(key).map(String::as_str)));
     while started.elapsed() < limit {
@@ -55,6 +61,19 @@ pub(super) fn set(session: &mut Session<'_>, key: &str, value: &str, waits: bool
     )))
 }
 
+/// Warns if the asked node's `client.park` has not followed the failure timeout, because it is set or the mesh keeps an old default.
+fn warn_of_short_park(client: &mut Client, failure_timeout: &str) {
+    let duration = |text: &str| humantime::parse_duration(text).ok();
+    let Some(park) = fetch(client, &[PARK]).ok().and_then(|mut values| values.remove(PARK)) else { return };
+    let needed = duration(failure_timeout).map(park_for_failover);
+    if duration(&park).zip(needed).is_some_and(|(park, needed)| park < needed) {
+        complain(format!(
+            "warning: {PARK} is {park}, which is too short for a failover with this timeout, so clients will get errors \
+             such as UNCERTAIN. Set {PARK} = \"auto\" on each node"
+        ));
+    }
+}
+
 /// How long to wait for a change from this failure timeout. Its leases last four timeouts, plus the clock drift.
 fn wait_limit(old_timeout: Option<&str>) -> Duration {
     let old_timeout = old_timeout.and_then(|text| humantime::parse_duration(text).ok()).unwrap_or_default();
@@ -62,7 +81,7 @@ fn wait_limit(old_timeout: Option<&str>) -> Duration {
 }
 
 /// The values in effect at the asked node.
-fn fetch(client: &mut Client, patterns: &[&str]) -> Result<BTreeMap<String, String>, ClientError> {
+pub(super) fn fetch(client: &mut Client, patterns: &[&str]) -> Result<BTreeMap<String, String>, ClientError> {
     let command: Vec<&str> = ["CONFIG", "GET"].iter().chain(patterns).copied().collect();
     let Reply::Array(items) = client.call(&command)? else { return Ok(BTreeMap::new()) };
     let text = |reply: &Reply| match reply {

@@ -1,4 +1,4 @@
-//! Asks the operator before `keyval ctl drop` removes a live node or gives up data.
+//! Asks the operator for confirmation, as before `keyval ctl drop` removes a live node or gives up data.
 
 use std::io::{self, Write};
 
@@ -12,8 +12,8 @@ pub(super) fn node_to_drop(client: &mut Client, name_or_id: &str) -> Result<Opti
     let roster: Nodes = client.json(&["MESH", "NODES"])?;
     // The mesh explains why a name matches no node, or several.
     let Some(node) = find(&roster.nodes, name_or_id) else { return Ok(Some(name_or_id.to_owned())) };
-    let is_confirmed =
-        drop_warning(node, &roster.nodes, &client.json(&["MESH", "MAP"])?).is_none_or(|warning| ask(&warning));
+    let is_confirmed = drop_warning(node, &roster.nodes, &client.json(&["MESH", "MAP"])?)
+        .is_none_or(|warning| ask(&format!("{warning}\nDrop it?")));
     Ok(is_confirmed.then(|| node.id.clone()))
 }
 
@@ -25,8 +25,8 @@ fn find<'a>(nodes: &'a [NodeStatus], text: &str) -> Option<&'a NodeStatus> {
 }
 
 /// Anything but "y" or "yes" declines, including the end of the input.
-fn ask(warning: &str) -> bool {
-    let _ = write!(io::stderr(), "{warning}\nDrop it? [y/N] ");
+pub(super) fn ask(question: &str) -> bool {
+    let _ = write!(io::stderr(), "{question} [y/N] ");
     let mut answer = String::new();
     io::stdin().read_line(&mut answer).is_ok() && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")
 }

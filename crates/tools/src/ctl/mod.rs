@@ -5,6 +5,7 @@
 
 mod archives;
 mod backup_status;
+mod compatibility;
 mod config;
 mod confirm;
 mod groups;
@@ -28,6 +29,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use keyval_client::{Client, ClientError, TlsArguments};
 use keyval_machines::backups::FullStatus;
+use keyval_machines::compatibility::Compatibility;
 use keyval_messages::status::{Explanation, Location, OrderDone, Status, Verification, WatchReply};
 use keyval_os::output::{complain, say, say_to};
 use serde::Serialize;
@@ -86,7 +88,7 @@ enum Config {
     },
     /// Change a mesh-wide setting, overriding the nodes' own settings.
     Set {
-        /// archive.wait_for_members, databases.pin_zero, failure_timeout, node_expiry, replication.factor, replication.min_copies,
+        /// archive.wait_for_members, compatibility, databases.pin_zero, failure_timeout, node_expiry, replication.factor, replication.min_copies,
         /// replication.on_total_loss, replication.read_any or replication.repair_after.
         key: String,
         /// The value as in config/default.toml, without quotes.
@@ -181,6 +183,9 @@ enum Verb {
     /// Show or change mesh-wide settings.
     #[command(subcommand)]
     Config(Config),
+    /// Show or change the release whose defaults the mesh uses, and list what that changes. An upgraded mesh keeps its defaults
+    /// until then.
+    Compatibility(compatibility::Options),
     /// List or change the key groups: keys of database 0 that work together, and so live in one range.
     #[command(subcommand)]
     Group(groups::Action),
@@ -346,6 +351,11 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         Verb::Memory(action) => memory::run(&mut asked, action),
         Verb::Config(Config::Set { key, value, wait }) if key == groups::PIN_ZERO => {
             groups::pin(&mut asked, &keyval_settings::normalize(key, value), wait)
+        }
+        Verb::Compatibility(options) => compatibility::run(&mut asked, options),
+        Verb::Config(Config::Set { key, value, .. }) if key == Compatibility::KEY => {
+            let release = Some(value.parse().map_err(Failure::Input)?);
+            compatibility::run(&mut asked, &compatibility::Options { release, yes: false })
         }
         Verb::Config(Config::Set { key, value, wait }) => {
             config::set(&mut asked, key, &keyval_settings::normalize(key, value), !wait.no_wait)

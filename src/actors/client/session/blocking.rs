@@ -89,7 +89,7 @@ impl Session {
         };
         let (incarnation, first_attempt) = (self.node.me.incarnation, self.blocking.next_attempt);
         let id = WaiterId { incarnation, client: self.client.id, first_attempt };
-        let config = Config { id, request, timeout, park: self.node.settings.client.park };
+        let config = Config { id, request, timeout, park: self.node.settings.park() };
         self.blocking.command = Some(Box::new(BlockingCommand::new(config, self.node.now().instant)));
         self.suspension = Suspension::Waiting;
         self.step_blocking(Input::Timer, context);

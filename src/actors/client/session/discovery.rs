@@ -2,7 +2,8 @@
 
 use actix::{AsyncContext, Context};
 use keyval_commands::view::PortKind;
-use keyval_commands::{Spec, sentinel};
+use keyval_commands::{Spec, libraries, sentinel};
+use keyval_machines::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 use keyval_settings::Discovery;
 
@@ -17,11 +18,18 @@ impl Session {
         if self.connection.port == PortKind::Plain { self.node.settings.client_discovery } else { Discovery::All }
     }
 
+    /// A program that has found a cluster here may have named its keys for one, so older meshes go on answering go-redis.
+    fn is_probe(&self, spec: &Spec) -> bool {
+        let state = &self.connection.state;
+        let refuses_go_redis = self.node.settings.compatibility >= Compatibility::V0_4;
+        sentinel::is_probe(state, spec) || refuses_go_redis && libraries::is_go_redis_probe(state, spec)
+    }
+
     /// The reply that this client gets instead of the command's own, if any.
     pub(super) fn discovery_override(&self, spec: &Spec) -> Option<Reply> {
         match self.discovery() {
             Discovery::Off => sentinel::standalone_refusal(spec),
-            Discovery::Auto if sentinel::is_probe(&self.connection.state, spec) => sentinel::standalone_refusal(spec),
+            Discovery::Auto if self.is_probe(spec) => sentinel::standalone_refusal(spec),
             Discovery::Auto if spec.name == "role" => {
                 let state = discovery_state(&self.node)?;
                 sentinel::replica_role(&state, self.node.me.id)

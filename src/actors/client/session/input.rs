@@ -65,7 +65,8 @@ impl Session {
         self.held_command.is_some() || !self.suspension.is_none()
     }
 
-    fn begin_turn(&self) -> Turn {
+    fn begin_turn(&mut self) -> Turn {
+        self.pipeline.set_ordering(self.connection.ordering(&self.node));
         let mut turn = Turn::new(self.node.now(), self.worker.waiting.next_ticket());
         (turn.is_prefetched, turn.expected_reply_bytes) = (self.announced, self.last_write_bytes);
         turn

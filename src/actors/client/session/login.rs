@@ -195,7 +195,7 @@ impl Session {
 
     /// Until when a command waits for the node to learn the users. None if it does not wait.
     fn joining_deadline(&mut self) -> Option<Instant> {
-        let (now, park) = (self.node.now().instant, self.node.settings.client.park);
+        let (now, park) = (self.node.now().instant, self.node.settings.park());
         let deadline = match self.login.waited_until {
             // A restarted node waits only briefly after its start. Then it uses the users from its disk, as there may be no commander.
             _ if self.login.knowledge == Knowledge::Stored => self.node.started + park,
@@ -252,7 +252,7 @@ impl Session {
         self.login.failures = self.login.failures.saturating_add(1);
         let retry = async move {
             sleep(delay).await; // deliberate delay: it slows guessing down
-            await_users(&node, now + node.settings.client.park).await;
+            await_users(&node, now + node.settings.park()).await;
             Resume::CaughtUp(arguments)
         };
         self.suspend(retry, context);

@@ -48,6 +48,7 @@ use actix::{Actor, ActorContext, ActorFuture, Addr, AsyncContext, Context, Handl
 use bytes::{Buf, BytesMut};
 use keyval_commands::transaction::Transaction;
 use keyval_engine::resp::Parser;
+use keyval_machines::compatibility::Compatibility;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_pipeline::{MAX_UNREAD_BYTES, Pipeline};
 
@@ -333,7 +334,7 @@ impl Session {
         let settings = &self.node.settings.client;
         match () {
             // Commands are out at other workers or nodes. When this deadline passes, the session checks whether those have stalled.
-            () if self.pipeline.has_round() => Some(settings.park),
+            () if self.pipeline.has_round() => Some(self.node.settings.park()),
             () if !self.output.is_empty() => {
                 let unread = self.output.len() + self.pipeline.batch.unwritten_bytes();
                 if unread > settings.output_limit { Some(OVER_LIMIT_TIMEOUT) } else { self.pause_timeout() }
@@ -350,7 +351,8 @@ impl Session {
     #[cold]
     fn pause_timeout(&self) -> Option<Duration> {
         let is_full = self.read_ahead.held() >= self.node.settings.client.query_limit;
-        if self.closing || is_full || !self.connection.is_authenticated() {
+        let always_limits = self.node.settings.compatibility < Compatibility::V0_3;
+        if self.closing || is_full || always_limits || !self.connection.is_authenticated() {
             return Some(STALL_TIMEOUT);
         }
         self.idle_timeout().map(|timeout| timeout.max(STALL_TIMEOUT))

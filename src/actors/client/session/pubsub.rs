@@ -122,7 +122,7 @@ impl Session {
             return Ok(());
         }
         let node = self.node.clone();
-        let deadline = node.now().instant + node.settings.client.park + 2 * node.timing().failure_timeout;
+        let deadline = node.now().instant + node.settings.park() + 2 * node.timing().failure_timeout;
         let retry = async move {
             while !node.pubsub.is_ready(node.now().instant) {
                 if node.now().instant >= deadline {
@@ -176,7 +176,10 @@ impl Session {
     pub(super) fn register(&mut self) {
         if !std::mem::replace(&mut self.listening.is_registered, true) {
             self.node.pubsub.add_client(&self.client);
-            if !self.connection.forwards() && !self.node.settings.cluster_all_keyspace_events {
+            let gets_all_events = self.connection.forwards()
+                || self.node.settings.cluster_all_keyspace_events
+                || keyval_commands::libraries::subscribes_on_one_node(&self.connection.state);
+            if !gets_all_events {
                 self.node.pubsub.with(|broker, _| broker.limit_to_own_slots(self.client.id));
             }
         }

@@ -12,7 +12,11 @@ const _: () = assert!(ScriptSettings::MIN_MEMORY == ScriptLimits::MIN_MEMORY);
 impl Node {
     /// This node's settings, with the values of `CONFIG SET` in place of its own.
     pub fn effective_settings(&self) -> AllSettings {
-        self.observed().map_or_else(|| self.settings.clone(), |it| self.settings_with(&it.dictionary.config))
+        let observed = self.observed();
+        let mut settings =
+            observed.map_or_else(|| self.settings.clone(), |it| self.settings_with(&it.dictionary.config));
+        settings.client.park = self.settings.park();
+        settings
     }
 
     /// Whether the policy of any database or key group evicts keys.
@@ -24,8 +28,7 @@ impl Node {
 
     /// This node's own limits for scripts, without the values of `CONFIG SET`.
     pub fn script_limits(&self) -> ScriptLimits {
-        let ScriptSettings { time_limit: time, memory_limit: memory } = self.settings.scripts;
-        ScriptLimits { time, memory, node_memory: Some(self.settings.memory.max).filter(|bytes| *bytes > 0) }
+        self.settings.limits().scripts
     }
 
     fn settings_with(&self, config: &RuntimeConfig) -> AllSettings {
@@ -40,6 +43,19 @@ impl Node {
         let limits = self.script_limits().overridden_by(config);
         settings.scripts = ScriptSettings { time_limit: limits.time, memory_limit: limits.memory };
         settings
+    }
+
+    /// Logs the defaults that the mesh keeps, because the lines at the node's start describe those of a new mesh.
+    pub(super) fn log_defaults(&self) {
+        let entries = self.settings.entries().into_iter().zip(self.settings.with_newest_defaults().entries());
+        let kept =
+            entries.filter(|(kept, newest)| kept != newest).map(|((key, value), _)| format!(", {key} = {value}"));
+        let compatibility = self.settings.compatibility;
+        let kept: String = kept.collect();
+        tracing::info!("this mesh uses the defaults of {compatibility} (see `keyval ctl compatibility`){kept}");
+        if let Some(warning) = self.settings.memory_warning() {
+            tracing::warn!("{}; {}", warning.what, warning.advice);
+        }
     }
 
     /// Applies the `CONFIG SET` values for client limits and command logs, and logs each local setting that they override.

@@ -39,6 +39,9 @@ impl Node {
         if let Some(archive) = self.archive() {
             archive.backend.set_feature_level(published.dictionary.feature_level());
         }
+        if self.settings.follow(&published.dictionary) {
+            self.log_defaults();
+        }
         if self.published().is_none_or(|previous| previous.dictionary.config != published.dictionary.config) {
             self.apply_config(&published.dictionary.config);
         }

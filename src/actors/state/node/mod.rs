@@ -9,13 +9,13 @@ mod mesh;
 mod peer_keys;
 mod peers;
 mod secrets;
+mod settings;
 mod users;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use actix::Recipient;
-use keyval_commands::view::Identity;
 use keyval_machines::election;
 use keyval_machines::event_log::EventLog;
 use keyval_messages::ownership::NodeDescriptor;
@@ -54,14 +54,13 @@ pub use exit::CLIENT_DRAIN_TIME;
 use exit::Lifecycle;
 use mesh::MeshView;
 use peer_keys::PeerKeys;
+use settings::NodeSettings;
 
 pub struct Node {
-    pub settings: AllSettings,
+    pub settings: NodeSettings,
     pub environment: Environment,
     /// This node as it presents itself to peers.
     pub me: NodeDescriptor,
-    /// This node as commands report it. Constant for the life of the process.
-    pub identity: Arc<Identity>,
     /// The number of worker threads.
     pub workers: usize,
     pub started: Instant,
@@ -112,7 +111,6 @@ impl Node {
     ) -> Self {
         let workers = settings.workers();
         Self {
-            identity: Arc::new(identity(&settings, &me)),
             scripts: NodeScripts::default(),
             pubsub: Arc::new(PubSub::new(me.id, settings.client.output_limit)),
             sentinel: SentinelQueries::default(),
@@ -123,7 +121,7 @@ impl Node {
             peer_keys: PeerKeys::new(&settings),
             secrets: MeshSecrets::open(&settings),
             activity: NodeActivity::new(workers, keyval_settings::statistics(&settings)),
-            settings,
+            settings: NodeSettings::new(&settings, &me, workers),
             environment,
             tls,
             me,
@@ -232,20 +230,5 @@ impl Node {
         if self.archive().is_some_and(|archive| archive.writer.send(message).is_err()) {
             self.fail("the archive thread stopped");
         }
-    }
-}
-
-fn identity(settings: &AllSettings, me: &NodeDescriptor) -> Identity {
-    Identity {
-        node: me.id,
-        incarnation: me.incarnation,
-        name: me.name.clone(),
-        role: me.role,
-        addresses: me.addresses.clone(),
-        process: std::process::id(),
-        max_memory: settings.memory.max as u64,
-        eviction: settings.memory.policy,
-        password: settings.client.password.is_set().then(|| settings.client.password.0.clone()),
-        settings: settings.entries().into_iter().map(|(key, value)| (key.to_string(), value)).collect(),
     }
 }

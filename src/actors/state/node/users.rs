@@ -20,7 +20,7 @@ impl Node {
 
     /// The value of `client.password`.
     pub fn password(&self) -> Option<&str> {
-        self.identity.password.as_deref()
+        self.settings.identity().password.as_deref()
     }
 
     /// Whether this node has an ACL file that is still to be loaded, because the mesh has never had users.

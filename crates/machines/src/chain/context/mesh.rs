@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::compatibility::effective_config;
 use crate::dictionary::Dictionary;
 use keyval_engine::values::stream::NodeLimits;
 use keyval_messages::ownership::{Chain, Pause, ReplicationMode};
@@ -50,7 +51,7 @@ impl MeshView {
             leavers: dictionary.draining_nodes().collect(),
             mode: dictionary.settings.mode,
             paused: dictionary.paused,
-            stream_nodes: NodeLimits::of(&dictionary.config),
+            stream_nodes: NodeLimits::of(&effective_config(dictionary)),
         }
     }
 

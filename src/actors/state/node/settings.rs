@@ -1,0 +1,118 @@
+//! A node's own settings, with the defaults of the release that its mesh keeps.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use keyval_commands::view::Identity;
+use keyval_engine::commands::scripting::ScriptLimits;
+use keyval_machines::compatibility::Compatibility;
+use keyval_machines::dictionary::Dictionary;
+use keyval_machines::own_limits::OwnLimits;
+use keyval_messages::ownership::NodeDescriptor;
+use keyval_settings::{AllSettings, ScriptSettings};
+
+/// Dereferences to the settings in effect. A node learns its mesh's `compatibility` after it has started, and an operator can
+/// change it, so the settings for every value are prepared at the start and reading one takes no lock.
+pub struct NodeSettings {
+    /// In the order of [`Compatibility::ALL`].
+    variants: [Variant; Compatibility::ALL.len()],
+    /// The index of the variant in effect. It is the newest until the node has a dictionary.
+    current: AtomicUsize,
+    park_us: AtomicU64,
+    workers: usize,
+}
+
+struct Variant {
+    settings: AllSettings,
+    identity: Arc<Identity>,
+}
+
+impl NodeSettings {
+    pub fn new(own: &AllSettings, me: &NodeDescriptor, workers: usize) -> Self {
+        let variants = Compatibility::ALL.map(|compatibility| {
+            let settings = own.with_defaults_of(compatibility);
+            Variant { identity: Arc::new(identity(&settings, me)), settings }
+        });
+        Self {
+            variants,
+            current: AtomicUsize::new(Compatibility::NEWEST as usize),
+            park_us: AtomicU64::new(own.park(own.times.failure_timeout).as_micros() as u64),
+            workers,
+        }
+    }
+
+    /// Takes the defaults and the failure timeout of a new dictionary. Returns whether the defaults have changed.
+    pub(super) fn follow(&self, dictionary: &Dictionary) -> bool {
+        self.park_us.store(self.limits_in(dictionary).park.as_micros() as u64, Ordering::Relaxed);
+        let index = Compatibility::of(dictionary) as usize;
+        self.current.swap(index, Ordering::Relaxed) != index
+    }
+
+    /// The settings as a new mesh would use them.
+    pub(super) fn with_newest_defaults(&self) -> &AllSettings {
+        &self.variants[Compatibility::NEWEST as usize].settings
+    }
+
+    /// This node as commands report it.
+    pub fn identity(&self) -> &Arc<Identity> {
+        &self.variant().identity
+    }
+
+    /// `client.park` in effect.
+    #[inline]
+    pub fn park(&self) -> Duration {
+        Duration::from_micros(self.park_us.load(Ordering::Relaxed))
+    }
+
+    /// The limits in effect, without the changes of `CONFIG SET`.
+    pub fn limits(&self) -> OwnLimits {
+        self.limits_of(self, self.park())
+    }
+
+    /// The limits for a worker that adopts this dictionary, which may be older than the node's latest.
+    pub fn limits_in(&self, dictionary: &Dictionary) -> OwnLimits {
+        let settings = &self.variants[Compatibility::of(dictionary) as usize].settings;
+        self.limits_of(settings, settings.park(dictionary.settings.timing.failure_timeout))
+    }
+
+    fn limits_of(&self, settings: &AllSettings, park: Duration) -> OwnLimits {
+        let ScriptSettings { time_limit: time, memory_limit: memory } = settings.scripts;
+        let node_memory = Some(settings.memory.max).filter(|bytes| *bytes > 0);
+        OwnLimits {
+            park,
+            worker_memory: node_memory.map_or(usize::MAX, |bytes| bytes / self.workers),
+            scripts: ScriptLimits { time, memory, node_memory },
+        }
+    }
+
+    #[inline]
+    fn variant(&self) -> &Variant {
+        &self.variants[self.current.load(Ordering::Relaxed)]
+    }
+}
+
+impl Deref for NodeSettings {
+    type Target = AllSettings;
+
+    #[inline]
+    fn deref(&self) -> &AllSettings {
+        &self.variant().settings
+    }
+}
+
+fn identity(settings: &AllSettings, me: &NodeDescriptor) -> Identity {
+    Identity {
+        node: me.id,
+        incarnation: me.incarnation,
+        name: me.name.clone(),
+        role: me.role,
+        addresses: me.addresses.clone(),
+        process: std::process::id(),
+        max_memory: settings.memory.max as u64,
+        eviction: settings.memory.policy,
+        password: settings.client.password.is_set().then(|| settings.client.password.0.clone()),
+        settings: settings.entries().into_iter().map(|(key, value)| (key.to_string(), value)).collect(),
+    }
+}
