@@ -1,6 +1,6 @@
 //! The `keyval` binary. The command line is implemented in `keyval::cli`.
 
-/// See docs/decisions/0002-dependencies.md.
+/// See docs/internals/decisions/0002-dependencies.md.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -60,7 +60,7 @@ fn the_ctl_page_matches_the_help_texts() {
 #[test]
 fn links_in_the_manual_resolve() {
     let mut pages = vec![root().join("README.md"), root().join("CHANGELOG.md")];
-    for folder in ["docs", "docs/decisions"] {
+    for folder in ["docs", "docs/internals", "docs/internals/decisions"] {
         pages.extend(fs::read_dir(root().join(folder)).unwrap().map(|entry| entry.unwrap().path()));
     }
     let mut broken = Vec::new();

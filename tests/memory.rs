@@ -1,6 +1,6 @@
 //! The resident memory per key, with the production allocator.
 //!
-//! `cargo test --release --test memory -- --ignored --nocapture`; docs/decisions/0007-keyspace-in-pages.md explains the layout.
+//! `cargo test --release --test memory -- --ignored --nocapture`; docs/internals/decisions/0007-keyspace-in-pages.md explains the layout.
 
 use std::fs;
 

@@ -165,7 +165,7 @@ fn no_source_file_has_a_todo_marker() {
 fn every_referenced_document_exists() {
     let root = root();
     let mut files = all_sources();
-    for folder in ["", "docs", "docs/decisions"] {
+    for folder in ["", "docs", "docs/internals", "docs/internals/decisions"] {
         files.extend(
             fs::read_dir(root.join(folder)).expect("a readable folder").map(|entry| entry.expect("an entry").path()),
         );

@@ -1,4 +1,4 @@
-//! Runs every command in docs/sim.md, and checks that it prints the output shown below it.
+//! Runs every command in docs/internals/sim.md, and checks that it prints the output shown below it.
 //!
 //! `UPDATE_GOLDENFILES=1` rewrites the outputs. Review the diff before committing it.
 
@@ -7,20 +7,20 @@ use std::process::Command;
 
 #[test]
 fn the_simulator_tutorial_shows_the_current_output() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/sim.md");
-    let text = std::fs::read_to_string(&path).expect("docs/sim.md is there");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/internals/sim.md");
+    let text = std::fs::read_to_string(&path).expect("docs/internals/sim.md is there");
     let played = play(&text);
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         std::fs::write(&path, played).expect("it can be written");
         return;
     }
     for (number, (written, played)) in text.lines().zip(played.lines()).enumerate() {
-        assert_eq!(written, played, "line {} of docs/sim.md differs from the actual output", number + 1);
+        assert_eq!(written, played, "line {} of docs/internals/sim.md differs from the actual output", number + 1);
     }
     assert_eq!(
         text.lines().count(),
         played.lines().count(),
-        "docs/sim.md has a different number of lines than the actual output"
+        "docs/internals/sim.md has a different number of lines than the actual output"
     );
 }
 

@@ -1,7 +1,7 @@
 //! Replication of one range between the members of its chain.
 //!
 //! Each frame carries the sender's epoch of the range. The receiver accepts it only at the same epoch, and only from a chain
-//! neighbour in the incarnation that the chain lists (guard G4 in docs/protocol.md). The sender's incarnation comes from the
+//! neighbour in the incarnation that the chain lists (guard G4 in docs/internals/protocol.md). The sender's incarnation comes from the
 //! connection.
 
 use bytes::Bytes;

@@ -8,7 +8,7 @@ use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
 
 pub use crate::deprecated::heartbeat::*;
 
-/// Identifies a lease request. It is never reused, not even by a later incarnation of the requester (guard G13 in docs/protocol.md).
+/// Identifies a lease request. It is never reused, not even by a later incarnation of the requester (guard G13 in docs/internals/protocol.md).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LeaseRequestId {
     /// The requester's incarnation.

@@ -30,7 +30,7 @@ pub struct MeshSettings {
     pub mode: ReplicationMode,
     /// What to do when all replicas of a range are lost.
     pub on_total_loss: OnTotalLoss,
-    /// When a replica that has stopped responding is presumed dead (guard G24 in docs/protocol.md).
+    /// When a replica that has stopped responding is presumed dead (guard G24 in docs/internals/protocol.md).
     pub give_up: GiveUp,
     /// How long a silent node may be absent before its replicas are rebuilt elsewhere.
     #[serde(with = "keyval_types::span")]
@@ -247,14 +247,14 @@ pub enum VoterPreference {
     Learns,
 }
 
-/// The state of a node on the roster. docs/protocol.md lists one more state, `gone`, for a node that was removed from the roster.
+/// The state of a node on the roster. docs/internals/protocol.md lists one more state, `gone`, for a node that was removed from the roster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum MemberState {
     /// Admitted, but not yet in contact with the commander.
     Joining,
     /// In contact with the commander.
     Up,
-    /// The node failed to answer the commander's probe. Its ranges move to other nodes, as far as that is safe (docs/protocol.md).
+    /// The node failed to answer the commander's probe. Its ranges move to other nodes, as far as that is safe (docs/internals/protocol.md).
     Suspect,
     /// Moving its ranges to other nodes before it leaves.
     Draining,

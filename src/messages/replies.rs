@@ -1,4 +1,4 @@
-//! The encoding of a range's reply log, in memory and on its way down a chain (guard G28 in docs/protocol.md).
+//! The encoding of a range's reply log, in memory and on its way down a chain (guard G28 in docs/internals/protocol.md).
 //!
 //! ```text
 //! entry = sequence node incarnation source number distance kind [payload]

@@ -1,7 +1,7 @@
 //! The cost of a repair: a returning replica receives only the writes that it missed, and copying a large range does not delay
 //! commands for other ranges.
 //!
-//! `KEYVAL_KEYS` and `KEYVAL_MEGABYTES` make the meshes larger (docs/proof.md).
+//! `KEYVAL_KEYS` and `KEYVAL_MEGABYTES` make the meshes larger (docs/internals/proof.md).
 
 use std::collections::BTreeMap;
 use std::io;

@@ -25,7 +25,7 @@ pub(super) struct Stop {
     pub range: RangeId,
     /// The cursor of the range's start.
     pub start: u64,
-    /// The ranges of a round are scanned in any order, so a key must not be able to move between them (guard K6 in docs/protocol.md).
+    /// The ranges of a round are scanned in any order, so a key must not be able to move between them (guard K6 in docs/internals/protocol.md).
     pub shares_round: bool,
 }
 

@@ -4,7 +4,7 @@
 //! whichever range they are: a key that moves keeps its slot, and so its node. That takes the node's own sharded ranges, and a search
 //! of every group's range.
 //!
-//! A key is visited at its source before its destination (guard K6 in docs/protocol.md). So none is missed, but one may be seen twice.
+//! A key is visited at its source before its destination (guard K6 in docs/internals/protocol.md). So none is missed, but one may be seen twice.
 
 use std::collections::{BTreeSet, VecDeque};
 

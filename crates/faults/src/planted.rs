@@ -2,7 +2,7 @@
 //!
 //! Each bug disables one guard, at the place in the code that implements it. Production builds lack the feature `planted`, so
 //! [`is`] is the constant `false` and these branches are compiled out. Tests plant a bug per thread. With the feature, `keyval
-//! sim run --plant NAME` enables one bug for the whole process, and `make teeth` runs them all. docs/proof.md lists which check
+//! sim run --plant NAME` enables one bug for the whole process, and `make teeth` runs them all. docs/internals/proof.md lists which check
 //! detects which bug.
 
 macro_rules! bugs {
@@ -14,7 +14,7 @@ macro_rules! bugs {
         }
 
         impl Bug {
-            /// All bugs, in the order of the table in docs/proof.md.
+            /// All bugs, in the order of the table in docs/internals/proof.md.
             pub const ALL: &[Self] = &[$(Self::$bug),*];
 
             /// The bug's name for `--plant`.

@@ -4,7 +4,7 @@
 //! batches form without a timer. An idle store has no deadline.
 //!
 //! `now` must be read after the input was taken from the mailbox. Nothing else changes the store, so a value read in a step is the
-//! value at that instant, and leases that are valid at `now` cover it however long the reply takes (guard G11 in docs/protocol.md).
+//! value at that instant, and leases that are valid at `now` cover it however long the reply takes (guard G11 in docs/internals/protocol.md).
 //!
 //! `direct` executes commands between steps, and `frames` takes replication frames there. `prefetch` warms the CPU cache, `eviction` frees
 //! memory, and `recovery` loads the archive.

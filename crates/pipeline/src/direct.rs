@@ -172,7 +172,7 @@ impl<H: Host> Direct<'_, '_, H> {
     }
 
     /// Runs a command once per key, if this store can read all of them now. Returns false, without any output, if not.
-    /// All keys are read at one instant and none has an intent, so the command is atomic (guard T5 in docs/protocol.md).
+    /// All keys are read at one instant and none has an intent, so the command is atomic (guard T5 in docs/internals/protocol.md).
     fn execute_per_key(&mut self, call: Call<'_>, length: usize) -> bool {
         let Context { store, client, output, host, .. } = self.context;
         let is_next = self.batch.is_done() && self.batch.has_room(output) && !self.batch.refuses(Level::Value);

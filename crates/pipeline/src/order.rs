@@ -1,4 +1,4 @@
-//! The order of a connection's commands for different ranges (`client.ordering`, guard G31 in docs/protocol.md).
+//! The order of a connection's commands for different ranges (`client.ordering`, guard G31 in docs/internals/protocol.md).
 //!
 //! Each unfinished command has a *stage*, and a stage starts when all earlier ones are answered. A command is never in an earlier
 //! stage than one before it for the same range. Within one stage, the routes keep the order of each range.

@@ -1,5 +1,5 @@
 //! Numbers the writes that bypass the router, and turns one with an unknown outcome into a request under the same number (guard G28 in
-//! docs/protocol.md). The router then sends it to the next head, which answers from its reply log or runs it.
+//! docs/internals/protocol.md). The router then sends it to the next head, which answers from its reply log or runs it.
 
 use std::sync::Arc;
 

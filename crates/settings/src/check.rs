@@ -1,4 +1,4 @@
-//! Validates settings: their bounds, and the inequalities that leases depend on (docs/protocol.md, "Times").
+//! Validates settings: their bounds, and the inequalities that leases depend on (docs/internals/protocol.md, "Times").
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

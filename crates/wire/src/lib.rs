@@ -1,7 +1,7 @@
 //! The peer protocol, and the CBOR encoding that the Raft log and the disk share with it.
 //!
 //! A peer connection carries four protocol bytes from each side, the handshake, and then message frames until it breaks. `codec`
-//! encodes values, `frame` delimits them, and `handshake` decides which peers are accepted. docs/protocol.md specifies all three.
+//! encodes values, `frame` delimits them, and `handshake` decides which peers are accepted. docs/internals/protocol.md specifies all three.
 //! Sockets and their timeouts belong to the actors.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -31,7 +31,7 @@ pub(super) fn me(view: &View<'_>) -> NodeName {
     NodeName { id: view.me.id.to_string(), name: name.clone() }
 }
 
-/// This node's state, as docs/protocol.md names it.
+/// This node's state, as docs/internals/protocol.md names it.
 pub(super) fn own_state(view: &View<'_>) -> &'static str {
     let Some(published) = view.published else { return "joining" };
     match published.dictionary.roster.get(&view.me.id) {

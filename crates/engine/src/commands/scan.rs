@@ -94,7 +94,7 @@ fn scan(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     if scan.type_name == Some("none") && txn.has_data_types() {
         return Err(CommandError::other("ERR unknown type name 'none'"));
     }
-    // Inside `MULTI` or a script, no planner has seen the cursor. It may date from before the pinning (guard K6 in docs/protocol.md).
+    // Inside `MULTI` or a script, no planner has seen the cursor. It may date from before the pinning (guard K6 in docs/internals/protocol.md).
     if scan.cursor >> CURSOR_BITS != 0 && txn.pinned_database() == Some(Database::ZERO) {
         scan.cursor = 0;
     }

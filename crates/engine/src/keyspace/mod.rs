@@ -2,13 +2,13 @@
 //!
 //! A keyspace changes only by applying [`Change`](keyval_messages::chain::Change)s, which are the same on every replica.
 //! [`Keyspace::get`] hides an expired key at once, but the key stays until the head replicates its deletion (guard G9 in
-//! docs/protocol.md). So replicas hold the same data even if their clocks differ.
+//! docs/internals/protocol.md). So replicas hold the same data even if their clocks differ.
 //!
 //! Keys are sorted by hash, so a scan cursor is a number: the upper bits of a hash. A scan returns every key that existed
 //! throughout, whatever else was written, and can continue on any replica.
 //!
 //! In memory it is a B+-tree (Bayer and McCreight; Comer 1979) of fixed height, which grows and shrinks one small page at a time:
-//! a list of branches, each a list of pages, each a few dozen records in one buffer. docs/decisions/0007-keyspace-in-pages.md has
+//! a list of branches, each a list of pages, each a few dozen records in one buffer. docs/internals/decisions/0007-keyspace-in-pages.md has
 //! the reasons. The elements of large collections are stored apart from the keys, in `collection`.
 //!
 //! Executing commands (`commands`), ordering writes (`machines::chain`) and choosing keys to evict happen elsewhere.

@@ -1,4 +1,4 @@
-//! What a data type implements. docs/contributing.md shows how to add one.
+//! What a data type implements. docs/internals/contributing.md shows how to add one.
 
 use bytes::Bytes;
 

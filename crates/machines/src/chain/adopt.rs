@@ -11,7 +11,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, ReplicaState};
 use keyval_types::{Incarnation, Instant, NodeId, Sequence};
 
-/// A node's position in a chain. None if the chain does not list this incarnation of the node (guard G1 in docs/protocol.md).
+/// A node's position in a chain. None if the chain does not list this incarnation of the node (guard G1 in docs/internals/protocol.md).
 pub fn position_in(chain: &Chain, node: NodeId, incarnation: Incarnation) -> Option<usize> {
     let same = |listed| listed == incarnation || planted::is(Bug::OtherLife);
     chain.holders.iter().position(|holder| holder.node == node && same(holder.incarnation))

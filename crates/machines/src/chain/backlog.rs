@@ -140,7 +140,7 @@ impl Backlog {
     }
 
     /// Whether `stamp` names a kept write or the one just before them. Both epoch and sequence number must match (guard G6 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     pub fn knows(&self, stamp: Stamp) -> bool {
         let found = match self.segment(stamp.sequence) {
             Some(segment) => Some(segment.stamp(segment.count_until(stamp.sequence))),

@@ -1,7 +1,7 @@
 //! Replicates a command instead of the values that it produced (`replication.mode = command`).
 //!
 //! Appending ten bytes to a plain string produces a whole new value. A serving replica has the same data as its predecessor before
-//! each write (guard G6 in docs/protocol.md), so it can run the command again with the head's wall clock. Each replica keeps the
+//! each write (guard G6 in docs/internals/protocol.md), so it can run the command again with the head's wall clock. Each replica keeps the
 //! resulting values in its backlog. A replica that missed writes is always sent values, and so is a joiner, which may lack the keys
 //! (guard G9).
 //!

@@ -1,6 +1,6 @@
 //! A head's part in eviction: which of its keys may be evicted, and in which order. `store::eviction` decides how many.
 //!
-//! An eviction is an ordinary write of the head, like an expiry (guard G9 in docs/protocol.md), so all replicas stay identical.
+//! An eviction is an ordinary write of the head, like an expiry (guard G9 in docs/internals/protocol.md), so all replicas stay identical.
 
 use bytes::Bytes;
 use twox_hash::XxHash3_64;

@@ -5,7 +5,7 @@
 //! anything but its own replication, and the session then sends it as a request.
 //!
 //! - A command that is blocked has had no effect.
-//! - A reply leaves only under valid leases, and only when every write that it reflects is clean (guard G11 in docs/protocol.md).
+//! - A reply leaves only under valid leases, and only when every write that it reflects is clean (guard G11 in docs/internals/protocol.md).
 //! - A numbered command runs at most once, and its reply is recorded before its write can be forwarded (guard G28).
 //! - Only a head commits. Another replica answers keyed reads of clean keys, where the mesh allows that (guard G26).
 

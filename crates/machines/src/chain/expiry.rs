@@ -1,4 +1,4 @@
-//! Active expiry: the head deletes expired keys with ordinary writes (guard G9 in docs/protocol.md). Clients never wait for that,
+//! Active expiry: the head deletes expired keys with ordinary writes (guard G9 in docs/internals/protocol.md). Clients never wait for that,
 //! because an expired key already reads as missing.
 //!
 //! When many keys expire at once, as after a bulk load with one TTL, they are deleted in small batches. The ranges of a store take turns,

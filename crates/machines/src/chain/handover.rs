@@ -1,4 +1,4 @@
-//! Hands a range over to another replica without a gap in service (guards G20 and G21 in docs/protocol.md).
+//! Hands a range over to another replica without a gap in service (guards G20 and G21 in docs/internals/protocol.md).
 //!
 //! At the commander's request the head *parks*: it stops accepting writes for the rest of its epoch, and reports that once all its writes
 //! are clean. If it can, it also *releases* the range: it stops replying, and sends `Released` to the other replicas. The head of the next
@@ -23,7 +23,7 @@ enum Stage {
     NotRequested,
     /// The commander has asked this head to hand over. It keeps accepting writes until every serving replica has sent an acknowledgement
     /// in the chain's current epoch, which shows that the replica has adopted that epoch. A next head that has not would have to wait for
-    /// this head's lease to expire before it may serve (guard G21 in docs/protocol.md).
+    /// this head's lease to expire before it may serve (guard G21 in docs/internals/protocol.md).
     Requested,
     /// The head accepts no more writes in this epoch. `reported_at` is when it last reported that to the commander.
     Parked { reported_at: Option<Instant> },

@@ -47,7 +47,7 @@ pub(super) struct LeaseState {
     cached_round: Option<u64>,
     /// The earliest expiry among the required leases.
     valid_until: Instant,
-    /// The end of the wait for an earlier head's leases to expire (guards G13 and G14 in docs/protocol.md).
+    /// The end of the wait for an earlier head's leases to expire (guards G13 and G14 in docs/internals/protocol.md).
     wait_until: Instant,
 }
 

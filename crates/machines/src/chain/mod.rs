@@ -5,7 +5,7 @@
 //! Raft's terms); until then the write and its keys are *dirty*. A *joiner* is a new replica at the end of the chain that is still loading
 //! its copy from its predecessor, the *source*. The design follows van Renesse and Schneider (OSDI 2004) and PacificA (Microsoft, 2008). The
 //! leases between replicas, the catch-up gate for a joiner and the comparison of stamps are our own. Comments cite the guards (safety rules)
-//! G1 to G33 of docs/protocol.md.
+//! G1 to G33 of docs/internals/protocol.md.
 //!
 //! - A command runs at once and in order. Its reply waits until every write that it reflects is clean and the leases are valid.
 //! - The head has every write that was ever acknowledged, so its reads are current as long as it is still the head when it replies.

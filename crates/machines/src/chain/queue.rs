@@ -1,7 +1,7 @@
 //! A range's queue of *held* commands, which have not run yet, and of replies that may not be sent yet.
 //!
 //! Held commands run in the order of their arrival, and a session's commands never overtake each other (guard G25 in
-//! docs/protocol.md). One session's commands hold back another's only if both may write. So while writes wait for enough replicas
+//! docs/internals/protocol.md). One session's commands hold back another's only if both may write. So while writes wait for enough replicas
 //! or for the end of a pause, read-only sessions are still served. A router may split a session's batch, so each command carries
 //! its session. Ordering by keys alone would let a session's read of one key overtake its own write of another.
 //!

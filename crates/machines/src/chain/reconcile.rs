@@ -39,7 +39,7 @@ pub(super) struct Successor {
     pub incarnation: Incarnation,
     /// Whether the successor is serving, rather than still loading its copy.
     pub serves: bool,
-    /// Whether the successor's last write is known. Only then are new writes forwarded (guard G7 in docs/protocol.md).
+    /// Whether the successor's last write is known. Only then are new writes forwarded (guard G7 in docs/internals/protocol.md).
     pub is_synced: bool,
     /// This replica's last write when it asked the successor, with an empty `Forward`, whether it has the same. None once answered.
     pub probed: Option<Stamp>,

@@ -5,7 +5,7 @@
 //! Freedman, USENIX ATC 2009), which asks the tail instead.
 //!
 //! That holds only while the replica is in the chain, so it needs the same leases as a head. When it is removed, its grantors
-//! commit no further writes until its leases have expired (guard G26 in docs/protocol.md).
+//! commit no further writes until its leases have expired (guard G26 in docs/internals/protocol.md).
 
 use std::collections::BTreeMap;
 

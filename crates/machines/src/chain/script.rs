@@ -1,7 +1,7 @@
 //! Long scripts. A command whose script exceeds the limits of a worker is rolled back, and runs again on a thread of its own.
 //!
 //! The range lends its keyspace to that thread as a [`ScriptJob`], and has an empty one meanwhile. When the job returns, its changes
-//! are admitted and committed like those of any command (docs/decisions/0018-scripts.md).
+//! are admitted and committed like those of any command (docs/internals/decisions/0018-scripts.md).
 //!
 //! - While the keyspace is lent, the range holds all commands, and copies nothing to a joiner or to the archive.
 //! - It still forwards, acknowledges and answers earlier writes.
@@ -231,7 +231,7 @@ impl RangeReplica {
         ctx.shared.scripts.lent.retain(|range| *range != self.range);
         self.keyspace = job.keyspace;
         let mut log = job.log;
-        // The script's keys were checked against the table of groups with which it started (guard K1 in docs/protocol.md).
+        // The script's keys were checked against the table of groups with which it started (guard K1 in docs/internals/protocol.md).
         let is_current = !ctx.shared.groups.differs_from(job.groups.version(), self.range);
         let Some(reply) = job.reply.filter(|_| if job.was_stopped { is_killed } else { is_current }) else {
             log.roll_back(&mut self.keyspace);

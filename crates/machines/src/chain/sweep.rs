@@ -7,7 +7,7 @@
 //! While there are orphans, a write that puts elements has as many deleted out of turn. So orphans cannot pile up, however fast
 //! clients create and delete collections.
 //!
-//! Elements that a transaction has staged have no key either, but are spared (guard T17 in docs/protocol.md).
+//! Elements that a transaction has staged have no key either, but are spared (guard T17 in docs/internals/protocol.md).
 
 use std::time::Duration;
 

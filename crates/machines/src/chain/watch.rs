@@ -107,7 +107,7 @@ impl Watches {
         self.remove_in(range, |_| true);
     }
 
-    /// Forgets the watched keys of a range, except those that are known to stay in it (guard K3 in docs/protocol.md).
+    /// Forgets the watched keys of a range, except those that are known to stay in it (guard K3 in docs/internals/protocol.md).
     pub(super) fn forget_departed(&mut self, range: RangeId, stays: impl Fn(&[u8]) -> bool) {
         self.remove_in(range, |entry| !entry.key.as_deref().is_some_and(&stays));
     }

@@ -39,7 +39,7 @@ impl RangeReplica {
     #[inline]
     pub(super) fn accepts_writes(&mut self, ctx: &Context) -> bool {
         // A head that is handing its range over accepts no writes until a later epoch, however long that takes (guard G20 in
-        // docs/protocol.md).
+        // docs/internals/protocol.md).
         (self.handover.accepts_writes() || planted::is(Bug::ParkedNumbers))
             && (self.may_reply(ctx) || self.may_execute_early(ctx))
             && self.backlog.is_less_after(self.clean, ctx.shared.limits.dirty_bytes)

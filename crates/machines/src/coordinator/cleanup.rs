@@ -104,7 +104,7 @@ impl Cleanup {
     }
 
     /// Counts a reply to `Apply`. The commit record is deleted only when every range has applied its changes on all replicas
-    /// (guard T14 in docs/protocol.md).
+    /// (guard T14 in docs/internals/protocol.md).
     fn on_applied(&mut self, id: AttemptId, has_succeeded: bool, links: &mut Links) {
         let applying = self.applying.get_mut(&id).expect("it stays until its last reply");
         applying.outstanding -= 1;

@@ -155,7 +155,7 @@ impl Links {
         AttemptId { node: router.me, incarnation: router.incarnation, worker, serial: self.next_number() }
     }
 
-    /// The start time of a new transaction, by which the older one wins a lock conflict (guard T2 in docs/protocol.md). It follows
+    /// The start time of a new transaction, by which the older one wins a lock conflict (guard T2 in docs/internals/protocol.md). It follows
     /// the wall clock, and exceeds every value that heads have reported, so a node whose clock is behind cannot outrank the others
     /// for ever.
     pub fn next_priority(&mut self) -> u64 {

@@ -1,4 +1,4 @@
-//! Coordinates the cross-range transactions of one worker's clients. docs/protocol.md has the guards.
+//! Coordinates the cross-range transactions of one worker's clients. docs/internals/protocol.md has the guards.
 //!
 //! The coordinator wraps the worker's router, and has the same inputs and effects. Ordinary requests pass straight through. Its own
 //! requests to the heads go through that router too, so they follow moves and failovers like any command.
@@ -105,7 +105,7 @@ struct Lane {
     queued: VecDeque<u64>,
 }
 
-/// Whether a range of database 0 has begun a new generation while keys move (guard G23 in docs/protocol.md).
+/// Whether a range of database 0 has begun a new generation while keys move (guard G23 in docs/internals/protocol.md).
 fn has_restarted_source(old: &Dictionary, new: &Dictionary) -> bool {
     new.groups().is_moving()
         && old.chains.iter().zip(new.ranges()).any(|(before, (range, chain))| {

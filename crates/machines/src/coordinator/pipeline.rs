@@ -7,7 +7,7 @@
 //! The commands that heads divert come back from the router as a pipeline of their own, which has only transactions. The router answers
 //! them, so their segment lasts until they have run.
 //!
-//! Once a write has failed for lack of a head, the commands for its range that are queued behind it are refused (guard G31 in docs/protocol.md).
+//! Once a write has failed for lack of a head, the commands for its range that are queued behind it are refused (guard G31 in docs/internals/protocol.md).
 
 use std::collections::{BTreeMap, VecDeque};
 

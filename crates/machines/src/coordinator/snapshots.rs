@@ -1,7 +1,7 @@
 //! Runs `MGET`, `EXISTS` and `TOUCH` over several ranges as one atomic read, in one round trip and without locks.
 //!
 //! Each head replies with its part and with the *age* of the keys: how long they had been unchanged. If every age exceeds the time
-//! from sending the requests to that reply, all values were current when the requests were sent (guard T16 in docs/protocol.md).
+//! from sending the requests to that reply, all values were current when the requests were sent (guard T16 in docs/internals/protocol.md).
 //! Otherwise the read is tried again, and runs as a transaction if its keys keep changing. So does a read of keys that are moving
 //! to another range.
 

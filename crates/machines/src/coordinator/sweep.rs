@@ -1,5 +1,5 @@
 //! Moves the keys of joining and leaving rules that no client has moved, and then asks for those rules to be settled (guard K4 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! The first worker of the node that heads a group's range sweeps that group, for as long as the dictionary shows a moving rule. A
 //! *pass* lists each source from start to end, and pulls the keys that it finds. It then asks each source that had keys once more,

@@ -51,7 +51,7 @@ const SCRIPT_PAUSE: Duration = Duration::from_micros(100);
 /// For this many restarts, a script's overlong time slice is blamed on the host's load rather than on the script.
 const SLOW_SLICE_RESTARTS: u32 = 3;
 
-/// How long after `Commit` a missing commit record proves that the transaction aborted (guard T14 in docs/protocol.md). A head
+/// How long after `Commit` a missing commit record proves that the transaction aborted (guard T14 in docs/internals/protocol.md). A head
 /// keeps such a record for longer, even with clock drift.
 const DOUBT_WINDOW: Duration = Duration::from_secs(30);
 const _: () = assert!(DOUBT_WINDOW.as_secs() * 3 / 2 <= DECISION_LIFETIME.as_secs());
@@ -80,7 +80,7 @@ pub(super) struct Member {
     arrived: Instant,
     /// How long it has waited for that turn.
     waited: Option<Duration>,
-    /// Its age in lock conflicts, which a restart keeps (guard T2 in docs/protocol.md). It counts from the first attempt and not from the
+    /// Its age in lock conflicts, which a restart keeps (guard T2 in docs/internals/protocol.md). It counts from the first attempt and not from the
     /// arrival, so that a group which has waited for its turn does not abort the groups that have taken the locks meanwhile.
     priority: Option<u64>,
     /// How long it has tried in vain to reach its heads.
@@ -138,7 +138,7 @@ pub(super) struct Transaction {
 struct Attempt {
     id: AttemptId,
     priority: u64,
-    /// The version of the key groups by which the attempt finds its ranges (guard K3 in docs/protocol.md).
+    /// The version of the key groups by which the attempt finds its ranges (guard K3 in docs/internals/protocol.md).
     groups: u64,
     started: Instant,
     renew_at: Instant,

@@ -1,6 +1,6 @@
 //! Validates and applies chain changes. A change must be one legal step from the epoch it was computed for, or it has no effect.
 //!
-//! The legal steps are those of docs/protocol.md:
+//! The legal steps are those of docs/internals/protocol.md:
 //!
 //! - A node joins behind the tail as `Loading` (guard G18), or the loading replica is promoted.
 //! - A replica is dropped. The others keep their order (guard G5), and one that is not known to be dead still serves (guard G19).
@@ -361,7 +361,7 @@ fn same_order(one: &[Replica], other: &[Replica]) -> bool {
 }
 
 /// Whether two chains have the same replicas in the same order, with the same ones serving. `Leaving` and `Serving` compare as equal,
-/// because every safety rule treats them alike (guard G19 in docs/protocol.md).
+/// because every safety rule treats them alike (guard G19 in docs/internals/protocol.md).
 fn same_roles(one: &[Replica], other: &[Replica]) -> bool {
     same_order(one, other) && one.iter().zip(other).all(|(a, b)| a.state.serves() == b.state.serves())
 }

@@ -1,4 +1,4 @@
-//! Changes the *lease terms*: the failure timeout, and whether silent replicas are given up (guard G32 in docs/protocol.md).
+//! Changes the *lease terms*: the failure timeout, and whether silent replicas are given up (guard G32 in docs/internals/protocol.md).
 //!
 //! Nodes adopt a change at different times, so it takes two commands. The first begins a *transition*, which is safe beside both the
 //! old and the new terms. The commander proposes the second once no lease on the old terms can be left (`ownership::lease_terms`).

@@ -6,7 +6,7 @@
 //! design follows the configuration manager of PacificA (Microsoft, 2008).
 //!
 //! `roster` has the rules for nodes, `chains` those for chain changes (guards G1, G2, G5, G18, G19, G22 and G23 in
-//! docs/protocol.md, as far as replicated state can check them), `settings` and `lease_terms` those for mesh-wide settings,
+//! docs/internals/protocol.md, as far as replicated state can check them), `settings` and `lease_terms` those for mesh-wide settings,
 //! `groups` those for key groups, and `snapshot` the encoding. The `ownership` state machine decides what to change and when, and
 //! `placement` decides where ranges belong.
 
@@ -333,7 +333,7 @@ impl Dictionary {
     }
 
     /// Whether an incarnation is known to be dead: superseded by a later one, declared dead, or off the roster (guard G22 in
-    /// docs/protocol.md). Every replica in a chain is either dead in this sense or its node's current incarnation.
+    /// docs/internals/protocol.md). Every replica in a chain is either dead in this sense or its node's current incarnation.
     pub fn is_dead(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.roster.get(&node).is_none_or(|member| {
             incarnation < member.node.incarnation || member.dead.is_some_and(|dead| incarnation <= dead)

@@ -1,6 +1,6 @@
 //! Applies roster commands: admissions, status changes, deaths, drains and removals.
 //!
-//! A node that returns with a higher incarnation proves that the previous one is dead (guard G22 in docs/protocol.md), so its
+//! A node that returns with a higher incarnation proves that the previous one is dead (guard G22 in docs/internals/protocol.md), so its
 //! admission records that death. A dead incarnation is never admitted again (guard G24), and neither is a removed node.
 
 use std::collections::BTreeSet;

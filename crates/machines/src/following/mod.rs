@@ -8,7 +8,7 @@
 //! - A head that has followed once waits longer before the next move, and twice as long after each further one. So applications that
 //!   take turns stop moving it.
 //! - An idle range keeps its affinity. A busy one loses it if its clients have dispersed, or if its node cannot serve it.
-//! - All decisions are hints. Safety rests on the ordinary hand-over (guard G20 in docs/protocol.md).
+//! - All decisions are hints. Safety rests on the ordinary hand-over (guard G20 in docs/internals/protocol.md).
 //!
 //! `traffic` sums up a period, `room` says whether a node can take a head, and `primary` chooses for Sentinel.
 

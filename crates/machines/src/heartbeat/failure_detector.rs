@@ -73,7 +73,7 @@ pub(super) struct Suspicion {
     /// On the commander: when the last probe was sent.
     last_probed: Option<Instant>,
     /// On the commander: the peer's incarnation that was presumed dead in this term, after `replication.give_up` of silence (guard
-    /// G24 in docs/protocol.md).
+    /// G24 in docs/internals/protocol.md).
     given_up: Option<Incarnation>,
     /// On nodes other than the commander: when this node last reported the peer to the commander as unreachable.
     last_reported: Option<Instant>,

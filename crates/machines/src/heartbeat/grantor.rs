@@ -2,7 +2,7 @@
 //! *round*).
 //!
 //! A member's grant is a promise not to take over as head. Promises are stored by grantee and passed on with every adoption, so that a
-//! new head waits them out (guard G13 in docs/protocol.md).
+//! new head waits them out (guard G13 in docs/internals/protocol.md).
 //!
 //! A grant by the commander asserts that no other commander exists. It answers only requests that arrived before the confirming
 //! round began. Otherwise a deposed commander could keep renewing leases forever.

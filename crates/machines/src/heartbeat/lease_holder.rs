@@ -1,7 +1,7 @@
 //! Tracks this node's lease requests and the leases granted for them.
 //!
 //! A lease starts just *before* its request is sent, by this node's clock, and is shortened by the allowed clock drift (guard G13
-//! in docs/protocol.md). So however the network delays the request or the grant, the lease expires here before the grantor's
+//! in docs/internals/protocol.md). So however the network delays the request or the grant, the lease expires here before the grantor's
 //! promise does.
 
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //!
 //! Every T/5, where T is the failure timeout, a node sends one heartbeat to the commander and to each node that shares a chain with it.
 //! The commander sends one to every node. A heartbeat also requests all leases between the two nodes, and one grant answers for
-//! all their ranges. `lease_holder` and `grantor` implement the two sides; docs/protocol.md has the rules (guards G12, G13, G24, sole
+//! all their ranges. `lease_holder` and `grantor` implement the two sides; docs/internals/protocol.md has the rules (guards G12, G13, G24, sole
 //! replicas).
 //!
 //! A node that stops receiving a neighbour's heartbeats reports that to the commander. The commander probes the node, and declares it

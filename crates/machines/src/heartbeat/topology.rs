@@ -23,7 +23,7 @@ pub(super) struct Topology {
     /// The heads, anywhere in the mesh, that are the only Serving member of a changed chain. They need a new lease from the commander.
     pub changed_sole_heads: BTreeSet<NodeIncarnation>,
     /// Former members of chains whose Serving members are all dead. Their copies may be the newest that exist (guard G22 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     pub former_replicas: CountedSet<NodeIncarnation>,
 }
 

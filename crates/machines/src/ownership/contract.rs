@@ -59,7 +59,7 @@ pub enum Input {
         ailing: Vec<String>,
     },
     /// An incarnation has been silent for so long that it has stopped serving by its own clock, and may be declared dead (guard G24
-    /// in docs/protocol.md).
+    /// in docs/internals/protocol.md).
     Expired {
         /// The silent node.
         node: NodeId,

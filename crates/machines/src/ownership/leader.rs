@@ -143,7 +143,7 @@ struct PendingSteps {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum QueryKind {
     /// Whether the replica serves the ranges, which must be confirmed before another replica is dropped (guard G19 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     Vouch,
     /// Which copies the node has of ranges that have lost all serving replicas.
     Recollect,

@@ -1,4 +1,4 @@
-//! Ends a transition of the lease terms (`dictionary::lease_terms`, guard G32 in docs/protocol.md).
+//! Ends a transition of the lease terms (`dictionary::lease_terms`, guard G32 in docs/internals/protocol.md).
 //!
 //! While a transition lasts, every node keeps reporting to the commander that it has adopted it. Once all replicas have, no lease on
 //! the old terms is granted or renewed. The commander then waits out the longest of them, and proposes the end.

@@ -8,7 +8,7 @@
 //! (Microsoft, 2008), except that a primary cannot report a failure: only the commander's own failure detector counts.
 //!
 //! - The commander persists no progress. It derives each step from the dictionary and from reports that replicas repeat every
-//!   heartbeat, so a new commander resumes any repair or move (docs/protocol.md, "Chains").
+//!   heartbeat, so a new commander resumes any repair or move (docs/internals/protocol.md, "Chains").
 //! - At most one roster proposal and one chain proposal are in flight.
 //! - A serving replica is dropped only after a remaining one has vouched for the range, that is, confirmed that it serves the range
 //!   in the current epoch (guard G19).

@@ -1,4 +1,4 @@
-//! What replicas have reported to this commander: that a joiner has caught up (guards G15, G17 in docs/protocol.md), that a head
+//! What replicas have reported to this commander: that a joiner has caught up (guards G15, G17 in docs/internals/protocol.md), that a head
 //! has *parked* (stopped executing requests before a hand-over, G20), that they serve a range (guard G19), and which copies they
 //! have of a lost range.
 //!

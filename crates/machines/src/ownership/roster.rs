@@ -411,7 +411,7 @@ fn is_id_in_use(candidate: &NodeDescriptor, dictionary: &Dictionary, liveness: &
     })
 }
 
-/// Declares an incarnation dead after a long silence (guard G24 in docs/protocol.md), but only if ranges depend on it. Otherwise it
+/// Declares an incarnation dead after a long silence (guard G24 in docs/internals/protocol.md), but only if ranges depend on it. Otherwise it
 /// may still return. The verdict outlasts a change of the settings, because the commander grants that incarnation no further lease.
 fn declare_expired_dead(dictionary: &Dictionary, liveness: &Liveness) -> Option<Command> {
     let counts = |member: &&Member| {

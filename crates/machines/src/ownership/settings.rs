@@ -9,7 +9,7 @@ use keyval_messages::ownership::Command;
 
 use super::roster::{Reply, Requester};
 
-/// The settings that can change at runtime. Guards G26 and G32 in docs/protocol.md cover those that leases depend on.
+/// The settings that can change at runtime. Guards G26 and G32 in docs/internals/protocol.md cover those that leases depend on.
 pub const CHANGEABLE: &[&str] = &[
     "archive.wait_for_members",
     "databases.pin_zero",

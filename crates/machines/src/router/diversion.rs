@@ -1,6 +1,6 @@
 //! Hands the commands that a head cannot run to the coordinator that wraps the router, which runs them as transactions.
 //!
-//! A head *diverts* a command if its keys are moving (guard K2 in docs/protocol.md), if its script escapes, or if it copies too much.
+//! A head *diverts* a command if its keys are moving (guard K2 in docs/internals/protocol.md), if its script escapes, or if it copies too much.
 //! From feature level 9 on, the head also diverts the session's later commands for that range that have arrived.
 //!
 //! - A diverted command stays in its queue until its transaction has ended, and no later command of that queue is sent meanwhile.

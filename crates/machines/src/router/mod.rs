@@ -6,7 +6,7 @@
 //!
 //! - A write whose outcome is unknown is resent only under its number (`resending`), or as a transaction with an id (`once`). Any other
 //!   write is resent only if the receiver said that it was not applied, or if none of its bytes were sent (guard G25 in
-//!   docs/protocol.md). A read may always be resent.
+//!   docs/internals/protocol.md). A read may always be resent.
 //! - A command that is still parked after `client.park` is refused with an error that clients retry. A write that may have been
 //!   applied gets `UNCERTAIN` instead, which no client retries automatically.
 //! - A command that waits for a live transaction does not time out: each time its head says so, its queue gets `client.park` again.

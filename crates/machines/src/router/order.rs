@@ -1,4 +1,4 @@
-//! Refuses the commands that can no longer run in their order (guard G31 in docs/protocol.md): those that a later command has
+//! Refuses the commands that can no longer run in their order (guard G31 in docs/internals/protocol.md): those that a later command has
 //! overtaken, and those behind a write of their batch and range that has failed.
 
 use keyval_engine::commands::errors;

@@ -1,5 +1,5 @@
 //! Numbers commands, and sends them again when their outcome is unknown, so that a failover is only a pause (guards G28 to G30 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! - A command keeps its number through all its sends, and its batch holds the low-water mark until its last reply.
 //! - A session hands over the commands that it has lost with their ids in front. Those keep their sender, number and mark.

@@ -67,7 +67,7 @@ pub enum Input {
     LinkUp(NodeId),
     /// The data or bulk connection to a peer broke. Unacknowledged messages may be lost.
     LinkDown(NodeId),
-    /// Asks the head to stop accepting writes, so that the range can be handed over (guard G20 in docs/protocol.md).
+    /// Asks the head to stop accepting writes, so that the range can be handed over (guard G20 in docs/internals/protocol.md).
     Park {
         /// The range to hand over.
         range: RangeId,

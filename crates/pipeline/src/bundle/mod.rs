@@ -48,7 +48,7 @@ pub struct Bundle {
     peer: Option<PeerPart>,
 }
 
-/// The only command of a bundle: a write to a range whose tail is the client's node (guard G33 in docs/protocol.md).
+/// The only command of a bundle: a write to a range whose tail is the client's node (guard G33 in docs/internals/protocol.md).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OwnTail {
     pub range: RangeId,

@@ -33,7 +33,7 @@ pub(crate) struct Numbering {
     pub first: WriteId,
     /// The reads that a write to their range follows. Repeated, they could see that write.
     pub reads: Positions,
-    /// The bundle is a single write, whose sender can take the reply from its own replica (guard G33 in docs/protocol.md).
+    /// The bundle is a single write, whose sender can take the reply from its own replica (guard G33 in docs/internals/protocol.md).
     pub is_from_tail: bool,
 }
 

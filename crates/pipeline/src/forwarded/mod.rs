@@ -1,7 +1,7 @@
 //! Tracks the bundles that one worker has forwarded to other nodes.
 //!
 //! A bundle returns to its pipeline exactly once: when all its replies have arrived, or when they no longer can. It is never sent
-//! again. Its declined and lost commands become requests, for which the router finds the head (guard G25 in docs/protocol.md).
+//! again. Its declined and lost commands become requests, for which the router finds the head (guard G25 in docs/internals/protocol.md).
 //!
 //! - A bundle of which no byte was written is declined.
 //! - A bundle is *lost* under the router's rules: its connection breaks, its head is lost, or it times out. Its outcome is unknown.

@@ -157,7 +157,7 @@ impl<H: Host> Assembly<'_, H> {
         })
     }
 
-    /// Marks the forwarded reads that a write to their range follows (guard G28 in docs/protocol.md). A range is known only modulo
+    /// Marks the forwarded reads that a write to their range follows (guard G28 in docs/internals/protocol.md). A range is known only modulo
     /// 4096, which may number a read needlessly.
     fn number_reads(&mut self) {
         let mut written = [0_u64; 64];

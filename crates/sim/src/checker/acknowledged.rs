@@ -58,7 +58,7 @@ impl Checker for Acknowledged {
 }
 
 impl Acknowledged {
-    /// Checks a reply from a tail (guard G33 in docs/protocol.md), which vouches for every write that it has applied.
+    /// Checks a reply from a tail (guard G33 in docs/internals/protocol.md), which vouches for every write that it has applied.
     pub(crate) fn check_tail(
         range: RangeId,
         tail: Progress,

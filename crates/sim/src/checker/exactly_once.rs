@@ -1,5 +1,5 @@
 //! An acknowledged command runs exactly once and in its order, a refused one never, and one with an unknown outcome at most once
-//! (guards G28 to G30 in docs/protocol.md).
+//! (guards G28 to G30 in docs/internals/protocol.md).
 //!
 //! Each key belongs to one client, so its history is a sequence, and a model predicts every reply. A write with an unknown outcome may
 //! take effect at any time after its place in the sequence.

@@ -1,4 +1,4 @@
-//! A range that restarts empty after losing all its replicas really is empty (guard G23 in docs/protocol.md). The restart begins a new
+//! A range that restarts empty after losing all its replicas really is empty (guard G23 in docs/internals/protocol.md). The restart begins a new
 //! generation. Every node must drop its replica of an older one, or clients could read data that the mesh has declared lost.
 
 use std::collections::BTreeMap;

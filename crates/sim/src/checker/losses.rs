@@ -1,5 +1,5 @@
 //! A range is declared lost and restarted, as a new generation, only after every process that served it has exited (guard G22 in
-//! docs/protocol.md). While one is alive, even if partitioned, paused or silent, no acknowledged write may be lost.
+//! docs/internals/protocol.md). While one is alive, even if partitioned, paused or silent, no acknowledged write may be lost.
 //!
 //! The exception is a mesh that gives up on silent replicas after a timeout (guard G24). Such a replica may still be running, and
 //! `one_active_head` checks that it no longer answers. The same holds for a silent replica of a range that recovers from the archive of

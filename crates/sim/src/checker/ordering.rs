@@ -1,4 +1,4 @@
-//! The writes of a pipeline become visible in the order that `client.ordering` promises (guard G31 in docs/protocol.md).
+//! The writes of a pipeline become visible in the order that `client.ordering` promises (guard G31 in docs/internals/protocol.md).
 //!
 //! Each write has its own key, and stays visible once it is. So the order is broken if a read misses a write although it started after
 //! a dependent write had been seen or acknowledged.

@@ -1,4 +1,4 @@
-//! Faults that are aimed at a pipeline: they lose the replies to writes that have run (guards G28 to G30 in docs/protocol.md), or hold
+//! Faults that are aimed at a pipeline: they lose the replies to writes that have run (guards G28 to G30 in docs/internals/protocol.md), or hold
 //! back a value that a reference waits for (guard G31).
 //!
 //! Each fault picks a range and a client's node, holds back one direction of a link, starts rounds that use it, and then strikes.

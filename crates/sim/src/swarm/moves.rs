@@ -1,4 +1,4 @@
-//! Faults that are aimed at the move of a key group (guards K1 to K6 in docs/protocol.md), and the checks after the last move.
+//! Faults that are aimed at the move of a key group (guards K1 to K6 in docs/internals/protocol.md), and the checks after the last move.
 
 use std::time::Duration;
 

@@ -108,7 +108,7 @@ pub(super) fn run_quiet_phase(world: &mut World, nemesis: &mut Nemesis) {
 }
 
 /// Checks that an idle mesh has converged. It waits a little first: if replicas serve reads, they mark writes as fully replicated up to
-/// one lease late after a chain has changed (guard G26 in docs/protocol.md).
+/// one lease late after a chain has changed (guard G26 in docs/internals/protocol.md).
 fn check_quiet(world: &mut World, nemesis: &mut Nemesis) {
     let until = world.now() + world.current_settings().timing.failure_timeout * 4;
     let is_unsettled =

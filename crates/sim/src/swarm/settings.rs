@@ -1,5 +1,5 @@
 //! An operator who changes the failure timeout and the replication settings while faults are injected (guards G26 and G32 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 
 use std::time::Duration;
 

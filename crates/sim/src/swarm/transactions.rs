@@ -63,7 +63,7 @@ impl Nemesis {
         Some(())
     }
 
-    /// Holds back a `Commit` until its head has been asked for the transaction's outcome (guard T9 in docs/protocol.md). Either the
+    /// Holds back a `Commit` until its head has been asked for the transaction's outcome (guard T9 in docs/internals/protocol.md). Either the
     /// coordinator asks on a new connection, or it freezes and a head with an intent asks.
     fn overtake_commit(&mut self, world: &mut World) -> Option<()> {
         let (coordinator, head) = hold_next(world, "commit")?;
@@ -151,7 +151,7 @@ fn hold_next(world: &mut World, step: &str) -> Option<(Host, Host)> {
 }
 
 /// Breaks a coordinator's connection while a `Prepare` is held back on it, and lets later requests arrive first on a new one (guard T7
-/// in docs/protocol.md).
+/// in docs/internals/protocol.md).
 fn overtake_prepare(world: &mut World) -> Option<()> {
     let (coordinator, head) = hold_next(world, "prepare")?;
     world.reset(coordinator, head);
@@ -162,7 +162,7 @@ fn overtake_prepare(world: &mut World) -> Option<()> {
 }
 
 /// Breaks a coordinator's connection just after its `Commit` has arrived, so that it does not learn the outcome (guard T8 in
-/// docs/protocol.md).
+/// docs/internals/protocol.md).
 fn lose_commit_reply(world: &mut World) -> Option<()> {
     let (coordinator, head) = hold_next(world, "commit")?;
     world.release(coordinator, head);

@@ -12,7 +12,7 @@
 //! corrupt bytes in the write-ahead log may lose all ranges.
 //!
 //! After a failure the store is reopened by the next request, and read through an `overlay` until a write succeeds. `reclaim` returns
-//! space when the node is quiet. docs/decisions/0008-archive-engine.md has the reasons and the costs.
+//! space when the node is quiet. docs/internals/decisions/0008-archive-engine.md has the reasons and the costs.
 
 use std::collections::BTreeMap;
 use std::fmt;

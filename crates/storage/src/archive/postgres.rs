@@ -2,7 +2,7 @@
 //!
 //! `keyval_copies` has a row for each node's copy of each range, and `keyval_keys` has the copies' records. A node
 //! writes only under its own id, so nodes need not agree on who writes. When all replicas of a range are gone, any
-//! drone can read the newest copy ([`Archive::read_any`]). docs/decisions/0013-shared-archive.md has the reasons.
+//! drone can read the newest copy ([`Archive::read_any`]). docs/internals/decisions/0013-shared-archive.md has the reasons.
 //!
 //! From the bottom up: `url`, `tls`, `socket` and `endpoint` reach a server, and `connection` runs transactions with
 //! deadlines. `rows`, `copies` and `schema` define what is stored. `append`, `cleanup` and `writer` write it, and

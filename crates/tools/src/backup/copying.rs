@@ -8,7 +8,7 @@
 //! that preceded it. Writes resume immediately, and the changes up to the reported stamps are fetched afterwards. The pause expires by
 //! itself if this process dies or is too slow.
 //!
-//! A key moves to or from its key group in a cross-range transaction, and a cut splits none (guard T13 in docs/protocol.md). So a cut
+//! A key moves to or from its key group in a cross-range transaction, and a cut splits none (guard T13 in docs/internals/protocol.md). So a cut
 //! has each key once, provided that it has every range that existed when the pause began.
 
 use std::collections::BTreeMap;

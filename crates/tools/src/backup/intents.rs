@@ -1,7 +1,7 @@
 //! The intents in a copy of a range: changes that a cross-range transaction has stored there but not applied yet.
 //!
 //! A transaction is acknowledged before its intents are applied, so a reader that ignored them would lose a part of it. A backup's
-//! snapshot has no intents, because a paused head finishes them first (guard T13 in docs/protocol.md). An export waits for the
+//! snapshot has no intents, because a paused head finishes them first (guard T13 in docs/internals/protocol.md). An export waits for the
 //! mesh to resolve them, and the readers of archives resolve them here.
 
 use std::collections::BTreeSet;

@@ -153,7 +153,7 @@ impl Draft {
         &self.staged
     }
 
-    /// Keeps the sweep away from the staged collections while the draft is stored as an intent (guard T17 in docs/protocol.md).
+    /// Keeps the sweep away from the staged collections while the draft is stored as an intent (guard T17 in docs/internals/protocol.md).
     pub fn protect_staged(&self, log: &mut ChangeLog) {
         self.staged.protect(&self.changes, log);
     }

@@ -2,7 +2,7 @@
 //!
 //! A [`ParticipantRequest`] travels as the client request `TXN payload`, and its [`ParticipantReply`] as a bulk string. Both are CBOR,
 //! in which variants and fields are numbered, so new ones go last. `TXN` is in no command table, so a client cannot send it.
-//! docs/protocol.md lists the safety rules.
+//! docs/internals/protocol.md lists the safety rules.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub enum ParticipantRequest {
         /// Without a plan, the head runs all steps or refuses the request. A plan needs feature level 9.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         plan: Option<Plan>,
-        /// The version of the key groups by which the coordinator has chosen the range (guard K3 in docs/protocol.md).
+        /// The version of the key groups by which the coordinator has chosen the range (guard K3 in docs/internals/protocol.md).
         #[serde(default, skip_serializing_if = "is_default")]
         groups: u64,
     },
@@ -157,7 +157,7 @@ pub enum Step {
     Read(Read),
     /// Locks the whole range, and replies with the keys whose values should move in pages.
     LargeKeys,
-    /// Tells the destination of these moving keys that their sources do not have them (guard K2 in docs/protocol.md). That holds whether
+    /// Tells the destination of these moving keys that their sources do not have them (guard K2 in docs/internals/protocol.md). That holds whether
     /// or not the attempt commits.
     Cleared(Vec<Bytes>),
     /// Replies whether the range has a key, with its size and idle time. It does not count as a use of the key.

@@ -156,7 +156,7 @@ impl Footprint {
 ///
 /// Only runs on keys that are [kept together](Locator::keeps_together) count. Those on grouped keys have the second half of the entries,
 /// because only their escapes may be forgotten: a wrong guess lets later commands overtake a script with a hash tag, but never one
-/// for a group (guard K7 in docs/protocol.md).
+/// for a group (guard K7 in docs/internals/protocol.md).
 ///
 /// It is a cache of fixed size that the workers of a node share. A script that it has lost counts as unknown, which is only slower.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 //! A *staged* collection has a real id and is replicated and archived like any other, but no key refers to it, so no client sees it.
 //! The commit only puts a header with that id, which takes O(1).
 //!
-//! - The sweep spares a staged collection exactly while a draft or an intent refers to it (guard T17 in docs/protocol.md). After an abort
+//! - The sweep spares a staged collection exactly while a draft or an intent refers to it (guard T17 in docs/internals/protocol.md). After an abort
 //!   or a failover it is an ordinary orphan.
 //! - A staged collection is never empty, so no other collection can take its id.
 //! - Staging locks the destination key, so another client's flush waits for the transaction or aborts it.

@@ -81,7 +81,7 @@ impl Whereabouts {
         more
     }
 
-    /// The steps that tell each destination which keys are not at their sources (guard K2 in docs/protocol.md).
+    /// The steps that tell each destination which keys are not at their sources (guard K2 in docs/internals/protocol.md).
     pub fn cleared(&self) -> Vec<(RangeId, Step)> {
         let mut keys: BTreeMap<RangeId, Vec<Bytes>> = BTreeMap::new();
         for (key, finding) in self.findings.iter().filter(|_| !self.distrusts_absences) {

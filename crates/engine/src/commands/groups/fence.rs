@@ -1,4 +1,4 @@
-//! Decides which keys of database 0 a range may serve (guards K1 and K2 in docs/protocol.md).
+//! Decides which keys of database 0 a range may serve (guards K1 and K2 in docs/internals/protocol.md).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Key groups: keys of database 0 that work together, and so live together in a range of their own. docs/protocol.md has the guards.
+//! Key groups: keys of database 0 that work together, and so live together in a range of their own. docs/internals/protocol.md has the guards.
 //!
 //! `table` lists the groups and their rules, and is part of the dictionary. `locator` finds the range of a key by it. `fence` tells
 //! which keys a range may serve. `requests` has what nodes exchange while keys move.

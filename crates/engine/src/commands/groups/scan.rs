@@ -1,4 +1,4 @@
-//! The order in which `SCAN` visits the ranges of a database, and its cursors (guard K6 in docs/protocol.md).
+//! The order in which `SCAN` visits the ranges of a database, and its cursors (guard K6 in docs/internals/protocol.md).
 //!
 //! A key is found if its source is scanned before its destination. So a scan visits the groups that have leaving rules, then the
 //! sharded ranges, and then all groups. A key that begins to leave later may move behind the cursor, so the scan then restarts.

@@ -1,7 +1,7 @@
 //! `EVAL` and `FCALL` at the head of a range. A script is one transaction, and only its effects are replicated.
 //!
 //! The head gives the transaction a [`Scripting`], which holds the mesh's scripts and the limits of this attempt. An attempt that
-//! cannot finish where it runs asks for a [`Retry`], and the head rolls the whole command back (docs/decisions/0018-scripts.md).
+//! cannot finish where it runs asks for a [`Retry`], and the head rolls the whole command back (docs/internals/decisions/0018-scripts.md).
 
 mod caller;
 mod eval;

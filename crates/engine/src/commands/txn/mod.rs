@@ -3,7 +3,7 @@
 //! - It reads its own writes.
 //! - It records its writes in a [`ChangeLog`], which the caller commits or rolls back.
 //! - An expired key is missing for it, and the deletion of that key becomes one of its changes, even in a read. Replicas never
-//!   expire keys by their own clocks (docs/protocol.md, G9). The same holds for the fields of a hash.
+//!   expire keys by their own clocks (docs/internals/protocol.md, G9). The same holds for the fields of a hash.
 
 use bytes::Bytes;
 use keyval_messages::chain::{DataRef, MAX_COPIED_BYTES, RecordKind};

@@ -6,7 +6,7 @@
 //! - A *large* collection has only a header there. Each element is a record of its own, so a write replicates and archives only the
 //!   elements that it changes, and the header.
 //!
-//! docs/decisions/0017-collections-as-flat-records.md has the reasons.
+//! docs/internals/decisions/0017-collections-as-flat-records.md has the reasons.
 
 use std::ops::Range;
 

@@ -271,7 +271,7 @@ impl RangeReplica {
         self.waiters = Some(waiters).filter(|waiters| !waiters.is_empty());
     }
 
-    /// Answers the `AWAIT` requests of blocked clients. A head without leases may not reply (guard G11 in docs/protocol.md), so it
+    /// Answers the `AWAIT` requests of blocked clients. A head without leases may not reply (guard G11 in docs/internals/protocol.md), so it
     /// has the router resend them.
     fn answer_listeners(
         &mut self,

@@ -1,5 +1,5 @@
 //! Tells how long keys have been unchanged, so that a coordinator can read several ranges atomically without locks (guard T16 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! The request `AGED try command...` runs a read, and replies with an array of that *age* in nanoseconds and the read's reply. An age may
 //! be too low, and never too high. Each range knows when it was last written. While such reads meet recent writes, the store also

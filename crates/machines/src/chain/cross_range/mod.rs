@@ -1,4 +1,4 @@
-//! The head's part in cross-range transactions. docs/protocol.md has the guards.
+//! The head's part in cross-range transactions. docs/internals/protocol.md has the guards.
 //!
 //! An *attempt* (one try of a transaction) first holds *locks*, which live in the head's memory together with its uncommitted
 //! changes (`locks`). The head may take them away at any time, and the transaction then restarts. `Prepare` turns them into an

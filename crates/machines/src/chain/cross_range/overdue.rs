@@ -1,5 +1,5 @@
 //! Finds prepared transactions (*intents*) and commit records (*decisions*) that their coordinator has not removed in time
-//! (guard T11 in docs/protocol.md).
+//! (guard T11 in docs/internals/protocol.md).
 //!
 //! The head looks at each table periodically. A record that it saw the last time too is overdue, and goes to a coordinator of this node
 //! repeatedly until it is removed. Ages are therefore measured by the head's monotonic clock, and restart with each new head.

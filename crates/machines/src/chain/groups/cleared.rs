@@ -1,5 +1,5 @@
 //! The moving keys that are known to be absent at their sources, so that their destination may serve them without a record (guard K2 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! An entry holds for one version of the table and one tenure of the head. Losing one costs the next command on its key a transaction.
 

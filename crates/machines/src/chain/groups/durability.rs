@@ -1,4 +1,4 @@
-//! Makes a move durable before it is acknowledged, even with a write-behind archive (guard K5 in docs/protocol.md).
+//! Makes a move durable before it is acknowledged, even with a write-behind archive (guard K5 in docs/internals/protocol.md).
 //!
 //! The archives of two ranges lag independently. If all nodes crashed, the source's could have a key's deletion while the destination's
 //! lacked the key. So while keys move, each replica acknowledges a write with records of a transaction only once its own archive has it.

@@ -1,4 +1,4 @@
-//! Checks a command against the table of groups, just before it runs (guards K1 to K3 in docs/protocol.md).
+//! Checks a command against the table of groups, just before it runs (guards K1 to K3 in docs/internals/protocol.md).
 //!
 //! By then a numbered command has been looked up in the reply log, and no intent is left on the command's keys. So a key that
 //! lives here is not about to move.

@@ -1,4 +1,4 @@
-//! Lists the keys that must leave a range, for the sweep (guard K4 in docs/protocol.md).
+//! Lists the keys that must leave a range, for the sweep (guard K4 in docs/internals/protocol.md).
 //!
 //! Under the request's version of the table, no command creates such a key here. Only an intent from an earlier version still can, so the
 //! request first waits for the intents on such keys. Expired keys are deleted instead of being listed.

@@ -1,4 +1,4 @@
-//! The replicas' part in key groups. `keyval_engine::commands::groups` explains how keys move, and docs/protocol.md has the guards.
+//! The replicas' part in key groups. `keyval_engine::commands::groups` explains how keys move, and docs/internals/protocol.md has the guards.
 //!
 //! - A range of database 0 runs a command only if its keys belong there and cannot be at their sources (guards K1 and K2).
 //! - A head takes part in a transaction, or runs a command on all its keys, only under the sender's version of the table (guard K3).

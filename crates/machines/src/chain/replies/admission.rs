@@ -18,7 +18,7 @@ pub(in crate::chain) enum Verdict {
 
 impl RangeReplica {
     /// Whether this head must refuse a command, because it was routed before this node became the head. Another head may have run it
-    /// since then, and its entry may be gone (guard G30 in docs/protocol.md).
+    /// since then, and its entry may be gone (guard G30 in docs/internals/protocol.md).
     #[inline]
     pub(in crate::chain) fn predates_tenure(&self, id: Option<&WriteId>) -> bool {
         id.is_some_and(|id| id.version < self.head_since)

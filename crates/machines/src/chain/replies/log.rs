@@ -163,7 +163,7 @@ impl ReplyLog {
         has_any_for_tail
     }
 
-    /// Drops the entries and floors of the commands that will never run again (guard G29 in docs/protocol.md).
+    /// Drops the entries and floors of the commands that will never run again (guard G29 in docs/internals/protocol.md).
     pub(super) fn trim(&mut self, in_flight: InFlight, senders: &Senders) {
         self.floors.retain(|sender, floor| !senders.is_finished(sender, *floor));
         self.retain(|entry, _| {

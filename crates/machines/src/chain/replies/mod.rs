@@ -1,4 +1,4 @@
-//! The *reply log* of a range, with which a numbered command runs at most once (guards G28 to G30 in docs/protocol.md).
+//! The *reply log* of a range, with which a numbered command runs at most once (guards G28 to G30 in docs/internals/protocol.md).
 //! `exactly_once` is the senders' end.
 //!
 //! - A head records the reply of a numbered command under the sequence of the range's next write. That is the command's own write, if it

@@ -1,4 +1,4 @@
-//! Sends the entries of the reply log down the chain, in the `Forward` messages of their writes (guard G28 in docs/protocol.md).
+//! Sends the entries of the reply log down the chain, in the `Forward` messages of their writes (guard G28 in docs/internals/protocol.md).
 //!
 //! A joiner may accept any `Forward` as its first. So each carries the whole log, until the joiner has acknowledged one. Each also
 //! carries the floors, because an entry may be evicted before the successor has received it.

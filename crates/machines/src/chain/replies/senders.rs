@@ -58,7 +58,7 @@ impl Senders {
         self.update(sender, |state| state.low_water = state.low_water.max(low_water));
     }
 
-    /// Whether a command will never run here again, so that its entry is not needed (guard G29 in docs/protocol.md).
+    /// Whether a command will never run here again, so that its entry is not needed (guard G29 in docs/internals/protocol.md).
     #[inline]
     pub fn is_finished(&self, sender: &Sender, number: u64) -> bool {
         self.live.get(sender).map_or_else(|| is_dead(&self.dead, sender), |state| number < state.low_water)

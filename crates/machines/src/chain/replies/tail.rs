@@ -1,4 +1,4 @@
-//! Lets the tail answer a write that its own node has forwarded (guard G33 in docs/protocol.md).
+//! Lets the tail answer a write that its own node has forwarded (guard G33 in docs/internals/protocol.md).
 //!
 //! The reply travels to the tail anyway, in the write's entry. If the tail is the client's node, the write is on all replicas when that
 //! entry arrives. So the head marks the entry and forgets the reply, which saves a message and two hops.

@@ -4,7 +4,7 @@
 //!
 //! Equivalent states are explored once. The search is breadth first, so it finds a shortest failing run. `KEYVAL_SCOPE` bounds the events
 //! with six digits: writes, reads, faults, chain changes, lease rounds, and waits in which all leases expire. `KEYVAL_STATES` limits the
-//! number of states. `KEYVAL_PLANT` names a bug from `planted` that the search should find. The results are in docs/proof.md.
+//! number of states. `KEYVAL_PLANT` names a bug from `planted` that the search should find. The results are in docs/internals/proof.md.
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;
@@ -35,7 +35,7 @@ struct Budget {
 #[derive(Clone, Copy, Debug, Default)]
 struct Features {
     replica_reads: bool,
-    /// Every write comes from a node that takes itself for the tail (guard G33 in docs/protocol.md).
+    /// Every write comes from a node that takes itself for the tail (guard G33 in docs/internals/protocol.md).
     tail_replies: bool,
 }
 
@@ -193,7 +193,7 @@ impl State {
     }
 
     /// Whether a replica other than `lost` would confirm that it serves, in its listed incarnation and this epoch (guard G19 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     fn is_vouched_without(&self, lost: &Replica) -> bool {
         let chain = self.mesh.chain();
         chain.serving().filter(|other| other.node != lost.node).any(|other| {

@@ -1,4 +1,4 @@
-//! Tests of the safety rules for membership, writes, replies and leases (guards G1 to G14 in docs/protocol.md). Each test plays the
+//! Tests of the safety rules for membership, writes, replies and leases (guards G1 to G14 in docs/internals/protocol.md). Each test plays the
 //! run that its guard prevents. `membership` has the rest.
 
 use super::*;

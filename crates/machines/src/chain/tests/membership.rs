@@ -1,4 +1,4 @@
-//! Tests of the safety rules for joins, failures and handovers (guards G15 to G26 in docs/protocol.md). Each test plays the run
+//! Tests of the safety rules for joins, failures and handovers (guards G15 to G26 in docs/internals/protocol.md). Each test plays the run
 //! that its guard prevents.
 
 use super::guards::{forge, not_head};

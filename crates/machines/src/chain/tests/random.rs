@@ -390,7 +390,7 @@ impl Run {
     }
 
     /// Whether a replica other than `lost` confirms now that it serves, in its listed incarnation and this epoch (guard G19 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     fn is_vouched_without(&mut self, lost: NodeId) -> bool {
         let epoch = self.mesh.chain().epoch;
         let others: Vec<NodeId> = self.mesh.chain().serving().map(|h| h.node).filter(|id| *id != lost).collect();

@@ -1,5 +1,5 @@
 //! The catch-up gate: a replica's commitment to acknowledge only writes that the joining replica after it has too (guard G15 in
-//! docs/protocol.md).
+//! docs/internals/protocol.md).
 //!
 //! The gate closes when the joining replica is nearly caught up, and stays closed until the epoch ends (guard G16). That replica is
 //! reported to the commander only afterwards, so it cannot be promoted while it lacks an acknowledged write.

@@ -2,7 +2,7 @@
 //! clients keep writing. It then closes the *catch-up gate*: from there on it acknowledges only writes that the joiner has.
 //!
 //! Chunks and concurrent writes (both called *parts*) travel on the bulk connection, in the order in which the source read and
-//! applied them (guard G8 in docs/protocol.md). After the last chunk, the source waits until the joiner has received every part.
+//! applied them (guard G8 in docs/internals/protocol.md). After the last chunk, the source waits until the joiner has received every part.
 //! Writes from that interval stay in the backlog and follow as ordinary `Forward` messages on the data connection. So the two
 //! connections never overtake each other.
 //!

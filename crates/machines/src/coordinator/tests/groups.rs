@@ -1,4 +1,4 @@
-//! An exhaustive search of an abstract model of a moving key (guards K1 to K4 in docs/protocol.md).
+//! An exhaustive search of an abstract model of a moving key (guards K1 to K4 in docs/internals/protocol.md).
 //!
 //! One key lives at the head of its slot or at the head of its group. Each head adopts the versions of the table at its own pace, and
 //! may skip some. A client sends commands to either head. A transaction, planned by any version, pulls the key and then may change it.

@@ -1,4 +1,4 @@
-//! An exhaustive search of an abstract model of cross-range transactions (guards T1 to T14 in docs/protocol.md). The simulator
+//! An exhaustive search of an abstract model of cross-range transactions (guards T1 to T14 in docs/internals/protocol.md). The simulator
 //! tests the code that implements them.
 
 mod exhaustive;

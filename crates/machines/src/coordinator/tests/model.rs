@@ -1,7 +1,7 @@
 //! An abstract model of cross-range transactions: two transactions and a plain client, over ranges with one key each.
 //!
 //! - A request that was sent may arrive at any later time, or never. All but `Commit` may arrive repeatedly (guard G25 in
-//!   docs/protocol.md). Any reply may
+//!   docs/internals/protocol.md). Any reply may
 //!   be lost.
 //! - A head may lose its locks at any time. That stands for a lease that ends, and for a change of head.
 //! - A head may die with a write that it has not replicated. Its copy may come back until the range is written again.
@@ -31,7 +31,7 @@ pub enum Step {
     Guess(usize),
 }
 
-/// A safety rule of docs/protocol.md that a search can disable, to show that the rule is needed.
+/// A safety rule of docs/internals/protocol.md that a search can disable, to show that the rule is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Guard {
     T1StepWaitsForIntent,

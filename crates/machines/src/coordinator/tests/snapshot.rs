@@ -1,4 +1,4 @@
-//! The model's client that reads the first two ranges without locks (guard T16 in docs/protocol.md).
+//! The model's client that reads the first two ranges without locks (guard T16 in docs/internals/protocol.md).
 //!
 //! Its requests arrive at any time after they were sent. It gives up as soon as a key changes that it has yet to read, because the age
 //! in that reply would be too low, and may then try again. The two values that it accepts must have been current at one instant of the read.

@@ -287,7 +287,7 @@ impl Edit {
     }
 
     /// Ends the moves that a sweep has covered. A rule that has changed since the sweep began needs another one (guard K4 in
-    /// docs/protocol.md).
+    /// docs/internals/protocol.md).
     fn settle(&mut self, name: &str, version: u64) {
         let Some(index) = self.position(name) else { return };
         let rules = &mut self.groups[index].rules;

@@ -1,4 +1,4 @@
-//! Leases while the failure timeout or the replication factor changes (guard G32 in docs/protocol.md).
+//! Leases while the failure timeout or the replication factor changes (guard G32 in docs/internals/protocol.md).
 
 use super::*;
 use keyval_messages::ownership::Command;

@@ -168,7 +168,7 @@ fn lease_request_ids_are_never_reused() {
     assert!(seen.len() > 1_900);
 }
 
-// Tests that a node stops serving when no commander renews its lease within `replication.give_up` (guard G24 in docs/protocol.md).
+// Tests that a node stops serving when no commander renews its lease within `replication.give_up` (guard G24 in docs/internals/protocol.md).
 
 #[test]
 fn a_node_fences_itself_when_the_commander_stops_renewing_its_lease() {

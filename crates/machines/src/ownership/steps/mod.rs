@@ -1,6 +1,6 @@
 //! Computes the next step for one range, as a pure function of the dictionary, the plan and what the commander has observed.
 //!
-//! No progress is kept between steps, so a new commander finds the same next step as the old one (docs/protocol.md, "Chains"). In
+//! No progress is kept between steps, so a new commander finds the same next step as the old one (docs/internals/protocol.md, "Chains"). In
 //! order of priority: drop a failed replica, promote a joiner that has caught up, add a missing replica, and remove a surplus one,
 //! with a hand-over if it is the head.
 

@@ -1,4 +1,4 @@
-//! Keeps a node within its memory limits (docs/decisions/0011-eviction.md).
+//! Keeps a node within its memory limits (docs/internals/decisions/0011-eviction.md).
 //!
 //! Only heads see reads, and only heads may delete, but most of a node's memory is headed elsewhere. So the node's `arbiter`, which
 //! lives in the store of its first worker, runs a `campaign` for each limit that is reached. That surveys all heads of the node's

@@ -17,7 +17,7 @@ const PROBED_KEYS: usize = 8;
 
 impl World {
     /// Asks a node whether untouched keys exist, unless such a request is in flight. If the node has not learned of a move, its
-    /// coordinator looks for them where they were (guard K3 in docs/protocol.md).
+    /// coordinator looks for them where they were (guard K3 in docs/internals/protocol.md).
     pub(crate) fn probe_untouched(&mut self, at: Host) {
         let groups = &self.groups;
         if !groups.untouched.is_safe() || groups.is_in_doubt || groups.probe.is_some() {

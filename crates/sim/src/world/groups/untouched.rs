@@ -1,7 +1,7 @@
 //! A set of keys that is written once, and that afterwards only moves touch.
 //!
 //! Once the archives have the set, each key must be in exactly one range with its value and expiry, every `SCAN` must return it, and
-//! no keyspace notification may name it. Only a loss of archived writes excuses that (guard K5 in docs/protocol.md). A new set then
+//! no keyspace notification may name it. Only a loss of archived writes excuses that (guard K5 in docs/internals/protocol.md). A new set then
 //! takes its place.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -3,7 +3,7 @@
 //! A `link` thread for each shard receives into a `feed` on disk, so the source never waits for the mesh. One thread applies all
 //! feeds. A command is sent to the mesh at most once. Whenever that is not enough, its keys are marked and copied again
 //! (`marks`), which is the one remedy for unknown outcomes, keys in several slots, commands that keyval lacks, keys that expire
-//! early (`deadlines`) and slots that move (`slots`). docs/decisions has the reasons.
+//! early (`deadlines`) and slots that move (`slots`). docs/internals/decisions has the reasons.
 
 mod cut_over;
 mod data_loss;

@@ -7,7 +7,7 @@
 //! difference the head undoes the rest.
 //!
 //! - Only a run without a guess counts. Its steps are exactly those that the heads keep, in the same order (guard T15 in
-//!   docs/protocol.md). So wrong guesses and scripts that do not repeat themselves cost time, and nothing else.
+//!   docs/internals/protocol.md). So wrong guesses and scripts that do not repeat themselves cost time, and nothing else.
 //! - The work of discarded runs is at most a constant times that of the final ones. Beyond it, a run waits for each round.
 
 mod guesses;

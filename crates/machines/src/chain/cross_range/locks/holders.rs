@@ -1,7 +1,7 @@
 //! The transaction attempts that hold locks in a range, indexed by key, by age and by the end of their lease.
 //!
 //! A holder is *live* while its lease runs, and for one more failure timeout if the dictionary lists its coordinator as up, because a busy
-//! worker may renew late. Then it *lapses*, and any request may take its locks (guard T11 in docs/protocol.md).
+//! worker may renew late. Then it *lapses*, and any request may take its locks (guard T11 in docs/internals/protocol.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,7 +62,7 @@ impl LockHolder {
         Self { rank, token, lease_until: Instant(0), wall_ms, draft: Draft::default() }
     }
 
-    /// Returns the expiry time of the locks that a request takes; `since` is when it arrived (guard T11 in docs/protocol.md). A request
+    /// Returns the expiry time of the locks that a request takes; `since` is when it arrived (guard T11 in docs/internals/protocol.md). A request
     /// that has waited long gets just enough time for its coordinator to renew the locks. Otherwise each queued request of a dead
     /// coordinator would hold its key for a whole failure timeout.
     pub fn lease(since: Instant, ctx: &Context) -> Instant {

@@ -54,7 +54,7 @@ impl Lines {
         self.attempts.get(&id).copied()
     }
 
-    /// Whether a request that is older than `rank` has made a reservation of this kind (guard T2 in docs/protocol.md).
+    /// Whether a request that is older than `rank` has made a reservation of this kind (guard T2 in docs/internals/protocol.md).
     pub fn has_older(&self, obstacle: &Obstacle, rank: Rank) -> bool {
         self.reservations.get(obstacle).and_then(BTreeSet::first).is_some_and(|(oldest, _)| *oldest < rank)
     }

@@ -116,7 +116,7 @@ impl Waiters {
 }
 
 /// The ages of commands that have stopped waiting here without having run. Such a command comes back as the next one of its session,
-/// and would starve if it were the youngest each time (guard T2 in docs/protocol.md).
+/// and would starve if it were the youngest each time (guard T2 in docs/internals/protocol.md).
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeptRanks {
     ranks: BTreeMap<Session, (Rank, Instant)>,
