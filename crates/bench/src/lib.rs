@@ -1,7 +1,7 @@
 //! `keyval bench`: measures keyval's CPU use, throughput and memory next to other servers on the same machine.
 //!
 //! `run` starts every server itself, applies its own load (`load`) in alternating rounds (`contest`), and writes a results file
-//! (`results`). `report` turns such files into tables and charts. docs/performance.md describes the method.
+//! (`results`). `report` turns such files into tables and charts. docs/internals/benchmarks.md describes the method.
 //!
 //! Servers and client are pinned to different cores (`machine`), and every started process exits with this one (`servers`).
 

@@ -1,5 +1,5 @@
 //! Measures which errors client libraries show to the application while the mesh changes. Run with `--nocapture`, it prints the
-//! figures for the table in docs/clients.md. `KEYVAL_ROUNDS` repeats each event on a new mesh.
+//! counts (docs/internals/benchmarks.md). `KEYVAL_ROUNDS` repeats each event on a new mesh.
 //!
 //! Each client increments its own counters in database 0, one command at a time, and prints a line for each command: the time in
 //! milliseconds, the key's number, and the new value or the error.
