@@ -28,17 +28,7 @@ install_program() {
     "$binary" completions fish >"$share/fish/vendor_completions.d/keyval.fish"
     "$binary" man "$share/man/man1" >/dev/null
     gzip -9n "$share"/man/man1/*.1
-    install_manual "$share/doc/keyval"
-}
-
-# Keeps the layout of the checkout, so that a message's "docs/users.md" and the links between pages hold.
-install_manual() {
-    local documents=$1
-    install -m 644 "$root"/{README.md,CHANGELOG.md,ARCHITECTURE.md,SECURITY.md,LICENSE,config/default.toml} "$documents"
-    mkdir "$documents/config"
-    cp -r --no-preserve=mode "$root/docs" "$documents"
-    cp -r --no-preserve=mode "$root/config/monitoring" "$documents/config"
-    ln -s ../default.toml "$documents/config/default.toml"
+    "$root/packaging/manual.sh" "$share/doc/keyval"
 }
 
 # The tarball's folders belong under /usr/local, except for etc.

@@ -10,7 +10,7 @@ use super::{Failure, Server};
 /// The options of `keyval ctl export`.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ExportOptions {
-    /// Write JSON Lines, whatever the file's name.
+    /// Write JSON Lines, the default for a name that does not end in .cbor, .rdb, .gz or .aof.
     #[arg(long, conflicts_with_all = ["cbor", "rdb", "server"])]
     jsonl: bool,
     /// Write a CBOR sequence, the default for a name that ends in .cbor. A string is [key, value, expiry in Unix milliseconds or null]; a collection adds type, part and parts.

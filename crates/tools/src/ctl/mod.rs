@@ -226,7 +226,8 @@ enum Verb {
         #[command(subcommand)]
         inspection: Option<backup::Inspection>,
     },
-    /// Export all keys as JSON Lines, or as an RDB file for Redis and Valkey. Each range is read at a different point in time.
+    /// Export all keys as JSON Lines, as CBOR, or as an RDB file for Redis and Valkey. The export is
+    /// a snapshot of one instant: it pauses writes briefly, and needs room for the data in TMPDIR.
     Export {
         /// The output file, or - for standard output.
         file: PathBuf,
