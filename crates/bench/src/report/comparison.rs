@@ -1,7 +1,7 @@
 //! The cases that compare keyval with Valkey and Redis: both ports of three nodes, and the data types.
 
 use super::format::{label, plain, short, spread, table};
-use super::{Chart, NOT_MEASURED, Section, distinct, newest_with};
+use super::{Chart, NOT_MEASURED, Section, newest_with};
 use crate::plot::Group;
 use crate::results::{Case, Figures, Ratios, Results, Spread};
 use crate::setups::{GET_AND_SET, WAITING};
@@ -208,43 +208,61 @@ fn is_single_command(case: &Case) -> bool {
     ![data_types::TRANSACTION, data_types::SCRIPT].contains(&case.what.as_str())
 }
 
-/// A list that names each case in which keyval's median is worse than that of one of `servers`. Empty if there is none.
+/// A list of the topics in which keyval's median is worse than that of one of `servers`. Empty if
+/// there is none.
 pub(super) fn shortfalls(runs: &[Results], servers: &[&str]) -> String {
     let mut lines = String::new();
     for port in PORTS {
         if let Some(results) = newest_with(runs, port.part) {
-            lines += &shortfalls_in(&format!("{}, CPU", port.name), &port.rows(results), servers, results);
+            let claim = format!("On the {}, keyval takes more CPU than", port.name.to_lowercase());
+            lines += &shortfalls_in(&claim, &port.rows(results), servers, results);
         }
     }
     if let Some(results) = newest_with(runs, headline::PART) {
-        lines += &shortfalls_in("Latency and loading", &latency_and_loading_rows(results), servers, results);
+        let (loading, latency): (Vec<_>, Vec<_>) =
+            latency_and_loading_rows(results).into_iter().partition(|row| row.case.what == headline::LOADING);
+        let claim = "For a lone write or cross-range transaction, keyval has a higher latency than";
+        lines += &shortfalls_in(claim, &latency, servers, results);
+        lines += &shortfalls_in("To load new keys, keyval takes more time or CPU than", &loading, servers, results);
     }
     if let Some(results) = newest_with(runs, data_types::PART) {
-        lines += &shortfalls_in("One node, CPU", &data_type_rows(results), servers, results);
+        let rows = data_type_rows(results);
+        lines += &shortfalls_in("On a single node, keyval takes more CPU than", &rows, servers, results);
     }
     if let Some(results) = newest_with(runs, queues::PART) {
         let rows = rows_of(results, queues::PART, Measure::Seconds);
-        lines += &shortfalls_in("Job queues, rate", &rows, servers, results);
+        lines += &shortfalls_in("For a job of a queue, keyval takes more time than", &rows, servers, results);
     }
     if let Some(results) = newest_with(runs, cross_range::PART) {
         let rows = rows_of(results, cross_range::PART, Measure::Cpu);
-        lines += &shortfalls_in("Across ranges, CPU", &rows, servers, results);
+        lines += &shortfalls_in("Across ranges, keyval takes more CPU than", &rows, servers, results);
     }
     lines
 }
 
-fn shortfalls_in(topic: &str, rows: &[Row<'_>], servers: &[&str], results: &Results) -> String {
-    let clause = |server: &&str| {
-        let behind = rows.iter().filter(|row| row.ratio_to(server).is_some_and(|ratio| ratio.median > 1.0));
-        let cases = match behind.map(|row| row.name.as_str()).collect::<Vec<_>>() {
-            names if names.is_empty() => return None,
-            names if names.len() == rows.len() && names.len() > 1 => "every case".to_owned(),
-            names => distinct(names).join("; "),
-        };
-        Some(format!(" Behind {} in {cases}.", label(server, results)))
-    };
-    let clauses: String = servers.iter().filter_map(clause).collect();
-    if clauses.is_empty() { clauses } else { format!("- **{topic}.**{clauses}\n") }
+/// One item of the list, with a sentence for each server that is ahead. `claim` begins the first.
+fn shortfalls_in(claim: &str, rows: &[Row<'_>], servers: &[&str], results: &Results) -> String {
+    let mut sentences = Vec::new();
+    for server in servers {
+        let ratios: Vec<f64> = rows.iter().filter_map(|row| Some(row.ratio_to(server)?.median)).collect();
+        if let Some(extent) = extent_of_shortfall(&ratios) {
+            let opening = if sentences.is_empty() { claim } else { "It is behind" };
+            sentences.push(format!("{opening} {} {extent}.", label(server, results)));
+        }
+    }
+    if sentences.is_empty() { String::new() } else { format!("- {}\n", sentences.join(" ")) }
+}
+
+/// Says how many of the ratios are above 1, and how far. `None` if none is.
+fn extent_of_shortfall(ratios: &[f64]) -> Option<String> {
+    let behind: Vec<f64> = ratios.iter().copied().filter(|ratio| *ratio > 1.0).collect();
+    let worst = short(behind.iter().copied().reduce(f64::max)?);
+    Some(match (behind.len(), ratios.len()) {
+        (1, 1) => format!("by a factor of {worst}"),
+        (1, all) => format!("in 1 of {all} cases, by a factor of {worst}"),
+        (count, all) if count == all => format!("in every case, by a factor of up to {worst}"),
+        (count, all) => format!("in {count} of {all} cases, by a factor of up to {worst}"),
+    })
 }
 
 /// One row for each case of a part.

@@ -200,7 +200,7 @@ mod tests {
         let new = run_with(&[measured("headline", "SET", 1, 1.4)], &json!([]));
         let expected = [
             "| `SET`, no pipeline | 1.40 | 1.00 | – | 1.40 (1.40 to 1.40) |\n",
-            "**Client port, CPU.** Behind Valkey 9.1 in `SET`, no pipeline.",
+            "- On the client port, keyval takes more CPU than Valkey 9.1 by a factor of 1.40.\n",
             "**Cluster port.** Not measured yet.",
             "| any node killed | 0.60 (0.60 to 0.60) |\n",
         ];
@@ -219,9 +219,19 @@ mod tests {
             "| `SET`, pipeline 16 | 1.50 | 1.00 | 2.00 | – | 1.50 (1.50 to 1.50) | 0.75 (0.75 to 0.75) |\n",
             "| `GET`, pipeline 16 | 0.50 | 1.00 | – | – | 0.50 (0.50 to 0.50) | – |\n",
             "| `GET`, no pipeline | 0.90 | 1.00 | – | 0.90 (0.90 to 0.90) |\n",
-            "behind:\n\n- **Cluster port, CPU.** Behind Valkey 9.1 in `SET`, pipeline 16.\n\n",
+            "behind:\n\n- On the cluster port, keyval takes more CPU than Valkey 9.1 in 1 of 2 cases, by a factor of 1.50.\n\n",
         ];
         expected.iter().for_each(|part| assert!(text.contains(part), "{part} is not in:\n{text}"));
+    }
+
+    #[test]
+    fn each_server_that_is_ahead_gets_a_sentence_with_its_largest_lead() {
+        let mut set = measured("cluster", "SET", 1, 3.0);
+        set.ratios.insert(WAITING.into(), Ratios { cpu: Spread::of(vec![1.25]), ..Ratios::default() });
+        let run = run_with(&[set, measured("cluster", "GET", 1, 2.0)], &json!([]));
+        let expected = "than Valkey 9.1 in every case, by a factor of up to 3.00. \
+                        It is behind Valkey 9.1 with WAIT 1 by a factor of 1.25.\n";
+        assert_page_has(&[run], &[expected]);
     }
 
     #[test]
@@ -260,7 +270,7 @@ mod tests {
         let runs = [run_with(&[case], &json!([]))];
         let expected = [
             "| BullMQ | 0.00 | 0.00 | 0.50 (0.50 to 0.50) | 3.00 | 1.00 | 3.00 (3.00 to 3.00) |\n",
-            "**Job queues, rate.** Behind Valkey 9.1 in BullMQ.",
+            "For a job of a queue, keyval takes more time than Valkey 9.1 by a factor of 2.00.",
         ];
         assert_page_has(&runs, &expected);
         assert!(summary(&runs).contains("relative to Valkey 9.1: BullMQ 0.50."));
