@@ -18,6 +18,11 @@ pub struct Sources {
     pub flags: Vec<(String, String)>,
 }
 
+/// A node sees no client's certificate when it starts, so it warns whenever one could suffice.
+const CLIENT_CERTIFICATE_WARNING: &str = "tls.require_client_cert is set without mesh.secret: the peer port also accepts a \
+    client's certificate, unless its extendedKeyUsage is only clientAuth, so that client could join the mesh, with \
+    client.password if there is one; set mesh.secret (docs/security.md)";
+
 /// Reads all sources and validates the result. Also reports input that is valid but probably not what the user meant.
 pub fn load_with_warnings(sources: &Sources, warnings: &mut Vec<String>) -> Result<AllSettings, SettingsError> {
     from_written(collect(sources, warnings)?, None, warnings)
@@ -74,6 +79,9 @@ fn from_written(
     }
     secret_files::read(&mut settings)?;
     check::check(&settings, &said)?;
+    if settings.tls.require_client_cert && !settings.mesh.secret.is_set() {
+        warnings.push(CLIENT_CERTIFICATE_WARNING.into());
+    }
     if let Some(container) = container {
         container.fit(&mut settings, &said);
     }

@@ -68,6 +68,19 @@ fn required_tls_refuses_plain_connections_and_foreign_certificates() {
 }
 
 #[test]
+fn a_node_warns_while_a_client_certificate_could_pass_on_its_peer_port() {
+    const WARNING: &str = "the peer port also accepts a client's certificate";
+    const REQUIRED: (&str, &str) = ("KEYVAL__TLS__REQUIRE_CLIENT_CERT", "true");
+    let ca = Authority::new("ca");
+    let identity = ca.node("node");
+    let warns = |settings: &[(&str, &str)]| log(&start(1, &ca, &identity, settings), 0).contains(WARNING);
+    assert!(warns(&[REQUIRED]));
+    assert!(warns(&[REQUIRED, (PASSWORD, "known to clients")]));
+    assert!(!warns(&[REQUIRED, ("KEYVAL__MESH__SECRET", "known to nodes")]));
+    assert!(!warns(&[]));
+}
+
+#[test]
 fn the_consoles_api_needs_a_client_certificate_where_the_client_port_does() {
     let (ca, foreign_ca) = (Authority::new("ca"), Authority::new("foreign"));
     let mesh = start(1, &ca, &ca.node("node"), &[("KEYVAL__TLS__REQUIRE_CLIENT_CERT", "true")]);
