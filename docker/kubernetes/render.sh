@@ -8,6 +8,6 @@ cat <<'HEADER'
 # Set `image` below, then:
 #   kubectl create secret generic keyval --from-literal=password="$(openssl rand -hex 16)" --from-literal=mesh-secret="$(openssl rand -hex 32)"
 #   kubectl apply -f statefulset.yaml
-# For a mesh that is already running, read "Upgrade from the 0.1.0 manifest" in docs/kubernetes.md first.
+# To upgrade a mesh that is already running, read "Upgrade" in docs/kubernetes.md first.
 HEADER
 "${KEYVAL_HELM:-helm}" template keyval "$(dirname "$0")/chart" --set auth.existingSecret=keyval | grep -v -e '^# Source: ' -e '^$'

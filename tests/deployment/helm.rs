@@ -2,6 +2,7 @@
 
 use std::env;
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -23,10 +24,14 @@ impl Helm {
 
     /// Runs a Helm command on the chart.
     pub fn run(&self, arguments: &[&str], values: &Value) -> Result<String, String> {
+        self.run_on(&in_checkout("docker/kubernetes/chart"), arguments, values)
+    }
+
+    pub fn run_on(&self, chart: &Path, arguments: &[&str], values: &Value) -> Result<String, String> {
         let file = tempfile::NamedTempFile::new().expect("a file");
         fs::write(&file, values.to_string()).expect("a writable file");
         let mut command = Command::new(&self.0);
-        command.args(arguments).arg(in_checkout("docker/kubernetes/chart")).args(["--namespace", NAMESPACE]);
+        command.args(arguments).arg(chart).args(["--namespace", NAMESPACE]);
         try_run(command.arg("--values").arg(file.path()))
     }
 

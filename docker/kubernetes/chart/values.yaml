@@ -89,7 +89,9 @@ extraVolumeMounts: []
 
 # The pods' account. Its token is not mounted, but IRSA and the like add their own.
 serviceAccount:
-  create: true
+  # true, false or "auto". That creates one, unless the pods already run under the namespace's default account and no other value
+  # needs one. A created account does not have the default one's pull secrets: list them in image.pullSecrets.
+  create: auto
   # Empty: the name of the StatefulSet, or the namespace's default account if create is false.
   name: ""
   # For example, eks.amazonaws.com/role-arn: arn:aws:iam::123456789012:role/keyval-backups
@@ -128,7 +130,8 @@ zone:
   # "podLabel": Kubernetes 1.35 and later copy the label to the pod. On earlier versions, pods have no zone.
   # "nodeLabel": an init container asks the Kubernetes API, on any version.
   # "none": pods have no zone.
-  from: podLabel
+  # "auto": podLabel, unless the pods already run without zones.
+  from: auto
   # For "nodeLabel": an image with sh, sed and curl.
   image: curlimages/curl:8.11.1
   # For "nodeLabel": create the ClusterRole that lets the service account get nodes.

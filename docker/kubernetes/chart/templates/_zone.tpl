@@ -1,6 +1,13 @@
-{{/* zone.from, unless the settings give all pods one zone. */}}
+{{/* zone.from, unless the settings or extraEnv give the pods a zone. */}}
 {{- define "keyval.zoneSource" -}}
-{{- hasKey (include "keyval.settings" . | fromJson) "node.zone" | ternary "none" .Values.zone.from -}}
+{{- $isGiven := hasKey (include "keyval.settings" . | fromJson) "node.zone" -}}
+{{- $variable := `"name":"KEYVAL__NODE__ZONE"` -}}
+{{- if and (eq .Values.zone.from "podLabel") (contains $variable (toJson .Values.extraEnv)) -}}
+  {{- /* Helm 4 refuses a variable that occurs twice. One that is installed twice must stay so: the patch of Helm 3 would remove both. */ -}}
+  {{- $installed := regexFindAll $variable (include "keyval.installedPod" .) -1 -}}
+  {{- $isGiven = or $isGiven (lt (len $installed) 2) -}}
+{{- end -}}
+{{- $isGiven | ternary "none" .Values.zone.from -}}
 {{- end -}}
 
 {{/* The init container that writes the zone of the pod's host to /run/keyval/zone. Only this container gets a token for the API. */}}

@@ -1,3 +1,4 @@
+{{- include "keyval.completeValues" . -}}
 {{- if .Values.podDisruptionBudget.enabled -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget

@@ -1,3 +1,4 @@
+{{- include "keyval.completeValues" . -}}
 {{- if and (eq (include "keyval.zoneSource" .) "nodeLabel") .Values.zone.createRole -}}
 {{- if not (include "keyval.serviceAccountName" .) -}}
 {{- fail "zone.from=nodeLabel needs serviceAccount.create or serviceAccount.name" -}}

@@ -1,3 +1,4 @@
+{{- include "keyval.completeValues" . -}}
 {{- if not .Values.auth.existingSecret }}
 {{- $name := include "keyval.name" . }}
 {{- $current := lookup "v1" "Secret" .Release.Namespace $name | dig "data" dict }}

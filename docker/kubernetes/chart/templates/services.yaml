@@ -1,3 +1,4 @@
+{{- include "keyval.completeValues" . -}}
 # Gives each pod its DNS name. Pods must find each other before they are ready.
 apiVersion: v1
 kind: Service

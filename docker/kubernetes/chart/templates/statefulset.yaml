@@ -1,3 +1,4 @@
+{{- include "keyval.completeValues" . -}}
 {{- $settings := include "keyval.settings" . | fromJson -}}
 {{- $zoneSource := include "keyval.zoneSource" . -}}
 apiVersion: apps/v1
