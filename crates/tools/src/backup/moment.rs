@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, Local, NaiveDate, NaiveDateTime, NaiveTime, TimeZone, Utc};
+use chrono::{DateTime, Local, LocalResult, NaiveDate, NaiveDateTime, NaiveTime, TimeZone, Utc};
 use keyval_os::clock::wall_ms;
 
 const EXPECTED: &str = "expected a time such as \"2026-03-01 14:30\" (local), 2026-03-01T14:30:00Z, 2026-03-01, 14:30, \
                         \"yesterday 18:00\", \"2h ago\", now, or Unix seconds";
 
-/// Returns Unix milliseconds. A time without a zone is local, as for `date` and `journalctl`.
+/// Returns Unix milliseconds. A time without a zone is local, as for `date` and `journalctl`. A time
+/// without a date is the last one that has passed.
 pub fn parse(text: &str) -> Result<u64, String> {
     parse_at(text, wall_ms(), &Local).ok_or_else(|| EXPECTED.into())
 }
@@ -53,18 +54,39 @@ fn with_offset(text: &str) -> Option<u64> {
 }
 
 fn in_zone(text: &str, now_ms: u64, zone: &impl TimeZone) -> Option<u64> {
-    let today = zone.timestamp_millis_opt(i64::try_from(now_ms).ok()?).single()?.date_naive();
+    let now = zone.timestamp_millis_opt(i64::try_from(now_ms).ok()?).single()?.naive_local();
+    let today = now.date();
+    if let Some(time) = time_of_day(text) {
+        let on_today = resolve(today.and_time(time), zone);
+        let is_ahead = on_today.map_or(time > now.time(), |ms| ms > now_ms);
+        return if is_ahead { resolve(today.pred_opt()?.and_time(time), zone) } else { on_today };
+    }
     let (date, rest) = match (text.strip_prefix("today"), text.strip_prefix("yesterday")) {
         (Some(rest), _) => (today, rest),
         (_, Some(rest)) => (today.pred_opt()?, rest),
-        _ => NaiveDate::parse_and_remainder(text, "%Y-%m-%d").unwrap_or((today, text)),
+        _ => NaiveDate::parse_and_remainder(text, "%Y-%m-%d").ok()?,
     };
-    let time = match rest.trim_start_matches(['t', ' ']) {
-        "" if !text.is_empty() => NaiveTime::MIN,
-        rest => ["%H:%M:%S%.f", "%H:%M"].into_iter().find_map(|format| NaiveTime::parse_from_str(rest, format).ok())?,
+    let time = if rest.is_empty() { NaiveTime::MIN } else { time_of_day(rest)? };
+    resolve(date.and_time(time), zone)
+}
+
+fn time_of_day(text: &str) -> Option<NaiveTime> {
+    let text = text.trim_start_matches(['t', ' ']);
+    ["%H:%M:%S%.f", "%H:%M"].into_iter().find_map(|format| NaiveTime::parse_from_str(text, format).ok())
+}
+
+/// A local time in Unix milliseconds. None if the clocks skipped it.
+fn resolve(local: NaiveDateTime, zone: &impl TimeZone) -> Option<u64> {
+    let time = match zone.from_local_datetime(&local) {
+        LocalResult::Single(time) => time,
+        // When clocks go back, an hour happens twice. The earlier one is before the event in either
+        // case. `Local` does not order the two, and also offers two for the end of that hour.
+        LocalResult::Ambiguous(one, other) => {
+            let was_shown = |time: &DateTime<_>| zone.from_utc_datetime(&time.naive_utc()).naive_local() == local;
+            [one, other].into_iter().filter(was_shown).min()?
+        }
+        LocalResult::None => return None,
     };
-    // When clocks go back, an hour happens twice. The earlier one is before the event in either case.
-    let time = zone.from_local_datetime(&NaiveDateTime::new(date, time)).earliest()?;
     u64::try_from(time.timestamp_millis()).ok()
 }
 
@@ -93,6 +115,10 @@ mod tests {
             ("2026-03-01 12:30", 30),
             ("2026-03-01T12:30:00", 30),
             ("12:30", 30),
+            ("13:00", 0),
+            ("13:01", 24 * 60 - 1),
+            ("23:30", 13 * 60 + 30),
+            ("12:30 UTC", 23 * 60 + 30),
             ("2026-03-01", 13 * 60),
             ("today", 13 * 60),
             ("Yesterday 23:00", 14 * 60),
