@@ -89,6 +89,7 @@ fn run(request: &Request, cancellation: Cancellation) -> Result<Completed, Strin
     }
     let outcome = taken.map_err(|failure| failure.to_string())?;
     warnings.extend(outcome.warnings);
+    let retention_error = prune(&job, request.plan.keep).map(|held| warnings.extend(held)).err();
     Ok(Completed {
         location: outcome.location,
         cut_ms: outcome.cut_ms,
@@ -96,7 +97,7 @@ fn run(request: &Request, cancellation: Cancellation) -> Result<Completed, Strin
         keys: outcome.keys,
         bytes: outcome.bytes,
         warnings,
-        retention_error: prune(&job, request.plan.keep).err(),
+        retention_error,
         ..Completed::default()
     })
 }
@@ -134,9 +135,14 @@ fn folder_warnings(request: &Request, folder: &Path) -> Vec<String> {
     warnings
 }
 
-fn prune(job: &Job, keep: usize) -> Result<(), String> {
-    for name in scheduled::prune(job, keep).map_err(|failure| failure.to_string())? {
+/// Returns the warnings about the backups that are held.
+fn prune(job: &Job, keep: usize) -> Result<Vec<String>, String> {
+    let pruned = scheduled::prune(job, keep).map_err(|failure| failure.to_string())?;
+    for name in &pruned.deleted {
         tracing::info!("deleted the backup {name} (backup.keep = {keep})");
     }
-    Ok(())
+    for warning in &pruned.warnings {
+        tracing::warn!("{warning}");
+    }
+    Ok(pruned.warnings)
 }

@@ -128,7 +128,20 @@ fn backups_are_listed_verified_and_chosen_by_time() {
     assert_eq!(states(&serde_json::from_slice::<Value>(&verified.stdout).expect("JSON")), ["damaged", "verified"]);
 }
 
-/// Takes three scheduled backups, the last one twice at once, and keeps two.
+#[test]
+fn a_time_that_happens_twice_at_the_end_of_daylight_saving_is_the_earlier_one() {
+    let (folder, mesh) = (tempfile::tempdir().expect("a folder"), small_mesh());
+    assert_ends(&run(&mesh, &["ctl", "backup", text(folder.path())]), true, "");
+    for (local, utc) in [("01:59", "25T23:59"), ("02:00", "26T00:00"), ("02:30", "26T00:30"), ("03:00", "26T02:00")] {
+        let mut restore = Command::new(binary());
+        restore.env("TZ", "CET-1CEST,M3.5.0,M10.5.0/3").args(["restore", text(folder.path())]);
+        restore.args(["--at", &mesh.nodes[0].client, "--before", &format!("2025-10-26 {local}")]);
+        assert_ends(&restore.output().expect("it starts"), false, &format!("before 2025-10-{utc}:00Z"));
+    }
+}
+
+/// Takes three scheduled backups, the last one twice at once, and keeps two. Then it flushes
+/// the mesh, which makes retention hold the third.
 fn race_and_prune(target: &str) {
     let (staging, mesh) = (tempfile::tempdir().expect("a folder"), small_mesh());
     fill(&mesh, 500, 20);
@@ -154,9 +167,16 @@ fn race_and_prune(target: &str) {
     assert_eq!((settled.keys, settled.paused_ms), (500, None), "{racing:?}");
     assert!(racing.iter().flatten().all(|outcome| outcome.cut_ms == settled.cut_ms), "{racing:?}");
 
-    assert_eq!(scheduled::prune(&jobs[0], 2).expect("it prunes"), [oldest.name]);
+    assert_eq!(scheduled::prune(&jobs[0], 2).expect("it prunes").deleted, [oldest.name]);
     assert_eq!(states(&keyval(&["ctl", "backup", "verify", target, "--json"])), ["verified"; 3]);
     assert_ends(&run(&mesh, &["restore", target, "--over", "--before", "now"]), true, &settled.name);
+
+    ask(&mut mesh.client(0), "FLUSHALL");
+    for due in [4000, 5000] {
+        scheduled::take(&jobs[0], due).expect("a backup");
+        let pruned = scheduled::prune(&jobs[0], 1).expect("it prunes");
+        assert!(pruned.warnings[0].starts_with(&settled.name) && !pruned.deleted.contains(&settled.name), "{pruned:?}");
+    }
     assert!(jobs.iter().all(|job| fs::read_dir(&job.staging).map_or(0, Iterator::count) == 0));
 }
 

@@ -57,7 +57,7 @@ pub struct Completed {
     pub keys: u64,
     /// The size of the stored data.
     pub bytes: u64,
-    /// What the backup lacks, and what is unsafe about its location.
+    /// What the backup lacks, also compared with earlier ones, and what is unsafe about its location.
     pub warnings: Vec<String>,
     /// Why older backups could not be deleted afterwards.
     pub retention_error: Option<String>,

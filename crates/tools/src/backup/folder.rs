@@ -23,6 +23,7 @@ use twox_hash::XxHash3_64;
 use super::cancellation::Cancellation;
 use super::libraries::Libraries;
 use super::ranges::MAX_UNSHARDED;
+use super::scheduled::Holds;
 use super::state::StoredState;
 use super::value::Key;
 use super::{digest, extract};
@@ -115,6 +116,9 @@ pub struct Manifest {
     /// The users, settings and key groups. They do not affect the format, because a reader may ignore them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<StoredState>,
+    /// For a scheduled backup, the earlier ones that retention must keep. A reader may ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holds: Option<Box<Holds>>,
 }
 
 /// A range's last write and the digest of its contents, as of the backup's snapshot.
@@ -215,6 +219,15 @@ impl Manifest {
         let mut fields = serde_json::json!(self);
         fields["format"] = std::mem::replace(&mut fields["form"], NOTICE_FOR_OLD_READERS.into());
         fields.to_string().into_bytes()
+    }
+
+    /// Writes the manifest into a backup's directory, atomically.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn store(&self, folder: &Path) -> Result<(), FolderError> {
+        let path = folder.join(MANIFEST);
+        files::replace(&path, &self.written(), files::PRIVATE).map_err(|error| FolderError::Io { path, error })
     }
 
     /// The length of the data file in bytes.
@@ -475,12 +488,10 @@ impl Data {
             ranges_held.push(Cut { applied, contents: keyspace.contents(0, None) });
         }
         let origin = Origin { form: self.form(&libraries), ..self.origin };
-        let manifest = Manifest { origin, cut_ms, length: self.length, sum, ranges_held, libraries, state };
+        let manifest =
+            Manifest { origin, cut_ms, length: self.length, sum, ranges_held, libraries, state, holds: None };
         self.file.sync_all().map_err(|error| self.failed(error))?;
-        let path = folder.join(MANIFEST);
-        files::replace(&path, &manifest.written(), files::PRIVATE)
-            .map_err(|error| FolderError::Io { path, error })
-            .map(|()| manifest)
+        manifest.store(folder).map(|()| manifest)
     }
 
     fn failed(&self, error: io::Error) -> FolderError {

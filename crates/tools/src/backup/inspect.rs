@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::catalog::{self, Condition, Entry};
 use super::folder::Sum;
+use super::scheduled::{self, Hold};
 use super::state::MeshState;
 use super::{Failure, ProgressLine, Target, extract, source, time};
 
@@ -40,6 +41,9 @@ struct Row {
     contents: Option<Contents>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+    /// Why retention keeps the backup beyond `backup.keep`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    held: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -69,7 +73,14 @@ impl Row {
             Condition::Truncated(_) | Condition::Unreadable(_) => "damaged",
         };
         let name = if entry.name.is_empty() { ".".to_owned() } else { entry.name.clone() };
-        Self { name, location: entry.location.to_string(), state, contents, error: entry.condition.damage() }
+        Self {
+            name,
+            location: entry.location.to_string(),
+            state,
+            contents,
+            error: entry.condition.damage(),
+            held: None,
+        }
     }
 
     fn verified(entry: &Entry) -> Self {
@@ -99,8 +110,13 @@ impl Inspection {
     pub(crate) fn run(&self, json: bool, output: &mut dyn Write) -> Result<bool, Failure> {
         let (Self::List { target } | Self::Verify { target }) = self;
         let verifies = matches!(self, Self::Verify { .. });
-        let row = |entry: &Entry| if verifies { Row::verified(entry) } else { Row::of(entry) };
-        let rows: Vec<Row> = catalog::list(target)?.iter().map(row).collect();
+        let entries = catalog::list(target)?;
+        let holds = scheduled::held(&entries);
+        let row = |entry: &Entry| {
+            let row = if verifies { Row::verified(entry) } else { Row::of(entry) };
+            Row { held: holds.iter().find(|hold| hold.name() == entry.name).map(Hold::to_string), ..row }
+        };
+        let rows: Vec<Row> = entries.iter().map(row).collect();
         let text = if json { serde_json::json!({ "backups": rows }).to_string() } else { render(target, &rows) };
         say_to(output, text);
         let has = |state: &str| rows.iter().any(|row| row.state == state);
@@ -115,7 +131,8 @@ fn render(target: &Target, rows: &[Row]) -> String {
     let titles: Vec<String> = "name state time keys size includes mesh".split(' ').map(str::to_owned).collect();
     let cells: Vec<Vec<String>> = std::iter::once(titles).chain(rows.iter().map(Row::cells)).collect();
     let error = |row: &Row| Some(format!("{}: {}", escape_field(&row.name), escape_field(row.error.as_deref()?)));
-    std::iter::once(table(&cells)).chain(rows.iter().filter_map(error)).collect::<Vec<_>>().join("\n")
+    let notes = rows.iter().filter_map(error).chain(rows.iter().filter_map(|row| row.held.clone()));
+    std::iter::once(table(&cells)).chain(notes).collect::<Vec<_>>().join("\n")
 }
 
 fn verify(location: &Target) -> Result<(), Failure> {

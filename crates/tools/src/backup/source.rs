@@ -141,5 +141,8 @@ fn choose(target: &Target, before_ms: u64, mesh: Option<&str>) -> Result<Target,
     let chosen =
         catalog::newest_before(&entries, before_ms, mesh).map_err(|why| Failure::Input(format!("{target}: {why}")))?;
     complain(format_args!("restoring {}, the newest backup from before {}", chosen.location, time(before_ms)));
+    if let Some(warning) = chosen.condition.complete().and_then(|it| it.holds.as_ref()?.shortfall()) {
+        complain(format_args!("warning: {warning}"));
+    }
     Ok(chosen.location.clone())
 }

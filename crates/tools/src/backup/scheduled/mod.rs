@@ -7,6 +7,7 @@
 //! files, and the next one removes those of a node that died.
 
 mod attempt;
+mod holds;
 mod name;
 mod retention;
 #[cfg(test)]
@@ -18,8 +19,10 @@ use std::time::Duration;
 use keyval_types::MeshId;
 
 use self::attempt::Attempt;
+pub(super) use self::holds::{Hold, Holds};
+pub(super) use self::retention::held;
 pub use super::cancellation::Cancellation;
-use super::catalog::{self, Condition};
+use super::catalog::{self, Condition, Entry};
 pub use super::connection::Connect;
 use super::connection::Connection;
 use super::copying::Progress;
@@ -62,6 +65,15 @@ pub struct Outcome {
     pub warnings: Vec<String>,
 }
 
+/// What retention has done.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pruned {
+    /// The names of the deleted backups.
+    pub deleted: Vec<String>,
+    /// One for each backup that is held because the mesh has shrunk since.
+    pub warnings: Vec<String>,
+}
+
 /// Takes and verifies the backup that is due at `scheduled_ms` (Unix milliseconds). If the target already has it, that one is the
 /// outcome, so a new commander can simply call this again.
 ///
@@ -92,12 +104,12 @@ pub fn take(job: &Job, scheduled_ms: u64) -> Result<Outcome, Failure> {
     })
 }
 
-/// Deletes this mesh's scheduled backups except for the newest `keep` (at least one), and the remains of interrupted attempts.
-/// Returns the names of the deleted backups.
+/// Deletes this mesh's scheduled backups except for the newest `keep` (at least one) and those from
+/// before a collapse in size. Also deletes the remains of interrupted attempts.
 ///
 /// # Errors
 /// When the target cannot be listed or changed, or the job is cancelled.
-pub fn prune(job: &Job, keep: usize) -> Result<Vec<String>, Failure> {
+pub fn prune(job: &Job, keep: usize) -> Result<Pruned, Failure> {
     job.cancellation.check()?;
     match &job.target {
         Target::Folder(folder) => retention::prune_folder(job, folder, keep),
@@ -115,7 +127,10 @@ fn take_into_folder(job: &Job, parent: &Path, name: &str) -> Result<Taken, Failu
         return Ok((condition, None));
     }
     let attempt = Attempt::begin(parent, name, job.mesh)?;
-    let published = copy(job, attempt.folder()).and_then(|(_locked, manifest, paused)| {
+    let published = copy(job, attempt.folder()).and_then(|(_locked, mut manifest, paused)| {
+        if let Ok(earlier) = catalog::in_folder(parent) {
+            add_holds(&mut manifest, name, &earlier, attempt.folder())?;
+        }
         attempt.publish(&destination)?;
         Ok((Condition::Complete(manifest), Some(paused)))
     });
@@ -131,16 +146,28 @@ fn take_into_objects(job: &Job, place: &Place, name: &str) -> Result<Taken, Fail
         condition => return Ok((condition, None)),
     }
     // Remains that cannot be removed are no reason to go without a backup. Retention reports them.
-    let _ = retention::sweep_objects(&objects, job.mesh);
+    let earlier = retention::sweep_objects(&objects, job.mesh);
     // Clients' writes are not paused for a store that refuses uploads.
     objects.check_uploads()?;
     let attempt = Attempt::begin(&job.staging, name, job.mesh)?;
-    let (_locked, manifest, paused) = copy(job, attempt.folder())?;
+    let (_locked, mut manifest, paused) = copy(job, attempt.folder())?;
+    if let Ok(earlier) = earlier {
+        add_holds(&mut manifest, name, &earlier, attempt.folder())?;
+    }
     match (objects.publish(name, attempt.folder(), &manifest), stored()) {
         (Ok(is_first), stored) => Ok((stored?, is_first.then_some(paused))),
         (Err(_), Ok(condition @ Condition::Complete(_))) => Ok((condition, None)),
         (Err(failure), _) => Err(failure),
     }
+}
+
+/// Stores the holds in a new backup's manifest. If the earlier backups cannot be listed, the caller
+/// skips this, and retention derives the holds from those.
+fn add_holds(manifest: &mut Manifest, name: &str, earlier: &[Entry], folder: &Path) -> Result<(), Failure> {
+    let mut holds = retention::holds(earlier, manifest.mesh());
+    holds.record(name, manifest.cut_ms, manifest.sum);
+    manifest.holds = Some(Box::new(holds));
+    Ok(manifest.store(folder)?)
 }
 
 /// Copies the mesh into a folder, and reads the result back. The data file stays locked until it is dropped.

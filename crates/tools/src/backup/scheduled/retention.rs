@@ -1,13 +1,15 @@
 //! Decides which scheduled backups to delete, and deletes them.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fs, io};
 
 use keyval_os::clock::wall_ms;
 use keyval_types::MeshId;
 
-use super::{Job, attempt, name};
+use super::holds::{Hold, Holds};
+use super::{Job, Pruned, attempt, name};
 use crate::backup::catalog::{self, Entry};
 use crate::backup::folder::{DATA, Data, FolderError, MANIFEST};
 use crate::backup::objects::{Listing, Objects};
@@ -18,8 +20,8 @@ const MAX_CLOCK_SKEW_MS: u64 = 3_600_000;
 /// The age from which an upload without a manifest is taken to be abandoned, if no later backup has proved it.
 const MAX_UPLOAD_AGE_MS: u64 = 3_600_000;
 
-/// This mesh's scheduled backups that are older than its newest `keep` complete ones, and than the newest that `is_intact` accepts.
-fn expired(entries: &[Entry], mesh: MeshId, keep: usize, is_intact: impl Fn(&Entry) -> bool) -> Vec<&Entry> {
+/// This mesh's scheduled backups, the newest first.
+fn own(entries: &[Entry], mesh: MeshId) -> Vec<&Entry> {
     let latest_ms = wall_ms() + MAX_CLOCK_SKEW_MS;
     let is_own = |entry: &&Entry| {
         entry.condition.manifest().is_some_and(|manifest| manifest.mesh() == mesh)
@@ -27,6 +29,33 @@ fn expired(entries: &[Entry], mesh: MeshId, keep: usize, is_intact: impl Fn(&Ent
     };
     let mut own: Vec<&Entry> = entries.iter().filter(is_own).collect();
     own.sort_by_key(|entry| Reverse(name::scheduled_ms(&entry.name, mesh)));
+    own
+}
+
+/// The holds after this mesh's newest backup. They continue from the newest manifest that has them.
+pub fn holds(entries: &[Entry], mesh: MeshId) -> Holds {
+    let mut holds = Holds::default();
+    for entry in own(entries, mesh).into_iter().rev() {
+        let Some(manifest) = entry.condition.complete() else { continue };
+        match &manifest.holds {
+            Some(stored) => holds = Holds::clone(stored),
+            None => holds.record(&entry.name, manifest.cut_ms, manifest.sum),
+        }
+    }
+    holds.release_missing(|name| entries.iter().any(|entry| entry.name == name));
+    holds
+}
+
+/// The backups of all meshes that retention keeps beyond `backup.keep`.
+pub fn held(entries: &[Entry]) -> Vec<Hold> {
+    let meshes: BTreeSet<MeshId> =
+        entries.iter().filter_map(|entry| Some(entry.condition.complete()?.mesh())).collect();
+    meshes.into_iter().flat_map(|mesh| holds(entries, mesh).list()).collect()
+}
+
+/// This mesh's scheduled backups that are older than its newest `keep` complete ones, and than the newest that `is_intact` accepts.
+fn expired(entries: &[Entry], mesh: MeshId, keep: usize, is_intact: impl Fn(&Entry) -> bool) -> Vec<&Entry> {
+    let mut own = own(entries, mesh);
     let complete: Vec<usize> = (0..own.len()).filter(|at| own[*at].condition.complete().is_some()).collect();
     let Some(last_kept) = complete.get(keep.max(1) - 1).copied().filter(|at| at + 1 < own.len()) else {
         return Vec::new();
@@ -37,22 +66,38 @@ fn expired(entries: &[Entry], mesh: MeshId, keep: usize, is_intact: impl Fn(&Ent
     }
 }
 
-pub fn prune_folder(job: &Job, folder: &Path, keep: usize) -> Result<Vec<String>, Failure> {
+/// Passes each expired backup that is not held to `delete`.
+fn prune(
+    entries: &[Entry],
+    job: &Job,
+    keep: usize,
+    is_intact: impl Fn(&Entry) -> bool,
+    delete: impl Fn(&Entry) -> Result<(), Failure>,
+) -> Result<Pruned, Failure> {
+    let held = holds(entries, job.mesh).list();
+    let mut deleted = Vec::new();
+    for entry in expired(entries, job.mesh, keep, is_intact) {
+        job.cancellation.check()?;
+        if !held.iter().any(|hold| hold.name() == entry.name) {
+            delete(entry)?;
+            deleted.push(entry.name.clone());
+        }
+    }
+    Ok(Pruned { deleted, warnings: held.iter().map(Hold::to_string).collect() })
+}
+
+pub fn prune_folder(job: &Job, folder: &Path, keep: usize) -> Result<Pruned, Failure> {
     if !folder.exists() {
-        return Ok(Vec::new());
+        return Ok(Pruned::default());
     }
     let swept = attempt::sweep(folder, job.mesh);
-    let (entries, mut deleted) = (catalog::in_folder(folder)?, Vec::new());
+    let entries = catalog::in_folder(folder)?;
     let is_intact = |entry: &Entry| {
         !job.cancellation.is_cancelled() && matches!(&entry.location, Target::Folder(path) if Data::open(path).is_ok())
     };
-    for entry in expired(&entries, job.mesh, keep, is_intact) {
-        job.cancellation.check()?;
-        delete(&folder.join(&entry.name))?;
-        deleted.push(entry.name.clone());
-    }
+    let pruned = prune(&entries, job, keep, is_intact, |entry| Ok(delete(&folder.join(&entry.name))?))?;
     swept?;
-    job.cancellation.check().map(|()| deleted)
+    job.cancellation.check().map(|()| pruned)
 }
 
 /// The manifest goes last, because it proves to the next run that an interrupted deletion was of this mesh's backup.
@@ -68,16 +113,13 @@ fn delete(folder: &Path) -> Result<(), FolderError> {
     Ok(())
 }
 
-pub fn prune_objects(job: &Job, objects: &Objects, keep: usize) -> Result<Vec<String>, Failure> {
-    let (entries, mut deleted) = (sweep_objects(objects, job.mesh)?, Vec::new());
+pub fn prune_objects(job: &Job, objects: &Objects, keep: usize) -> Result<Pruned, Failure> {
+    let entries = sweep_objects(objects, job.mesh)?;
+    let delete = |entry: &Entry| {
+        entry.condition.manifest().map_or(Ok(()), |manifest| objects.delete_backup(&entry.name, manifest))
+    };
     // The store checks the integrity of its objects itself.
-    for entry in expired(&entries, job.mesh, keep, |_| true) {
-        if let Some(manifest) = entry.condition.manifest() {
-            objects.delete_backup(&entry.name, manifest)?;
-            deleted.push(entry.name.clone());
-        }
-    }
-    Ok(deleted)
+    prune(&entries, job, keep, |_| true, delete)
 }
 
 /// Removes the uploads of this mesh that no manifest names or will name. Returns the mesh's scheduled backups.

@@ -49,7 +49,7 @@ fn retention_deletes_only_the_scheduled_backups_of_this_mesh() {
     write(&parent.join(format!("{}-keep", names[0])), MESH, 1000);
     write(&parent.join(name::of(MESH, 1000)), OTHER_MESH, 1000);
     fs::write(parent.join(&names[0]).join("notes"), "mine").unwrap();
-    assert_eq!(prune(&job(parent), 2).unwrap(), [names[1].as_str(), names[0].as_str()]);
+    assert_eq!(prune(&job(parent), 2).unwrap().deleted, [names[1].as_str(), names[0].as_str()]);
     assert_eq!((count(parent), count(&parent.join(&names[0]))), (7, 1));
 }
 
@@ -64,8 +64,64 @@ fn the_last_good_backup_stays_whatever_is_newer() {
     *bytes.last_mut().unwrap() ^= 1;
     fs::write(path, bytes).unwrap();
     fs::write(parent.join(truncated).join(DATA), "").unwrap();
-    assert_eq!(prune(&job(parent), 0).unwrap(), [old]);
+    assert_eq!(prune(&job(parent), 0).unwrap().deleted, [old]);
     assert!(Data::open(&parent.join(good)).is_ok());
+}
+
+/// Writes a scheduled backup whose manifest claims this many keys.
+fn sized(parent: &Path, second: u64, keys: u64) -> (String, Manifest) {
+    let name = scheduled(parent, MESH, second);
+    let (_, mut manifest) = Data::open(&parent.join(&name)).unwrap();
+    manifest.sum.keys = keys;
+    manifest.store(&parent.join(&name)).unwrap();
+    (name, manifest)
+}
+
+/// Takes a backup of this many keys, and keeps one. Returns the warnings.
+fn take_and_prune(parent: &Path, second: u64, keys: u64) -> Vec<String> {
+    let earlier = catalog::in_folder(parent).unwrap();
+    let (name, mut manifest) = sized(parent, second, keys);
+    add_holds(&mut manifest, &name, &earlier, &parent.join(&name)).unwrap();
+    prune(&job(parent), 1).unwrap().warnings
+}
+
+fn stored_keys(parent: &Path) -> Vec<u64> {
+    let entries = catalog::list(&Target::Folder(parent.to_owned())).unwrap();
+    entries.iter().map(|entry| entry.condition.complete().unwrap().sum.keys).collect()
+}
+
+#[test]
+fn a_hold_outlasts_the_backups_that_showed_the_collapse_until_its_backup_is_renamed() {
+    let folder = tempfile::tempdir().unwrap();
+    let (parent, held) = (folder.path(), name::of(MESH, 2000));
+    for (second, keys) in (1..).zip([990, 1000, 0, 0, 700]) {
+        take_and_prune(parent, second, keys);
+    }
+    let warnings = take_and_prune(parent, 6, 2000);
+    assert!(matches!(&warnings[..], [warning] if warning.contains(&held)), "{warnings:?}");
+    assert_eq!(stored_keys(parent), [1000, 2000]);
+    fs::rename(parent.join(held), parent.join("mine")).unwrap();
+    assert!(take_and_prune(parent, 7, 2001).is_empty());
+    assert_eq!(stored_keys(parent), [1000, 2001]);
+}
+
+#[test]
+fn a_slow_collapse_is_noticed_although_only_one_backup_is_kept() {
+    let folder = tempfile::tempdir().unwrap();
+    for step in 0..=20 {
+        take_and_prune(folder.path(), step + 1, 100 - 3 * step);
+    }
+    assert_eq!(stored_keys(folder.path()), [91, 43, 40]);
+}
+
+#[test]
+fn a_collapse_among_backups_without_holds_is_noticed() {
+    let folder = tempfile::tempdir().unwrap();
+    for (second, keys) in (1..).zip([990, 1000, 0, 0]) {
+        sized(folder.path(), second, keys);
+    }
+    take_and_prune(folder.path(), 5, 1);
+    assert_eq!(stored_keys(folder.path()), [1000, 1]);
 }
 
 #[test]
