@@ -85,10 +85,12 @@ fn ask_each(
     })
 }
 
-/// Why `keyval ctl status` would fail at this node.
+/// Why `keyval ctl status` would fail at this node. A mesh that was stopped for a while has an overdue
+/// backup, and serves all the same.
 fn serious_problem(client: &mut Client) -> Result<Option<String>, ClientError> {
     let status: Status = client.json(&["MESH", "STATUS"])?;
-    Ok(status.problems.into_iter().find(|problem| problem.grave).map(|problem| problem.what))
+    let serious = status.problems.into_iter().find(|problem| problem.grave && problem.code != "backup-overdue");
+    Ok(serious.map(|problem| problem.what))
 }
 
 /// The moves that are worth waiting for. The commander is asked too, because progress is reported only with the next heartbeat.

@@ -171,6 +171,44 @@ fn a_failing_target_is_reported_by_every_node_pauses_no_write_and_is_retried() {
 }
 
 #[test]
+fn the_last_backup_from_before_a_flush_is_held_and_reported_until_it_is_deleted() {
+    let target = tempfile::tempdir().expect("a folder");
+    let mesh = Mesh::of(scheduled(small(1), "1s", text(target.path())));
+    let client = &mut connect(&mesh, 0);
+    call(client, "MSET {one-range}a 1 {one-range}b 2 {one-range}c 3");
+    status_when(client, "the keys are backed up", |backup| backup["last"]["keys"] == 3);
+    call(client, "FLUSHALL");
+    let status = status_when(client, "a backup is empty", |backup| backup["last"]["keys"] == 0);
+    let later = status["backup"]["completed_total"].as_u64().map(|total| total + 3);
+    status_when(client, "more than backup.keep are empty", |backup| backup["completed_total"].as_u64() >= later);
+
+    let listed = keyval(&["ctl", "backup", "list", text(target.path()), "--json"]);
+    let held = &listed["backups"].as_array().and_then(|all| all.iter().find(|it| it["keys"] == 3)).expect("a backup");
+    let warning = held["held"].as_str().expect("a reason");
+    assert!(ctl_status(&mesh, 0, &[]).contains(warning) && call(client, "MESH WATCH 0").contains(warning));
+    let other = Mesh::of(small(1));
+    let location = held["location"].as_str().expect("a path");
+    assert_eq!(keyval(&["restore", location, "--json", "--at", &other.nodes[0].client])["keys"], 3);
+
+    fs::remove_dir_all(location).expect("removed");
+    status_when(client, "the warning ends", |backup| !backup["last"]["warnings"].to_string().contains("is held"));
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn an_overdue_backup_fails_the_status_but_no_probe_and_no_rolling_restart() {
+    let obstacle = tempfile::NamedTempFile::new().expect("a file");
+    let mesh = Mesh::of(scheduled(small(2), "1s", text(&obstacle.path().join("backups"))));
+    status_when(&mut connect(&mesh, 0), "the backup is overdue", |backup| backup["overdue"] == true);
+    let passes = |verb: &str| {
+        let output = Command::new(binary()).args(["ctl", verb, "--at", &mesh.nodes[0].client]).output();
+        output.expect("ctl starts").status.success()
+    };
+    until("the checks pass", PATIENCE, || mesh.may_go_on(0) && passes("ready") && passes("health"));
+    assert!(!passes("status"));
+}
+
+#[test]
 fn an_object_store_that_hangs_delays_neither_clients_nor_the_shutdown() {
     let store = TcpListener::bind("127.0.0.1:0").expect("a free port");
     store.set_nonblocking(true).expect("a socket");

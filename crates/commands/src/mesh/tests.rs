@@ -488,6 +488,18 @@ fn a_memory_rule_is_an_order_from_feature_level_9_on() {
 }
 
 #[test]
+fn a_pause_is_serious_unless_it_is_as_brief_as_that_of_a_backup() {
+    for (for_ms, codes) in
+        [(Some(1000), " | writes-paused"), (Some(60_000), "writes-paused | "), (None, "writes-paused | ")]
+    {
+        let mut world = World::healthy();
+        let dictionary = Arc::make_mut(&mut world.published.as_mut().unwrap().dictionary);
+        dictionary.paused = Some(keyval_messages::ownership::Pause { by: id(1), since_ms: 0, for_ms });
+        assert_eq!(world.codes(), codes);
+    }
+}
+
+#[test]
 fn a_full_node_is_reported_and_is_serious_without_eviction() {
     let mut world = World::healthy();
     world.full = BTreeMap::from([(id(2), 1_013.into()), (NodeId(9), 1_200.into())]);

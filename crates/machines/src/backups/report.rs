@@ -105,7 +105,8 @@ impl BackupStatus {
         })
     }
 
-    /// The findings for `MESH STATUS`. None is critical, because probes and rolling restarts must not depend on a backup target.
+    /// The findings for `MESH STATUS`. Only an overdue backup is critical, because a retry may still
+    /// make up for a failure.
     pub fn problems(&self) -> Vec<Problem> {
         [self.failed(), self.late(), self.not_pruned(), self.settings_differ()].into_iter().flatten().collect()
     }
@@ -123,7 +124,7 @@ impl BackupStatus {
             None => "there is no earlier one".to_owned(),
         };
         let what = format!("the backup that was due at {} is not complete, and {last}", describe_time(self.due_ms));
-        self.overdue.then(|| problem("backup-overdue", what, self.next_step()))
+        self.overdue.then(|| Problem { grave: true, ..problem("backup-overdue", what, self.next_step()) })
     }
 
     fn next_step(&self) -> String {

@@ -240,6 +240,8 @@ fn failures_back_off_and_move_to_another_node() {
     }
     assert_eq!(mesh.runners(), [2, 2, 2, 3, 3, 3, 1, 1, 1]);
     assert_eq!(mesh.findings(), ["backup-failed", "backup-overdue"]);
+    let critical: Vec<bool> = mesh.status().unwrap().problems().iter().map(|problem| problem.grave).collect();
+    assert_eq!(critical, [false, true]);
     mesh.finish(Ok(()));
     assert!(mesh.findings().is_empty());
 }

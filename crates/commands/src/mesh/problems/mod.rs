@@ -20,6 +20,9 @@ use keyval_types::{MeshId, NodeId, RangeId};
 /// A message names this many runs of ranges, and only counts the rest.
 const MAX_NAMED_RUNS: usize = 3;
 
+/// A pause that ends by itself within this time is routine: every backup and export has one.
+const MAX_BRIEF_PAUSE_MS: u64 = 3_000;
+
 /// All problems, the serious ones first.
 pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
@@ -114,7 +117,13 @@ fn paused(dictionary: &Dictionary) -> Option<Problem> {
     let since = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_millis(pause.since_ms));
     let what =
         format!("client writes have been paused since {since}, by a request at {}", dictionary.name_of(pause.by));
-    Some(problem(true, "writes-paused", what, "reads continue; `keyval ctl resume` resumes writes"))
+    let is_brief = pause.for_ms.is_some_and(|ms| ms <= MAX_BRIEF_PAUSE_MS);
+    let doing = if is_brief {
+        "the pause is brief, as for a backup, and ends by itself"
+    } else {
+        "reads continue; `keyval ctl resume` resumes writes"
+    };
+    Some(problem(!is_brief, "writes-paused", what, doing))
 }
 
 fn nodes(view: &View<'_>, published: &Published, found: &mut Vec<Problem>) {
