@@ -56,6 +56,7 @@ fn local_nodes_divide_the_limit_and_report_settings_that_exceed_it() {
     let reply = mesh.ask(0, &["CONFIG", "SET", "maxmemory", "500mb"]).expect("a reply");
     assert_eq!(reply, Reply::Simple("OK".into()));
     until("status reports the new limit", PATIENCE, || reports_too_little_memory(&mesh));
+    until("a rolling restart may go on", PATIENCE, || mesh.may_go_on(0));
 }
 
 #[test]

@@ -83,3 +83,28 @@ fn weight_zone_and_settings_are_changed_by_ctl() {
             && expiry.field("node_expiry") == Some(Reply::Bulk("1h".into()))
     });
 }
+
+#[test]
+fn a_rolling_restart_goes_on_while_writes_are_paused() {
+    const PATIENCE: Duration = Duration::from_secs(60);
+    let mut mesh = Mesh::without_nodes(Plan::of(3, 2).beside_others().hasty().with("KEYVAL__MESH__RANGES", "16"));
+    for nodes in 1..=3 {
+        mesh.add(0);
+        mesh.until_well(0, nodes, PATIENCE);
+    }
+    mesh.until_spread(0, PATIENCE);
+    assert_eq!(mesh.ask(0, &["SET", "color", "blue"]).expect("a reply"), Reply::Simple("OK".into()));
+    assert!(mesh.ctl(0, &["pause"]).is_some_and(|done| done["error"].is_null()));
+    for node in 0..3 {
+        let observer = (node + 1) % 3;
+        until("the next node may restart", PATIENCE, || (0..3).all(|node| mesh.may_go_on(node)));
+        let former = mesh.incarnation(observer, node);
+        mesh.terminate(node);
+        mesh.ended(node);
+        mesh.restart(node);
+        until("the node is back", PATIENCE, || mesh.incarnation(observer, node).is_some_and(|now| Some(now) != former));
+    }
+    until("all replicas are back", PATIENCE, || (0..3).all(|node| mesh.may_go_on(node)));
+    assert_eq!(mesh.ask(0, &["GET", "color"]).expect("a reply"), Reply::Bulk("blue".into()));
+    assert!(mesh.ctl(0, &["status"]).expect("a status").to_string().contains("writes-paused"));
+}

@@ -17,6 +17,7 @@ mod ready;
 mod recover;
 mod render;
 mod reports;
+mod rolling;
 mod top;
 
 use std::io::{self, IsTerminal, Write};
@@ -226,7 +227,7 @@ enum Verb {
         #[command(subcommand)]
         inspection: Option<backup::Inspection>,
     },
-    /// Export all keys as JSON Lines, or as an RDB file for Redis and Valkey. Each range is read at a different point in time.
+    /// Export all keys as JSON Lines, or as an RDB file for Redis and Valkey. Writes pause briefly, if the user may pause them.
     Export {
         /// The output file, or - for standard output.
         file: PathBuf,
@@ -362,8 +363,7 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
             say_to(asked.output, if asked.json { to_json(&done) } else { render::done(&done) });
             Ok(true)
         }
-        Verb::Rolling { .. } => asked
-            .query(&["MESH", "STATUS"], render::rolling, |status: &Status| render::restart_blockers(status).is_empty()),
+        Verb::Rolling { .. } => asked.query(&["MESH", "STATUS"], rolling::render, rolling::is_safe),
         Verb::Pause => asked.order(&["PAUSE"], false),
         Verb::Resume => asked.order(&["RESUME"], false),
         Verb::Health => asked.query(&["MESH", "STATUS"], render::health, |status: &Status| status.commander.is_some()),

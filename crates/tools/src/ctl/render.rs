@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use keyval_messages::status::{
-    ComparisonResult, EventStatus, Explanation, FeatureLevelStatus, Location, Map, NodeStatus, OrderDone, Problem,
+    ComparisonResult, EventStatus, Explanation, FeatureLevelStatus, Location, Map, NodeStatus, OrderDone,
     RangeComparison, ReplicaComparison, ReplicaStatus, Run, Status, TlsStatus, Verification,
 };
 use keyval_os::output::table;
@@ -78,33 +78,6 @@ fn node_level(level: Option<&FeatureLevelStatus>, node: &NodeStatus) -> String {
 
 fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
-/// The problems that make it unsafe to restart another node. Minor ones that waiting would not resolve are left out.
-pub(super) fn restart_blockers(status: &Status) -> Vec<&Problem> {
-    let lasts = |problem: &&Problem| {
-        let capacity =
-            ["few-voters", "few-drones", "address-differs", "memory-full", "archive-other-mesh", "clock-skew"];
-        let security = ["peer-port-open", "tls-optional", "tls-expiring", "password-unused", "wrong-mesh"];
-        let rotation = ["secret-rotation-waiting", "secret-next-accepted", "secret-previous-unused"];
-        let is_about_backups = problem.code.starts_with("backup-");
-        is_about_backups
-            || !problem.grave && capacity.iter().chain(&security).chain(&rotation).any(|code| *code == problem.code)
-    };
-    status.problems.iter().filter(|problem| !lasts(problem)).collect()
-}
-
-/// `keyval ctl rolling --check`.
-pub(super) fn rolling(status: &Status) -> String {
-    let lines: Vec<String> = restart_blockers(status)
-        .into_iter()
-        .map(|problem| format!("wait: {}  [{}]; {}", problem.what, problem.code, problem.doing))
-        .collect();
-    if lines.is_empty() {
-        "safe to restart the next node: every range has all its replicas".to_owned()
-    } else {
-        lines.join("\n")
-    }
 }
 
 /// `keyval ctl health`.
@@ -290,13 +263,6 @@ mod tests {
         let feature_level = Some(FeatureLevelStatus { committed: 1, supported: 2, held_back_by });
         let text = status(&Status { feature_level, ..with_problem("node-suspect", true) });
         assert!(text.contains("features   level 1; level 2 waits for node-3 "), "{text}");
-    }
-
-    #[test]
-    fn minor_lasting_problems_do_not_block_the_next_restart() {
-        let holds_up = |code, grave| !restart_blockers(&with_problem(code, grave)).is_empty();
-        assert!(!holds_up("few-voters", false) && !holds_up("memory-full", false), "a cache is always full");
-        assert!(holds_up("memory-full", true) && holds_up("ranges-short", false));
     }
 
     #[test]
