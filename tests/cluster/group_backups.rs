@@ -1,14 +1,16 @@
 //! Backups and exports have each key once while key groups come and go, and restore into a mesh with other groups or none.
 
 use std::collections::BTreeSet;
+use std::io::Read;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::backup::{fill, keyval, mesh, verify};
-use crate::mesh::{Mesh, until};
+use crate::mesh::{Mesh, binary, until};
 use crate::pinned::{ask, connect};
 use crate::shift::Shift;
 
@@ -88,4 +90,49 @@ fn backups_and_exports_have_each_key_once_while_a_group_comes_and_goes() {
         }
         drop(shift);
     });
+}
+
+/// `keyval ctl` as a user with only the permissions that an export needs below feature level 9.
+fn ctl_without_pause(mesh: &Mesh, arguments: &[&str]) -> Command {
+    let user = "ACL SETUSER exporter on >secret ~* +mesh|status +mesh|map +mesh|follow +function|dump";
+    assert_eq!(ask(&mut mesh.client(0), user), "OK");
+    let mut command = Command::new(binary());
+    command.arg("ctl").args(arguments);
+    command.args(["--at", &mesh.nodes[0].client, "--user", "exporter", "--password", "secret"]);
+    command
+}
+
+#[test]
+fn a_user_who_may_not_pause_gets_a_whole_export_with_a_warning_and_a_clear_refusal_of_a_backup() {
+    let (folder, mesh) = (tempfile::tempdir().expect("a folder"), mesh(2));
+    fill(&mesh, KEYS, 20);
+    add_group(&mesh, "filled:1");
+    let expected = verify(&mesh);
+    for format in ["--jsonl", "--rdb"] {
+        let mut export = ctl_without_pause(&mesh, &["export", "/dev/null", "--json", format]);
+        let output = export.env("TMPDIR", folder.path().join("missing")).output().expect("it starts");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("warning: NOPERM"), "{output:?}");
+        let made: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        assert_eq!((&made["keys"], &made["digest"]), (&expected["keys"], &expected["digest"]), "{output:?}");
+    }
+    let mut backup = ctl_without_pause(&mesh, &["backup", folder.path().to_str().expect("text")]);
+    assert_eq!(ask(&mut mesh.client(0), "ACL SETUSER exporter +mesh|stamps"), "OK");
+    let output = backup.output().expect("it starts");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("mesh|pause") && !error.contains("paused in time"), "{error}");
+}
+
+#[test]
+fn an_export_without_a_pause_fails_if_keys_move_meanwhile() {
+    let mesh = mesh(2);
+    fill(&mesh, KEYS, 1000);
+    add_group(&mesh, "filled:1");
+    let mut export = ctl_without_pause(&mesh, &["export", "-"]);
+    let mut export = export.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
+    // The keys do not fit in the pipe, so the export waits part of the way through.
+    export.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("the export has begun");
+    change(&mesh, &["REMOVE", "some"], &[]);
+    let output = export.wait_with_output().expect("it ends");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("keys may have moved"), "{error}");
 }

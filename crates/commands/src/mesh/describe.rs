@@ -9,6 +9,7 @@ use keyval_machines::availability::{Availability, commander_lease_expired};
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_machines::event_log::RecordedEvent;
+use keyval_machines::groups::KeyLayout;
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{Chain, Member, MemberState, ReplicaState, Role};
 use keyval_messages::status::{
@@ -239,6 +240,7 @@ pub(super) struct MapWithGroups {
     /// The ranges that hold no keys now, and are kept for key groups or a pinned database 0.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     spare_ranges: Vec<u16>,
+    layout: KeyLayout,
 }
 
 #[derive(Serialize)]
@@ -264,7 +266,8 @@ pub(super) fn map_with_groups(view: &View<'_>) -> Result<MapWithGroups, String> 
         }
     });
     let spare = dictionary.ranges().filter(|(range, _)| dictionary.is_spare_range(*range)).map(|(range, _)| range.0);
-    Ok(MapWithGroups { map: map(view)?, groups: groups.collect(), spare_ranges: spare.collect() })
+    let layout = KeyLayout { version: dictionary.groups().version(), moving: dictionary.groups().is_moving() };
+    Ok(MapWithGroups { map: map(view)?, groups: groups.collect(), spare_ranges: spare.collect(), layout })
 }
 
 /// `MESH LOCATE`.

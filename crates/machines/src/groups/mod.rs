@@ -35,6 +35,6 @@ pub use load::RangeLoad;
 pub(crate) use loads::COMMANDS_PER_CORE;
 pub use loads::{Loads, NodeLoad, RangeFigures, ShardedLoad};
 pub use policy::{MAX_LEARNED, Policy, Situation, show_bytes};
-pub use report::{GroupReport, GroupsReport, MoveProgress, NodeShare, UngroupedWork};
+pub use report::{GroupReport, GroupsReport, KeyLayout, MoveProgress, NodeShare, UngroupedWork};
 pub use size::SizeEstimate;
 pub use weigher::Weigher;

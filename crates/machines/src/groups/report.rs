@@ -20,6 +20,16 @@ pub struct GroupsReport {
     pub nodes: BTreeMap<String, NodeShare>,
 }
 
+/// The field `layout` of `MESH MAP`. No key has changed its range between two equal layouts that are
+/// not moving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyLayout {
+    /// The version of the table of key groups.
+    pub version: u64,
+    /// Whether keys are joining or leaving a group.
+    pub moving: bool,
+}
+
 /// A node's part of the data and the traffic of the nodes that report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeShare {

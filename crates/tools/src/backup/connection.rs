@@ -150,10 +150,10 @@ impl Connection {
     /// Pauses before a retry.
     ///
     /// # Errors
-    /// Returns `cause` if there has been no progress for too long.
+    /// Returns `cause` if there has been no progress for too long, or the user lacks a permission.
     pub fn wait(&mut self, cause: ClientError) -> Result<(), Failure> {
         self.cancellation.check()?;
-        if self.failing_since.get_or_insert_with(Instant::now).elapsed() > UNAVAILABLE_TIMEOUT {
+        if is_denied(&cause) || self.failing_since.get_or_insert_with(Instant::now).elapsed() > UNAVAILABLE_TIMEOUT {
             return Err(cause.into());
         }
         thread::sleep(RETRY_PAUSE); // polling interval
@@ -164,4 +164,9 @@ impl Connection {
 /// Whether an error reply is temporary, so that the command may be retried.
 pub fn is_transient(why: &str) -> bool {
     ["TRYAGAIN ", "CLUSTERDOWN ", "UNCERTAIN ", "LOADING ", "MOVED "].iter().any(|code| why.starts_with(code))
+}
+
+/// Whether the user's ACL rules deny the command.
+pub fn is_denied(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused(why) if why.starts_with("NOPERM "))
 }

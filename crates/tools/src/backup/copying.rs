@@ -247,7 +247,10 @@ impl<'a, P: Progress> Copier<'a, P> {
         if let Err(error) = self.connection.call(&["MESH", "PAUSE", PAUSE_MS]) {
             // The pause may have taken effect despite the error.
             let _ = self.connection.call(&["MESH", "RESUME", "BRIEF"]);
-            return self.connection.wait(error).map(|()| None);
+            let notice = format!("could not pause client writes: {error}");
+            self.connection.wait(error)?;
+            self.progress.notice(&notice);
+            return Ok(None);
         }
         let stamps = self.stamps_in_pause(started + PAUSE_CONFIRM_TIMEOUT);
         let taken = if let Ok(Some(stamps)) = &stamps { self.fetch_busy(stamps) } else { Ok(()) };

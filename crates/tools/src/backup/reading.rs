@@ -2,42 +2,106 @@
 //!
 //! In a mesh that can have key groups, a key may move between two ranges at any time. Ranges that were read one after the other could
 //! then both have it, or neither. So such a mesh is first copied to a temporary file as of one cut, like a backup (`copying`).
+//!
+//! A user who may not pause writes gets no cut. The ranges are then read one after the other while no
+//! key moves, and the export fails if one may have moved after all.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
+use keyval_client::ClientError;
 use keyval_engine::keyspace::Keyspace;
+use keyval_machines::groups::KeyLayout;
 use keyval_messages::follow::FollowReply;
+use keyval_messages::status::Status;
+use keyval_os::output::complain;
 use keyval_types::{Database, MeshId, RangeId};
+use serde::Deserialize;
 
-use super::connection::Connection;
+use super::connection::{Connection, is_denied};
 use super::copying::Copier;
 use super::folder::{Data, FolderError};
 use super::ranges::{Ranges, database_of};
-use super::{Failure, ProgressLine, describe_mesh, intents, temporary_folder};
+use super::{Failure, ProgressLine, describe_mesh, intents, json, temporary_folder};
 
 /// How long an export waits for a range's pending cross-range transactions to finish, and the pause between its checks.
 const INTENT_TIMEOUT: Duration = Duration::from_secs(60);
 const INTENT_POLL: Duration = Duration::from_millis(2);
 
+/// How long an export without a cut waits for a move of keys to end, and the pause between its checks.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
+const MOVE_POLL: Duration = Duration::from_millis(100);
+
+const GRANT_ADVICE: &str = "allow the user +mesh|pause +mesh|resume +mesh|stamps";
+
 /// The ranges of a mesh, which together have each key once.
 pub struct MeshReader {
     ranges: Ranges,
-    /// None if keys cannot move, so that each range is read from the mesh when it is needed.
-    cut: Option<Data>,
+    origin: Origin,
+}
+
+/// Where the ranges are read from.
+enum Origin {
+    /// A copy as of one instant.
+    Cut(Data),
+    /// The mesh, whose feature level allows no key to move.
+    FixedMesh,
+    /// The mesh, which must keep this layout.
+    SettledMesh(KeyLayout),
+}
+
+/// What an export needs of `MESH MAP` besides the released fields.
+#[derive(Deserialize)]
+struct GroupMap {
+    #[serde(default)]
+    groups: Vec<GroupRange>,
+    #[serde(default)]
+    spare_ranges: Vec<usize>,
+    /// Absent in replies of release 0.3.0.
+    layout: Option<KeyLayout>,
+}
+
+#[derive(Deserialize)]
+struct GroupRange {
+    range: usize,
 }
 
 impl MeshReader {
-    /// Looks up the ranges, and copies them if keys can move between them.
+    /// Looks up the ranges, and copies them if keys can move between them and the user may take a cut.
     pub fn open(connection: &mut Connection) -> Result<Self, Failure> {
         let (mesh, ranges) = describe_mesh(connection)?;
         if !ranges.keys_can_move {
-            return Ok(Self { ranges, cut: None });
+            return Ok(Self { ranges, origin: Origin::FixedMesh });
+        }
+        if let Some(denial) = denial_of_cut(connection) {
+            return Self::open_without_cut(connection, &denial);
         }
         let mut data = unnamed_data(mesh, ranges)?;
         data.include(ranges.total);
         Copier::new(connection, &mut data, ranges, ProgressLine::new(ranges.total, "copying")).run()?;
-        Ok(Self { ranges: Ranges { total: data.ranges(), ..ranges }, cut: Some(data) })
+        Ok(Self { ranges: Ranges { total: data.ranges(), ..ranges }, origin: Origin::Cut(data) })
+    }
+
+    fn open_without_cut(connection: &mut Connection, denial: &ClientError) -> Result<Self, Failure> {
+        complain(format_args!(
+            "warning: {denial}, so each range is read at a different time; for a snapshot of one instant, {GRANT_ADVICE}"
+        ));
+        let started = Instant::now();
+        let (map, layout) = loop {
+            let map: GroupMap = json(connection, "MAP")?;
+            match map.layout {
+                None => return Err(without_cut("this node cannot tell whether keys move", "upgrade it")),
+                Some(layout) if !layout.moving => break (map, layout),
+                Some(_) if started.elapsed() > MOVE_TIMEOUT => {
+                    return Err(without_cut("keys have been moving between ranges for a minute", "try again later"));
+                }
+                Some(_) => thread::sleep(MOVE_POLL), // polling interval
+            }
+        };
+        let (_, ranges) = describe_mesh(connection)?;
+        let group_ranges = map.groups.iter().map(|group| group.range).chain(map.spare_ranges);
+        let total = group_ranges.map(|range| range + 1).fold(ranges.total, usize::max);
+        Ok(Self { ranges: Ranges { total, ..ranges }, origin: Origin::SettledMesh(layout) })
     }
 
     /// The number of ranges.
@@ -47,22 +111,44 @@ impl MeshReader {
 
     /// The keys of a range, and their database.
     pub fn read(&self, connection: &mut Connection, range: RangeId) -> Result<(Database, Keyspace), Failure> {
-        let keyspace = match &self.cut {
-            Some(data) => data.read(range)?,
-            None => fetch(connection, range, self.ranges)?,
+        let keyspace = match &self.origin {
+            Origin::Cut(data) => data.read(range)?,
+            Origin::FixedMesh | Origin::SettledMesh(_) => fetch(connection, range, self.ranges)?,
         };
         Ok((database_of(range, self.ranges.sharded), keyspace))
     }
 
     /// Fails if keys may have moved between the ranges that were read.
     pub fn finish(self, connection: &mut Connection) -> Result<(), Failure> {
-        if self.cut.is_none() && describe_mesh(connection)?.1.keys_can_move {
-            return Err(Failure::Input(
+        match self.origin {
+            Origin::FixedMesh if describe_mesh(connection)?.1.keys_can_move => Err(Failure::Input(
                 "the mesh completed an upgrade during the export, so keys may have moved; run the command again".into(),
-            ));
+            )),
+            Origin::SettledMesh(layout) if !has_layout(connection, layout)? => Err(without_cut(
+                "keys may have moved between ranges during the export, so it may lack some or have them twice",
+                "run the command again",
+            )),
+            _ => Ok(()),
         }
-        Ok(())
     }
+}
+
+/// The refusal of a command that a cut needs, if the user lacks a permission.
+fn denial_of_cut(connection: &mut Connection) -> Option<ClientError> {
+    // A node checks permissions before arguments, so the invalid duration pauses nothing.
+    let probes: [&[&str]; 2] = [&["MESH", "PAUSE", "never"], &["MESH", "STAMPS"]];
+    probes.into_iter().find_map(|probe| connection.call(probe).err().filter(is_denied))
+}
+
+/// Whether the mesh still has this layout. A node without a commander may have missed a change.
+fn has_layout(connection: &mut Connection, layout: KeyLayout) -> Result<bool, Failure> {
+    let status: Status = json(connection, "STATUS")?;
+    let map: GroupMap = json(connection, "MAP")?;
+    Ok(status.commander.is_some() && map.layout == Some(layout))
+}
+
+fn without_cut(problem: &str, advice: &str) -> Failure {
+    Failure::Input(format!("{problem}; {advice}, or {GRANT_ADVICE}"))
 }
 
 /// A data file whose folder is removed at once, so that nothing stays behind however the process ends.
