@@ -169,7 +169,10 @@ impl Objects {
 
     fn open(place: &Place, cancellation: &Cancellation, notify: fn(&str)) -> Result<Self, Failure> {
         // The HTTP client uses the process-wide TLS provider, which may already be installed.
-        #[expect(deprecated, reason = "the other one takes minutes to build: docs/internals/decisions/0002-dependencies.md")]
+        #[expect(
+            deprecated,
+            reason = "the other one takes minutes to build: docs/internals/decisions/0002-dependencies.md"
+        )]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let variables = Variables::of_process();
         let Config { builder, retry, is_signed } =

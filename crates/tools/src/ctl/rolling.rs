@@ -65,6 +65,7 @@ pub(super) fn render(status: &Status) -> String {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::path::Path;
 
     use super::*;
 
@@ -88,7 +89,8 @@ mod tests {
     /// A new problem would otherwise block every rolling restart for as long as it lasts.
     #[test]
     fn every_documented_problem_has_advice() {
-        let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/errors.md")).unwrap();
+        let checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let page = fs::read_to_string(checkout.join("docs/errors.md")).unwrap();
         let section = page.split("\n## ").find(|section| section.starts_with("Status problems")).unwrap();
         let first_cells = section.lines().filter_map(|row| row.strip_prefix('|')?.split('|').next());
         let codes: Vec<&str> = first_cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
