@@ -21,6 +21,7 @@ fn the_manifest_keeps_its_released_bytes() {
         cut_ms: 1000,
         libraries: Libraries::default(),
         state: None,
+        holds: None,
         length: 90,
         sum: Sum { keys: 2, bytes: 30, digest: 255 },
         ranges_held: vec![Cut { applied, contents: IntervalDigest { keys: 2, digest: 255 } }],
