@@ -18,6 +18,7 @@ mod ready;
 mod recover;
 mod render;
 mod reports;
+mod rolling;
 mod top;
 
 use std::io::{self, IsTerminal, Write};
@@ -231,8 +232,8 @@ enum Verb {
         #[command(subcommand)]
         inspection: Option<backup::Inspection>,
     },
-    /// Export all keys as JSON Lines, as CBOR, or as an RDB file for Redis and Valkey. The export is
-    /// a snapshot of one instant: it pauses writes briefly, and needs room for the data in TMPDIR.
+    /// Export all keys as JSON Lines, as CBOR, or as an RDB file for Redis and Valkey. If the user may
+    /// pause writes, the export is a snapshot of one instant, and needs room for the data in TMPDIR.
     Export {
         /// The output file, or - for standard output.
         file: PathBuf,
@@ -373,8 +374,7 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
             say_to(asked.output, if asked.json { to_json(&done) } else { render::done(&done) });
             Ok(true)
         }
-        Verb::Rolling { .. } => asked
-            .query(&["MESH", "STATUS"], render::rolling, |status: &Status| render::restart_blockers(status).is_empty()),
+        Verb::Rolling { .. } => asked.query(&["MESH", "STATUS"], rolling::render, rolling::is_safe),
         Verb::Pause => asked.order(&["PAUSE"], false),
         Verb::Resume => asked.order(&["RESUME"], false),
         Verb::Health => asked.query(&["MESH", "STATUS"], render::health, |status: &Status| status.commander.is_some()),
