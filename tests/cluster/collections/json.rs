@@ -77,3 +77,25 @@ fn a_script_gets_the_shape_of_its_own_protocol() {
         assert_eq!(client.ask(&["EVAL", &script, "1", "k"]).expect("a reply"), expected);
     }
 }
+
+#[test]
+fn setting_documents_in_several_ranges_replies_null_if_a_value_finds_no_place() {
+    let mesh = start(plan(1), 1);
+    let client = &mut connect(&mesh, 0);
+    call(client, "JSON.MSET a $ {} b $ {}");
+    assert_eq!(client.ask(&["JSON.MSET", "a", "$.n", "1", "b", "$.no.n", "1"]).expect("a reply"), Reply::Null);
+    assert_eq!(flatten(call(client, "JSON.MGET a b .")), [r#"{"n":1}"#, "{}"]);
+}
+
+#[test]
+fn the_deepest_expanded_reply_travels_between_nodes() {
+    let mesh = start(plan(1), 2);
+    let document = format!("{}7{}", r#"{"a":"#.repeat(11), "}".repeat(11));
+    for node in 0..2 {
+        let client = &mut connect(&mesh, node);
+        call(client, &format!("JSON.SET k $ {document}"));
+        call(client, "MULTI");
+        call(client, "JSON.GET k . FORMAT EXPAND");
+        assert_eq!(flatten(call(client, "EXEC")), [document.as_str()]);
+    }
+}

@@ -262,7 +262,10 @@ impl<S: Source> Decoder<S> {
     }
 
     /// Skips the rest of a string that was too large, if there is one.
-    pub(super) fn skip_unread(&mut self) -> Result<(), DecodeError> {
+    ///
+    /// # Errors
+    /// When the input has ended.
+    pub fn skip_unread(&mut self) -> Result<(), DecodeError> {
         let mut buffer = vec![0; self.unread.min(READ_STEP_BYTES)];
         while self.unread > 0 {
             let step = self.unread.min(buffer.len());

@@ -159,6 +159,17 @@ pub enum DecodeError {
     /// The value exceeds the decoder's budget.
     #[error("the value is too large to restore at once: write it in parts")]
     TooLarge,
+    /// The value is valid for the server that wrote it, but not for keyval. The text continues "the
+    /// value". All of the value has been read, except for the rest of a module's items.
+    #[error("the value {0}, which keyval does not support")]
+    Unsupported(&'static str),
+}
+
+impl DecodeError {
+    /// Whether the input is at fault, rather than a limit of keyval or a type that it lacks.
+    pub fn is_damage(self) -> bool {
+        matches!(self, Self::Footer | Self::Corrupt)
+    }
 }
 
 /// The type bytes.

@@ -44,7 +44,11 @@ impl Executor<'_> {
             return Ok(error);
         }
         let steps = parts.into_iter().map(|(range, part)| (range, command.step(part))).collect();
-        join_replies(self.replies(steps)?, Join::Ok)
+        let replies = self.replies(steps)?;
+        if replies.contains(&Reply::Null) && !replies.iter().any(is_error) {
+            return Ok(Reply::Null);
+        }
+        join_replies(replies, Join::Ok)
     }
 
     /// For each range, the command's name and the groups of arguments that begin with one of its keys.

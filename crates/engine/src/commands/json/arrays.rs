@@ -2,9 +2,10 @@
 
 use keyval_messages::client::Reply;
 
+use super::format::{Expander, Format};
 use super::{CHANGE, GROW, NO_ARRAY, Update, check_nesting, integer_or, to_text, with_length, work};
 use crate::commands::{Args, CommandError, DataCommand, ReplyWriter, Txn};
-use crate::values::json::{Node, Parsed, Path, Type};
+use crate::values::json::{Node, Parsed, Path, Style, Type};
 
 fn arrays<'u>(key: &'u [u8], path: &'u Path<'u>, event: &'static str) -> Update<'u> {
     Update { key, path, types: &[Type::Array], event, no_match: NO_ARRAY }
@@ -50,18 +51,30 @@ fn arrinsert(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> 
     insert(txn, &arrays(args[1], &path, "json.arrinsert"), Some(index), &args[4..], reply)
 }
 
-/// JSON.ARRPOP key [path \[index\]]
+/// JSON.ARRPOP key [FORMAT format] [path \[index\]]
 fn arrpop(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    if args.len() > 4 {
+    let has_format = args.len() > 3 && args.is(2, "FORMAT");
+    let format = if has_format { Format::named(args[3], b"STRINGS")? } else { Format::Text };
+    let path_at = if has_format { 4 } else { 2 };
+    if args.len() > path_at + 2 {
         return Err(CommandError::Syntax);
     }
-    let (path, index) = (Path::parse(args.get(2).copied().unwrap_or(b"."))?, integer_or(args, 3, -1)?);
+    let path = Path::parse(args.get(path_at).copied().unwrap_or(b"."))?;
+    let index = integer_or(args, path_at + 1, -1)?;
+    if path.is_legacy && format != Format::Text {
+        return Err(CommandError::other("Legacy paths are supported only with FORMAT STRINGS"));
+    }
+    let mut expander = Expander::new(format, Style::default());
     arrays(args[1], &path, "json.arrpop").reply(txn, reply, |draft, array, _| {
         let document = draft.document();
         let index = nearest(index, document.length(array));
         let Some(item) = document.items(array, index).next() else { return Ok(None) };
-        let text = to_text(document, item)?;
-        Ok(Some((draft.splice(array, index..index + 1, &[]), Reply::bulk(text))))
+        let mut popped = Reply::bulk(to_text(document, item)?);
+        // The head does not know the client's protocol, and an error for RESP2 would lose the item.
+        if format != Format::Text {
+            popped = Reply::by_protocol(popped, expander.reply(document, item)?);
+        }
+        Ok(Some((draft.splice(array, index..index + 1, &[]), popped)))
     })
 }
 

@@ -4,6 +4,8 @@
 //! With a legacy path they reply for a single match: the first for a read, and the last of the right type for a write.
 
 pub(super) mod arrays;
+mod assignment;
+mod format;
 pub(super) mod reads;
 pub(super) mod scalars;
 #[cfg(test)]
@@ -112,11 +114,11 @@ fn edit(
 
 /// The locations of the wanted matches that are not inside another one. Removing them in this order shifts none of the later ones.
 fn outermost(
-    draft: &Draft<'_>,
+    document: &Document<'_>,
     path: &Path<'_>,
     is_wanted: impl Fn(Node<'_>) -> bool,
 ) -> Result<Vec<Location>, CommandError> {
-    let located = Search::new(draft.document()).locate(path, is_wanted)?;
+    let located = Search::new(document).locate(path, is_wanted)?;
     let mut locations: Vec<Location> = located.into_iter().flatten().collect();
     locations.sort_unstable();
     locations.dedup_by(|inner, outer| inner.starts_with(outer));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use keyval_messages::client::Reply;
 
+use super::format::{Expander, Format};
 use super::{NO_ARRAY, NO_KEY, NO_PATH, READ, integer_or, last_path, read, reply_text, work, wrong_type};
 use crate::commands::reply_budget::ReplyBudget;
 use crate::commands::{Args, CommandError, DataCommand, KeyPlaces, ReplyWriter, Txn};
@@ -17,52 +18,99 @@ const MAX_RESP_DEPTH: usize = 20;
 /// What a name takes in a reply beside its bytes.
 const NAME_OVERHEAD_BYTES: usize = 8;
 
-/// JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [path ...]
+/// JSON.GET key [INDENT indent] [NEWLINE newline] [SPACE space] [FORMAT format] [path ...]
 fn get(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let (style, mut paths) = get_options(args)?;
-    let Some(document) = read(txn, args[1])? else {
-        reply.null();
-        return Ok(());
-    };
-    let (mut search, mut writer) = (Search::new(&document), Writer::new(style));
-    if let [(_, path)] = &paths[..] {
-        write_matches(&mut writer, &document, search.find(path)?, path.is_legacy)?;
-    } else {
-        let (is_legacy, mut seen) = (paths.iter().all(|(_, path)| path.is_legacy), BTreeSet::new());
-        paths.retain(|(text, _)| seen.insert(*text));
-        writer.open(b'{');
-        for (text, path) in &paths {
-            writer.name(text);
-            write_matches(&mut writer, &document, search.find(path)?, is_legacy)?;
-        }
-        writer.close(b'}');
+    let options = GetOptions::parse(args)?;
+    let document = read(txn, args[1])?;
+    match (options.format, document) {
+        (Some(format), document) => reply.reply(options.by_protocol(format, document.as_ref())),
+        (None, Some(document)) => reply_text(reply, options.text(&document)?),
+        (None, None) => reply.null(),
     }
-    reply_text(reply, writer.finish()?);
     Ok(())
 }
 
-/// Paths, each after its text.
-type Paths<'a> = Vec<(&'a [u8], Path<'a>)>;
+#[derive(Default)]
+struct GetOptions<'a> {
+    style: Style<'a>,
+    /// Each after its text.
+    paths: Vec<(&'a [u8], Path<'a>)>,
+    format: Option<Format>,
+    /// Redis refuses `FORMAT` in RESP2 before the first path, and ignores it after that.
+    needs_resp3: bool,
+}
 
-fn get_options(args: Args<'_>) -> Result<(Style<'_>, Paths<'_>), CommandError> {
-    let (mut style, mut paths, mut rest) = (Style::default(), Vec::new(), args.0[2..].iter().copied());
-    while let Some(argument) = rest.next() {
-        let is = |name: &[u8]| argument.eq_ignore_ascii_case(name);
-        let mut value = || rest.next().ok_or(CommandError::WrongArity("json.get"));
-        if is(b"INDENT") {
-            style.indent = value()?;
-        } else if is(b"NEWLINE") {
-            style.newline = value()?;
-        } else if is(b"SPACE") {
-            style.space = value()?;
-        } else if !is(b"NOESCAPE") {
-            paths.push((argument, Path::parse(argument)?));
+impl<'a> GetOptions<'a> {
+    fn parse(args: Args<'a>) -> Result<Self, CommandError> {
+        let mut options = Self::default();
+        let mut rest = args.0[2..].iter().copied();
+        while let Some(argument) = rest.next() {
+            let is = |name: &[u8]| argument.eq_ignore_ascii_case(name);
+            let mut value = || rest.next().ok_or(CommandError::WrongArity("json.get"));
+            if is(b"INDENT") {
+                options.style.indent = value()?;
+            } else if is(b"NEWLINE") {
+                options.style.newline = value()?;
+            } else if is(b"SPACE") {
+                options.style.space = value()?;
+            } else if is(b"FORMAT") {
+                options.format = Some(Format::named(value()?, b"STRING")?);
+                options.needs_resp3 |= options.paths.is_empty();
+            } else if !is(b"NOESCAPE") {
+                options.paths.push((argument, Path::parse(argument)?));
+            }
         }
+        if options.paths.is_empty() {
+            options.paths.push((&b"."[..], Path::parse(b".")?));
+        }
+        Ok(options)
     }
-    if paths.is_empty() {
-        paths.push((&b"."[..], Path::parse(b".")?));
+
+    fn text(&self, document: &Document<'_>) -> Result<Vec<u8>, CommandError> {
+        let mut search = Search::new(document);
+        let mut writer = Writer::new(self.style);
+        if let [(_, path)] = &self.paths[..] {
+            write_matches(&mut writer, document, search.find(path)?, path.is_legacy)?;
+        } else {
+            let is_legacy = self.paths.iter().all(|(_, path)| path.is_legacy);
+            let mut seen = BTreeSet::new();
+            writer.open(b'{');
+            for (text, path) in self.paths.iter().filter(|(text, _)| seen.insert(*text)) {
+                writer.name(text);
+                write_matches(&mut writer, document, search.find(path)?, is_legacy)?;
+            }
+            writer.close(b'}');
+        }
+        writer.finish()
     }
-    Ok((style, paths))
+
+    /// An array for each path, with an element for each of its matches.
+    fn expanded(&self, format: Format, document: &Document<'_>) -> Result<Reply, CommandError> {
+        let mut search = Search::new(document);
+        let mut expander = Expander::new(format, self.style);
+        let arrays = self.paths.iter().map(|(_, path)| {
+            let matches = search.find(path)?.into_iter().map(|node| expander.reply(document, node));
+            matches.collect::<Result<_, _>>().map(Reply::Array)
+        });
+        arrays.collect::<Result<_, _>>().map(Reply::Array)
+    }
+
+    /// The head does not know the client's protocol, so each form of the reply has its own errors.
+    fn by_protocol(&self, format: Format, document: Option<&Document<'_>>) -> Reply {
+        let in_format = |format| {
+            let reply = match document {
+                None => Ok(Reply::Null),
+                Some(document) if format == Format::Text => self.text(document).map(Reply::bulk),
+                Some(document) => self.expanded(format, document),
+            };
+            reply.unwrap_or_else(Reply::from)
+        };
+        let resp2 = match self.needs_resp3 {
+            true => Reply::error("ERR FORMAT argument is not supported on RESP2"),
+            false => in_format(Format::Text),
+        };
+        Reply::by_protocol(resp2, in_format(format))
+    }
 }
 
 fn write_matches(
@@ -229,7 +277,8 @@ fn arrindex(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> R
         let first = (if start < 0 { start + len } else { start.min(len - 1) }).max(0);
         let end = if stop <= 0 { stop + len } else { stop };
         let mut items = document.items(array, first as usize).zip(first..end);
-        reply.integer(items.find(|(item, _)| document.equal(wanted.node(), *item)).map_or(-1, |(_, index)| index));
+        let found = items.find(|(item, _)| document.equal(wanted.node(), *item, |one, other| one == other));
+        reply.integer(found.map_or(-1, |(_, index)| index));
         Ok(())
     })
 }

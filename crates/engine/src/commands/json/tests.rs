@@ -89,6 +89,11 @@ fn types_and_numbers_have_another_shape_in_resp3() {
         ("JSON.TYPE missing", "$-1 ", "*1 _ "),
         ("JSON.NUMINCRBY k $.* 1", "$12 [2,1.5,null] ", "*3 :2 ,1.5 _ "),
         ("JSON.NUMMULTBY k .a 2", "$1 4 ", "*1 :4 "),
+        ("JSON.GET k $.c FORMAT STRING", r#"$5 ["x"] "#, r#"$5 ["x"] "#),
+        ("JSON.GET k $.* FORMAT EXPAND1", r#"$11 [4,1.5,"x"] "#, r#"*1 *3 :4 ,1.5 $3 "x" "#),
+        (r#"JSON.SET k $.c [[true],{"d":[null,"x"]}]"#, "+OK ", "+OK "),
+        ("JSON.GET k .c[0] FORMAT EXPAND", "$6 [true] ", "*1 *1 *1 #t "),
+        ("JSON.ARRPOP k FORMAT EXPAND $.c", r#"*1 $16 {"d":[null,"x"]} "#, "*1 %1 $1 d *2 _ $1 x "),
     ] {
         let reply = server.reply(line);
         let encoded = [Protocol::Resp2, Protocol::Resp3]
@@ -107,6 +112,8 @@ fn a_write_sends_its_event_only_if_its_path_has_a_match() {
         ("JSON.ARRAPPEND k $[0] 1", Some("json.arrappend")),
         ("JSON.DEL k $.none", None),
         ("JSON.DEL k", Some("json.del")),
+        ("JSON.SET k $ [1]", Some("json.set")),
+        ("JSON.DEL k $[0]", Some("json.del")),
     ] {
         let (arguments, mut log): (Vec<&[u8]>, _) =
             (line.split(' ').map(str::as_bytes).collect(), ChangeLog::default());
@@ -190,6 +197,8 @@ fn nesting_is_limited_so_that_every_document_can_be_restored() {
     assert_eq!(server.run(&format!("JSON.ARRAPPEND k {deepest} 1")), "(:1)");
     assert_eq!(Parsed::new(server.run("JSON.GET k").as_bytes()).map(|value| value.nesting), Ok(127));
     assert!(server.run("JSON.RESP k").contains("nested too deeply"));
+    let expanded = server.reply("JSON.GET k FORMAT EXPAND");
+    assert!(shown(expanded.in_protocol(true)).contains("nested too deeply"));
 }
 
 #[test]
@@ -218,6 +227,7 @@ fn work_that_is_repeated_for_each_match_counts_against_the_budget() {
     for (document, line) in [
         (long.clone(), format!("JSON.ARRINDEX k ${repeated} 1")),
         (long, format!("JSON.DEBUG MEMORY k ${repeated}")),
+        (format!("[{}]", list("0", 3000)), "JSON.GET k $[?(@[*]<@[*])]".to_owned()),
         (list("{}", 2000), format!("JSON.MERGE k $[*] {{{}}}", nulls.join(","))),
         (format!(r#"[["{}"]]"#, "a".repeat(1900)), format!("JSON.GET k ${repeated}{}.none", list("-1", 1000))),
     ] {
@@ -290,7 +300,63 @@ fn documents_are_read_from_each_version_of_the_module() {
     for (version, bytes) in [(3, &b"{"[..]), (4, &cbor[..20]), (4, &b"\x9b\xff\xff\xff\xff\xff\xff\xff\xff"[..])] {
         assert_eq!(string(version, bytes), Err(DecodeError::Corrupt));
     }
-    assert_eq!(string(4, &[0x81; 10_000]), Err(DecodeError::Corrupt));
+}
+
+#[test]
+fn a_document_that_only_another_server_can_hold_is_unsupported_instead_of_corrupt() {
+    let deep = format!("{}{}", "[".repeat(128), "]".repeat(128));
+    for (version, bytes, expected) in [
+        (3, &b"{\"caf\xe9\":1}"[..], "not valid UTF-8"),
+        (3, br#"["\ud83d"]"#, "unpaired surrogate"),
+        (3, b"1e999", "range of a double"),
+        (3, deep.as_bytes(), "nests more than 127"),
+        (4, b"\x61\xe9", "not valid UTF-8"),
+        (4, &[0x81; 10_000], "nests more than 127"),
+    ] {
+        let result = decoded(version, |encoder| encoder.module_string(bytes));
+        assert!(matches!(result, Err(DecodeError::Unsupported(why)) if why.contains(expected)), "{result:?}");
+    }
+}
+
+#[test]
+fn dumps_of_redis_with_packed_floats_are_restored_unchanged() {
+    for (hex, expected) in [
+        ("078145e25238df912c040507d85444006c0070000e00a3957ef3470ed822", "[4096.0,8192.0]"),
+        (
+            "078145e25238df912c040511a16573697a6573da00010000448049004a000e00d2b51e6c32e70edb",
+            r#"{"sizes":[1048576.0,2097152.0]}"#,
+        ),
+    ] {
+        let payload = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap());
+        let arguments = ["RESTORE".into(), "k".into(), "0".into(), payload.collect()];
+        let mut server = Server::new(960);
+        let executed = execute_with(Options::default(), &mut server.keyspace, Now::default(), &arguments);
+        executed.changes.iter().for_each(|change| server.keyspace.apply(change));
+        assert_eq!(server.run("JSON.GET k"), expected);
+    }
+}
+
+#[test]
+fn a_packed_float_becomes_the_number_that_redis_replies() {
+    let half = |bits: u16| [&b"\xd8\x54\x42"[..], &bits.to_le_bytes()].concat();
+    let brain = |bits: u16| [&b"\xda\0\x01\0\0\x42"[..], &bits.to_le_bytes()].concat();
+    let single = |float: f32| [&b"\xd8\x55\x44"[..], &float.to_le_bytes()].concat();
+    for (cbor, expected) in [
+        (half(0x7bff), "[65504.0]"),
+        (half(0x8000), "[-0.0]"),
+        (half(0x2e66), "[0.1]"),
+        (half(0x0001), "[6e-8]"),
+        // 0.15625 and -32.25 lie halfway between two short decimals.
+        (half(0x3100), "[0.1563]"),
+        (brain(0xc201), "[-32.3]"),
+        (brain(0x5380), "[1099511627776.0]"),
+        (brain(0x3dcd), "[0.1]"),
+        (single(0.3), "[0.3]"),
+        (single(16_777_215.0), "[16777215.0]"),
+        (half(0x7c00), "[null]"),
+    ] {
+        assert_eq!(decoded(4, |encoder| encoder.module_string(&cbor)), Ok(Value::Json(expected.into())));
+    }
 }
 
 #[test]

@@ -1,107 +1,43 @@
 //! The JSON commands that set, merge and delete values of any type.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use keyval_types::KeyspaceEvents;
 
-use super::{CHANGE, GROW, NO_KEY, OTHER_TYPE, check_nesting, edit, last_path, outermost, work};
+use super::assignment::{Assignment, Condition, Target};
+use super::{CHANGE, GROW, NO_KEY, edit, last_path, outermost, work};
 use crate::commands::{Args, CommandError, DataCommand, KeyPlaces, ReplyWriter, Txn};
-use crate::keyspace::Kind;
-use crate::values::json::{Addition, Draft, FloatType, Node, Number, Parsed, Path, Search, Type};
+use crate::values::json::{FloatType, Node, Number, Parsed, Path, Type};
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Condition {
-    Always,
-    IfMissing,
-    IfPresent,
-}
+/// The most memory for the targets that `JSON.MSET` finds before its first change.
+const MAX_TARGET_BYTES: usize = 64 << 20;
 
-/// A value for each match of a path, or else for the member that the path names.
-struct Assignment<'a> {
-    key: &'a [u8],
-    path: Path<'a>,
-    value: Parsed,
-    condition: Condition,
-    /// Whether the value is a merge patch for a match, instead of its replacement.
-    merges: bool,
+fn assignment<'a>(
+    [key, path, text]: [&'a [u8]; 3],
+    floats: Option<FloatType>,
     event: &'static str,
+) -> Result<Assignment<'a>, CommandError> {
+    let value = Parsed::with_floats(text, floats)?;
+    Ok(Assignment { key, path: Path::parse(path)?, value, condition: Condition::Always, merges: false, event })
 }
 
-impl<'a> Assignment<'a> {
-    fn new(
-        [key, path, text]: [&'a [u8]; 3],
-        floats: Option<FloatType>,
-        event: &'static str,
-    ) -> Result<Self, CommandError> {
-        let (value, path) = (Parsed::with_floats(text, floats)?, Path::parse(path)?);
-        Ok(Self { key, path, value, condition: Condition::Always, merges: false, event })
-    }
-
-    /// Returns whether it has set a value.
-    fn apply(&self, txn: &mut Txn<'_>) -> Result<bool, CommandError> {
-        let patches = self.merges && self.value.node().kind() == Type::Object;
-        if patches || !self.path.is_root() {
-            match edit(txn, self.key, self.event, |draft| self.change(draft))? {
-                Some(changed) => return Ok(changed > 0),
-                None if self.path.is_root() => {}
-                None if self.condition == Condition::IfPresent => return Ok(false),
-                None => return Err(CommandError::other("ERR new objects must be created at the root")),
-            }
-        }
-        self.replace_document(txn)
-    }
-
-    fn replace_document(&self, txn: &mut Txn<'_>) -> Result<bool, CommandError> {
-        let expires_ms = match (txn.peek(self.key), self.condition) {
-            (Some(old), _) if old.kind() != Kind::Json => return Err(CommandError::other(OTHER_TYPE)),
-            (Some(_), Condition::IfMissing) | (None, Condition::IfPresent) => return Ok(false),
-            (old, _) => old.and_then(|old| old.expires_ms),
-        };
-        let draft = Draft::of(self.value.node(), txn.packed_bytes());
-        draft.check_size()?;
-        let mut editor = draft.store(txn, self.key);
-        editor.set_expiry(expires_ms);
-        editor.notify(self.event);
-        editor.save();
-        Ok(true)
-    }
-
-    fn change(&self, draft: &mut Draft<'_>) -> Result<usize, CommandError> {
-        let (locations, value) = (outermost(draft, &self.path, |_| true)?, self.value.node());
-        match (locations.is_empty(), self.condition) {
-            (true, Condition::IfPresent) | (false, Condition::IfMissing) => return Ok(0),
-            (true, _) => return self.add(draft),
-            (false, _) => {}
-        }
-        // The limit on the document's size does not bound a patch, which may add nothing.
-        if self.merges && value.kind() == Type::Object {
-            Search::new(draft.document()).spend((locations.len() - 1).saturating_mul(value.bytes.len() / 2))?;
-        }
-        for location in &locations {
-            check_nesting(&self.value, location.len())?;
-            draft.update(location, |draft, old| {
-                Ok(if self.merges { draft.merge(old, value) } else { draft.replace(old, value) })
-            })?;
-        }
-        Ok(locations.len())
-    }
-
-    fn add(&self, draft: &mut Draft<'_>) -> Result<usize, CommandError> {
-        let addition = Search::new(draft.document()).addition(&self.path)?;
-        let Some(Addition { object, name }) = addition else { return Ok(0) };
-        check_nesting(&self.value, object.len() + 1)?;
-        draft.update(&object, |draft, object| Ok(draft.add_member(object, &name, self.value.node())))?;
-        Ok(1)
-    }
-
-    fn reply(&self, txn: &mut Txn<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-        match self.apply(txn)? {
-            true => reply.ok(),
-            false => reply.null(),
-        }
-        Ok(())
+fn reply_applied(is_applied: bool, reply: &mut ReplyWriter<'_>) {
+    match is_applied {
+        true => reply.ok(),
+        false => reply.null(),
     }
 }
 
-/// JSON.SET key path value [NX | XX] [FPHA FP16 | BF16 | FP32 | FP64]
+/// Checks the option `FORMAT`, in which both accepted names mean JSON text.
+fn check_format(name: &[u8]) -> Result<(), CommandError> {
+    match name {
+        b"JSON" | b"STRING" => Ok(()),
+        b"BSON" => Err(CommandError::other("ERR FORMAT BSON is not supported; send the value as JSON text")),
+        _ => Err(CommandError::other("ERR wrong format")),
+    }
+}
+
+/// JSON.SET key path value [NX | XX] [FPHA FP16 | BF16 | FP32 | FP64] [FORMAT JSON | STRING]
 fn set(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (mut condition, mut floats, mut at) = (Condition::Always, None, 4);
     while at < args.len() {
@@ -112,29 +48,71 @@ fn set(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result
         } else if args.is(at, "FPHA") && at + 1 < args.len() {
             at += 1;
             floats = Some(FloatType::named(args[at]).ok_or(CommandError::other("ERR invalid FPHA type"))?);
+        } else if args.is(at, "FORMAT") && at + 1 < args.len() {
+            at += 1;
+            check_format(args[at])?;
         } else {
             return Err(CommandError::Syntax);
         }
         at += 1;
     }
-    let assignment = Assignment::new([args[1], args[2], args[3]], floats, "json.set")?;
-    Assignment { condition, ..assignment }.reply(txn, reply)
+    let assignment = assignment([args[1], args[2], args[3]], floats, "json.set")?;
+    reply_applied(Assignment { condition, ..assignment }.apply(txn)?, reply);
+    Ok(())
 }
 
-/// JSON.MERGE key path value
+/// JSON.MERGE key path value [FORMAT JSON | STRING]
 fn merge(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let assignment = Assignment::new([args[1], args[2], args[3]], None, "json.merge")?;
-    Assignment { merges: true, ..assignment }.reply(txn, reply)
+    match args.0[4..] {
+        [] => {}
+        [_, name] if args.is(4, "FORMAT") => check_format(name)?,
+        _ => return Err(CommandError::Syntax),
+    }
+    let assignment = assignment([args[1], args[2], args[3]], None, "json.merge")?;
+    reply_applied(Assignment { merges: true, ..assignment }.apply(txn)?, reply);
+    Ok(())
 }
 
 /// JSON.MSET key path value [key path value ...]
+///
+/// As in Redis, every path selects from the document as it was before the command, and the reply is
+/// null if a value has found no place.
 fn mset(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (triples, []) = args.0[1..].as_chunks::<3>() else { return Err(CommandError::WrongArity("json.mset")) };
-    for triple in triples {
-        Assignment::new(*triple, None, "json.mset")?.apply(txn)?;
+    let assignments = triples.iter().map(|triple| assignment(*triple, None, "json.mset"));
+    let assignments = assignments.collect::<Result<Vec<_>, _>>()?;
+    let targets = targets_in_repeated_keys(&assignments, txn)?;
+    let mut is_complete = true;
+    for (index, assignment) in assignments.iter().enumerate() {
+        is_complete &= match targets.get(&index) {
+            Some(target) => assignment.apply_at(target, txn)?,
+            None => assignment.apply(txn)?,
+        };
     }
-    reply.ok();
+    reply_applied(is_complete, reply);
     Ok(())
+}
+
+/// The targets that an earlier assignment to the same key could change, by the index of their assignment.
+fn targets_in_repeated_keys(
+    assignments: &[Assignment<'_>],
+    txn: &mut Txn<'_>,
+) -> Result<BTreeMap<usize, Target>, CommandError> {
+    let mut keys = BTreeSet::new();
+    let mut targets = BTreeMap::new();
+    let mut bytes = 0;
+    for (index, assignment) in assignments.iter().enumerate() {
+        if keys.insert(assignment.key) || assignment.path.is_root() {
+            continue;
+        }
+        let target = assignment.find_target(txn)?;
+        bytes += target.bytes();
+        if bytes > MAX_TARGET_BYTES {
+            return Err(CommandError::other("ERR the paths match too many values for one write; change them in parts"));
+        }
+        targets.insert(index, target);
+    }
+    Ok(targets)
 }
 
 /// JSON.DEL key \[path\]
@@ -149,14 +127,19 @@ fn del(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result
         reply.count(existed.into());
         return Ok(());
     }
+    let mut is_emptied = false;
     let deleted = edit(txn, key, "json.del", |draft| {
-        let (locations, mut deleted) = (outermost(draft, &path, |_| true)?, 0);
+        let locations = outermost(draft.document(), &path, |_| true)?;
         for (step, parent) in locations.iter().filter_map(|location| location.split_last()) {
             draft.update(parent, |draft, parent| Ok(draft.remove(parent, step)))?;
-            deleted += 1;
         }
-        Ok(deleted)
+        let document = draft.document();
+        is_emptied = !locations.is_empty() && document.length(document.root()) == 0;
+        Ok(locations.len())
     })?;
+    if is_emptied {
+        txn.delete(key);
+    }
     reply.count(deleted.unwrap_or(0));
     Ok(())
 }
@@ -166,7 +149,7 @@ fn clear(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
     let (path, zero) = (last_path(args, 2)?, Number::Integer(0).to_node());
     let cleared = edit(txn, args[1], "json.clear", |draft| {
         let document = draft.document();
-        let locations = outermost(draft, &path, |node| match node.kind() {
+        let locations = outermost(document, &path, |node| match node.kind() {
             Type::Array | Type::Object => document.length(node) > 0,
             _ => node.number().is_some_and(|number| number.to_f64() != 0.0),
         })?;
@@ -204,14 +187,14 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
     },
     DataCommand {
         name: "json.merge",
-        arity: 4,
+        arity: -4,
         summary: "Applies a JSON merge patch to the values at a path.",
         work: work(merge),
         ..GROW
     },
     DataCommand {
         name: "json.del",
-        summary: "Deletes the values at a path. Deleting the root deletes the key.",
+        summary: "Deletes the values at a path. Deleting the root, or its last value, deletes the key.",
         work: work(del),
         ..CHANGE
     },

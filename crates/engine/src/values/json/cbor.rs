@@ -2,25 +2,30 @@
 
 use super::draft::MAX_DOCUMENT_BYTES;
 use super::node::{self, Node, Number, tag};
-use super::parse::{MAX_NESTING, close_object};
+use super::parse::{MAX_NESTING, NOT_UTF8, TOO_DEEP, close_object};
 use super::{FloatType, Parsed};
+use crate::rdb::DecodeError;
 
 /// RFC 8746 has no tag for an array of bfloat16, so Redis uses this one.
 const BRAIN_ARRAY: u64 = 0x1_0000;
 
-/// None if the input is not exactly one value that JSON can express.
-pub(super) fn decode(input: &[u8]) -> Option<Parsed> {
+/// The input must be exactly one value that JSON can express.
+pub(super) fn decode(input: &[u8]) -> Result<Parsed, DecodeError> {
     if input.len() > MAX_DOCUMENT_BYTES {
-        return None;
+        return Err(DecodeError::TooLarge);
     }
-    let mut reader = Reader { input, output: Vec::new() };
-    let nesting = reader.value(MAX_NESTING)?;
-    reader.input.is_empty().then_some(Parsed { bytes: reader.output, nesting })
+    let mut reader = Reader { input, output: Vec::new(), unsupported: None };
+    match reader.value(MAX_NESTING) {
+        Some(nesting) if reader.input.is_empty() => Ok(Parsed { bytes: reader.output, nesting }),
+        _ => Err(reader.unsupported.map_or(DecodeError::Corrupt, DecodeError::Unsupported)),
+    }
 }
 
 struct Reader<'i> {
     input: &'i [u8],
     output: Vec<u8>,
+    /// Why reading has stopped, unless the input is damaged.
+    unsupported: Option<&'static str>,
 }
 
 impl<'i> Reader<'i> {
@@ -48,23 +53,37 @@ impl<'i> Reader<'i> {
             (0, _, number) => Number::Integer(number.into()).push_to(&mut self.output),
             (1, _, number) => Number::Integer((-1 - i64::try_from(number).ok()?).into()).push_to(&mut self.output),
             (3, _, len) => self.text(len)?,
-            (4, _, len) => return self.container(tag::ARRAY, len, room.checked_sub(1)?),
-            (5, _, len) => return self.container(tag::OBJECT, len, room.checked_sub(1)?),
-            (6, _, array_tag) if room > 0 => return self.typed_array(array_tag).map(|()| 1),
+            (4..=6, _, _) if room == 0 => return self.refuse(TOO_DEEP),
+            (4, _, len) => return self.container(tag::ARRAY, len, room - 1),
+            (5, _, len) => return self.container(tag::OBJECT, len, room - 1),
+            (6, _, array_tag) => return self.typed_array(array_tag).map(|()| 1),
             (7, info @ (20 | 21), _) => self.output.extend_from_slice(Node::boolean(info == 21).bytes),
             (7, 22, _) => self.output.extend_from_slice(Node::NULL.bytes),
             (7, info @ 25..=27, bits) => {
                 let float =
                     [FloatType::Half, FloatType::Single, FloatType::Double][usize::from(info - 25)].decode(bits);
-                Number::Float(FloatType::Double.narrow(float)?).push_to(&mut self.output);
+                self.float(FloatType::Double, float);
             }
             _ => return None,
         }
         Some(0)
     }
 
+    fn refuse<T>(&mut self, why: &'static str) -> Option<T> {
+        self.unsupported = Some(why);
+        None
+    }
+
+    /// Arithmetic can overflow an item of a packed array, for which Redis then replies null.
+    fn float(&mut self, floats: FloatType, value: f64) {
+        match value.is_finite() {
+            true => Number::Float(floats.replied(value)).push_to(&mut self.output),
+            false => self.output.extend_from_slice(Node::NULL.bytes),
+        }
+    }
+
     fn text(&mut self, len: u64) -> Option<()> {
-        let text = str::from_utf8(self.take(len)?).ok()?;
+        let Ok(text) = str::from_utf8(self.take(len)?) else { return self.refuse(NOT_UTF8) };
         node::push(&mut self.output, tag::STRING, &[text.as_bytes()]);
         Some(())
     }
@@ -99,12 +118,12 @@ impl<'i> Reader<'i> {
         let (body, unused_bits) = (node::open(&mut self.output), 64 - 8 * width);
         for item in items.chunks(width) {
             let bits = item.iter().rev().fold(0, |high: u64, byte| (high << 8) | u64::from(*byte));
-            let number = match floats {
-                Some(floats) => Number::Float(floats.narrow(floats.decode(bits))?),
-                None if array_tag & 8 == 0 => Number::Integer(bits.into()),
-                None => Number::Integer((((bits << unused_bits) as i64) >> unused_bits).into()),
-            };
-            number.push_to(&mut self.output);
+            let signed = ((bits << unused_bits) as i64) >> unused_bits;
+            match floats {
+                Some(floats) => self.float(floats, floats.decode(bits)),
+                None if array_tag & 8 == 0 => Number::Integer(bits.into()).push_to(&mut self.output),
+                None => Number::Integer(signed.into()).push_to(&mut self.output),
+            }
         }
         node::close(&mut self.output, tag::ARRAY, body);
         Some(())

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::node::{Node, Nodes, Type, tag};
+use super::node::{Node, Nodes, Number, Type, tag};
 use crate::keyspace::Collection;
 
 /// The length of an id in a subkey, and of the number that orders the members of a large object.
@@ -120,20 +120,24 @@ impl<'a> Document<'a> {
         }
     }
 
-    /// Whether two values have the same type and content. The order of members does not count, and 1 differs from 1.0. The cost
-    /// is in the size of `other`.
-    pub fn equal(&self, one: Node<'_>, other: Node<'_>) -> bool {
+    /// Whether two values have the same content. The order of members does not count, and the caller
+    /// decides whether 1 is the same as 1.0. The cost is in the size of `other`.
+    pub fn equal(&self, one: Node<'_>, other: Node<'_>, same: fn(Number, Number) -> bool) -> bool {
+        if let Some((one, other)) = one.number().zip(other.number()) {
+            return same(one, other);
+        }
         if one.kind() != other.kind() || !self.has_length(one, self.length(other)) {
             return false;
         }
         match one.kind() {
-            Type::Null | Type::Boolean => one.tag == other.tag,
-            Type::Integer | Type::Float => one.number() == other.number(),
             Type::String => self.text(one) == self.text(other),
-            Type::Array => self.items(one, 0).zip(self.items(other, 0)).all(|(one, other)| self.equal(one, other)),
+            Type::Array => {
+                self.items(one, 0).zip(self.items(other, 0)).all(|(one, other)| self.equal(one, other, same))
+            }
             Type::Object => self
                 .members(one)
-                .all(|(name, value)| self.member(other, name).is_some_and(|other| self.equal(value, other))),
+                .all(|(name, value)| self.member(other, name).is_some_and(|other| self.equal(value, other, same))),
+            _ => one.tag == other.tag,
         }
     }
 

@@ -1,5 +1,8 @@
 //! The floating-point types in which Redis can keep an array of numbers.
 
+/// Five significant digits tell all 16-bit floats apart.
+const MAX_DIGITS: i32 = 5;
+
 /// Numbers are stored as doubles, so a narrower type only rounds them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FloatType {
@@ -25,20 +28,26 @@ impl FloatType {
         }
     }
 
-    /// The shortest decimal that rounds to the same value of this type as `number`. None if the type has no such value.
-    pub(super) fn narrow(self, number: f64) -> Option<f64> {
-        let rounded = self.round(number)?;
+    /// What Redis replies for `value` as an item of an array of this type. `value` is a value of
+    /// the type. The reply is a short decimal that rounds to it, but a whole number of 16 bits is exact.
+    pub(super) fn replied(self, value: f64) -> f64 {
         match self {
-            Self::Double => Some(rounded),
-            Self::Single => ryu::Buffer::new().format(rounded as f32).parse().ok(),
-            Self::Half | Self::Brain => {
-                let mut decimals = (0..5_usize).filter_map(|digits| format!("{rounded:.digits$e}").parse::<f64>().ok());
-                decimals.find(|decimal| self.round(*decimal) == Some(rounded)).or(Some(rounded))
+            Self::Single => ryu::Buffer::new().format(value as f32).parse().unwrap_or(value),
+            Self::Half | Self::Brain if value.fract() != 0.0 => {
+                // Formatting would round a tie to the even digit, where Redis rounds away from zero.
+                let magnitude = value.abs().log10().floor() as i32;
+                let scales = (0..MAX_DIGITS).map(|decimals| 10_f64.powi(decimals - magnitude));
+                let mut decimals = scales.map(|scale| (value * scale).round() / scale);
+                decimals.find(|decimal| self.round(*decimal) == Some(value)).unwrap_or(value)
             }
+            _ => value,
         }
     }
 
-    fn round(self, number: f64) -> Option<f64> {
+    /// The nearest value of this type. None if `number` is out of its range.
+    pub(super) fn round(self, number: f64) -> Option<f64> {
+        // Redis converts only the upper half of a double to a bfloat16.
+        let number = if self == Self::Brain { f64::from_bits(number.to_bits() >> 32 << 32) } else { number };
         let (fraction_bits, max_exponent) = match self {
             _ if !number.is_finite() => return None,
             Self::Half => (10, 15),

@@ -43,6 +43,7 @@ pub(crate) use self::document::{Document, Step};
 pub(crate) use self::draft::Draft;
 pub(crate) use self::floats::FloatType;
 pub(crate) use self::node::{Node, Number, Type};
+pub use self::parse::why_unsupported;
 pub(crate) use self::parse::{MAX_NESTING, Parsed};
 pub(crate) use self::path::{Addition, Location, Path, Search};
 pub use self::script::commands;
@@ -121,8 +122,11 @@ impl DataType for JsonType {
             decoder.module_string()?;
             decoder.module_string()?;
         }
-        let value = if parts.module == Some(CBOR) { cbor::decode(&encoded) } else { Parsed::new(&encoded).ok() };
-        let value = value.ok_or(DecodeError::Corrupt)?;
+        let refusal = |_| why_unsupported(&encoded).map_or(DecodeError::Corrupt, DecodeError::Unsupported);
+        let value = match parts.module {
+            Some(CBOR) => cbor::decode(&encoded)?,
+            _ => Parsed::new(&encoded).map_err(refusal)?,
+        };
         if value.bytes.len() > draft::MAX_DOCUMENT_BYTES {
             return Err(DecodeError::TooLarge);
         }
@@ -140,7 +144,7 @@ impl DataType for JsonType {
     }
 
     fn rebuild(text: &Blob, key: Bytes) -> Commands<'_> {
-        Box::new(commands(&key, None, text).into_iter())
+        Box::new(script::rebuild(&key, text).into_iter())
     }
 }
 

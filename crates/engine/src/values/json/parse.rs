@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Deserializer;
-use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 use super::FloatType;
 use super::draft::MAX_DOCUMENT_BYTES;
@@ -30,7 +30,7 @@ impl Parsed {
         Self::with_floats(text, None)
     }
 
-    /// Also rounds each array that has a float, and nothing but numbers, to `floats`.
+    /// Also rounds the numbers with which each array begins to `floats`.
     pub fn with_floats(text: &[u8], floats: Option<FloatType>) -> Result<Self, CommandError> {
         if text.len() > MAX_TEXT_BYTES {
             return Err(CommandError::other("ERR the JSON text is longer than 3 GiB"));
@@ -46,6 +46,23 @@ impl Parsed {
     pub fn node(&self) -> Node<'_> {
         Node::of(&self.bytes)
     }
+}
+
+pub(super) const NOT_UTF8: &str = "is a JSON document that is not valid UTF-8";
+pub(super) const TOO_DEEP: &str = "is a JSON document that nests more than 127 arrays and objects";
+const OUT_OF_RANGE: &str = "is a JSON document with an unpaired surrogate or a number beyond the range of a double";
+
+/// Why keyval cannot hold a document that another server can. None if keyval can, or if the text
+/// does not have the syntax of JSON.
+pub fn why_unsupported(text: &[u8]) -> Option<&'static str> {
+    // Skipping a value checks neither its depth nor the content of its strings and numbers.
+    serde_json::from_slice::<IgnoredAny>(text).ok()?;
+    if str::from_utf8(text).is_err() {
+        return Some(NOT_UTF8);
+    }
+    let builder = Builder { output: &mut Vec::new(), floats: None };
+    let error = builder.deserialize(&mut serde_json::Deserializer::from_slice(text)).err()?;
+    Some(if error.to_string().starts_with("recursion limit") { TOO_DEEP } else { OUT_OF_RANGE })
 }
 
 /// Appends one value to `output`, and yields its nesting.
@@ -139,15 +156,22 @@ impl<'de> Visitor<'de> for Builder<'_> {
     }
 }
 
-/// Rounds the items from `body` on, if they are numbers and one is a float. None if one is out of range.
+/// Rounds the leading numbers among the items from `body` on. None if one is out of range.
+///
+/// Redis packs an array until it meets an item that is not a number. It then unpacks the array, and
+/// from there on replies with the exact values of the rounded numbers.
 fn narrow(output: &mut Vec<u8>, body: usize, floats: FloatType) -> Option<()> {
-    let numbers: Option<Vec<Number>> = Nodes(&output[body..]).map(Node::number).collect();
-    if let Some(numbers) = numbers.filter(|all| all.iter().any(|number| matches!(number, Number::Float(_)))) {
-        output.truncate(body);
-        for number in numbers {
-            Number::Float(floats.narrow(number.to_f64())?).push_to(output);
-        }
+    let items = output.split_off(body);
+    let is_packed = Nodes(&items).all(|item| item.number().is_some());
+    let mut rest = &items[..];
+    while let Some((item, others)) = Node::split(rest)
+        && let Some(number) = item.number()
+    {
+        let rounded = floats.round(number.to_f64())?;
+        Number::Float(if is_packed { floats.replied(rounded) } else { rounded }).push_to(output);
+        rest = others;
     }
+    output.extend_from_slice(rest);
     Some(())
 }
 

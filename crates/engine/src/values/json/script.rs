@@ -1,4 +1,15 @@
 //! The commands that build a document, or turn one into another. A large value is created empty, and then filled piece by piece.
+//!
+//! A mirror sends them to any release of Redis's or Valkey's module, so they avoid what those disagree on:
+//!
+//! - A path has only plain names. Older releases of Redis's module keep the backslash of an escape in
+//!   a new member's name, and releases of Valkey's misread `/` or `~`. Any other member is written as
+//!   part of its object.
+//! - A path has one match. Redis's module before 8.2.2 skips some matches of a `JSON.DEL`.
+//! - No `JSON.DEL` empties an array or object. If that is the root, only Redis 8 deletes the key.
+
+use std::borrow::Cow;
+use std::ops::Range;
 
 use super::node::{Node, Type, encode, tag};
 use super::{Document, Parsed, Writer};
@@ -19,8 +30,18 @@ const MAX_NAMED_PATH_BYTES: usize = 60 << 10;
 /// # Panics
 /// If `new` is not valid JSON.
 pub fn commands(key: &[u8], old: Option<&[u8]>, new: &[u8]) -> Vec<Command> {
+    generate(key, old, new, is_plain)
+}
+
+/// The commands that build a document in keyval. Every release of it reads any name alike, so a large
+/// object needs no large command whatever its names are.
+pub(super) fn rebuild(key: &[u8], text: &[u8]) -> Vec<Command> {
+    generate(key, None, text, |_| true)
+}
+
+fn generate(key: &[u8], old: Option<&[u8]>, new: &[u8], is_understood: fn(&[u8]) -> bool) -> Vec<Command> {
     let new = Parsed::new(new).expect("a document is checked when it is decoded or imported");
-    let mut script = Script { key, path: b"$".to_vec(), commands: Vec::new() };
+    let mut script = Script { key, path: b"$".to_vec(), is_understood, commands: Vec::new() };
     match old.and_then(|old| Parsed::new(old).ok()) {
         Some(old) => script.change(old.node(), new.node()),
         None => script.set(new.node()),
@@ -28,11 +49,27 @@ pub fn commands(key: &[u8], old: Option<&[u8]>, new: &[u8]) -> Vec<Command> {
     script.commands
 }
 
+fn is_plain(name: &[u8]) -> bool {
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || !byte.is_ascii() || b" _-+.:@".contains(byte);
+    !name.is_empty() && name.iter().all(is_plain)
+}
+
 /// Each method works on the value at `path`, and takes nodes without links.
 struct Script<'k> {
     key: &'k [u8],
     path: Vec<u8>,
+    /// Whether the server reads a name correctly in a path.
+    is_understood: fn(&[u8]) -> bool,
     commands: Vec<Command>,
+}
+
+/// A member that differs between two objects.
+struct MemberChange<'n> {
+    name: &'n [u8],
+    /// None if the member is added.
+    old: Option<Node<'n>>,
+    /// None if the member is deleted.
+    new: Option<Node<'n>>,
 }
 
 impl Script<'_> {
@@ -53,47 +90,61 @@ impl Script<'_> {
         self.path.truncate(len);
     }
 
-    fn can_name_members(&self, object: Node<'_>) -> bool {
-        object.children().pairs().all(|(name, _)| self.path.len() + 2 * name.body.len() <= MAX_NAMED_PATH_BYTES)
+    fn can_name(&self, name: &[u8]) -> bool {
+        self.path.len() + 2 * name.len() <= MAX_NAMED_PATH_BYTES && (self.is_understood)(name)
     }
 
     fn set(&mut self, value: Node<'_>) {
         let first = match value.kind() {
-            _ if value.bytes.len() <= MAX_PIECE_BYTES => value,
-            Type::Object if self.can_name_members(value) => Node::EMPTY_OBJECT,
-            Type::Array => Node::EMPTY_ARRAY,
-            Type::String => Node::of(&[tag::STRING, 0]),
-            _ => value,
+            _ if value.bytes.len() <= MAX_PIECE_BYTES => Cow::Borrowed(value.bytes),
+            Type::Object => Cow::Owned(self.start_of_object(value)),
+            Type::Array => Cow::Borrowed(Node::EMPTY_ARRAY.bytes),
+            _ => Cow::Owned(encode(tag::STRING, &[])),
         };
-        self.push("JSON.SET", &[text(first.bytes)]);
-        self.change(first, value);
+        self.push("JSON.SET", &[text(&first)]);
+        self.change(Node::of(&first), value);
+    }
+
+    /// The members up to the last one that no path can name. A null stands in for each large value
+    /// that can be set afterwards.
+    fn start_of_object(&self, object: Node<'_>) -> Vec<u8> {
+        let mut parts = Vec::new();
+        let mut needed = 0;
+        for (name, value) in object.children().pairs() {
+            let can_name = self.can_name(name.body);
+            let is_deferred = can_name && value.bytes.len() > MAX_REPLACED_BYTES;
+            parts.extend([name.bytes, if is_deferred { Node::NULL.bytes } else { value.bytes }]);
+            if !can_name {
+                needed = parts.len();
+            }
+        }
+        encode(tag::OBJECT, &parts[..needed])
     }
 
     fn change(&mut self, old: Node<'_>, new: Node<'_>) {
         match (old.kind(), new.kind()) {
             _ if old.bytes == new.bytes => {}
             _ if new.bytes.len() <= MAX_REPLACED_BYTES => self.set(new),
-            (Type::Object, Type::Object) if self.can_name_members(old) && self.can_name_members(new) => {
-                self.change_members(old, new);
-            }
+            (Type::Object, Type::Object) => self.change_members(old, new),
             (Type::Array, Type::Array) => self.change_items(&items(old), &items(new)),
             (Type::String, Type::String) if new.body.starts_with(old.body) => self.append(&new.body[old.body.len()..]),
             _ => self.set(new),
         }
     }
 
-    /// A member can be added only at the end. So one that is out of its new order is deleted, and added again.
     fn change_members(&mut self, old: Node<'_>, new: Node<'_>) {
-        let mut wanted = new.children().pairs().peekable();
-        for (name, before) in old.children().pairs() {
-            match wanted.next_if(|(next, _)| next.body == name.body) {
-                Some((_, after)) if after.bytes == before.bytes => {}
-                Some((_, after)) => self.below(&quoted(name.body), |script| script.change(before, after)),
-                None => self.below(&quoted(name.body), |script| script.push("JSON.DEL", &[])),
-            }
+        let changes = member_changes(old, new);
+        let deleted = changes.iter().filter(|change| change.new.is_none()).count();
+        let empties = deleted > 0 && deleted == old.children().pairs().count();
+        if empties || !changes.iter().all(|change| self.can_name(change.name)) {
+            return self.set(new);
         }
-        for (name, value) in wanted {
-            self.below(&quoted(name.body), |script| script.set(value));
+        for change in changes {
+            self.below(&quoted(change.name), |script| match (change.old, change.new) {
+                (Some(old), Some(new)) => script.change(old, new),
+                (None, Some(new)) => script.set(new),
+                (_, None) => script.push("JSON.DEL", &[]),
+            });
         }
     }
 
@@ -102,26 +153,42 @@ impl Script<'_> {
         let start = old.iter().zip(new).take_while(|(old, new)| old == new).count();
         let (old, new) = (&old[start..], &new[start..]);
         let end = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
-        let (old, new) = (&old[..old.len() - end], &new[..new.len() - end]);
-
-        let dropped = leading_items_to_drop(old, new);
-        self.delete(start, dropped);
+        let dropped = leading_items_to_drop(&old[..old.len() - end], &new[..new.len() - end]);
         let old = &old[dropped..];
-        for (offset, (before, after)) in old.iter().zip(new).enumerate() {
+        self.delete(start, dropped, old);
+
+        let paired = old.len().min(new.len()) - end;
+        for (offset, (before, after)) in old.iter().zip(new).take(paired).enumerate() {
             if before != after {
                 let index = (start + offset).to_string();
                 self.below(index.as_bytes(), |script| script.change(Node::of(before), Node::of(after)));
             }
         }
-        let paired = old.len().min(new.len());
-        self.delete(start + paired, old.len() - paired);
-        self.insert(start + paired, &new[paired..]);
+        self.delete(start + paired, old.len() - end - paired, &old[old.len() - end..]);
+        self.insert(start + paired, &new[paired..new.len() - end]);
     }
 
-    fn delete(&mut self, index: usize, count: usize) {
-        if count > 0 {
-            self.below(format!("{index}:{}", index + count).as_bytes(), |script| script.push("JSON.DEL", &[]));
+    /// Deletes `count` items from `index` on, after which the array has the items `following`.
+    fn delete(&mut self, index: usize, count: usize, following: &[&[u8]]) {
+        match (index, following.len()) {
+            _ if count == 0 => {}
+            (0, 0) => self.set(Node::EMPTY_ARRAY),
+            (0, kept) => self.trim(count..count + kept),
+            (_, kept) if kept == 0 || count > kept.max(MAX_BATCH_ITEMS) => {
+                self.trim(0..index);
+                self.insert(index, following);
+            }
+            _ => {
+                for index in (index..index + count).rev() {
+                    self.below(index.to_string().as_bytes(), |script| script.push("JSON.DEL", &[]));
+                }
+            }
         }
+    }
+
+    /// `kept` is not empty.
+    fn trim(&mut self, kept: Range<usize>) {
+        self.push("JSON.ARRTRIM", &[kept.start, kept.end - 1].map(|index| index.to_string().into_bytes()));
     }
 
     fn insert(&mut self, mut index: usize, mut items: &[&[u8]]) {
@@ -155,6 +222,20 @@ impl Script<'_> {
             rest = &rest[len..];
         }
     }
+}
+
+/// A member can be added only at the end. So one that is out of its new order is deleted, and added again.
+fn member_changes<'n>(old: Node<'n>, new: Node<'n>) -> Vec<MemberChange<'n>> {
+    let mut changes = Vec::new();
+    let mut wanted = new.children().pairs().peekable();
+    for (name, before) in old.children().pairs() {
+        let after = wanted.next_if(|(next, _)| next.body == name.body).map(|(_, after)| after);
+        if after.is_none_or(|after| after.bytes != before.bytes) {
+            changes.push(MemberChange { name: name.body, old: Some(before), new: after });
+        }
+    }
+    changes.extend(wanted.map(|(name, value)| MemberChange { name: name.body, old: None, new: Some(value) }));
+    changes
 }
 
 /// Those that a queue has lost at its front. Otherwise none if few items differ from those at their index, and else all.
@@ -204,19 +285,30 @@ mod tests {
     use crate::keyspace::Keyspace;
     use crate::resp;
 
-    /// Runs the commands for a change, checks the result, and returns the size of the longest.
-    fn apply(keyspace: &mut Keyspace, old: Option<&str>, new: &str) -> usize {
-        let script = commands(b"k", old.map(str::as_bytes), new.as_bytes());
-        for encoded in &script {
+    /// Runs commands, checks the result, and returns the arguments of each.
+    fn run(keyspace: &mut Keyspace, script: &[Command], expected: &str) -> Vec<Vec<Bytes>> {
+        let mut all = Vec::new();
+        for encoded in script {
             let Ok(Some(Reply::Array(words))) = resp::decode(&mut BytesMut::from(&encoded[..])) else { panic!() };
             let to_bytes = |word: Reply| if let Reply::Bulk(bytes) = word { bytes } else { panic!("{word:?}") };
             let arguments: Vec<Bytes> = words.into_iter().map(to_bytes).collect();
             let executed = execute(keyspace, Now::default(), &arguments);
             assert!(!matches!(executed.reply, Reply::Error(_)), "{:?}", executed.reply);
             executed.changes.iter().for_each(|change| keyspace.apply(change));
+            all.push(arguments);
         }
         let stored = execute(keyspace, Now::default(), &[Bytes::from("JSON.GET"), Bytes::from("k")]).reply;
-        assert!(stored == Reply::Bulk(Bytes::from(new.to_owned())), "the documents differ: {new:.60}");
+        assert!(stored == Reply::Bulk(Bytes::from(expected.to_owned())), "the documents differ: {expected:.60}");
+        all
+    }
+
+    /// Runs the commands for a change, checks their paths and the result, and returns the size of the longest.
+    fn apply(keyspace: &mut Keyspace, old: Option<&str>, new: &str) -> usize {
+        let script = commands(b"k", old.map(str::as_bytes), new.as_bytes());
+        let portable = regex::bytes::Regex::new(r#"^\$(\["\w+"\]|\[\d+\])*$"#).unwrap();
+        for arguments in run(keyspace, &script, new) {
+            assert!(portable.is_match(&arguments[2]), "{:?}", arguments[2]);
+        }
         script.iter().map(Vec::len).max().unwrap_or(0)
     }
 
@@ -228,7 +320,54 @@ mod tests {
     fn a_large_document_is_built_by_commands_of_bounded_size() {
         let (string, numbers) = ("€\\u0001".repeat(MAX_PIECE_BYTES), list(0..40_000));
         let document = format!(r#"{{"":null,"a\"\\'":[1,"{string}",{{"n":[{numbers}],"o":{{"p":null}}}},2],"z":0.5}}"#);
-        assert!(apply(&mut Keyspace::new(), None, &document) < document.len() / 3);
+        let script = rebuild(b"k", document.as_bytes());
+        run(&mut Keyspace::new(), &script, &document);
+        assert!(script.iter().all(|command| command.len() < document.len() / 3));
+    }
+
+    #[test]
+    fn a_name_that_modules_read_differently_is_in_no_path() {
+        let long = "x".repeat(3 * MAX_PIECE_BYTES);
+        for name in [r"C:\\dir", r#"a\"b"#, "a'b", "a/b", "~0", r"\n", r"\u0000", "*", ""] {
+            let versions = [
+                format!(r#"{{"a":"{long}","{name}":1,"n":1,"z":"{long}"}}"#),
+                format!(r#"{{"a":"{long}","{name}":1,"n":2,"z":"{long}"}}"#),
+                format!(r#"{{"a":"{long}","{name}":[2],"n":2,"z":"{long}"}}"#),
+                format!(r#"{{"a":"{long}","n":2}}"#),
+                format!(r#"{{"a":"{long}","n":2,"{name}":null}}"#),
+            ];
+            let mut keyspace = Keyspace::new();
+            assert!(apply(&mut keyspace, None, &versions[0]) < long.len() / 2);
+            assert!(apply(&mut keyspace, Some(&versions[0]), &versions[1]) < 100);
+            for pair in versions[1..].windows(2) {
+                assert!(apply(&mut keyspace, Some(&pair[0]), &pair[1]) < long.len() / 2);
+            }
+        }
+    }
+
+    #[test]
+    fn the_root_keeps_its_key_while_all_its_values_are_replaced() {
+        let long = "x".repeat(1_000);
+        for [old, new] in [
+            [format!(r#"{{"a":"{long}"}}"#), format!(r#"{{"b":"{long}"}}"#)],
+            [format!("[{}]", list(0..500)), format!("[{}]", list(1_000..1_500))],
+        ] {
+            let mut keyspace = Keyspace::new();
+            apply(&mut keyspace, None, &old);
+            apply(&mut keyspace, Some(&old), &new);
+        }
+    }
+
+    #[test]
+    fn any_run_of_items_is_deleted_without_a_slice() {
+        let old = format!("[{}]", list(0..2_000));
+        for deleted in [0..20, 5..30, 100..1_900, 1_980..2_000] {
+            let new = format!("[{}]", list((0..2_000).filter(|number| !deleted.contains(number))));
+            let mut keyspace = Keyspace::new();
+            apply(&mut keyspace, None, &old);
+            apply(&mut keyspace, Some(&old), &new);
+            assert!(commands(b"k", Some(old.as_bytes()), new.as_bytes()).len() <= 25);
+        }
     }
 
     #[test]

@@ -69,6 +69,9 @@ pub use view::{Stream, StreamEntry};
 /// The limit on the name of a group or consumer, which is stored with each of its pending entries.
 pub const MAX_NAME_BYTES: usize = 1024;
 
+/// Why a stream of another server cannot be imported.
+pub const LONG_NAME: &str = "is a stream with a group or consumer name of more than 1,024 bytes";
+
 /// What a stream remembers of entries that it may no longer hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Meta {

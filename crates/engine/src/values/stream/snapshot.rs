@@ -171,10 +171,14 @@ impl GroupSnapshot {
         count
     }
 
-    fn is_valid(&self) -> bool {
+    pub(super) fn has_long_name(&self) -> bool {
         let names = self.consumers.iter().map(|consumer| &consumer.name);
-        names.clone().chain([&self.name]).all(|name| name.len() <= MAX_NAME_BYTES)
-            && are_distinct(names)
+        names.chain([&self.name]).any(|name| name.len() > MAX_NAME_BYTES)
+    }
+
+    fn is_valid(&self) -> bool {
+        !self.has_long_name()
+            && are_distinct(self.consumers.iter().map(|consumer| &consumer.name))
             && are_distinct(self.pending().map(|pending| pending.id))
     }
 

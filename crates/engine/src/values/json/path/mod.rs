@@ -1,5 +1,8 @@
 //! Paths, in Redis's dialect of JSONPath. The crates for JSONPath need a whole document as a tree, and know only RFC 9535.
 //!
+//! Where the RFC and Redis agree, so does this module. docs/differences/json.md has the cases in
+//! which it follows the RFC against Redis.
+//!
 //! A path that does not begin with `$.` or `$[`, and is not `$`, is a *legacy* path. It selects the same values as it would after a
 //! `$`, but a command replies for one of them instead of all.
 

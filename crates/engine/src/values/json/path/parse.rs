@@ -50,6 +50,8 @@ impl<'p> Path<'p> {
     }
 }
 
+type Escape<'p> = fn(&mut Parser<'p>) -> Result<char, CommandError>;
+
 struct Parser<'p> {
     text: &'p [u8],
     at: usize,
@@ -104,7 +106,7 @@ impl<'p> Parser<'p> {
             return Ok(Selector::Wildcard);
         }
         if let Some(quote @ (b'"' | b'\'')) = self.peek() {
-            return self.quoted(quote).map(Selector::Name);
+            return self.quoted(quote, Self::json_escape).map(Selector::Name);
         }
         let start = self.integer()?;
         if !self.skip(":") {
@@ -129,22 +131,49 @@ impl<'p> Parser<'p> {
         Ok(Some(sign * digits.iter().fold(0, add)))
     }
 
-    /// A backslash escapes the quote and itself. Before another character it stays, as a regular expression needs it.
-    fn quoted(&mut self, quote: u8) -> Result<Cow<'p, [u8]>, CommandError> {
+    /// A backslash escapes the quote and itself. `escape` reads what follows any other backslash.
+    fn quoted(&mut self, quote: u8, escape: Escape<'p>) -> Result<Cow<'p, [u8]>, CommandError> {
+        let is_plain = |byte| byte != quote && byte != b'\\';
         self.at += 1;
-        let mut text = Cow::Borrowed(self.take_while(|byte| byte != quote && byte != b'\\'));
-        loop {
-            let (byte, width) = match self.text[self.at..] {
-                [] => return Err(self.expected("a closing quote")),
-                [b'\\', next, ..] if next == quote || next == b'\\' => (next, 2),
-                [byte, ..] if byte == quote => break,
-                [byte, ..] => (byte, 1),
+        let mut text = Cow::Borrowed(self.take_while(is_plain));
+        while self.text.get(self.at) == Some(&b'\\') {
+            self.at += 1;
+            let character = match self.text.get(self.at) {
+                Some(&next) if !is_plain(next) => {
+                    self.at += 1;
+                    char::from(next)
+                }
+                _ => escape(self)?,
             };
-            text.to_mut().push(byte);
-            self.at += width;
+            text.to_mut().extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+            text.to_mut().extend_from_slice(self.take_while(is_plain));
+        }
+        if self.at == self.text.len() {
+            return Err(self.expected("a closing quote"));
         }
         self.at += 1;
         Ok(text)
+    }
+
+    /// RFC 9535 has the escapes of JSON, where two of the form `\uXXXX` can be a surrogate pair.
+    fn json_escape(&mut self) -> Result<char, CommandError> {
+        let rest = &self.text[self.at..];
+        let decode = |len: usize| {
+            let literal = [b"\"\\", rest.get(..len)?, b"\""].concat();
+            Some((serde_json::from_slice::<char>(&literal).ok()?, len))
+        };
+        match ["n", "u00e9", r"ud83d\ude00"].into_iter().find_map(|form| decode(form.len())) {
+            Some((character, len)) if character != '"' || len > 1 => {
+                self.at += len;
+                Ok(character)
+            }
+            _ => Err(self.expected("an escape sequence")),
+        }
+    }
+
+    /// A regular expression has its own escapes, in which `\b` is not a backspace.
+    fn pattern_escape(&mut self) -> Result<char, CommandError> {
+        Ok('\\')
     }
 
     fn any(&mut self) -> Result<Filter<'p>, CommandError> {
@@ -163,14 +192,15 @@ impl<'p> Parser<'p> {
             let filter = self.nested(1, Self::any)?;
             return self.require(")", "')'").map(|()| filter);
         }
-        let left = self.term()?;
+        let left = self.term(Self::json_escape)?;
         Ok(match OPERATORS.into_iter().find(|(symbol, _)| self.skip(symbol)) {
-            Some((_, operator)) => Filter::Compare(left, operator, self.term()?),
+            Some((_, Operator::Matches)) => Filter::Compare(left, Operator::Matches, self.term(Self::pattern_escape)?),
+            Some((_, operator)) => Filter::Compare(left, operator, self.term(Self::json_escape)?),
             None => Filter::Exists(left),
         })
     }
 
-    fn term(&mut self) -> Result<Term<'p>, CommandError> {
+    fn term(&mut self, escape: Escape<'p>) -> Result<Term<'p>, CommandError> {
         self.count_part()?;
         match self.peek() {
             Some(origin @ (b'@' | b'$')) => {
@@ -180,7 +210,7 @@ impl<'p> Parser<'p> {
                 Ok(if origin == b'@' { Term::Current(segments) } else { Term::Root(segments) })
             }
             Some(quote @ (b'"' | b'\'')) => {
-                let text = self.quoted(quote)?;
+                let text = self.quoted(quote, escape)?;
                 Ok(Term::Literal(encode(tag::STRING, &[&text[..]])))
             }
             _ => {
@@ -234,14 +264,14 @@ impl<'p> Parser<'p> {
         }
     }
 
-    /// Skips spaces, and returns the next byte.
+    /// Skips whitespace, and returns the next byte.
     #[inline]
     fn peek(&mut self) -> Option<u8> {
-        self.take_while(|byte| byte == b' ');
+        self.take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'));
         self.text.get(self.at).copied()
     }
 
-    /// Skips spaces, and then `symbol` if it follows.
+    /// Skips whitespace, and then `symbol` if it follows.
     #[inline]
     fn skip(&mut self, symbol: &str) -> bool {
         let follows = self.peek().is_some() && self.text[self.at..].starts_with(symbol.as_bytes());

@@ -63,6 +63,19 @@ impl Trail<'_> {
     }
 }
 
+/// The values of an operand. Most have one, which then takes no allocation.
+#[derive(Default)]
+struct Values<'n> {
+    first: Option<Node<'n>>,
+    others: Vec<Node<'n>>,
+}
+
+impl<'n> Values<'n> {
+    fn iter(&self) -> impl Iterator<Item = Node<'n>> {
+        self.first.iter().chain(&self.others).copied()
+    }
+}
+
 type Visit<'v, 'd> = dyn FnMut(Node<'d>, &Trail<'_>) -> Result<(), CommandError> + 'v;
 
 /// The searches of one command in one document.
@@ -77,9 +90,8 @@ pub struct Search<'d> {
 impl<'d> Search<'d> {
     #[inline]
     pub fn new(document: &'d Document<'d>) -> Self {
-        let bytes = document.stored_bytes();
-        let (steps_left, matches_left) = (BASE_STEPS + STEPS_PER_BYTE * bytes, BASE_MATCHES + bytes / 2);
-        Self { document, steps_left, matches_left, patterns: Vec::new() }
+        let steps_left = BASE_STEPS + STEPS_PER_BYTE * document.stored_bytes();
+        Self { document, steps_left, matches_left: max_matches(document), patterns: Vec::new() }
     }
 
     /// The matches of a path.
@@ -190,15 +202,7 @@ impl<'d> Search<'d> {
                     self.select(selector, rest, node, trail, visit)?;
                 }
             }
-            Selector::Filter(filter) if matches!(node.kind(), Type::Array | Type::Object) => {
-                self.walk_children(Some(&**filter), rest, node, trail, visit)?;
-            }
-            // As in Redis, a filter tests a value without children itself.
-            Selector::Filter(filter) => {
-                if self.holds(filter, node)? {
-                    self.walk(rest, node, trail, visit)?;
-                }
-            }
+            Selector::Filter(filter) => self.walk_children(Some(&**filter), rest, node, trail, visit)?,
         }
         Ok(())
     }
@@ -236,11 +240,13 @@ impl<'d> Search<'d> {
             Filter::Any(filters) => self.has_outcome(filters, node, true)?,
             Filter::All(filters) => !self.has_outcome(filters, node, false)?,
             Filter::Not(filter) => !self.holds(filter, node)?,
-            Filter::Exists(term) => self.evaluate(term, node)?.1 > 0,
-            Filter::Compare(left, operator, right) => match (self.evaluate(left, node)?, self.evaluate(right, node)?) {
-                ((left, 1), (right, 1)) => self.compare(left, *operator, right)?,
-                _ => matches!(operator, Operator::NotEqual),
-            },
+            Filter::Exists(Term::Literal(literal)) => literal != Node::boolean(false).bytes,
+            Filter::Exists(term) => self.evaluate(term, node)?.first.is_some(),
+            Filter::Compare(left, operator, right) => {
+                let left = self.evaluate(left, node)?;
+                let right = self.evaluate(right, node)?;
+                self.compare_any(&left, *operator, &right)?
+            }
         })
     }
 
@@ -253,24 +259,43 @@ impl<'d> Search<'d> {
         Ok(false)
     }
 
-    /// The last value of a term, and how many it has.
-    fn evaluate<'n>(&mut self, term: &'n Term<'_>, current: Node<'d>) -> Result<(Node<'n>, usize), CommandError>
+    fn evaluate<'n>(&mut self, term: &'n Term<'_>, current: Node<'d>) -> Result<Values<'n>, CommandError>
     where
         'd: 'n,
     {
         let document = self.document;
         let (segments, origin) = match term {
-            Term::Literal(bytes) => return Ok((Node::of(bytes), 1)),
+            Term::Literal(bytes) => return Ok(Values { first: Some(Node::of(bytes)), others: Vec::new() }),
             Term::Current(segments) => (segments, current),
             Term::Root(segments) => (segments, document.root()),
         };
-        let (mut last, mut count) = (origin, 0);
+        let mut values = Values::default();
+        let limit = max_matches(document);
         self.walk(segments, origin, &Trail::Root, &mut |node, _| {
-            last = node;
-            count += 1;
+            match values.first {
+                None => values.first = Some(node),
+                Some(_) if values.others.len() == limit => return Err(too_costly()),
+                Some(_) => values.others.push(node),
+            }
             Ok(())
         })?;
-        Ok((last, count))
+        Ok(values)
+    }
+
+    /// As in Redis, a comparison holds if it does for any pair of values, and `!=` holds if `==` does not.
+    fn compare_any(&mut self, left: &Values<'_>, operator: Operator, right: &Values<'_>) -> Result<bool, CommandError> {
+        if matches!(operator, Operator::NotEqual) {
+            return Ok(!self.compare_any(left, Operator::Equal, right)?);
+        }
+        self.spend(left.others.len().saturating_mul(right.others.len()))?;
+        for left in left.iter() {
+            for right in right.iter() {
+                if self.compare(left, operator, right)? {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 
     fn compare(&mut self, left: Node<'_>, operator: Operator, right: Node<'_>) -> Result<bool, CommandError> {
@@ -286,7 +311,9 @@ impl<'d> Search<'d> {
             (Type::String, Type::String, _) => Some(document.text(left)[..].cmp(&document.text(right)[..])),
             (Type::Boolean, Type::Boolean, _) => Some(left.is_true().cmp(&right.is_true())),
             (_, _, Some((left, right))) => left.compare(right),
-            _ => document.equal(left, right).then_some(Ordering::Equal),
+            _ => document
+                .equal(left, right, |one, other| one.compare(other) == Some(Ordering::Equal))
+                .then_some(Ordering::Equal),
         };
         Ok(match operator {
             Operator::Equal => order.is_some_and(Ordering::is_eq),
@@ -320,6 +347,11 @@ impl<'d> Search<'d> {
         self.steps_left = self.steps_left.checked_sub(steps).ok_or_else(too_costly)?;
         Ok(())
     }
+}
+
+#[inline]
+fn max_matches(document: &Document<'_>) -> usize {
+    BASE_MATCHES + document.stored_bytes() / 2
 }
 
 #[inline]

@@ -7,7 +7,7 @@ use crate::rdb::listpack::Reader;
 use crate::rdb::{Budget, DecodeError, Decoder, Parts, Source, ensure, tag, unsigned};
 use crate::values::stream::items::Produced;
 use crate::values::stream::{
-    ConsumerSnapshot, EntrySnapshot, GroupSnapshot, Idempotency, PendingSnapshot, StreamId, StreamSnapshot,
+    ConsumerSnapshot, EntrySnapshot, GroupSnapshot, Idempotency, LONG_NAME, PendingSnapshot, StreamId, StreamSnapshot,
 };
 
 /// The pending entries of a group that no consumer has claimed yet.
@@ -48,7 +48,11 @@ impl<S: Source> Decoder<S> {
         // Some files from the time of Redis 5 count deleted entries in the length, and Valkey loads them.
         let may_overcount = parts.tag == tag::STREAM && !parts.is_whole();
         ensure(len == entries.count || may_overcount && len > entries.count)?;
-        ensure(len <= stream.entries_added && entries.last <= stream.last_id && stream.is_valid())
+        ensure(len <= stream.entries_added && entries.last <= stream.last_id)?;
+        if stream.groups.iter().any(GroupSnapshot::has_long_name) {
+            return Err(DecodeError::Unsupported(LONG_NAME));
+        }
+        ensure(stream.is_valid())
     }
 
     fn id(&mut self) -> Result<StreamId, DecodeError> {
