@@ -114,6 +114,10 @@ pub enum Problem {
     /// A string or packed node is longer than any value may be.
     #[error("a string is longer than 512 MiB, or the file is corrupt")]
     TooLarge,
+    /// The last part of a value has shown that keyval cannot hold it, so its earlier parts must be
+    /// dropped. Reading can go on, and the next record is [`Record::Unsupported`] for the same key.
+    #[error("the value {0}")]
+    Unsupported(&'static str),
     /// A record has a format that cannot even be skipped.
     #[error("{0} has the format of a release candidate of Redis, which cannot be read or skipped")]
     Prerelease(&'static str),
@@ -124,21 +128,27 @@ pub enum Problem {
 
 impl From<DecodeError> for Problem {
     fn from(error: DecodeError) -> Self {
-        if error == DecodeError::TooLarge { Self::TooLarge } else { Self::Corrupt }
+        match error {
+            DecodeError::TooLarge => Self::TooLarge,
+            DecodeError::Unsupported(why) => Self::Unsupported(why),
+            _ => Self::Corrupt,
+        }
     }
 }
 
 /// Reads an RDB file. It takes no byte beyond the checksum and makes many small reads, so lend it a buffered reader.
 ///
-/// Do not use it after an error.
+/// Do not use it after an error other than [`Problem::Unsupported`].
 pub struct Reader<R> {
     decoder: Decoder<Input<R>>,
     version: Version,
     database: u64,
     /// The key whose value is being read.
-    key: Option<Bytes>,
+    key: Option<Key>,
     /// Set while that value has more parts.
     parts: Option<Parts>,
+    /// The next record, if a later part of that value was unsupported.
+    refusal: Option<Record>,
     has_ended: bool,
 }
 
@@ -151,7 +161,7 @@ impl<R: Read> Reader<R> {
         let mut input = Input::new(reader);
         let version = read_header(&mut input).map_err(|problem| locate(&mut input, None, problem))?;
         let decoder = Decoder::new(input, version, MAX_PART_BYTES);
-        Ok(Self { decoder, version, database: 0, key: None, parts: None, has_ended: false })
+        Ok(Self { decoder, version, database: 0, key: None, parts: None, refusal: None, has_ended: false })
     }
 
     /// The number of bytes read so far.
@@ -164,7 +174,16 @@ impl<R: Read> Reader<R> {
     /// # Errors
     /// When the input fails, ends early or is corrupt.
     pub fn next_record(&mut self) -> Result<Option<Record>, ReadError> {
-        while self.next_part()?.is_some() {}
+        while self.has_more_parts() {
+            if let Err(error) = self.next_part()
+                && self.refusal.is_none()
+            {
+                return Err(error);
+            }
+        }
+        if let Some(refusal) = self.refusal.take() {
+            return Ok(Some(refusal));
+        }
         self.key = None;
         self.read_record().map_err(|problem| self.locate(problem))
     }
@@ -177,14 +196,19 @@ impl<R: Read> Reader<R> {
     /// More elements of the last key. Only the last part of a stream has its counters and groups.
     ///
     /// # Errors
-    /// As [`Self::next_record`].
+    /// As [`Self::next_record`], and [`Problem::Unsupported`].
     pub fn next_part(&mut self) -> Result<Option<Value>, ReadError> {
         let Some(parts) = self.parts.take() else { return Ok(None) };
-        self.read_part(parts).map(Some).map_err(|error| self.locate(error.into()))
+        self.read_part(parts).map(Some).map_err(|error| {
+            if let DecodeError::Unsupported(why) = error {
+                self.refusal = self.key.clone().map(|key| Record::Unsupported(key, Unsupported::Content(why)));
+            }
+            self.locate(error.into())
+        })
     }
 
     fn locate(&mut self, problem: Problem) -> ReadError {
-        locate(self.decoder.source(), self.key.take(), problem)
+        locate(self.decoder.source(), self.key.take().map(|key| key.name), problem)
     }
 
     fn read_part(&mut self, mut parts: Parts) -> Result<Value, DecodeError> {
@@ -234,9 +258,16 @@ impl<R: Read> Reader<R> {
 
     fn read_key(&mut self, tag: u8, expires_ms: Option<u64>, has_metadata: bool) -> Result<Record, Problem> {
         let key = Key { database: self.database, name: self.decoder.string()?, expires_ms };
-        self.key = Some(key.name.clone());
+        self.key = Some(key.clone());
         let value = match self.version.meaning(tag) {
-            Meaning::Value(_) => self.read_part(Parts::new(tag, PART_BYTES))?,
+            Meaning::Value(_) => match self.read_part(Parts::new(tag, PART_BYTES)) {
+                Err(DecodeError::Unsupported(why)) => return Ok(Record::Unsupported(key, Unsupported::Content(why))),
+                Err(DecodeError::TooLarge) if tag == tag::STRING => {
+                    self.decoder.skip_unread()?;
+                    return Ok(Record::Unsupported(key, Unsupported::Oversized("string".into())));
+                }
+                value => value?,
+            },
             Meaning::Module if tag == tag::MODULE => return Err(Problem::Prerelease("a module value")),
             Meaning::Module => {
                 let id = self.decoder.module_id()?;
@@ -248,6 +279,10 @@ impl<R: Read> Reader<R> {
                     Err(DecodeError::TooLarge) => {
                         self.decoder.skip_module_data()?;
                         return Ok(Record::Unsupported(key, Unsupported::Oversized(id.name())));
+                    }
+                    Err(DecodeError::Unsupported(why)) => {
+                        self.decoder.skip_module_data()?;
+                        return Ok(Record::Unsupported(key, Unsupported::Content(why)));
                     }
                     value => value?,
                 }

@@ -5,12 +5,13 @@ mod recent;
 
 use std::io::{self, Read};
 
-use keyval_engine::rdb::{CRC, Encoder, ModuleId, Value};
+use keyval_engine::rdb::{CRC, Encoder, ModuleId, Value, encode_payload};
 use keyval_engine::values::hash::Field;
 use keyval_engine::values::scalars::{Blob, Score};
 use keyval_engine::values::sorted_set::Member;
 use keyval_engine::values::stream::{
-    ConsumerSnapshot, EntrySnapshot, GroupSnapshot, PendingSnapshot, StreamId, StreamSnapshot,
+    ConsumerSnapshot, EntrySnapshot, GroupSnapshot, LONG_NAME, MAX_NAME_BYTES, PendingSnapshot, StreamId,
+    StreamSnapshot,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -100,6 +101,40 @@ fn a_bloom_filter_above_the_limits_is_unsupported_and_the_next_key_is_read() {
         Record::Key(key(0, "s", None), Value::String("v".into())),
     ];
     assert_eq!(read(&file[..]).unwrap(), expected);
+}
+
+/// Reads a file in which the key `k` with this type byte and value precedes a string.
+#[track_caller]
+fn assert_skipped(encoded: &[u8], why: Unsupported) {
+    let file = with_end(&[b"REDIS0011", &encoded[..1], b"\x01k", &encoded[1..], b"\x00\x01s\x01v"]);
+    let expected =
+        [Record::Unsupported(key(0, "k", None), why), Record::Key(key(0, "s", None), Value::String("v".into()))];
+    assert!(read(&file[..]).unwrap().ends_with(&expected));
+}
+
+#[test]
+fn a_document_that_is_not_utf_8_is_unsupported_and_the_next_key_is_read() {
+    let mut encoder = Encoder::default();
+    encoder.module(ModuleId::new(b"ReJSON-RL", 3), |encoder| encoder.module_string(b"\"caf\xe9\""));
+    assert_skipped(&encoder.output, Unsupported::Content("is a JSON document that is not valid UTF-8"));
+}
+
+#[test]
+fn a_stream_with_a_long_name_is_unsupported_whether_it_has_one_part_or_many() {
+    for len in [1, 20_000] {
+        let mut stream = stream(len);
+        stream.groups[0].consumers[0].name = vec![b'c'; MAX_NAME_BYTES + 1];
+        let payload = encode_payload(&Value::from(stream));
+        assert_skipped(&payload[..payload.len() - 10], Unsupported::Content(LONG_NAME));
+    }
+}
+
+#[test]
+fn a_string_above_the_limit_is_unsupported_and_the_next_key_is_read() {
+    // A compressed string that expands to 1 GiB.
+    let compressed = vec![0; 16 << 20];
+    let encoded = [&b"\x00\xc3\x80\x01\0\0\0\x80\x40\0\0\0"[..], &compressed].concat();
+    assert_skipped(&encoded, Unsupported::Oversized("string".into()));
 }
 
 fn file_with_every_opcode() -> Vec<u8> {

@@ -15,8 +15,10 @@ pub enum Unsupported {
     Array,
     /// Its value is a path hash of Valkey 9.2.
     PathHash,
-    /// Its value has the module type of this name, and exceeds keyval's limits for it.
+    /// Its value has the type of this name, and exceeds keyval's limits for it.
     Oversized(String),
+    /// Its value has one of keyval's types, with content that keyval cannot hold.
+    Content(&'static str),
 }
 
 impl fmt::Display for Unsupported {
@@ -27,6 +29,7 @@ impl fmt::Display for Unsupported {
             Self::Array => f.write_str("is a Redis array"),
             Self::PathHash => f.write_str("is a Valkey path hash"),
             Self::Oversized(name) => write!(f, "has a value of the type {name} above the size limit"),
+            Self::Content(why) => f.write_str(why),
         }
     }
 }

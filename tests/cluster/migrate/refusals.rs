@@ -1,5 +1,6 @@
 //! Sources that are protected or restricted, and what stops a migration.
 
+use keyval_messages::client::Reply;
 use rustix::process::Signal;
 
 use super::sources::{self, free_port};
@@ -7,6 +8,7 @@ use super::workload::Workload;
 use super::{Tool, assert_migrated};
 use crate::mesh::until;
 use crate::rdb::data::{DATABASES, run, write_every_type};
+use crate::rdb::refusals::count_keys;
 use crate::rdb::server::Program;
 use crate::rdb::{TIMEOUT, connect, start_mesh};
 use crate::security::certificates::Authority;
@@ -56,6 +58,31 @@ fn a_key_of_an_unsupported_type_stops_the_migration_with_its_name() {
     let tool = Tool::follow(&server.address, at, &["--match", "app:*"]);
     run(&mut server.client(), "VADD vectors VALUES 2 3 4 b");
     tool.cut_over();
+}
+
+#[test]
+fn unsupported_keys_are_named_and_left_out_on_request() {
+    let Some(path) = Program::Redis8.find() else { return };
+    let mesh = start_mesh(1, 1);
+    let server = sources::start(&path, &[]);
+    let at = &mesh.nodes[0].client;
+    let long_group = |key: &str| format!("XGROUP CREATE {key} {} 0 MKSTREAM", "g".repeat(2_000));
+    let client = &mut server.client();
+    run(client, &format!("{}\n{}\nXADD late * f v\nSET a 1", long_group("early"), long_group("mended")));
+    Tool::start(&server.address, at, &["--scan"]).fails_with("name of more than 1,024 bytes");
+
+    let assert_left_out = |tool: Tool| {
+        for name in ["early", "late", "vectors"] {
+            assert!(tool.stderr().contains(&format!("skipped: the key `{name}`")), "{}", tool.stderr());
+        }
+        assert!(tool.stderr().contains("3 unsupported keys were skipped"), "{}", tool.stderr());
+        assert_eq!(connect(at).call(&["EXISTS", "a", "mended"]).unwrap(), Reply::Integer(2));
+        assert_eq!(count_keys(&mesh, 0), 2);
+    };
+    let tool = Tool::follow(&server.address, at, &["--replace", "--skip-unsupported"]);
+    run(client, &format!("XADD early * f v\n{}\nVADD vectors VALUES 2 1 2 a\nSET mended 1", long_group("late")));
+    assert_left_out(tool.cut_over());
+    assert_left_out(Tool::start(&server.address, at, &["--scan", "--replace", "--skip-unsupported"]).succeeds());
 }
 
 #[test]

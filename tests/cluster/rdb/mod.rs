@@ -5,7 +5,7 @@ pub mod data;
 mod export;
 mod import;
 mod recent;
-mod refusals;
+pub mod refusals;
 pub mod server;
 
 use std::fs::File;

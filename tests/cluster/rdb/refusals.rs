@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use keyval_client::command;
 use keyval_messages::client::Reply;
 
 use super::data::{repeat, run};
@@ -71,6 +72,45 @@ fn unsupported_types_are_named_and_skipped_only_on_request() {
     assert_named(&report.stderr);
     assert!(report.json["keys"] == 2 && report.json["unsupported"] == 2, "{report:?}");
     assert_eq!([0, 1].map(|database| count_keys(&mesh, database)), [1, 1]);
+}
+
+#[test]
+fn a_value_that_keyval_cannot_hold_is_named_and_skipped_only_on_request() {
+    let Some(path) = Program::Valkey.find() else { return };
+    let mesh = start_mesh(1, 1);
+    let server = Server::start(&path, None, &[]).unwrap();
+    // The stream is read in several parts, and only the last has its groups.
+    let fill = "for i = 1, 20000 do redis.call('XADD', KEYS[1], '*', 'f', i) end";
+    server.client().call(&["EVAL", fill, "1", "bad"]).unwrap();
+    run(&mut server.client(), &format!("XGROUP CREATE bad {} 0\nSET good 1", "g".repeat(2_000)));
+    let with_stream = fs::read(server.save()).unwrap();
+    let document = b"\x07\x03bad\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x03\"\xe9\"\x00";
+    let with_document = [&b"REDIS0009"[..], document, b"\x00\x04good\x011\xff", &[0; 8]].concat();
+    let log = |commands: &[&[&[u8]]]| commands.iter().flat_map(|words| command(words)).collect::<Vec<u8>>();
+    let logged_document = log(&[
+        &[b"JSON.SET", b"bad", b"$", b"[]"],
+        &[b"JSON.ARRAPPEND", b"bad", b"$", b"\"\xe9\""],
+        &[b"JSON.ARRAPPEND", b"bad", b"$", b"1"],
+        &[b"SET", b"good", b"1"],
+    ]);
+    let preamble = [&b"REDIS0009\xfa\x0caof-preamble\x011"[..], &with_stream[9..with_stream.len() - 8], &[0; 8]];
+    let logged_stream = [preamble.concat(), log(&[&[b"XADD", b"bad", b"9999999999999-0", b"f", b"v"]])].concat();
+
+    for (bytes, why) in [
+        (with_stream, "is a stream with a group or consumer name"),
+        (with_document, "is a JSON document that is not valid UTF-8"),
+        (logged_document, "is a JSON document that is not valid UTF-8"),
+        (logged_stream, "is a stream with a group or consumer name"),
+    ] {
+        let file = write_file(&mesh, &bytes);
+        let named = format!("the key `bad` of database 0 {why}");
+        import_file(&mesh, &file, &[]).failed_with(&named).failed_with("--skip-unsupported");
+        assert_eq!(count_keys(&mesh, 0), 0);
+        let report = import_file(&mesh, &file, &["--skip-unsupported"]).succeeded();
+        assert!(report.stderr.contains(&named) && report.json["unsupported"] == 1, "{report:?}");
+        assert_eq!(count_keys(&mesh, 0), 1);
+        run(&mut connect(&mesh.nodes[0].client), "DEL good");
+    }
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod live;
 mod scan;
 mod selection;
 mod server_state;
+mod skipped;
 mod source;
 mod store;
 mod target;
@@ -78,6 +79,9 @@ pub struct Arguments {
     /// First delete the mesh's keys, as far as --db and --match select them, instead of refusing a mesh that has any.
     #[arg(long, conflicts_with_all = ["check", "verify"])]
     replace: bool,
+    /// Leave out and name the keys whose values keyval cannot hold, instead of stopping at the first.
+    #[arg(long, conflicts_with_all = ["check", "verify"])]
+    skip_unsupported: bool,
     /// Whether to copy the source's ACL users, except `default`. Defaults to true, unless --db or --match is given.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     users: Option<bool>,
@@ -115,6 +119,7 @@ fn execute(arguments: &Arguments) -> Result<bool> {
     if arguments.verify {
         return verify::run(&mut source, &mut target, arguments.json);
     }
+    target.skipped.is_allowed = arguments.skip_unsupported;
     let libraries = Libraries::new(&mut source, &mut target, arguments.replace)?;
     target.claim_all(&source.databases()?, arguments.replace)?;
     let evictions = Evictions::watch(&mut target.connection()?);
@@ -130,6 +135,7 @@ fn execute(arguments: &Arguments) -> Result<bool> {
         return Err(Error::Evicted(evicted));
     }
     server_state.finish(&mut migration);
+    migration.target.skipped.report();
     migration.progress.finish(is_live);
     Ok(true)
 }

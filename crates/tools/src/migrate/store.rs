@@ -37,16 +37,18 @@ impl<'a, 'connection> Store<'a, 'connection> {
     /// Replaces the key in the mesh with the dump, or deletes it if the source lacks it. `inspect` is called with the decoded
     /// value.
     pub fn put(&mut self, dump: Dump, inspect: impl FnOnce(&Value)) -> Result<()> {
-        let value = dump.decode().map_err(|why| Error::key(self.from, &dump.name, why))?;
+        let value = self.target.skipped.decode(self.from, &dump)?;
         let Dump { name, payload, expires_ms } = dump;
         let (Some(value), Some(payload)) = (value, payload) else {
             self.absent.push(name);
             return Ok(());
         };
         inspect(&value);
-        // During an upgrade, the head may be a node that refuses the source's version.
+        // During an upgrade, the head may be a node that refuses the source's version, or that rounds the
+        // packed numbers of a document.
         let is_recent = rdb::payload_version(&payload).is_some_and(Version::is_recent);
-        let payload = if is_recent { Bytes::from(rdb::encode_payload(&value)) } else { payload };
+        let is_rewritten = is_recent || value.kind().descriptor().is_document;
+        let payload = if is_rewritten { Bytes::from(rdb::encode_payload(&value)) } else { payload };
         let (type_name, elements) = (value.type_name(), value.restore_cost());
         if elements > MAX_PAYLOAD_ELEMENTS || payload.len() > MAX_PAYLOAD_BYTES {
             return self.put_large(value::Key { name, value, expires_ms });

@@ -16,6 +16,7 @@ use keyval_os::output::complain;
 use keyval_types::Database;
 
 use super::selection::Selection;
+use super::skipped::Skipped;
 use super::source::info::Info;
 use super::source::{Dump, Scan, strings};
 use super::{Error, Result};
@@ -36,6 +37,7 @@ const CLOCK_MARGIN_MS: u64 = 1_000;
 
 pub struct Target {
     pub selection: Selection,
+    pub skipped: Skipped,
     /// How far the clock of a node may be ahead of ours.
     clock_lead_ms: u64,
     options: ConnectOptions,
@@ -65,7 +67,15 @@ impl Target {
         let clock_lead_ms = (seconds.unwrap_or(0) * 1000).saturating_sub(wall_ms()) + CLOCK_MARGIN_MS;
         let nodes = client.json::<Nodes>(&["MESH", "NODES"]).map_or(Vec::new(), |roster| roster.nodes);
         let addresses = [address].into_iter().chain(nodes.into_iter().map(|node| node.client)).collect();
-        Ok(Self { selection, clock_lead_ms, options, addresses, client: None, claimed: BTreeSet::new() })
+        Ok(Self {
+            selection,
+            skipped: Skipped::default(),
+            clock_lead_ms,
+            options,
+            addresses,
+            client: None,
+            claimed: BTreeSet::new(),
+        })
     }
 
     /// The latest time that a node's clock may show.

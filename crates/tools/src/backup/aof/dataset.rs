@@ -59,6 +59,10 @@ impl Dataset {
         commit(&mut self.log, keyspace);
     }
 
+    pub fn remove(&mut self, database: u64, key: &Bytes) {
+        self.run(database, &[Bytes::from_static(b"DEL"), key.clone()]).expect("any key can be deleted");
+    }
+
     /// Applies a command. `selected` is the current database, which `SELECT` changes.
     pub fn apply(&mut self, selected: &mut u64, arguments: &[Bytes]) -> Result<(), Refusal> {
         let (name, database) = (arguments[0].to_ascii_lowercase(), *selected);
@@ -71,7 +75,7 @@ impl Dataset {
             (b"function", [verb, rest @ ..]) => self.change_libraries(verb, rest)?,
             (b"move", [key, to, ..]) => {
                 self.copy((database, &key[..]), (number(to)?, &key[..]));
-                self.run(database, &[Bytes::from_static(b"DEL"), key.clone()])?;
+                self.remove(database, key);
             }
             (b"copy", [from, to, options @ ..]) => {
                 let option = options.windows(2).rfind(|pair| pair[0].eq_ignore_ascii_case(b"db"));

@@ -9,6 +9,7 @@ mod dataset;
 pub mod dialect;
 mod manifest;
 mod replay;
+mod skipped;
 
 use std::io::Write;
 use std::path::Path;

@@ -6,10 +6,11 @@ use std::io::{BufRead, Read};
 
 use bytes::Bytes;
 use keyval_os::output::complain;
-use keyval_rdb_file::{ReadError, Reader, Record, Unsupported, has_magic};
+use keyval_rdb_file::{Key, Problem, ReadError, Reader, Record, Unsupported, has_magic};
 
 use super::commands::{CommandError, CommandReader};
 use super::dataset::{Dataset, Refusal};
+use super::skipped::{SkippedKeys, Verdict, unsupported_write};
 use crate::backup::input::Input;
 use crate::backup::rdb::load::{LoadError, describe};
 use crate::backup::scalars::Blob;
@@ -21,11 +22,10 @@ pub struct Replay {
     pub dataset: Dataset,
     /// The number of commands that were applied.
     pub commands: u64,
-    /// The keys of RDB preambles that were skipped for their types.
+    /// The number of keys that were named as skipped.
     pub skipped_keys: u64,
     skipped_commands: BTreeSet<Vec<u8>>,
-    /// The databases and names of the keys that were skipped for their size.
-    oversized: BTreeSet<(u64, Bytes)>,
+    skipped: SkippedKeys,
     skip_unsupported: bool,
 }
 
@@ -46,8 +46,8 @@ impl From<ReadError> for Fault {
 
 impl Replay {
     pub fn new(skip_unsupported: bool) -> Self {
-        let (dataset, skipped_commands, oversized) = Default::default();
-        Self { dataset, commands: 0, skipped_keys: 0, skipped_commands, oversized, skip_unsupported }
+        let (dataset, skipped_commands, skipped) = Default::default();
+        Self { dataset, commands: 0, skipped_keys: 0, skipped_commands, skipped, skip_unsupported }
     }
 
     /// Applies one file. Only the last may be truncated, because a gap would falsify the commands after it.
@@ -79,22 +79,16 @@ impl Replay {
             match record {
                 Record::Aux(..) => {}
                 Record::Library(source) => self.dataset.put_library(source),
-                Record::Key(key, mut value) => {
-                    while let Some(part) = reader.next_part()? {
-                        assert!(value.append(part), "all parts have the same type");
+                Record::Key(key, mut value) => loop {
+                    match reader.next_part() {
+                        Ok(Some(part)) => assert!(value.append(part), "all parts have the same type"),
+                        Ok(None) => break self.dataset.put(key.database, &key.name, &value, key.expires_ms),
+                        // The next record names the key as unsupported.
+                        Err(ReadError { problem: Problem::Unsupported(_), .. }) => break,
+                        Err(error) => return Err(error.into()),
                     }
-                    self.dataset.put(key.database, &key.name, &value, key.expires_ms);
-                }
-                Record::Unsupported(key, why) if self.skip_unsupported => {
-                    if matches!(why, Unsupported::Oversized(_)) {
-                        self.oversized.insert((key.database, key.name.clone()));
-                    }
-                    complain(format_args!("skipped: {}", describe(key, &why)));
-                    self.skipped_keys += 1;
-                }
-                Record::Unsupported(key, why) => {
-                    return Err(Fault::new(reader.offset(), LoadError::Unsupported(describe(key, &why))));
-                }
+                },
+                Record::Unsupported(key, why) => self.skip(key, &why).map_err(|why| Fault(reader.offset(), why))?,
                 Record::ModuleData(name) => {
                     complain(format_args!("ignored the data that the module type {name} keeps outside of keys"));
                 }
@@ -148,30 +142,34 @@ impl Replay {
         }
     }
 
-    /// Whether a command changes a value that was skipped for its size. It would create a value that has only this change.
-    fn changes_oversized(&mut self, database: u64, arguments: &[Bytes]) -> bool {
-        let (name, oversized) = (arguments[0].to_ascii_lowercase(), &mut self.oversized);
-        match (&name[..], &arguments[1..]) {
-            (b"flushall", _) => oversized.clear(),
-            (b"flushdb", _) => oversized.retain(|(number, _)| *number != database),
-            (b"del" | b"unlink", keys) => oversized.retain(|(number, key)| *number != database || !keys.contains(key)),
-            (b"rename" | b"renamenx", [from, to]) => {
-                let is_oversized = oversized.remove(&(database, from.clone()));
-                oversized.remove(&(database, to.clone()));
-                oversized.extend(is_oversized.then(|| (database, to.clone())));
-            }
-            (_, [key, ..]) if name.contains(&b'.') => return oversized.contains(&(database, key.clone())),
-            _ => {}
+    /// Leaves a key out of the import, if that is allowed.
+    fn skip(&mut self, key: Key, why: &Unsupported) -> Result<(), String> {
+        if !self.skip_unsupported {
+            return Err(LoadError::Unsupported(describe(key, why)).to_string());
         }
-        false
+        self.dataset.remove(key.database, &key.name);
+        self.skipped.insert((key.database, key.name.clone()));
+        self.skipped_keys += 1;
+        complain(format_args!("skipped: {}", describe(key, why)));
+        Ok(())
     }
 
     fn apply(&mut self, database: &mut u64, arguments: &[Bytes]) -> Result<(), String> {
         self.commands += 1;
-        if !self.oversized.is_empty() && self.changes_oversized(*database, arguments) {
-            return Ok(());
+        let applied = match self.skipped.judge(*database, arguments) {
+            Verdict::Apply => self.dataset.apply(database, arguments),
+            Verdict::Ignore => Ok(()),
+            Verdict::Spreads((database, name)) => {
+                let key = Key { database, name, expires_ms: None };
+                return self.skip(key, &Unsupported::Content("gets the value of a skipped key"));
+            }
+            Verdict::Refuse => Err(Refusal::Failed("one of its keys was skipped".into())),
+        };
+        let Err(refusal) = applied else { return Ok(()) };
+        if let Some((name, why)) = unsupported_write(arguments) {
+            let key = Key { database: *database, name: name.clone(), expires_ms: None };
+            return self.skip(key, &Unsupported::Content(why));
         }
-        let Err(refusal) = self.dataset.apply(database, arguments) else { return Ok(()) };
         let name = Blob(arguments[0].clone());
         let has_skipped = self.skipped_keys > 0 || !self.skipped_commands.is_empty();
         match refusal {

@@ -253,7 +253,14 @@ impl<'a> Loader<'a> {
     ) -> Result<(), LoadError> {
         let mut spool = Spool::new(key.name.clone(), first_part.kind(), key.expires_ms)?;
         spool.append(first_part)?;
-        while let Some(mut part) = reader.next_part()? {
+        loop {
+            let mut part = match reader.next_part() {
+                Ok(Some(part)) => part,
+                Ok(None) => break,
+                // The next record names the key as unsupported.
+                Err(ReadError { problem: Problem::Unsupported(_), .. }) => return Ok(()),
+                Err(error) => return Err(error.into()),
+            };
             self.observer.key(key, Some(&part));
             part.remove_expired(wall_ms());
             spool.append(part)?;

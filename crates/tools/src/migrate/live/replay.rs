@@ -108,7 +108,7 @@ impl Follower<'_> {
         let mut is_replayable = write.command.is_some();
         for (index, key) in write.keys.iter().enumerate() {
             let is_selected = self.is_selected(key);
-            let is_in_place = is_selected && self.slots.observe(shard, &key.1);
+            let is_in_place = is_selected && self.slots.observe(shard, &key.1) && !self.target.skipped.contains(key);
             let state = if is_in_place { self.marks.state(key, shard, offset) } else { State::Stale };
             is_needed |= is_selected && state != State::Ahead && !write.read_only.contains(&index);
             is_replayable &= state == State::InStep;

@@ -48,7 +48,8 @@ impl Follower<'_> {
         let refusal = RefCell::new(None);
         let filter = |key: &[u8]| patterns.matches(key) && refusal.borrow().is_none();
         let databases = self.target.selection.databases.clone();
-        let options = LoadOptions { databases, filter: Some(&filter), skip_unsupported: false };
+        let skip_unsupported = self.target.skipped.is_allowed;
+        let options = LoadOptions { databases, filter: Some(&filter), skip_unsupported };
         let mut observer = Loading { follower: self, shard, refusal: &refusal, last_key: None, offset: 0, keys: 0 };
         let (counts, result) = Loader::new(options, &mut observer).load(&mut reader, &mut writer);
         observer.progress(size, counts.keys);
@@ -61,7 +62,7 @@ impl Follower<'_> {
 fn failure(error: LoadError) -> Error {
     match error {
         LoadError::Unsupported(key) => {
-            Error::Input(format!("{key}, which keyval does not support; see --check and --match"))
+            Error::Input(format!("{key}, which keyval does not support; see --check, --match and --skip-unsupported"))
         }
         LoadError::Write(failure) => failure.into(),
         LoadError::Database(error) => error.into(),
@@ -106,8 +107,9 @@ impl Observer for Loading<'_, '_> {
         if !slots.observe(self.shard, name) {
             marks.mark(&key);
         }
-        if let Some(part) = part {
-            deadlines.record(&key, expires_ms, part, self.last_key.as_ref() != Some(&key));
+        match part {
+            Some(part) => deadlines.record(&key, expires_ms, part, self.last_key.as_ref() != Some(&key)),
+            None => target.skipped.insert(key.clone()),
         }
         self.last_key = Some(key);
     }
