@@ -155,7 +155,7 @@ impl<'p> Parser<'p> {
         Ok(text)
     }
 
-    /// RFC 9535 has the escapes of JSON, where two of the form `\uXXXX` can be a surrogate pair.
+    /// RFC 9535 has the escapes of JSON, where two `\u` escapes can be a surrogate pair.
     fn json_escape(&mut self) -> Result<char, CommandError> {
         let rest = &self.text[self.at..];
         let decode = |len: usize| {
