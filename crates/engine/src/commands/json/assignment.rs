@@ -5,8 +5,6 @@ use crate::commands::{CommandError, Txn};
 use crate::keyspace::Kind;
 use crate::values::json::{Addition, Document, Draft, Location, Parsed, Path, Search, Step, Type};
 
-const NOT_AT_ROOT: &str = "ERR new objects must be created at the root";
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     Always,
@@ -56,15 +54,15 @@ impl Assignment<'_> {
                 Some(changed) => return Ok(changed > 0),
                 None if self.path.is_root() => {}
                 None if self.condition == Condition::IfPresent => return Ok(false),
-                None => return Err(CommandError::other(NOT_AT_ROOT)),
+                None => return Err(CommandError::other("ERR new objects must be created at the root")),
             }
         }
         self.replace_document(txn)
     }
 
-    /// The target in the key's current document, for [`Self::apply_at`].
-    pub(super) fn find_target(&self, txn: &mut Txn<'_>) -> Result<Target, CommandError> {
-        self.target(&read(txn, self.key)?.ok_or(CommandError::other(NOT_AT_ROOT))?)
+    /// The target in the key's current document, for [`Self::apply_at`]. None if the key is missing.
+    pub(super) fn find_target(&self, txn: &mut Txn<'_>) -> Result<Option<Target>, CommandError> {
+        read(txn, self.key)?.map(|document| self.target(&document)).transpose()
     }
 
     /// Returns whether it has set every value of a target, which the document may have lost since.

@@ -76,7 +76,8 @@ fn merge(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
 /// JSON.MSET key path value [key path value ...]
 ///
 /// As in Redis, every path selects from the document as it was before the command, and the reply is
-/// null if a value has found no place.
+/// null if a value has found no place. Redis refuses a path into a document that the same command
+/// creates; here those apply in order.
 fn mset(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (triples, []) = args.0[1..].as_chunks::<3>() else { return Err(CommandError::WrongArity("json.mset")) };
     let assignments = triples.iter().map(|triple| assignment(*triple, None, "json.mset"));
@@ -105,7 +106,7 @@ fn targets_in_repeated_keys(
         if keys.insert(assignment.key) || assignment.path.is_root() {
             continue;
         }
-        let target = assignment.find_target(txn)?;
+        let Some(target) = assignment.find_target(txn)? else { continue };
         bytes += target.bytes();
         if bytes > MAX_TARGET_BYTES {
             return Err(CommandError::other("ERR the paths match too many values for one write; change them in parts"));
