@@ -74,6 +74,31 @@ fn an_append_only_file_is_replayed_without_expiry_and_without_its_incomplete_tai
 }
 
 #[test]
+fn commands_whose_result_depends_on_the_server_are_named_and_need_consent() {
+    let mesh = start_mesh(1, 1);
+    let file = mesh.folder().join("appendonly.aof");
+    let certain = r#"SET a 1; GEOADD g 1 1 x 1.1 1 y; JSON.SET j $ {"a":"x","b":1,"c":1}; JSON.DEL j $.c; JSON.NUMINCRBY j $.b 1; ZADD z 0 x 0 y 0 z; ZREMRANGEBYLEX z - [x; BF.RESERVE r 0.1 9 EXPANSION 2; BF.ADD r x"#;
+    for (commands, named) in [
+        ("GEOSEARCHSTORE near g FROMLONLAT 1 1 BYRADIUS 99 km COUNT 1 ANY", "GEOSEARCHSTORE chooses"),
+        ("JSON.CLEAR j $.*; json.clear j $.a", "(2 times, first on the key `j` of database 0)"),
+        ("JSON.DEL j $.a; JSON.DEL j $.b", "JSON.DEL may have emptied"),
+        ("ZADD z 1 a; ZREMRANGEBYLEX z - [y", "ZREMRANGEBYLEX selects"),
+    ] {
+        fs::write(&file, encode(&format!("{certain}; {commands}"))).unwrap();
+        let refusal = assert_exit(ctl(&mesh, &["import"], &file), 1);
+        assert!(refusal.contains(named), "{refusal}");
+        assert_eq!(get(&mesh, "a"), None);
+    }
+    assert!(assert_exit(ctl(&mesh, &["import", "--accept-differences"], &file), 0).contains("warning: ZREMRANGEBYLEX"));
+    assert_eq!(get(&mesh, "a").as_deref(), Some("1"));
+
+    fs::write(&file, encode(certain)).unwrap();
+    assert!(!assert_exit(ctl(&mesh, &["import"], &file), 0).contains("warning"));
+    fs::write(&file, encode("BF.ADD new x")).unwrap();
+    assert!(assert_exit(ctl(&mesh, &["import"], &file), 0).contains("warning: BF.ADD creates"));
+}
+
+#[test]
 fn commands_after_an_rdb_preamble_are_imported() {
     let mesh = start_mesh(1, 1);
     let (client, file) = (&mut connect(&mesh.nodes[0].client), mesh.folder().join("appendonly.aof"));

@@ -3,9 +3,12 @@
 mod faults;
 mod inspection;
 mod live;
+pub mod mock;
+mod modules;
 mod refusals;
 pub mod sources;
 pub mod tool;
+mod verify;
 pub mod workload;
 
 use self::tool::Tool;

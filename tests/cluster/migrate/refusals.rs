@@ -127,6 +127,8 @@ fn a_migration_fails_if_the_mesh_evicts_keys() {
     (0..400).for_each(|key| run(&mut server.client(), &format!("SETRANGE key-{key} 60000 x")));
     for mode in ["--cut-over", "--scan"] {
         Tool::start(&server.address, &mesh.nodes[0].client, &[mode, "--replace"]).fails_with("the copy is incomplete");
+        let tool = Tool::start(&server.address, &mesh.nodes[0].client, &[mode, "--replace", "--cache"]).succeeds();
+        assert!(tool.last()["evicted"].as_u64() > Some(0), "{}", tool.last());
     }
 }
 

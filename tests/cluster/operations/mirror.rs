@@ -42,12 +42,12 @@ fn start_valkey() -> Option<Server> {
     Some(Server::start(&Program::Valkey.find()?, None, &[]).expect("Valkey starts"))
 }
 
-fn mirror(at: &str, to: &str, flags: &[&str]) -> Tool {
+pub fn mirror(at: &str, to: &str, flags: &[&str]) -> Tool {
     Tool::spawn(&["mirror", "--json", "--at", at, "--to", to], flags)
 }
 
 /// Returns once the target has all keys.
-fn follow(at: &str, to: &str, flags: &[&str]) -> Tool {
+pub fn follow(at: &str, to: &str, flags: &[&str]) -> Tool {
     let mut tool = mirror(at, to, flags);
     tool.until("it follows", |line| line["phase"] == "following");
     tool

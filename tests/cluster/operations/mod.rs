@@ -2,6 +2,7 @@
 
 mod backups;
 mod incidents;
+mod lost_keys;
 mod mirror;
 mod online_settings;
 mod scheduled_backups;

@@ -100,8 +100,8 @@ fn an_import_reports_the_keys_that_the_mesh_evicted_meanwhile() {
     let mesh = crate::collections::start(plan.with("KEYVAL__MEMORY__POLICY", "allkeys-lru"), 3);
     let server = Server::start(&path, None, &[]).unwrap();
     (0..400).for_each(|key| run(&mut server.client(), &format!("SETRANGE key-{key} 60000 x")));
-    let report = import_file(&mesh, &server.save(), &[]).succeeded();
+    let report = import_file(&mesh, &server.save(), &[]).failed_with("the copy is incomplete");
     let evicted = report.json["evicted"].as_i64().expect("a count");
     assert!(evicted > 0 && evicted <= 400 - count_keys(&mesh, 0), "{report:?}");
-    assert!(report.stderr.contains(&format!("warning: the mesh evicted {evicted} keys")), "{report:?}");
+    assert!(report.stderr.contains(&format!("the target evicted {evicted} keys")), "{report:?}");
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::rebuild::Commands;
-use super::{Content, Descriptor, Digest, Fingerprint, StoredValue};
+use super::{Content, Descriptor, Digest, StoredValue};
 use crate::commands::Txn;
 use crate::rdb::{DecodeError, Decoder, Encoder, Format, Parts, Source, Unfit, Version};
 
@@ -52,11 +52,6 @@ pub trait DataType: 'static {
 
     /// Adds the content to a digest. Backups record the result, so it never changes.
     fn digest(content: &Self::Content, digest: Digest) -> Digest;
-
-    /// Reduces the content to what must be equal on both sides of a migration.
-    fn fingerprint(content: &Self::Content) -> Fingerprint {
-        Fingerprint::of(Self::digest(content, Digest(0)))
-    }
 
     /// Passes the expiry of each item that has one to `keep`, which may change it. Removes the items for which that returns false.
     fn retain_expiring(_content: &mut Self::Content, _keep: impl FnMut(&mut u64) -> bool) {}

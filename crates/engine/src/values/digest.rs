@@ -34,21 +34,3 @@ impl Digest {
         self.number(items.fold(0, |sum, item| sum.wrapping_add(item.0)))
     }
 }
-
-/// Digests that are equal on two servers if their clients see the same value. They are never stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fingerprint {
-    /// Covers the data.
-    pub data: Digest,
-    /// Covers what a report names apart from the data.
-    pub details: Digest,
-    /// What the report says if only the details differ.
-    pub details_differ: &'static str,
-}
-
-impl Fingerprint {
-    /// The fingerprint of a value that has no details.
-    pub fn of(data: Digest) -> Self {
-        Self { data, details: Digest(0), details_differ: "" }
-    }
-}

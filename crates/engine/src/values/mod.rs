@@ -31,7 +31,7 @@ mod value;
 pub use content::{Content, Item};
 pub use data_type::DataType;
 pub use descriptor::{Column, ColumnStyle, Descriptor, Order, Pager, View};
-pub use digest::{Digest, Fingerprint};
+pub use digest::Digest;
 pub use registry::{Kind, Value};
 pub use stored::StoredValue;
 pub use value::{EncodedValue, PartChecker};

@@ -89,14 +89,13 @@ fn a_value_returns_from_its_dump() {
 }
 
 #[test]
-fn a_change_shows_in_the_digest_and_the_fingerprint() {
+fn a_change_shows_in_the_digest() {
     for kind in Kind::ALL {
         let mut keyspace = built(kind);
         let before = stored(&keyspace).to_value();
         run_line(&mut keyspace, sample(kind).1);
         let after = stored(&keyspace).to_value();
         assert_ne!(before.digest(b"k", None), after.digest(b"k", None), "{kind:?}");
-        assert_ne!(before.fingerprint(), after.fingerprint(), "{kind:?}");
     }
 }
 

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use super::rebuild::Commands;
 use super::registry::{Variant, with_content, with_type};
 use super::scalars::Blob;
-use super::{Content, DataType, Digest, Fingerprint, Item, Kind, Value};
+use super::{Content, DataType, Digest, Item, Kind, Value};
 use crate::commands::Txn;
 use crate::rdb::{DecodeError, Decoder, Encoder, Format, Parts, Source, Unfit, Version};
 
@@ -105,11 +105,6 @@ impl Value {
         let named = Digest::expiring(expires_ms).bytes(key);
         let start = if self.as_string().is_some() { named } else { named.bytes(self.type_name().as_bytes()) };
         with_content!(self, T, content => T::digest(content, start).0)
-    }
-
-    /// See [`DataType::fingerprint`].
-    pub fn fingerprint(&self) -> Fingerprint {
-        with_content!(self, T, content => T::fingerprint(content))
     }
 
     /// Overwrites `key` with the value. Whatever has expired is left out.

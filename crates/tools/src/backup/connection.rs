@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::Failure;
 use super::cancellation::Cancellation;
+use crate::transfer::watch::TargetWatch;
 
 /// How long the mesh may be unavailable before the work fails. A backup can be resumed afterwards.
 const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -63,6 +64,15 @@ impl Connection {
     /// The options for connecting to nodes of this mesh.
     pub fn connect_options(&self) -> &ConnectOptions {
         &self.connect_options
+    }
+
+    /// Begins to watch this mesh for the loss of keys.
+    pub fn watch(&self) -> TargetWatch {
+        let password = self.connect_options.password.clone();
+        TargetWatch::begin(
+            &self.address,
+            Box::new(move |at, timeout| Client::connect(at, password.as_deref(), timeout)),
+        )
     }
 
     /// Pipelines the commands, and returns one reply for each, including error replies.

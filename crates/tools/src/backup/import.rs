@@ -18,6 +18,7 @@ use super::rdb::{Imported, RdbOptions, import_rdb};
 use super::value::Part;
 use super::writing::Writer;
 use super::{Failure, items, lines};
+use crate::transfer::losses::{CacheFlag, Losses};
 
 /// 1971-01-01. An earlier expiry time is in the wrong unit, and its key would be skipped as expired.
 pub(super) const EARLIEST_EXPIRY_MS: u64 = 365 * 86_400_000;
@@ -43,6 +44,8 @@ pub struct ImportFile<'a> {
     pub max_line: usize,
     /// The options that apply only if the file is an RDB or append-only file.
     pub rdb: &'a RdbOptions,
+    /// Whether the import may succeed although the mesh has lost keys.
+    pub cache: CacheFlag,
 }
 
 /// An import that did not reach the end of its file.
@@ -57,6 +60,13 @@ pub struct ImportStopped {
     expired: u64,
 }
 
+/// An import that has written all of its file.
+pub struct Summary {
+    pub text: String,
+    pub json: serde_json::Value,
+    pub losses: Losses,
+}
+
 /// Imports the file and prints a summary.
 pub fn import(
     at: &str,
@@ -65,24 +75,34 @@ pub fn import(
     json: bool,
     output: &mut dyn Write,
 ) -> Result<(), Failure> {
+    let Summary { text, json: mut summary, losses } = write_file(&mut Connection::new(at, password), file)?;
+    for (name, value) in serde_json::json!(losses).as_object().into_iter().flatten() {
+        summary[name] = value.clone();
+    }
+    if !losses.are_accepted(file.cache) {
+        return Err(Failure::Incomplete { why: losses.explain("import the file again"), summary });
+    }
+    match json {
+        true => say_to(output, summary),
+        false => complain(text),
+    }
+    Ok(())
+}
+
+fn write_file(connection: &mut Connection, file: &ImportFile<'_>) -> Result<Summary, Failure> {
     let unreadable = |error| Failure::Input(format!("{}: {error}", file.name()));
-    let (mut connection, options) = (Connection::new(at, password), file.rdb);
+    let options = file.rdb;
     if !file.is_stdin() && (file.path.is_dir() || has_extension(file.path, "manifest")) {
-        return AofImport { connection: &mut connection, options, json, output }.directory(file.path);
+        return AofImport { connection, options }.directory(file.path);
     }
     let mut input = Input::open(file.path).map_err(unreadable)?;
     if file.is_aof(&input.start) {
-        return AofImport { connection: &mut connection, options, json, output }.single_file(input, &file.name());
+        return AofImport { connection, options }.single_file(input, &file.name());
     }
     if file.is_rdb(&input.start) {
-        return match import_rdb(&mut connection, &mut input, &file.name(), options)? {
-            Imported::Done(counts) => {
-                counts.print(json, output);
-                Ok(())
-            }
-            Imported::CommandsFollow => {
-                AofImport { connection: &mut connection, options, json, output }.single_file(input, &file.name())
-            }
+        return match import_rdb(connection, &mut input, &file.name(), options)? {
+            Imported::Done(summary) => Ok(summary),
+            Imported::CommandsFollow => AofImport { connection, options }.single_file(input, &file.name()),
         };
     }
     if input.start.is_empty() {
@@ -91,25 +111,27 @@ pub fn import(
     }
     if *file.rdb != RdbOptions::default() {
         return Err(Failure::Input(format!(
-            "{}: --db and --skip-unsupported apply only to RDB and append-only files",
+            "{}: --db, --skip-unsupported and --accept-differences apply only to RDB and append-only files",
             file.name()
         )));
     }
     let is_cbor = file.is_cbor(&input.start);
     let records = file.records(&mut input, is_cbor).map_err(unreadable)?;
-    let mut writer = Writer::new(&mut connection);
+    let watch = connection.watch();
+    let mut writer = Writer::recording(connection);
     let unit = if is_cbor { "item" } else { "line" };
     let outcome = write_all(records, &mut writer, unit);
     let (keys, expired) = (writer.written, writer.expired);
     if let Err((line, why)) = outcome {
+        watch.warn();
         let why = format!("{}: {why}", file.name());
         return Err(ImportStopped { why, line, keys, expired }.into());
     }
-    match json {
-        true => say_to(output, serde_json::json!({ "keys": keys, "expired": expired })),
-        false => complain(format_args!("imported {keys} keys; {expired} more had already expired")),
-    }
-    Ok(())
+    Ok(Summary {
+        text: format!("imported {keys} keys; {expired} more had already expired"),
+        json: serde_json::json!({ "keys": keys, "expired": expired }),
+        losses: writer.losses(&watch),
+    })
 }
 
 impl ImportFile<'_> {

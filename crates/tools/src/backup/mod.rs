@@ -45,6 +45,7 @@ mod state;
 mod tests;
 pub(super) mod value;
 pub(super) mod writing;
+mod written;
 
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
@@ -82,6 +83,8 @@ use self::restore_state::{Parts, StateRestore};
 use self::source::{Location, Source};
 use self::state::MeshState;
 use self::writing::Writer;
+pub use crate::transfer::losses::CacheFlag;
+use crate::transfer::losses::Losses;
 
 /// The maximum age of a staged backup that an earlier run failed to upload. A later run takes a new backup instead.
 const MAX_STAGED_AGE: Duration = Duration::from_secs(3600);
@@ -134,6 +137,14 @@ pub enum Failure {
     /// An import stopped part of the way through an RDB file.
     #[error(transparent)]
     RdbImport(Box<rdb::Stopped>),
+    /// A restore or an import wrote all its keys, but the mesh has not kept them.
+    #[error("{why}")]
+    Incomplete {
+        /// What was lost, and what to do.
+        why: String,
+        /// The counts, as `--json` prints them.
+        summary: serde_json::Value,
+    },
 }
 
 impl Failure {
@@ -142,6 +153,7 @@ impl Failure {
         let mut json = match self {
             Self::Import(stopped) => serde_json::json!(stopped),
             Self::RdbImport(stopped) => serde_json::json!(stopped),
+            Self::Incomplete { summary, .. } => summary.clone(),
             _ => serde_json::json!({}),
         };
         json["error"] = self.to_string().into();
@@ -178,6 +190,8 @@ pub struct Arguments {
     /// Restore even if the mesh is not empty, overwriting keys of the same name.
     #[arg(long)]
     over: bool,
+    #[command(flatten)]
+    cache: CacheFlag,
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
@@ -206,6 +220,8 @@ struct Done {
     includes: Vec<&'static str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    #[serde(flatten)]
+    losses: Losses,
 }
 
 impl Done {
@@ -283,6 +299,9 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(failure) => {
+            if arguments.json {
+                say_to(&mut io::stdout(), failure.to_json());
+            }
             complain(failure);
             ExitCode::FAILURE
         }
@@ -304,10 +323,36 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
     let includes = arguments.parts.names();
     let state = if includes.is_empty() { data.state().unwrap_or_default() } else { data.state()? };
     let mut rest = StateRestore::plan(arguments.parts, &state, &mut connection)?;
+    // A limit can evict the keys that the mesh already has, so the watch begins before it is set.
+    let watch = connection.watch();
     rest.begin(&mut connection)?;
     libraries::load(&mut connection, data.libraries())?;
+    let mut writer = Writer::recording(&mut connection);
+    let sum = write_ranges(&mut data, &mut writer).map_err(|failure| {
+        watch.warn();
+        rest.explain(failure)
+    })?;
+    let over = Some(writer.expired);
+    // The last of the remaining steps may end this user's login.
+    let losses = writer.losses(&watch);
+    let cut_ms = data.finish(&sum)?;
+    let finished = rest.finish(&mut connection);
+    let mut done = Done { cut_ms, sum, paused_ms: None, over, includes, warnings: Vec::new(), losses };
+    if !done.losses.are_accepted(arguments.cache) {
+        finished.err().into_iter().for_each(complain);
+        let why = done.losses.explain("restore again with --over");
+        return Err(Failure::Incomplete { why, summary: serde_json::json!(done) });
+    }
+    done.warnings = finished?;
+    let omits_users = !done.includes.contains(&"users") && state.users.is_some_and(|users| users.len() > 1);
+    done.warnings.extend(omits_users.then(|| "the backup's users were not restored; --users restores them".to_owned()));
+    Ok(done)
+}
+
+/// Writes all keys of a backup, and returns their sum.
+fn write_ranges(data: &mut Source, writer: &mut Writer<'_>) -> Result<Sum, Failure> {
     let line = ProgressLine::new(data.ranges(), "restoring");
-    let (mut writer, mut sum) = (Writer::new(&mut connection), Sum::default());
+    let mut sum = Sum::default();
     for range in 0..data.ranges() {
         let (keyspace, wall_ms) = (data.read(RangeId(range as u16))?, wall_ms());
         writer.select(database_of(RangeId(range as u16), data.sharded_ranges()))?;
@@ -322,14 +367,7 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
         }
         line.copied(range + 1, sum.bytes);
     }
-    writer.flush()?;
-    let over = Some(writer.expired);
-    drop(writer);
-    let cut_ms = data.finish(&sum)?;
-    let mut warnings = rest.finish(&mut connection)?;
-    let omits_users = !includes.contains(&"users") && state.users.is_some_and(|users| users.len() > 1);
-    warnings.extend(omits_users.then(|| "the backup's users were not restored; --users restores them".to_owned()));
-    Ok(Done { cut_ms, sum, paused_ms: None, over, includes, warnings })
+    writer.flush().map(|()| sum)
 }
 
 /// The number of keys in all databases.
@@ -364,7 +402,9 @@ pub(super) fn back_up(
     let paused_ms = paused.map(|paused| paused.as_millis() as u64);
     let state = MeshState::decode(manifest.state.as_ref())?;
     let (includes, warnings) = (state.parts(), state.warnings);
-    Done { cut_ms: manifest.cut_ms, sum: manifest.sum, paused_ms, over: None, includes, warnings }.print(json, output);
+    let losses = Losses::default();
+    Done { cut_ms: manifest.cut_ms, sum: manifest.sum, paused_ms, over: None, includes, warnings, losses }
+        .print(json, output);
     Ok(())
 }
 

@@ -1,12 +1,16 @@
 //! Gives a mesh the users, settings and key groups of a backup, as far as the operator has asked for them.
 //!
-//! The order matters. Groups and the pin of database 0 come before the keys, which then need not move. Limits come after the keys, so
-//! that they cannot refuse the restore's writes or connections. Users come last, and the restore's own user is the very last command,
-//! so that no later one needs the login that it may have ended.
+//! The order matters. Groups and the pin of database 0 come before the keys, which then need not
+//! move. So do the memory limits and rules: the mesh's own could evict keys that the backup's keep,
+//! and a limit that was set afterwards would evict keys once the restore has reported success. The
+//! other settings come after the keys, so that they cannot refuse the restore's connections. Users
+//! come last, and the restore's own user is the very last command, so that no later one needs the
+//! login that it may have ended.
 
 use bytes::Bytes;
 use clap::Args;
 use keyval_acl::DEFAULT_USER;
+use keyval_client::ClientError;
 use keyval_commands::mesh::{SavedRule, SettingsReport};
 use keyval_engine::commands::groups::Pattern;
 use keyval_messages::client::Reply;
@@ -18,6 +22,9 @@ use super::state::{self, MeshState};
 
 /// The rules that take away all permissions of a user, and leave its passwords.
 const RESET_PERMISSIONS: &str = "clearselectors resetkeys resetchannels alldbs -@all";
+
+/// The parameters that decide whether the mesh keeps a key.
+const MEMORY_PARAMETERS: [&str; 2] = ["maxmemory", "maxmemory-policy"];
 
 /// What `keyval restore` restores besides keys and function libraries.
 #[derive(Clone, Copy, Debug, Default, Args)]
@@ -69,6 +76,8 @@ impl Step {
 #[derive(Debug, Default)]
 pub struct StateRestore {
     before_keys: Vec<Step>,
+    /// These run between `before_keys` and the keys. Those that protect a part of the keys come first.
+    memory: Vec<Step>,
     after_keys: Vec<Step>,
     /// What the mesh has refused so far, each with the reason.
     refused: Vec<String>,
@@ -113,11 +122,22 @@ impl StateRestore {
         for (key, value) in &report.settings {
             self.after_keys.push(configure(key, value));
         }
-        for (name, value) in &report.parameters {
-            self.after_keys.push(Step::new(format!("the parameter {name}"), &["CONFIG", "SET", name, value]));
-        }
         for (database, rule) in &report.databases {
-            self.after_keys.push(memory_step("database", &database.to_string(), rule));
+            self.memory.push(memory_step("database", &database.to_string(), rule));
+        }
+        // One command sets the limit and the policy, so that neither meets the mesh's other one.
+        let mut memory = Vec::new();
+        for (name, value) in &report.parameters {
+            match MEMORY_PARAMETERS.contains(&name.as_str()) {
+                true => memory.extend([name.as_str(), value]),
+                false => {
+                    self.after_keys.push(Step::new(format!("the parameter {name}"), &["CONFIG", "SET", name, value]));
+                }
+            }
+        }
+        if !memory.is_empty() {
+            let command = [&["CONFIG", "SET"], &memory[..]].concat();
+            self.memory.push(Step::new(format!("the parameters {}", memory.join(" ")), &command));
         }
     }
 
@@ -129,14 +149,30 @@ impl StateRestore {
         for group in &report.groups {
             let step = Step::new(format!("the group {}", group.name), &["MESH", "GROUP", "ADD", &group.name]);
             self.before_keys.push(step.with_patterns(&group.patterns));
-            self.after_keys.extend(group.memory.iter().map(|rule| memory_step("group", &group.name, rule)));
+            if let Some(rule) = &group.memory {
+                self.memory.insert(0, memory_step("group", &group.name, rule));
+            }
         }
     }
 
     /// Runs the commands that precede the keys.
     pub fn begin(&mut self, connection: &mut Connection) -> Result<(), Failure> {
         self.refused = run(&self.before_keys, connection)?;
+        self.refused.extend(run(&self.memory, connection)?);
         Ok(())
+    }
+
+    /// Adds advice to a failure to write the keys, if a limit of the backup may have caused it.
+    pub fn explain(&self, failure: Failure) -> Failure {
+        match failure {
+            Failure::Mesh(ClientError::Refused(why)) if why.starts_with("OOM") && !self.memory.is_empty() => {
+                Failure::Input(format!(
+                    "{why}. The mesh now has the backup's memory limits; add nodes, or raise the limits and restore \
+                     with --over and without --all, --settings and --groups"
+                ))
+            }
+            other => other,
+        }
     }
 
     /// Runs the remaining commands. A refusal does not stop the others, and all refusals are reported together. Returns the

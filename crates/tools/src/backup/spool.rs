@@ -16,7 +16,7 @@ use keyval_engine::values::rebuild::Commands;
 use super::import::Entry;
 use super::objects::temporary_folder;
 use super::staging::Collection;
-use super::value::{Key, Value};
+use super::value::{self, Key, Value};
 use super::writing::Writer;
 use super::{Failure, items};
 
@@ -24,6 +24,7 @@ pub struct Spool {
     name: Bytes,
     kind: Kind,
     expires_ms: Option<u64>,
+    ends_ms: u64,
     file: File,
     /// What the type's length command replies for the whole collection.
     length: usize,
@@ -40,12 +41,24 @@ impl Spool {
     pub fn new(name: Bytes, kind: Kind, expires_ms: Option<u64>) -> Result<Self, Failure> {
         let file = tempfile::tempfile_in(temporary_folder()).map_err(failure)?;
         let (length, has_expiring_items, trailer, read_error) = Default::default();
-        Ok(Self { name, kind, expires_ms, file, length, is_empty: true, has_expiring_items, trailer, read_error })
+        Ok(Self {
+            name,
+            kind,
+            expires_ms,
+            ends_ms: 0,
+            file,
+            length,
+            is_empty: true,
+            has_expiring_items,
+            trailer,
+            read_error,
+        })
     }
 
     /// Adds elements of the collection's type.
     pub fn append(&mut self, mut value: Value) -> Result<(), Failure> {
         self.length += value.length();
+        self.ends_ms = self.ends_ms.max(value::ends_ms(&value, self.expires_ms));
         self.is_empty &= value.is_empty();
         self.has_expiring_items |= value.expiring_items().next().is_some();
         match (&mut self.trailer, value.split_trailer()) {
@@ -94,6 +107,10 @@ impl Collection for Spool {
 
     fn expires_ms(&self) -> Option<u64> {
         self.expires_ms
+    }
+
+    fn ends_ms(&self) -> u64 {
+        self.ends_ms
     }
 
     fn commands(&self, temporary: Bytes) -> Commands<'_> {

@@ -21,7 +21,7 @@ use keyval_types::{SLOTS, Slot};
 use super::Failure;
 use super::heads::Outcome;
 use super::scalars::Blob;
-use super::value::Key;
+use super::value::{self, Key};
 
 /// The TTL of a temporary key, renewed with every batch.
 const TTL_MS: &[u8] = b"600000";
@@ -32,7 +32,7 @@ const BATCH_BYTES: usize = 64 << 10;
 const MAX_ATTEMPTS: u32 = 10;
 
 /// How far a node's clock may be ahead of ours.
-const MAX_CLOCK_SKEW_MS: u64 = 60_000;
+pub const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 
 /// How the core commands, those of Bloom filters and those of JSON report a missing key.
 const MISSING_KEY_ERRORS: [&str; 4] = [
@@ -47,6 +47,8 @@ pub trait Collection {
     fn name(&self) -> &Bytes;
     fn kind(&self) -> Kind;
     fn expires_ms(&self) -> Option<u64>;
+    /// See [`value::ends_ms`].
+    fn ends_ms(&self) -> u64;
     /// The commands that build the collection in the absent key `temporary`.
     fn commands(&self, temporary: Bytes) -> Commands<'_>;
     /// The lengths that the complete collection can have, given that hash fields may expire and the node's clock is at most
@@ -65,6 +67,10 @@ impl Collection for Key {
 
     fn expires_ms(&self) -> Option<u64> {
         self.expires_ms
+    }
+
+    fn ends_ms(&self) -> u64 {
+        value::ends_ms(&self.value, self.expires_ms)
     }
 
     fn commands(&self, temporary: Bytes) -> Commands<'_> {

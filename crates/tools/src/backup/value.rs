@@ -45,6 +45,13 @@ impl Key {
     }
 }
 
+/// The Unix time at which a key ends, because it expires or the last of its fields does.
+pub fn ends_ms(value: &Value, expires_ms: Option<u64>) -> u64 {
+    let items = value.kind().descriptor().has_expiring_items.then(|| value.named_items());
+    let last_item_ms = items.map(|items| items.map(|(_, time)| time.unwrap_or(u64::MAX)).max().unwrap_or(0));
+    last_item_ms.into_iter().chain(expires_ms).min().unwrap_or(u64::MAX)
+}
+
 impl Part {
     pub fn whole(key: Key) -> Self {
         Self { key, number: 1, count: 1, database: Database::ZERO }

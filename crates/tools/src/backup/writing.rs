@@ -17,6 +17,9 @@ use super::connection::Connection;
 use super::heads::{Heads, Outcome};
 use super::staging::{Collection, Staging, Step};
 use super::value::Key;
+use super::written::WrittenKeys;
+use crate::transfer::losses::Losses;
+use crate::transfer::watch::TargetWatch;
 
 /// The queue is flushed when it reaches any of these.
 const MAX_QUEUED_KEYS: usize = 16_000;
@@ -34,6 +37,8 @@ pub struct Writer<'a> {
     pub written_by_type: BTreeMap<&'static str, u64>,
     /// Keys that were skipped because they, or all their fields, had expired.
     pub expired: u64,
+    /// None for a migration, which can ask its source for the names.
+    names: Option<WrittenKeys>,
 }
 
 impl<'a> Writer<'a> {
@@ -46,7 +51,19 @@ impl<'a> Writer<'a> {
             written: 0,
             written_by_type: BTreeMap::new(),
             expired: 0,
+            names: None,
         }
+    }
+
+    /// A writer that remembers the names of its keys, for [`Self::losses`].
+    pub fn recording(connection: &'a mut Connection) -> Self {
+        Self { names: Some(WrittenKeys::default()), ..Self::new(connection) }
+    }
+
+    /// What the mesh has lost since `watch` began. The writer must be recording, and flushed.
+    pub fn losses(mut self, watch: &TargetWatch) -> Losses {
+        let names = self.names.take().expect("the writer is recording");
+        watch.losses(|_| names.count_missing(&mut self.heads))
     }
 
     /// Replaces a key, at the latest in the next [`Self::flush`].
@@ -74,7 +91,7 @@ impl<'a> Writer<'a> {
     /// As [`Self::put`].
     pub fn put_large(&mut self, key: &dyn Collection) -> Result<(), Failure> {
         self.flush()?;
-        self.complete(vec![Pending::new(key.name(), key.kind().name(), Write::Staged(Box::new(Staging::new(key))))])
+        self.complete(vec![Pending::new(key, Write::Staged(Box::new(Staging::new(key))))])
     }
 
     fn enqueue(&mut self, queued: Queued, elements: usize, bytes: usize) -> Result<(), Failure> {
@@ -149,7 +166,7 @@ impl<'a> Writer<'a> {
             .flat_map(|Pending { slot, write, .. }| write.batch().iter().map(|command| (*slot, &command[..])));
         let mut outcomes = self.heads.exchange(&commands.collect::<Vec<_>>()).into_iter();
         let mut delay = None;
-        writes.retain_mut(|Pending { type_name, write, .. }| {
+        writes.retain_mut(|Pending { name, type_name, ends_ms, write, .. }| {
             let step = write.advance(outcomes.by_ref().take(write.batch().len()).collect());
             let reset_timeout = matches!(step, Step::Continue | Step::Wait(_));
             match step {
@@ -158,6 +175,9 @@ impl<'a> Writer<'a> {
                 Step::Written => {
                     self.written += 1;
                     *self.written_by_type.entry(type_name).or_default() += 1;
+                    if let Some(names) = &mut self.names {
+                        names.add(self.heads.database(), name, *ends_ms);
+                    }
                 }
                 Step::Expired => self.expired += 1,
                 Step::Failed(cause) => *failure = failure.take().or(Some(cause)),
@@ -175,6 +195,8 @@ pub struct Payload {
     pub type_name: &'static str,
     pub elements: usize,
     pub expires_ms: Option<u64>,
+    /// See [`super::value::ends_ms`].
+    pub ends_ms: u64,
     pub dump: Vec<u8>,
 }
 
@@ -199,22 +221,31 @@ impl Queued {
 
     fn start(&self) -> Pending<'_> {
         match self {
-            Self::Key(key) => Pending::new(&key.name, key.value.type_name(), Write::new(key)),
-            Self::Payload(payload) => Pending::new(&payload.name, payload.type_name, Write::restore(payload)),
+            Self::Key(key) => Pending::new(key, Write::new(key)),
+            Self::Payload(payload) => Pending {
+                name: &payload.name,
+                slot: Slot::of_key(&payload.name),
+                type_name: payload.type_name,
+                ends_ms: payload.ends_ms,
+                write: Write::restore(payload),
+            },
         }
     }
 }
 
 /// The write of one key that is still in progress, with the slot that its commands go to.
 struct Pending<'a> {
+    name: &'a [u8],
     slot: Slot,
     type_name: &'static str,
+    ends_ms: u64,
     write: Write<'a>,
 }
 
 impl<'a> Pending<'a> {
-    fn new(name: &[u8], type_name: &'static str, write: Write<'a>) -> Self {
-        Self { slot: Slot::of_key(name), type_name, write }
+    fn new(key: &'a dyn Collection, write: Write<'a>) -> Self {
+        let name = key.name();
+        Self { name, slot: Slot::of_key(name), type_name: key.kind().name(), ends_ms: key.ends_ms(), write }
     }
 }
 
@@ -279,6 +310,7 @@ mod tests {
                 type_name: "set",
                 elements,
                 expires_ms: None,
+                ends_ms: u64::MAX,
                 dump: Vec::new(),
             })
         };

@@ -245,6 +245,8 @@ enum Verb {
         max_line: usize,
         #[command(flatten)]
         rdb: backup::RdbOptions,
+        #[command(flatten)]
+        cache: backup::CacheFlag,
     },
     /// Show each node's commands, errors, hit rate, latency, clients, memory, CPU and traffic, live.
     Top(top::Options),
@@ -384,8 +386,8 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
             };
             return exported.map(|()| true);
         }
-        Verb::Import { file, cbor, max_line, rdb } => {
-            let file = backup::ImportFile { path: file, cbor: *cbor, max_line: *max_line, rdb };
+        Verb::Import { file, cbor, max_line, rdb, cache } => {
+            let file = backup::ImportFile { path: file, cbor: *cbor, max_line: *max_line, rdb, cache: *cache };
             return backup::import(at, password, &file, json, asked.output).map(|()| true);
         }
     };

@@ -11,19 +11,21 @@ use keyval_messages::client::Reply;
 use keyval_os::output::say;
 use serde::Serialize;
 
+use super::left_behind::LeftBehind;
 use super::selection::Selection;
 use super::server_state::Events;
 use super::source::Source;
 use super::source::info::item;
 use super::{Error, Result, libraries, users};
 use crate::backup::scalars::Blob;
+use crate::transfer::kind_named;
 
 /// keyval stores a larger collection as one record for each element, which takes more memory than a single packed value.
 const MAX_PACKED_ELEMENTS: u64 = 128;
 
 /// Commands that only operators and replicas send. Applications do not need them, so they are not reported as unsupported.
-const ADMINISTRATIVE: &str = "acl bgrewriteaof bgsave cluster config debug failover latency memory migrate module pfdebug \
-    pfselftest psync replconf replicaof restore-asking slaveof sync trimslots";
+const ADMINISTRATIVE: &str = "acl bgrewriteaof bgsave cluster config debug failover ft._list latency memory migrate module \
+    pfdebug pfselftest psync replconf replicaof restore-asking slaveof sync trimslots";
 
 /// What no inspection of a server reveals, or a migration never copies.
 const NEVER_CHECKED: [&str; 4] = [
@@ -56,6 +58,10 @@ struct Findings {
     notify_keyspace_events: Option<String>,
     /// The users and settings that keyval cannot have, each with the reason.
     unsupported_settings: Vec<String>,
+    /// The names of the search indexes.
+    search_indexes: Vec<Blob>,
+    #[serde(skip)]
+    left_behind: LeftBehind,
     not_copied: Vec<String>,
     not_checked: Vec<String>,
 }
@@ -77,6 +83,7 @@ pub fn run(source: &mut Source, mut selection: Selection, copies_users: bool, js
     findings.not_checked.extend(NEVER_CHECKED.map(str::to_owned));
     findings.inspect_users(source, copies_users);
     findings.inspect_events(source);
+    findings.inspect_left_behind(source);
     for database in source.databases()? {
         findings.unmapped_databases.extend(selection.databases.target(database).err().map(|why| why.to_string()));
         source.scan(database, &selection.patterns, |source, at, keys| {
@@ -142,6 +149,13 @@ impl Findings {
         }
     }
 
+    fn inspect_left_behind(&mut self, source: &mut Source) {
+        self.left_behind = LeftBehind::of(source);
+        self.search_indexes = self.left_behind.indexes.iter().cloned().map(Blob).collect();
+        self.not_copied.extend(self.left_behind.notes.iter().cloned());
+        self.not_checked.extend(self.left_behind.unknown.iter().cloned());
+    }
+
     fn inspect_keys(&mut self, source: &mut Source, primary: &str, database: u64, keys: Vec<Bytes>) -> Result<()> {
         let commands: Vec<_> = keys.iter().map(|key| command(&[b"TYPE", &key[..]])).collect();
         let (mut commands_for_size, mut element_sizes) = (Vec::new(), Vec::new());
@@ -152,7 +166,7 @@ impl Findings {
                 _ => continue,
             };
             *self.keys.entry(database).or_default() += 1;
-            let Some(descriptor) = source_kind(&type_name).map(Kind::descriptor) else {
+            let Some(descriptor) = kind_named(&type_name).map(Kind::descriptor) else {
                 self.unsupported_types.entry(type_name).or_insert(Examples { keys: 0, example: Blob(key) }).keys += 1;
                 continue;
             };
@@ -173,7 +187,8 @@ impl Findings {
         });
         let commands = self.unsupported_commands.iter();
         let commands = commands.map(|(name, calls)| format!("the unsupported command {name} was called {calls} times"));
-        types.chain(commands).chain(self.unmapped_databases.iter().chain(&self.unsupported_settings).cloned()).collect()
+        let others = self.unmapped_databases.iter().chain(&self.unsupported_settings).cloned();
+        types.chain(commands).chain(self.left_behind.problems()).chain(others).collect()
     }
 
     fn render(&self) -> String {
@@ -235,12 +250,6 @@ fn psync_permission(client: &mut Client) -> Result<Permission> {
     })
 }
 
-/// The type that a source reports under this name. Redis and Valkey may each have their own module for it.
-fn source_kind(name: &str) -> Option<Kind> {
-    let has_module = |kind: &Kind| kind.descriptor().rdb_modules.iter().any(|id| id.name() == name);
-    Kind::named(name).or_else(|| Kind::LISTED.into_iter().find(has_module))
-}
-
 /// Estimates a key's memory in keyval from the replies to `MEMORY USAGE` and its length command. If the source forbids `MEMORY
 /// USAGE`, the length is used instead.
 fn estimate(replies: &[Reply], element_bytes: u64) -> u64 {
@@ -255,6 +264,6 @@ fn is_supported(name: &str) -> bool {
     let has_subcommand = |spec: &keyval_commands::Spec| {
         spec.subcommands.is_empty() || subcommand.is_none_or(|name| spec.subcommand(name.as_bytes()).is_some())
     };
-    ADMINISTRATIVE.split_whitespace().any(|known| known == name)
+    ADMINISTRATIVE.split_whitespace().any(|known| known.eq_ignore_ascii_case(name))
         || keyval_commands::lookup(name.as_bytes()).is_some_and(has_subcommand)
 }

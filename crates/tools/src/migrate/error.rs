@@ -10,6 +10,7 @@ use crate::backup::rdb::databases::DatabaseError;
 use crate::backup::scalars::Blob;
 use crate::backup::{Failure, temporary_folder};
 use crate::transfer::cut_over::CutOverError;
+use crate::transfer::losses::Losses;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -38,15 +39,17 @@ pub enum Error {
     Spool(#[from] io::Error),
     #[error("the cut-over failed: {0}")]
     CutOver(String),
-    #[error(
-        "the copy is incomplete, because the mesh evicted {0} keys; give it more memory and run again with --replace"
-    )]
-    Evicted(u64),
+    #[error("{}", .0.explain("run again with --replace"))]
+    Incomplete(Losses),
 }
 
 impl CutOverError for Error {
     fn cut_over(why: String) -> Self {
         Self::CutOver(why)
+    }
+
+    fn incomplete(losses: Losses) -> Self {
+        Self::Incomplete(losses)
     }
 
     fn is_cut_over(&self) -> bool {

@@ -1,10 +1,13 @@
 //! `keyval migrate`: copies a running Redis or Valkey server or cluster into a mesh.
 //!
 //! `source` and `target` are the two sides, and `selection` says which keys go where. `live` follows the source as a replica, and
-//! `scan` is the fallback where that is forbidden. `check` and `verify` only read. `server_state` copies users and settings.
+//! `scan` is the fallback where that is forbidden. `check` and `verify` only read. `server_state` copies users and settings,
+//! and `left_behind` finds what cannot be copied.
 
 mod check;
+mod dump;
 mod error;
+mod left_behind;
 mod libraries;
 mod live;
 mod scan;
@@ -23,6 +26,7 @@ use clap::Args;
 use keyval_client::TlsArguments;
 
 use self::error::{Error, Result};
+use self::left_behind::LeftBehind;
 use self::libraries::Libraries;
 use self::selection::Selection;
 use self::server_state::ServerState;
@@ -30,8 +34,9 @@ use self::source::{Source, SourceArguments};
 use self::target::Target;
 use self::users::UserCopier;
 use super::backup::rdb::databases::DatabaseMapping;
-use super::backup::rdb::evictions::Evictions;
 use crate::transfer;
+use crate::transfer::cut_over::CutOver;
+use crate::transfer::losses::{CacheFlag, Losses};
 use crate::transfer::progress::Progress;
 use crate::transfer::triggers::Triggers;
 
@@ -78,6 +83,8 @@ pub struct Arguments {
     /// First delete the mesh's keys, as far as --db and --match select them, instead of refusing a mesh that has any.
     #[arg(long, conflicts_with_all = ["check", "verify"])]
     replace: bool,
+    #[command(flatten)]
+    cache: CacheFlag,
     /// Whether to copy the source's ACL users, except `default`. Defaults to true, unless --db or --match is given.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     users: Option<bool>,
@@ -117,33 +124,44 @@ fn execute(arguments: &Arguments) -> Result<bool> {
     }
     let libraries = Libraries::new(&mut source, &mut target, arguments.replace)?;
     target.claim_all(&source.databases()?, arguments.replace)?;
-    let evictions = Evictions::watch(&mut target.connection()?);
+    let watch = target.connection()?.watch();
     let mut migration = Migration { source, target, libraries, progress: Progress::start(arguments.json) };
     let mut server_state = ServerState::new(copies_users.then(|| UserCopier::new(arguments.replace)));
     server_state.start(&mut migration);
-    let is_live = !arguments.scan && follow(&mut migration, &triggers, arguments)?;
-    if !is_live {
-        scan::copy(&mut migration)?;
-    }
-    let evicted = evictions.report();
-    if evicted > 0 {
-        return Err(Error::Evicted(evicted));
-    }
-    server_state.finish(&mut migration);
-    migration.progress.finish(is_live);
-    Ok(true)
-}
-
-/// Migrates live. Returns false if the source forbids replication.
-fn follow(migration: &mut Migration, triggers: &Triggers, arguments: &Arguments) -> Result<bool> {
+    LeftBehind::of(&mut migration.source).notices().iter().for_each(|notice| migration.progress.notice(notice));
     if arguments.cut_over {
         triggers.request_cut_over();
     }
-    match live::run(migration, triggers, arguments.cut_over_timeout) {
-        Err(error @ Error::NoReplication(_)) => {
-            migration.progress.notice(format_args!("{error}; falling back to SCAN and DUMP"));
-            Ok(false)
+    let options =
+        CutOver { triggers: &triggers, timeout: arguments.cut_over_timeout, watch: &watch, cache: arguments.cache };
+    let (is_live, losses) = copy(&mut migration, options, arguments.scan).inspect_err(|error| {
+        if !matches!(error, Error::Incomplete(_)) {
+            watch.warn();
         }
-        result => result.map(|()| true),
+    })?;
+    server_state.finish(&mut migration);
+    // The first notices may be days old, and the source may have gained an index since.
+    let left_behind = LeftBehind::of(&mut migration.source);
+    left_behind.notices().iter().for_each(|notice| migration.progress.notice(notice));
+    migration.progress.finish(is_live, losses, left_behind.index_descriptions());
+    Ok(true)
+}
+
+/// Migrates live, or with `SCAN` if that is asked for or the source forbids replication. Returns
+/// whether the copy was live, and the losses that were accepted.
+fn copy(migration: &mut Migration, options: CutOver<'_>, scans: bool) -> Result<(bool, Losses)> {
+    if !scans {
+        match live::run(migration, options) {
+            Err(error @ Error::NoReplication(_)) => {
+                migration.progress.notice(format_args!("{error}; falling back to SCAN and DUMP"));
+            }
+            result => return result.map(|losses| (true, losses)),
+        }
     }
+    scan::copy(migration)?;
+    let losses = options.watch.losses(|doubt| {
+        migration.progress.notice(format_args!("checking the keys, because {doubt}"));
+        verify::count_differences(&mut migration.source, &mut migration.target)
+    });
+    if losses.are_accepted(options.cache) { Ok((false, losses)) } else { Err(Error::Incomplete(losses)) }
 }

@@ -47,12 +47,13 @@ impl<'a, 'connection> Store<'a, 'connection> {
         // During an upgrade, the head may be a node that refuses the source's version.
         let is_recent = rdb::payload_version(&payload).is_some_and(Version::is_recent);
         let payload = if is_recent { Bytes::from(rdb::encode_payload(&value)) } else { payload };
+        let ends_ms = value::ends_ms(&value, expires_ms);
         let (type_name, elements) = (value.type_name(), value.restore_cost());
         if elements > MAX_PAYLOAD_ELEMENTS || payload.len() > MAX_PAYLOAD_BYTES {
             return self.put_large(value::Key { name, value, expires_ms });
         }
         self.queued_bytes += payload.len();
-        self.queue.push(Payload { name, type_name, elements, expires_ms, dump: payload.into() });
+        self.queue.push(Payload { name, type_name, elements, expires_ms, ends_ms, dump: payload.into() });
         if self.queued_bytes > MAX_QUEUED_BYTES { self.flush() } else { Ok(()) }
     }
 

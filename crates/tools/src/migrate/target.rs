@@ -17,10 +17,11 @@ use keyval_types::Database;
 
 use super::selection::Selection;
 use super::source::info::Info;
-use super::source::{Dump, Scan, strings};
+use super::source::{Scan, strings};
 use super::{Error, Result};
 use crate::backup::connection::{Connection, is_transient};
 use crate::backup::scalars::Blob;
+use crate::transfer::verify::reading::{Reading, advance_all};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the mesh may be unavailable.
@@ -37,7 +38,7 @@ const CLOCK_MARGIN_MS: u64 = 1_000;
 pub struct Target {
     pub selection: Selection,
     /// How far the clock of a node may be ahead of ours.
-    clock_lead_ms: u64,
+    pub clock_lead_ms: u64,
     options: ConnectOptions,
     /// The client addresses of the nodes. The first is in use.
     addresses: Vec<String>,
@@ -55,10 +56,10 @@ impl Target {
         }
         if info.text("memory_evicts") == "1" {
             complain(
-                "warning: a policy in `keyval ctl memory list` evicts, so a mesh or limit that is too small silently drops keys",
+                "warning: a policy in `keyval ctl memory list` evicts, so a mesh or limit that is too small drops keys",
             );
         } else if info.text("maxmemory_policy") != "noeviction" {
-            complain("warning: memory.policy is not noeviction, so a mesh that is too small silently drops keys");
+            complain("warning: memory.policy is not noeviction, so a mesh that is too small drops keys");
         }
         let time = strings(client.call(&["TIME"]).map_err(Error::mesh)?);
         let seconds = time.first().and_then(|seconds| String::from_utf8_lossy(seconds).parse::<u64>().ok());
@@ -191,14 +192,12 @@ impl Target {
         Ok(())
     }
 
-    /// Dumps keys of the mesh. Each dump is passed through `reduce` as it arrives, so that only the results stay in memory.
-    pub fn dump<T>(&mut self, database: Database, keys: &[Bytes], reduce: impl Fn(Dump) -> T) -> Result<Vec<T>> {
-        let commands = keys.iter().flat_map(|key| [&b"DUMP"[..], b"PEXPIRETIME"].map(|name| command(&[name, key])));
-        let commands = commands.collect::<Vec<_>>().concat();
-        self.retry(database, |client| {
-            client.send(&commands)?;
-            keys.iter().map(|key| Ok(reduce(Dump::new(key.clone(), receive(client)?, &receive(client)?)))).collect()
-        })
+    /// Completes the readings.
+    pub fn read_values(&mut self, database: Database, readings: &mut [Reading]) -> Result<()> {
+        while !readings.iter().all(Reading::is_done) {
+            self.retry(database, |client| advance_all(client, readings))?;
+        }
+        Ok(())
     }
 
     /// Sends a command that only reads.

@@ -2,56 +2,63 @@
 //!
 //! The first pass compares every key of the source. The second looks for keys that only the mesh has.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use keyval_types::Database;
 
 use super::source::Source;
 use super::target::Target;
 use super::{Result, libraries};
-use crate::transfer::verify::{Comparison, Summarized};
-
-/// How far expiry times may differ if the source reports only a key's remaining TTL, as before Redis 7.0.
-const INEXACT_EXPIRY_TOLERANCE_MS: u64 = 2_000;
+use crate::transfer::Side;
+use crate::transfer::verify::{Comparison, Listing, Sides};
 
 /// Compares the source with the mesh and prints the differences. Returns whether there are none.
 pub fn run(source: &mut Source, target: &mut Target, json: bool) -> Result<bool> {
-    let tolerance_ms = if source.has_exact_expiry { 0 } else { INEXACT_EXPIRY_TOLERANCE_MS };
-    let mut comparison = Comparison::new(json, "the mesh", tolerance_ms);
+    let mut comparison = compare_keys(source, target, Listing::of(json))?;
+    comparison.compare_libraries(libraries::of_source(source)?, &libraries::of_mesh(target)?);
+    Ok(comparison.finish() == 0)
+}
+
+/// The number of keys that differ. A key that was evicted and then written again exists in the
+/// mesh, so only its value shows the loss.
+pub fn count_differences(source: &mut Source, target: &mut Target) -> Result<u64> {
+    compare_keys(source, target, Listing::None).map(Comparison::finish)
+}
+
+fn compare_keys(source: &mut Source, target: &mut Target, listing: Listing) -> Result<Comparison> {
+    let sides = Sides {
+        target_name: "the mesh",
+        has_exact_expiry: source.has_exact_expiry,
+        clock_lead_ms: target.clock_lead_ms,
+    };
+    let mut comparison = Comparison::new(listing, sides);
     let patterns = target.selection.patterns.clone();
     let in_source = source.databases()?;
     for (from, to) in target.scope(&in_source)? {
         if in_source.contains(&from) {
-            source.scan(from, &patterns, |source, _, keys| {
-                comparison.compare(from, &keys, |keys| read(source, target, (from, to), keys))
-            })?;
+            source
+                .scan(from, &patterns, |source, _, keys| compare(&mut comparison, source, target, (from, to), &keys))?;
         }
         target.scan(to, |target, keys| {
             if in_source.contains(&from) {
                 let keys = source.doubtful(from, keys)?;
-                return comparison.compare(from, &keys, |keys| read(source, target, (from, to), keys));
+                return compare(&mut comparison, source, target, (from, to), &keys);
             }
             keys.into_iter().for_each(|key| comparison.report_extra(from, key));
             Ok(())
         })?;
     }
-    comparison.compare_libraries(libraries::of_source(source)?, &libraries::of_mesh(target)?);
-    Ok(comparison.finish())
+    Ok(comparison)
 }
 
-fn read(
+fn compare(
+    comparison: &mut Comparison,
     source: &mut Source,
     target: &mut Target,
     (from, to): (u64, Database),
     keys: &[Bytes],
-) -> Result<Vec<(Summarized, Summarized)>> {
-    let time_ms = target.latest_ms();
-    let mut theirs: BTreeMap<Bytes, Summarized> = BTreeMap::new();
-    source.dump(from, keys, |dump| {
-        theirs.insert(dump.name.clone(), Summarized::of(&dump, time_ms));
-        Ok(())
-    })?;
-    let ours = target.dump(to, keys, |dump| Summarized::of(&dump, time_ms))?;
-    Ok(keys.iter().map(|key| theirs[key].clone()).zip(ours).collect())
+) -> Result<()> {
+    comparison.compare(from, keys, |side, readings| match side {
+        Side::Source => source.read_values(from, readings),
+        Side::Target => target.read_values(to, readings),
+    })
 }

@@ -5,6 +5,7 @@ use keyval_types::RangeId;
 
 use super::server::Side;
 use crate::transfer::cut_over::CutOverError;
+use crate::transfer::losses::Losses;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -21,6 +22,11 @@ pub enum Error {
     /// The target's checkpoint is not the one that this process wrote last, so the mirror must continue from there.
     #[error("the target's checkpoint has changed")]
     Rewound,
+    #[error(
+        "the target evicted {0} keys, and the mirror's checkpoint is gone too; give it more memory, empty it with \
+         FLUSHALL and run the mirror again"
+    )]
+    CheckpointEvicted(u64),
     #[error("another `keyval mirror` has taken over this target")]
     TakenOver,
     #[error("the target keeps refusing the key `{}` of database {database}: {why}", .key.escape_ascii())]
@@ -38,11 +44,17 @@ pub enum Error {
     Loss(RangeId),
     #[error("the cut-over failed: {0}")]
     CutOver(String),
+    #[error("the cut-over failed: {}", .0.explain("empty it with FLUSHALL, so that the mirror copies everything again"))]
+    Incomplete(Losses),
 }
 
 impl CutOverError for Error {
     fn cut_over(why: String) -> Self {
         Self::CutOver(why)
+    }
+
+    fn incomplete(losses: Losses) -> Self {
+        Self::Incomplete(losses)
     }
 
     fn is_cut_over(&self) -> bool {

@@ -24,10 +24,12 @@ use super::server::{NOTICE_INTERVAL, RETRY_PAUSE, Server};
 use super::source::{Source, upstream};
 use super::sweep::{Schedule, Sweep};
 use super::target::{Doubt, Target};
+use super::verify::{self, Extent};
 use super::{Error, Result};
 use crate::transfer::cut_over::{CutOverError, Following};
 use crate::transfer::libraries::Code;
 use crate::transfer::progress::Progress;
+use crate::transfer::watch::{self, TargetWatch};
 
 /// How often the heads are asked for their last writes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -42,9 +44,10 @@ const PAGES_PER_ROUND: usize = 16;
 /// The mirror stops if the target refuses a whole key this often.
 const MAX_REFUSALS: u32 = 3;
 
-pub struct Follower {
+pub struct Follower<'a> {
     source: Source,
     target: Target,
+    watch: &'a TargetWatch,
     pub progress: Progress,
     accepts_loss: bool,
     /// Whether the process was started with `--replace`.
@@ -78,13 +81,14 @@ struct Timers {
     next_notice: Instant,
 }
 
-impl Follower {
-    pub fn new(source: Source, target: Target, progress: Progress, accepts_loss: bool) -> Self {
+impl<'a> Follower<'a> {
+    pub fn new(source: Source, target: Target, watch: &'a TargetWatch, progress: Progress, accepts_loss: bool) -> Self {
         let (now, sharded) = (Instant::now(), source.sharded);
         progress.update(|status| (status.ranges_left, status.stale_since) = (Some(sharded), Some(now)));
         Self {
             source,
             target,
+            watch,
             progress,
             accepts_loss,
             has_replace_flag: false,
@@ -116,6 +120,7 @@ impl Follower {
             }
             if resumed.is_some() {
                 self.progress.notice("continuing from the target's checkpoint");
+                self.watch.set_resumed();
             }
             self.as_of_ms = resumed.as_ref().map_or(0, |saved| saved.as_of_ms);
             self.unconfirmed = resumed.as_ref().map_or_else(Keys::new, |saved| saved.unconfirmed.clone());
@@ -123,6 +128,18 @@ impl Follower {
             self.ranges.clear();
             return Ok(());
         }
+    }
+
+    /// Continues from whatever checkpoint the target has now. A target that has evicted it would do
+    /// so again in each new copy, so the mirror stops then, even if the target is a cache.
+    fn rewind(&mut self) -> Result<()> {
+        if self.target.load()?.is_none()
+            && let evicted @ 1.. = self.watch.evicted()
+        {
+            return Err(Error::CheckpointEvicted(evicted));
+        }
+        self.progress.notice("the target has lost recent writes, or its checkpoint");
+        self.attach(false)
     }
 
     fn databases_to_empty(&mut self, replace: bool) -> Result<Vec<u64>> {
@@ -153,10 +170,7 @@ impl Follower {
     fn step(&mut self, lists: bool) -> Result<()> {
         self.trouble = None;
         let result = match self.round(lists) {
-            Err(Error::Rewound) => {
-                self.progress.notice("the target has lost recent writes, or its checkpoint");
-                self.attach(false)
-            }
+            Err(Error::Rewound) => self.rewind(),
             result => result.and_then(|()| self.trouble.take().map_or(Ok(()), Err)),
         };
         let behind = Duration::from_millis(wall_ms().saturating_sub(self.as_of_ms));
@@ -387,7 +401,7 @@ fn is_whole(update: &Update) -> bool {
     }
 }
 
-impl Following for Follower {
+impl Following for Follower<'_> {
     type Error = Error;
 
     fn progress(&self) -> &Progress {
@@ -436,13 +450,24 @@ impl Following for Follower {
         self.copy_libraries().map_err(|error| Error::CutOver(format!("cannot copy the function libraries: {error}")))
     }
 
-    fn complete(&mut self) -> Result<()> {
+    fn check_ready(&mut self) -> Result<()> {
         if self.ranges.iter().any(|range| range.has_intents) {
             return Err(Error::CutOver("the source has not finished a cross-range transaction".into()));
         }
         if self.has_pages() || !self.ranges.iter().all(Range::is_copied) {
             return Err(Error::CutOver("some keys are still being copied".into()));
         }
+        Ok(())
+    }
+
+    fn count_missing(&mut self, doubt: watch::Doubt) -> Result<u64> {
+        // A mirror may restart often. It copies a key whole again once a change finds it missing, so
+        // an eviction during an earlier process shows as an absent key.
+        let extent = if doubt == watch::Doubt::Resumed { Extent::Absent } else { Extent::All };
+        verify::count_differences(&mut self.source.server, &mut self.target.server, extent)
+    }
+
+    fn complete(&mut self) -> Result<()> {
         self.target.release(&Checkpoint::default())
     }
 }

@@ -25,17 +25,21 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
 use keyval_client::{ConnectOptions, TlsArguments};
-use keyval_os::output::say;
+use keyval_os::output::{complain, say};
 use keyval_tls::ConnectorOptions;
 
+use self::checkpoint::Checkpoint;
 use self::error::{Error, Result};
 use self::follower::Follower;
 use self::server::{Server, Side};
 use self::source::Source;
 use self::target::Target;
-use crate::transfer::login::LoginFlags;
+use crate::transfer::cut_over::CutOver;
+use crate::transfer::login::{Login, LoginFlags};
+use crate::transfer::losses::{CacheFlag, Losses};
 use crate::transfer::progress::Progress;
 use crate::transfer::triggers::Triggers;
+use crate::transfer::watch::TargetWatch;
 use crate::transfer::{self, cut_over};
 
 /// A node replies well within this time even if a range has no head, so a silent one is left for another.
@@ -104,6 +108,8 @@ pub struct Arguments {
     /// If a range of the source has lost all its replicas and restarted empty, delete its keys in the target too, instead of stopping.
     #[arg(long, conflicts_with_all = ["verify", "promote"])]
     accept_loss: bool,
+    #[command(flatten)]
+    cache: CacheFlag,
     /// Print progress and results as JSON Lines.
     #[arg(long)]
     json: bool,
@@ -114,12 +120,14 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     transfer::exit_code(execute(arguments), arguments.json)
 }
 
-/// Returns false if a verification found a difference.
+/// Returns false if a verification found a difference, or a promoted target may lack keys.
 fn execute(arguments: &Arguments) -> Result<bool> {
     let triggers = Triggers::install(arguments.json, INTERRUPTED).map_err(Error::Input)?;
-    let mut target = connect_to_target(arguments)?;
+    let (address, login) = resolve_target(arguments)?;
+    let mut target = connect_to_target(&address, login.clone())?;
+    let begin_watch = || TargetWatch::begin(&address, Box::new(move |at, timeout| login.connect(at, timeout)));
     if arguments.promote {
-        return promote(Target::new(target)?, arguments.json).map(|()| true);
+        return promote(Target::new(target)?, begin_watch().earlier_losses(), arguments);
     }
     let mut source = connect_to_source(arguments)?;
     if source.mesh.is_some() && source.mesh == target.mesh {
@@ -129,14 +137,21 @@ fn execute(arguments: &Arguments) -> Result<bool> {
         return verify::run(&mut source, &mut target, arguments.json);
     }
     let (source, target) = (Source::new(source)?, Target::new(target)?);
-    let mut follower = Follower::new(source, target, Progress::start(arguments.json), arguments.accept_loss);
+    let watch = begin_watch();
+    let mut follower = Follower::new(source, target, &watch, Progress::start(arguments.json), arguments.accept_loss);
     follower.attach(arguments.replace)?;
     match arguments.cut_over {
         true => triggers.request_cut_over(),
         false => cut_over::announce(&follower.progress, &triggers),
     }
-    cut_over::follow(&mut follower, &triggers, arguments.cut_over_timeout)?;
-    follower.progress.finish(true);
+    let options =
+        CutOver { triggers: &triggers, timeout: arguments.cut_over_timeout, watch: &watch, cache: arguments.cache };
+    let losses = cut_over::follow(&mut follower, options).inspect_err(|error| {
+        if !matches!(error, Error::Incomplete(_) | Error::CheckpointEvicted(_)) {
+            watch.warn();
+        }
+    })?;
+    follower.progress.finish(true, losses, Vec::new());
     Ok(true)
 }
 
@@ -147,7 +162,7 @@ fn connect_to_source(arguments: &Arguments) -> Result<Server> {
     Server::connect(Side::Source, endpoint.address, Box::new(move |address: &str| options.connect(address)))
 }
 
-fn connect_to_target(arguments: &Arguments) -> Result<Server> {
+fn resolve_target(arguments: &Arguments) -> Result<(String, Login)> {
     let (ca, cert, key) = (arguments.to_cacert.as_deref(), arguments.to_cert.as_deref(), arguments.to_key.as_deref());
     let flags = LoginFlags {
         family: "to",
@@ -157,18 +172,38 @@ fn connect_to_target(arguments: &Arguments) -> Result<Server> {
         password_file: arguments.to_password_file.as_deref(),
         tls: ConnectorOptions { ca, cert, key, name: arguments.to_tls_name.as_deref() },
     };
-    let (address, login) = flags.resolve().map_err(Error::Input)?;
-    Server::connect(Side::Target, address, Box::new(move |address: &str| login.connect(address, TARGET_TIMEOUT)))
+    flags.resolve().map_err(Error::Input)
 }
 
-fn promote(mut target: Target, json: bool) -> Result<()> {
+fn connect_to_target(address: &str, login: Login) -> Result<Server> {
+    Server::connect(Side::Target, address.to_owned(), Box::new(move |at: &str| login.connect(at, TARGET_TIMEOUT)))
+}
+
+/// Without the source, nothing tells which keys the target has evicted, or when. So all of its
+/// evictions count as `losses`.
+fn promote(mut target: Target, losses: Losses, arguments: &Arguments) -> Result<bool> {
     let checkpoint = target.load()?.ok_or_else(|| Error::Input("--to: the target is not a mirror".into()))?;
     target.release(&checkpoint)?;
     let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(checkpoint.as_of_ms));
-    match (json, checkpoint.as_of_ms) {
-        (true, as_of_ms) => say(serde_json::json!({ "complete": as_of_ms > 0, "as_of_ms": as_of_ms })),
-        (false, 0) => say("the target is no longer a mirror. Its first copy was not complete, so keys are missing."),
-        (false, _) => say(format_args!("the target is no longer a mirror. It has all writes up to {time}.")),
+    let Checkpoint { as_of_ms, .. } = checkpoint;
+    let evicted = losses.evicted;
+    let is_complete = as_of_ms > 0 && evicted == 0;
+    if arguments.json {
+        let mut json = serde_json::json!(losses);
+        json["complete"] = is_complete.into();
+        json["as_of_ms"] = as_of_ms.into();
+        say(json);
+    } else if as_of_ms == 0 {
+        say("the target is no longer a mirror. Its first copy was not complete, so keys are missing.");
+    } else if is_complete {
+        say(format_args!("the target is no longer a mirror. It has all writes up to {time}."));
+    } else {
+        say(format_args!("the target is no longer a mirror. It was sent all writes up to {time}."));
     }
-    Ok(())
+    if evicted > 0 {
+        complain(format_args!(
+            "the target has evicted {evicted} keys since it started, so mirrored keys may be missing"
+        ));
+    }
+    Ok(is_complete || arguments.cache.cache)
 }

@@ -1,8 +1,8 @@
 //! A connection to one side, which moves on to another node of a mesh when it fails.
 
 use std::collections::BTreeSet;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fmt, thread};
 
 use bytes::Bytes;
 use keyval_client::{Client, ClientError, command};
@@ -11,6 +11,7 @@ use keyval_messages::status::{Map, Nodes, Status};
 use keyval_os::output::complain;
 
 use super::{Error, Result};
+pub use crate::transfer::Side;
 use crate::transfer::libraries::{self, Code};
 use crate::transfer::login::with_flags_of;
 
@@ -21,18 +22,6 @@ pub const NOTICE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The codes of the errors that may pass without a change to the command.
 const TEMPORARY: &str = "TRYAGAIN CLUSTERDOWN UNCERTAIN LOADING BUSY MASTERDOWN READONLY OOM MISCONF NOREPLICAS";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
-    Source,
-    Target,
-}
-
-impl fmt::Display for Side {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == Self::Source { "source" } else { "target" })
-    }
-}
 
 type Connect = Box<dyn Fn(&str) -> Result<Client, ClientError>>;
 

@@ -64,7 +64,7 @@ impl Target {
             return Err(Error::Input(format!("--to names {problem}")));
         }
         if is("memory_evicts", "1") || !is("maxmemory_policy", "noeviction") {
-            complain("warning: the target has an eviction policy, so it silently drops keys if it is too small");
+            complain("warning: the target has an eviction policy, so it drops keys if it is too small");
         }
         Ok(Self { server, batch: String::new(), process: rand::random() })
     }

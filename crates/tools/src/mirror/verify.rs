@@ -5,39 +5,60 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_client::command;
-use keyval_os::clock::wall_ms;
 
 use super::Result;
-use super::server::{Server, receive};
-use crate::transfer::Dump;
-use crate::transfer::verify::{Comparison, Summarized};
+use super::server::{Server, Side};
+use crate::transfer::verify::reading::{Reading, advance_all};
+use crate::transfer::verify::{Comparison, Listing, Sides};
 
 /// How long a side may be unavailable.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What expires within this time is not compared, because the clocks of the sides may differ.
-const CLOCK_MARGIN_MS: u64 = 1_000;
+const SIDES: Sides = Sides { target_name: "the target", has_exact_expiry: true, clock_lead_ms: 1_000 };
+
+/// Which keys are compared.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Extent {
+    All,
+    /// Only the keys of the source that the target lacks, so that hardly any value is read.
+    Absent,
+}
 
 /// Compares the source with the target and prints the differences. Returns whether there are none.
 pub fn run(source: &mut Server, target: &mut Server, json: bool) -> Result<bool> {
-    let mut comparison = Comparison::new(json, "the target", 0);
-    let (in_source, in_target) =
-        (source.retry(PATIENCE, Server::databases)?, target.retry(PATIENCE, Server::databases)?);
+    let mut comparison = compare_keys(source, target, Extent::All, Listing::of(json))?;
+    let theirs = source.retry(PATIENCE, Server::libraries)?;
+    comparison.compare_libraries(theirs, &target.retry(PATIENCE, Server::libraries)?);
+    Ok(comparison.finish() == 0)
+}
+
+/// The number of keys that differ.
+pub fn count_differences(source: &mut Server, target: &mut Server, extent: Extent) -> Result<u64> {
+    compare_keys(source, target, extent, Listing::None).map(Comparison::finish)
+}
+
+fn compare_keys(source: &mut Server, target: &mut Server, extent: Extent, listing: Listing) -> Result<Comparison> {
+    let mut comparison = Comparison::new(listing, SIDES);
+    let in_source = source.retry(PATIENCE, Server::databases)?;
+    let in_target = target.retry(PATIENCE, Server::databases)?;
     for &database in in_source.union(&in_target) {
-        let (source_has_it, target_has_it) = (in_source.contains(&database), in_target.contains(&database));
+        let source_has_it = in_source.contains(&database);
+        let target_has_it = in_target.contains(&database);
         let mut compare = |source: &mut Server, target: &mut Server, keys: &[Bytes]| {
-            comparison.compare(database, keys, |keys| {
-                let time_ms = wall_ms() + CLOCK_MARGIN_MS;
-                let theirs = summarize(source, source_has_it.then_some(database), keys, time_ms)?;
-                let ours = summarize(target, target_has_it.then_some(database), keys, time_ms);
-                ours.map(|ours| theirs.into_iter().zip(ours).collect())
+            comparison.compare(database, keys, |side, readings| match side {
+                Side::Source => read(source, source_has_it.then_some(database), readings),
+                Side::Target => read(target, target_has_it.then_some(database), readings),
             })
         };
         if source_has_it {
-            scan(source, database, |source, keys| compare(source, target, &keys))?;
+            scan(source, database, |source, mut keys| {
+                if target_has_it && extent == Extent::Absent {
+                    keys = target.retry(PATIENCE, |target| target.absent(database, &keys))?;
+                }
+                compare(source, target, &keys)
+            })?;
         }
-        if target_has_it {
+        if target_has_it && extent == Extent::All {
             scan(target, database, |target, mut keys| {
                 if source_has_it {
                     keys = source.retry(PATIENCE, |source| source.absent(database, &keys))?;
@@ -46,9 +67,7 @@ pub fn run(source: &mut Server, target: &mut Server, json: bool) -> Result<bool>
             })?;
         }
     }
-    let theirs = source.retry(PATIENCE, Server::libraries)?;
-    comparison.compare_libraries(theirs, &target.retry(PATIENCE, Server::libraries)?);
-    Ok(comparison.finish())
+    Ok(comparison)
 }
 
 fn scan(
@@ -65,22 +84,14 @@ fn scan(
     Ok(())
 }
 
-/// `database` is None if the side does not have it. Only one value is in memory at a time.
-fn summarize(server: &mut Server, database: Option<u64>, keys: &[Bytes], time_ms: u64) -> Result<Vec<Summarized>> {
+/// Completes the readings. `database` is None if the side does not have it.
+fn read(server: &mut Server, database: Option<u64>, readings: &mut [Reading]) -> Result<()> {
     let Some(database) = database else {
-        let absent = |key: &Bytes| Dump { name: key.clone(), payload: None, expires_ms: None };
-        return Ok(keys.iter().map(|key| Summarized::of(&absent(key), time_ms)).collect());
+        readings.iter_mut().for_each(Reading::set_absent);
+        return Ok(());
     };
-    let commands = keys.iter().flat_map(|key| [&b"DUMP"[..], b"PEXPIRETIME"].map(|name| command(&[name, key])));
-    let commands = commands.collect::<Vec<_>>().concat();
-    server.retry(PATIENCE, |server| {
-        server.attempt(database, |client| {
-            client.send(&commands)?;
-            let mut summaries = Vec::with_capacity(keys.len());
-            for key in keys {
-                summaries.push(Summarized::of(&Dump::new(key.clone(), receive(client)?, &receive(client)?), time_ms));
-            }
-            Ok(summaries)
-        })
-    })
+    while !readings.iter().all(Reading::is_done) {
+        server.retry(PATIENCE, |server| server.attempt(database, |client| advance_all(client, readings)))?;
+    }
+    Ok(())
 }

@@ -1,14 +1,17 @@
 //! Follows a source until the user asks for the cut-over, and then performs that.
 //!
 //! The cut-over succeeds when the target has applied everything that the source has, and no client has written for [`QUIET_TIME`]. The
-//! source's position cannot show that: it keeps growing with expiry and other writes of its own.
+//! source's position cannot show that: it keeps growing with expiry and other writes of its own. The target must also
+//! have lost no key since the copy began, unless it is a cache.
 
 use std::fmt::Display;
 use std::process;
 use std::time::{Duration, Instant};
 
+use super::losses::{CacheFlag, Losses};
 use super::progress::{Phase, Progress};
 use super::triggers::{Requester, Triggers};
+use super::watch::{Doubt, TargetWatch};
 
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
@@ -16,6 +19,8 @@ const QUIET_TIME: Duration = Duration::from_secs(1);
 pub trait CutOverError: Display {
     /// The error of a cut-over that has failed for this reason.
     fn cut_over(why: String) -> Self;
+    /// The error of a copy of which the target has lost keys. Another try would not help.
+    fn incomplete(losses: Losses) -> Self;
     fn is_cut_over(&self) -> bool;
     /// Whether a side cannot be used at the moment.
     fn is_unavailable(&self) -> bool;
@@ -39,8 +44,25 @@ pub trait Following {
     /// Copies again whatever may be wrong in the target. Fails with a cut-over error if something remains.
     fn repair(&mut self) -> Result<(), Self::Error>;
 
+    /// Fails unless the target could be used now, given that it has caught up.
+    fn check_ready(&mut self) -> Result<(), Self::Error>;
+
+    /// Compares the sides, and returns the number of keys that the target has lost.
+    fn count_missing(&mut self, doubt: Doubt) -> Result<u64, Self::Error>;
+
     /// The last step of a cut-over that has succeeded so far.
     fn complete(&mut self) -> Result<(), Self::Error>;
+}
+
+/// When a cut-over starts, and what it requires.
+#[derive(Clone, Copy)]
+pub struct CutOver<'a> {
+    pub triggers: &'a Triggers,
+    /// Counts from when the target has first caught up and been repaired during a cut-over, because
+    /// after a failure in the target the repair alone can take longer.
+    pub timeout: Duration,
+    pub watch: &'a TargetWatch,
+    pub cache: CacheFlag,
 }
 
 /// Tells the user how to ask for the cut-over, and starts to listen to the terminal.
@@ -50,15 +72,14 @@ pub fn announce(progress: &Progress, triggers: &Triggers) {
     progress.notice(format_args!("to cut over, stop the source's writers, then {key}run: kill -USR1 {pid}"));
 }
 
-/// Returns once the cut-over is complete. `timeout` counts from when the target has first caught up and been repaired during a cut-over,
-/// because after a failure in the target the repair alone can take longer.
-pub fn follow<F: Following>(follower: &mut F, triggers: &Triggers, timeout: Duration) -> Result<(), F::Error> {
+/// Returns once the cut-over is complete, with the losses that were accepted.
+pub fn follow<F: Following>(follower: &mut F, options: CutOver<'_>) -> Result<Losses, F::Error> {
     follower.progress().enter(Phase::Following);
     loop {
         follower.advance()?;
-        let Some(requester) = triggers.cut_over_request() else { continue };
+        let Some(requester) = options.triggers.cut_over_request() else { continue };
         follower.progress().enter(Phase::CuttingOver);
-        match cut_over(follower, timeout) {
+        match cut_over(follower, options) {
             Err(error) if error.is_cut_over() && requester == Requester::Terminal => {
                 follower.progress().notice(format_args!("{error}; type `cutover` to try again"));
                 follower.progress().enter(Phase::Following);
@@ -68,11 +89,12 @@ pub fn follow<F: Following>(follower: &mut F, triggers: &Triggers, timeout: Dura
     }
 }
 
-fn cut_over<F: Following>(follower: &mut F, timeout: Duration) -> Result<(), F::Error> {
+fn cut_over<F: Following>(follower: &mut F, options: CutOver<'_>) -> Result<Losses, F::Error> {
     let mut deadline = None;
     loop {
-        let result = try_cut_over(follower, &mut deadline, timeout);
-        let has_time = Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + timeout);
+        let quiet = wait_until_quiet(follower, &mut deadline, options.timeout);
+        let result = quiet.and_then(|()| check_and_complete(follower, options));
+        let has_time = Instant::now() < *deadline.get_or_insert_with(|| Instant::now() + options.timeout);
         match result {
             Err(error) if has_time && (error.is_cut_over() || error.is_unavailable()) => follower.advance()?,
             Err(error) if error.is_unavailable() => return Err(F::Error::cut_over(error.to_string())),
@@ -81,7 +103,7 @@ fn cut_over<F: Following>(follower: &mut F, timeout: Duration) -> Result<(), F::
     }
 }
 
-fn try_cut_over<F: Following>(
+fn wait_until_quiet<F: Following>(
     follower: &mut F,
     deadline: &mut Option<Instant>,
     timeout: Duration,
@@ -93,12 +115,31 @@ fn try_cut_over<F: Following>(
     while start.elapsed() < QUIET_TIME && follower.client_writes() == writes {
         follower.advance()?;
     }
+    confirm_quiet(follower, writes)
+}
+
+/// Brings the target up to date. Fails if the clients' writes are no longer `writes`.
+fn confirm_quiet<F: Following>(follower: &mut F, writes: u64) -> Result<(), F::Error> {
     follower.catch_up()?;
     if follower.client_writes() != writes {
         return Err(F::Error::cut_over("the source is still being written; stop all its writers".into()));
     }
     follower.repair()?;
-    follower.complete()
+    follower.check_ready()
+}
+
+fn check_and_complete<F: Following>(follower: &mut F, options: CutOver<'_>) -> Result<Losses, F::Error> {
+    let writes = follower.client_writes();
+    let losses = options.watch.losses(|doubt| {
+        follower.progress().notice(format_args!("checking the keys, because {doubt}"));
+        follower.count_missing(doubt)
+    });
+    // The check takes time, and a write during it would look like a loss.
+    confirm_quiet(follower, writes)?;
+    if !losses.are_accepted(options.cache) {
+        return Err(F::Error::incomplete(losses));
+    }
+    follower.complete().map(|()| losses)
 }
 
 #[cfg(test)]
@@ -108,6 +149,10 @@ mod tests {
     impl CutOverError for String {
         fn cut_over(why: String) -> Self {
             why
+        }
+
+        fn incomplete(losses: Losses) -> Self {
+            losses.to_string()
         }
 
         fn is_cut_over(&self) -> bool {
@@ -150,6 +195,14 @@ mod tests {
             Ok(())
         }
 
+        fn check_ready(&mut self) -> Result<(), String> {
+            Ok(())
+        }
+
+        fn count_missing(&mut self, _: Doubt) -> Result<u64, String> {
+            Ok(0)
+        }
+
         fn complete(&mut self) -> Result<(), String> {
             Ok(())
         }
@@ -159,7 +212,8 @@ mod tests {
     fn the_first_repair_does_not_count_toward_the_timeout() {
         let (mut follower, mut deadline) = (Busy { writes: 0, repaired_at: Instant::now() }, None);
         assert!(
-            try_cut_over(&mut follower, &mut deadline, QUIET_TIME).is_err_and(|error| error.contains("being written"))
+            wait_until_quiet(&mut follower, &mut deadline, QUIET_TIME)
+                .is_err_and(|error| error.contains("being written"))
         );
         assert!(deadline >= Some(follower.repaired_at + QUIET_TIME));
     }

@@ -1,21 +1,38 @@
 //! What `keyval migrate` and `keyval mirror` share. Both copy a source that is being written, follow it until a cut-over, and can
-//! compare the two sides.
+//! compare the two sides. Restores and imports use `watch` and `losses` too.
 
 pub mod cut_over;
-mod dump;
 pub mod libraries;
 pub mod login;
+pub mod losses;
 pub mod progress;
-mod summary;
 pub mod triggers;
 pub mod verify;
+pub mod watch;
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::process::ExitCode;
 
+use keyval_engine::values::Kind;
 use keyval_os::output::{complain, say};
 
-pub use self::dump::Dump;
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Side {
+    Source,
+    Target,
+}
+
+impl Display for Side {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Source { "source" } else { "target" })
+    }
+}
+
+/// The type that `TYPE` reports under this name. Redis and Valkey may each have their own module for it.
+pub fn kind_named(name: &str) -> Option<Kind> {
+    let has_module = |kind: &Kind| kind.descriptor().rdb_modules.iter().any(|id| id.name() == name);
+    Kind::named(name).or_else(|| Kind::LISTED.into_iter().find(has_module))
+}
 
 /// Reports the error of a run that failed. A run returns false if a check or verification found a problem.
 pub fn exit_code(result: Result<bool, impl Display>, json: bool) -> ExitCode {

@@ -12,6 +12,8 @@ use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use keyval_os::output::{complain, say};
 use serde::Serialize;
 
+use super::losses::Losses;
+
 const INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -76,6 +78,11 @@ struct Report {
     ranges_left: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     live: Option<bool>,
+    #[serde(flatten)]
+    losses: Losses,
+    /// What the source's clients will miss in the target, apart from keys.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    not_copied: Vec<String>,
 }
 
 impl Status {
@@ -105,6 +112,8 @@ impl Status {
             lag_ms,
             ranges_left,
             live: None,
+            losses: Losses::default(),
+            not_copied: Vec::new(),
         }
     }
 }
@@ -124,8 +133,18 @@ impl Display for Report {
             Phase::Reconnecting => write!(f, "reconnecting to the source: lag {lag_ms} ms; {counts}"),
             Phase::CuttingOver => write!(f, "cutting over: lag {lag}; {counts}"),
             Phase::Scanning => write!(f, "scanning: {keys} keys"),
-            Phase::Done if self.live == Some(true) => write!(f, "cut-over complete: {counts}. Switch the clients now."),
-            Phase::Done => write!(f, "copied {keys} keys. This copy is not live: check it with --verify."),
+            Phase::Done => {
+                let is_live = self.live == Some(true);
+                match is_live {
+                    true => write!(f, "cut-over complete: {counts}.")?,
+                    false => write!(f, "copied {keys} keys. This copy is not live: check it with --verify.")?,
+                }
+                match &self.not_copied[..] {
+                    [] if is_live => write!(f, " Switch the clients now."),
+                    [] => Ok(()),
+                    missing => write!(f, " Switch only the clients that do not need {}.", missing.join(" or ")),
+                }
+            }
         }
     }
 }
@@ -193,9 +212,10 @@ impl Progress {
     }
 
     /// Prints the result of a run that succeeded.
-    pub fn finish(&self, is_live: bool) {
+    pub fn finish(&self, is_live: bool, losses: Losses, not_copied: Vec<String>) {
         self.stop();
-        let report = Report { live: Some(is_live), lag_bytes: 0, lag_ms: 0, ..self.0.status().report() };
+        let report =
+            Report { live: Some(is_live), lag_bytes: 0, lag_ms: 0, losses, not_copied, ..self.0.status().report() };
         self.0.print(&report);
     }
 

@@ -293,14 +293,6 @@ fn documents_are_read_from_each_version_of_the_module() {
     assert_eq!(string(4, &[0x81; 10_000]), Err(DecodeError::Corrupt));
 }
 
-#[test]
-fn a_fingerprint_ignores_the_order_of_members_but_not_of_items() {
-    let fingerprint = |text: &'static str| Value::Json(text.into()).fingerprint();
-    assert_eq!(fingerprint(r#"{"a":1,"b":[2,3]}"#), fingerprint(r#"{"b":[2.0,3],"a":1}"#));
-    assert_ne!(fingerprint(r#"{"a":1,"b":[2,3]}"#), fingerprint(r#"{"a":1,"b":[3,2]}"#));
-    assert_ne!(fingerprint(r#"{"a":1,"b":2}"#), fingerprint(r#"{"a":2,"b":1}"#));
-}
-
 fn any_value() -> impl Strategy<Value = String> {
     let scalar = prop_oneof!["[1-9][0-9]{0,4}", "\"[x-z]{0,60}\"", "null|true|0\\.5"];
     scalar.prop_recursive(3, 40, 8, |inner| {

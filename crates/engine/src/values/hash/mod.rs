@@ -12,9 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::content::batches;
 use super::rebuild::{Command, Commands, with};
 use super::scalars::{Blob, deserialize_expiry};
-use super::{
-    Column, ColumnStyle, DataType, Descriptor, Digest, Fingerprint, Item, Kind, Order, Pager, StoredValue, View,
-};
+use super::{Column, ColumnStyle, DataType, Descriptor, Digest, Item, Kind, Order, Pager, StoredValue, View};
 use crate::commands::Txn;
 use crate::keyspace::Element;
 use crate::rdb::{DecodeError, Decoder, Encoder, Format, Parts, Source, Unfit, Version};
@@ -101,15 +99,6 @@ impl DataType for HashType {
 
     fn digest(fields: &Self::Content, digest: Digest) -> Digest {
         digest.unordered(fields.iter().map(|field| Digest::expiring(field.expires_ms).blobs(field)))
-    }
-
-    fn fingerprint(fields: &Self::Content) -> Fingerprint {
-        let expiry = |field: &Field| Digest(0).bytes(&field.name).number(field.expires_ms.unwrap_or(u64::MAX));
-        Fingerprint {
-            data: Digest(0).unordered(fields.iter().map(|field| Digest(0).blobs(field))),
-            details: Digest(0).unordered(fields.iter().map(expiry)),
-            details_differ: "the expiry times of fields differ",
-        }
     }
 
     fn retain_expiring(fields: &mut Self::Content, mut keep: impl FnMut(&mut u64) -> bool) {

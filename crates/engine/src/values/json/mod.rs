@@ -49,7 +49,7 @@ pub use self::script::commands;
 pub(crate) use self::text::{Style, Writer};
 use super::rebuild::Commands;
 use super::scalars::Blob;
-use super::{DataType, Descriptor, Digest, Fingerprint, Order, Pager, StoredValue, View};
+use super::{DataType, Descriptor, Digest, Order, Pager, StoredValue, View};
 use crate::commands::Txn;
 use crate::rdb::{DecodeError, Decoder, Encoder, Format, ModuleId, Parts, Source, Version};
 
@@ -111,10 +111,6 @@ impl DataType for JsonType {
         digest.bytes(text)
     }
 
-    fn fingerprint(text: &Blob) -> Fingerprint {
-        Fingerprint::of(Parsed::new(text).map_or_else(|_| Digest(0).bytes(text), |value| fingerprint(value.node())))
-    }
-
     fn decode(decoder: &mut Decoder<impl Source>, parts: &mut Parts) -> Result<Blob, DecodeError> {
         let encoded = decoder.module_string()?;
         if parts.module == Some(TEXT_WITH_INDEX) && decoder.module_number()? > 0 {
@@ -141,20 +137,5 @@ impl DataType for JsonType {
 
     fn rebuild(text: &Blob, key: Bytes) -> Commands<'_> {
         Box::new(commands(&key, None, text).into_iter())
-    }
-}
-
-/// Ignores what differs between servers that ran the same commands: Redis reorders an object's members when it deletes one, and
-/// Valkey writes a whole number without a fraction.
-fn fingerprint(value: Node<'_>) -> Digest {
-    match (value.kind(), value.number()) {
-        (_, Some(Number::Float(float))) if float.fract() == 0.0 && float.abs() <= u64::MAX as f64 => {
-            Digest(0).bytes(&Number::Integer(float as i128).to_node())
-        }
-        (Type::Array, _) => value.children().fold(Digest(1), |digest, item| digest.number(fingerprint(item).0)),
-        (Type::Object, _) => {
-            Digest(2).unordered(value.children().pairs().map(|(name, member)| fingerprint(member).bytes(name.body)))
-        }
-        _ => Digest(0).bytes(value.bytes),
     }
 }

@@ -13,7 +13,7 @@ use crate::values::content::batches;
 use crate::values::rebuild::{Command, Commands, with};
 use crate::values::scalars::{Blob, Score};
 use crate::values::{
-    Column, ColumnStyle, DataType, Descriptor, Digest, Fingerprint, Item, Kind, Order, Pager, StoredValue, View, score,
+    Column, ColumnStyle, DataType, Descriptor, Digest, Item, Kind, Order, Pager, StoredValue, View, score,
 };
 
 /// A member of a sorted set, as plain data.
@@ -80,12 +80,6 @@ impl DataType for SortedSetType {
 
     fn digest(members: &Self::Content, digest: Digest) -> Digest {
         digest.unordered(members.iter().map(|one| Digest(one.score.0.to_bits()).blobs(one)))
-    }
-
-    fn fingerprint(members: &Self::Content) -> Fingerprint {
-        // Adding zero turns -0 into 0, as keyval stores it.
-        let member = |one: &Member| Digest(0).blobs(one).number((one.score.0 + 0.0).to_bits());
-        Fingerprint::of(Digest(0).unordered(members.iter().map(member)))
     }
 
     fn decode(decoder: &mut Decoder<impl Source>, parts: &mut Parts) -> Result<Self::Content, DecodeError> {

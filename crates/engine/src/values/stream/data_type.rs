@@ -9,7 +9,7 @@ use super::{Stream, StreamId, StreamSnapshot, convert};
 use crate::commands::Txn;
 use crate::rdb::{DecodeError, Decoder, Encoder, Format, Parts, Source, Unfit, Version, tag};
 use crate::values::rebuild::Commands;
-use crate::values::{Column, ColumnStyle, DataType, Descriptor, Digest, Fingerprint, Order, Pager, StoredValue, View};
+use crate::values::{Column, ColumnStyle, DataType, Descriptor, Digest, Order, Pager, StoredValue, View};
 
 /// Servers disagree on how a listpack ends a string of one of these lengths, and Redis 7.0 misreads the current form.
 const AMBIGUOUS_LENGTHS: [usize; 3] = [16_378, 2_097_146, 268_435_450];
@@ -73,15 +73,6 @@ impl DataType for StreamType {
 
     fn digest(content: &Self::Content, digest: Digest) -> Digest {
         content.iter().fold(digest, digest_item)
-    }
-
-    fn fingerprint(content: &Self::Content) -> Fingerprint {
-        let data = content.iter().filter(|item| matches!(item, StreamItem::Entry(_) | StreamItem::State(_)));
-        Fingerprint {
-            data: data.fold(Digest(0), digest_item),
-            details: replicated_groups(content),
-            details_differ: "the consumer groups differ",
-        }
     }
 
     /// Every part but the last has only entries.
@@ -183,23 +174,4 @@ fn digest_item(digest: Digest, item: &StreamItem) -> Digest {
         StreamItem::Produced(one) => digest_id(digest.number(7), one.id),
     }
     .blobs(item)
-}
-
-/// The digest of the consumer groups, without what Redis does not fully replicate: delivery counts and times, read counters, and
-/// consumers without pending entries. Producers are left out too, because each server forgets their IIDs in its own time.
-fn replicated_groups(content: &[StreamItem]) -> Digest {
-    let (mut group, mut consumer) = (Digest(0), Digest(0));
-    Digest(0).unordered(content.iter().filter_map(|item| match item {
-        StreamItem::Entry(_) | StreamItem::State(_) | StreamItem::Idempotency(_) | StreamItem::Produced(_) => None,
-        StreamItem::Group(one) => {
-            group = digest_id(Digest(0).bytes(&one.name), one.last_delivered_id);
-            Some(group)
-        }
-        StreamItem::Consumer(one) => {
-            consumer = group.bytes(&one.name);
-            None
-        }
-        StreamItem::Pending(one) => Some(digest_id(consumer, one.id)),
-        StreamItem::Released(one) => Some(digest_id(group, one.id)),
-    }))
 }

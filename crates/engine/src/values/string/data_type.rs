@@ -4,13 +4,12 @@ use bytes::Bytes;
 use keyval_types::{FeatureLevel, KeyspaceEvents};
 
 use super::Str;
-use super::registers::hyperloglog_registers;
 use crate::commands::Txn;
 use crate::rdb::{DecodeError, Decoder, Encoder, Format, Parts, Source, Version, tag};
 use crate::resp;
 use crate::values::rebuild::{Commands, with};
 use crate::values::scalars::Blob;
-use crate::values::{DataType, Descriptor, Digest, Fingerprint, Order, Pager, StoredValue, View};
+use crate::values::{DataType, Descriptor, Digest, Order, Pager, StoredValue, View};
 
 /// The longest string that Redis reports as `embstr`.
 const MAX_EMBSTR_BYTES: usize = 44;
@@ -68,13 +67,6 @@ impl DataType for StringType {
 
     fn digest(string: &Blob, digest: Digest) -> Digest {
         digest.bytes(string)
-    }
-
-    fn fingerprint(string: &Blob) -> Fingerprint {
-        Fingerprint::of(match hyperloglog_registers(string) {
-            Some(registers) => Digest(1).bytes(&registers),
-            None => Digest(0).bytes(string),
-        })
     }
 
     fn decode(decoder: &mut Decoder<impl Source>, _parts: &mut Parts) -> Result<Blob, DecodeError> {

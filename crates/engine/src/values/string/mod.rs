@@ -19,7 +19,6 @@ use crate::keyspace::{Collection, Entry, Kind};
 use crate::resp::Limits;
 
 mod data_type;
-mod registers;
 #[cfg(test)]
 mod tests;
 

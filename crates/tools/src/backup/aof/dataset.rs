@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use keyval_engine::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn, arg_list};
+use keyval_engine::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn, arg_list, execute};
 use keyval_engine::keyspace::{Amount, Keyspace};
 use keyval_engine::rdb::{self, Value};
 use keyval_messages::client::Reply;
@@ -85,6 +85,12 @@ impl Dataset {
             }
         }
         Ok(())
+    }
+
+    /// The reply to a command that only reads.
+    pub fn query(&mut self, database: u64, arguments: &[Bytes]) -> Reply {
+        let now = Now { wall_ms: REPLAY_MS, ..Now::default() };
+        execute(self.databases.entry(database).or_default(), now, arguments).reply
     }
 
     fn swap(&mut self, first: u64, second: u64) {

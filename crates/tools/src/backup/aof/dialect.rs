@@ -19,9 +19,9 @@ pub fn for_engine<'a>(name: &[u8], arguments: &'a [Bytes]) -> Vec<Cow<'a, [Bytes
     }]
 }
 
-/// Redis also logs and replicates a `BF.ADD` that it refused because the filter was full. `BF.MADD` has the same effect, and does
+/// Redis also logs a `BF.ADD` that it refused because the filter was full. `BF.MADD` has the same effect, and does
 /// not fail for that.
-pub fn as_bloom_madd(arguments: &[Bytes]) -> Vec<Bytes> {
+fn as_bloom_madd(arguments: &[Bytes]) -> Vec<Bytes> {
     [&[Bytes::from_static(b"BF.MADD")][..], &arguments[1..]].concat()
 }
 

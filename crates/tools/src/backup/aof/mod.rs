@@ -4,13 +4,14 @@
 //! it, a `FLUSHALL` would delete keys of other programs, and a failover would leave an `INCR` in doubt. So they run on a `dataset` in
 //! this process, and only the resulting keys are written. A bad file is therefore refused before any write.
 
+pub mod ambiguity;
 mod commands;
 mod dataset;
 pub mod dialect;
 mod manifest;
 mod replay;
+mod report;
 
-use std::io::Write;
 use std::path::Path;
 
 use keyval_os::output::complain;
@@ -19,10 +20,10 @@ use keyval_rdb_file::{Reader, Record};
 use self::dataset::Dataset;
 use self::replay::Replay;
 use super::connection::Connection;
+use super::import::Summary;
 use super::input::Input;
 use super::rdb::RdbOptions;
 use super::rdb::databases::DatabaseMap;
-use super::rdb::evictions::Evictions;
 use super::rdb::load::Counts;
 use super::writing::Writer;
 use super::{Failure, ProgressLine, extract};
@@ -47,12 +48,10 @@ pub fn starts_with_preamble(start: &[u8]) -> bool {
 pub struct AofImport<'a> {
     pub connection: &'a mut Connection,
     pub options: &'a RdbOptions,
-    pub json: bool,
-    pub output: &'a mut dyn Write,
 }
 
 impl AofImport<'_> {
-    pub fn single_file(self, mut input: Input, name: &str) -> Result<(), Failure> {
+    pub fn single_file(self, mut input: Input, name: &str) -> Result<Summary, Failure> {
         let (databases, mut replay) = (self.options.database_map()?, Replay::new(self.options.skip_unsupported));
         replay.file(&mut input, name, true)?;
         let is_lone_base = replay.commands == 0 && starts_with_preamble(&input.start);
@@ -65,7 +64,7 @@ impl AofImport<'_> {
     }
 
     /// Imports the files that a manifest lists. `path` is the manifest or its directory.
-    pub fn directory(self, path: &Path) -> Result<(), Failure> {
+    pub fn directory(self, path: &Path) -> Result<Summary, Failure> {
         let (databases, mut replay) = (self.options.database_map()?, Replay::new(self.options.skip_unsupported));
         let paths = manifest::files(path).map_err(|why| Failure::Input(format!("{}: {why}", path.display())))?;
         // All files are opened first, because a running server deletes them when it has rewritten them.
@@ -78,21 +77,23 @@ impl AofImport<'_> {
         self.write(replay, databases)
     }
 
-    fn write(self, replay: Replay, databases: DatabaseMap) -> Result<(), Failure> {
-        let evictions = Evictions::watch(self.connection);
-        let mut writer = Writer::new(self.connection);
-        write_dataset(&replay.dataset, databases, &mut writer)
-            .map_err(|failure| Failure::Input(format!("{failure}; stopped after writing {} keys", writer.written)))?;
+    fn write(self, replay: Replay, databases: DatabaseMap) -> Result<Summary, Failure> {
+        replay.ambiguities.conclude(self.options.accept_differences)?;
+        let watch = self.connection.watch();
+        let mut writer = Writer::recording(self.connection);
+        if let Err(failure) = write_dataset(&replay.dataset, databases, &mut writer) {
+            watch.warn();
+            return Err(Failure::Input(format!("{failure}; stopped after writing {} keys", writer.written)));
+        }
         let counts = Counts {
             keys: writer.written,
             types: writer.written_by_type.clone(),
             libraries: replay.dataset.libraries().count() as u64,
             expired: writer.expired,
             unsupported: replay.skipped_keys,
-            evicted: evictions.report(),
+            evicted: 0,
         };
-        counts.print(self.json, self.output);
-        Ok(())
+        Ok(counts.summarize(writer.losses(&watch)))
     }
 }
 

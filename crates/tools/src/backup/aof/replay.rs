@@ -10,12 +10,13 @@ use keyval_rdb_file::{ReadError, Reader, Record, Unsupported, has_magic};
 
 use super::commands::{CommandError, CommandReader};
 use super::dataset::{Dataset, Refusal};
+use super::report::AmbiguityReport;
 use crate::backup::input::Input;
 use crate::backup::rdb::load::{LoadError, describe};
 use crate::backup::scalars::Blob;
 use crate::backup::{Failure, ProgressLine};
 
-const REWRITE_ADVICE: &str = "run BGREWRITEAOF or BGSAVE on the server, and import the result";
+pub const REWRITE_ADVICE: &str = "run BGREWRITEAOF or BGSAVE on the server, and import the result";
 
 pub struct Replay {
     pub dataset: Dataset,
@@ -23,6 +24,7 @@ pub struct Replay {
     pub commands: u64,
     /// The keys of RDB preambles that were skipped for their types.
     pub skipped_keys: u64,
+    pub ambiguities: AmbiguityReport,
     skipped_commands: BTreeSet<Vec<u8>>,
     /// The databases and names of the keys that were skipped for their size.
     oversized: BTreeSet<(u64, Bytes)>,
@@ -46,8 +48,15 @@ impl From<ReadError> for Fault {
 
 impl Replay {
     pub fn new(skip_unsupported: bool) -> Self {
-        let (dataset, skipped_commands, oversized) = Default::default();
-        Self { dataset, commands: 0, skipped_keys: 0, skipped_commands, oversized, skip_unsupported }
+        Self {
+            dataset: Dataset::default(),
+            commands: 0,
+            skipped_keys: 0,
+            ambiguities: AmbiguityReport::default(),
+            skipped_commands: BTreeSet::new(),
+            oversized: BTreeSet::new(),
+            skip_unsupported,
+        }
     }
 
     /// Applies one file. Only the last may be truncated, because a gap would falsify the commands after it.
@@ -171,7 +180,13 @@ impl Replay {
         if !self.oversized.is_empty() && self.changes_oversized(*database, arguments) {
             return Ok(());
         }
-        let Err(refusal) = self.dataset.apply(database, arguments) else { return Ok(()) };
+        let ambiguity = AmbiguityReport::before(&mut self.dataset, *database, arguments);
+        let Err(refusal) = self.dataset.apply(database, arguments) else {
+            if let Some(ambiguity) = ambiguity {
+                self.ambiguities.after(&mut self.dataset, *database, arguments, ambiguity);
+            }
+            return Ok(());
+        };
         let name = Blob(arguments[0].clone());
         let has_skipped = self.skipped_keys > 0 || !self.skipped_commands.is_empty();
         match refusal {

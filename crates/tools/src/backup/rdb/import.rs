@@ -3,20 +3,21 @@
 //! The checksum is at the end of the file. So a regular file is read twice, and a bad one is refused before a key is written.
 //! Other input is written as it arrives.
 
-use std::io::{Read, Write};
+use std::io::Read;
 
 use clap::Args;
-use keyval_os::output::{complain, say_to};
+use keyval_os::output::complain;
 use keyval_rdb_file::{HEADER_BYTES, ReadError, Reader, has_magic};
 use serde::Serialize;
 
 use super::databases::{DatabaseMap, DatabaseMapping};
-use super::evictions::Evictions;
 use super::load::{Counts, LoadError, LoadOptions, Loader, Observer};
 use crate::backup::connection::Connection;
+use crate::backup::import::Summary;
 use crate::backup::input::Input;
 use crate::backup::writing::Writer;
 use crate::backup::{Failure, ProgressLine};
+use crate::transfer::losses::Losses;
 
 /// The options of `keyval ctl import` for RDB and append-only files.
 #[derive(Clone, Debug, Default, PartialEq, Args)]
@@ -27,6 +28,9 @@ pub struct RdbOptions {
     /// Skip and list the keys of an RDB or append-only file whose types keyval lacks, such as those of modules, instead of refusing the file.
     #[arg(long)]
     pub(in crate::backup) skip_unsupported: bool,
+    /// Import an append-only file even if some of its commands may have had another result on its server, and only list them.
+    #[arg(long)]
+    pub(in crate::backup) accept_differences: bool,
 }
 
 impl RdbOptions {
@@ -63,7 +67,7 @@ impl From<ReadError> for Fault {
 
 /// How the import of an input that starts as an RDB file has ended.
 pub enum Imported {
-    Done(Counts),
+    Done(Summary),
     /// The input has commands, so it must be replayed as an append-only file. Nothing was written, and the input is rewound.
     CommandsFollow,
 }
@@ -95,7 +99,7 @@ pub fn import_rdb(
         Err(fault) => Err(fault),
     };
     match result {
-        Ok(()) => Ok(Imported::Done(counts)),
+        Ok(losses) => Ok(Imported::Done(counts.summarize(losses))),
         Err(fault) => Err(Failure::RdbImport(Box::new(Stopped { name: name.to_owned(), fault, counts }))),
     }
 }
@@ -116,16 +120,27 @@ fn load(
     options: LoadOptions<'_>,
     connection: &mut Connection,
     counts: &mut Counts,
-) -> Result<(), Fault> {
-    let evictions = Evictions::watch(connection);
+) -> Result<Losses, Fault> {
+    let watch = connection.watch();
+    let mut writer = Writer::recording(connection);
     let mut progress = Progress::new("importing", input.size);
     let result = read(input.reader(), |reader| {
         let result;
-        (*counts, result) = Loader::new(options, &mut progress).load(reader, &mut Writer::new(connection));
+        (*counts, result) = Loader::new(options, &mut progress).load(reader, &mut writer);
         result
     });
-    counts.evicted = progress.line.0.suspend(|| evictions.report());
-    match result? {
+    match result.and_then(|tail| check_tail(tail, progress)) {
+        Ok(()) => Ok(writer.losses(&watch)),
+        Err(fault) => {
+            counts.evicted = watch.warn();
+            Err(fault)
+        }
+    }
+}
+
+/// Fails if the keys that were written are not all that the input has.
+fn check_tail(tail: Tail, mut progress: Progress) -> Result<(), Fault> {
+    match tail {
         Tail::Nothing => {}
         Tail::Other => progress.notice("ignored the bytes after the end of the RDB data"),
         Tail::Commands(offset) => {
@@ -166,12 +181,10 @@ fn read<R: Read>(mut input: R, pass: impl FnOnce(&mut Reader<&mut R>) -> Result<
 }
 
 impl Counts {
-    /// Prints the summary of a finished import.
-    pub fn print(&self, json: bool, output: &mut dyn Write) {
-        match json {
-            true => say_to(output, serde_json::json!(self)),
-            false => complain(summary(self)),
-        }
+    /// The summary of an import that has reached the end of its input.
+    pub fn summarize(mut self, losses: Losses) -> Summary {
+        self.evicted = losses.evicted;
+        Summary { text: summary(&self), json: serde_json::json!(self), losses }
     }
 }
 

@@ -234,7 +234,8 @@ impl<'a> Loader<'a> {
         if !reader.has_more_parts() && !value.is_empty() && elements <= MAX_PAYLOAD_ELEMENTS {
             let dump = rdb::encode_payload(&value);
             if dump.len() <= MAX_PAYLOAD_BYTES {
-                return Ok(writer.put_payload(Payload { name, type_name, elements, expires_ms, dump })?);
+                let ends_ms = value::ends_ms(&value, expires_ms);
+                return Ok(writer.put_payload(Payload { name, type_name, elements, expires_ms, ends_ms, dump })?);
             }
         }
         if !reader.has_more_parts() && value.is_empty() {

@@ -3,7 +3,6 @@
 //! `load` writes the records of any RDB input to a mesh, and knows nothing of the command line. `import` and `export` are the commands.
 
 pub mod databases;
-pub mod evictions;
 mod export;
 mod import;
 pub mod load;

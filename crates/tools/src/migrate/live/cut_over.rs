@@ -4,9 +4,10 @@ use keyval_messages::client::Reply;
 
 use super::follower::Follower;
 use crate::migrate::source::info::Position;
-use crate::migrate::{Error, Result};
+use crate::migrate::{Error, Result, verify};
 use crate::transfer::cut_over::Following;
 use crate::transfer::progress::Progress;
+use crate::transfer::watch::Doubt;
 
 impl Following for Follower<'_> {
     type Error = Error;
@@ -47,8 +48,16 @@ impl Following for Follower<'_> {
         }
     }
 
-    fn complete(&mut self) -> Result<()> {
+    fn check_ready(&mut self) -> Result<()> {
         self.target.check_available()
+    }
+
+    fn count_missing(&mut self, _: Doubt) -> Result<u64> {
+        verify::count_differences(self.source, self.target)
+    }
+
+    fn complete(&mut self) -> Result<()> {
+        Ok(())
     }
 }
 

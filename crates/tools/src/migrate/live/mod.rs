@@ -2,8 +2,8 @@
 //!
 //! A `link` thread for each shard receives into a `feed` on disk, so the source never waits for the mesh. One thread applies all
 //! feeds. A command is sent to the mesh at most once. Whenever that is not enough, its keys are marked and copied again
-//! (`marks`), which is the one remedy for unknown outcomes, keys in several slots, commands that keyval lacks, keys that expire
-//! early (`deadlines`) and slots that move (`slots`). docs/decisions has the reasons.
+//! (`marks`), which is the one remedy for unknown outcomes, keys in several slots, commands that keyval lacks or
+//! may run differently, keys that expire early (`deadlines`) and slots that move (`slots`). docs/decisions has the reasons.
 
 mod cut_over;
 mod data_loss;
@@ -29,9 +29,9 @@ use self::follower::Follower;
 use self::shard::Shard;
 use super::{Error, Migration, Result};
 use crate::backup::writing::Writer;
-use crate::transfer::cut_over::{announce, follow};
+use crate::transfer::cut_over::{CutOver, announce, follow};
+use crate::transfer::losses::Losses;
 use crate::transfer::progress::{Inflow, Phase};
-use crate::transfer::triggers::Triggers;
 
 /// The pause when there is nothing to do.
 const POLL: Duration = Duration::from_millis(5);
@@ -42,16 +42,15 @@ const MAX_ATTEMPTS: u32 = 5;
 const STABLE: Duration = Duration::from_secs(60);
 
 struct Attempts<'a> {
-    triggers: &'a Triggers,
-    cut_over_timeout: Duration,
+    cut_over: CutOver<'a>,
     /// The source's replication ids that the mesh's data came from. `None` until an attempt has written to the mesh.
     copied: Option<Vec<String>>,
     following_since: Option<Instant>,
 }
 
-/// Returns once the cut-over is complete.
-pub(super) fn run(migration: &mut Migration, triggers: &Triggers, cut_over_timeout: Duration) -> Result<()> {
-    let mut attempts = Attempts { triggers, cut_over_timeout, copied: None, following_since: None };
+/// Returns once the cut-over is complete, with the losses that were accepted.
+pub(super) fn run(migration: &mut Migration, cut_over: CutOver<'_>) -> Result<Losses> {
+    let mut attempts = Attempts { cut_over, copied: None, following_since: None };
     let mut failures = 0;
     loop {
         let why = match attempts.attempt(migration) {
@@ -71,7 +70,7 @@ pub(super) fn run(migration: &mut Migration, triggers: &Triggers, cut_over_timeo
 }
 
 impl Attempts<'_> {
-    fn attempt(&mut self, migration: &mut Migration) -> Result<()> {
+    fn attempt(&mut self, migration: &mut Migration) -> Result<Losses> {
         let mut shards: Vec<Shard> =
             migration.source.primaries().into_iter().map(|at| Shard::attach(&migration.source.access, at)).collect();
         let result = self.copy(migration, &mut shards);
@@ -79,7 +78,7 @@ impl Attempts<'_> {
         result
     }
 
-    fn copy(&mut self, migration: &mut Migration, shards: &mut [Shard]) -> Result<()> {
+    fn copy(&mut self, migration: &mut Migration, shards: &mut [Shard]) -> Result<Losses> {
         let slots = slots::Slots::new(&migration.source);
         migration.progress.update(|status| {
             (status.keys, status.loaded_bytes, status.stale_since) = (0, 0, None);
@@ -97,10 +96,10 @@ impl Attempts<'_> {
         let mut follower = Follower::new(migration, shards, slots, Writer::new(&mut connection));
         follower.load(snapshots)?;
         if is_first {
-            announce(follower.progress, self.triggers);
+            announce(follower.progress, self.cut_over.triggers);
         }
         self.following_since = Some(Instant::now());
-        let result = follow(&mut follower, self.triggers, self.cut_over_timeout);
+        let result = follow(&mut follower, self.cut_over);
         if let Err(Error::Restart(_)) = result {
             follower.settle();
             // Record the ids again, because a failover of the source changes a shard's replication id.

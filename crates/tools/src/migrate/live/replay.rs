@@ -53,6 +53,11 @@ impl Follower<'_> {
             }
             Action::Write(writes) => writes,
             Action::Unknown => vec![Write::recopy(self.keys_of_unknown(shard, arguments)?)],
+            Action::Index => {
+                let command = Blob(arguments[0].clone());
+                self.progress.notice(format_args!("warning: ignored {command}; search indexes are not copied"));
+                return Ok(());
+            }
             Action::Libraries => {
                 (self.are_libraries_stale, self.writes) = (true, self.writes + 1);
                 return Ok(());

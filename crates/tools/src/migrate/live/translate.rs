@@ -1,7 +1,8 @@
 //! Decides what each command of a replication stream means for the mesh.
 //!
 //! The source sends only commands that took effect, mostly in a deterministic form with absolute times. So conditions such as `NX`
-//! can be dropped, and a command on several independent keys can be split.
+//! can be dropped, and a command on several independent keys can be split. A command whose result may
+//! differ between the servers is not replayed: its keys are copied again.
 
 use std::ops::RangeInclusive;
 
@@ -10,6 +11,7 @@ use keyval_client::command;
 use keyval_commands::Spec;
 
 use super::deadlines::{Change, NEVER};
+use crate::backup::aof::ambiguity::Ambiguity;
 use crate::backup::aof::dialect::stream_commands;
 
 #[derive(Debug, PartialEq)]
@@ -25,6 +27,8 @@ pub enum Action {
         slots: Option<Vec<RangeInclusive<u64>>>,
     },
     Libraries,
+    /// A change to a search index.
+    Index,
     SwapDatabases,
 }
 
@@ -64,6 +68,7 @@ pub fn translate(database: u64, arguments: &[Bytes]) -> Action {
         }
         (b"select", [index]) => number(index).map(Action::Select),
         (b"function", _) => Some(Action::Libraries),
+        (name, rest) if changes_only_index(name, rest) => Some(Action::Index),
         (b"swapdb", _) => Some(Action::SwapDatabases),
         (b"flushdb", _) => Some(Action::Flush { database: Some(database), slots: None }),
         (b"flushall", _) => Some(Action::Flush { database: None, slots: None }),
@@ -78,6 +83,16 @@ pub fn translate(database: u64, arguments: &[Bytes]) -> Action {
         (name, rest) => split(database, name, rest).or_else(|| known(database, name, arguments)).map(Action::Write),
     };
     action.unwrap_or(Action::Unknown)
+}
+
+/// Whether a command of a search module leaves all keys alone. Redis replicates these under internal
+/// names, such as `FT._CREATEIFNX`.
+fn changes_only_index(name: &[u8], rest: &[Bytes]) -> bool {
+    let name: Vec<u8> = name.iter().copied().filter(|byte| *byte != b'_').collect();
+    let Some(verb) = name.strip_prefix(b"ft.") else { return false };
+    let keeps_documents = verb.starts_with(b"dropindex") && !rest.iter().any(|option| is(option, "dd"));
+    keeps_documents
+        || ["create", "alter", "alias", "dict", "syn"].iter().any(|start| verb.starts_with(start.as_bytes()))
 }
 
 /// Translates a command such as `DEL` or `MSET` into one write for each of its keys. `None` for any other command.
@@ -130,16 +145,39 @@ fn known(database: u64, name: &[u8], arguments: &[Bytes]) -> Option<Vec<Write>> 
     let spec = keyval_commands::resolve(arguments).ok().filter(|spec| spec.writes() && spec.group != "scripting")?;
     let keys: Vec<_> = keyval_commands::keys(spec, arguments).map(|key| (database, key.clone())).collect();
     let read_only = (0..keys.len()).filter(|index| is_read_only(spec, *index)).collect();
-    let change = expiry_change(name, arguments);
+    let change = expiry_change(name, arguments).filter(|_| has_same_result(name, arguments));
     if change.is_some() && matches!(name, b"xadd" | b"xtrim") {
         let write = |parts: &Vec<Bytes>| Write { command: Some(command(&parts[..])), ..Write::recopy(keys.clone()) };
         return Some(stream_commands(arguments).iter().map(write).collect());
     }
     let command = change.map(|_| match name {
-        b"bf.add" => command(&crate::backup::aof::dialect::as_bloom_madd(arguments)),
+        b"bf.add" | b"bf.madd" | b"bf.insert" => without_creation(name, arguments),
         _ => command(arguments),
     });
     (!keys.is_empty()).then(|| vec![Write { command, keys, read_only, change: change.unwrap_or(Change::None) }])
+}
+
+/// Whether keyval certainly does with a command what the source did.
+fn has_same_result(name: &[u8], arguments: &[Bytes]) -> bool {
+    match name {
+        // See `without_creation`.
+        b"bf.add" | b"bf.madd" | b"bf.insert" => true,
+        // The source decides the dimensions of a filter, and `SORT` may read keys that it does not name.
+        b"bf.reserve" | b"sort" => false,
+        // The JSON modules and their versions differ in too many details to trust any write.
+        _ => !name.starts_with(b"json.") && Ambiguity::of(name, arguments).is_none(),
+    }
+}
+
+/// Adds items to a Bloom filter only if the mesh has it. A new filter has the source's defaults, so
+/// the mesh must refuse the command, which makes the migration copy the filter.
+fn without_creation(name: &[u8], arguments: &[Bytes]) -> Vec<u8> {
+    let mut kept: Vec<&[u8]> = vec![b"BF.INSERT", &arguments[1], b"NOCREATE"];
+    if name != b"bf.insert" {
+        kept.push(b"ITEMS");
+    }
+    kept.extend(arguments[2..].iter().map(|argument| &argument[..]));
+    command(&kept)
 }
 
 fn is_read_only(spec: &Spec, index: usize) -> bool {
@@ -161,15 +199,9 @@ fn expiry_change(name: &[u8], arguments: &[Bytes]) -> Option<Change> {
         }
         b"hset" | b"hmset" | b"hdel" => Some(Change::BlindFields),
         b"rename" | b"renamenx" | b"copy" => Some(Change::Inherit),
-        // Redis replicates `MINID ~` as `MINID =` with the first ID that is left. With `ACKED`, later entries may be gone too.
-        b"xadd" | b"xtrim" if option(arguments, "minid").is_some_and(|sign| sign == "=") => {
-            (!arguments.iter().any(|argument| is(argument, "acked"))).then_some(Change::None)
-        }
         // These commands give expiry times that are relative, in seconds or inside a payload, and those are not tracked.
         b"expire" | b"pexpire" | b"expireat" | b"setex" | b"psetex" | b"getex" | b"increx" | b"restore" => None,
         b"hexpire" | b"hpexpire" | b"hexpireat" | b"hgetex" => None,
-        // The results of these commands depend on keys that they do not name, or on the server that runs them.
-        b"sort" | b"geosearchstore" | b"georadius" | b"georadiusbymember" | b"spop" => None,
         _ => Some(Change::None),
     }
 }
@@ -216,8 +248,6 @@ mod tests {
     fn commands_are_split_simplified_or_replaced_by_copies() {
         for (line, expected) in [
             ("set a 1 ifne keepttl nx", "SET a 1"),
-            ("bf.add f a", "BF.MADD f a"),
-            ("bf.insert f TIGHTENING 0.5 NONSCALING", "bf.insert f TIGHTENING 0.5 NONSCALING"),
             ("set a 1 PX 5", "<0 a>"),
             ("msetex 2 a 1 b 2 nx PXAT 7", "SET a 1 PXAT 7; SET b 2 PXAT 7"),
             ("unlink a b", "DEL a; DEL b"),
@@ -236,11 +266,36 @@ mod tests {
             ("hsetex h ex 5 fields 1 a 1", "<0 h>"),
             ("trimslots ranges 1 5 9", "Flush { database: None, slots: Some([5..=9]) }"),
             ("eval script 1 a", "Unknown"),
-            ("json.set a $ 1", "json.set a $ 1"),
+            ("FT.CREATE index SCHEMA a TEXT", "Index"),
+            ("FT._DROPINDEXIFX index _FORCEKEEPDOCS", "Index"),
+            ("FT.DROPINDEX index DD", "Unknown"),
+            ("FT.SUGADD a word 1", "Unknown"),
             ("ts.add a 1 1", "Unknown"),
         ] {
             assert_eq!(effect(line), expected, "{line}");
         }
+    }
+
+    #[test]
+    fn a_command_that_may_mean_something_else_in_keyval_is_not_replayed() {
+        for line in [
+            "JSON.CLEAR a $.*",
+            "json.set a $ 1",
+            "json.del a",
+            "bf.reserve a 0.1 100",
+            "geosearchstore a b FROMLONLAT 1 1 BYRADIUS 9 km COUNT 1 ANY",
+            "zunionstore a 3 b c d",
+            "zremrangebylex a - +",
+            "incrbyfloat a 0.1",
+            "spop a",
+            "xadd a * f v",
+            "xtrim a MAXLEN ~ 5",
+        ] {
+            assert_eq!(effect(line), "<0 a>", "{line}");
+        }
+        assert_eq!(effect("json.mset a $ 1 b $ 2"), "<0 a><0 b>");
+        assert_eq!(effect("bf.add f a"), "BF.INSERT f NOCREATE ITEMS a");
+        assert_eq!(effect("bf.insert f TIGHTENING 0.5 ITEMS a"), "BF.INSERT f NOCREATE TIGHTENING 0.5 ITEMS a");
     }
 
     proptest! {

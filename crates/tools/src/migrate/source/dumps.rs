@@ -11,12 +11,11 @@ use keyval_messages::client::Reply;
 use keyval_os::clock::wall_ms;
 use keyval_types::Slot;
 
-use super::Source;
 use super::info::{Info, Position};
+use super::{Dump, Source};
 use crate::migrate::{Error, Result};
-use crate::transfer::Dump;
 
-const MAX_REDIRECTIONS: usize = 5;
+pub(super) const MAX_REDIRECTIONS: usize = 5;
 
 /// Receives each dumped key. It also gets the replication position of the read, if that was requested and the server is a primary.
 type Visitor<'a> = &'a mut dyn FnMut(Dump, Option<&Position>) -> Result<()>;
@@ -91,11 +90,10 @@ impl Reading {
                 false => self.receive_key(client, &keys[0], commands.len(), visit)?,
             };
             let Some(why) = refusal else { continue };
-            let redirection = match why.split(' ').collect::<Vec<_>>()[..] {
-                [code @ ("MOVED" | "ASK"), _, to] => Some((with_brackets(to).to_string(), code == "ASK")),
-                ["TRYAGAIN", ..] => None,
-                _ => return Err(self.refusal(&keys[0], &why)),
-            };
+            let redirection = redirection(&why);
+            if redirection.is_none() && !why.starts_with("TRYAGAIN") {
+                return Err(self.refusal(&keys[0], &why));
+            }
             retries.extend(keys.into_iter().map(|key| Request { keys: vec![key], redirection: redirection.clone() }));
         }
         Ok(retries)
@@ -171,6 +169,14 @@ impl Reading {
             Error::Source(why) => Error::key(self.database, key, format_args!("the source refuses to dump it: {why}")),
             temporary => temporary,
         }
+    }
+}
+
+/// Where an error redirects to, and whether it is `ASK`.
+pub(super) fn redirection(why: &str) -> Option<(String, bool)> {
+    match why.split(' ').collect::<Vec<_>>()[..] {
+        [code @ ("MOVED" | "ASK"), _, to] => Some((with_brackets(to).to_string(), code == "ASK")),
+        _ => None,
     }
 }
 

@@ -3,6 +3,7 @@
 mod access;
 mod dumps;
 pub mod info;
+mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,9 +15,9 @@ use keyval_types::{SLOTS, Slot};
 
 pub use self::access::{Access, SourceArguments, TIMEOUT};
 use self::info::Info;
+pub use super::dump::Dump;
 use super::selection::Patterns;
 use super::{Error, Result};
-pub use crate::transfer::Dump;
 
 /// The longest chain of replicas that is followed to its primary.
 const MAX_REPLICA_DEPTH: usize = 8;

@@ -1,4 +1,4 @@
-//! A key in the form that every side can produce.
+//! A key as the source dumps it.
 
 use bytes::Bytes;
 use keyval_engine::rdb::{self, Value};
