@@ -21,10 +21,10 @@ use crate::rdb::{TIMEOUT, connect, start_mesh};
 
 /// So many keys of this size are three times what [`start_cache`] holds.
 const KEYS: u64 = 400;
-const VALUE_BYTES: usize = 15_000;
+const VALUE_BYTES: usize = 30_000;
 
 fn start_cache() -> Mesh {
-    let plan = collections::plan(1).with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__MEMORY__MAX", "2MiB");
+    let plan = collections::plan(1).with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__MEMORY__MAX", "4MiB");
     collections::start(plan.with("KEYVAL__MEMORY__POLICY", "allkeys-lru"), 1)
 }
 
@@ -183,7 +183,7 @@ fn start_mesh_and_small_server() -> Option<(Mesh, Server)> {
 /// Makes the server evict about half of the keys, and returns how many.
 fn evict_half(server: &Server) -> u64 {
     let client = &mut server.client();
-    run(client, "CONFIG SET maxmemory 4mb");
+    run(client, "CONFIG SET maxmemory 7mb");
     until("keys are evicted", TIMEOUT, || count_keys(&server.address) < KEYS * 3 / 4);
     run(client, "CONFIG SET maxmemory 0");
     // The checkpoint is a key too.

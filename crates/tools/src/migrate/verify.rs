@@ -3,6 +3,7 @@
 //! The first pass compares every key of the source. The second looks for keys that only the mesh has.
 
 use bytes::Bytes;
+use keyval_os::clock::wall_ms;
 use keyval_types::Database;
 
 use super::source::Source;
@@ -28,6 +29,7 @@ fn compare_keys(source: &mut Source, target: &mut Target, listing: Listing) -> R
     let sides = Sides {
         target_name: "the mesh",
         has_exact_expiry: source.has_exact_expiry,
+        clock: wall_ms,
         clock_lead_ms: target.clock_lead_ms,
     };
     let mut comparison = Comparison::new(listing, sides);

@@ -1,8 +1,12 @@
-//! Mirrors one keyspace into another, without a node or a connection.
+//! Mirrors one keyspace into another, without a node.
 
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use keyval_client::{Client, ClientError};
 use keyval_engine::commands::execute;
 use keyval_engine::keyspace::updates::{Changed, Cursor, Position, Reader, Response, Update};
 use keyval_engine::keyspace::{Keyspace, Kind};
@@ -20,8 +24,9 @@ use super::range::Range;
 use super::server::strings;
 use super::sweep::Schedule;
 use super::types::{Header, Translator, Whole};
-use crate::transfer::Dump;
-use crate::transfer::verify::{Comparison, Summarized};
+use crate::transfer::Side;
+use crate::transfer::verify::reading::{Reading, advance_all};
+use crate::transfer::verify::{Comparison, Listing, Sides};
 
 /// More than one page.
 const LARGE: usize = 9_000;
@@ -39,9 +44,31 @@ fn run_expecting(keyspace: &mut Keyspace, command: &Command) {
     assert!(command.expect.is_met_by(&reply), "{reply:?} for {:?}", &arguments[..arguments.len().min(8)]);
 }
 
-fn summary(keyspace: &mut Keyspace, key: &Bytes) -> Summarized {
-    let [payload, expiry] = ["DUMP", "PEXPIRETIME"].map(|name| run(keyspace, &[name.into(), key.clone()]).0);
-    Summarized::of(&Dump::new(key.clone(), payload, &expiry), 0)
+/// Replies to commands until the socket is closed.
+fn serve(keyspace: &mut Keyspace, mut socket: UnixStream) {
+    let mut input = BytesMut::new();
+    let mut piece = [0; 16 << 10];
+    while let length @ 1.. = socket.read(&mut piece).unwrap() {
+        input.extend_from_slice(&piece[..length]);
+        while let Some(arguments) = resp::decode(&mut input).unwrap() {
+            let (reply, _) = run(keyspace, &strings(arguments).collect::<Vec<_>>());
+            let mut output = BytesMut::new();
+            resp::encode(&reply, resp::Protocol::Resp2, &mut output);
+            socket.write_all(&output).unwrap();
+        }
+    }
+}
+
+fn read(keyspace: &mut Keyspace, readings: &mut [Reading]) -> Result<(), ClientError> {
+    let (near, far) = UnixStream::pair().unwrap();
+    thread::scope(|scope| {
+        scope.spawn(move || serve(keyspace, far));
+        let mut client = Client::over(near, "a keyspace", Duration::from_secs(120));
+        while !readings.iter().all(Reading::is_done) {
+            advance_all(&mut client, readings)?;
+        }
+        Ok(())
+    })
 }
 
 struct Pair {
@@ -111,12 +138,14 @@ impl Pair {
     #[track_caller]
     fn assert_same(&mut self) {
         let keys: Vec<Bytes> = self.source.keys().chain(self.target.keys()).map(|entry| entry.to_key()).collect();
-        let mut comparison = Comparison::new(false, "the target", 0);
-        let compared = comparison.compare(0, &keys, |keys| {
-            let pairs = keys.iter().map(|key| (summary(&mut self.source, key), summary(&mut self.target, key)));
-            Ok::<_, ()>(pairs.collect())
+        let sides = Sides { target_name: "the target", has_exact_expiry: true, clock: || 0, clock_lead_ms: 0 };
+        let mut comparison = Comparison::new(Listing::Text, sides);
+        let compared = comparison.compare(0, &keys, |side, readings| match side {
+            Side::Source => read(&mut self.source, readings),
+            Side::Target => read(&mut self.target, readings),
         });
-        assert!(compared.is_ok() && comparison.finish());
+        compared.unwrap();
+        assert_eq!(comparison.finish(), 0);
     }
 }
 

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use keyval_os::clock::wall_ms;
 
 use super::Result;
 use super::server::{Server, Side};
@@ -14,7 +15,7 @@ use crate::transfer::verify::{Comparison, Listing, Sides};
 /// How long a side may be unavailable.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-const SIDES: Sides = Sides { target_name: "the target", has_exact_expiry: true, clock_lead_ms: 1_000 };
+const SIDES: Sides = Sides { target_name: "the target", has_exact_expiry: true, clock: wall_ms, clock_lead_ms: 1_000 };
 
 /// Which keys are compared.
 #[derive(Clone, Copy, PartialEq, Eq)]

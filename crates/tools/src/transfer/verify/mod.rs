@@ -18,7 +18,6 @@ mod summary;
 use std::time::Instant;
 
 use bytes::Bytes;
-use keyval_os::clock::wall_ms;
 use keyval_os::output::say;
 use serde_json::json;
 
@@ -62,7 +61,9 @@ pub struct Sides {
     pub target_name: &'static str,
     /// Whether the source has `PEXPIRETIME`.
     pub has_exact_expiry: bool,
-    /// How far a side's clock may be ahead of ours. What expires within this time is not compared.
+    /// The Unix time in milliseconds.
+    pub clock: fn() -> u64,
+    /// How far a side's clock may be ahead of that. What expires within this time is not compared.
     pub clock_lead_ms: u64,
 }
 
@@ -104,7 +105,7 @@ impl Comparison {
         margin_ms: u64,
         mut read: impl FnMut(Side, &mut [Reading]) -> Result<(), E>,
     ) -> Result<Vec<(Bytes, String)>, E> {
-        let horizon_ms = wall_ms() + self.sides.clock_lead_ms + margin_ms;
+        let horizon_ms = (self.sides.clock)() + self.sides.clock_lead_ms + margin_ms;
         let mut in_source: Vec<Reading> =
             keys.iter().map(|key| Reading::new(key.clone(), horizon_ms, self.sides.has_exact_expiry)).collect();
         read(Side::Source, &mut in_source)?;
