@@ -10,13 +10,14 @@ use keyval_rdb_file::{Key, Problem, ReadError, Reader, Record, Unsupported, has_
 
 use super::commands::{CommandError, CommandReader};
 use super::dataset::{Dataset, Refusal};
+use super::report::AmbiguityReport;
 use super::skipped::{SkippedKeys, Verdict, unsupported_write};
 use crate::backup::input::Input;
 use crate::backup::rdb::load::{LoadError, describe};
 use crate::backup::scalars::Blob;
 use crate::backup::{Failure, ProgressLine};
 
-const REWRITE_ADVICE: &str = "run BGREWRITEAOF or BGSAVE on the server, and import the result";
+pub const REWRITE_ADVICE: &str = "run BGREWRITEAOF or BGSAVE on the server, and import the result";
 
 pub struct Replay {
     pub dataset: Dataset,
@@ -24,6 +25,7 @@ pub struct Replay {
     pub commands: u64,
     /// The number of keys that were named as skipped.
     pub skipped_keys: u64,
+    pub ambiguities: AmbiguityReport,
     skipped_commands: BTreeSet<Vec<u8>>,
     skipped: SkippedKeys,
     skip_unsupported: bool,
@@ -46,8 +48,15 @@ impl From<ReadError> for Fault {
 
 impl Replay {
     pub fn new(skip_unsupported: bool) -> Self {
-        let (dataset, skipped_commands, skipped) = Default::default();
-        Self { dataset, commands: 0, skipped_keys: 0, skipped_commands, skipped, skip_unsupported }
+        Self {
+            dataset: Dataset::default(),
+            commands: 0,
+            skipped_keys: 0,
+            ambiguities: AmbiguityReport::default(),
+            skipped_commands: BTreeSet::new(),
+            skipped: SkippedKeys::default(),
+            skip_unsupported,
+        }
     }
 
     /// Applies one file. Only the last may be truncated, because a gap would falsify the commands after it.
@@ -154,10 +163,20 @@ impl Replay {
         Ok(())
     }
 
+    /// Runs a command, and notes whether the server that wrote the file may have had another result.
+    fn run(&mut self, database: &mut u64, arguments: &[Bytes]) -> Result<(), Refusal> {
+        let ambiguity = AmbiguityReport::before(&mut self.dataset, *database, arguments);
+        self.dataset.apply(database, arguments)?;
+        if let Some(ambiguity) = ambiguity {
+            self.ambiguities.after(&mut self.dataset, *database, arguments, ambiguity);
+        }
+        Ok(())
+    }
+
     fn apply(&mut self, database: &mut u64, arguments: &[Bytes]) -> Result<(), String> {
         self.commands += 1;
         let applied = match self.skipped.judge(*database, arguments) {
-            Verdict::Apply => self.dataset.apply(database, arguments),
+            Verdict::Apply => self.run(database, arguments),
             Verdict::Ignore => Ok(()),
             Verdict::Spreads((database, name)) => {
                 let key = Key { database, name, expires_ms: None };
