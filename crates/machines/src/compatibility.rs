@@ -246,6 +246,22 @@ pub const CHANGED_DEFAULTS: &[ChangedDefault] = &[
         effect: "Client-side caching can take up to 256MiB on each node.",
     },
     ChangedDefault {
+        release: Compatibility::V0_3,
+        subject: Subject::Behaviour,
+        name: "the format of `ctl export`",
+        before: "JSON Lines",
+        after: "by the file's name",
+        effect: "Without a flag, a name that ends in .rdb or .cbor gets that format, and .gz and .aof are refused.",
+    },
+    ChangedDefault {
+        release: Compatibility::V0_3,
+        subject: Subject::Behaviour,
+        name: "`keyval migrate`",
+        before: "data only",
+        after: "also users",
+        effect: "A migration copies the source's users and notify-keyspace-events too.",
+    },
+    ChangedDefault {
         release: Compatibility::V0_4,
         subject: Subject::Setting,
         name: "client.park",

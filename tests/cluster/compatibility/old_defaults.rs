@@ -1,5 +1,6 @@
 //! A mesh that an earlier release has founded keeps that release's defaults, until `keyval ctl compatibility` changes them.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -8,10 +9,11 @@ use keyval_types::FeatureLevel;
 
 use super::discovery::{GO_REDIS, RUEIDIS, finds_cluster, replay};
 use super::keyspace_events::assert_cluster_port_reports_all_keys;
+use crate::backup::keyval;
 use crate::container::set_limit;
 use crate::fixture::unpack;
 use crate::mesh::{Mesh, Plan, binary, until};
-use crate::pinned::{ask, connect, plan};
+use crate::pinned::{self, ask, connect, plan};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 const MIB: u64 = 1 << 20;
@@ -117,4 +119,25 @@ fn a_juicefs_volume_of_0_3_0_still_finds_the_cluster_that_its_keys_are_named_for
     assert_eq!([0, 1].map(is_cluster), [false; 2]);
     change_to(&mesh, "0.3");
     assert_eq!([0, 1].map(is_cluster), [true; 2]);
+}
+
+#[test]
+fn the_tools_follow_the_defaults_of_the_mesh_and_a_restore_brings_them_along() {
+    let (old, new) = (pinned::start(plan(1, 1)), pinned::start(plan(1, 1)));
+    let at = old.nodes[0].client.as_str();
+    assert_eq!(old.ctl(0, &["compatibility", "0.2"]).expect("a report")["compatibility"], "0.2");
+    assert_eq!(ask(&mut connect(at, 0), "SET name value"), "OK");
+    let path = |name: &str| old.folder().join(name).to_str().expect("UTF-8").to_owned();
+    for name in ["nightly.rdb", "nightly.jsonl.gz"] {
+        keyval(&["ctl", "--at", at, "export", &path(name)]);
+        assert!(fs::read_to_string(path(name)).is_ok_and(|text| text.starts_with('{')), "{name}");
+    }
+    keyval(&["ctl", "--at", at, "export", "--rdb", &path("asked.rdb")]);
+    assert!(fs::read(path("asked.rdb")).is_ok_and(|bytes| bytes.starts_with(b"REDIS")));
+
+    keyval(&["ctl", "--at", at, "backup", &path("backup")]);
+    keyval(&["restore", &path("backup"), "--at", &new.nodes[0].client]);
+    assert_eq!(setting(&new, 0, "compatibility"), "0.4");
+    keyval(&["restore", &path("backup"), "--over", "--settings", "--at", &new.nodes[0].client]);
+    assert_eq!(setting(&new, 0, "compatibility"), "0.2");
 }

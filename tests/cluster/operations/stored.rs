@@ -103,6 +103,7 @@ fn stored_scheduled_backups_are_listed_and_restore_users_settings_and_groups() {
         ("GET mail:1", "hello"),
         ("CONFIG GET maxmemory-policy", "[maxmemory-policy allkeys-lru]"),
         ("CONFIG GET hz", "[hz 20]"),
+        ("CONFIG GET compatibility", "[compatibility 0.3]"),
         ("AUTH reader fixture", "OK"),
         ("GET name", "db0"),
         ("DBSIZE", "-NOPERM User reader has no permissions to run the 'dbsize' command"),

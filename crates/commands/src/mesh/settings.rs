@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use keyval_acl::DEFAULT_USER;
 use keyval_engine::commands::groups::{Group, GroupOrigin, PIN_GROUP, Pattern, RuleState};
+use keyval_machines::compatibility::Compatibility;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::memory_rules::{MemoryRule, Scope};
 use keyval_messages::config::RuntimeConfig;
@@ -18,6 +19,16 @@ use super::describe::NO_MESH;
 use crate::configuration::is_parameter;
 
 /// The reply to `MESH SETTINGS`.
+#[derive(Serialize)]
+pub(super) struct MeshSettingsReport {
+    /// The fields of release 0.3.0.
+    #[serde(flatten)]
+    released: SettingsReport,
+    /// The release whose defaults the mesh uses. It is not among `settings`, which the tools of 0.3.0 send to a mesh of that release.
+    compatibility: Compatibility,
+}
+
+/// The part of the reply to `MESH SETTINGS` that release 0.3.0 has.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SettingsReport {
@@ -60,14 +71,14 @@ pub struct SavedGroup {
     pub memory: Option<SavedRule>,
 }
 
-pub(super) fn report(view: &View<'_>) -> Result<SettingsReport, String> {
+pub(super) fn report(view: &View<'_>) -> Result<MeshSettingsReport, String> {
     let dictionary = &view.published.ok_or(NO_MESH)?.dictionary;
     let databases = dictionary.memory_rules().iter().filter_map(|(scope, rule)| match scope {
         Scope::Database(database) => Some((database.number(), saved_rule(rule))),
         Scope::Group(_) => None,
     });
     let is_nopass = |password| dictionary.users.get(DEFAULT_USER, password).is_some_and(|user| user.is_nopass());
-    Ok(SettingsReport {
+    let released = SettingsReport {
         parameters: parameters(&dictionary.config),
         settings: settings(&dictionary.settings),
         sizing: sizing(&dictionary.settings),
@@ -76,7 +87,8 @@ pub(super) fn report(view: &View<'_>) -> Result<SettingsReport, String> {
         groups: dictionary.groups().groups().iter().filter_map(|group| saved_group(dictionary, group)).collect(),
         forbidden: dictionary.groups().forbidden().to_vec(),
         default_has_node_password: is_nopass(None) != is_nopass(Some("any")),
-    })
+    };
+    Ok(MeshSettingsReport { released, compatibility: Compatibility::of(dictionary) })
 }
 
 fn parameters(config: &RuntimeConfig) -> BTreeMap<String, String> {

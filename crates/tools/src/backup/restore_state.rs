@@ -13,6 +13,7 @@ use keyval_acl::DEFAULT_USER;
 use keyval_client::ClientError;
 use keyval_commands::mesh::{SavedRule, SettingsReport};
 use keyval_engine::commands::groups::Pattern;
+use keyval_machines::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 
 use super::Failure;
@@ -98,8 +99,10 @@ impl StateRestore {
         }
         let mut plan = Self::default();
         if let Some(report) = state.settings.as_ref().filter(|_| chosen.contains(&"settings")) {
+            let (current, compatibility) = current_settings(connection)?;
+            plan.warnings = differences(report, &current);
+            plan.add_compatibility(state.compatibility.as_deref(), compatibility.as_deref());
             plan.add_settings(report);
-            plan.warnings = differences(report, &current_settings(connection)?);
         }
         if let Some(report) = state.settings.as_ref().filter(|_| chosen.contains(&"groups")) {
             plan.add_groups(report);
@@ -113,6 +116,19 @@ impl StateRestore {
             plan.after_keys.extend(user_steps(users, &existing, &login, has_node_password));
         }
         Ok(plan)
+    }
+
+    /// The defaults decide the memory limits, so they come before the keys. A mesh of 0.3.0 has no `current` value, and cannot
+    /// change it.
+    fn add_compatibility(&mut self, saved: Option<&str>, current: Option<&str>) {
+        let key = Compatibility::KEY;
+        let saved = saved.unwrap_or(Compatibility::V0_3.name());
+        if let Some(current) = current.filter(|current| *current != saved) {
+            self.before_keys.push(Step::new(format!("the setting {key}"), &["MESH", "CONFIGURE", key, saved]));
+            self.warnings.push(format!(
+                "{key} was {current}, and is now {saved} as in the backup's mesh; `keyval ctl {key}` lists what that changes"
+            ));
+        }
     }
 
     fn add_settings(&mut self, report: &SettingsReport) {
@@ -187,12 +203,13 @@ impl StateRestore {
     }
 }
 
-/// The settings of the mesh. They are empty if it refuses to list them.
-fn current_settings(connection: &mut Connection) -> Result<SettingsReport, Failure> {
+/// The settings of the mesh, and its `compatibility`. They are empty if it refuses to list them.
+fn current_settings(connection: &mut Connection) -> Result<(SettingsReport, Option<String>), Failure> {
     let Ok(Reply::Bulk(json)) = state::try_call(connection, &["MESH", "SETTINGS"])? else {
-        return Ok(SettingsReport::default());
+        return Ok(Default::default());
     };
-    serde_json::from_slice(&json).map_err(|error| Failure::BadReply(error.to_string()))
+    let report = serde_json::from_slice(&json).map_err(|error| Failure::BadReply(error.to_string()))?;
+    Ok((report, state::compatibility_in(&json)))
 }
 
 /// A warning for each setting that is not restored and has another value in the mesh.

@@ -4,6 +4,7 @@
 
 use keyval_client::ClientError;
 use keyval_commands::mesh::SettingsReport;
+use keyval_machines::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
@@ -20,7 +21,10 @@ pub struct MeshState {
     pub users: Option<Vec<Blob>>,
     /// The settings and key groups.
     pub settings: Option<SettingsReport>,
-    /// Why either is missing.
+    /// The release whose defaults the mesh used. Release 0.3.0 stores settings without it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compatibility: Option<String>,
+    /// Why the users or the settings are missing.
     pub warnings: Vec<String>,
 }
 
@@ -43,6 +47,7 @@ impl MeshState {
             Ok(Reply::Bulk(json)) => {
                 let report = serde_json::from_slice(&json).map_err(|error| Failure::BadReply(error.to_string()))?;
                 state.settings = Some(report);
+                state.compatibility = compatibility_in(&json);
             }
             Ok(other) => return Err(Failure::BadReply(format!("{other:?}"))),
             Err(why) => state.warnings.push(warning("settings or key groups", "+mesh|settings", &why)),
@@ -70,6 +75,12 @@ impl MeshState {
             Failure::Input("BackupDamaged: the users, settings and key groups in the manifest are damaged".into())
         })
     }
+}
+
+/// The field `compatibility` of a reply to `MESH SETTINGS`.
+pub fn compatibility_in(reply: &[u8]) -> Option<String> {
+    let report: serde_json::Value = serde_json::from_slice(reply).ok()?;
+    report[Compatibility::KEY].as_str().map(str::to_owned)
 }
 
 fn checksum(json: &str) -> String {

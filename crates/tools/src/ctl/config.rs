@@ -13,6 +13,7 @@ use keyval_os::output::{complain, say_to, table};
 use keyval_settings::{Scope, keys, park_for_failover};
 
 use super::{POLL_INTERVAL, Session, render, to_json};
+use crate::mesh_settings;
 
 /// A shorter value of this setting takes effect only once the leases of the longer one have expired.
 const FAILURE_TIMEOUT: &str = "failure_timeout";
@@ -64,7 +65,7 @@ pub(super) fn set(session: &mut Session<'_>, key: &str, value: &str, waits: bool
 /// Warns if the asked node's `client.park` has not followed the failure timeout, because it is set or the mesh keeps an old default.
 fn warn_of_short_park(client: &mut Client, failure_timeout: &str) {
     let duration = |text: &str| humantime::parse_duration(text).ok();
-    let Some(park) = fetch(client, &[PARK]).ok().and_then(|mut values| values.remove(PARK)) else { return };
+    let Some(park) = mesh_settings::value(client, PARK) else { return };
     let needed = duration(failure_timeout).map(park_for_failover);
     if duration(&park).zip(needed).is_some_and(|(park, needed)| park < needed) {
         complain(format!(

@@ -390,7 +390,7 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
             return backup::back_up(at, password, target, json, asked.output).map(|()| true);
         }
         Verb::Export { file, options } => {
-            let exported = match options.format(file)? {
+            let exported = match options.format(file, || crate::mesh_settings::compatibility(asked.client))? {
                 ExportFormat::Rdb(server) => backup::export_rdb(at, password, file, server, json, asked.output),
                 ExportFormat::Cbor => backup::export(at, password, file, true, json, asked.output),
                 ExportFormat::Lines => backup::export(at, password, file, false, json, asked.output),

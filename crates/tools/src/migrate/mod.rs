@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use clap::Args;
 use keyval_client::TlsArguments;
+use keyval_machines::compatibility::Compatibility;
 
 use self::error::{Error, Result};
 use self::left_behind::LeftBehind;
@@ -130,8 +131,11 @@ fn execute(arguments: &Arguments) -> Result<bool> {
     let libraries = Libraries::new(&mut source, &mut target, arguments.replace)?;
     target.claim_all(&source.databases()?, arguments.replace)?;
     let watch = target.connection()?.watch();
+    // In 0.2.0 a migration copied only data, so the flag alone asks for more in a mesh with those defaults.
+    let copies_state = arguments.users.is_some() || target.compatibility >= Compatibility::V0_3;
     let mut migration = Migration { source, target, libraries, progress: Progress::start(arguments.json) };
-    let mut server_state = ServerState::new(copies_users.then(|| UserCopier::new(arguments.replace)));
+    let mut server_state =
+        ServerState::new((copies_state && copies_users).then(|| UserCopier::new(arguments.replace)), copies_state);
     server_state.start(&mut migration);
     LeftBehind::of(&mut migration.source).notices().iter().for_each(|notice| migration.progress.notice(notice));
     if arguments.cut_over {

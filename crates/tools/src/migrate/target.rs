@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use keyval_client::{Client, ClientError, ConnectOptions, Endpoint, command};
+use keyval_machines::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 use keyval_messages::status::{Map, Nodes};
 use keyval_os::clock::wall_ms;
@@ -22,6 +23,7 @@ use super::source::{Scan, strings};
 use super::{Error, Result};
 use crate::backup::connection::{Connection, is_transient};
 use crate::backup::scalars::Blob;
+use crate::mesh_settings;
 use crate::transfer::verify::reading::{Reading, advance_all};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,9 +31,11 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_LIMIT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// A command with an unknown outcome may still be applied for this long: a node replies within twice the default `client.park` and
-/// one second.
-pub const SETTLE_TIME: Duration = Duration::from_secs(5);
+/// The shortest `client.park` that is assumed, which is also its default.
+const MIN_PARK: Duration = Duration::from_millis(1500);
+
+/// A node replies within twice `client.park` and one second. The other second is a margin.
+const SETTLE_MARGIN: Duration = Duration::from_secs(2);
 
 /// How far the clocks of the nodes may differ from each other.
 const CLOCK_MARGIN_MS: u64 = 1_000;
@@ -41,6 +45,10 @@ pub struct Target {
     pub skipped: Skipped,
     /// How far the clock of a node may be ahead of ours.
     pub clock_lead_ms: u64,
+    /// How long a command with an unknown outcome may still be applied.
+    pub settle_time: Duration,
+    /// The release whose defaults the mesh uses.
+    pub compatibility: Compatibility,
     options: ConnectOptions,
     /// The client addresses of the nodes. The first is in use.
     addresses: Vec<String>,
@@ -68,7 +76,10 @@ impl Target {
         let clock_lead_ms = (seconds.unwrap_or(0) * 1000).saturating_sub(wall_ms()) + CLOCK_MARGIN_MS;
         let nodes = client.json::<Nodes>(&["MESH", "NODES"]).map_or(Vec::new(), |roster| roster.nodes);
         let addresses = [address].into_iter().chain(nodes.into_iter().map(|node| node.client)).collect();
+        let park = mesh_settings::value(&mut client, "client.park").and_then(|it| humantime::parse_duration(&it).ok());
         Ok(Self {
+            settle_time: 2 * park.unwrap_or_default().max(MIN_PARK) + SETTLE_MARGIN,
+            compatibility: mesh_settings::compatibility(&mut client),
             selection,
             skipped: Skipped::default(),
             clock_lead_ms,
@@ -223,7 +234,7 @@ impl Target {
             client.send(&command(arguments)).and_then(|()| receive(client))
         })?;
         if attempts > 1 {
-            thread::sleep(SETTLE_TIME); // deliberate delay: see `SETTLE_TIME`
+            thread::sleep(self.settle_time); // deliberate delay: see `Target::settle_time`
         }
         Ok(())
     }

@@ -60,7 +60,8 @@ fn compare(
     keys: &[Bytes],
 ) -> Result<()> {
     // A key that the operator has agreed to skip is no loss.
-    let keys: Vec<Bytes> = keys.iter().filter(|key| !target.skipped.contains(&(from, Bytes::clone(key)))).cloned().collect();
+    let keys: Vec<Bytes> =
+        keys.iter().filter(|key| !target.skipped.contains(&(from, Bytes::clone(key)))).cloned().collect();
     comparison.compare(from, &keys, |side, readings| match side {
         Side::Source => source.read_values(from, readings),
         Side::Target => target.read_values(to, readings),

@@ -14,7 +14,7 @@ use super::slots::Slots;
 use crate::backup::writing::Writer;
 use crate::migrate::libraries::Libraries;
 use crate::migrate::source::Source;
-use crate::migrate::target::{SETTLE_TIME, Target};
+use crate::migrate::target::Target;
 use crate::migrate::{Error, Migration, Result};
 use crate::transfer::progress::Progress;
 
@@ -98,7 +98,7 @@ impl<'a> Follower<'a> {
 
     /// Waits until no command with an unknown outcome can still be applied.
     pub fn settle(&mut self) {
-        settle(&mut self.writer);
+        settle(&mut self.writer, self.target.settle_time);
     }
 
     /// Looks up the source's primaries, asking first the servers that the replication connections are attached to.
@@ -131,8 +131,8 @@ impl<'a> Follower<'a> {
     }
 }
 
-pub fn settle(writer: &mut Writer<'_>) {
+pub fn settle(writer: &mut Writer<'_>, settle_time: Duration) {
     if let Some(time) = writer.heads().last_uncertain.take() {
-        thread::sleep(SETTLE_TIME.saturating_sub(time.elapsed())); // deliberate delay: see `SETTLE_TIME`
+        thread::sleep(settle_time.saturating_sub(time.elapsed())); // deliberate delay: see `Target::settle_time`
     }
 }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use super::follower::Follower;
 use crate::migrate::store::Store;
-use crate::migrate::target::SETTLE_TIME;
 use crate::migrate::{Error, Result};
 
 /// The most keys in one transaction on the source.
@@ -19,7 +18,7 @@ impl Follower<'_> {
     /// Copies the stale keys from the source. This is put off while the source is unavailable, or while a command with an unknown
     /// outcome could still overwrite a copy.
     pub fn recopy(&mut self) -> Result<()> {
-        if self.writer.heads().last_uncertain.is_some_and(|time| time.elapsed() < SETTLE_TIME) {
+        if self.writer.heads().last_uncertain.is_some_and(|time| time.elapsed() < self.target.settle_time) {
             return Ok(());
         }
         match self.recopy_all() {

@@ -54,7 +54,7 @@ impl Follower<'_> {
         let (counts, result) = Loader::new(options, &mut observer).load(&mut reader, &mut writer);
         observer.progress(size, counts.keys);
         result.map_err(failure)?;
-        settle(&mut writer);
+        settle(&mut writer, self.target.settle_time);
         refusal.take().map_or(Ok(()), Err)
     }
 }

@@ -1,0 +1,21 @@
+//! Reads the settings of a mesh on which a tool's own behaviour depends.
+
+use keyval_client::Client;
+use keyval_machines::compatibility::Compatibility;
+use keyval_messages::client::Reply;
+
+/// The value in effect at the asked node. None if the node lacks the setting, or the user may not read it.
+pub fn value(client: &mut Client, key: &str) -> Option<String> {
+    match client.call(&["CONFIG", "GET", key]).ok()? {
+        Reply::Array(pair) => match pair.get(1)? {
+            Reply::Bulk(value) => Some(String::from_utf8_lossy(value).into_owned()),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// The release whose defaults the mesh uses. The tools use their newest if the node does not tell.
+pub fn compatibility(client: &mut Client) -> Compatibility {
+    value(client, Compatibility::KEY).and_then(|value| value.parse().ok()).unwrap_or(Compatibility::NEWEST)
+}
