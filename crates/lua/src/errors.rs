@@ -3,7 +3,7 @@
 //! `mlua` raises the error of a Rust function as userdata. Scripts expect a string or a table, so every function that catches errors
 //! passes them through [`normalize`].
 
-use mlua::{Lua, Value};
+use mlua::{Function, Lua, Value};
 
 use crate::Stop;
 use crate::limits::Meter;
@@ -81,12 +81,20 @@ pub(crate) fn normalize(lua: &Lua, meter: &Meter, error: Value) -> mlua::Result<
     };
     let Value::String(string) = &error else { return Ok(error) };
     let bytes = string.as_bytes();
-    if let Some(reason) = exhaustion(&bytes) {
+    if let Some(reason) = exhaustion(&bytes)
+        && !is_raised_by_script(lua)
+    {
         meter.stop(reason);
     }
     let Some(rest) = without_sandbox_position(&bytes) else { return Ok(error) };
     let position = script_frame(lua).map(|(chunk, line)| format!("{chunk}:{line}: ")).unwrap_or_default();
     lua.create_string([position.as_bytes(), rest].concat()).map(Value::String)
+}
+
+/// Whether an error handler is running for a call of `error` or `assert`. The script has then chosen the text, which proves nothing.
+fn is_raised_by_script(lua: &Lua) -> bool {
+    let Some(raiser) = lua.inspect_stack(1, |frame| frame.function()) else { return false };
+    ["error", "assert"].into_iter().any(|name| lua.globals().raw_get::<Function>(name).is_ok_and(|it| it == raiser))
 }
 
 /// The error reply for a normalized error that the script did not catch.

@@ -172,6 +172,18 @@ fn endless_allocation_is_stopped() {
 }
 
 #[test]
+fn a_script_may_fail_with_the_words_of_an_exhausted_limit() {
+    for (source, text) in [
+        ("error('not enough memory', 0)", "ERR not enough memory"),
+        ("error('stack overflow')", "ERR user_script:1: stack overflow"),
+        ("assert(false, 'stack overflow')", "ERR user_script:1: stack overflow"),
+    ] {
+        let result = run(&mut vm(), source);
+        assert!(matches!(&result, Err(Error::Failed(error)) if error.starts_with(text)), "{source}: {result:?}");
+    }
+}
+
+#[test]
 fn endless_recursion_is_stopped() {
     assert_stopped(
         Stop::Recursion,
