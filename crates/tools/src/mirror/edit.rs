@@ -14,7 +14,7 @@ pub const ENTRY_IS_GONE: &str = "No such message";
 #[derive(Clone, Copy, Debug)]
 pub enum Expect {
     Success,
-    /// Success, or an error that contains this text.
+    /// Success, or an error that begins with this text, apart from the code `ERR`. Later parts of an error may quote a key.
     SuccessOr(&'static str),
     Integer(usize),
     /// An array that is not empty.
@@ -24,7 +24,7 @@ pub enum Expect {
 impl Expect {
     pub fn is_met_by(self, reply: &Reply) -> bool {
         match (self, reply) {
-            (Self::SuccessOr(text), Reply::Error(why)) => why.contains(text),
+            (Self::SuccessOr(text), Reply::Error(why)) => why.strip_prefix("ERR ").unwrap_or(why).starts_with(text),
             (_, Reply::Error(_)) => false,
             (Self::Integer(number), reply) => *reply == Reply::Integer(number as i64),
             (Self::Elements, reply) => matches!(reply, Reply::Array(items) if !items.is_empty()),
@@ -124,5 +124,22 @@ impl Commands {
         // A hash is gone if all its fields have expired.
         let bytes = command(&[&b"RENAME"[..], &staging, key]);
         self.list.push(Command { bytes, expect: Expect::SuccessOr("no such key") });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mirror::server::is_temporary;
+
+    #[test]
+    fn a_key_that_an_error_quotes_decides_nothing() {
+        let is_accepted = |error: &'static str| Expect::SuccessOr("no such key").is_met_by(&Reply::error(error));
+        assert!(is_accepted("ERR no such key"));
+        assert!(!is_accepted("NOPERM No permissions to access the 'no such key' key"));
+
+        let aborted = |reason: &str| format!("EXECABORT Transaction discarded because of: {reason}");
+        assert!(is_temporary(&aborted("OOM command not allowed when used memory > 'maxmemory'.")));
+        assert!(!is_temporary(&aborted("NOPERM No permissions to access the 'a BUSY day' key")));
     }
 }

@@ -202,8 +202,8 @@ impl Server {
 pub fn is_temporary(why: &str) -> bool {
     let is_code = |word: &str| TEMPORARY.split(' ').any(|code| code == word);
     match why.split(' ').next() {
-        // The reason for which `EXEC` was refused follows in its text.
-        Some("EXECABORT") => why.split(' ').any(is_code),
+        // The reason for which `EXEC` was refused follows in its text. Only its code counts, because the rest may quote a key.
+        Some("EXECABORT") => why.split_once("because of: ").is_some_and(|(_, reason)| is_temporary(reason)),
         code => code.is_some_and(is_code) || why.starts_with("ERR max number of clients"),
     }
 }
