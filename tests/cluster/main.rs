@@ -74,6 +74,7 @@ mod reports;
 mod roster;
 mod ruler;
 mod s3;
+mod script_errors;
 mod scripts;
 mod security;
 mod sentinel;

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use keyval_engine::commands::blocking::BlockingReply;
 pub use keyval_engine::commands::blocking::WaiterId;
 use keyval_engine::commands::groups::is_relocated;
+use keyval_engine::commands::signal::is_uncertain;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_machines::Machine;
 use keyval_machines::store::RECEIPT_LIFETIME;
@@ -331,10 +332,6 @@ impl BlockingCommand {
     fn request(&self, words: CommandArgs, write: bool) -> Request {
         Request { range: self.range, words, write, session: self.id.client }
     }
-}
-
-fn is_uncertain(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if text.starts_with("UNCERTAIN "))
 }
 
 /// Whether the same request may succeed later.

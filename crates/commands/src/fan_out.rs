@@ -1,5 +1,6 @@
 //! What commands that query many ranges share: which ranges they cover, and how they read each range's reply.
 
+use keyval_engine::commands::signal::Signal;
 use keyval_messages::client::{Reply, Request};
 use keyval_types::RangeId;
 
@@ -24,7 +25,7 @@ impl Reach<'_> {
 }
 
 pub(super) fn is_moved(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if text.starts_with("MOVED "))
+    Signal::of(reply) == Some(Signal::Moved)
 }
 
 /// Moves the keys of one range's scan reply into `found`. Returns the range's next cursor, which is 0 at its end.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use keyval_engine::commands::signal::is_uncertain;
 use keyval_engine::commands::slot_stats::Query;
 use keyval_messages::client::Reply;
 
@@ -79,15 +80,18 @@ impl Merge {
 
 /// The error to report if any range failed. A partly applied write must not get a code on which clients retry.
 fn failure(replies: &[Reply], writes: bool) -> Option<Reply> {
+    if let Some(uncertain) = replies.iter().find(|reply| is_uncertain(reply)) {
+        return Some(uncertain.clone());
+    }
     let errors = replies.iter().filter_map(|reply| match reply {
         Reply::Error(text) => Some(text),
         _ => None,
     });
-    let worst = errors.clone().find(|text| text.starts_with("UNCERTAIN ")).or_else(|| errors.clone().next())?;
-    if writes && errors.count() < replies.len() && !worst.starts_with("UNCERTAIN ") {
-        return Some(errors::partly(worst));
+    let first = errors.clone().next()?;
+    if writes && errors.count() < replies.len() {
+        return Some(errors::partly(first));
     }
-    Some(Reply::Error(worst.clone()))
+    Some(Reply::Error(first.clone()))
 }
 
 fn values(indexes: Vec<Vec<usize>>, replies: Vec<Reply>) -> Reply {

@@ -1,6 +1,7 @@
 //! Classifies a reply, and measures the sizes of requests and replies.
 
 use bytes::Bytes;
+use keyval_engine::commands::signal::{Signal, error_text};
 use keyval_messages::client::Reply;
 
 use super::CommandId;
@@ -38,10 +39,10 @@ impl ReplyKind {
     /// Classifies a reply by its error code.
     #[inline]
     pub fn of(reply: &Reply) -> Self {
-        let Reply::Error(text) = reply else { return Self::Success };
-        match error_code(text) {
-            "MOVED" | "CROSSSLOT" => Self::Misrouted,
-            "OOM" | "NOAUTH" | "NOPERM" => Self::Refusal,
+        let Some(text) = error_text(reply) else { return Self::Success };
+        match (Signal::of(reply), error_code(text)) {
+            (Some(Signal::Moved | Signal::CrossSlot | Signal::Escaped), _) => Self::Misrouted,
+            (_, "OOM" | "NOAUTH" | "NOPERM") => Self::Refusal,
             _ => Self::Failure,
         }
     }

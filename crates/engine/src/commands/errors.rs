@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::{CommandError, CommandSpec};
+use super::{CommandError, CommandSpec, signal};
 use keyval_messages::client::Reply;
 use keyval_types::Slot;
 
@@ -154,7 +154,7 @@ pub fn behind_refused() -> Reply {
 
 /// Whether a reply reports a timeout, either for the range or for the outcome.
 pub fn is_for_waiting(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if ["TRYAGAIN ", "CLUSTERDOWN ", "UNCERTAIN "].iter().any(|code| text.starts_with(code)))
+    signal::is_unavailable(reply) || signal::is_uncertain(reply)
 }
 
 /// Not applied: this node is not in a mesh yet.

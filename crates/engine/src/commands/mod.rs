@@ -51,6 +51,7 @@ pub mod scan;
 pub mod scripting;
 mod set_algebra;
 mod sets;
+pub mod signal;
 pub mod slot;
 pub mod slot_stats;
 mod sort;

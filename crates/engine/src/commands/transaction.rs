@@ -15,7 +15,7 @@ use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_types::{Epoch, FeatureLevel};
 use smallvec::SmallVec;
 
-use super::cross_range::ESCAPE;
+use super::signal::ESCAPE;
 use super::{Args, Call, CommandError, DataCommand, DataWork, ReplyWriter, Txn, errors};
 
 /// The limit on the arguments of a transaction, on its changes, and on its replies. Each must fit into one frame between nodes.

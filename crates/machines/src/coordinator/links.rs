@@ -228,8 +228,3 @@ pub(super) fn decode(reply: Reply) -> Result<ParticipantReply, Reply> {
         _ => Err(Reply::error("ERR a head sent an unexpected reply to a cross-range transaction")),
     }
 }
-
-/// Whether a reply is an error with this code.
-pub(super) fn has_code(reply: &Reply, code: &str) -> bool {
-    matches!(reply, Reply::Error(text) if text.split(' ').next() == Some(code))
-}

@@ -21,12 +21,13 @@ use keyval_engine::commands::cross_range::{
     too_large,
 };
 use keyval_engine::commands::errors;
+use keyval_engine::commands::signal::{is_try_again, is_unavailable, is_uncertain};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::cross_range::{AttemptId, Ending, LockToken, Report};
 use keyval_types::{FeatureLevel, Instant, RangeId};
 
-use super::links::{Links, Purpose, has_code};
+use super::links::{Links, Purpose};
 use super::pipeline::Origin;
 use super::program::{Job, Program, Progress, Suspension};
 use super::waves::in_waves;
@@ -485,14 +486,13 @@ impl Transaction {
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
         let Phase::Committing(finished, primary, sent) = &mut attempt.phase else { unreachable!("a commit was sent") };
         let (primary, age) = (*primary, links.now.instant.since(*sent));
-        let is_refusal = |error: &Reply| has_code(error, "TRYAGAIN") || has_code(error, "CLUSTERDOWN");
         match (round, answer) {
             (_, Ok(ParticipantReply::Done)) => {
                 let finished = std::mem::take(finished);
                 let committed = (attempt.id, primary, attempt.waves(primary));
                 self.finish(finished, Some(committed), links);
             }
-            (Round::Commit, Err(error)) if !is_refusal(&error) && !planted::is(Bug::DoubtAborts) => {
+            (Round::Commit, Err(error)) if !is_unavailable(&error) && !planted::is(Bug::DoubtAborts) => {
                 self.ask_for_decision(primary, links);
             }
             (Round::Commit, answer) => self.on_failure(answer, links),
@@ -512,7 +512,7 @@ impl Transaction {
     fn on_failure(&mut self, answer: Result<ParticipantReply, Reply>, links: &mut Links) {
         match answer {
             Ok(ParticipantReply::Refused(error))
-                if self.members[0].request.words[0] == "EXEC" && !has_code(&error, "TRYAGAIN") =>
+                if self.members[0].request.words[0] == "EXEC" && !is_try_again(&error) =>
             {
                 self.fail_or_separate(Reply::error(errors::exec_aborted_by(&error)), links);
             }
@@ -520,8 +520,8 @@ impl Transaction {
             Ok(ParticipantReply::Paused) => self.restart_later(paused(), links),
             Ok(ParticipantReply::Stale) => self.restart_with_new_table(links),
             Ok(_) => self.restart_at_once(links),
-            Err(error) if has_code(&error, "UNCERTAIN") => self.restart_later(errors::try_again(), links),
-            Err(error) if has_code(&error, "TRYAGAIN") => self.restart_later(error, links),
+            Err(error) if is_uncertain(&error) => self.restart_later(errors::try_again(), links),
+            Err(error) if is_try_again(&error) => self.restart_later(error, links),
             Err(error) => self.fail_or_separate(error, links),
         }
     }
@@ -573,7 +573,7 @@ impl Transaction {
     /// Whether all members get this error together. One client's commands share the wait for a head, which would otherwise add up.
     fn shares_fate(&self, error: &Reply) -> bool {
         let is_one_pipeline = self.members.iter().all(|member| member.origin.0 == self.members[0].origin.0);
-        self.members.len() == 1 || is_one_pipeline && (has_code(error, "TRYAGAIN") || has_code(error, "CLUSTERDOWN"))
+        self.members.len() == 1 || is_one_pipeline && is_unavailable(error)
     }
 
     /// Fails the members, or has them try again apart if the failure may concern only some of them.

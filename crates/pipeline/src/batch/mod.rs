@@ -14,6 +14,7 @@ use keyval_commands::key_walk::{KeyWalk, Step};
 use keyval_commands::{Merge, Spec, errors, transaction};
 use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
 use keyval_engine::commands::groups::Locator;
+use keyval_engine::commands::signal::{Signal, error_text};
 use keyval_engine::resp::{self, Protocol};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
@@ -276,12 +277,13 @@ impl Batch {
     /// called if that happens to an error.
     #[inline]
     pub fn reply(&mut self, reply: Reply, client: Client, output: &mut BytesMut, on_error: impl FnOnce(&str)) {
-        let needs_advice = matches!(reply, Reply::Error(_)) && client.forwards && reply == errors::cross_slot();
+        let needs_advice =
+            Signal::of(&reply) == Some(Signal::CrossSlot) && client.forwards && reply == errors::cross_slot();
         let reply = if needs_advice { errors::cross_slot_with_advice() } else { reply };
         if !self.is_done() || reply.bulk_bytes().max(reply.footprint()) > MAX_EAGER_REPLY_BYTES {
             return self.ready(client.protocol, reply);
         }
-        if let Reply::Error(text) = &reply {
+        if let Some(text) = error_text(&reply) {
             on_error(text);
         }
         resp::encode(&reply, client.protocol, output);
@@ -599,7 +601,7 @@ impl Batch {
             match &mut slot.state {
                 _ if is_known && self.muted.front() == Some(&(self.written as u32)) => _ = self.muted.pop_front(),
                 State::Ready(reply) => {
-                    if let Reply::Error(text) = reply {
+                    if let Some(text) = error_text(reply) {
                         on_error(text);
                     }
                     self.large_reply.begin(std::mem::replace(reply, Reply::Null), slot.protocol, output);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use keyval_commands::{Plan, Planner, Reach, Spec, errors};
 use keyval_engine::commands::groups::{is_relocated, is_stale};
+use keyval_engine::commands::signal::is_uncertain;
 use keyval_engine::resp::Protocol;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_types::Instant;
@@ -135,7 +136,7 @@ impl Batch {
 
     pub(super) fn record_whole_reply(&mut self, part: Part, mut reply: Reply) {
         let whole = self.whole.as_mut().expect("the reply is for that command");
-        let is_refusal = matches!(&reply, Reply::Error(text) if !text.starts_with("UNCERTAIN "));
+        let is_refusal = matches!(reply, Reply::Error(_)) && !is_uncertain(&reply);
         whole.has_applied |= whole.spec.writes() && !is_refusal;
         if needs_new_plan(&reply) {
             // This error ends the attempt, whose result is dropped. Unlike `TRYAGAIN`, it does not count as a failed write.
@@ -158,7 +159,7 @@ impl Batch {
         // An error on which clients retry would hide what an earlier attempt has applied.
         if let Reply::Error(text) = &*reply
             && whole.has_applied
-            && !text.starts_with("UNCERTAIN ")
+            && !is_uncertain(reply)
         {
             *reply = errors::partly(text);
         }

@@ -12,6 +12,7 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 use keyval_commands::errors;
 use keyval_engine::commands::groups::Locator;
+use keyval_engine::commands::signal::is_uncertain;
 use keyval_engine::commands::tally::Lookups;
 use keyval_engine::commands::{ArgList, Args, Call, ReplyWriter};
 use keyval_engine::resp::{Protocol, borrow_arguments};
@@ -92,7 +93,7 @@ pub(crate) enum Answer {
 impl Answer {
     /// Whether the head has run the write, and has lost the range or timed out before all replicas had it.
     pub fn is_unconfirmed(&self) -> bool {
-        matches!(self, Self::Value(Reply::Error(text)) if text.starts_with("UNCERTAIN "))
+        matches!(self, Self::Value(reply) if is_uncertain(reply))
     }
 }
 

@@ -4,6 +4,7 @@
 
 use bytes::{Bytes, BytesMut};
 use keyval_engine::commands::groups::Locator;
+use keyval_engine::commands::signal::error_text;
 use keyval_engine::resp::{self, Protocol};
 use keyval_machines::store::Store;
 use keyval_messages::client::Reply;
@@ -108,7 +109,7 @@ impl Bundle {
 }
 
 fn is_relayed_as_bytes(reply: &Reply) -> bool {
-    !matches!(reply, Reply::Error(_)) && reply.bulk_bytes().max(reply.footprint()) <= MAX_ENCODED_BYTES
+    error_text(reply).is_none() && reply.bulk_bytes().max(reply.footprint()) <= MAX_ENCODED_BYTES
 }
 
 /// Merges replies that are encoded late, such as those that waited for replication, into the buffer of those encoded during

@@ -55,7 +55,6 @@ pub use split::SplitCommand;
 pub use staging::{Garbage, release_staged};
 
 pub(super) use databases::{COMMANDS, needs_client_port};
-pub(super) use reach::ESCAPE;
 
 /// The limit on the changes of a transaction in one range, and on the results of one round. The longest string fits, and so does a
 /// peer frame with this much data.

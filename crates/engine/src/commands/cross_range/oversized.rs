@@ -8,14 +8,12 @@ use keyval_messages::client::Reply;
 
 use super::pages::MAX_WHOLE_STRING_BYTES;
 use super::reach::is_staged_when_large;
+use crate::commands::signal::{OVERSIZED, Signal};
 use crate::commands::{Args, Call, arg_list, transaction};
 use crate::keyspace::Keyspace;
 
 /// A head copies up to this many times the elements that it sweeps in one step.
 const STEPS_AT_ONCE: usize = 32;
-
-const OVERSIZED: &str =
-    "ERR the values are too large to copy in one step, and no coordinator has taken the command; nothing was applied";
 
 /// The reply of a head that has declined a request for its size.
 pub fn oversized() -> Reply {
@@ -24,7 +22,7 @@ pub fn oversized() -> Reply {
 
 /// Whether a reply is [`oversized`].
 pub fn is_oversized_reply(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if text == OVERSIZED)
+    Signal::of(reply) == Some(Signal::Oversized)
 }
 
 /// Whether a head may decline a request for its size. Later commands of its pipeline must then wait for its reply.

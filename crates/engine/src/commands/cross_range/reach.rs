@@ -2,7 +2,7 @@
 //!
 //! A command whose keys show that is addressed to its database's [spanning range](keyval_types::Database::spanning_range). A script
 //! first runs at the head of its declared keys. If it reaches further there, it *escapes*: the head rolls it back and replies
-//! [`ESCAPE`], and the client's node runs it again as a cross-range transaction.
+//! [`Signal::Escaped`], and the client's node runs it again as a cross-range transaction.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,16 +14,13 @@ use twox_hash::XxHash3_64;
 use super::databases;
 use crate::commands::groups::{Locator, split_version};
 use crate::commands::scripting::ScriptKind;
+use crate::commands::signal::{Signal, error_text};
 use crate::commands::transaction::{self, WatchToken};
 use crate::commands::{Args, Call, DataCommand, arg_list, sort};
 
-/// The reply of a head to a script that has escaped. A client sees it only where there is no coordinator, as on the cluster port.
-pub(in crate::commands) const ESCAPE: &str = "CROSSSLOT Script attempted to access a key outside the range of its declared keys, \
-                                              and was rolled back; use the client port, or give all its keys one {hash tag} and declare one";
-
 /// Whether a head has rolled a request back because its script escaped.
 pub fn is_escape(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if text == ESCAPE)
+    Signal::of(reply) == Some(Signal::Escaped)
 }
 
 impl Call<'_> {
@@ -185,7 +182,7 @@ impl Confinement {
         let Some((entry, hash)) = self.entry(args, locator) else { return };
         if is_escape(reply) {
             entry.store(hash | HAS_ESCAPED, Ordering::Relaxed);
-        } else if !matches!(reply, Reply::Error(_)) && entry.load(Ordering::Relaxed) & !HAS_ESCAPED != hash {
+        } else if error_text(reply).is_none() && entry.load(Ordering::Relaxed) & !HAS_ESCAPED != hash {
             entry.store(hash, Ordering::Relaxed);
         }
     }

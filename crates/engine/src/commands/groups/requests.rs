@@ -11,6 +11,8 @@ use bytes::Bytes;
 use keyval_messages::client::{CommandArgs, Reply};
 use keyval_types::RangeId;
 
+use crate::commands::signal::{RELOCATED, STALE, Signal};
+
 const VERSIONED: &[u8] = b"GROUPS";
 
 /// The name of the request that lists the keys of which a range is the source. It waits for the intents on such keys.
@@ -28,9 +30,6 @@ pub fn count_slots_request(ranges: &[RangeId]) -> CommandArgs {
     [Bytes::from_static(COUNT_SLOTS), Bytes::from(ranges)].into_iter().collect()
 }
 
-const RELOCATED: &str = "TRYAGAIN the keys are moving to another range; nothing was applied";
-const STALE: &str = "TRYAGAIN the key groups have changed; nothing was applied in this range";
-
 /// A head's reply to a command whose keys it may not serve, or that follows such a command of its session. A coordinator then runs the
 /// command as a transaction.
 pub fn relocated() -> Reply {
@@ -40,7 +39,7 @@ pub fn relocated() -> Reply {
 /// Whether a reply is [`relocated`].
 #[inline]
 pub fn is_relocated(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if text == RELOCATED)
+    Signal::of(reply) == Some(Signal::Relocated)
 }
 
 /// A head's reply to a request that was planned by another version of the table than its own. The sender must plan it again.
@@ -51,7 +50,7 @@ pub fn stale() -> Reply {
 /// Whether a reply is [`stale`].
 #[inline]
 pub fn is_stale(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if text == STALE)
+    Signal::of(reply) == Some(Signal::Stale)
 }
 
 /// A command with the version of the table in front. Version 0 needs none, so that nodes without groups understand the request.

@@ -10,9 +10,9 @@ use smallvec::SmallVec;
 
 use super::caller::{self, Caller};
 use super::host::TxnHost;
-use super::reads::Reads;
+use super::reads::{Reads, quote_marks};
 use super::{MAX_MESSAGE_BYTES, Retry, Scripting, split_revision, with_vm};
-use crate::commands::cross_range::{ESCAPE, is_escape};
+use crate::commands::signal::{self, ESCAPE};
 use crate::commands::{
     Args, CallRules, CommandError, DataCommand, DataWork, Flags, Handler, MovableKeys, ReplyWriter, Txn,
 };
@@ -155,9 +155,6 @@ impl Attempt<'_, '_> {
         drop(host);
         self.txn.set_rules(outer);
         match result {
-            // This script has had its effect, so it must not be taken for one that was rolled back.
-            Ok(reply) if is_escape(&reply) => Ok(Reply::error(format!("{ESCAPE}."))),
-            Err(Error::Failed(text)) if text == ESCAPE => Ok(Reply::error(format!("{ESCAPE}."))),
             Ok(reply) if limits.memory > MAX_MESSAGE_BYTES && reply.bulk_bytes() > MAX_MESSAGE_BYTES => {
                 Err(self.stopped(Stop::Memory, program))
             }
@@ -237,15 +234,18 @@ fn attempt(
     }
     let Some((args, caller)) = caller::split(args, scripting) else { return Err(attempt.retry(Retry::Later)) };
     attempt.caller = caller;
-    let result = match kind {
+    let mut result = match kind {
         ScriptKind::Source => attempt.eval(args)?,
         ScriptKind::Sha => attempt.evalsha(args)?,
         ScriptKind::Function => attempt.fcall(args)?,
     };
-    reply.replace(match attempt.reads {
-        Some(reads) => reads.attach_to(result),
-        None => result,
-    });
+    let level = attempt.txn.level();
+    match attempt.reads {
+        Some(reads) => result = reads.attach_to(result),
+        None if level >= FeatureLevel::KEY_GROUPS => quote_marks(&mut result),
+        None => {}
+    }
+    reply.replace(signal::quote(result, level));
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 
-use crate::commands::{Call, Flags};
+use crate::commands::{Call, Flags, signal};
 
 /// A simple string, which no data command can take from a stored value.
 const MARK: &str = "keyval-script-reads";
@@ -37,7 +37,7 @@ impl Reads {
         }
     }
 
-    /// Adds the report to a script's reply. An error stays as it is, because routers act on errors and clients cache none.
+    /// Adds the report to a script's reply. An error stays as it is, because clients cache none.
     pub fn attach_to(self, reply: Reply) -> Reply {
         if matches!(reply, Reply::Error(_)) {
             return reply;
@@ -47,6 +47,15 @@ impl Reads {
             false => Reply::Null,
         };
         Reply::Array(vec![Reply::Simple(MARK.into()), keys, reply])
+    }
+}
+
+/// Keeps the reply of a script that was not asked for a report from being taken for one, in whole or in part.
+pub(super) fn quote_marks(reply: &mut Reply) {
+    match reply {
+        Reply::Simple(text) if *text == MARK => *reply = signal::verbatim(Reply::Simple(MARK.into())),
+        Reply::Array(items) => items.iter_mut().for_each(quote_marks),
+        _ => {}
     }
 }
 
@@ -70,6 +79,7 @@ mod tests {
     use crate::commands::scripting::with_reads_request;
     use crate::commands::{Args, ChangeLog, Txn};
     use crate::keyspace::Keyspace;
+    use crate::resp::{Protocol, encode_flat};
 
     fn eval(source: &str) -> Reply {
         let (mut keyspace, mut log) = (Keyspace::new(), ChangeLog::default());
@@ -85,6 +95,20 @@ mod tests {
         detach_reads(&mut exec, &mut reports);
         assert_eq!(exec, Reply::Array(vec![Reply::Integer(0), Reply::ok(), Reply::Integer(7)]));
         assert_eq!(reports, [Some(vec![Bytes::from("a"), Bytes::from("b")]), Some(Vec::new())]);
+    }
+
+    #[test]
+    fn a_script_cannot_imitate_a_report() {
+        let mut keyspace = Keyspace::new();
+        let mut log = ChangeLog::default();
+        let source = format!("return {{{{{{ok = '{MARK}'}}, {{'key'}}, 7}}}}");
+        let args: [&[u8]; 3] = [b"EVAL", source.as_bytes(), b"0"];
+        let mut reply = Txn::new(&mut keyspace, &mut log, Now::default()).call(Args(&args));
+        let mut reports = Vec::new();
+        detach_reads(&mut reply, &mut reports);
+        assert!(reports.is_empty());
+        let expected = format!("*1\r\n*3\r\n+{MARK}\r\n*1\r\n$3\r\nkey\r\n:7\r\n");
+        assert_eq!(encode_flat(&reply, Protocol::Resp2), expected);
     }
 
     #[test]

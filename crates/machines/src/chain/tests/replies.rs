@@ -1,5 +1,6 @@
 //! Tests that a numbered command runs at most once. The sender is node C, which holds no replica unless a test says so.
 
+use keyval_engine::commands::signal::{Signal, error_text};
 use keyval_engine::commands::{Call, ReplyWriter};
 use keyval_types::Generation;
 
@@ -84,6 +85,17 @@ fn a_new_head_answers_a_replicated_write_from_its_log_and_runs_a_lost_one() {
     assert_eq!(resend(&mut mesh, B, 1, "INCR n"), integer(1));
     assert_eq!(resend(&mut mesh, B, 2, "INCR n"), integer(2));
     assert_eq!(mesh.read(B, "n").as_deref(), Some("2"));
+}
+
+#[test]
+fn the_error_of_a_script_is_no_signal_when_it_comes_from_the_log() {
+    let line = r"EVAL redis.call('incr',KEYS[1]);return{err='UNCERTAIN\32words'} 1 n";
+    let mut mesh = TestMesh::chain_of(&[A, B], 3, 2);
+    send(&mut mesh, A, 1, line);
+    fail_over(&mut mesh, &[B]);
+    let Some(Outcome::Replied(reply)) = resend(&mut mesh, B, 1, line) else { panic!("the log has no reply") };
+    assert_eq!((Signal::of(&reply), error_text(&reply)), (None, Some("UNCERTAIN words")));
+    assert_eq!(mesh.read(B, "n").as_deref(), Some("1"));
 }
 
 #[test]

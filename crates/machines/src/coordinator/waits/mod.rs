@@ -21,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_engine::commands::blocking::{BlockingReply, BlockingRequest, Interest, WaiterId, Waiting};
 use keyval_engine::commands::cross_range::{JoinedKeys, with_first_keys};
+use keyval_engine::commands::signal::{is_unavailable, is_uncertain};
 use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::{CommandArgs, Reply, Request};
 use keyval_types::{Database, FeatureLevel, Instant, RangeId};
@@ -28,7 +29,7 @@ use keyval_types::{Database, FeatureLevel, Instant, RangeId};
 use self::key_line::{Finding, Subject};
 use self::key_lines::KeyLines;
 use self::positions::{Positions, Resolution};
-use super::links::{Links, has_code};
+use super::links::Links;
 use super::pipeline::Origin;
 
 /// How many arguments precede the blocking command in an `ATTEMPT` request: the name, a key, the client's id and the try's number.
@@ -321,7 +322,7 @@ impl Waits {
     fn on_pulled(&mut self, arrival: Arrival, origin: Origin, reply: Reply, links: &mut Links) {
         match reply {
             // The client's own command has not run, whatever has become of the pull.
-            _ if has_code(&reply, "UNCERTAIN") => self.remove(arrival, errors::try_again(), links.now.instant),
+            _ if is_uncertain(&reply) => self.remove(arrival, errors::try_again(), links.now.instant),
             Reply::Error(_) => self.remove(arrival, reply, links.now.instant),
             _ if self.clients[&arrival].is_withdrawn => self.remove(arrival, errors::try_again(), links.now.instant),
             _ => self.admit(arrival, origin, false, links),
@@ -506,5 +507,5 @@ impl Client {
 
 /// Whether the session repeats an `ATTEMPT` after this error.
 fn is_transient(error: &Reply) -> bool {
-    (has_code(error, "TRYAGAIN") || has_code(error, "CLUSTERDOWN")) && *error != errors::database_moved()
+    is_unavailable(error) && *error != errors::database_moved()
 }

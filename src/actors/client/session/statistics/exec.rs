@@ -9,6 +9,7 @@ use bytes::Bytes;
 use keyval_commands::statistics::{Excerpt, Outcome, request_bytes};
 use keyval_commands::transaction::Transaction;
 use keyval_commands::{Spec, lookup};
+use keyval_engine::commands::signal::error_text;
 use keyval_machines::direct::DirectTransaction;
 use keyval_messages::client::Reply;
 use keyval_types::Instant;
@@ -101,7 +102,7 @@ impl Statistics {
         let costly = queued.clone().filter(|(command, _)| !command.is_cheap).count();
         let sharers = if costly > 0 { costly } else { queued.len().max(1) } as u64;
         for (index, ((command, request_bytes), reply)) in queued.zip(replies).enumerate() {
-            if let Reply::Error(text) = reply {
+            if let Some(text) = error_text(reply) {
                 self.node.clients.record_error(text);
             }
             let share = |nanos: u64| if costly > 0 && command.is_cheap { 0 } else { nanos / sharers };

@@ -12,6 +12,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::commands::scripting::{ScriptLimits, Scripting};
+use crate::commands::signal::ESCAPE;
 use crate::commands::transaction::exec_call;
 use crate::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn, arg_list};
 use crate::keyspace::{Amount, Keyspace, Ledger};
