@@ -70,6 +70,10 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const COMPATIBILITY: Self = Self(10);
 
+    /// Lets an operator's key group absorb learned ones. It arrived together with the level above.
+    #[doc(hidden)]
+    pub const ABSORBED_GROUPS: Self = Self::COMPATIBILITY;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::COMPATIBILITY;

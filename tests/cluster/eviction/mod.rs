@@ -3,6 +3,7 @@
 mod budget;
 mod large;
 mod lists;
+mod manual;
 mod scopes;
 mod upgrade;
 mod victims;

@@ -60,9 +60,10 @@ impl RangeReplica {
             false => replica.keyspace.sample(cursor, count),
         };
         let has_locks = replica.has_transactions();
-        let is_allowed =
-            |key: &[u8]| policies.contains(pool, replica.range, key) && !(has_locks && replica.is_locked(key));
-        let allowed = sample.into_iter().filter(|key| is_allowed(key.entry.key()));
+        let is_allowed = |entry: &Entry<'_>| {
+            policies.contains(pool, replica.range, entry) && !(has_locks && replica.is_locked(entry.key()))
+        };
+        let allowed = sample.into_iter().filter(|key| is_allowed(&key.entry));
         allowed
             .map(|key| Candidate { rank: rank(pool.policy, &key, salt), bytes: key.bytes, entry: key.entry })
             .collect()

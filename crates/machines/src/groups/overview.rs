@@ -51,7 +51,7 @@ const SETTLED: &str = "settled";
 fn describe(group: &Group, dictionary: &Dictionary) -> GroupReport {
     let origin = match group.origin {
         GroupOrigin::Operator => "operator",
-        GroupOrigin::Learned => "learned",
+        GroupOrigin::Learned | GroupOrigin::Absorbed => "learned",
         GroupOrigin::Kept => "kept",
     };
     let moves = [(RuleState::Joining, "joining"), (RuleState::Leaving, "leaving")];

@@ -3,6 +3,7 @@
 //! - A limit is the most that a scope's keys may take on any one node, replicas included. It applies in addition to `memory.max`.
 //! - A group without a rule is part of database 0. A group with a rule is a scope of its own, outside database 0's limit.
 //! - A group without a policy has that of database 0, and a database without one has `memory.policy`.
+//! - A key with a hash tag is part of database 0. If it has a group's prefix, it is evicted only if the group's policy allows that too.
 //! - A database's rule belongs to its number: neither pinning nor `SWAPDB` moves it.
 //! - A group's rule ends when the group is gone. The commander's learner never changes a group that has a rule.
 

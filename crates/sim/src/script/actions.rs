@@ -12,6 +12,7 @@ use crate::disk::Health;
 use crate::network::Host;
 use crate::node::{MachineId, MachineInput};
 use crate::world::{NodeSpec, Requester, World, add_group, parse_pattern, remove_group};
+use keyval_engine::commands::groups::GroupOrigin;
 use keyval_machines::groups::GroupChange;
 use keyval_machines::heartbeat;
 use keyval_machines::store::{Archiving, Limits};
@@ -531,15 +532,20 @@ fn order(world: &mut World, order: Order, arguments: &mut Arguments) -> CommandR
     Ok(await_outcome(world, request))
 }
 
-/// Adds prefixes to a key group, or removes the group.
+/// Adds prefixes to a key group, as an operator or as the learner would, or removes the group.
 fn group(world: &mut World, arguments: &mut Arguments) -> CommandResult {
     let words = arguments.rest();
+    let patterns = |prefixes: &[String]| prefixes.iter().map(|prefix| parse_pattern(&format!("{prefix}*"))).collect();
     let change = match words.as_slice() {
-        [verb, name, prefixes @ ..] if verb == "add" => {
-            add_group(name, prefixes.iter().map(|prefix| parse_pattern(&format!("{prefix}*"))).collect())
-        }
+        [verb, name, prefixes @ ..] if verb == "add" => add_group(name, patterns(prefixes)),
+        [verb, name, prefixes @ ..] if verb == "learn" => GroupChange::Add {
+            name: name.clone(),
+            patterns: patterns(prefixes),
+            origin: GroupOrigin::Learned,
+            reason: String::new(),
+        },
         [verb, name] if verb == "remove" => remove_group(name),
-        _ => return Err("expected add NAME PREFIX... or remove NAME".into()),
+        _ => return Err("expected add NAME PREFIX..., learn NAME PREFIX... or remove NAME".into()),
     };
     order(world, change.to_order(), arguments)
 }

@@ -38,7 +38,7 @@ pub const COMMANDS: &[(&str, &str)] = &[
     ),
     ("config node_expiry 1h [at=n1]", "changes a mesh-wide setting"),
     (
-        "group add NAME PREFIX..., group remove NAME, pin, unpin; all with [at=n1]",
+        "group add|learn NAME PREFIX..., group remove NAME, pin, unpin; all with [at=n1]",
         "moves keys into a key group or out of it, or database 0 into one range or out of it; it does not wait for the move",
     ),
     ("takeover n4", "declares most voters permanently lost: n4 becomes the only voter"),

@@ -37,10 +37,14 @@ pub fn encode(out: &mut Output<'_>, node: &Node) -> fmt::Result {
 fn counts(table: &GroupTable) -> impl Iterator<Item = ([(&str, &str); 2], f64)> {
     ORIGINS.into_iter().flat_map(move |(origin, origin_name)| {
         STATES.map(|(state, state_name)| {
-            let count = table.groups().iter().filter(|it| it.origin == origin && state_of(it) == state).count();
+            let count = table.groups().iter().filter(|it| origin_of(it) == origin && state_of(it) == state).count();
             ([("origin", origin_name), ("state", state_name)], count as f64)
         })
     })
+}
+
+fn origin_of(group: &Group) -> GroupOrigin {
+    if group.origin == GroupOrigin::Absorbed { GroupOrigin::Learned } else { group.origin }
 }
 
 fn state_of(group: &Group) -> RuleState {

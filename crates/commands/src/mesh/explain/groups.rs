@@ -52,6 +52,7 @@ impl Membership {
         let (origin, made) = match group.origin {
             GroupOrigin::Operator => ("operator", "was set by an operator"),
             GroupOrigin::Learned => ("learned", "was learned by the commander"),
+            GroupOrigin::Absorbed => ("learned", "was learned by the commander, and is being absorbed"),
             GroupOrigin::Kept => ("kept", "was learned by the commander, and is kept by an operator"),
         };
         let state = match rules.iter().map(|rule| rule.state).find(|state| *state != RuleState::Settled) {

@@ -7,6 +7,8 @@
 //!   *destination*, and never at both.
 //! - Commands go to the destination. Its head runs one if all its keys are there, or are known not to be at the source.
 //! - Otherwise the head answers that the command is *relocated*, and a coordinator runs it as a transaction that first *pulls* its keys.
+//! - Keys never move from one group straight to another. Those of an *absorbed* group first leave for their slots, and then join the
+//!   operator's group that has claimed them.
 //! - A head takes part in a transaction only under the coordinator's version of the table. From then on it creates no key of that rule
 //!   as its source.
 

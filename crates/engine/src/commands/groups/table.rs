@@ -81,7 +81,7 @@ pub enum RuleState {
 /// Some keys of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
-    /// The keys. It overlaps no other rule of the table.
+    /// The keys. It overlaps no other rule of the table, unless exactly one of the two groups is [absorbed](GroupOrigin::Absorbed).
     pub pattern: Pattern,
     /// Where they are.
     pub state: RuleState,
@@ -98,6 +98,9 @@ pub enum GroupOrigin {
     Learned,
     /// The commander, and an operator has chosen to keep it.
     Kept,
+    /// The commander, and an operator's group has claimed some of its keys. All its rules are leaving, and never turn back. They
+    /// take precedence over the rules that they overlap, which cannot settle before they are gone. Needs feature level 10.
+    Absorbed,
 }
 
 /// Keys that live in one range. A group is deleted with its last rule.
@@ -115,6 +118,13 @@ pub struct Group {
     pub reason: String,
 }
 
+impl Group {
+    /// Whether some key could belong both to the pattern and to a rule of the group.
+    pub fn overlaps(&self, pattern: &Pattern) -> bool {
+        self.rules.iter().any(|rule| rule.pattern.overlaps(pattern))
+    }
+}
+
 /// What is stored of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Stored {
@@ -125,13 +135,17 @@ struct Stored {
     wants_pin: bool,
 }
 
+/// The start of each pattern with the indexes of its group and rule, in ascending order. No two of the patterns overlap.
+type RuleIndex = Vec<(Bytes, u16, u16)>;
+
 /// The key groups of a mesh.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored", into = "Stored")]
 pub struct GroupTable {
     stored: Stored,
-    /// The indexes of each rule and its group, ordered by the start of its pattern.
-    sorted: Vec<(Bytes, u16, u16)>,
+    /// The rules of the groups that are not absorbed.
+    sorted: RuleIndex,
+    absorbed: RuleIndex,
     /// A bit for each byte with which a matching key can begin.
     first_bytes: [u64; 4],
     is_moving: bool,
@@ -140,9 +154,10 @@ pub struct GroupTable {
 impl From<Stored> for GroupTable {
     fn from(stored: Stored) -> Self {
         let mut table = Self { stored, ..Self::default() };
-        for (group, Group { rules, .. }) in (0..).zip(&table.stored.groups) {
+        for (group, Group { rules, origin, .. }) in (0..).zip(&table.stored.groups) {
+            let sorted = if *origin == GroupOrigin::Absorbed { &mut table.absorbed } else { &mut table.sorted };
             for (index, Rule { pattern, state, .. }) in (0..).zip(rules) {
-                table.sorted.push((Bytes::copy_from_slice(pattern.start()), group, index));
+                sorted.push((Bytes::copy_from_slice(pattern.start()), group, index));
                 table.is_moving |= *state != RuleState::Settled;
                 match pattern.start().first() {
                     Some(byte) => table.first_bytes[usize::from(byte / 64)] |= 1 << (byte % 64),
@@ -151,6 +166,7 @@ impl From<Stored> for GroupTable {
             }
         }
         table.sorted.sort();
+        table.absorbed.sort();
         table
     }
 }
@@ -217,25 +233,50 @@ impl GroupTable {
         if self.first_bytes[usize::from(byte / 64)] & 1 << (byte % 64) == 0 {
             return None;
         }
-        // No pattern begins with a prefix of the table, so only the last one that does not sort behind the key can match.
-        let (_, group, rule) = self.sorted[..self.sorted.partition_point(|(start, ..)| start[..] <= *key)].last()?;
+        let matching = |index: &RuleIndex| self.nearest(index, key).filter(|(_, rule)| rule.pattern.matches(key));
+        if self.absorbed.is_empty() {
+            matching(&self.sorted)
+        } else {
+            matching(&self.absorbed).or_else(|| matching(&self.sorted))
+        }
+    }
+
+    /// The rule that names a key, with its group. Unlike [`GroupTable::find`], it does not tell where the key is: it looks past
+    /// absorbed groups, and a prefix also names the keys with a hash tag.
+    #[inline]
+    pub fn claimant(&self, key: &[u8]) -> Option<(&Group, &Rule)> {
+        self.nearest(&self.sorted, key).filter(|(_, rule)| match &rule.pattern {
+            Pattern::Prefix(prefix) => key.starts_with(prefix),
+            other => other.matches(key),
+        })
+    }
+
+    /// The only rule of an index that can match a key. No pattern begins with a prefix of the same index, so that is the last one that
+    /// does not sort behind the key.
+    #[inline]
+    fn nearest(&self, index: &RuleIndex, key: &[u8]) -> Option<(&Group, &Rule)> {
+        let (_, group, rule) = index[..index.partition_point(|(start, ..)| start[..] <= *key)].last()?;
         let group = &self.stored.groups[usize::from(*group)];
-        Some((group, &group.rules[usize::from(*rule)])).filter(|(_, rule)| rule.pattern.matches(key))
+        Some((group, &group.rules[usize::from(*rule)]))
     }
 
     /// The table with other groups, which the caller has validated. The versions follow from what has changed: a rule that is new or
-    /// has another state gets the new version as its `since`.
+    /// has another state gets the new version as its `since`. So does one that inherits the keys of an absorbed group that is gone.
     #[must_use]
     pub fn with_groups(&self, mut groups: Vec<Group>) -> Self {
         groups.retain(|group| !group.rules.is_empty());
         groups.sort_by_key(|group| group.range);
         let count = |groups: &[Group]| groups.iter().map(|group| group.rules.len()).sum::<usize>();
         let (mut has_changed, mut has_departure) = (count(&groups) != count(self.groups()), false);
+        let is_gone =
+            |old: &&Group| old.origin == GroupOrigin::Absorbed && groups.iter().all(|it| it.range != old.range);
+        let gone: Vec<&Group> = self.groups().iter().filter(is_gone).collect();
         for Group { range, rules, .. } in &mut groups {
             for rule in rules {
                 let old =
                     self.of_range(*range).and_then(|old| old.rules.iter().find(|old| old.pattern == rule.pattern));
-                let is_same = old.is_some_and(|old| old.state == rule.state);
+                let inherits = gone.iter().any(|group| group.overlaps(&rule.pattern));
+                let is_same = old.is_some_and(|old| old.state == rule.state) && !inherits;
                 rule.since = old.filter(|_| is_same).map_or(self.version() + 1, |old| old.since);
                 has_changed |= !is_same;
                 has_departure |=

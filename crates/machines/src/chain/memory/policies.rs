@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use keyval_engine::commands::groups::{Group, GroupTable, MAX_GROUPS, RuleState};
-use keyval_engine::keyspace::Keyspace;
+use keyval_engine::commands::groups::{Group, GroupOrigin, GroupTable, MAX_GROUPS, RuleState};
+use keyval_engine::keyspace::{Entry, Keyspace};
 use keyval_faults::planted::{self, Bug};
 use keyval_types::{Database, Eviction, RangeId};
 use serde::{Deserialize, Serialize};
@@ -64,9 +64,11 @@ pub(crate) struct Policies {
     unsharded: Vec<ScopeRule>,
     /// The distinct policies that evict.
     evicting: Vec<Eviction>,
-    /// The policies of the groups that have a rule and may have keys in sharded ranges.
+    /// The policies of the groups that have a rule and may have keys in other ranges than their own.
     moving: Vec<Eviction>,
-    /// Present unless `moving` is empty.
+    /// The ranges of the absorbed groups.
+    absorbed: Vec<RangeId>,
+    /// Present if any group has a rule.
     groups: Option<Arc<GroupTable>>,
 }
 
@@ -89,7 +91,10 @@ impl Policies {
             all.unsharded.push(rule);
             all.moving.extend(group.is_some_and(is_moving).then_some(rule.policy));
         }
-        all.groups = (!all.moving.is_empty()).then(|| Arc::clone(table));
+        let absorbed = table.groups().iter().filter(|group| group.origin == GroupOrigin::Absorbed);
+        all.absorbed = absorbed.map(|group| group.range).collect();
+        let has_group_rules = all.groups_with_rules().next().is_some();
+        all.groups = has_group_rules.then(|| Arc::clone(table));
         if all.has_node_limit {
             all.limits[0].evicts = !all.evicting.is_empty();
         }
@@ -131,7 +136,7 @@ impl Policies {
     }
 
     pub fn scope_of_key(&self, range: RangeId, key: &[u8]) -> Scope {
-        self.rule_of_key(range, key).scope
+        self.rules_of_key(range, key).0.scope
     }
 
     /// The indexes in [`Policies::limits`] of the limits that cover a range.
@@ -144,23 +149,27 @@ impl Policies {
     #[inline]
     pub fn has_candidates(&self, range: RangeId, keyspace: &Keyspace) -> bool {
         let allows = |policy: &Eviction| candidate_count(*policy, keyspace) > 0;
-        allows(&self.rule_of(range).policy) || self.is_sharded(range) && self.moving.iter().any(allows)
+        allows(&self.rule_of(range).policy) || self.may_have_strays(range) && self.moving.iter().any(allows)
     }
 
     /// Whether a range may have keys of a pool.
     pub fn overlaps(&self, pool: Pool, range: RangeId) -> bool {
-        let has_strays = pool.quota == Quota::Node && self.is_sharded(range) && self.moving.contains(&pool.policy);
+        let has_strays = pool.quota == Quota::Node && self.may_have_strays(range) && self.moving.contains(&pool.policy);
         has_strays || self.rule_of(range).is_in(pool)
     }
 
+    /// Whether a key belongs to a pool, and no group protects it.
     #[inline]
-    pub fn contains(&self, pool: Pool, range: RangeId, key: &[u8]) -> bool {
-        self.rule_of_key(range, key).is_in(pool)
+    pub fn contains(&self, pool: Pool, range: RangeId, entry: &Entry<'_>) -> bool {
+        let (rule, protector) = self.rules_of_key(range, entry.key());
+        let allows = |policy: Eviction| policy.evicts() && (!policy.is_volatile() || entry.expires_ms.is_some());
+        rule.is_in(pool) && protector.is_none_or(|group| allows(group.policy))
     }
 
+    /// Whether a range may have keys that the rule of a group with another range names.
     #[inline]
-    fn is_sharded(&self, range: RangeId) -> bool {
-        usize::from(range.0) < self.sharded_ranges
+    fn may_have_strays(&self, range: RangeId) -> bool {
+        usize::from(range.0) < self.sharded_ranges || self.absorbed.contains(&range)
     }
 
     #[inline]
@@ -169,11 +178,16 @@ impl Policies {
         index.and_then(|index| self.unsharded.get(index)).copied().unwrap_or(self.zero)
     }
 
-    /// A key has the rule of its group even while it lies in a sharded range.
+    /// The rule of a key, which is that of its group even before it has moved there. A key with a hash tag never moves, so the rule of
+    /// the group with its prefix only protects it. That rule is the second.
     #[inline]
-    fn rule_of_key(&self, range: RangeId, key: &[u8]) -> ScopeRule {
-        let found = self.groups.as_ref().filter(|_| self.is_sharded(range)).and_then(|table| table.find(key));
-        self.rule_of(found.map_or(range, |(group, _)| group.range))
+    fn rules_of_key(&self, range: RangeId, key: &[u8]) -> (ScopeRule, Option<ScopeRule>) {
+        let table = self.groups.as_ref().filter(|_| self.may_have_strays(range));
+        match table.and_then(|table| table.claimant(key)) {
+            None => (self.rule_of(range), None),
+            Some((group, rule)) if rule.pattern.matches(key) => (self.rule_of(group.range), None),
+            Some((group, _)) => (self.rule_of(range), Some(self.rule_of(group.range))),
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 use keyval_engine::commands::groups::{
     Group, GroupOrigin, GroupTable, MAX_GROUPS, PIN_GROUP, Pattern, Rule, RuleState, group_range,
 };
-use keyval_types::{Database, RangeId};
+use keyval_types::{Database, FeatureLevel, RangeId};
 
 use super::limits::{MAX_FORBIDDEN, MAX_REASON_CHARS, MAX_RULES, check_name, check_patterns};
 use super::list;
@@ -19,6 +19,8 @@ pub(super) struct Edit {
     groups: Vec<Group>,
     forbidden: Vec<Pattern>,
     wants_pin: bool,
+    /// Whether every node knows [`GroupOrigin::Absorbed`].
+    can_absorb: bool,
     /// The value of `databases.pin_zero`.
     pub is_pinned: bool,
     /// A group that has one of these is never `Learned`.
@@ -35,6 +37,7 @@ impl Edit {
             groups: table.groups().to_vec(),
             forbidden: table.forbidden().to_vec(),
             wants_pin: table.wants_pin(),
+            can_absorb: dictionary.feature_level() >= FeatureLevel::ABSORBED_GROUPS,
             is_pinned: dictionary.settings.pin_zero,
             memory_rules: dictionary.memory_rules().clone(),
             events: Vec::new(),
@@ -49,6 +52,10 @@ impl Edit {
     /// The state after the change, or the reason for the operator why it is refused.
     pub fn apply(mut self, change: &GroupChange) -> Result<Self, String> {
         match change {
+            GroupChange::Add { origin: GroupOrigin::Absorbed, .. }
+            | GroupChange::Remove { origin: GroupOrigin::Absorbed, .. } => {
+                return Err("only an operator or the commander changes a group".into());
+            }
             GroupChange::Add { name, patterns, origin, reason } => self.add(name, patterns, *origin, reason)?,
             GroupChange::Remove { name, origin, reason } => self.remove(name, *origin, reason)?,
             GroupChange::Keep(name) => self.keep(name)?,
@@ -76,9 +83,14 @@ impl Edit {
             None => self.create(name, origin)?,
         };
         check_authority(&self.groups[index], origin)?;
+        check_not_absorbed(&self.groups[index])?;
+        let absorbs = self.can_absorb && origin != GroupOrigin::Learned;
         let mut joining = Vec::new();
         for pattern in patterns {
-            if self.join(index, pattern)? {
+            if absorbs {
+                self.absorb(index, pattern);
+            }
+            if self.join(index, pattern, absorbs)? {
                 joining.push(pattern);
             }
         }
@@ -107,8 +119,23 @@ impl Edit {
         Ok(self.groups.len() - 1)
     }
 
-    /// Lets a pattern join a group, or turn back. Returns false if it is joining or settled already.
-    fn join(&mut self, index: usize, pattern: &Pattern) -> Result<bool, String> {
+    /// Dissolves the other learned groups that overlap an operator's pattern, whatever the state of their rules.
+    fn absorb(&mut self, index: usize, pattern: &Pattern) {
+        let reason = format!("an operator has added {pattern} to group {}", self.groups[index].name);
+        for other in (0..self.groups.len()).filter(|other| *other != index) {
+            let group = &mut self.groups[other];
+            if group.origin == GroupOrigin::Learned && group.overlaps(pattern) {
+                group.origin = GroupOrigin::Absorbed;
+                group.rules.iter_mut().for_each(|rule| rule.state = RuleState::Leaving);
+                self.set_reason(other, &reason);
+                self.note(other, &format!("is being absorbed: {reason}"));
+            }
+        }
+    }
+
+    /// Lets a pattern join a group, or turn back. Returns false if it is joining or settled already. With `absorbs`, it may overlap
+    /// absorbed groups.
+    fn join(&mut self, index: usize, pattern: &Pattern, absorbs: bool) -> Result<bool, String> {
         if let Some(rule) = self.groups[index].rules.iter_mut().find(|rule| rule.pattern == *pattern) {
             let turns_back = rule.state == RuleState::Leaving;
             if turns_back {
@@ -116,7 +143,8 @@ impl Edit {
             }
             return Ok(turns_back);
         }
-        for (other, group) in self.groups.iter().enumerate() {
+        let is_obstacle = |(_, group): &(usize, &Group)| !absorbs || group.origin != GroupOrigin::Absorbed;
+        for (other, group) in self.groups.iter().enumerate().filter(is_obstacle) {
             if let Some(rule) = group.rules.iter().find(|rule| rule.pattern.overlaps(pattern)) {
                 return Err(describe_overlap(pattern, group, rule, other == index));
             }
@@ -140,6 +168,7 @@ impl Edit {
 
     fn keep(&mut self, name: &str) -> Result<(), String> {
         let index = self.existing(name)?;
+        check_not_absorbed(&self.groups[index])?;
         if is_leaving(&self.groups[index]) {
             return Err(format!("group {name} is being dissolved; add its prefixes to it again to turn them back"));
         }
@@ -200,7 +229,7 @@ impl Edit {
         self.add_forbidden(patterns)?;
         for index in 0..self.groups.len() {
             let group = &self.groups[index];
-            let overlaps = |pattern: &&Pattern| group.rules.iter().any(|rule| rule.pattern.overlaps(pattern));
+            let overlaps = |pattern: &&Pattern| group.overlaps(pattern);
             if let Some(pattern) = patterns.iter().find(overlaps).filter(|_| group.origin == GroupOrigin::Learned) {
                 self.dissolve(index, &format!("an operator has forbidden {pattern}"));
             }
@@ -287,14 +316,17 @@ impl Edit {
     }
 
     /// Ends the moves that a sweep has covered. A rule that has changed since the sweep began needs another one (guard K4 in
-    /// docs/protocol.md).
+    /// docs/protocol.md). So does a joining rule that overlaps an absorbed group, whose keys it has yet to get.
     fn settle(&mut self, name: &str, version: u64) {
         let Some(index) = self.position(name) else { return };
+        let absorbed: Vec<Group> =
+            self.groups.iter().filter(|group| group.origin == GroupOrigin::Absorbed).cloned().collect();
+        let is_waiting = |rule: &Rule| absorbed.iter().any(|group| group.overlaps(&rule.pattern));
         let rules = &mut self.groups[index].rules;
         let is_swept = |rule: &Rule, state: RuleState| rule.state == state && rule.since <= version;
         let left: Vec<Rule> = rules.extract_if(.., |rule| is_swept(rule, RuleState::Leaving)).collect();
         let mut joined = Vec::new();
-        for rule in rules.iter_mut().filter(|rule| is_swept(rule, RuleState::Joining)) {
+        for rule in rules.iter_mut().filter(|rule| is_swept(rule, RuleState::Joining) && !is_waiting(rule)) {
             rule.state = RuleState::Settled;
             joined.push(rule.pattern.clone());
         }
@@ -372,6 +404,16 @@ pub(super) fn is_leaving(group: &Group) -> bool {
 fn check_authority(group: &Group, changer: GroupOrigin) -> Result<(), String> {
     if changer == GroupOrigin::Learned && group.origin != GroupOrigin::Learned {
         return Err(format!("group {} belongs to an operator", group.name));
+    }
+    Ok(())
+}
+
+fn check_not_absorbed(group: &Group) -> Result<(), String> {
+    if group.origin == GroupOrigin::Absorbed {
+        return Err(format!(
+            "group {} is being absorbed, because {}; change that group instead",
+            group.name, group.reason
+        ));
     }
     Ok(())
 }

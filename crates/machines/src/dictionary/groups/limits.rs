@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use keyval_engine::commands::groups::{Group, GroupTable, MAX_GROUPS, PIN_GROUP, Pattern, RuleState, group_range};
+use keyval_engine::commands::groups::{
+    Group, GroupOrigin, GroupTable, MAX_GROUPS, PIN_GROUP, Pattern, RuleState, group_range,
+};
 use keyval_types::Database;
 
 /// The most rules of all groups together. Every node searches them for each key, and every snapshot has them.
@@ -75,8 +77,22 @@ pub(in crate::dictionary) fn check_table(table: &GroupTable, sharded: usize, is_
     if table.wants_pin() && (groups.is_empty() || rules().any(|rule| rule.state != RuleState::Leaving)) {
         return Err("pinning database 0 waits for key groups that do not leave".into());
     }
+    let (absorbed, others): (Vec<&Group>, Vec<&Group>) =
+        groups.iter().partition(|group| group.origin == GroupOrigin::Absorbed);
+    if absorbed.iter().flat_map(|group| &group.rules).any(|rule| rule.state != RuleState::Leaving) {
+        return Err("an absorbed group has a rule that does not leave".into());
+    }
+    let mut settled = rules().filter(|rule| rule.state == RuleState::Settled);
+    if let Some(rule) = settled.find(|rule| absorbed.iter().any(|group| group.overlaps(&rule.pattern))) {
+        return Err(format!("{} is settled, and overlaps an absorbed group", rule.pattern));
+    }
+    check_disjoint(&absorbed)?;
+    check_disjoint(&others)
+}
+
+fn check_disjoint(groups: &[&Group]) -> Result<(), String> {
     // In this order, a prefix is directly followed by a pattern that it covers, if there is any.
-    let mut patterns: Vec<&Pattern> = rules().map(|rule| &rule.pattern).collect();
+    let mut patterns: Vec<&Pattern> = groups.iter().flat_map(|group| &group.rules).map(|rule| &rule.pattern).collect();
     patterns.sort_by(|one, other| one.start().cmp(other.start()));
     match patterns.windows(2).find(|pair| pair[0].overlaps(pair[1])) {
         Some(pair) => Err(format!("the patterns {} and {} overlap", pair[0], pair[1])),

@@ -106,9 +106,15 @@ impl Dictionary {
     #[doc(hidden)]
     pub fn describe_group_change(&self, change: &GroupChange) -> Vec<String> {
         match change {
-            GroupChange::Add { name, .. } | GroupChange::Keep(name) | GroupChange::Settle { name, .. } => {
-                vec![self.groups.named(name).map_or_else(|| format!("group {name} is gone"), describe)]
+            GroupChange::Add { name, patterns, .. } => {
+                let is_absorbed = |group: &&Group| {
+                    group.origin == GroupOrigin::Absorbed && patterns.iter().any(|pattern| group.overlaps(pattern))
+                };
+                let absorbed = self.groups.groups().iter().filter(is_absorbed);
+                let others = absorbed.map(|group| format!("it absorbs the learned group {}", group.name));
+                std::iter::once(self.describe_group(name)).chain(others).collect()
             }
+            GroupChange::Keep(name) | GroupChange::Settle { name, .. } => vec![self.describe_group(name)],
             GroupChange::Remove { name, origin, .. } => {
                 let group = self.groups.named(name);
                 let was_learned = group.is_some_and(|group| group.origin != GroupOrigin::Operator);
@@ -145,6 +151,10 @@ impl Dictionary {
                 (true, false) => format!("{PIN_ZERO} is false; database 0 is moving to the sharded ranges"),
             }],
         }
+    }
+
+    fn describe_group(&self, name: &str) -> String {
+        self.groups.named(name).map_or_else(|| format!("group {name} is gone"), describe)
     }
 
     pub(super) fn change_groups(&mut self, change: &GroupChange) -> Result<Vec<Event>, String> {

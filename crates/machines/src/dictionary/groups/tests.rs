@@ -10,14 +10,18 @@ use rand_chacha::ChaCha8Rng;
 
 use super::*;
 use crate::dictionary::tests::{candidate, changed};
-use GroupOrigin::{Kept, Learned, Operator};
+use GroupOrigin::{Absorbed, Kept, Learned, Operator};
 
 fn founded_at(level: FeatureLevel) -> Dictionary {
     Dictionary::bootstrap_at(level, MeshId(7), MeshSettings { ranges: 16, ..MeshSettings::default() }, candidate(1, 1))
 }
 
 fn after(changes: &[GroupChange]) -> Dictionary {
-    let mut dictionary = founded_at(FeatureLevel::KEY_GROUPS);
+    after_at(FeatureLevel::KEY_GROUPS, changes)
+}
+
+fn after_at(level: FeatureLevel, changes: &[GroupChange]) -> Dictionary {
+    let mut dictionary = founded_at(level);
     changes.iter().for_each(|change| drop(apply(&mut dictionary, change)));
     dictionary
 }
@@ -145,6 +149,46 @@ fn a_learned_group_that_an_operator_removes_returns_only_once_it_is_allowed() {
 }
 
 #[test]
+fn an_operator_absorbs_learned_groups_in_any_state_and_settles_after_them() {
+    let learned = [
+        add("settled", &["q:a:", "other:"], Learned),
+        settle("settled", 1),
+        add("joining", &["q:b:"], Learned),
+        add("leaving", &["q:c:"], Learned),
+        remove("leaving", Learned),
+    ];
+    let jobs = add("jobs", &["q:"], Operator);
+    assert!(refusal(&after(&learned), &jobs).contains("which was learned"), "a node of level 9 refuses it");
+
+    let mut dictionary = after_at(FeatureLevel::ABSORBED_GROUPS, &learned);
+    assert!(apply(&mut dictionary, &jobs).contains("group joining is being absorbed: an operator has added q:*"));
+    assert_eq!(dictionary.describe_group_change(&jobs)[1], "it absorbs the learned group settled");
+    let source = |dictionary: &Dictionary| dictionary.locator(Database::ZERO).place_of(b"q:a:1").source;
+    assert_eq!(source(&dictionary), Some(group_range(16, 0)));
+    assert!(refusal(&dictionary, &add("settled", &["q:a:"], Operator)).contains("being absorbed"));
+    assert!(refusal(&dictionary, &add("again", &["other:"], Learned)).contains("still moving"));
+
+    for name in ["joining", "leaving", "settled"] {
+        let version = dictionary.groups().version();
+        refusal(&dictionary, &settle("jobs", version));
+        apply(&mut dictionary, &settle(name, version));
+        // A sweep that began before the absorbed group was gone has not seen its keys.
+        refusal(&dictionary, &settle("jobs", version));
+    }
+    assert_eq!(source(&dictionary), Some(RangeId::of_key(b"q:a:1", 16)));
+    let version = dictionary.groups().version();
+    apply(&mut dictionary, &settle("jobs", version));
+    assert_eq!((dictionary.groups().groups().len(), states(&dictionary, "jobs")), (1, vec![Settled]));
+}
+
+#[test]
+fn a_kept_group_is_not_absorbed() {
+    let kept = [add("auto", &["q:a:"], Learned), GroupChange::Keep("auto".into())];
+    let dictionary = after_at(FeatureLevel::ABSORBED_GROUPS, &kept);
+    assert!(refusal(&dictionary, &add("jobs", &["q:"], Operator)).contains("one group only"));
+}
+
+#[test]
 fn forbidding_dissolves_learned_groups_but_not_kept_ones() {
     let (keep, forbid) = (GroupChange::Keep("b".into()), GroupChange::Forbid(vec![prefix("q:")]));
     let dictionary = after(&[add("a", &["q:a"], Learned), add("b", &["q:b"], Learned), keep, forbid]);
@@ -215,8 +259,11 @@ fn random_change(rng: &mut ChaCha8Rng, version: u64) -> GroupChange {
 #[test]
 fn random_changes_are_idempotent_keep_the_table_valid_and_lose_track_of_no_key() {
     let mut pinned_steps = 0;
-    for seed in 0..40 {
-        let (mut rng, mut dictionary) = (ChaCha8Rng::seed_from_u64(seed), after(&[]));
+    let mut absorbing_steps = 0;
+    for seed in 0..160 {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut dictionary =
+            founded_at(if seed < 40 { FeatureLevel::KEY_GROUPS } else { FeatureLevel::ABSORBED_GROUPS });
         for _ in 0..300 {
             let (before, change) = (dictionary.clone(), random_change(&mut rng, dictionary.groups().version()));
             if let (Applied::Nothing(_), _) = dictionary.apply(&change.to_command()) {
@@ -235,7 +282,8 @@ fn random_changes_are_idempotent_keep_the_table_valid_and_lose_track_of_no_key()
                 assert!(is_known(old.range) && source.is_none_or(is_known), "seed {seed}: {change:?} loses {key}");
             }
             pinned_steps += usize::from(dictionary.settings.pin_zero);
+            absorbing_steps += usize::from(dictionary.groups().groups().iter().any(|it| it.origin == Absorbed));
         }
     }
-    assert!(pinned_steps > 0);
+    assert!(pinned_steps > 0 && absorbing_steps > 0);
 }

@@ -46,7 +46,9 @@ impl Dictionary {
 pub(super) fn check_rules(rules: &MemoryRules, table: &GroupTable) -> Result<(), String> {
     for (scope, _) in rules.iter() {
         if let Scope::Group(range) = scope
-            && table.of_range(range).is_none_or(|group| group.origin == GroupOrigin::Learned || group.name == PIN_GROUP)
+            && table.of_range(range).is_none_or(|group| {
+                matches!(group.origin, GroupOrigin::Learned | GroupOrigin::Absorbed) || group.name == PIN_GROUP
+            })
         {
             return Err(format!("range {range} has a memory rule, but no group of an operator"));
         }

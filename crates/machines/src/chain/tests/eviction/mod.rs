@@ -53,6 +53,25 @@ fn set_rule(cluster: &mut Cluster, scope: Scope, policy: Eviction, limit: Option
     cluster.adopt();
 }
 
+fn group(index: usize, prefix: &'static str, state: RuleState, origin: GroupOrigin) -> Group {
+    let rules = vec![Rule { pattern: Pattern::Prefix(prefix.into()), state, since: 0 }];
+    Group { name: index.to_string(), range: group_range(SHARDED, index), rules, origin, reason: String::new() }
+}
+
+fn set_groups(cluster: &mut Cluster, groups: Vec<Group>) {
+    let table = cluster.dictionary.groups().with_groups(groups);
+    cluster.dictionary = cluster.dictionary.clone().with_unchecked_groups(table);
+    cluster.adopt();
+}
+
+/// A mesh with a settled group for the prefix `q:`, which has this policy.
+fn with_queue_group(default: Eviction, policy: Eviction) -> Cluster {
+    let mut cluster = Cluster::new(2, MAX, default);
+    set_groups(&mut cluster, vec![group(0, "q:", RuleState::Settled, GroupOrigin::Operator)]);
+    set_rule(&mut cluster, Scope::Group(group_range(SHARDED, 0)), policy, None);
+    cluster
+}
+
 /// A scope's bytes on one node, and its evictions on all.
 fn usage(cluster: &Cluster, scope: Scope) -> ScopeUsage {
     let of = |node| cluster.stores_of(node).flat_map(|store| store.scope_usage()).filter(move |(it, _)| *it == scope);
@@ -177,14 +196,66 @@ fn different_policies_give_up_memory_in_proportion() {
 fn a_key_has_the_policy_of_its_group_before_it_has_moved() {
     let mut cluster = Cluster::new(2, MAX, Eviction::Idlest);
     fill(&mut cluster, "q:", 0..100, "");
-    let rules = vec![Rule { pattern: Pattern::Prefix("q:".into()), state: RuleState::Joining, since: 0 }];
-    let range = group_range(SHARDED, 0);
-    let group = Group { name: "q".into(), range, rules, origin: GroupOrigin::Operator, reason: String::new() };
-    let table = cluster.dictionary.groups().with_groups(vec![group]);
-    cluster.dictionary = cluster.dictionary.with_unchecked_groups(table);
-    set_rule(&mut cluster, Scope::Group(range), Eviction::No, None);
+    set_groups(&mut cluster, vec![group(0, "q:", RuleState::Joining, GroupOrigin::Operator)]);
+    set_rule(&mut cluster, Scope::Group(group_range(SHARDED, 0)), Eviction::No, None);
     cluster.advance(3_000);
     fill(&mut cluster, "cache", 0..900, "");
     assert_eq!(count(&cluster, "q:", 0..100), 100);
     assert_near(cluster.used(), MAX);
+}
+
+#[test]
+fn a_key_has_the_policy_of_its_group_while_it_is_in_an_absorbed_one() {
+    let mut cluster = Cluster::new(2, MAX, Eviction::Idlest);
+    let learned = group_range(SHARDED, 0);
+    set_groups(&mut cluster, vec![group(0, "q:mail:", RuleState::Settled, GroupOrigin::Learned)]);
+    (0..100).for_each(|job| assert_eq!(cluster.run_in(learned, &format!("SET q:mail:{job} {}", value())), Reply::ok()));
+    let absorbed = group(0, "q:mail:", RuleState::Leaving, GroupOrigin::Absorbed);
+    set_groups(&mut cluster, vec![absorbed, group(1, "q:", RuleState::Joining, GroupOrigin::Operator)]);
+    set_rule(&mut cluster, Scope::Group(group_range(SHARDED, 1)), Eviction::No, None);
+    cluster.advance(3_000);
+    fill(&mut cluster, "cache", 0..900, "");
+    let jobs: usize = cluster.stores_of(A).filter_map(|store| store.keyspace(learned)).map(|keys| keys.len()).sum();
+    assert_eq!(jobs, 100);
+    assert_near(cluster.used(), MAX);
+}
+
+#[test]
+fn tagged_keys_with_a_protected_prefix_displace_the_cache_and_count_toward_database_zero() {
+    let mut cluster = with_queue_group(Eviction::Idlest, Eviction::No);
+    fill(&mut cluster, "cache", 0..600, "");
+    let mut jobs = 0;
+    while count(&cluster, "cache", 0..600) > 0 {
+        fill(&mut cluster, "q:{mail}:", jobs..jobs + 1, "");
+        jobs += 1;
+        assert_eq!(count(&cluster, "q:{mail}:", 0..jobs), jobs);
+    }
+    assert_near(usage(&cluster, Scope::Database(Database::ZERO)).bytes as usize, MAX);
+
+    let error = until_refused(|job| {
+        // Eviction gives up after two failure timeouts without a victim, and writes would wait for that.
+        (0..50).for_each(|_| cluster.advance(100));
+        cluster.run(&format!("SET q:{{more}}:{job} {}", value()))
+    });
+    assert!(error.starts_with("OOM "), "{error}");
+    assert_eq!(count(&cluster, "q:{mail}:", 0..jobs), jobs);
+}
+
+#[test]
+fn a_volatile_policy_protects_only_the_tagged_keys_without_an_expiry() {
+    let mut cluster = with_queue_group(Eviction::Idlest, Eviction::EndingIdlest);
+    fill(&mut cluster, "q:{lasting}:", 0..50, "");
+    fill(&mut cluster, "q:{ending}:", 0..50, " EX 10000");
+    cluster.advance(3_000);
+    fill(&mut cluster, "cache", 0..900, "");
+    assert_eq!(count(&cluster, "q:{lasting}:", 0..50), 50);
+    assert!(count(&cluster, "q:{ending}:", 0..50) < 25);
+}
+
+#[test]
+fn a_policy_that_evicts_does_not_expose_the_tagged_keys_with_its_prefix() {
+    let mut cluster = with_queue_group(Eviction::No, Eviction::Idlest);
+    let error = until_refused(|job| cluster.run(&format!("SET q:{{mail}}:{job} {}", value())));
+    assert!(error.starts_with("OOM "), "{error}");
+    assert_eq!(usage(&cluster, Scope::Database(Database::ZERO)).evicted_keys, 0);
 }
