@@ -316,7 +316,7 @@ impl Edit {
     }
 
     /// Ends the moves that a sweep has covered. A rule that has changed since the sweep began needs another one (guard K4 in
-    /// docs/protocol.md). So does a joining rule that overlaps an absorbed group, whose keys it has yet to get.
+    /// docs/internals/protocol.md). So does a joining rule that overlaps an absorbed group, whose keys it has yet to get.
     fn settle(&mut self, name: &str, version: u64) {
         let Some(index) = self.position(name) else { return };
         let absorbed: Vec<Group> =
