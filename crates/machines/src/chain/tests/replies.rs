@@ -89,13 +89,15 @@ fn a_new_head_answers_a_replicated_write_from_its_log_and_runs_a_lost_one() {
 
 #[test]
 fn the_error_of_a_script_is_no_signal_when_it_comes_from_the_log() {
-    let line = r"EVAL redis.call('incr',KEYS[1]);return{err='UNCERTAIN\32words'} 1 n";
     let mut mesh = TestMesh::chain_of(&[A, B], 3, 2);
+    let is_in_range = |key: &String| RangeId::of_key(key.as_bytes(), mesh.dictionary.sharded_ranges()) == R;
+    let key = (0..1_000).map(|number| format!("n{number}")).find(is_in_range).expect("a key");
+    let line = &format!(r"EVAL redis.call('incr',KEYS[1]);return{{err='UNCERTAIN\32words'}} 1 {key}");
     send(&mut mesh, A, 1, line);
     fail_over(&mut mesh, &[B]);
     let Some(Outcome::Replied(reply)) = resend(&mut mesh, B, 1, line) else { panic!("the log has no reply") };
     assert_eq!((Signal::of(&reply), error_text(&reply)), (None, Some("UNCERTAIN words")));
-    assert_eq!(mesh.read(B, "n").as_deref(), Some("1"));
+    assert_eq!(mesh.read(B, &key).as_deref(), Some("1"));
 }
 
 #[test]
