@@ -2,7 +2,13 @@
 //!
 //! This crate holds the node and the command line, and re-exports the workspace's other crates under their released paths.
 
-pub use keyval_commands as commands;
+mod exports;
+
+#[cfg(feature = "test-tools")]
+pub use exports::sim;
+pub use exports::{commands, messages, types, wire};
+pub use keyval_faults::{planted, sites};
+
 /// The keys of one range.
 pub mod keyspace {
     pub use keyval_engine::deprecated::keyspace::*;
@@ -10,11 +16,6 @@ pub mod keyspace {
         Amount, CURSOR_BITS, DiscardedKeyspace, Entry, Hint, KeyChunk, KeyPrefetch, Keyspace, Sample, ScanStep,
     };
 }
-pub use keyval_faults::{planted, sites};
-pub use keyval_messages as messages;
-pub use keyval_sim as sim;
-pub use keyval_types as types;
-pub use keyval_wire as wire;
 
 /// The pure state machines that decide what the mesh does.
 pub mod machines {

@@ -197,6 +197,70 @@ released! {
     wire::handshake { key_of_password }
 }
 
+// Added by 0.3.0.
+released! {
+    commands { ClientTotals Planner errors info_with_totals }
+    commands::client_list { ClientUsage describe info list }
+    commands::connection { CommandOutcome }
+    commands::mesh {
+        MapReplicas SavedGroup SavedRule SettingsReport WATCH_TIMEOUT check_reply drop_warning groups_reply
+        has_new_events lists_groups lists_memory memory_reply order_reply reports_reply verify_reply watch_reply
+    }
+    commands::pubsub::tracking { max_keys }
+    commands::sentinel {
+        Handshake counts_as_use first_use is_probe lists_replicas narrow_subscription primary_in_use record_of
+        replica_role standalone_refusal
+    }
+    commands::transaction { Remainder }
+    commands::view { NodeStats PortKind headed_ranges }
+    machines::chain { FULL_LEVEL RemovedKeys ReplicaSnapshot TransferCounters position_in }
+    machines::dictionary {
+        RemovedNode ReplicaCounts TAKE_OVER_JUMP check_placement_overrides describe_weight_and_zone spans_take_over
+    }
+    machines::dictionary::scripts { EvictionRisk is_loaded }
+    machines::election { founding_save }
+    machines::event_log { DEFAULT_CAPACITY EventLog RecordedEvent UnrecordedEvent }
+    machines::ownership { CHANGEABLE }
+    machines::placement { CurrentReplicas }
+    machines::router { Config Effect Input Router }
+    machines::store { FULL_LEVEL KeyLocation PREFETCH_GROUP RemovedKeys ReplicaSnapshot TransferCounters }
+    messages::archive { ArchivedCopy }
+    messages::chain { IntervalDigest MAX_COPIED_BYTES ReplicaDigest ReplicatedCommand }
+    messages::changes { ChangeSegment LARGE_CHANGE_BYTES max_encoded_len prefix_within }
+    messages::client { CommandArgs CommandArgsVec }
+    messages::election { JournalWrite Membership MembershipChange }
+    messages::follow { FollowPosition FollowReply HeadPosition follow_command }
+    messages::forwarding { MemoryMessage }
+    messages::heartbeat { FailureReason FullNodes HeartbeatPayload LeaseRequestId MemoryLevels }
+    messages::ownership {
+        FormerReplica MemberState NodeDescriptor PlacementOverrides Replica ReplicaState VoterPreference
+    }
+    messages::peer { HandshakeReply }
+    messages::replies { ReplyEntry StoredReply entries mark_for_tail }
+    messages::status { ArchiveCheck ComparisonResult RangeComparison ReplicaComparison ReplicaStatus WatchReply }
+    sim::checker {
+        ArchiveWindow AuthorizedReplies Balanced CallOutcome CounterConflict DurablePromises EqualReplicas
+        FreshGeneration Increment Monotonic ObjectCommand OneActiveHead ReplicaView ValidChains find_divergence
+        find_imbalance
+    }
+    sim::client { HistoryEntry KeyRotation Workload }
+    sim::network { DialResult FramePayload MAX_FRAMES NetworkConditions Notification TO_CALLEE TO_CALLER }
+    sim::node { MachineId MachineInput }
+    sim::script { InteractiveScenario Scenario generate }
+    sim::swarm { BALANCED_WITHIN_TIMEOUTS Fault all_faults max_initial_nodes run_seed run_seed_under_memory_pressure }
+    sim::trace { TraceEntry TraceEvent TraceLevel variant_name }
+    sim::world { CommanderInfo HostState NodeSpec RequestOutcome Requester WatchAction WatchHit format_reply }
+    types { near }
+    types::prefetch { after_end prefix queue_front rewind value }
+    wire::acks { is_ack push read }
+    wire::codec { decode_first_field }
+    wire::handshake { Binding LocalState }
+    archive { ArchiveSize }
+    keyspace { CURSOR_BITS DiscardedKeyspace KeyChunk KeyPrefetch ScanStep }
+    resp { BorrowedCommand borrow_command borrow_fixed_command borrow_named_command }
+    settings { MembershipSettings PortSettings }
+}
+
 /// The released methods and associated constants that have been renamed since. A closure stands for a generic method.
 const _: fn() = || {
     use keyval::{archive, cli, io, keyspace, machines, messages, planted, resp, settings, sim, sites, types, wire};
