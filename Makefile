@@ -42,7 +42,7 @@ help: ## List the targets
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
 
 run: ## Start a three-node mesh on this machine (a quick release build; Ctrl-C stops it)
-	$(CARGO) build --release --locked --config .cargo/quick.toml $(BUILD_FLAGS)
+	$(CARGO) build --release --locked --package keyval --no-default-features --config .cargo/quick.toml $(BUILD_FLAGS)
 	./target/release/keyval local
 
 check: ## Check format and lints and run the fast tests; use it before each commit

@@ -3,6 +3,7 @@
 //! Results go to standard output. Errors go to standard error, in one line that begins with the program's name. The exit
 //! code is 0 for success, 1 for a failure and 2 for an invalid command line.
 
+#[cfg(feature = "test-tools")]
 pub mod chaos;
 pub mod client;
 mod dump;
@@ -10,6 +11,7 @@ mod local;
 mod log;
 mod manual;
 mod node;
+#[cfg(feature = "test-tools")]
 pub mod sim;
 
 use std::process::ExitCode;
@@ -55,10 +57,13 @@ enum Command {
     /// Convert a Redis configuration to a settings file.
     Config(config::Arguments),
     /// Run a mesh in the deterministic simulator.
+    #[cfg(feature = "test-tools")]
     Sim(sim::Arguments),
     /// Inject faults into a real mesh under load, and check the replies that clients received.
+    #[cfg(feature = "test-tools")]
     Chaos(keyval_chaos::Arguments),
     /// Measure keyval's speed and resource use, and compare them with other servers.
+    #[cfg(feature = "test-tools")]
     Bench(keyval_bench::Arguments),
     /// Print a shell completion script.
     Completions(manual::CompletionsArguments),
@@ -77,8 +82,11 @@ pub fn run() -> ExitCode {
         Command::Mirror(arguments) => mirror::run(&arguments),
         Command::Dump(arguments) => dump::run(&arguments),
         Command::Config(arguments) => exit_code(config::run(&arguments)),
+        #[cfg(feature = "test-tools")]
         Command::Sim(arguments) => sim::run(arguments),
+        #[cfg(feature = "test-tools")]
         Command::Chaos(arguments) => keyval_chaos::run(&arguments),
+        #[cfg(feature = "test-tools")]
         Command::Bench(arguments) => keyval_bench::run(&arguments),
         Command::Completions(arguments) => exit_code(manual::print_completions(&arguments, Arguments::command())),
         Command::Man(arguments) => exit_code(manual::write_man_pages(&arguments, Arguments::command())),
