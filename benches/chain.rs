@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::election::Published;
+use keyval_control::heartbeat::{Adoption, Lease, Leases};
 use keyval_machines::Machine;
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::election::Published;
-use keyval_machines::heartbeat::{Adoption, Lease, Leases};
 use keyval_machines::store::{Config, Effect, Input, Store};
 use keyval_messages::client::Request;
 use keyval_messages::election::Membership;

@@ -4,8 +4,8 @@ use std::hint::black_box;
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use keyval_engine::resp::{Limits, Parser, Protocol, encode};
 use keyval_messages::client::Reply;
+use keyval_resp::{Limits, Parser, Protocol, encode};
 
 /// Commands per batch.
 const BATCH: usize = 64;

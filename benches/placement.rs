@@ -4,7 +4,7 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
-use keyval_machines::placement::{CurrentReplicas, Drone, PlacementInput, plan};
+use keyval_control::placement::{CurrentReplicas, Drone, PlacementInput, plan};
 use keyval_types::NodeId;
 
 /// The default `replication.factor`.

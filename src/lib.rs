@@ -20,16 +20,17 @@ pub mod keyspace {
 /// The pure state machines that decide what the mesh does.
 pub mod machines {
     #[allow(deprecated)]
-    pub use keyval_machines::deprecated::{chronicle, door};
-    pub use keyval_machines::{
-        Machine, chain, dictionary, election, event_log, heartbeat, joining, ownership, placement, router, store,
-    };
+    pub use keyval_control::deprecated::chronicle;
+    pub use keyval_control::{dictionary, election, event_log, heartbeat, joining, ownership, placement};
+    #[allow(deprecated)]
+    pub use keyval_machines::deprecated::door;
+    pub use keyval_machines::{Machine, chain, router, store};
 }
 
 /// The client protocol, RESP2 and RESP3.
 pub mod resp {
-    pub use keyval_engine::deprecated::resp::*;
-    pub use keyval_engine::resp::{
+    pub use keyval_resp::deprecated::*;
+    pub use keyval_resp::{
         BorrowedCommand, Limits, Parser, Protocol, ProtocolError, borrow_command, borrow_fixed_command,
         borrow_named_command, decode, encode, encode_array, encode_bytes, encode_flat, encode_length, encode_piece,
     };

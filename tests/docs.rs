@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use keyval_commands::{Spec, TABLE, Work};
-use keyval_machines::ownership::CHANGEABLE;
+use keyval_control::ownership::CHANGEABLE;
 use keyval_settings::{Key, Scope, keys};
 
 /// Everything after this line of a reference page is generated.

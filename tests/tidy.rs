@@ -7,7 +7,6 @@ use std::process::Command;
 /// Modules and the names they must not import from. Cargo enforces the layers between crates; these are the ones within a crate.
 const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
     ("crates/engine/src/keyspace", &["commands", "resp"]),
-    ("crates/engine/src/resp", &["commands", "keyspace"]),
     ("src/io", &["engine", "commands", "machines", "sim", "settings", "actors", "cli"]),
     (
         "src/actors",
@@ -27,8 +26,8 @@ const PLAIN_DATA: &[&str] = &["crates/types", "src/messages"];
 /// Paths that pure crates and plain data never use.
 const IMPURE: &[&str] = &["actix", "actix_rt", "tokio", "redb", "rustix", "socket2", "std::net", "std::fs"];
 
-/// The one pure file that may name actix: behind a feature, it marks the machines' inputs as actor messages.
-const ACTIX_MESSAGES: &str = "crates/machines/src/mailbox.rs";
+/// The only pure files that may name actix: behind a feature, they mark the machines' inputs as actor messages.
+const ACTIX_MESSAGES: [&str; 2] = ["crates/control/src/mailbox.rs", "crates/machines/src/mailbox.rs"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -102,7 +101,7 @@ fn pure_crates_deny_the_impure_calls_of_clippy_toml() {
 fn pure_crates_and_plain_data_do_no_io() {
     let mut violations = Vec::new();
     for path in pure_crates().iter().map(String::as_str).chain(PLAIN_DATA.iter().copied()).flat_map(sources) {
-        let is_exempt = |name: &str| name == "actix" && path.ends_with(ACTIX_MESSAGES);
+        let is_exempt = |name: &str| name == "actix" && ACTIX_MESSAGES.iter().any(|file| path.ends_with(file));
         for (number, line) in code_lines(&path) {
             for name in IMPURE.iter().filter(|name| line.contains(&format!("{name}::")) && !is_exempt(name)) {
                 violations.push(format!("{}:{number}: pure code must not use {name}", path.display()));

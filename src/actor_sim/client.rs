@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
+use keyval_resp::{self as resp, Protocol};
 use keyval_sim::client::{Client, Workload};
 use keyval_sim::network::{Host, between};
 use keyval_sim::world::RequestOutcome;

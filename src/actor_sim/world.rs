@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_machines::election::Published;
+use keyval_control::election::Published;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, Replica};
 use keyval_settings::{AllSettings, ArchiveMode, MultiKey, OnTerm};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use keyval_client::{Client, ClientError};
-use keyval_machines::backups::{Completed, Plan};
+use keyval_control::backups::{Completed, Plan};
 use keyval_tools::backup::Target;
 pub(crate) use keyval_tools::backup::scheduled::Cancellation;
 use keyval_tools::backup::scheduled::{self, Job};

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
+use keyval_control::compatibility::Compatibility;
 use keyval_messages::election::{Entry, Payload};
 use keyval_messages::ownership::{Command, Member};
 use keyval_os::output::{complain, say, table};
@@ -103,7 +104,7 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
         return Err(format!("{} has no embedded archive", arguments.directory.display()));
     }
     let archive = Embedded::reopen(&directory).map_err(|error| error.to_string())?;
-    if !matches!(ExportOptions::default().format(file), Ok(ExportFormat::Lines)) {
+    if !matches!(ExportOptions::default().format(file, Compatibility::default), Ok(ExportFormat::Lines)) {
         complain(format_args!("warning: {} will hold JSON Lines, the only format of --keys", file.display()));
     }
     let mut output = std::io::stdout().lock();

@@ -179,7 +179,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use keyval_commands::mesh::{self, View};
-    use keyval_machines::event_log::EventLog;
+    use keyval_control::event_log::EventLog;
     use keyval_messages::ownership::{Addresses, NodeDescriptor, Role};
     use keyval_messages::status::Commander;
     use keyval_messages::status::{Nodes, Status};

@@ -8,6 +8,9 @@ use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
 
 pub use crate::deprecated::heartbeat::*;
 
+/// The usage level of a node at its memory limit. Levels are in thousandths of the limit.
+pub const FULL_LEVEL: u16 = 1_000;
+
 /// Identifies a lease request. It is never reused, not even by a later incarnation of the requester (guard G13 in docs/internals/protocol.md).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LeaseRequestId {

@@ -5,8 +5,8 @@ use std::error::Error;
 
 use bytes::{Bytes, BytesMut};
 use goldenscript::{Command, Context, Runner};
-use keyval_engine::resp::{Limits, Parser};
 use keyval_messages::client::Reply;
+use keyval_resp::{Limits, Parser};
 
 /// A server that executes commands: keyval's command layer or a real Valkey.
 pub trait Speaker {

@@ -9,17 +9,17 @@ use keyval_commands::key_walk::{KeyWalk, Step};
 use keyval_commands::statistics::CommandStats;
 use keyval_commands::view::{ClientInfo, ConnectionState, Identity, NodeStats, PortKind, View, headed_ranges};
 use keyval_commands::{Plan, Reach, admit, errors, plan};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::election::Published;
 use keyval_engine::commands::execute;
 use keyval_engine::keyspace::Keyspace;
-use keyval_engine::resp::{Protocol, decode, encode_flat};
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::election::Published;
 use keyval_messages::chain::Change;
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{
     Addresses, Chain, Member, MemberState, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
+use keyval_resp::{Protocol, decode, encode_flat};
 use keyval_types::{Eviction, Incarnation, MeshId, NodeId, Now, Slot, Term, Version};
 
 use crate::speaker::Speaker;

@@ -1,11 +1,11 @@
 //! The changes of the key groups and memory rules in the Raft log, their table in a snapshot, and the requests and replies of a move.
 
 use bytes::Bytes;
+use keyval_control::groups::{Affinity, Footprint, Footprints, GroupChange};
+use keyval_control::memory_rules::{MemoryRule, RuleEdit, Scope, Target, Update};
 use keyval_engine::commands::groups::{
     GroupOrigin, GroupTable, Listing, PULL, Pattern, RuleState, relocated, stale, with_version,
 };
-use keyval_machines::groups::{Affinity, Footprint, Footprints, GroupChange};
-use keyval_machines::memory_rules::{MemoryRule, RuleEdit, Scope, Target, Update};
 use keyval_messages::ownership::{Command, Replica, ReplicaState};
 use keyval_types::{Database, Eviction, FeatureLevel, NodeId, RangeId};
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyval_acl::{User, UserChange, UserEdit};
-use keyval_machines::dictionary::{Dictionary, decode_snapshot, encode_snapshot};
-use keyval_machines::history::{History, Topic};
+use keyval_control::dictionary::{Dictionary, decode_snapshot, encode_snapshot};
+use keyval_control::history::{History, Topic};
 use keyval_messages::config::ConfigChange;
 use keyval_messages::election::{Entry, HardState, MembershipChange, Payload};
 use keyval_messages::events::EventKind;

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use bytes::{BufMut, BytesMut};
 use serde::de::DeserializeOwned;
 
-use keyval_engine::resp;
 use keyval_messages::client::Reply;
+use keyval_resp as resp;
 use keyval_tls::Connector;
 
 use crate::transport::Transport;

@@ -1,8 +1,8 @@
 //! `MODULE` and `LOLWUT`, by which tools learn what a server has loaded and what it is.
 
 use bytes::Bytes;
-use keyval_engine::resp;
 use keyval_messages::client::Reply;
+use keyval_resp as resp;
 
 use super::errors;
 use super::help::{HELP, help};

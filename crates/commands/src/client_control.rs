@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_engine::resp;
 use keyval_messages::client::Reply;
+use keyval_resp as resp;
 
 pub use super::action::Action;
 use super::action::{CommandOutcome, Interruption, ran};

@@ -4,8 +4,8 @@ use core::net::SocketAddr;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use keyval_engine::resp;
 use keyval_messages::client::Reply;
+use keyval_resp as resp;
 use keyval_types::Database;
 
 use super::cluster::host_and_port;

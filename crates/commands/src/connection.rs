@@ -14,9 +14,9 @@ use super::pubsub::tracking;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::state::ReplyMode;
 use super::view::{ClientInfo, ConnectionState, PortKind, REDIS_VERSION, View};
-use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Role;
+use keyval_resp::{self as resp, Protocol};
 
 pub use crate::deprecated::connection::*;
 

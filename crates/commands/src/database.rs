@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::groups::{GroupTable, Locator, with_version};
 use keyval_engine::commands::{Args, Call, KeyMap, arg_list};
-use keyval_engine::resp::{self, ProtocolError};
-use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
+use keyval_resp::{self as resp, ProtocolError};
 use keyval_types::{Database, FeatureLevel, RangeId};
 
 use super::action::{CommandOutcome, ran};

@@ -90,7 +90,7 @@ pub mod mesh {
 }
 
 pub mod view {
-    use keyval_machines::election::Published;
+    use keyval_control::election::Published;
     use keyval_types::{NodeId, RangeId};
 
     use crate::view::{NodeStats, headed_ranges};

@@ -9,7 +9,7 @@ use super::measurements::CommandStats;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::state::PauseMode;
 use super::view::{ConnectionState, KEYVAL_VERSION, NodeStats, PortKind, REDIS_VERSION, View};
-use keyval_machines::memory_rules::Scope;
+use keyval_control::memory_rules::Scope;
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
 use keyval_types::Database;

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use keyval_machines::availability::Availability;
+use keyval_control::availability::Availability;
+use keyval_control::election::Published;
 use keyval_machines::chain::key_count_request;
-use keyval_machines::election::Published;
 use keyval_messages::client::{CommandArgs, Reply, Request};
 use keyval_types::{Database, FeatureLevel, NodeId, RangeId};
 

@@ -23,8 +23,8 @@ use keyval_engine::commands::scan::Scan;
 use keyval_engine::commands::slot_stats::Query;
 use keyval_engine::commands::{Args, KeyMap, arg_list, execute, flush, slot};
 use keyval_engine::keyspace::Keyspace;
-use keyval_engine::resp::{self, ProtocolError};
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply, Request};
+use keyval_resp::{self as resp, ProtocolError};
 use keyval_types::{Database, Now, RangeId, Slot};
 
 /// The limit on the arguments of a command that heads answer from their replication state.

@@ -18,16 +18,16 @@ use proptest::prelude::*;
 use super::connection::{need, run};
 use super::view::{ConnectionState, Identity, PortKind, View};
 use super::*;
+use keyval_control::dictionary::{Dictionary, RemovedNode};
+use keyval_control::election::Published;
 use keyval_engine::keyspace::Keyspace;
-use keyval_engine::resp::{Protocol, encode_flat};
-use keyval_machines::dictionary::{Dictionary, RemovedNode};
-use keyval_machines::election::Published;
 use keyval_messages::chain::{Change, Value};
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{
     Addresses, Chain, MemberState, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
+use keyval_resp::{Protocol, encode_flat};
 use keyval_types::{Eviction, Incarnation, MeshId, NodeId, Now, RangeId, Slot, Term, Version};
 
 const RANGES: usize = 64;

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use keyval_engine::resp::{self, Protocol};
-use keyval_machines::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, Member, ReplicaState};
+use keyval_resp::{self as resp, Protocol};
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
 use super::action::ran;

@@ -14,9 +14,9 @@ mod tests;
 mod watches;
 
 use bytes::Bytes;
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::scripting::Sha;
 use keyval_engine::commands::transaction::watch_request;
-use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_types::{Database, FeatureLevel, NodeId, RangeId};
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyval_engine::resp::Protocol;
-use keyval_machines::election::Published;
-use keyval_machines::memory_rules::{MemoryRules, Scope};
+use keyval_control::election::Published;
+use keyval_control::memory_rules::{MemoryRules, Scope};
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Addresses, Member, MemberState, Role};
 use keyval_messages::statistics::Config;
+use keyval_resp::Protocol;
 use keyval_types::{Database, Eviction, Incarnation, MeshId, NodeId, Now, RangeId};
 
 use super::measurements::{CommandLog, CommandStats, LatencyEvents};

@@ -5,11 +5,11 @@
 //! least replicated range has.
 
 use bytes::Bytes;
+use keyval_control::availability::Availability;
 use keyval_engine::commands::CommandError;
-use keyval_engine::resp;
-use keyval_machines::availability::Availability;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, Replica};
+use keyval_resp as resp;
 
 use super::action::ran;
 use super::errors;

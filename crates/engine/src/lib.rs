@@ -1,4 +1,4 @@
-//! The data engine: the keyspace of one range, the data types, the RESP protocol, and the data commands. It knows nothing of replication.
+//! The data engine: the keyspace of one range, the data types and the data commands. It knows nothing of replication.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -6,5 +6,4 @@ pub mod commands;
 pub mod deprecated;
 pub mod keyspace;
 pub mod rdb;
-pub mod resp;
 pub mod values;

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, ChangeLog, ReplyWriter, Txn};
 use keyval_engine::keyspace::Keyspace;
-use keyval_engine::resp::Protocol;
+use keyval_resp::Protocol;
 use keyval_types::Now;
 
 #[derive(Default)]

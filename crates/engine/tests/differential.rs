@@ -24,8 +24,8 @@ use keyval_engine::commands::{
     Args, COMMANDS, Call, ChangeLog, CommandError, DataCommand, Flags, KeyMap, Options, ReplyWriter, SUBCOMMANDS, Txn,
 };
 use keyval_engine::keyspace::{Amount, Keyspace};
-use keyval_engine::resp::{Protocol, encode};
 use keyval_messages::chain::MAX_COPIED_BYTES;
+use keyval_resp::{Protocol, encode};
 use keyval_types::{Database, KeyspaceEvents, Now};
 
 use crate::generator::{Random, generate};

@@ -1,18 +1,9 @@
 //! Marks the state machines' inputs as actix messages. Rust's orphan rule requires this to be in the crate that defines them.
 
-macro_rules! messages {
-    ($($input:ty),*) => {
-        $(impl actix::Message for $input {
-            type Result = ();
-        })*
-    };
+impl actix::Message for crate::router::Input {
+    type Result = ();
 }
 
-messages!(
-    crate::router::Input,
-    crate::election::Input,
-    crate::heartbeat::Input,
-    crate::joining::Input,
-    crate::ownership::Input,
-    crate::store::Input
-);
+impl actix::Message for crate::store::Input {
+    type Result = ();
+}

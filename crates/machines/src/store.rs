@@ -29,9 +29,9 @@ use fixedbitset::FixedBitSet;
 
 use crate::Machine;
 use crate::chain::{Context, PendingRequest, RangeReplica, ReplyTo, StoreContext, position_in};
-use crate::heartbeat::{Adoption, Leases};
 use eviction::Evictor;
 pub use interface::{Config, Effect, Input, Outcomes};
+use keyval_control::heartbeat::{Adoption, Leases};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::Record;
 use keyval_messages::chain::Change;

@@ -2,11 +2,11 @@
 
 use bytes::BytesMut;
 use keyval_engine::commands::{Args, Call, Join, ReplyWriter, Route};
-use keyval_engine::resp;
 use keyval_machines::direct::{self, DirectCall, DirectTransaction, Execution, Lookahead, TransactionLookahead};
 use keyval_machines::exactly_once::WriteId;
 use keyval_machines::store::{KeyLocation, PREFETCH_GROUP, Store};
 use keyval_messages::client::Reply;
+use keyval_resp as resp;
 use keyval_types::RangeId;
 
 use crate::batch::{Batch, CHUNK_BYTES};

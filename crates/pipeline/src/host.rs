@@ -1,12 +1,12 @@
 //! What a pipeline needs to know of its connection, and what it reports for the statistics.
 
 use keyval_commands::statistics::{ReplyKind, reply_bytes};
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::Call;
 use keyval_engine::commands::groups::Locator;
-use keyval_engine::resp::Protocol;
-use keyval_machines::dictionary::Dictionary;
 use keyval_machines::direct::{DirectCall, DirectTransaction};
 use keyval_messages::client::Reply;
+use keyval_resp::Protocol;
 use keyval_types::{Database, RangeId};
 
 /// The state of a connection that the routes depend on.

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::scripting::{ScriptKind, with_revision};
 use keyval_engine::commands::{ArgList, Args, Call, arg_list};
-use keyval_engine::resp::{self, Protocol, borrow_arguments};
 use keyval_faults::planted::{self, Bug};
-use keyval_machines::dictionary::Dictionary;
 use keyval_machines::exactly_once::{self, Attempt, WriteId};
 use keyval_messages::client::{CommandArgsVec, Request};
+use keyval_resp::{self as resp, Protocol, borrow_arguments};
 use keyval_types::{Instant, RangeId, Version};
 
 use crate::worker::WorkerState;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use keyval_machines::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_messages::ownership::Replica;
 use keyval_types::{FeatureLevel, Incarnation, NodeId, RangeId, Version};
 

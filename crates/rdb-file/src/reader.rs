@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use keyval_engine::rdb::{DecodeError, Decoder, Meaning, Parts, Source, Value, Version, tag};
-use keyval_engine::resp::Limits;
+use keyval_resp::Limits;
 
 use crate::input::Input;
 use crate::unsupported::{self, Unsupported};

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use keyval_machines::backups::{Plan, Schedule};
+use keyval_control::backups::{Plan, Schedule};
 
 /// The schedule and the target are stored in the dictionary, once for each node.
 const MAX_TEXT_BYTES: usize = 512;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keyval_machines::compatibility::{Compatibility, Subject};
+use keyval_control::compatibility::{Compatibility, Subject};
 
 use crate::{AllSettings, Settings, keys};
 

@@ -23,7 +23,7 @@ mod archive {
 
 pub mod checker {
     use bytes::Bytes;
-    use keyval_machines::dictionary::Dictionary;
+    use keyval_control::dictionary::Dictionary;
     use keyval_types::RangeId;
 
     use crate::checker::{

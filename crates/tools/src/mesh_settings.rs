@@ -1,7 +1,7 @@
 //! Reads the settings of a mesh on which a tool's own behaviour depends.
 
 use keyval_client::Client;
-use keyval_machines::compatibility::Compatibility;
+use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 
 /// The value in effect at the asked node. None if the node lacks the setting, or the user may not read it.

@@ -89,6 +89,15 @@ impl FeatureLevel {
     }
 }
 
+/// A command that a mesh accepts only from some feature level on.
+pub trait GatedCommand {
+    /// The command's name in error replies.
+    fn name(&self) -> &str;
+
+    /// The level that the mesh must have committed.
+    fn level(&self) -> FeatureLevel;
+}
+
 impl fmt::Display for FeatureLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)

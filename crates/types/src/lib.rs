@@ -18,7 +18,7 @@ pub use database::Database;
 #[allow(deprecated)]
 pub use deprecated::near;
 pub use eviction::Eviction;
-pub use feature_level::FeatureLevel;
+pub use feature_level::{FeatureLevel, GatedCommand};
 pub use ids::{Epoch, Generation, Incarnation, MeshId, NodeId, Sequence, Stamp, Term, Version};
 pub use keyspace_events::KeyspaceEvents;
 pub use slot::{RangeId, SLOTS, Slot};

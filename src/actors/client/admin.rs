@@ -9,7 +9,7 @@ use std::time::Duration;
 use actix_rt::time::timeout;
 use bytes::Bytes;
 use keyval_commands::mesh;
-use keyval_machines::compatibility::Compatibility;
+use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Order;
 use keyval_messages::status::ArchiveCheck;

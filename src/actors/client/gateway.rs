@@ -17,8 +17,8 @@ use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message, 
 use actix_rt::time::{sleep, timeout};
 use keyval_commands::errors;
 use keyval_commands::view::PortKind;
-use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
+use keyval_resp::{self as resp, Protocol};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;

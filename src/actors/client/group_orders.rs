@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::groups::GroupChange;
 use keyval_engine::commands::groups::{Pattern, RuleState};
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::groups::GroupChange;
 use keyval_messages::ownership::Order;
 use keyval_messages::tasks::Task;
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
+use keyval_control::dictionary::scripts::is_loaded;
 use keyval_engine::commands::scripting::Sha;
-use keyval_machines::dictionary::scripts::is_loaded;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Order;
 use keyval_messages::scripts::{ScriptChange, Scripts};

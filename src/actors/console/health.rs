@@ -4,7 +4,7 @@
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::web::Data;
-use keyval_machines::links;
+use keyval_control::links;
 
 use super::api::Backend;
 use crate::actors::state::node::Node;

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use actix::{Addr, Context};
-use keyval_machines::election::{self, Effect, Input};
-use keyval_machines::{heartbeat, ownership};
+use keyval_control::election::{self, Effect, Input};
+use keyval_control::{heartbeat, ownership};
 use keyval_messages::election::JournalWrite;
 use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::peer::PeerMessage;

@@ -1,6 +1,6 @@
 //! Probes the join addresses of a founder until its mesh is confirmed, or until it yields to an older one.
 //!
-//! `keyval_machines::founding` decides. A `WrongMesh` refusal is not authenticated, so the founder does not act on one. It connects as a node
+//! `keyval_control::founding` decides. A `WrongMesh` refusal is not authenticated, so the founder does not act on one. It connects as a node
 //! without a mesh would, and so yields only to a mesh that has its secret.
 
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
 use futures_util::future::join_all;
-use keyval_machines::founding::{self, Probed, UnconfirmedMesh, Verdict};
+use keyval_control::founding::{self, Probed, UnconfirmedMesh, Verdict};
 use keyval_messages::peer::PeerRefusal;
 use keyval_settings::ArchiveMode;
 use keyval_types::MeshId;

@@ -8,8 +8,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler};
-use keyval_machines::heartbeat::{self, Effect, Input};
-use keyval_machines::{election, ownership, router, store};
+use keyval_control::heartbeat::{self, Effect, Input};
+use keyval_control::{election, ownership};
+use keyval_machines::{router, store};
 use keyval_messages::heartbeat::ARCHIVE_FAILED;
 use keyval_messages::peer::PeerMessage;
 use keyval_types::Instant;
@@ -99,7 +100,7 @@ impl Heartbeat {
         let mut all = self.driver.machine().peer_health_problems(now);
         all.insert(
             self.node.me.id,
-            [problems.clone(), keyval_machines::links::own_problems(self.driver.machine(), now)].concat(),
+            [problems.clone(), keyval_control::links::own_problems(self.driver.machine(), now)].concat(),
         );
         self.node.health.problems.set(all);
         // The problem descriptions contain durations that change at every check, so compare only how many there are.

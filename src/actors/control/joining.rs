@@ -10,7 +10,7 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Message, Recipient, WrapFuture};
 use actix_rt::time::timeout;
 use bytes::BytesMut;
-use keyval_machines::joining::{self, Effect, Input};
+use keyval_control::joining::{self, Effect, Input};
 use keyval_messages::joining::{JoinAnswer, JoinMessage};
 use keyval_messages::peer::{Lane, PeerRefusal};
 use keyval_types::MeshId;

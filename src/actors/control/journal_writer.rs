@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use actix::Recipient;
 use keyval_commands::statistics::LatencyEvent;
-use keyval_machines::election::Input;
+use keyval_control::election::Input;
 use keyval_messages::election::JournalWrite;
 use keyval_storage::journal::{Journal, JournalError};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};

@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::{AsyncContext, Context, Handler};
-use keyval_machines::ownership::{self, Effect, Input};
-use keyval_machines::{election, heartbeat, store};
+use keyval_control::ownership::{self, Effect, Input};
+use keyval_control::{election, heartbeat};
+use keyval_machines::store;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::OwnershipMessage;
 use keyval_messages::peer::{PeerKey, PeerMessage};

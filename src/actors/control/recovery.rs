@@ -1,6 +1,6 @@
 //! Reads the last committed dictionary from the journal, without starting the Raft state machine.
 
-use keyval_machines::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_messages::election::{Payload, Recovered};
 use keyval_messages::ownership::Command;
 use keyval_messages::peer::PeerKey;

@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use actix_rt::time::sleep;
+use keyval_control::{election, heartbeat};
 use keyval_machines::broker::Broker;
-use keyval_machines::{election, heartbeat, router, store};
+use keyval_machines::{router, store};
 use keyval_messages::peer::Lane;
 use keyval_pipeline::sender_of;
 use keyval_types::{FeatureLevel, NodeId};

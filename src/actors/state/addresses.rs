@@ -4,7 +4,8 @@
 //! `store::addresses`.
 
 use actix::Recipient;
-use keyval_machines::{heartbeat, ownership, router, store};
+use keyval_control::{heartbeat, ownership};
+use keyval_machines::{router, store};
 
 use crate::actors::runtime::environment::Thread;
 use crate::actors::state::messages::{

@@ -1,6 +1,6 @@
 //! The finding that this node's `backup.schedule` has no effect.
 
-use keyval_machines::backups::BackupStatus;
+use keyval_control::backups::BackupStatus;
 use keyval_messages::ownership::Role;
 use keyval_messages::status::Problem;
 use keyval_types::FeatureLevel;

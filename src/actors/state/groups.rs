@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use keyval_machines::groups::{GroupsReport, Learner};
-use keyval_machines::memory_rules::{Scope, ScopeUsage};
+use keyval_control::groups::{GroupsReport, Learner};
+use keyval_control::memory_rules::{Scope, ScopeUsage};
 use keyval_types::NodeId;
 use tokio::sync::Notify;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use keyval_machines::heartbeat::{Clocks, Leases};
+use keyval_control::heartbeat::{Clocks, Leases};
 use keyval_messages::heartbeat::{FullNodes, Progress};
 use keyval_types::{Instant, MeshId, NodeId};
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use keyval_commands::connection::Need;
 use keyval_commands::statistics::LogKind;
 use keyval_commands::view::NodeStats;
-use keyval_machines::availability::commander_lease_expired;
+use keyval_control::availability::commander_lease_expired;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::activity::command_stats;

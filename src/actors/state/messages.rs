@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use actix::Message;
 use keyval_commands::blocking::Interruption;
-use keyval_machines::election::Published;
-use keyval_machines::groups::{Evidence, MoveProgress, RangeLoad};
-use keyval_machines::memory_rules::{Scope, ScopeUsage};
+use keyval_control::election::Published;
+use keyval_control::groups::{Evidence, MoveProgress, RangeLoad};
+use keyval_control::memory_rules::{Scope, ScopeUsage};
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::monitoring::ReportRequest;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use keyval_machines::founding;
+use keyval_control::founding;
 use keyval_messages::status::Problem;
 use keyval_types::MeshId;
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use keyval_commands::sentinel::basis;
-use keyval_machines::election::Published;
+use keyval_control::election::Published;
 use tokio::sync::{Notify, OnceCell};
 
 use crate::actors::runtime::sync::lock;

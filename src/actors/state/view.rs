@@ -5,8 +5,8 @@ use std::sync::Arc;
 use keyval_commands::connection::{self, Need};
 use keyval_commands::view::{Identity, NodeStats, PortKind, View};
 use keyval_commands::{Spec, sentinel};
-use keyval_machines::compatibility::Compatibility;
-use keyval_machines::election::Published;
+use keyval_control::compatibility::Compatibility;
+use keyval_control::election::Published;
 use keyval_settings::Settings;
 
 use crate::actors::runtime::sync::lock;

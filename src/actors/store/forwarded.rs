@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use actix::Message;
+use keyval_control::heartbeat;
 use keyval_machines::forwarding::TailReply;
-use keyval_machines::heartbeat;
 use keyval_messages::forwarding::{BatchMessage, BatchReplies};
 use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::peer::PeerMessage;

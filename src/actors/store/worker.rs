@@ -13,8 +13,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
+use keyval_control::{heartbeat, ownership};
 use keyval_machines::store::{Config, Effect, Input, KeyLocation, PREFETCH_GROUP, Store};
-use keyval_machines::{Machine, heartbeat, ownership, router};
+use keyval_machines::{Machine, router};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::forwarding::BatchMessage;
 use keyval_messages::peer::PeerMessage;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use actix::Addr;
 use actix_rt::time::sleep;
+use keyval_control::backups::{BackupChange, Effect, Input, Plan, Scheduler};
 use keyval_machines::Machine;
-use keyval_machines::backups::{BackupChange, Effect, Input, Plan, Scheduler};
 use keyval_messages::ownership::Role;
 use keyval_types::Instant;
 use tokio::sync::mpsc::{self, UnboundedSender};

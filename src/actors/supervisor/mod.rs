@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use actix_rt::time::sleep;
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::{election, founding};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::{election, founding};
 use keyval_messages::ownership::Role;
 use keyval_messages::peer::PeerKey;
 use keyval_settings::AllSettings;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
-use keyval_machines::election;
+use keyval_control::election;
 use keyval_messages::ownership::Order;
 use keyval_messages::peer::Lane;
 use keyval_settings::OnTerm;

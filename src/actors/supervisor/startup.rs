@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use actix::{Actor, Addr, AsyncContext, Message, Recipient};
-use keyval_machines::{election, store};
+use keyval_control::election;
+use keyval_machines::store;
 use keyval_messages::election::Recovered;
 use keyval_settings::{ArchiveMode, Buffers};
 use keyval_storage::archive::Archive;

@@ -5,9 +5,9 @@ mod tuning;
 
 use keyval_acl::ChannelDefault;
 use keyval_acl::log::Log;
+use keyval_control::compatibility::effective_config;
 use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_engine::values::stream::NodeLimits;
-use keyval_machines::compatibility::effective_config;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::statistics::{Config, Percentiles};
 use keyval_types::FeatureLevel;

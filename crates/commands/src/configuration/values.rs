@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use keyval_engine::resp;
+use keyval_resp as resp;
 use keyval_types::{Eviction, KeyspaceEvents};
 
 /// Bounds the value of `save`, which is stored in the dictionary.

@@ -1,8 +1,8 @@
 //! `SLOWLOG` and `COMMANDLOG`, which read the logs of slow commands, large requests and large replies.
 
 use bytes::Bytes;
-use keyval_engine::resp;
 use keyval_messages::client::Reply;
+use keyval_resp as resp;
 
 use crate::action::{CommandOutcome, ServerAction};
 use crate::measurements::{LogEntry, LogKind};

@@ -3,8 +3,8 @@
 //! The client port answers the discovery commands of both Cluster and Sentinel, which no Redis server does. A client that is told its
 //! mode never notices. One that probes would take the first answer for the kind of server.
 
-use keyval_engine::resp::Protocol;
 use keyval_messages::client::Reply;
+use keyval_resp::Protocol;
 
 use crate::spec::Spec;
 use crate::view::ConnectionState;

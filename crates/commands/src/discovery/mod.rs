@@ -12,7 +12,7 @@ mod tests;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_machines::election::Published;
+use keyval_control::election::Published;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Member;
 use keyval_messages::pubsub::Publication;

@@ -2,11 +2,11 @@
 //!
 //! Clients drop their connections when the answer changes. So the choice is recorded in the dictionary, and holds on every node for as
 //! long as the chosen drone is healthy. Until the next one is recorded, all nodes name the healthy drone with the lowest index. The
-//! commander also records another drone if that has headed most of the traffic for long (`keyval_machines::following`).
+//! commander also records another drone if that has headed most of the traffic for long (`keyval_control::following`).
 
 use std::sync::Arc;
 
-use keyval_machines::election::Published;
+use keyval_control::election::Published;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::ownership::{Member, MemberState, Role};
 use keyval_types::{FeatureLevel, NodeId};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keyval_machines::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_messages::ownership::{MemberState, Role};
 use keyval_types::NodeId;
 
@@ -140,7 +140,7 @@ fn only_a_listed_replica_of_a_mesh_with_sentinel_clients_reports_that_role() {
 
 #[test]
 fn go_redis_is_known_by_its_name_or_else_by_its_protocol() {
-    use keyval_engine::resp::Protocol::{Resp2, Resp3};
+    use keyval_resp::Protocol::{Resp2, Resp3};
     let is_probe = |library: &str, protocol, subcommand: &'static str| {
         let state = ConnectionState { library: library.into(), protocol, ..ConnectionState::new(1, false) };
         is_go_redis_probe(&state, crate::resolve(&["cluster".into(), subcommand.into()]).expect("a command"))

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::View;
-use keyval_machines::availability::{Availability, commander_lease_expired};
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::election::Published;
-use keyval_machines::event_log::RecordedEvent;
-use keyval_machines::groups::KeyLayout;
+use keyval_control::availability::{Availability, commander_lease_expired};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::election::Published;
+use keyval_control::event_log::RecordedEvent;
+use keyval_control::groups::KeyLayout;
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{Chain, Member, MemberState, ReplicaState, Role};
 use keyval_messages::status::{

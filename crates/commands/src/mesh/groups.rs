@@ -1,8 +1,8 @@
 //! `MESH GROUP`: its arguments and its report. The dictionary validates a change, so that all nodes refuse the same ones.
 
 use bytes::Bytes;
+use keyval_control::groups::{GroupChange, GroupsReport};
 use keyval_engine::commands::groups::{GroupOrigin, Pattern};
-use keyval_machines::groups::{GroupChange, GroupsReport};
 use keyval_messages::client::Reply;
 
 use super::{Answer, json_reply, order_reply, refusal, text};

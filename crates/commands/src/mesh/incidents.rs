@@ -1,7 +1,7 @@
 //! `MESH INCIDENTS`: the failures and planned changes in the mesh's history.
 
 use super::{View, describe, text};
-use keyval_machines::incidents::{IncidentDetails, IncidentList, Reporter};
+use keyval_control::incidents::{IncidentDetails, IncidentList, Reporter};
 
 pub(super) fn list(view: &View<'_>) -> Result<IncidentList, String> {
     Ok(reporter(view)?.list())

@@ -1,8 +1,8 @@
 //! `MESH MEMORY`: its arguments and its report. The dictionary checks what depends on the key groups.
 
 use bytes::Bytes;
-use keyval_machines::groups::{GroupChange, show_bytes};
-use keyval_machines::memory_rules::{MemoryReport, RuleEdit, Scope, Target, Update};
+use keyval_control::groups::{GroupChange, show_bytes};
+use keyval_control::memory_rules::{MemoryReport, RuleEdit, Scope, Target, Update};
 use keyval_messages::client::Reply;
 use keyval_types::{Database, Eviction, FeatureLevel};
 

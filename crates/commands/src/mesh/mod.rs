@@ -23,11 +23,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use keyval_machines::backups::{BackupChange, BackupStatus, FullStatus};
-use keyval_machines::election::Published;
-use keyval_machines::event_log::EventLog;
-use keyval_machines::groups::GroupChange;
-use keyval_machines::heartbeat::Leases;
+use keyval_control::backups::{BackupChange, BackupStatus, FullStatus};
+use keyval_control::election::Published;
+use keyval_control::event_log::EventLog;
+use keyval_control::groups::GroupChange;
+use keyval_control::heartbeat::Leases;
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::{FullNodes, Progress};
 use keyval_messages::monitoring::ReportRequest;

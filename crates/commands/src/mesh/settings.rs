@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyval_acl::DEFAULT_USER;
+use keyval_control::compatibility::Compatibility;
+use keyval_control::dictionary::Dictionary;
+use keyval_control::memory_rules::{MemoryRule, Scope};
 use keyval_engine::commands::groups::{Group, GroupOrigin, PIN_GROUP, Pattern, RuleState};
-use keyval_machines::compatibility::Compatibility;
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::memory_rules::{MemoryRule, Scope};
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{MeshSettings, OnTotalLoss};
 use serde::{Deserialize, Serialize};
@@ -156,7 +156,7 @@ mod tests {
     fn every_setting_that_can_change_is_reported() {
         let mesh = MeshSettings::default();
         let (restored, compared) = (settings(&mesh), sizing(&mesh));
-        for key in keyval_machines::ownership::CHANGEABLE {
+        for key in keyval_control::ownership::CHANGEABLE {
             let has_own_field = ["compatibility", "databases.pin_zero"].contains(key);
             assert!(restored.contains_key(*key) || compared.contains_key(*key) || has_own_field, "{key}");
         }

@@ -6,10 +6,10 @@ pub mod tracking;
 
 use bytes::Bytes;
 use keyval_engine::commands::glob;
-use keyval_engine::resp::Protocol;
 use keyval_machines::broker::{Broker, Scope};
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
+use keyval_resp::Protocol;
 
 use super::spec::{Flags, Spec, Work};
 pub use super::state::Subscriptions;

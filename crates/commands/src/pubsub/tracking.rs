@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use keyval_engine::resp;
 use keyval_messages::client::Reply;
 use keyval_messages::config::RuntimeConfig;
+use keyval_resp as resp;
 
 use super::Command;
 use crate::action::ran;

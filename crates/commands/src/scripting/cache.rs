@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use keyval_control::dictionary::scripts::CACHED;
 use keyval_engine::commands::scripting::Sha;
-use keyval_machines::dictionary::scripts::CACHED;
 use keyval_messages::scripts::{ScriptChange, Scripts};
 
 /// A queue of scripts that is bounded like the mesh's own cache. To make room, the oldest that have run only once are dropped first.

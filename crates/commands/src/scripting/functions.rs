@@ -1,10 +1,10 @@
 //! The subcommands of `FUNCTION`.
 
 use bytes::Bytes;
+use keyval_control::dictionary::scripts::LIBRARIES;
 use keyval_engine::commands::glob;
 use keyval_engine::commands::scripting::{Error, load_limits, with_vm};
 use keyval_engine::rdb::{self, DecodeError};
-use keyval_machines::dictionary::scripts::LIBRARIES;
 use keyval_messages::client::Reply;
 use keyval_messages::scripts::{Function, Library, RestorePolicy, ScriptChange};
 

@@ -106,7 +106,7 @@ fn string_bytes(length: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use keyval_engine::resp::{Protocol, encode_flat};
+    use keyval_resp::{Protocol, encode_flat};
 
     use super::*;
 

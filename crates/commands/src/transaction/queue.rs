@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keyval_engine::commands::scripting::Sha;
 use keyval_engine::commands::transaction::MAX_TRANSACTION_BYTES;
-use keyval_engine::resp::{self, ARGUMENT_OVERHEAD_BYTES};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::ownership::MemberState;
+use keyval_resp::{self as resp, ARGUMENT_OVERHEAD_BYTES};
 use keyval_types::{Database, RangeId, Slot};
 
 use super::Routing;

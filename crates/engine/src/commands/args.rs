@@ -6,7 +6,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::CommandError;
-use crate::resp;
+use keyval_resp as resp;
 
 /// The arguments of a command. The command's name is at index 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

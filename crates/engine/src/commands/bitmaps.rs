@@ -7,9 +7,9 @@ use keyval_types::{FeatureLevel, KeyspaceEvents};
 use super::string_parts::{inclusive_range, ordered_range};
 use super::strings::{READ, WRITE};
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn, newer_options};
-use crate::resp;
 use crate::values::bitmap::{self, Field, Operation, Overflow};
 use crate::values::string::{self, Str, StrMut};
+use keyval_resp as resp;
 
 /// The most bytes that `BITOP` combines: the bytes of the result that it has to compute, times the number of sources.
 const MAX_BITOP_BYTES: u64 = 1 << 30;

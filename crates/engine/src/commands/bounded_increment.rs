@@ -9,8 +9,8 @@ use super::long_double::{self, LongDouble};
 use super::string_numbers::MAX_NUMBER_BYTES;
 use super::strings::{STRING, WRITE_FAST};
 use super::{Args, CommandError, DataCommand, DataWork, ReplyWriter, Route, Txn};
-use crate::resp;
 use crate::values::string::Str;
+use keyval_resp as resp;
 
 /// The arithmetic of `BYINT` or `BYFLOAT`.
 trait Number: Copy + PartialOrd {

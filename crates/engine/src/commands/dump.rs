@@ -6,8 +6,8 @@ use keyval_types::KeyspaceEvents;
 use super::expiry::Unit;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn};
 use crate::rdb;
-use crate::resp::Limits;
 use crate::values::StoredValue;
+use keyval_resp::Limits;
 
 /// A payload may expand to as much as one command could have carried.
 const MAX_RESTORED_BYTES: usize = Limits::CLIENT.command;

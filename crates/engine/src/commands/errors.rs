@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::{CommandError, CommandSpec, signal};
+pub use keyval_keymap::cross_slot;
 use keyval_messages::client::Reply;
 use keyval_types::Slot;
 
@@ -107,11 +108,6 @@ pub fn max_clients() -> Reply {
 /// Another node heads the slot. An IPv6 host is sent without brackets, as in `CLUSTER SLOTS`: clients split at the last colon.
 pub fn moved(slot: Slot, host_port: &str) -> Reply {
     Reply::error(format!("MOVED {slot} {}", host_port.replace(['[', ']'], "")))
-}
-
-/// Keys of several slots in a command that cannot be split.
-pub fn cross_slot() -> Reply {
-    Reply::error("CROSSSLOT Keys in request don't hash to the same slot")
 }
 
 /// A command on a whole database, in a transaction or script of the sharded database.

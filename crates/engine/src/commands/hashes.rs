@@ -5,7 +5,7 @@ use super::long_double::{self, LongDoubleError};
 use super::reply_budget::ReplyBudget;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn, random};
 use crate::keyspace::{Collection, Element, Kind};
-use crate::resp;
+use keyval_resp as resp;
 
 /// HSET key field value [field value ...]
 fn hset(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {

@@ -5,7 +5,7 @@
 use std::iter::StepBy;
 use std::ops::Range;
 
-use crate::resp;
+use keyval_resp as resp;
 
 /// Where a command has keys besides those of its [`KeyPlaces`](super::KeyPlaces).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

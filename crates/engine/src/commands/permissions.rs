@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::index::BUCKETS;
 use super::table::INDEX;
 use super::{Args, COMMANDS, Call, CommandSpec, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys};
-use crate::resp;
+use keyval_resp as resp;
 
 /// What a user lacks permission for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

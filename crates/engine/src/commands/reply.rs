@@ -9,7 +9,7 @@ use keyval_messages::client::Reply;
 
 use super::reply_builder::{Aggregate, ReplyBuilder};
 use crate::keyspace::Entry;
-use crate::resp::{self, Protocol};
+use keyval_resp::{self as resp, Protocol};
 
 /// An aggregate is not encoded in place beyond this size of the output buffer, which bounds the memory that a slow client can occupy.
 const MAX_BUFFER_BYTES: usize = 512 << 10;

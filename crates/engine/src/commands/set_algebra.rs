@@ -9,7 +9,7 @@ use super::sets::{SET, sort_if_integers};
 use super::sorted_sets::algebra::{self, Aggregate, Output, Recipe};
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
 use crate::keyspace::{Collection, Element, Kind};
-use crate::resp;
+use keyval_resp as resp;
 
 /// Reads the sets at these keys and combines them.
 type Operation = for<'t> fn(&'t mut Txn<'_>, &[&[u8]]) -> Result<Vec<Element<'t>>, CommandError>;

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use super::element_scan::ElementScan;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn, random};
 use crate::keyspace::{Collection, Element, Kind};
-use crate::resp;
+use keyval_resp as resp;
 
 /// Up to this many members are listed in ascending order if all are integers. Valkey does so, and programs rely on it by accident.
 const MAX_SORTED_INTEGERS: usize = 512;

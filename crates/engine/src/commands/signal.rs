@@ -117,7 +117,7 @@ pub(super) fn verbatim(reply: Reply) -> Reply {
 mod tests {
     use super::*;
     use crate::commands::errors;
-    use crate::resp::{Protocol, encode_flat};
+    use keyval_resp::{Protocol, encode_flat};
 
     #[test]
     fn a_quoted_error_is_no_signal_and_has_the_same_encoding() {

@@ -8,7 +8,7 @@ use keyval_messages::client::Reply;
 use keyval_types::{FeatureLevel, SLOTS, Slot};
 
 use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, ReplyWriter, Route, Txn};
-use crate::resp;
+use keyval_resp as resp;
 
 const DEFAULT_LIMIT: usize = 16;
 

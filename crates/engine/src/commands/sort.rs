@@ -13,9 +13,9 @@ use keyval_types::Slot;
 
 use super::{Args, Call, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
 use crate::keyspace::{Collection, Kind};
-use crate::resp;
 use crate::values::list::ListMut;
 use crate::values::string::Str;
+use keyval_resp as resp;
 
 /// How often one command may evaluate its patterns.
 const MAX_LOOKUPS: usize = 4_000_000;

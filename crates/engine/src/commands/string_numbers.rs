@@ -6,8 +6,8 @@ use super::args::integer;
 use super::long_double::{self, LongDoubleError};
 use super::strings::{STRING, WRITE_FAST};
 use super::{Args, CommandError, DataCommand, DataWork, ReplyWriter, Route, Txn};
-use crate::resp;
 use crate::values::string::Str;
+use keyval_resp as resp;
 
 /// No number is this long, so a longer string need not be read further.
 pub(super) const MAX_NUMBER_BYTES: usize = 8 << 10;

@@ -1,6 +1,6 @@
 //! The table of data commands.
 
-use keyval_types::FeatureLevel;
+use keyval_types::{FeatureLevel, GatedCommand};
 
 use super::{
     Args, CommandError, CommandSpec, MovableKeys, NameIndex, ReplyWriter, Route, Txn, bitmaps, concat, count, dump,
@@ -92,6 +92,16 @@ pub struct DataWork {
     pub is_compound: bool,
     /// Some arguments make it access another database, or keys of other slots that it does not name.
     pub reaches_further: bool,
+}
+
+impl GatedCommand for DataCommand {
+    fn name(&self) -> &str {
+        self.name
+    }
+
+    fn level(&self) -> FeatureLevel {
+        self.work.level
+    }
 }
 
 impl DataWork {

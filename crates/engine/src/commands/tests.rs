@@ -10,7 +10,7 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::keyspace::Keyspace;
-use crate::resp::{self, Protocol};
+use keyval_resp::{self as resp, Protocol};
 
 fn arguments(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|argument| Bytes::from(argument.to_owned())).collect()

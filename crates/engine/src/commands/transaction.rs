@@ -140,7 +140,7 @@ type ArgSlice<'a> = &'a [&'a [u8]];
 /// Splits off a count and that many items of `width` arguments.
 fn split_counted(args: ArgSlice<'_>, width: usize) -> Option<(ArgSlice<'_>, ArgSlice<'_>)> {
     let (count, rest) = args.split_first()?;
-    rest.split_at_checked(usize::try_from(crate::resp::integer(count)?).ok()?.checked_mul(width)?)
+    rest.split_at_checked(usize::try_from(keyval_resp::integer(count)?).ok()?.checked_mul(width)?)
 }
 
 fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::commands::expiry::Unit;
 use crate::keyspace::Entry;
-use crate::resp::{borrow_command, borrow_fixed_command, integer};
+use keyval_resp::{borrow_command, borrow_fixed_command, integer};
 
 /// The most arguments that any of these commands has.
 const MAX_ARGUMENTS: usize = 5;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::DecodeError;
-use crate::resp;
+use keyval_resp as resp;
 
 /// Roughly the memory that decoding and storing one string takes besides its bytes.
 const STRING_OVERHEAD_BYTES: usize = 128;

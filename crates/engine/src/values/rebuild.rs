@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 
 use super::scalars::Blob;
-use crate::resp::{self, Protocol};
+use keyval_resp::{self as resp, Protocol};
 
 /// A command in RESP.
 pub type Command = Vec<u8>;

@@ -9,7 +9,7 @@ use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId};
 
 use super::flush::Signal;
 use super::{Broker, Effect, Scope};
-use crate::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 
 /// What a broker needs to know of the dictionary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use keyval_messages::pubsub::Publication;
 use keyval_types::{Database, NodeId, RangeId};
 
 use super::Broker;
-use crate::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 
 /// The events that may arise in another range than their key's, or at a replica other than the head.
 const DISPLACED_EVENTS: [&[u8]; 3] = [b"rename_from", b"move_from", b"keymiss"];

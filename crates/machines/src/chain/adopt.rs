@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::chain::handover::Releases;
 use crate::chain::reconcile::{Predecessor, Successor};
 use crate::chain::{CatchUpGate, Context, Handover, RangeReplica};
-use crate::dictionary::spans_take_over;
+use keyval_control::dictionary::spans_take_over;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, ReplicaState};
 use keyval_types::{Incarnation, Instant, NodeId, Sequence};

@@ -14,11 +14,11 @@ use bytes::Bytes;
 use crate::chain::{Context, RangeReplica};
 use keyval_engine::commands::errors;
 use keyval_engine::keyspace::RecordKey;
-use keyval_engine::resp::integer;
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::client::Reply;
 use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition};
 use keyval_messages::pool::Pool;
+use keyval_resp::integer;
 use keyval_types::{Epoch, Sequence, Stamp};
 use keyval_wire::codec;
 

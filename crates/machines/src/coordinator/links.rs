@@ -19,9 +19,9 @@ use super::fetches::Fetches;
 use super::program::Stacks;
 use super::sweep::TaskId;
 use super::transaction::Round;
-use crate::dictionary::Dictionary;
-use crate::groups::Evidence;
 use crate::router::{Effect, Input};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::groups::Evidence;
 
 /// The bit that is set in the tickets of the coordinator's own requests, to tell their replies from those for clients.
 const OWN_TICKET: u64 = 1 << 63;

@@ -45,12 +45,12 @@ use self::sweep::{Sweeps, Task};
 use self::transaction::{Member, Transaction};
 use self::waits::{Action, Waits};
 use crate::Machine;
-use crate::dictionary::Dictionary;
 use crate::exactly_once::WriteId;
-use crate::groups::{Evidence, GroupChange, MoveProgress};
 use crate::own_limits::OwnLimits;
 use crate::router::diversion::{Run, RunId};
 use crate::router::{self, Effect, Input, Router};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::groups::{Evidence, GroupChange, MoveProgress};
 
 /// How many transactions without scripts run at a time. Each has a coroutine stack. Further ones are queued.
 const MAX_RUNNING: usize = 1024;

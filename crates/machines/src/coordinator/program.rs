@@ -16,8 +16,8 @@ use keyval_messages::client::{Reply, Request};
 use keyval_types::Now;
 
 use super::Coordinator;
-use crate::dictionary::Dictionary;
 use crate::scripts::LongScripts;
+use keyval_control::dictionary::Dictionary;
 
 /// The coroutine stack size of a transaction without scripts. Only the pages that are used take memory.
 const STACK_BYTES: usize = 1 << 20;

@@ -22,7 +22,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{Reply, Request};
 use keyval_types::{Database, Instant, RangeId};
 
-use crate::groups::{GroupChange, MoveProgress};
+use keyval_control::groups::{GroupChange, MoveProgress};
 
 #[cfg(test)]
 mod tests;

@@ -32,7 +32,7 @@ use super::pipeline::Origin;
 use super::program::{Job, Program, Progress, Suspension};
 use super::waves::in_waves;
 use crate::chain::DECISION_LIFETIME;
-use crate::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 
 /// A transaction that has lost its locks this often is no longer restarted at once, and runs out of patience.
 const MAX_RESTARTS: u32 = 100;

@@ -14,7 +14,7 @@ pub use numbers::Numbers;
 
 use keyval_types::FeatureLevel;
 
-use crate::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 
 /// Whether all nodes of the mesh understand numbered commands.
 #[inline]

@@ -7,7 +7,7 @@ use super::refusals::{self, ParkReason};
 use super::resending::is_head_lost;
 use super::state::{CommandId, Destination, Route, Sent};
 use super::{Effect, Router};
-use crate::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
 use keyval_types::{Instant, NodeId, RangeId};

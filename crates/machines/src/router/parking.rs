@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Destination, LinkState, Route};
 use super::{Effect, MAX_PARKED, MAX_PARKED_BYTES, Router};
-use crate::heartbeat::Adoption;
+use keyval_control::heartbeat::Adoption;
 use keyval_engine::commands::errors;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::MemberState;

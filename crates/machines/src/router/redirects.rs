@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Incarnation, Instant, NodeId, RangeId};
 

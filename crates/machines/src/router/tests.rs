@@ -9,10 +9,10 @@ mod resending;
 
 use super::deadlines::GRACE;
 use super::*;
-use crate::dictionary::Dictionary;
-use crate::election::Published;
 use crate::exactly_once::{Attempt, WriteId};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
+use keyval_control::dictionary::Dictionary;
+use keyval_control::election::Published;
 use keyval_messages::client::NotApplied;
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{

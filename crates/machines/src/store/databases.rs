@@ -6,7 +6,7 @@ use keyval_types::{Database, Now, RangeId};
 
 use super::{BACKLOG_BYTES, Effect, Store};
 use crate::chain::{Context, RangeReplica};
-use crate::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 
 impl Store {
     /// How the keys of a database map to ranges. None before the first dictionary.

@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter};
 use keyval_engine::keyspace::ElementPrefetch;
-use keyval_engine::resp;
+use keyval_resp as resp;
 use keyval_types::{Database, Now, RangeId};
 use smallvec::SmallVec;
 
 use crate::chain::{Context, Invocation, Operation, RangeReplica, ReplyTo, Status};
-use crate::dictionary::Dictionary;
 use crate::exactly_once::WriteId;
 use crate::store::{KeyLocation, PREFETCH_GROUP, Store, replica_in};
+use keyval_control::dictionary::Dictionary;
 
 mod transactions;
 

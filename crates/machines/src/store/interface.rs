@@ -7,8 +7,8 @@ use smallvec::SmallVec;
 
 use super::recovery::Lookup;
 use crate::chain::ScriptJob;
-use crate::heartbeat::{Adoption, Leases};
 use crate::large_transfers::LargeTransfers;
+use keyval_control::heartbeat::{Adoption, Leases};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::{ChainFrame, ReplicaDigest};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{Effect, Store, chain_of, replica_in};
 use crate::chain::{Context, RangeReplica};
-use crate::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_types::{Epoch, Instant, Now, RangeId, Stamp};

@@ -3,8 +3,8 @@
 use keyval_engine::commands::tally::Tally;
 use keyval_types::{NodeId, RangeId};
 
-use crate::groups::RangeLoad;
 use crate::store::{Store, replica_in};
+use keyval_control::groups::RangeLoad;
 
 impl Store {
     /// The keyspace hits, misses and sampled keys since the store's actor last collected them.

@@ -5,9 +5,9 @@
 use std::vec::IntoIter;
 
 use bytes::BytesMut;
-use keyval_engine::resp::encode_aggregate_header;
-use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
+use keyval_resp::encode_aggregate_header;
+use keyval_resp::{self as resp, Protocol};
 
 use super::large_value::LargeValue;
 

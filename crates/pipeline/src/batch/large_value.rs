@@ -3,8 +3,8 @@
 //! Copying it into the output at once would stall the worker's other clients, and double its memory for each client that reads it.
 
 use bytes::{Buf, Bytes, BytesMut};
-use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
+use keyval_resp::{self as resp, Protocol};
 
 /// A longer value is written in chunks of this size.
 pub const CHUNK_BYTES: usize = 256 << 10;

@@ -15,10 +15,10 @@ use keyval_commands::{Merge, Spec, errors, transaction};
 use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::signal::{Signal, error_text};
-use keyval_engine::resp::{self, Protocol};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
+use keyval_resp::{self as resp, Protocol};
 use keyval_types::RangeId;
 
 use large_reply::LargeReply;

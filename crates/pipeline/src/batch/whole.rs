@@ -11,8 +11,8 @@ use std::time::Duration;
 use keyval_commands::{Plan, Planner, Reach, Spec, errors};
 use keyval_engine::commands::groups::{is_relocated, is_stale};
 use keyval_engine::commands::signal::is_uncertain;
-use keyval_engine::resp::Protocol;
 use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_resp::Protocol;
 use keyval_types::Instant;
 
 use super::requests::Part;

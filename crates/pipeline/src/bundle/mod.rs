@@ -15,12 +15,12 @@ use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::signal::is_uncertain;
 use keyval_engine::commands::tally::Lookups;
 use keyval_engine::commands::{ArgList, Args, Call, ReplyWriter};
-use keyval_engine::resp::{Protocol, borrow_arguments};
 use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead, MAX_ARGUMENTS};
 use keyval_machines::store::{PREFETCH_GROUP, Store};
 use keyval_messages::chain::MAX_COPIED_BYTES;
 use keyval_messages::client::{Outcome, Reply};
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
+use keyval_resp::{Protocol, borrow_arguments};
 use keyval_types::{Database, Now, RangeId, Version};
 
 pub(crate) use numbering::{Numbering, Positions, Trailer};

@@ -5,10 +5,10 @@
 use bytes::{Bytes, BytesMut};
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::signal::error_text;
-use keyval_engine::resp::{self, Protocol};
 use keyval_machines::store::Store;
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchReplies, CommandBatch, MAX_BATCH_COMMANDS, ReplyInfo};
+use keyval_resp::{self as resp, Protocol};
 use keyval_types::{Database, NodeId};
 use smallvec::SmallVec;
 

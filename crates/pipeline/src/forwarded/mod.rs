@@ -11,14 +11,14 @@
 
 use std::time::Duration;
 
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::tally::Lookups;
-use keyval_engine::resp::Protocol;
-use keyval_machines::dictionary::Dictionary;
 use keyval_machines::forwarding::{GRACE, TailReply, is_head_lost};
 use keyval_machines::store::Config;
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchReplies, CommandBatch, ReplyInfo};
 use keyval_messages::ownership::MemberState;
+use keyval_resp::Protocol;
 use keyval_types::{Instant, NodeId, Version};
 use rustc_hash::FxHashMap;
 

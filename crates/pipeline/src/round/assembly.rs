@@ -6,15 +6,15 @@
 //! fails.
 
 use bytes::BytesMut;
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::scripting::ScriptKind;
 use keyval_engine::commands::{ArgList, Args, Call};
-use keyval_engine::resp::borrow_arguments;
 use keyval_faults::planted::{self, Bug};
-use keyval_machines::dictionary::Dictionary;
 use keyval_machines::direct::MAX_ARGUMENTS;
 use keyval_machines::store::{PREFETCH_GROUP, Store};
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
+use keyval_resp::borrow_arguments;
 use keyval_types::{FeatureLevel, RangeId};
 use smallvec::SmallVec;
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use keyval_commands::errors;
-use keyval_engine::resp;
-use keyval_machines::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_machines::forwarding::{head_lost, link_broke, overtaken, unanswered};
 use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_resp as resp;
 use keyval_types::{Instant, RangeId};
 
 use super::{Round, Sent, Share, ShareState, Source};

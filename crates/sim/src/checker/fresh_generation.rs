@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{Checker, Fact, ReplicaView};
 use crate::clock::Time;
-use keyval_machines::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Epoch, Generation, RangeId, Stamp};
 

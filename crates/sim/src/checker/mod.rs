@@ -64,10 +64,10 @@ pub use shares::{Balanced, find_imbalance};
 pub use window::ArchiveWindow;
 
 use super::clock::Time;
+use keyval_control::dictionary::Dictionary;
+use keyval_control::election::Published;
+use keyval_control::history::History;
 use keyval_engine::keyspace::Keyspace;
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::election::Published;
-use keyval_machines::history::History;
 use keyval_machines::store::Progress;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::election::{ElectionMessage, Recovered};

@@ -7,10 +7,10 @@ use twox_hash::XxHash3_64;
 
 use super::{Checker, Fact};
 use crate::clock::Time;
-use keyval_machines::dictionary::TAKE_OVER_JUMP;
-use keyval_machines::event_log::RecordedEvent;
-use keyval_machines::history::History;
-use keyval_machines::incidents::Incidents;
+use keyval_control::dictionary::TAKE_OVER_JUMP;
+use keyval_control::event_log::RecordedEvent;
+use keyval_control::history::History;
+use keyval_control::incidents::Incidents;
 use keyval_types::NodeId;
 use keyval_wire::codec;
 

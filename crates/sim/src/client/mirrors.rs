@@ -2,8 +2,8 @@
 //!
 //! If `MSET` and `MGET` are atomic, the mirrors are always equal, and together they are one linearizable register.
 
-use keyval_engine::resp;
 use keyval_messages::client::Reply;
+use keyval_resp as resp;
 use keyval_types::Generation;
 use rand::Rng;
 use rand::seq::SliceRandom;

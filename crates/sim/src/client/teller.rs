@@ -248,7 +248,7 @@ fn balance(reply: &Reply) -> i64 {
     match reply {
         Reply::Null => 0,
         Reply::Integer(coins) => *coins,
-        Reply::Bulk(text) => keyval_engine::resp::integer(text).expect("an account holds a number"),
+        Reply::Bulk(text) => keyval_resp::integer(text).expect("an account holds a number"),
         other => panic!("an account holds {other:?}"),
     }
 }

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyval_control::election::Published;
+use keyval_control::history::History;
+use keyval_control::{election, heartbeat, joining, ownership};
 use keyval_faults::sites::SiteState;
-use keyval_machines::election::Published;
-use keyval_machines::history::History;
 use keyval_machines::store::Limits;
-use keyval_machines::{election, heartbeat, joining, ownership, router, store};
+use keyval_machines::{router, store};
 use keyval_messages::archive::Record;
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::election::JournalWrite;

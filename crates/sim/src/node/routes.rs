@@ -7,8 +7,9 @@ use bytes::Bytes;
 
 use super::worker::WorkerInput;
 use super::{BatchCommand, BatchSource, MachineInput, Node, Out, PendingBatch};
+use keyval_control::{election, heartbeat, joining, ownership};
 use keyval_engine::commands::groups::is_relocated;
-use keyval_machines::{election, heartbeat, joining, ownership, router, store};
+use keyval_machines::{router, store};
 use keyval_messages::client::{Outcome, RelayMessage, Request};
 use keyval_messages::cross_range::REQUEST_NAME;
 use keyval_messages::events::Event;

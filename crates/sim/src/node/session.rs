@@ -7,17 +7,17 @@ use bytes::{Buf, Bytes, BytesMut};
 use keyval_commands::transaction::{Routing, Step, Transaction};
 use keyval_commands::view::{ConnectionState, PortKind, View};
 use keyval_commands::{self as commands, Layout, Plan, Planner, Reach, Spec, Work};
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::cross_range::Confinement;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::{Args, Call, arg_list};
-use keyval_engine::resp::{self, Limits, Parser, Protocol};
-use keyval_machines::dictionary::Dictionary;
 use keyval_machines::direct::DirectTransaction;
 use keyval_machines::store::Store;
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
 use keyval_pipeline::{
     Client, Context, Host, Observed, Ordering, Pipeline, Replies, Summary, Turn, Unpacked, WorkerState,
 };
+use keyval_resp::{self as resp, Limits, Parser, Protocol};
 use keyval_types::{Database, Instant, RangeId};
 
 /// The commands that a client sends at once on a new connection.

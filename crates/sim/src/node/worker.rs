@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use keyval_commands::Layout;
 use keyval_commands::view::{Identity, PortKind, View};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::heartbeat;
 use keyval_engine::commands::Call;
-use keyval_machines::dictionary::Dictionary;
 use keyval_machines::direct::{DirectCall, Execution};
 use keyval_machines::forwarding::TailReply;
-use keyval_machines::{heartbeat, router, store};
+use keyval_machines::{router, store};
 use keyval_messages::client::{Outcome, Reply};
 use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MemoryMessage};
 use keyval_messages::heartbeat::FailureReason;

@@ -8,7 +8,7 @@ use super::summary::Summary;
 use crate::checker::{find_divergence, find_imbalance};
 use crate::network::Host;
 use crate::world::{Watch, WatchAction, World};
-use keyval_machines::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_messages::ownership::{MemberState, ReplicaState, Role};
 
 /// A condition of the scenario commands `until` and `expect`, whose syntax has been validated.

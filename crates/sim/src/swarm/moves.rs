@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use keyval_control::groups::GroupChange;
 use keyval_engine::commands::groups::{PIN_GROUP, RuleState};
-use keyval_machines::groups::GroupChange;
 use keyval_messages::client::Reply;
 use rand::Rng;
 use rand::seq::{IteratorRandom, SliceRandom};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use keyval_engine::resp;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::orders::Order;
 use keyval_messages::ownership::Chain;
 use keyval_messages::pubsub::{Announcement, Publication};
+use keyval_resp as resp;
 use keyval_types::{FeatureLevel, KeyspaceEvents, RangeId};
 
 use super::World;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::election::{self, Published};
-use keyval_machines::history::History;
+use keyval_control::dictionary::Dictionary;
+use keyval_control::election::{self, Published};
+use keyval_control::history::History;
 use keyval_machines::store::Archiving;
 use keyval_messages::events;
 use keyval_messages::ownership::{Cause, Chain};

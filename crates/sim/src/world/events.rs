@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use keyval_control::joining;
+use keyval_machines::router;
 use keyval_machines::store::Lookup;
-use keyval_machines::{joining, router};
 use keyval_messages::joining::JoinAnswer;
 use keyval_types::RangeId;
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use keyval_machines::groups::{Affinity, GroupChange};
+use keyval_control::groups::{Affinity, GroupChange};
 use keyval_types::FeatureLevel;
 use rand::Rng;
 use rand::seq::IteratorRandom;
@@ -53,8 +53,8 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use keyval_machines::following::{Decision, Follower};
-    use keyval_machines::groups::{Loads, NodeLoad};
+    use keyval_control::following::{Decision, Follower};
+    use keyval_control::groups::{Loads, NodeLoad};
     use keyval_types::{Database, Instant, NodeId};
 
     use super::*;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, RECALL_WINDOW, WaiterId};
-use keyval_engine::resp;
 use keyval_machines::Machine;
 use keyval_messages::client::{Reply, Request};
+use keyval_resp as resp;
 use keyval_types::{Generation, Instant, RangeId};
 use rand::Rng;
 

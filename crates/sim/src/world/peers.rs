@@ -16,8 +16,8 @@ use crate::checker::Fact;
 use crate::network::{self, DialResult, FramePayload, Host, Kind, Notification, Side};
 use crate::node::{MachineInput, Node};
 use crate::trace::fingerprint;
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::{heartbeat, ownership};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::{heartbeat, ownership};
 use keyval_messages::client::RelayMessage;
 use keyval_messages::election::ElectionMessage;
 use keyval_messages::forwarding::BatchMessage;
@@ -147,7 +147,7 @@ impl World {
             let ((node, incarnation), level) = (remote.me(), remote.feature_level.min(local.feature_level));
             self.deliver(
                 host,
-                MachineInput::Election(keyval_machines::election::Input::PeerLevel { node, incarnation, level }),
+                MachineInput::Election(keyval_control::election::Input::PeerLevel { node, incarnation, level }),
             );
         }
     }
@@ -207,7 +207,7 @@ impl World {
                 if lane == Lane::Control && port_closed {
                     node.handle(MachineInput::Heartbeat(heartbeat::Input::PortClosed(peer)), now, &mut out);
                     node.handle(
-                        MachineInput::Election(keyval_machines::election::Input::PortClosed(peer)),
+                        MachineInput::Election(keyval_control::election::Input::PortClosed(peer)),
                         now,
                         &mut out,
                     );

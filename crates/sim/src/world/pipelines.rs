@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_commands::view::PortKind;
-use keyval_machines::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_machines::exactly_once;
 use keyval_pipeline::Ordering;
 use keyval_types::{Eviction, FeatureLevel, Generation, Incarnation, NodeId, RangeId};

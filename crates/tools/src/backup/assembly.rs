@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use keyval_engine::resp::Limits;
 use keyval_engine::values::PartChecker;
+use keyval_resp::Limits;
 
 use super::import::EARLIEST_EXPIRY_MS;
 use super::value::{Key, Part, Value};

@@ -353,9 +353,9 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use bytes::BytesMut;
-    use keyval_engine::resp::{self, Protocol};
     use keyval_messages::chain::{Change, Value};
     use keyval_messages::follow::FollowPosition;
+    use keyval_resp::{self as resp, Protocol};
     use keyval_types::{Epoch, MeshId, Sequence};
 
     use super::*;

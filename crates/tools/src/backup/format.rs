@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::Args;
-use keyval_machines::compatibility::Compatibility;
+use keyval_control::compatibility::Compatibility;
 use keyval_os::output::complain;
 
 use super::input::has_extension;

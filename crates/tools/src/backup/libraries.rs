@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use keyval_client::ClientError;
+use keyval_control::dictionary::scripts::LIBRARIES;
 use keyval_engine::rdb;
-use keyval_machines::dictionary::scripts::LIBRARIES;
 use keyval_messages::client::Reply;
 use keyval_os::output::hexadecimal;
 use serde::{Deserialize, Serialize};

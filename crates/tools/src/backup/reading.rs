@@ -10,8 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use keyval_client::ClientError;
+use keyval_control::groups::KeyLayout;
 use keyval_engine::keyspace::Keyspace;
-use keyval_machines::groups::KeyLayout;
 use keyval_messages::follow::FollowReply;
 use keyval_messages::status::Status;
 use keyval_os::output::complain;

@@ -12,8 +12,8 @@ use clap::Args;
 use keyval_acl::DEFAULT_USER;
 use keyval_client::ClientError;
 use keyval_commands::mesh::{SavedRule, SettingsReport};
+use keyval_control::compatibility::Compatibility;
 use keyval_engine::commands::groups::Pattern;
-use keyval_machines::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 
 use super::Failure;

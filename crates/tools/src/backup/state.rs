@@ -4,7 +4,7 @@
 
 use keyval_client::ClientError;
 use keyval_commands::mesh::SettingsReport;
-use keyval_machines::compatibility::Compatibility;
+use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;

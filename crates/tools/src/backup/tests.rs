@@ -102,9 +102,7 @@ impl Engine {
     }
 
     fn run(&mut self, command: &[u8]) -> Outcome {
-        let Ok(Some(Reply::Array(arguments))) = keyval_engine::resp::decode(&mut BytesMut::from(command)) else {
-            panic!()
-        };
+        let Ok(Some(Reply::Array(arguments))) = keyval_resp::decode(&mut BytesMut::from(command)) else { panic!() };
         let bytes = |argument| if let Reply::Bulk(bytes) = argument { bytes } else { panic!("{argument:?}") };
         self.call(&arguments.into_iter().map(bytes).collect::<Vec<_>>())
     }

@@ -1,7 +1,7 @@
 //! The lines of `keyval ctl status` about the scheduled backups.
 
 use indicatif::HumanBytes;
-use keyval_machines::backups::{Attempt, BackupStatus, Completed, FullStatus, describe_span, describe_time};
+use keyval_control::backups::{Attempt, BackupStatus, Completed, FullStatus, describe_span, describe_time};
 
 use super::render;
 

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 
 use clap::Args;
 use keyval_client::{Client, ClientError};
-use keyval_machines::compatibility::{ChangedDefault, Compatibility};
+use keyval_control::compatibility::{ChangedDefault, Compatibility};
 use keyval_messages::status::OrderDone;
 use keyval_os::output::say_to;
 use serde::Serialize;

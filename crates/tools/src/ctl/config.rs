@@ -5,8 +5,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use keyval_client::{Client, ClientError};
-use keyval_machines::compatibility::Compatibility;
-use keyval_machines::ownership::CHANGEABLE;
+use keyval_control::compatibility::Compatibility;
+use keyval_control::ownership::CHANGEABLE;
 use keyval_messages::client::Reply;
 use keyval_messages::status::OrderDone;
 use keyval_os::output::{complain, say_to, table};

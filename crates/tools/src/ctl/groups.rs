@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use keyval_client::ClientError;
+use keyval_control::groups::{GroupReport, GroupsReport};
 use keyval_engine::commands::groups::PIN_GROUP;
-use keyval_machines::groups::{GroupReport, GroupsReport};
 use keyval_messages::client::Reply;
 use keyval_messages::status::OrderDone;
 use keyval_os::output::{escape_field, say_to, table};
@@ -238,7 +238,7 @@ fn row(group: &GroupReport) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use keyval_machines::groups::MoveProgress;
+    use keyval_control::groups::MoveProgress;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use keyval_client::ClientError;
-use keyval_machines::incidents::{IncidentDetails, IncidentList, IncidentStatus, Kind, State, span};
+use keyval_control::incidents::{IncidentDetails, IncidentList, IncidentStatus, Kind, State, span};
 use keyval_os::output::escape_field;
 
 use super::{Session, render};

@@ -29,8 +29,8 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use keyval_client::{Client, ClientError, TlsArguments};
-use keyval_machines::backups::FullStatus;
-use keyval_machines::compatibility::Compatibility;
+use keyval_control::backups::FullStatus;
+use keyval_control::compatibility::Compatibility;
 use keyval_messages::status::{Explanation, Location, OrderDone, Status, Verification, WatchReply};
 use keyval_os::output::{complain, say, say_to};
 use serde::Serialize;

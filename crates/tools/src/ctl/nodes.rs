@@ -1,7 +1,7 @@
 //! `keyval ctl nodes`: the roster, with each node's share of the data and of the traffic as the commander knows it.
 
 use keyval_client::{Client, ClientError};
-use keyval_machines::groups::{GroupsReport, NodeShare};
+use keyval_control::groups::{GroupsReport, NodeShare};
 use keyval_messages::status::{FeatureLevelStatus, NodeStatus, Nodes};
 use keyval_os::output::table;
 use keyval_types::FeatureLevel;

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use clap::Args;
 use keyval_client::TlsArguments;
-use keyval_machines::compatibility::Compatibility;
+use keyval_control::compatibility::Compatibility;
 
 use self::error::{Error, Result};
 use self::left_behind::LeftBehind;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use keyval_client::{Client, ClientError, ConnectOptions, Endpoint, command};
-use keyval_machines::compatibility::Compatibility;
+use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 use keyval_messages::status::{Map, Nodes};
 use keyval_os::clock::wall_ms;

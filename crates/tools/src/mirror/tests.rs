@@ -10,11 +10,11 @@ use keyval_client::{Client, ClientError};
 use keyval_engine::commands::execute;
 use keyval_engine::keyspace::updates::{Changed, Cursor, Position, Reader, Response, Update};
 use keyval_engine::keyspace::{Keyspace, Kind};
-use keyval_engine::resp;
 use keyval_engine::values::stream::StreamSnapshot;
 use keyval_engine::values::{StoredValue, Value};
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_messages::client::Reply;
+use keyval_resp as resp;
 use keyval_types::{Epoch, Now, RangeId, Sequence, Stamp};
 
 use super::checkpoint::SavedRange;

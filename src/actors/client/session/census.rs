@@ -8,7 +8,7 @@ use actix_rt::time::timeout;
 use bytes::Bytes;
 use keyval_commands::Spec;
 use keyval_commands::keyspace_census::{self, reports_keyspace};
-use keyval_machines::availability::commander_lease_expired;
+use keyval_control::availability::commander_lease_expired;
 use keyval_messages::client::{CommandArgsVec, Request};
 use tokio::sync::mpsc::unbounded_channel;
 

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use keyval_commands::view::{ConnectionState, PortKind, View, headed_ranges};
 use keyval_commands::{KeyMap, Layout, Planner, Reach, Spec, sentinel};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::election::Published;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::scripting::{ScriptKind, Sha};
 use keyval_engine::commands::{Args, Call};
-use keyval_engine::resp::{Limits, Protocol};
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::election::Published;
 use keyval_pipeline::{Ordering, planning_dictionary};
+use keyval_resp::{Limits, Protocol};
 use keyval_settings::MultiKey;
 use keyval_types::{Database, NodeId, RangeId, Version};
 

@@ -3,7 +3,7 @@
 use actix::{AsyncContext, Context};
 use keyval_commands::view::PortKind;
 use keyval_commands::{Spec, libraries, sentinel};
-use keyval_machines::compatibility::Compatibility;
+use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 use keyval_settings::Discovery;
 

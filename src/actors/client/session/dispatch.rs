@@ -6,8 +6,8 @@ use keyval_commands::connection::{self as connection_commands, Need};
 use keyval_commands::server::runs_alone;
 use keyval_commands::{Flags, Route, Spec, Work, acl, admit, sentinel};
 use keyval_engine::commands::scripting::time_reply;
-use keyval_engine::resp;
 use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_resp as resp;
 
 use super::reply_cache::is_cached;
 use super::{Later, Session};

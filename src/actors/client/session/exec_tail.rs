@@ -14,10 +14,10 @@ use keyval_commands::connection::{self, CommandOutcome};
 use keyval_commands::pubsub::{Command, Subscriptions, encode_push};
 use keyval_commands::transaction::Remainder;
 use keyval_commands::{Spec, Work};
-use keyval_engine::resp::{self, Protocol};
 use keyval_machines::broker::{Effect, Push};
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
+use keyval_resp::{self as resp, Protocol};
 
 use super::{Session, scripting};
 use crate::actors::client::server_actions;

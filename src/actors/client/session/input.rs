@@ -3,9 +3,9 @@
 
 use actix::Context;
 use bytes::{Buf, BytesMut};
-use keyval_engine::resp::{self, ProtocolError};
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 use keyval_pipeline::Turn;
+use keyval_resp::{self as resp, ProtocolError};
 
 use super::Session;
 use super::host::SessionHost;

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use keyval_commands::pubsub::Command;
 use keyval_commands::transaction::Routing;
 use keyval_commands::{KeyMap, Spec, Work, keys};
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
 use keyval_engine::commands::{Args, Call, arg_list};
-use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::CommandArgsVec;
 use keyval_types::{FeatureLevel, NodeId, RangeId};
 

@@ -47,10 +47,10 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, ActorFuture, Addr, AsyncContext, Context, Handler, Message};
 use bytes::{Buf, BytesMut};
 use keyval_commands::transaction::Transaction;
-use keyval_engine::resp::Parser;
-use keyval_machines::compatibility::Compatibility;
+use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_pipeline::{MAX_UNREAD_BYTES, Pipeline};
+use keyval_resp::Parser;
 
 use crate::actors::client::gateway::{Ended, Gateway};
 use crate::actors::client::router::Router;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keyval_commands::view::PortKind;
-use keyval_engine::resp::Protocol;
-use keyval_machines::election::Published;
+use keyval_control::election::Published;
+use keyval_resp::Protocol;
 
 /// The cache key: the command's name in the table, the port, whether the client is read-only, and the protocol.
 type CacheKey = (&'static str, PortKind, bool, Protocol);

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use actix::{AsyncContext, Context, Handler, Message};
 use keyval_commands::scripting::{self, Catalog, Preparation, Step, kill_requests};
 use keyval_commands::{Spec, errors};
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::DataCommand;
-use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_types::FeatureLevel;
 

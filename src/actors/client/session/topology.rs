@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use actix::{Context, Handler, Message};
 use keyval_commands::topology::Notice;
-use keyval_engine::resp::Protocol;
+use keyval_resp::Protocol;
 
 use super::{MAX_UNREAD_BYTES, Session};
 

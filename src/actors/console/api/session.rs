@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use bytes::{Bytes, BytesMut};
-use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
+use keyval_resp::{self as resp, Protocol};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::OwnedSemaphorePermit;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use keyval_machines::backups::BackupStatus;
+use keyval_control::backups::BackupStatus;
 
 use super::output::Output;
 use crate::actors::state::node::Node;

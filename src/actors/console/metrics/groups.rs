@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use keyval_control::groups::GroupReport;
 use keyval_engine::commands::groups::{Group, GroupOrigin, GroupTable, RuleState};
-use keyval_machines::groups::GroupReport;
 
 use super::output::Output;
 use crate::actors::control::groups::last_report;

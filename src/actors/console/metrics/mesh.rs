@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use keyval_commands::view::NodeStats;
-use keyval_machines::availability::Availability;
-use keyval_machines::election::Published;
+use keyval_control::availability::Availability;
+use keyval_control::election::Published;
 
 use super::output::Output;
 use crate::actors::state::node::Node;

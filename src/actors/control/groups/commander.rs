@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
-use keyval_machines::following::Follower;
-use keyval_machines::groups::{Candidate, GroupChange, GroupsReport, Situation, Weigher};
+use keyval_control::following::Follower;
+use keyval_control::groups::{Candidate, GroupChange, GroupsReport, Situation, Weigher};
 use keyval_types::{Instant, NodeId};
 use tokio::sync::oneshot;
 

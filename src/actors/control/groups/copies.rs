@@ -1,8 +1,8 @@
 //! Estimates whether the drones have the memory for further replicas of every range.
 
 use futures_util::future::join_all;
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::groups::{NodeLoad, show_bytes};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::groups::{NodeLoad, show_bytes};
 use keyval_messages::ownership::Member;
 
 use super::exchange::{self, Question};

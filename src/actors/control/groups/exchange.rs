@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::groups::{Evidence, NodeLoad};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::groups::{Evidence, NodeLoad};
 use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::peer::PeerMessage;
 use keyval_types::{FeatureLevel, NodeId};

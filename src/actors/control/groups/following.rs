@@ -1,9 +1,9 @@
 //! Orders what the commander's `Follower` decides: where heads go, and which node Sentinel clients are given.
 
 use keyval_commands::sentinel::{primary_in_use, record_of};
-use keyval_machines::election::Published;
-use keyval_machines::following::{Decision, Follower};
-use keyval_machines::groups::Loads;
+use keyval_control::election::Published;
+use keyval_control::following::{Decision, Follower};
+use keyval_control::groups::Loads;
 use keyval_messages::ownership::Order;
 
 use crate::actors::state::node::Node;

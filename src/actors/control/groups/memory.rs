@@ -1,8 +1,8 @@
 //! Reports the memory rules, with what each database and key group takes.
 
 use futures_util::future::join_all;
-use keyval_machines::groups::NodeLoad;
-use keyval_machines::memory_rules::MemoryReport;
+use keyval_control::groups::NodeLoad;
+use keyval_control::memory_rules::MemoryReport;
 
 use super::exchange::{self, Question};
 use crate::actors::runtime::sync::lock;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use actix_rt::time::{Instant, sleep_until};
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::groups::{Evidence, NodeLoad};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::groups::{Evidence, NodeLoad};
 use keyval_messages::ownership::Role;
 use tokio::sync::oneshot;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use keyval_machines::election::{self, Published};
-use keyval_machines::event_log::UnrecordedEvent;
-use keyval_machines::history::{ChainChange, History};
+use keyval_control::election::{self, Published};
+use keyval_control::event_log::UnrecordedEvent;
+use keyval_control::history::{ChainChange, History};
 use keyval_messages::events::{Event, EventKind};
 
 use super::Node;
@@ -69,7 +69,7 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use keyval_machines::dictionary::Dictionary;
+    use keyval_control::dictionary::Dictionary;
     use keyval_messages::ownership::ReplicaState::{Loading, Serving};
     use keyval_messages::ownership::{Cause, Command, MeshSettings, Replica};
     use keyval_settings::Settings;

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keyval_machines::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_messages::peer::PeerRefusal;
 use keyval_settings::OnTerm;
 use keyval_types::{Instant, Version};

@@ -5,8 +5,8 @@
 
 use std::sync::{Arc, OnceLock, RwLock};
 
-use keyval_machines::election::Published;
-use keyval_machines::heartbeat::Adoption;
+use keyval_control::election::Published;
+use keyval_control::heartbeat::Adoption;
 use keyval_types::{MeshId, NodeId, Timing};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;

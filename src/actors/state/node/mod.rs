@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use actix::Recipient;
-use keyval_machines::election;
-use keyval_machines::event_log::EventLog;
+use keyval_control::election;
+use keyval_control::event_log::EventLog;
 use keyval_messages::ownership::NodeDescriptor;
 use keyval_settings::AllSettings;
 use keyval_types::{Instant, Now};

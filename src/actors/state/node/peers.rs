@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keyval_machines::{election, heartbeat, ownership};
+use keyval_control::{election, heartbeat, ownership};
 use keyval_messages::heartbeat::HeartbeatMessage;
 use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::peer::PeerMessage;

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use keyval_commands::view::Identity;
+use keyval_control::compatibility::Compatibility;
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::scripting::ScriptLimits;
-use keyval_machines::compatibility::Compatibility;
-use keyval_machines::dictionary::Dictionary;
 use keyval_machines::own_limits::OwnLimits;
 use keyval_messages::ownership::NodeDescriptor;
 use keyval_settings::{AllSettings, ScriptSettings};

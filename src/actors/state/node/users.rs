@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keyval_acl::Users;
-use keyval_machines::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_types::FeatureLevel;
 
 use super::Node;

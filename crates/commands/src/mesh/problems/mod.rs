@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime};
 
 use super::View;
 use super::describe::{availability, has, is_earlier_incarnation, runs};
-use keyval_machines::availability::Availability;
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::election::Published;
-use keyval_machines::heartbeat::describe_skew;
-use keyval_machines::links;
+use keyval_control::availability::Availability;
+use keyval_control::dictionary::Dictionary;
+use keyval_control::election::Published;
+use keyval_control::heartbeat::describe_skew;
+use keyval_control::links;
 use keyval_messages::heartbeat::Progress;
 use keyval_messages::ownership::{Chain, Member, MemberState, ReplicaState, Role};
 use keyval_messages::status::Problem;

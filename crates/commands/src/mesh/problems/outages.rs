@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyval_machines::availability::Availability;
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::election::Published;
-use keyval_machines::links;
+use keyval_control::availability::Availability;
+use keyval_control::dictionary::Dictionary;
+use keyval_control::election::Published;
+use keyval_control::links;
 use keyval_messages::ownership::{Chain, MemberState, OnTotalLoss};
 use keyval_messages::status::Problem;
 use keyval_types::{NodeId, RangeId};

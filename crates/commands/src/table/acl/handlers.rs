@@ -6,8 +6,8 @@ use bytes::Bytes;
 use keyval_acl::log::{Entry, Log};
 use keyval_acl::{ChannelDefault, DEFAULT_USER, Selector, User, UserEdit, check_name, file};
 use keyval_engine::commands::{Args, arg_list, category_names};
-use keyval_engine::resp;
 use keyval_messages::client::Reply;
+use keyval_resp as resp;
 
 use super::find_name;
 use crate::action::{AclAction, Action, CommandOutcome};

@@ -8,7 +8,7 @@ use super::{Condition, conditions};
 use crate::commands::streams::read;
 use crate::commands::{Call, ChangeLog, Txn, execute};
 use crate::keyspace::{Keyspace, Kind};
-use crate::resp;
+use keyval_resp as resp;
 
 /// How a blocking command waits.
 #[derive(Debug, PartialEq)]

@@ -20,7 +20,7 @@ pub use request::{BlockingReply, BlockingRequest, Supply, WaiterId};
 
 use super::streams::read;
 use super::{Call, CommandError, Flags, long_double};
-use crate::resp;
+use keyval_resp as resp;
 
 impl Call<'_> {
     /// Whether the command waits if there is nothing to take.

@@ -7,8 +7,8 @@ use keyval_types::Now;
 
 use crate::commands::{Executed, execute};
 use crate::keyspace::Keyspace;
-use crate::resp::{self, Protocol};
 use crate::values::bloom::{Header, MAX_PROBES};
+use keyval_resp::{self as resp, Protocol};
 
 /// A filter of 103 MB, with eight hashes.
 const RESERVE_LARGE: &str = "BF.RESERVE k 0.01 75000000";

@@ -20,7 +20,7 @@ use crate::commands::transaction::{self, MAX_TRANSACTION_BYTES};
 use crate::commands::txn::Remote;
 use crate::commands::{Args, Call, ChangeLog, Flags, KeyMap, Options, Route, Txn, arg_list, errors};
 use crate::keyspace::Keyspace;
-use crate::resp;
+use keyval_resp as resp;
 
 /// What a transaction knows of the mesh.
 #[derive(Clone, Copy, Debug)]

@@ -1,6 +1,6 @@
 //! Key groups: keys of database 0 that work together, and so live together in a range of their own. docs/internals/protocol.md has the guards.
 //!
-//! `table` lists the groups and their rules, and is part of the dictionary. `locator` finds the range of a key by it. `fence` tells
+//! `keyval_keymap` has the table of the groups, which is part of the dictionary, and finds the range of a key by it. `fence` tells
 //! which keys a range may serve. `requests` has what nodes exchange while keys move.
 //!
 //! - A rule is *joining*, *settled* or *leaving*. Until it is settled or gone, each of its keys is at its *source* or at its
@@ -13,16 +13,15 @@
 //!   as its source.
 
 mod fence;
-mod locator;
 mod requests;
 mod scan;
-mod table;
 
 pub use fence::Fence;
-pub use locator::{Locator, Place};
+pub use keyval_keymap::{
+    Group, GroupOrigin, GroupTable, Locator, MAX_GROUPS, PIN_GROUP, Pattern, Place, Rule, RuleState, group_range,
+};
 pub use requests::{
     COUNT_SLOTS, LIST_MOVING, Listing, PULL, count_slots_request, is_relocated, is_stale, relocated, split_version,
     stale, with_version,
 };
 pub use scan::ScanOrder;
-pub use table::{Group, GroupOrigin, GroupTable, MAX_GROUPS, PIN_GROUP, Pattern, Rule, RuleState, group_range};

@@ -12,10 +12,10 @@
 use keyval_faults::planted::{self, Bug};
 use keyval_types::{Database, RangeId};
 
-use super::locator::Locator;
-use super::table::{Group, MAX_GROUPS, RuleState};
 use crate::commands::KeyMap;
 use crate::keyspace::CURSOR_BITS;
+use keyval_keymap::Locator;
+use keyval_keymap::{Group, MAX_GROUPS, RuleState};
 
 /// The number of ranges that groups can have, counting the pinned range of database 0.
 const EARLY: u64 = MAX_GROUPS as u64 + 1;

@@ -11,8 +11,8 @@ use proptest::test_runner::RngSeed;
 use crate::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn, execute_with};
 use crate::keyspace::Keyspace;
 use crate::rdb::{self, DecodeError, Encoder, ModuleId, Value};
-use crate::resp::{self, Protocol};
 use crate::values::json::{Document, Parsed};
+use keyval_resp::{self as resp, Protocol};
 
 /// With this many packed bytes, no document of these tests has a link.
 const NO_LINKS: usize = 1 << 26;

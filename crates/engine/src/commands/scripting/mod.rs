@@ -30,7 +30,7 @@ pub use self::limits::ScriptLimits;
 pub use self::publishers::Publishers;
 pub use self::reads::detach_reads;
 pub use self::server::{Server, time_reply};
-use crate::resp;
+use keyval_resp as resp;
 
 /// The limit on a script's reply, and on its writes within one range, whatever the settings. Each must fit into a peer frame.
 const MAX_MESSAGE_BYTES: usize = 512 << 20;

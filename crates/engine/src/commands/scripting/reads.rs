@@ -79,7 +79,7 @@ mod tests {
     use crate::commands::scripting::with_reads_request;
     use crate::commands::{Args, ChangeLog, Txn};
     use crate::keyspace::Keyspace;
-    use crate::resp::{Protocol, encode_flat};
+    use keyval_resp::{Protocol, encode_flat};
 
     fn eval(source: &str) -> Reply {
         let (mut keyspace, mut log) = (Keyspace::new(), ChangeLog::default());

@@ -7,8 +7,8 @@ use crate::commands::{
     Args, CommandError, DataCommand, DataWork, KeyPlaces, MovableKeys, ReplyWriter, Txn, newer_options,
 };
 use crate::keyspace::{Collection, Element, Kind};
-use crate::resp::parse_double;
 use crate::values::sorted_set::{Scored, scored};
+use keyval_resp::parse_double;
 
 /// The limit on the total size of the inputs that repeat an earlier key. The stored data does not bound that work.
 const MAX_REPEATED_MEMBERS: usize = 10_000_000;

@@ -6,9 +6,9 @@ use super::{GROW, READ_FAST, SORTED_SET, WRITE_FAST, read, write_members, write_
 use crate::commands::element_scan::ElementScan;
 use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Txn, random};
 use crate::keyspace::Kind;
-use crate::resp::format_double;
 use crate::values::score;
 use crate::values::sorted_set::{Scored, SortedSet, scored};
+use keyval_resp::format_double;
 
 /// The options of `ZADD`. `GEOADD` has some of them.
 #[derive(Clone, Copy, Debug, Default)]

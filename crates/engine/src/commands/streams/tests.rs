@@ -10,8 +10,8 @@ use proptest::test_runner::RngSeed;
 
 use crate::commands::{ChangeLog, Executed, Options, Txn, execute_with};
 use crate::keyspace::{Keyspace, Kind};
-use crate::resp::{self, Protocol};
 use crate::values::stream::{EntrySnapshot, NodeLimits, StreamId, StreamSnapshot};
+use keyval_resp::{self as resp, Protocol};
 
 #[derive(Default)]
 pub(super) struct Server {

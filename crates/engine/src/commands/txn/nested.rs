@@ -12,7 +12,7 @@ use crate::commands::{
     Args, Call, DataCommand, Flags, KeyMap, ReplyWriter, Savepoint, errors, nested_only, publish, table,
 };
 use crate::keyspace::Keyspace;
-use crate::resp::ProtocolError;
+use keyval_resp::ProtocolError;
 
 /// What the nested commands of a transaction may do.
 #[derive(Clone, Copy, Debug, Default)]

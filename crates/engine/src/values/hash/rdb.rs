@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::{Field, templates};
 use crate::rdb::compact::{self, Unpack};
 use crate::rdb::{DecodeError, Decoder, Encoder, Format, Parts, Source, Unfit, Version, tag, unsigned};
-use crate::resp;
 use crate::values::scalars::Blob;
+use keyval_resp as resp;
 
 pub(super) const TAGS: &[u8] = &[
     tag::HASH,

@@ -18,8 +18,8 @@ use bytes::Bytes;
 
 use super::Field;
 use crate::rdb::{DecodeError, Decoder, Parts, Source, are_distinct, compact, ensure, tag, unsigned};
-use crate::resp;
 use crate::values::scalars::Blob;
+use keyval_resp as resp;
 
 /// The forms of an included template.
 const PACKED_NAMES: u64 = 0;

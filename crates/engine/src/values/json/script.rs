@@ -283,7 +283,7 @@ mod tests {
     use super::*;
     use crate::commands::execute;
     use crate::keyspace::Keyspace;
-    use crate::resp;
+    use keyval_resp as resp;
 
     /// Runs commands, checks the result, and returns the arguments of each.
     fn run(keyspace: &mut Keyspace, script: &[Command], expected: &str) -> Vec<Vec<Bytes>> {

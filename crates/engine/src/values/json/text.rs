@@ -2,7 +2,7 @@
 
 use super::{Document, MAX_NESTING, Node, Number, Type};
 use crate::commands::CommandError;
-use crate::resp;
+use keyval_resp as resp;
 
 /// The length of the longest string.
 const MAX_REPLY_BYTES: usize = 512 << 20;

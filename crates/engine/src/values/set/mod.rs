@@ -9,7 +9,7 @@ use super::scalars::Blob;
 use super::{Column, ColumnStyle, DataType, Descriptor, Digest, Kind, Order, Pager, StoredValue, View};
 use crate::commands::Txn;
 use crate::rdb::{DecodeError, Decoder, Encoder, Format, Parts, Source, Version, compact, tag};
-use crate::resp;
+use keyval_resp as resp;
 
 /// The data type of sets.
 pub struct SetType;

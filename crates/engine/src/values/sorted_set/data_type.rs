@@ -8,13 +8,13 @@ use super::{Scored, scored};
 use crate::commands::Txn;
 use crate::rdb::compact::{self, Unpack};
 use crate::rdb::{DecodeError, Decoder, Encoder, Format, Parts, Source, Version, ensure, tag};
-use crate::resp;
 use crate::values::content::batches;
 use crate::values::rebuild::{Command, Commands, with};
 use crate::values::scalars::{Blob, Score};
 use crate::values::{
     Column, ColumnStyle, DataType, Descriptor, Digest, Item, Kind, Order, Pager, StoredValue, View, score,
 };
+use keyval_resp as resp;
 
 /// A member of a sorted set, as plain data.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

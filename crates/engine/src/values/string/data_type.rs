@@ -6,10 +6,10 @@ use keyval_types::{FeatureLevel, KeyspaceEvents};
 use super::Str;
 use crate::commands::Txn;
 use crate::rdb::{DecodeError, Decoder, Encoder, Format, Parts, Source, Version, tag};
-use crate::resp;
 use crate::values::rebuild::{Commands, with};
 use crate::values::scalars::Blob;
 use crate::values::{DataType, Descriptor, Digest, Order, Pager, StoredValue, View};
+use keyval_resp as resp;
 
 /// The longest string that Redis reports as `embstr`.
 const MAX_EMBSTR_BYTES: usize = 44;

@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use crate::commands::{CommandError, Editor, Txn};
 use crate::keyspace::{Collection, Entry, Kind};
-use crate::resp::Limits;
+use keyval_resp::Limits;
 
 mod data_type;
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 use keyval_types::{Database, FeatureLevel, RangeId};
 
 /// How the adopted dictionary maps databases to ranges. It is cached here because every command needs it.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::compatibility::effective_config;
-use crate::dictionary::Dictionary;
+use keyval_control::compatibility::effective_config;
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::values::stream::NodeLimits;
 use keyval_messages::ownership::{Chain, Pause, ReplicationMode};
 use keyval_types::{NodeId, Timing, Version};

@@ -25,7 +25,7 @@ use durability::AwaitedWrites;
 pub(super) use view::GroupView;
 
 use crate::chain::{Context, RangeReplica, StoreContext};
-use crate::groups::RangeLoad;
+use keyval_control::groups::RangeLoad;
 
 /// What one replica keeps for key groups.
 #[derive(Clone, Debug, Default)]

@@ -29,10 +29,9 @@ pub(super) use policies::candidate_count;
 pub(crate) use policies::{Limit, Policies, Pool, Quota};
 
 use crate::chain::{Context, RangeReplica, StoreContext};
-use crate::memory_rules::Scope;
+use keyval_control::memory_rules::Scope;
 
-/// The usage level of a node at its memory limit. Levels are in thousandths of the limit.
-pub const FULL_LEVEL: u16 = 1_000;
+pub use keyval_messages::heartbeat::FULL_LEVEL;
 /// A full node is reported as full until its memory use has dropped to this many thousandths of its limit.
 const ROOM_LEVEL: u16 = 980;
 

@@ -33,8 +33,8 @@ use senders::Senders;
 use tail::TailReply;
 
 use crate::chain::RangeReplica;
-use crate::dictionary::Dictionary;
 use crate::exactly_once::{Sender, WriteId};
+use keyval_control::dictionary::Dictionary;
 
 /// A larger reply is not kept.
 const MAX_REPLY_BYTES: usize = 1 << 20;

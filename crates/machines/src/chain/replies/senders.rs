@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use keyval_types::{Incarnation, NodeId};
 
-use crate::dictionary::Dictionary;
 use crate::exactly_once::{Attempt, Sender, WriteId};
+use keyval_control::dictionary::Dictionary;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Senders {

@@ -34,10 +34,10 @@ use bytes::Bytes;
 
 use crate::Machine;
 use crate::chain::{Limits, ReplicaSnapshot};
-use crate::dictionary::Dictionary;
-use crate::election::Published;
-use crate::heartbeat::{Adoption, Lease, Leases};
 use crate::store::{Config, Effect, Input, Store};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::election::Published;
+use keyval_control::heartbeat::{Adoption, Lease, Leases};
 use keyval_engine::commands::{Args, arg_list, resolve};
 use keyval_messages::archive::Record;
 use keyval_messages::chain::{ChainFrame, ChangeRef, DataRef, ReplicaDigest};

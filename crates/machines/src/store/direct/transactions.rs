@@ -8,7 +8,7 @@ use std::ops::Range;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, Flags};
-use keyval_engine::resp;
+use keyval_resp as resp;
 use keyval_types::{Database, Now};
 use smallvec::SmallVec;
 

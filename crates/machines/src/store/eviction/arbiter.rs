@@ -12,7 +12,7 @@ use super::campaign::{Campaign, Neighbours, Surroundings};
 use super::protocol::{ARBITER, Mail, Message};
 use super::random::Random;
 use crate::chain::{Allowance, Limit, Memory, Pressure, Quota, Usage};
-use crate::dictionary::Dictionary;
+use keyval_control::dictionary::Dictionary;
 
 /// Writes wait while a quota exceeds its limit by one part in this many.
 const SLACK_DIVISOR: usize = 64;
@@ -252,7 +252,7 @@ mod tests {
     use keyval_types::Database;
 
     use super::*;
-    use crate::memory_rules::Scope;
+    use keyval_control::memory_rules::Scope;
 
     #[test]
     fn only_a_changed_limit_starts_afresh() {

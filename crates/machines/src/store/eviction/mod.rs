@@ -22,11 +22,11 @@ use keyval_types::{FeatureLevel, Instant, NodeId, Now};
 
 use super::{Config, Effect, Store};
 use crate::chain::{Context, Memory, Policies};
-use crate::dictionary::Dictionary;
-use crate::memory_rules::{Scope, ScopeUsage};
 use arbiter::Arbiter;
 use campaign::patience;
 use fallback::Fallback;
+use keyval_control::dictionary::Dictionary;
+use keyval_control::memory_rules::{Scope, ScopeUsage};
 use orders::Orders;
 use population::Heads;
 use protocol::{ARBITER, Mail, Message};

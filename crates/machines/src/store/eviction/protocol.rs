@@ -139,7 +139,7 @@ mod tests {
     use keyval_types::{Database, RangeId};
 
     use super::*;
-    use crate::memory_rules::Scope;
+    use keyval_control::memory_rules::Scope;
 
     #[track_caller]
     fn assert_form(message: &Message, bytes: &[u8]) {

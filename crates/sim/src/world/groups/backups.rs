@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use keyval_commands::view::PortKind;
 use keyval_engine::keyspace::{Collection, Keyspace, Ledger};
-use keyval_engine::resp;
 use keyval_messages::ownership::Order;
+use keyval_resp as resp;
 use keyval_types::{Database, FeatureLevel};
 use rand::Rng;
 

@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use keyval_control::dictionary::Dictionary;
+use keyval_control::groups::GroupChange;
 use keyval_engine::commands::groups::{GroupOrigin, GroupTable, Pattern};
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::groups::GroupChange;
 use keyval_messages::ownership::Chain;
 use keyval_types::{Database, FeatureLevel, Generation, RangeId};
 use rand::Rng;

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use keyval_control::dictionary::Dictionary;
+use keyval_control::memory_rules::Scope;
 use keyval_engine::keyspace::Keyspace;
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::memory_rules::Scope;
 use keyval_types::{RangeId, Version};
 
 use super::{limit_of, policy_of, scope_of};

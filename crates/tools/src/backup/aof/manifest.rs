@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
-use keyval_engine::resp::{Limits, Parser};
+use keyval_resp::{Limits, Parser};
 
 /// The files to load, in order. `path` is a manifest, or the directory that has one.
 pub fn files(path: &Path) -> Result<Vec<PathBuf>, String> {

@@ -3,8 +3,8 @@
 use std::fs::File;
 
 use bytes::BytesMut;
-use keyval_engine::resp::{Limits, Parser};
 use keyval_messages::client::CommandArgsVec;
+use keyval_resp::{Limits, Parser};
 
 use super::feed::Feed;
 use super::link::Link;

@@ -5,8 +5,8 @@
 
 use keyval_commands::statistics::Excerpt;
 use keyval_engine::commands::ArgList;
-use keyval_engine::resp::borrow_arguments;
 use keyval_pipeline::{Cost, Replies, Sent};
+use keyval_resp::borrow_arguments;
 use keyval_types::Instant;
 
 use super::{Measurement, Statistics, Summary, nanos_between};

@@ -13,10 +13,10 @@ use keyval_types::{Eviction, Incarnation, Instant, NodeId, Now, RangeId, Term};
 use crate::Machine;
 use crate::chain::Limits;
 use crate::chain::tests::{A, B, C, PARK, TestMesh, request, unthrottled};
-use crate::dictionary::Dictionary;
-use crate::election::Published;
-use crate::heartbeat::{Adoption, Lease, Leases};
 use crate::store::{Config, Effect, Input, Store};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::election::Published;
+use keyval_control::heartbeat::{Adoption, Lease, Leases};
 
 pub const NODES: [NodeId; 3] = [A, B, C];
 pub const SHARDED: usize = 16;

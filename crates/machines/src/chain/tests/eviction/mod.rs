@@ -10,8 +10,8 @@ use keyval_messages::client::Reply;
 use keyval_types::{Database, Eviction};
 
 use super::{A, B};
-use crate::memory_rules::{MemoryRule, MemoryRules, Scope, ScopeUsage};
 use cluster::{Cluster, NODES, SHARDED};
+use keyval_control::memory_rules::{MemoryRule, MemoryRules, Scope, ScopeUsage};
 
 const MAX: usize = 256 << 10;
 

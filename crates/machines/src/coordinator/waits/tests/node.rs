@@ -13,11 +13,11 @@ use keyval_types::{Database, FeatureLevel, Incarnation, Instant, MeshId, NodeId,
 
 use crate::Machine;
 use crate::coordinator::{Config, Coordinator};
-use crate::dictionary::Dictionary;
-use crate::election::Published;
-use crate::heartbeat::{Adoption, Lease, Leases};
 use crate::router::{self, Effect, Input};
 use crate::store::{self, Store};
+use keyval_control::dictionary::Dictionary;
+use keyval_control::election::Published;
+use keyval_control::heartbeat::{Adoption, Lease, Leases};
 
 const ME: NodeId = NodeId(1);
 const INCARNATION: Incarnation = Incarnation(1);

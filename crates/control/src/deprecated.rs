@@ -1,0 +1,207 @@
+//! Former names that releases 0.1.0 and 0.2.0 exported. Each forwards to the current name, and keyval itself uses none of them.
+//!
+//! Each submodule is named after the module that exported its items.
+
+#![allow(deprecated, missing_docs)]
+
+#[deprecated(note = "use `event_log`")]
+pub mod chronicle {
+    use crate::event_log::{DEFAULT_CAPACITY, EventLog, RecordedEvent, UnrecordedEvent};
+
+    #[deprecated(note = "use `event_log::DEFAULT_CAPACITY`")]
+    pub const KEPT: usize = DEFAULT_CAPACITY;
+
+    #[deprecated(note = "use `event_log::RecordedEvent`")]
+    pub type Recorded = RecordedEvent;
+
+    #[deprecated(note = "use `event_log::UnrecordedEvent`")]
+    pub type Unrecorded = UnrecordedEvent;
+
+    #[deprecated(note = "use `event_log::EventLog`")]
+    pub type Chronicle = EventLog;
+}
+
+pub mod dictionary {
+    use std::sync::Arc;
+
+    use keyval_messages::ownership::{Cause, Chain, Member, MeshSettings, NodeDescriptor, PlacementOverrides};
+    use keyval_types::{Epoch, FeatureLevel, Incarnation, MeshId, NodeId, RangeId};
+
+    use crate::dictionary::{
+        Dictionary, RemovedNode, ReplicaCounts, TAKE_OVER_JUMP, check_placement_overrides, describe_weight_and_zone,
+        spans_take_over,
+    };
+
+    #[deprecated(note = "use `TAKE_OVER_JUMP`")]
+    pub const LEAP: u64 = TAKE_OVER_JUMP;
+
+    #[deprecated(note = "use `spans_take_over`")]
+    pub fn is_leap(from: Epoch, to: Epoch) -> bool {
+        spans_take_over(from, to)
+    }
+
+    #[deprecated(note = "use `RemovedNode`")]
+    pub type Gone = RemovedNode;
+
+    #[deprecated(note = "use `ReplicaCounts`")]
+    pub type Tally = ReplicaCounts;
+
+    #[deprecated(note = "use `check_placement_overrides`")]
+    pub fn may_assign(member: &Member, part: &PlacementOverrides) -> Result<(), String> {
+        check_placement_overrides(member, part)
+    }
+
+    #[deprecated(note = "use `describe_weight_and_zone`")]
+    pub fn part_words(member: &Member) -> String {
+        describe_weight_and_zone(member)
+    }
+
+    impl Dictionary {
+        #[deprecated(note = "use `bootstrap`")]
+        pub fn found(mesh: MeshId, settings: MeshSettings, founder: NodeDescriptor) -> Self {
+            Self::bootstrap(mesh, settings, founder)
+        }
+
+        #[deprecated(note = "use `bootstrap_at`")]
+        pub fn found_at(
+            feature_level: FeatureLevel,
+            mesh: MeshId,
+            settings: MeshSettings,
+            founder: NodeDescriptor,
+        ) -> Self {
+            Self::bootstrap_at(feature_level, mesh, settings, founder)
+        }
+
+        #[deprecated(note = "use `changed_ranges`")]
+        pub fn news<'a>(&'a self, known: Option<&'a Self>) -> impl Iterator<Item = (RangeId, &'a Arc<Chain>)> {
+            self.changed_ranges(known)
+        }
+
+        #[deprecated(note = "use `jump_for_take_over`")]
+        pub fn leap(&mut self) {
+            self.jump_for_take_over()
+        }
+
+        #[deprecated(note = "use `draining_nodes`")]
+        pub fn leavers(&self) -> impl Iterator<Item = NodeId> {
+            self.draining_nodes()
+        }
+
+        #[deprecated(note = "use `is_draining`")]
+        pub fn drains(&self, node: NodeId) -> bool {
+            self.is_draining(node)
+        }
+
+        #[deprecated(note = "use `needs_replica`")]
+        pub fn lacks_copies(&self, chain: &Chain) -> bool {
+            self.needs_replica(chain)
+        }
+
+        #[deprecated(note = "use `is_under_replicated`")]
+        pub fn is_short(&self, chain: &Chain) -> bool {
+            self.is_under_replicated(chain)
+        }
+
+        #[deprecated(note = "use `replica_counts`")]
+        pub fn tally(&self, node: NodeId) -> ReplicaCounts {
+            self.replica_counts(node)
+        }
+
+        #[deprecated(note = "use `is_in_any_chain`")]
+        pub fn lists(&self, node: NodeId, incarnation: Incarnation) -> bool {
+            self.is_in_any_chain(node, incarnation)
+        }
+
+        #[deprecated(note = "use `depends_on`")]
+        pub fn needs(&self, member: &Member) -> bool {
+            self.depends_on(member)
+        }
+
+        #[deprecated(note = "use `unserved_count`")]
+        pub fn unserved(&self) -> usize {
+            self.unserved_count()
+        }
+
+        #[deprecated(note = "use `under_replicated_count`")]
+        pub fn short_of_copies(&self) -> usize {
+            self.under_replicated_count()
+        }
+
+        #[deprecated(note = "use `describe_cause`")]
+        pub fn words(&self, cause: &Cause) -> String {
+            self.describe_cause(cause)
+        }
+
+        #[deprecated(note = "use `check_admission`")]
+        pub fn admissible(&self, candidate: &NodeDescriptor) -> Result<(), String> {
+            self.check_admission(candidate)
+        }
+
+        #[deprecated(note = "use `matches_roster`")]
+        pub fn shows(&self, candidate: &NodeDescriptor) -> bool {
+            self.matches_roster(candidate)
+        }
+
+        #[deprecated(note = "use `describe_pause`")]
+        pub fn pause_words(&self) -> &'static str {
+            self.describe_pause()
+        }
+    }
+}
+
+pub mod election {
+    use keyval_messages::election::JournalWrite;
+
+    use crate::dictionary::Dictionary;
+    use crate::election::founding_save;
+
+    #[deprecated(note = "use `founding_save`")]
+    pub fn founding(dictionary: &Dictionary) -> JournalWrite {
+        founding_save(dictionary)
+    }
+}
+
+mod heartbeat {
+    use std::collections::BTreeMap;
+
+    use keyval_types::{Instant, NodeId};
+
+    use crate::heartbeat::Heartbeat;
+
+    impl Heartbeat {
+        #[deprecated(note = "use `peer_health_problems`")]
+        pub fn others_ailing(&self, now: Instant) -> BTreeMap<NodeId, Vec<String>> {
+            self.peer_health_problems(now)
+        }
+    }
+}
+
+mod ownership {
+    use keyval_types::MeshId;
+
+    use crate::ownership::Ownership;
+
+    impl Ownership {
+        #[deprecated(note = "use `with_mesh`")]
+        pub fn of_mesh(self, mesh: MeshId) -> Self {
+            self.with_mesh(mesh)
+        }
+
+        #[deprecated(note = "use `with_move_budget`")]
+        pub fn within(self, budget: Option<u64>) -> Self {
+            self.with_move_budget(budget)
+        }
+
+        #[deprecated(note = "use `activity`")]
+        pub fn doing(&self) -> Vec<String> {
+            self.activity()
+        }
+    }
+}
+
+pub mod placement {
+    use crate::placement::CurrentReplicas;
+
+    #[deprecated(note = "use `CurrentReplicas`")]
+    pub type Present = CurrentReplicas;
+}

@@ -1,0 +1,14 @@
+//! Which range a key belongs to. Both the control plane, which changes the mapping, and the data plane need it.
+//!
+//! A [`KeyMap`] maps the keys of a database by slot, or all to one range. The [`GroupTable`] lists the key groups of
+//! database 0, and a [`Locator`] combines the two.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod databases;
+mod groups;
+mod locator;
+
+pub use databases::{KeyMap, cross_slot};
+pub use groups::{Group, GroupOrigin, GroupTable, MAX_GROUPS, PIN_GROUP, Pattern, Rule, RuleState, group_range};
+pub use locator::{Locator, Place};
