@@ -61,7 +61,7 @@ fn key_groups_keep_their_bytes() {
         .cbor(wrap(changes, |change| change.to_command()))
         .cbor(variants!(Pattern: Prefix(KEY), Key(KEY), All))
         .cbor(variants!(RuleState: Joining, Settled, Leaving))
-        .cbor(variants!(GroupOrigin: Operator, Learned, Kept))
+        .cbor(variants!(GroupOrigin: Operator, Learned, Kept, Absorbed))
         .cbor(case("GroupTable", table))
         .cbor(case("Dictionary/groups", grouped))
         .cbor(case("Dictionary/memory-rules", ruled))
