@@ -33,7 +33,7 @@ run_part() {
       with_release cargo_test --test cluster -- --include-ignored --skip upgrade
       ;;
     upgrade)
-      tests/released-binary.sh 0.1.0 && tests/released-binary.sh 0.2.0 &&
+      tests/released-binary.sh 0.1.0 && tests/released-binary.sh 0.2.0 && tests/released-binary.sh 0.3.0 &&
         with_release cargo_test --test cluster -- --include-ignored upgrade
       ;;
     differential) with_release cargo_test --test differential -- --ignored ;;

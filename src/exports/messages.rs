@@ -132,7 +132,7 @@ pub mod pubsub {
 }
 
 /// The encoding of a range's reply log, in memory and on its way down a chain (guard G28 in
-/// docs/protocol.md).
+/// docs/internals/protocol.md).
 #[doc(hidden)]
 pub mod replies {
     pub use keyval_messages::replies::{ReplyEntry, StoredReply, entries, mark_for_tail};
