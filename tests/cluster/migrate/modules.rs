@@ -104,4 +104,8 @@ fn a_source_that_refuses_to_list_its_indexes_is_not_taken_to_have_none() {
     let unchecked = |from: &str| Tool::start(from, from, &["--check"]).succeeds().last()["not_checked"].to_string();
     assert!(unchecked(&from).contains("search indexes"));
     assert!(!unchecked(&server.address).contains("search indexes"));
+
+    let mesh = start_mesh(1, 1);
+    let report = Tool::start(&from, &mesh.nodes[0].client, &["--scan"]).succeeds().last();
+    assert_eq!(report["not_copied"], json!(["search indexes, if the source has any"]));
 }

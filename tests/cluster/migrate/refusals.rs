@@ -76,6 +76,7 @@ fn unsupported_keys_are_named_and_left_out_on_request() {
             assert!(tool.stderr().contains(&format!("skipped: the key `{name}`")), "{}", tool.stderr());
         }
         assert!(tool.stderr().contains("3 unsupported keys were skipped"), "{}", tool.stderr());
+        assert_eq!(tool.last()["not_copied"][0], "the 3 skipped keys");
         assert_eq!(connect(at).call(&["EXISTS", "a", "mended"]).unwrap(), Reply::Integer(2));
         assert_eq!(count_keys(&mesh, 0), 2);
     };

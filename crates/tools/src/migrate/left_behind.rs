@@ -24,6 +24,7 @@ pub struct LeftBehind {
     pub notes: BTreeSet<String>,
     /// What the source did not reveal.
     pub unknown: BTreeSet<String>,
+    may_have_other_indexes: bool,
 }
 
 impl LeftBehind {
@@ -33,6 +34,7 @@ impl LeftBehind {
         for primary in source.primaries() {
             if let Err(error) = found.list_indexes(source, &primary) {
                 found.unknown.insert(format!("search indexes, which are not copied (FT._LIST: {error})"));
+                found.may_have_other_indexes = true;
             }
             if let Err(error) = found.list_modules_and_scripts(source, &primary) {
                 found.unknown.insert(format!("modules and cached scripts, which are not copied (INFO: {error})"));
@@ -73,8 +75,14 @@ impl LeftBehind {
         Ok(())
     }
 
+    /// What clients must do without, each as the object of a sentence.
+    pub fn not_copied(&self) -> Vec<String> {
+        let unlisted = self.may_have_other_indexes.then(|| "search indexes, if the source has any".to_owned());
+        self.index_descriptions().into_iter().chain(unlisted).collect()
+    }
+
     /// Each index, as the subject of a sentence.
-    pub fn index_descriptions(&self) -> Vec<String> {
+    fn index_descriptions(&self) -> Vec<String> {
         self.indexes.iter().map(|name| format!("the search index {}", Blob(name.clone()))).collect()
     }
 

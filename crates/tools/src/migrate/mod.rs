@@ -153,7 +153,9 @@ fn execute(arguments: &Arguments) -> Result<bool> {
     // The first notices may be days old, and the source may have gained an index since.
     let left_behind = LeftBehind::of(&mut migration.source);
     left_behind.notices().iter().for_each(|notice| migration.progress.notice(notice));
-    migration.progress.finish(is_live, losses, left_behind.index_descriptions());
+    let mut not_copied = left_behind.not_copied();
+    not_copied.extend(migration.target.skipped.description());
+    migration.progress.finish(is_live, losses, not_copied);
     Ok(true)
 }
 

@@ -26,7 +26,23 @@ impl Skipped {
     }
 
     pub fn insert(&mut self, key: (u64, Bytes)) {
-        self.keys.insert(key);
+        // Without the flag, an unsupported key has either expired or stops the migration.
+        if self.is_allowed {
+            self.keys.insert(key);
+        }
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &(u64, Bytes)> {
+        self.keys.iter()
+    }
+
+    pub fn clear(&mut self) {
+        self.keys.clear();
+    }
+
+    /// The keys as the object of a sentence, if there are any.
+    pub fn description(&self) -> Option<String> {
+        (!self.keys.is_empty()).then(|| format!("the {} skipped keys", self.keys.len()))
     }
 
     /// The value that the mesh should have for a dump. None if the source lacks the key, or if it is skipped.

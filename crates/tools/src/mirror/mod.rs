@@ -187,7 +187,7 @@ fn promote(mut target: Target, losses: Losses, arguments: &Arguments) -> Result<
     let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(checkpoint.as_of_ms));
     let Checkpoint { as_of_ms, .. } = checkpoint;
     let evicted = losses.evicted;
-    let is_complete = as_of_ms > 0 && evicted == 0;
+    let is_complete = as_of_ms > 0 && losses.is_empty();
     if arguments.json {
         let mut json = serde_json::json!(losses);
         json["complete"] = is_complete.into();
@@ -204,6 +204,9 @@ fn promote(mut target: Target, losses: Losses, arguments: &Arguments) -> Result<
         complain(format_args!(
             "the target has evicted {evicted} keys since it started, so mirrored keys may be missing"
         ));
+    }
+    if let Some(why) = &losses.unchecked {
+        complain(format_args!("mirrored keys may be missing, because {why}"));
     }
     Ok(is_complete || arguments.cache.cache)
 }

@@ -130,10 +130,19 @@ fn confirm_quiet<F: Following>(follower: &mut F, writes: u64) -> Result<(), F::E
 
 fn check_and_complete<F: Following>(follower: &mut F, options: CutOver<'_>) -> Result<Losses, F::Error> {
     let writes = follower.client_writes();
+    let mut outage = None;
     let losses = options.watch.losses(|doubt| {
         follower.progress().notice(format_args!("checking the keys, because {doubt}"));
-        follower.count_missing(doubt)
+        follower.count_missing(doubt).map_err(|error| {
+            let text = error.to_string();
+            outage = Some(error).filter(CutOverError::is_unavailable);
+            text
+        })
     });
+    // An outage proves no loss, and the caller tries again after one.
+    if let Some(error) = outage {
+        return Err(error);
+    }
     // The check takes time, and a write during it would look like a loss.
     confirm_quiet(follower, writes)?;
     if !losses.are_accepted(options.cache) {

@@ -49,7 +49,8 @@ impl Losses {
     /// The error message. `repeat` says how to make the copy again.
     pub fn explain(&self, repeat: &str) -> String {
         let remedy = if self.evicted > 0 { "give the target more memory" } else { "check the target" };
-        format!("{self}; {remedy} and {repeat}, or pass --cache if it is a cache")
+        let writers = if self.missing > 0 { ". Keys that other clients have changed meanwhile count too" } else { "" };
+        format!("{self}; {remedy} and {repeat}, or pass --cache if it is a cache{writers}")
     }
 }
 

@@ -80,7 +80,7 @@ struct Report {
     live: Option<bool>,
     #[serde(flatten)]
     losses: Losses,
-    /// What the source's clients will miss in the target, apart from keys.
+    /// What the source's clients will miss in the target, although nothing was lost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     not_copied: Vec<String>,
 }

@@ -67,7 +67,7 @@ impl TargetWatch {
 
     /// The keys that the nodes had evicted before the watch began.
     pub fn earlier_losses(&self) -> Losses {
-        Losses { evicted: self.before.counters().map(|counters| counters.evicted).sum(), ..Losses::default() }
+        self.before.losses_so_far()
     }
 
     /// What the target has lost so far. If there is a doubt, `count_missing` must find out.
@@ -195,6 +195,12 @@ impl Survey {
         self.counters().next().is_none() || self.counters().any(|counters| counters.may_evict)
     }
 
+    fn losses_so_far(&self) -> Losses {
+        let is_counted = self.replicas.is_some() && self.nodes.values().all(|node| node.counters.is_some());
+        let unchecked = (self.may_evict() && !is_counted).then(|| Doubt::Uncounted.to_string());
+        Losses { evicted: self.counters().map(|counters| counters.evicted).sum(), missing: 0, unchecked }
+    }
+
     fn process(&self, run_id: &str) -> Option<&Counters> {
         self.counters().find(|counters| counters.run_id == run_id)
     }
@@ -286,6 +292,17 @@ mod tests {
             counters(it, "b").was_reset = true;
         };
         assert_eq!(after(&cache, reset), (5, Some(Doubt::Reset)));
+    }
+
+    #[test]
+    fn past_evictions_are_unknown_if_a_node_of_a_cache_does_not_report_them() {
+        let is_unchecked = |may_evict, silent: &[&str]| {
+            let mut survey = mesh(may_evict);
+            silent.iter().for_each(|id| node(&mut survey, id).counters = None);
+            survey.losses_so_far().unchecked.is_some()
+        };
+        assert!(is_unchecked(true, &["b"]) && is_unchecked(false, &["a", "b", "c"]));
+        assert!(!is_unchecked(true, &[]) && !is_unchecked(false, &["b"]));
     }
 
     #[test]

@@ -21,6 +21,10 @@ const MAX_HELD: usize = 3;
 /// A mesh that has not collapsed within this time of shrinking has merely become smaller.
 const MAX_PROVISIONAL_MS: u64 = 30 * 86_400_000;
 
+/// After a collapse, the few keys that are left may collapse again. For this long, the backups of
+/// those do not displace the one from before.
+const AFTERMATH_MS: u64 = 7 * 86_400_000;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Size {
     keys: u64,
@@ -91,7 +95,8 @@ impl Holds {
         }
     }
 
-    /// The largest and the newest always stay. Of two others the later stays, unless it is much smaller.
+    /// The largest and the newest always stay. Of two others the later stays, unless it has only a
+    /// remnant of the earlier.
     fn hold(&mut self, backup: Backup) {
         if !self.held.contains(&backup) {
             self.held.push(backup);
@@ -102,8 +107,9 @@ impl Holds {
         let largest = (0..self.held.len()).max_by_key(|index| self.held[*index].size.bytes);
         let others: Vec<usize> = (0..MAX_HELD).filter(|index| Some(*index) != largest).collect();
         let (earlier, later) = (others[0], others[1]);
-        let is_much_smaller = self.held[later].size.has_collapsed_from(self.held[earlier].size);
-        self.held.remove(if is_much_smaller { later } else { earlier });
+        let is_soon_after = self.held[later].cut_ms.saturating_sub(self.held[earlier].cut_ms) < AFTERMATH_MS;
+        let is_remnant = is_soon_after && self.held[later].size.has_collapsed_from(self.held[earlier].size);
+        self.held.remove(if is_remnant { later } else { earlier });
     }
 
     /// Ends the holds of the backups that no longer exist.
@@ -202,6 +208,13 @@ mod tests {
     #[test]
     fn a_flush_after_shrinking_holds_the_backups_from_before_both() {
         assert_eq!(held_after([100, 70, 71, 0]), [100, 71]);
+    }
+
+    #[test]
+    fn old_holds_do_not_displace_the_backup_from_before_a_new_flush() {
+        let for_two_weeks = [400; 14 * 24];
+        let history = [2000, 0, 1000, 0].into_iter().chain(for_two_weeks).chain([0, 50, 2, 5, 2]);
+        assert_eq!(held_after(history), [2000, 400, 5]);
     }
 
     #[test]

@@ -185,6 +185,8 @@ impl Follower<'_> {
         self.writes += 1;
         self.settle();
         self.marks.mark_ahead(|from, _| is_flushed(from));
+        // Reading a skipped key again shows whether the flush has deleted it.
+        self.target.skipped.keys().filter(|(from, _)| is_flushed(*from)).for_each(|key| self.marks.mark(key));
         for (from, to) in self.target.claimed().into_iter().filter(|(from, _)| is_flushed(*from)) {
             if !self.source.is_cluster {
                 self.target.clear(to)?;

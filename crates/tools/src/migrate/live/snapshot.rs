@@ -34,6 +34,7 @@ impl Follower<'_> {
     pub fn load(&mut self, snapshots: Vec<File>) -> Result<()> {
         self.progress.enter(Phase::Loading);
         self.target.clear_all()?;
+        self.target.skipped.clear();
         self.is_zero_pinned = self.target.is_zero_pinned()?;
         snapshots.into_iter().enumerate().try_for_each(|(shard, file)| self.load_shard(shard, file))
     }
