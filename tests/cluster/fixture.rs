@@ -103,6 +103,11 @@ fn data_directories_of_0_2_0_serve_every_key() {
 }
 
 #[test]
+fn data_directories_of_0_3_0_serve_every_key() {
+    assert_data_directories_open("0.3.0");
+}
+
+#[test]
 fn data_directories_of_feature_level_2_serve_every_key() {
     assert_data_directories_open("feature-level-2");
 }
@@ -112,6 +117,7 @@ fn released_backups_and_both_export_forms_load_whole() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__MESH__RANGES", "64"));
     assert_files_load(&mesh, "0.1.0");
     assert_files_load(&mesh, "0.2.0");
+    assert_files_load(&mesh, "0.3.0");
 }
 
 fn assert_files_load(mesh: &Mesh, fixture: &str) {
@@ -201,11 +207,26 @@ fn a_data_directory_of_0_2_0_keeps_all_its_state() {
     assert_keeps_all_its_state("0.2.0-state");
 }
 
-#[test]
-fn a_data_directory_of_feature_level_9_keeps_all_its_state() {
-    let mesh = assert_keeps_all_its_state("state-9");
+fn assert_has_memory_rules(mesh: &Mesh) {
     let info = pinned::ask(&mut connect(&mesh.nodes[0].client, 0), "INFO memory");
     for rule in ["db3:policy=noeviction,limit=67108864", "group_mail:policy=volatile-ttl,limit=0"] {
         assert!(info.contains(&format!("memory_rule_{rule}")), "{info}");
     }
+}
+
+#[test]
+fn a_data_directory_of_feature_level_9_keeps_all_its_state() {
+    assert_has_memory_rules(&assert_keeps_all_its_state("state-9"));
+}
+
+#[test]
+fn a_data_directory_of_0_3_0_keeps_all_its_state() {
+    assert_has_memory_rules(&assert_keeps_all_its_state("0.3.0-state"));
+}
+
+#[test]
+fn a_data_directory_of_feature_level_10_keeps_its_compatibility_too() {
+    let mesh = assert_keeps_all_its_state("state-10");
+    assert_has_memory_rules(&mesh);
+    expect(&mut connect(&mesh.nodes[0].client, 0), &[("CONFIG GET compatibility", "[compatibility 0.3]")]);
 }

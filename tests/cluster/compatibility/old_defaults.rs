@@ -107,7 +107,7 @@ fn the_clients_of_a_mesh_of_0_2_0_get_the_replies_and_events_that_they_had() {
 
 #[test]
 fn a_juicefs_volume_of_0_3_0_still_finds_the_cluster_that_its_keys_are_named_for() {
-    let mesh = upgraded("state-9", plan(2, 1));
+    let mesh = upgraded("0.3.0-state", plan(2, 1));
     let is_cluster = |node: usize| {
         let (_, replies) = replay(&mesh.nodes[node].client, &format!("{GO_REDIS},CLUSTER INFO"));
         replies.last().is_some_and(|reply| reply.contains("cluster_state:"))

@@ -89,27 +89,29 @@ fn postpone(file: &Path, by_ms: i64) {
 #[test]
 fn a_stored_history_shows_the_values_that_its_build_showed() {
     const MINUTE_MS: i64 = 60_000;
-    let mesh = stored::unpacked();
-    let before = stored::recorded(mesh.folder(), "history.json");
-    // Points expire, so they are moved to a few minutes ago.
-    let then_ms = before["now_ms"].as_i64().expect("a time");
-    let now_ms = UNIX_EPOCH.elapsed().expect("a time").as_millis() as i64;
-    let by_ms = ((now_ms - then_ms) / MINUTE_MS - 5) * MINUTE_MS;
-    postpone(&mesh.folder().join("node-1/console-history"), by_ms);
-    let mesh = stored::started(mesh, &[]);
+    for fixture in stored::FIXTURES {
+        let mesh = stored::unpacked(fixture);
+        let before = stored::recorded(mesh.folder(), "history.json");
+        // Points expire, so they are moved to a few minutes ago.
+        let then_ms = before["now_ms"].as_i64().expect("a time");
+        let now_ms = UNIX_EPOCH.elapsed().expect("a time").as_millis() as i64;
+        let by_ms = ((now_ms - then_ms) / MINUTE_MS - 5) * MINUTE_MS;
+        postpone(&mesh.folder().join("node-1/console-history"), by_ms);
+        let mesh = stored::started(mesh, &[]);
 
-    let http = Http::of(&mesh, 0).logged_in("viewer:fixture");
-    let shown = |window_s: u32, series: &str| -> Vec<f64> {
-        let query = format!("window_s={window_s}&end_ms={}", then_ms + by_ms);
-        points(&http, &query, series).into_iter().map(|(_, value)| value).collect()
-    };
-    for (series, values) in before["series"].as_object().expect("the series") {
-        let values: Vec<f64> = values.as_array().expect("a list").iter().filter_map(Value::as_f64).collect();
-        assert!(values.len() > 2, "{series}");
-        until(series, PATIENCE, || shown(120, series).starts_with(&values));
-    }
-    for window_s in [1_800, 21_600] {
-        assert_eq!(shown(window_s, "keys").first(), Some(&3.0), "{window_s}");
+        let http = Http::of(&mesh, 0).logged_in("viewer:fixture");
+        let shown = |window_s: u32, series: &str| -> Vec<f64> {
+            let query = format!("window_s={window_s}&end_ms={}", then_ms + by_ms);
+            points(&http, &query, series).into_iter().map(|(_, value)| value).collect()
+        };
+        for (series, values) in before["series"].as_object().expect("the series") {
+            let values: Vec<f64> = values.as_array().expect("a list").iter().filter_map(Value::as_f64).collect();
+            assert!(values.len() > 2, "{series}");
+            until(series, PATIENCE, || shown(120, series).starts_with(&values));
+        }
+        for window_s in [1_800, 21_600] {
+            assert_eq!(shown(window_s, "keys").first(), Some(&3.0), "{window_s}");
+        }
     }
 }
 

@@ -48,6 +48,11 @@ fn a_database_of_0_2_0_opens_whole() {
 }
 
 #[test]
+fn a_database_of_0_3_0_opens_whole() {
+    assert_fixture_opens("0.3.0-postgres", 3);
+}
+
+#[test]
 #[ignore = "needs a released binary: make test-long"]
 fn the_database_is_migrated_only_after_the_last_released_node_is_upgraded() {
     let Some(server) = Server::start() else { return };

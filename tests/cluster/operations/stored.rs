@@ -1,7 +1,7 @@
 //! What an earlier build stored while it was operated opens whole: its state in the dictionary, its scheduled backups, and a
 //! mirror's checkpoint.
 //!
-//! `tests/fixtures/generate-operations.sh` made the fixture. `console/history.rs` opens the console's history in it.
+//! `tests/fixtures/generate-operations.sh` made the fixtures. `console/history.rs` opens the console's history in them.
 
 use std::fs;
 use std::path::Path;
@@ -15,14 +15,14 @@ use crate::mesh::{Mesh, until};
 use crate::migrate::tool::Tool;
 use crate::pinned::{self, ask, connect, expect};
 
-const FIXTURE: &str = "operations-9";
+pub const FIXTURES: [&str; 2] = ["operations-9", "0.3.0-operations"];
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A mesh with the fixture in its folder, and no node yet. Its own failure timeout differs from the stored one.
-pub fn unpacked() -> Mesh {
+pub fn unpacked(fixture: &str) -> Mesh {
     let plan = pinned::plan(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind").with("KEYVAL__FAILURE_TIMEOUT", "1s");
     let mesh = Mesh::without_nodes(plan);
-    unpack(FIXTURE, mesh.folder());
+    unpack(fixture, mesh.folder());
     mesh
 }
 
@@ -37,8 +37,8 @@ pub fn recorded(folder: &Path, name: &str) -> Value {
     serde_json::from_slice(&fs::read(folder.join(name)).expect("the fixture has the file")).expect("JSON")
 }
 
-fn start_mirror_target() -> Mesh {
-    let mesh = unpacked();
+fn start_mirror_target(fixture: &str) -> Mesh {
+    let mesh = unpacked(fixture);
     let data_dir = mesh.folder().join("node-1");
     fs::remove_dir_all(&data_dir).expect("the source's data is removed");
     fs::rename(mesh.folder().join("mirror"), data_dir).expect("the target's data takes its place");
@@ -47,87 +47,98 @@ fn start_mirror_target() -> Mesh {
 
 #[test]
 fn a_stored_dictionary_keeps_its_failure_timeout_its_backups_and_its_incident() {
-    let mesh = unpacked();
-    // No backup can succeed under a file, so the stored one stays the last in any year.
-    let target = mesh.folder().join("status.json/backups");
-    let schedule =
-        [("KEYVAL__BACKUP__SCHEDULE", "@yearly"), ("KEYVAL__BACKUP__TARGET", target.to_str().expect("text"))];
-    let mesh = started(mesh, &schedule);
-    assert_eq!(mesh.ctl(0, &["config", "get", "failure_timeout"]), Some(json!({ "failure_timeout": "2s" })));
+    for fixture in FIXTURES {
+        let mesh = unpacked(fixture);
+        // No backup can succeed under a file, so the stored one stays the last in any year.
+        let target = mesh.folder().join("status.json/backups");
+        let schedule =
+            [("KEYVAL__BACKUP__SCHEDULE", "@yearly"), ("KEYVAL__BACKUP__TARGET", target.to_str().expect("text"))];
+        let mesh = started(mesh, &schedule);
+        assert_eq!(mesh.ctl(0, &["config", "get", "failure_timeout"]), Some(json!({ "failure_timeout": "2s" })));
 
-    let (before, now) = (recorded(mesh.folder(), "status.json"), mesh.ctl(0, &["status"]).expect("a status"));
-    assert_eq!(now["backup"]["last"]["keys"], 3);
-    for field in ["last", "completed_total"] {
-        assert_eq!(now["backup"][field], before["backup"][field], "{field}");
-    }
+        let (before, now) = (recorded(mesh.folder(), "status.json"), mesh.ctl(0, &["status"]).expect("a status"));
+        assert_eq!(now["backup"]["last"]["keys"], 3);
+        for field in ["last", "completed_total"] {
+            assert_eq!(now["backup"][field], before["backup"][field], "{field}");
+        }
 
-    let (before, mut now) = (recorded(mesh.folder(), "incidents.json"), Value::Null);
-    until("the incidents are listed", TIMEOUT, || {
-        now = mesh.ctl(0, &["incidents"]).unwrap_or_default();
-        now["incidents"][0]["state"] == "closed"
-    });
-    for field in ["/id", "/kind", "/began_ms", "/data", "/whole_mesh", "/nodes/0/id", "/nodes/0/cause"] {
-        let [before, now] = [&before, &now].map(|list| list["incidents"][0].pointer(field).expect("the field exists"));
-        assert_eq!(now, before, "{field}");
-    }
-    // This start joins the incident if the clock is within minutes of it.
-    for field in ["/event_count", "/losses/from_archive", "/unserved/ms", "/nodes/0/absences"] {
-        let [before, now] = [&before, &now].map(|list| list["incidents"][0].pointer(field).and_then(Value::as_u64));
-        assert!(before.is_some() && now >= before, "{field}: {now:?} after {before:?}");
+        let (before, mut now) = (recorded(mesh.folder(), "incidents.json"), Value::Null);
+        until("the incidents are listed", TIMEOUT, || {
+            now = mesh.ctl(0, &["incidents"]).unwrap_or_default();
+            now["incidents"][0]["state"] == "closed"
+        });
+        for field in ["/id", "/kind", "/began_ms", "/data", "/whole_mesh", "/nodes/0/id", "/nodes/0/cause"] {
+            let [before, now] =
+                [&before, &now].map(|list| list["incidents"][0].pointer(field).expect("the field exists"));
+            assert_eq!(now, before, "{field}");
+        }
+        // This start joins the incident if the clock is within minutes of it.
+        for field in ["/event_count", "/losses/from_archive", "/unserved/ms", "/nodes/0/absences"] {
+            let [before, now] = [&before, &now].map(|list| list["incidents"][0].pointer(field).and_then(Value::as_u64));
+            assert!(before.is_some() && now >= before, "{field}: {now:?} after {before:?}");
+        }
     }
 }
 
 #[test]
 fn stored_scheduled_backups_are_listed_and_restore_users_settings_and_groups() {
-    let folder = tempfile::tempdir().expect("a folder");
-    unpack(FIXTURE, folder.path());
-    let target = folder.path().join("backups");
-    let target = target.to_str().expect("text");
-    let summary = |list: &Value| -> Vec<_> {
-        let backups = list["backups"].as_array().expect("a list").iter();
-        backups.map(|it| ["name", "mesh", "cut_ms", "keys", "digest", "includes"].map(|key| it[key].clone())).collect()
-    };
-    let before = recorded(folder.path(), "backups.json");
-    assert_eq!(summary(&keyval(&["ctl", "backup", "verify", target, "--json"])), summary(&before));
+    for fixture in FIXTURES {
+        let folder = tempfile::tempdir().expect("a folder");
+        unpack(fixture, folder.path());
+        let target = folder.path().join("backups");
+        let target = target.to_str().expect("text");
+        let summary = |list: &Value| -> Vec<_> {
+            let backups = list["backups"].as_array().expect("a list").iter();
+            backups
+                .map(|it| ["name", "mesh", "cut_ms", "keys", "digest", "includes"].map(|key| it[key].clone()))
+                .collect()
+        };
+        let before = recorded(folder.path(), "backups.json");
+        assert_eq!(summary(&keyval(&["ctl", "backup", "verify", target, "--json"])), summary(&before));
 
-    let mesh = pinned::start(pinned::plan(1, 1));
-    let (at, second_cut) = (&mesh.nodes[0].client, before["backups"][1]["cut_ms"].to_string());
-    keyval(&["restore", target, "--before", &second_cut, "--all", "--at", at]);
-    let info = ask(&mut connect(at, 0), "INFO memory");
-    for rule in ["db3:policy=noeviction,limit=67108864", "group_mail:policy=volatile-ttl,limit=0"] {
-        assert!(info.contains(&format!("memory_rule_{rule}")), "{info}");
+        let mesh = pinned::start(pinned::plan(1, 1));
+        let (at, second_cut) = (&mesh.nodes[0].client, before["backups"][1]["cut_ms"].to_string());
+        keyval(&["restore", target, "--before", &second_cut, "--all", "--at", at]);
+        let info = ask(&mut connect(at, 0), "INFO memory");
+        for rule in ["db3:policy=noeviction,limit=67108864", "group_mail:policy=volatile-ttl,limit=0"] {
+            assert!(info.contains(&format!("memory_rule_{rule}")), "{info}");
+        }
+        let exchanges = [
+            ("GET name", "db3"),
+            ("SELECT 0", "OK"),
+            ("GET mail:1", "hello"),
+            ("CONFIG GET maxmemory-policy", "[maxmemory-policy allkeys-lru]"),
+            ("CONFIG GET hz", "[hz 20]"),
+            ("CONFIG GET compatibility", "[compatibility 0.3]"),
+            ("AUTH reader fixture", "OK"),
+            ("GET name", "db0"),
+            ("DBSIZE", "-NOPERM User reader has no permissions to run the 'dbsize' command"),
+        ];
+        expect(&mut connect(at, 3), &exchanges);
     }
-    let exchanges = [
-        ("GET name", "db3"),
-        ("SELECT 0", "OK"),
-        ("GET mail:1", "hello"),
-        ("CONFIG GET maxmemory-policy", "[maxmemory-policy allkeys-lru]"),
-        ("CONFIG GET hz", "[hz 20]"),
-        ("CONFIG GET compatibility", "[compatibility 0.3]"),
-        ("AUTH reader fixture", "OK"),
-        ("GET name", "db0"),
-        ("DBSIZE", "-NOPERM User reader has no permissions to run the 'dbsize' command"),
-    ];
-    expect(&mut connect(at, 3), &exchanges);
 }
 
 #[test]
 fn a_mirror_continues_from_a_stored_checkpoint() {
-    let (source, target) = (started(unpacked(), &[]), start_mirror_target());
-    let (at, to) = (&source.nodes[0].client, &target.nodes[0].client);
-    expect(&mut connect(at, 0), &[("SET name later", "OK")]);
-    let tool = Tool::spawn(&["mirror", "--json", "--at", at, "--to", to], &[]);
-    let mut client = connect(to, 0);
-    until("the new value arrives", TIMEOUT, || ask(&mut client, "GET name") == "later");
-    assert!(tool.stderr().contains("continuing from the target's checkpoint"), "{}", tool.stderr());
-    expect(&mut client, &[("GET mail:1", "hello"), ("SELECT 3", "OK"), ("GET name", "db3")]);
+    for fixture in FIXTURES {
+        let (source, target) = (started(unpacked(fixture), &[]), start_mirror_target(fixture));
+        let (at, to) = (&source.nodes[0].client, &target.nodes[0].client);
+        expect(&mut connect(at, 0), &[("SET name later", "OK")]);
+        let tool = Tool::spawn(&["mirror", "--json", "--at", at, "--to", to], &[]);
+        let mut client = connect(to, 0);
+        until("the new value arrives", TIMEOUT, || ask(&mut client, "GET name") == "later");
+        assert!(tool.stderr().contains("continuing from the target's checkpoint"), "{}", tool.stderr());
+        expect(&mut client, &[("GET mail:1", "hello"), ("SELECT 3", "OK"), ("GET name", "db3")]);
+    }
 }
 
 #[test]
 fn promoting_a_target_reports_the_time_of_its_stored_checkpoint() {
-    let target = start_mirror_target();
-    let to = &target.nodes[0].client;
-    let expected = json!({ "complete": true, "as_of_ms": recorded(target.folder(), "as-of.json") });
-    assert_eq!(keyval(&["mirror", "--promote", "--json", "--to", to]), expected);
-    expect(&mut connect(to, 0), &[("DBSIZE", "2"), ("GET name", "db0")]);
+    for fixture in FIXTURES {
+        let target = start_mirror_target(fixture);
+        let to = &target.nodes[0].client;
+        let expected = json!({ "complete": true, "as_of_ms": recorded(target.folder(), "as-of.json") });
+        assert_eq!(keyval(&["mirror", "--promote", "--json", "--to", to]), expected);
+        expect(&mut connect(to, 0), &[("DBSIZE", "2"), ("GET name", "db0")]);
+    }
 }
