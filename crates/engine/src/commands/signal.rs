@@ -4,7 +4,7 @@
 //! outcome. Such a reply is a [`Signal`]. A script chooses the whole text of its error, so it could imitate any signal.
 //!
 //! - Code that routes, repeats or refuses commands recognizes an error only through [`Signal::of`].
-//! - A script's reply passes through [`quote`], and is then no signal.
+//! - A script's reply passes through `quote`, and is then no signal.
 //! - No other error begins with a client's text, or consists of it.
 
 use keyval_messages::client::Reply;
