@@ -172,7 +172,8 @@ fn a_zone_in_extra_env_replaces_the_label_in_a_new_release() {
 fn every_value_that_a_released_chart_lacks_is_in_added_values() {
     let Some(helm) = Helm::find() else { return };
     let read = |name: &str| parse_yaml(&fs::read_to_string(in_checkout(CHART).join(name)).expect("a file")).remove(0);
-    let (defaults, added) = (read("values.yaml"), read("added-values.yaml"));
+    let defaults = read("values.yaml");
+    let added = read("added-values.yaml");
     for version in RELEASES {
         let missing = missing_paths(&defaults, "", &[&released_defaults(&helm, version), &added]);
         assert!(missing.is_empty(), "added-values.yaml lacks {missing:?}");

@@ -123,7 +123,8 @@ fn a_juicefs_volume_of_0_3_0_still_finds_the_cluster_that_its_keys_are_named_for
 
 #[test]
 fn the_tools_follow_the_defaults_of_the_mesh_and_a_restore_brings_them_along() {
-    let (old, new) = (pinned::start(plan(1, 1)), pinned::start(plan(1, 1)));
+    let old = pinned::start(plan(1, 1));
+    let new = pinned::start(plan(1, 1));
     let at = old.nodes[0].client.as_str();
     assert_eq!(old.ctl(0, &["compatibility", "0.2"]).expect("a report")["compatibility"], "0.2");
     assert_eq!(ask(&mut connect(at, 0), "SET name value"), "OK");

@@ -106,7 +106,8 @@ impl Holds {
         }
         let largest = (0..self.held.len()).max_by_key(|index| self.held[*index].size.bytes);
         let others: Vec<usize> = (0..MAX_HELD).filter(|index| Some(*index) != largest).collect();
-        let (earlier, later) = (others[0], others[1]);
+        let earlier = others[0];
+        let later = others[1];
         let is_soon_after = self.held[later].cut_ms.saturating_sub(self.held[earlier].cut_ms) < AFTERMATH_MS;
         let is_remnant = is_soon_after && self.held[later].size.has_collapsed_from(self.held[earlier].size);
         self.held.remove(if is_remnant { later } else { earlier });

@@ -93,7 +93,8 @@ fn stored_keys(parent: &Path) -> Vec<u64> {
 #[test]
 fn a_hold_outlasts_the_backups_that_showed_the_collapse_until_its_backup_is_renamed() {
     let folder = tempfile::tempdir().unwrap();
-    let (parent, held) = (folder.path(), name::of(MESH, 2000));
+    let parent = folder.path();
+    let held = name::of(MESH, 2000);
     for (second, keys) in (1..).zip([990, 1000, 0, 0, 700]) {
         take_and_prune(parent, second, keys);
     }
