@@ -27,7 +27,11 @@ fn assert_exit(output: Output, code: i32) -> String {
 }
 
 fn get(mesh: &Mesh, key: &str) -> Option<String> {
-    connect(&mesh.nodes[0].client).text(&["GET", key]).ok()
+    match connect(&mesh.nodes[0].client).call(&["GET", key]) {
+        Ok(Reply::Null) => None,
+        Ok(Reply::Bulk(value)) => Some(String::from_utf8_lossy(&value).into_owned()),
+        other => panic!("GET {key}: {other:?}"),
+    }
 }
 
 fn encode(script: &str) -> Vec<u8> {
