@@ -87,10 +87,10 @@ pub struct MeshArgs {
     /// Number of replicas per range; by default each seed picks 1 to 3
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=9))]
     copies: Option<u8>,
-    /// Number of concurrent clients
+    /// Number of concurrent clients; a seed that focuses on them has three times as many
     #[arg(long, default_value_t = 4)]
     clients: usize,
-    /// Inject only these faults, comma-separated, as in kill,pause; by default each seed picks about half of all faults
+    /// Inject only these faults, comma-separated, as in kill,pause; by default each seed picks some of them
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<Fault>>,
     /// Do not force rare but valid code paths to run more often

@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -70,23 +69,27 @@ pub(super) fn run(args: &RunArgs) -> ExitCode {
         }
     };
     let began = Instant::now();
-    let total = run_seeds(args.seeds, args.threads, &options);
+    let total = run_seeds(args.seeds.0..args.seeds.1, args.threads, &options);
     total.report(began.elapsed(), args, tally)
 }
 
 /// Runs seeds until one breaks a rule. Uses one thread per core unless `threads` is set.
-pub(super) fn run_seeds((first, end): (u64, u64), threads: Option<usize>, options: &RunOptions) -> Total {
+pub(super) fn run_seeds(
+    seeds: impl Iterator<Item = u64> + Send,
+    threads: Option<usize>,
+    options: &RunOptions,
+) -> Total {
     let threads = threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    let count = seeds.size_hint().0;
+    let seeds = Mutex::new(seeds.enumerate());
     let (sender, receiver) = channel();
-    let next = AtomicU64::new(first);
-    let stop = AtomicU64::new(end);
     std::thread::scope(|scope| {
         for _ in 0..threads {
-            let (sender, next, stop) = (sender.clone(), &next, &stop);
-            scope.spawn(move || run_worker(next, stop, options, &sender));
+            let sender = sender.clone();
+            scope.spawn(|| run_worker(&seeds, options, sender));
         }
         drop(sender);
-        in_order(&receiver, first, end, &stop)
+        in_order(receiver, count)
     })
 }
 
@@ -99,16 +102,19 @@ pub(super) fn run_single_seed(seed: u64, options: &RunOptions, mesh: &MeshArgs) 
     outcome
 }
 
-fn run_worker(next: &AtomicU64, stop: &AtomicU64, options: &RunOptions, sender: &Sender<Outcome>) {
-    loop {
-        let seed = next.fetch_add(1, Ordering::Relaxed);
-        if seed >= stop.load(Ordering::Relaxed) {
-            return;
-        }
+/// Runs seeds, and sends each outcome with the seed's position, until none is left or the receiver is gone.
+fn run_worker(
+    seeds: &Mutex<impl Iterator<Item = (usize, u64)>>,
+    options: &RunOptions,
+    sender: Sender<(usize, Outcome)>,
+) {
+    let next = || seeds.lock().unwrap_or_else(PoisonError::into_inner).next();
+    while let Some((position, seed)) = next() {
         CURRENT_SEED.set(Some(seed));
         let outcome = options.run(seed);
         CURRENT_SEED.set(None);
-        if sender.send(outcome).is_err() {
+        let is_broken = outcome.violation.is_some();
+        if sender.send((position, outcome)).is_err() || is_broken {
             return;
         }
     }
@@ -123,24 +129,23 @@ pub(super) struct Total {
 }
 
 /// Adds up outcomes in seed order, whatever the order in which they finish. Stops at the first violation.
-fn in_order(receiver: &Receiver<Outcome>, first: u64, end: u64, stop: &AtomicU64) -> Total {
-    let bar = if std::io::stderr().is_terminal() { ProgressBar::new(end - first) } else { ProgressBar::hidden() };
+fn in_order(receiver: Receiver<(usize, Outcome)>, count: usize) -> Total {
+    let bar = if std::io::stderr().is_terminal() { ProgressBar::new(count as u64) } else { ProgressBar::hidden() };
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {eta} left");
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
     let mut total = Total::default();
-    let mut ready: BTreeMap<u64, Outcome> = BTreeMap::new();
-    let mut seed = first;
-    while let Ok(outcome) = receiver.recv() {
-        ready.insert(outcome.seed, outcome);
-        while let Some(outcome) = ready.remove(&seed) {
-            seed += 1;
+    let mut ready: BTreeMap<usize, Outcome> = BTreeMap::new();
+    let mut next = 0;
+    while total.broken.is_none()
+        && let Ok((position, outcome)) = receiver.recv()
+    {
+        ready.insert(position, outcome);
+        while total.broken.is_none()
+            && let Some(outcome) = ready.remove(&next)
+        {
+            next += 1;
             bar.inc(1);
             total.add(outcome);
-            if total.broken.is_some() {
-                stop.store(0, Ordering::Relaxed);
-                bar.finish_and_clear();
-                return total;
-            }
         }
     }
     bar.finish_and_clear();
@@ -244,7 +249,7 @@ fn report_seed_on_panic(mesh: &MeshArgs, shrink: bool) {
         let replay_command = mesh.replay_command(seed);
         eprintln!("seed {seed} breaks a rule: assertions: {panic}\nreplay it with: {replay_command}");
         eprintln!(
-            "to see the preceding events, use a build that survives the panic: cargo run --profile teeth -- {}",
+            "to see the preceding events, use a build that survives the panic: cargo run --profile long -- {}",
             replay_command.trim_start_matches("keyval ")
         );
         if shrink {

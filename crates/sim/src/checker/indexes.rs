@@ -34,6 +34,11 @@ fn difference(actual: &Keyspace, rebuilt: &Keyspace) -> Option<String> {
     if counts(actual) != counts(rebuilt) {
         return Some("the number of elements or orphans".into());
     }
+    // A digest is kept up to date from the subkeys that were written, whereas the records of a large list have the positions that it
+    // computes from its chunks.
+    if actual.digest() != rebuilt.digest() {
+        return Some("the digest".into());
+    }
     let mut last_expiry = 0;
     for entry in actual.keys() {
         let Some(collection) = actual.collection(entry) else { continue };

@@ -119,6 +119,8 @@ pub struct Client {
     pending: Vec<Option<PendingOperation>>,
     /// What to write next after an unknown outcome, or to delete after an out-of-memory error.
     retry: Option<RetryTarget>,
+    /// How many more requests the client sends without a pause.
+    burst: u32,
     /// The number of operations that succeeded.
     pub answered: u64,
     /// The number of operations that failed or got no reply.
@@ -194,6 +196,7 @@ impl Client {
             count: 0,
             pending: Vec::new(),
             retry: None,
+            burst: 0,
             answered: 0,
             unanswered: 0,
             crowded: 0,
@@ -377,6 +380,20 @@ impl Client {
     /// Draws the pause before the next request.
     pub fn think(&self, random: &mut ChaCha8Rng) -> Duration {
         between(random, self.habits.think)
+    }
+
+    /// Makes the client send this many requests without a pause.
+    pub(crate) fn start_burst(&mut self, requests: u32) {
+        self.burst = requests;
+    }
+
+    /// The pause before the next request, which is zero during a burst.
+    pub(crate) fn next_pause(&mut self, random: &mut ChaCha8Rng) -> Duration {
+        if self.burst == 0 {
+            return self.think(random);
+        }
+        self.burst -= 1;
+        Duration::ZERO
     }
 }
 

@@ -297,9 +297,14 @@ impl Node {
     /// The event that reports a store's reply for this range to the checkers.
     pub(super) fn reply_event(&self, range: RangeId, write: bool) -> Option<Out> {
         let chain = self.store_of(range).chain(range)?.clone();
-        let heads = chain.head().is_some_and(|head| head.node == self.me().0);
+        let heads = self.is_head_of(range);
         let anywhere = self.adopted.as_ref()?.published.dictionary.settings.read_any.is_some();
         Some(if write || heads || !anywhere { Out::Executed(range, chain) } else { Out::Read(range, chain) })
+    }
+
+    /// Whether this node is the range's head in the chain that its store has adopted.
+    fn is_head_of(&self, range: RangeId) -> bool {
+        self.store_of(range).chain(range).and_then(|chain| chain.head()).is_some_and(|head| head.node == self.me().0)
     }
 
     fn on_outcomes(&mut self, ticket: u64, from: u32, outcomes: Vec<Outcome>, out: &mut Vec<Out>) {
@@ -311,10 +316,14 @@ impl Node {
             self.batches.remove(&ticket);
         }
         for (BatchCommand { index: place, range, write }, outcome) in commands.into_iter().zip(outcomes) {
-            // A relocation says nothing about any key, so it needs no lease.
-            if matches!(&outcome, Outcome::Replied(reply) if !is_relocated(reply)) {
+            match &outcome {
+                // A relocation says nothing about any key, so it needs no lease. But only a head knows that the write has not run.
+                Outcome::Replied(reply) if is_relocated(reply) => {
+                    assert!(self.is_head_of(range), "range {range}: a replica other than the head relocated a command");
+                }
                 // Capture the chain now, because the store may adopt another before the checkers see the reply.
-                out.extend(self.reply_event(range, write));
+                Outcome::Replied(_) => out.extend(self.reply_event(range, write)),
+                _ => {}
             }
             let outcomes = vec![outcome];
             match source {

@@ -10,12 +10,12 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use rand::Rng;
-use rand::seq::SliceRandom;
+use rand::seq::{IteratorRandom, SliceRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::lost_replies::{AIMED_FAULTS, AimedFault};
 use super::moves::{ARCHIVE_FAULTS, MOVE_FAULTS};
-use crate::client::Workload;
+use super::plan::Focus;
 use crate::clock::Time;
 use crate::disk::{Disk, Health};
 use crate::network::{Host, between};
@@ -239,19 +239,18 @@ pub(super) struct Nemesis {
 }
 
 impl Nemesis {
-    /// Enables a random half of the faults, further restricted to `only` if that is given.
-    pub(super) fn new(mut random: ChaCha8Rng, drifts: bool, only: Option<&[Fault]>) -> Self {
-        let mut faults: Vec<Fault> =
-            all_faults().filter(|fault| *fault != Fault::Transaction && random.gen_ratio(1, 2)).collect();
-        if drifts {
-            faults.push(Fault::Drift);
-        }
-        faults.push(Fault::Peace);
+    /// Draws the run's faults, and restricts them to `only` if that is given.
+    pub(super) fn new(mut random: ChaCha8Rng, focus: Option<Focus>, only: Option<&[Fault]>) -> Self {
+        let mut faults = match focus {
+            None => half_of_the_faults(&mut random),
+            Some(focus) => a_few_faults(focus, &mut random),
+        };
         // Replace excluded faults with the no-op `Peace` instead of removing them, so that the seed's other draws stay the same.
         if let Some(only) = only {
             faults.iter_mut().filter(|fault| !only.contains(fault)).for_each(|fault| *fault = Fault::Peace);
         }
-        let pause = Duration::from_millis([800, 3_000, 10_000, 25_000][random.gen_range(0..4)]);
+        let pauses = if focus.is_some() { [800, 1_500, 1_500, 3_000] } else { [800, 3_000, 10_000, 25_000] };
+        let pause = Duration::from_millis(pauses[random.gen_range(0..4)]);
         let max_fault_delay = Duration::from_micros([400, 2_000, 10_000, 60_000][random.gen_range(0..4)]);
         Self {
             random,
@@ -283,14 +282,6 @@ impl Nemesis {
     pub(super) fn aim_at_moves(&mut self, only: Option<&[Fault]>, archives_lag: bool) {
         let all = MOVE_FAULTS.into_iter().chain(ARCHIVE_FAULTS.into_iter().filter(|_| archives_lag));
         self.move_faults = all.filter(|(kind, ..)| only.is_none_or(|it| it.contains(kind))).collect();
-    }
-
-    /// Draws the clients' workload. Few keys cause contention, keys in few slots make replica transfers take many chunks, and long
-    /// values make replication ship commands instead of values.
-    pub(super) fn draw_workload(&mut self) -> Workload {
-        let mut pick = |all: [u32; 4]| all[self.random.gen_range(0..4)];
-        let (keys, crowd, long) = (pick([24, 24, 6, 2]), pick([0, 0, 1, 3]), pick([4, 4, 4, 40]));
-        Workload { keys, crowd, long, others: 20, objects: 35, batches: 8, straight: 20, again: 50, ..Workload::PLAIN }
     }
 
     /// Counts the injected faults, lost connections, out-of-memory errors, triggered fault injection points and pipelines, by name.
@@ -611,6 +602,27 @@ impl Nemesis {
         world.start(host);
         Some(())
     }
+}
+
+/// The faults that need no particular workload.
+fn general_faults() -> impl Iterator<Item = Fault> {
+    all_faults().filter(|fault| *fault != Fault::Transaction)
+}
+
+fn half_of_the_faults(random: &mut ChaCha8Rng) -> Vec<Fault> {
+    let drifts = random.gen_ratio(1, 2);
+    let drawn = general_faults().filter(|_| random.gen_ratio(1, 2));
+    drawn.chain(drifts.then_some(Fault::Drift)).chain([Fault::Peace]).collect()
+}
+
+/// Up to three of the faults that the focus is sensitive to, and up to two of any kind.
+fn a_few_faults(focus: Focus, random: &mut ChaCha8Rng) -> Vec<Fault> {
+    let own = random.gen_range(1..=3);
+    let others = random.gen_range(0..=2);
+    let mut faults: Vec<Fault> = focus.faults().choose_multiple(random, own).copied().collect();
+    faults.extend(general_faults().choose_multiple(random, others));
+    faults.push(Fault::Peace);
+    faults
 }
 
 /// The set of voters at the commit index of a log, and after each later change.

@@ -60,14 +60,15 @@ impl SettingChanges {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{MIN_FAULT_TIME_FOR_SETTINGS, changes_settings, run_seed};
+    use super::super::plan::{MIN_FAULT_TIME_FOR_SETTINGS, Plan};
+    use super::super::run_seed;
     use super::*;
 
     #[test]
     fn seeds_that_change_settings_break_no_rule() {
         let options = Options { harm: MIN_FAULT_TIME_FOR_SETTINGS, clients: 3, nodes: Some(3), ..Options::default() };
         let mut changes = 0;
-        for seed in (1..).filter(|seed| changes_settings(*seed, &options)).take(4) {
+        for seed in (1..).filter(|seed| Plan::draw(*seed, &options, false).changes_settings).take(4) {
             let outcome = run_seed(seed, &options);
             assert_eq!(outcome.violation, None, "seed {seed}");
             changes += outcome.faults.get("setting change").copied().unwrap_or(0);

@@ -90,6 +90,8 @@ pub struct World {
     pub job_queue: JobQueue,
     /// Whether newly started processes enable the fault injection points inside their state machines.
     pub sites: bool,
+    /// How many requests each client sends without a pause after [`World::wake_clients`].
+    pub(crate) burst_requests: u32,
     /// The current round of cross-range transactions: a batch of them that works on its own fresh keys.
     round: rounds::Round,
     /// The workloads that check exactly-once and the order within pipelines.
@@ -155,6 +157,7 @@ impl World {
             tellers: Vec::new(),
             job_queue: JobQueue::default(),
             sites: false,
+            burst_requests: 0,
             round: rounds::Round::default(),
             pipelines: pipelines::Pipelines::default(),
             groups: groups::Groups::default(),

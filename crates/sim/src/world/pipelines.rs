@@ -49,8 +49,8 @@ struct Running {
     home: Host,
     /// The range of each key's slot, and then any other range in which a key was when the round began.
     ranges: Vec<RangeId>,
-    /// The version of the key groups when the round began. None if keys were moving.
-    groups: Option<u64>,
+    /// Whether a change of the key groups may move one of the keys to any other range.
+    may_move: bool,
     /// What [`World::losses`] returned when the round began.
     losses: u64,
     /// The number of pipelines that are scheduled or in flight.
@@ -178,9 +178,9 @@ impl World {
         let others: Vec<RangeId> =
             round.keys().iter().map(|key| self.range_of(key.as_bytes())).filter(|it| !ranges.contains(it)).collect();
         ranges.extend(others);
-        let groups = self.groups.resting_version();
+        let may_move = round.keys().iter().any(|key| self.groups.may_move(key));
         let (losses, first) = (self.losses(&ranges), round.start(&mut self.random));
-        self.pipelines.rounds.insert(id, Running { round, home, ranges, groups, losses, open: first.len() });
+        self.pipelines.rounds.insert(id, Running { round, home, ranges, may_move, losses, open: first.len() });
         self.schedule_pipelines(id, first);
     }
 
@@ -200,7 +200,7 @@ impl World {
             Route::Head => (self.head_known_at(home, range), Payload::Commands(commands, PortKind::Cluster)),
         };
         let at = at.unwrap_or(home);
-        let numbering = self.numbering(at, &self.pipelines.rounds[&round].ranges);
+        let numbering = self.numbering(at, &self.pipelines.rounds[&round]);
         let (id, start) = (self.submit(at, payload, Requester::Nobody, TIMEOUT), self.now());
         let outcomes = vec![None; pipeline.commands.len()];
         self.pipelines.sent.insert(id, Sent { round, pipeline, start, outcomes, numbering });
@@ -261,25 +261,18 @@ impl World {
         if !has_code(outcome, &["UNCERTAIN"]) || is_gone {
             return Ok(());
         }
-        // A command on a moving key runs as a transaction, which may give up sooner. Only pinning moves keys with a hash tag.
-        let Running { round, groups, .. } = &self.pipelines.rounds[&sent.round];
-        let has_moved = groups.is_none() || *groups != self.groups.resting_version();
-        let may_be_grouped = self.groups.are_used() && round.keys().iter().any(|key| !key.starts_with('{'));
-        if may_be_grouped || self.groups.was_pinned() && has_moved {
-            return Ok(());
-        }
-        let generation = generation_in(newest, &self.pipelines.rounds[&sent.round].ranges);
+        let generation = generation_in(newest, &self.pipelines.rounds[&sent.round]);
         check_uncertain(self.now().since(sent.start), numbering.park, generation != numbering.generation)
     }
 
-    fn numbering(&self, at: Host, ranges: &[RangeId]) -> Option<Numbering> {
+    fn numbering(&self, at: Host, round: &Running) -> Option<Numbering> {
         let process = self.places[at.0].node.as_ref()?;
         let ((node, incarnation), park, known) = (process.me(), process.setup.park, &process.known()?.dictionary);
         numbers_writes(known, node).then(|| Numbering {
             node,
             incarnation,
             park,
-            generation: generation_in(known, ranges),
+            generation: generation_in(known, round),
         })
     }
 
@@ -306,10 +299,11 @@ fn numbers_writes(dictionary: &Dictionary, node: NodeId) -> bool {
     exactly_once::is_supported(dictionary) && dictionary.roster.len() > 1 && dictionary.roster.contains_key(&node)
 }
 
-/// The sum of the generations of these ranges. Unlike [`World::losses`], it also counts lossless recoveries, which lose the reply log.
-fn generation_in(dictionary: &Dictionary, ranges: &[RangeId]) -> Generation {
-    let chains = ranges.iter().filter_map(|range| dictionary.chains.get(usize::from(range.0)));
-    Generation(chains.map(|chain| chain.generation.0).sum())
+/// The sum of the generations of the ranges in which a round's commands may run. Unlike [`World::losses`], it also counts lossless
+/// recoveries, which lose the reply log.
+fn generation_in(dictionary: &Dictionary, round: &Running) -> Generation {
+    let chains = dictionary.ranges().filter(|(range, _)| round.may_move || round.ranges.contains(range));
+    Generation(chains.map(|(_, chain)| chain.generation.0).sum())
 }
 
 fn outcome_name(outcome: &RequestOutcome) -> &'static str {

@@ -264,6 +264,7 @@ impl World {
     /// Makes all idle clients send their next request now.
     pub fn wake_clients(&mut self) {
         for index in 0..self.clients.len() {
+            self.clients[index].start_burst(self.burst_requests);
             if !self.clients[index].is_busy() {
                 self.wake_client(index, Duration::ZERO);
             }
@@ -344,7 +345,7 @@ impl World {
             self.clients[index] = client;
             return;
         }
-        let pause = client.think(&mut self.random);
+        let pause = client.next_pause(&mut self.random);
         self.clients[index] = client;
         self.wake_client(index, pause);
     }

@@ -96,9 +96,9 @@ impl Groups {
         self.version > 0
     }
 
-    /// The version of the table, if the keys are at rest.
-    pub fn resting_version(&self) -> Option<u64> {
-        (!self.is_unsettled).then_some(self.version)
+    /// Whether the operator may move this key. Only pinning moves a key with a hash tag.
+    pub fn may_move(&self, key: &str) -> bool {
+        self.pins || self.has_untagged_keys && !key.starts_with('{')
     }
 
     /// The generation in which an operation ends. In doubt it is a later one than the current, so that checkers ignore the reply.
@@ -324,7 +324,7 @@ mod tests {
         let mut world = World::of_three_nodes();
         world.advance(Duration::from_secs(20));
         world.order_group_change(&add_group("jobs", vec![parse_pattern("job:*")]));
-        assert!(world.until(Duration::from_secs(30), |world| world.groups.resting_version() == Some(2)));
+        assert!(world.until(Duration::from_secs(30), |world| world.groups.version == 2 && !world.groups.is_unsettled));
         let range = world.key_map().range_of(b"job:1");
         let chain = world.newest_chain(range).expect("a chain").clone();
         for replica in chain.serving() {

@@ -1,0 +1,203 @@
+//! Draws what a seed runs: its workloads, and the features of the mesh that they need.
+//!
+//! An odd seed is a *mixed* run, which has about half of all workloads and faults, and finds the bugs between features. An even seed
+//! has a *focus*: one workload on a small mesh, with a few frequent faults. It finds the races that need many attempts.
+//!
+//! Each choice has its own generator, so that a new one leaves the others unchanged.
+
+use std::time::Duration;
+
+use keyval_machines::store::Archiving;
+use keyval_types::Database;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+use super::{Fault, Options, pick};
+
+/// A run with a shorter fault phase has only the basic clients, so that the seeds in `tests/regress` still reproduce their runs.
+const MIN_FAULT_TIME_FOR_WORKLOADS: Duration = Duration::from_secs(10);
+
+/// A run with a shorter fault phase changes no settings, because few changes would complete in it.
+pub(super) const MIN_FAULT_TIME_FOR_SETTINGS: Duration = Duration::from_secs(60);
+
+/// The one workload of a focused run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Focus {
+    /// Many clients send bursts of `GET` and `SET` on a few keys, while heads fail.
+    Failover,
+    /// Cross-range transactions, with faults aimed at their steps.
+    Transactions,
+    /// Many clients change long strings, which are replicated as commands, while ranges are copied in small chunks.
+    Transfers,
+    /// Key groups change, with faults aimed at their moves.
+    Groups,
+    /// Rounds of pipelines and a job queue, with faults that lose their replies.
+    Pipelines,
+}
+
+impl Focus {
+    const ALL: [Self; 5] = [Self::Failover, Self::Transactions, Self::Transfers, Self::Groups, Self::Pipelines];
+
+    /// The even seeds take turns, so that any ten consecutive seeds have each focus.
+    fn of(seed: u64) -> Option<Self> {
+        seed.is_multiple_of(2).then(|| Self::ALL[(seed / 2 % Self::ALL.len() as u64) as usize])
+    }
+
+    /// The faults that this workload is most sensitive to. The other focuses have faults that are aimed at them.
+    pub(super) fn faults(self) -> &'static [Fault] {
+        use Fault::*;
+        match self {
+            Self::Failover => &[Kill, PowerOff, Blink, Isolate, Lease, Neighbours, WakeLate, Succession, Enclave],
+            Self::Transfers => &[Kill, Blink, Join, Drain, Joiner, WakeLate],
+            Self::Transactions | Self::Groups | Self::Pipelines => &[],
+        }
+    }
+
+    /// Whether the basic clients are the workload. There are then more of them, and they send a burst of requests around each fault.
+    pub(super) fn is_dense(self) -> bool {
+        matches!(self, Self::Failover | Self::Transfers)
+    }
+}
+
+/// What a run does besides injecting faults.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Plan {
+    /// None in a mixed run.
+    pub(super) focus: Option<Focus>,
+    /// The clients' database. All but database 0 are pinned to a single range.
+    pub(super) database: Database,
+    pub(super) archiving: Archiving,
+    pub(super) shares_archive: bool,
+    /// A worker's memory limit. A full node refuses writes rather than evict, because histories with evicted keys could not be checked.
+    pub(super) memory: usize,
+    /// Whether replicas other than the head serve reads.
+    pub(super) reads_anywhere: bool,
+    /// The percentage of the basic clients' operations that work on collections.
+    pub(super) collections: u32,
+    /// Whether caches overfill the mesh, and are evicted.
+    pub(super) has_pressure: bool,
+    /// Whether clients transfer money between accounts in one range.
+    pub(super) has_tellers: bool,
+    /// Whether the tellers' transactions span ranges, if their database is sharded.
+    pub(super) spans_ranges: bool,
+    /// Whether some tellers publish a message with each transfer.
+    pub(super) announces: bool,
+    /// Whether a producer and consumers use a job queue with blocking pops.
+    pub(super) has_job_queue: bool,
+    /// Whether rounds of pipelines check exactly-once and the order of commands.
+    pub(super) has_pipelines: bool,
+    /// Whether key groups change.
+    pub(super) has_groups: bool,
+    /// Whether heads are told to follow their clients to random nodes.
+    pub(super) moves_heads: bool,
+    /// Whether an operator changes settings.
+    pub(super) changes_settings: bool,
+}
+
+impl Plan {
+    /// The plan of a seed. With `forces_pressure`, it is a mixed run under memory pressure.
+    pub(super) fn draw(seed: u64, options: &Options, forces_pressure: bool) -> Self {
+        let mixed = Self::mixed(seed, options, forces_pressure);
+        let may_focus = options.harm >= MIN_FAULT_TIME_FOR_WORKLOADS && options.clients > 0 && !forces_pressure;
+        Focus::of(seed).filter(|_| may_focus).map_or(mixed, |focus| mixed.narrowed_to(focus, seed))
+    }
+
+    fn mixed(seed: u64, options: &Options, forces_pressure: bool) -> Self {
+        let is_long = options.harm >= MIN_FAULT_TIME_FOR_WORKLOADS;
+        let has_clients = is_long && options.clients > 0;
+        let archiving = archiving(seed);
+        let database = database(seed);
+        let memory = memory(seed);
+        let fills_up = memory != usize::MAX;
+        let has_pressure = forces_pressure || fills_up && has_clients && seed % 4 == 1;
+        // A full node would refuse a further replica, and a move into it need not end.
+        let has_room = !fills_up && !has_pressure;
+        let has_groups = database == Database::ZERO && has_room && has_clients && one_in(2, seed ^ 0x6209);
+        let is_pinned = database != Database::ZERO && is_long && !has_pressure;
+        Self {
+            focus: None,
+            database,
+            archiving,
+            shares_archive: archiving != Archiving::Off && one_in(2, seed ^ 0x5A1),
+            memory,
+            reads_anywhere: one_in(3, seed ^ 0x4EA),
+            collections: *pick(&mut generator(seed ^ 0xC011), &[0, 30, 50, 80]),
+            has_pressure,
+            has_tellers: true,
+            spans_ranges: is_long && one_in(2, seed ^ 0x2FC),
+            announces: is_long && one_in(2, seed ^ 0x9B5B),
+            has_job_queue: has_clients && generator(seed ^ 0xB10C).gen_ratio(2, 3),
+            has_pipelines: has_clients && !one_in(3, seed ^ 0x919E),
+            has_groups,
+            moves_heads: (has_groups || is_pinned) && one_in(2, seed ^ 0xF011),
+            changes_settings: has_room && options.harm >= MIN_FAULT_TIME_FOR_SETTINGS && one_in(3, seed ^ 0x5E7),
+        }
+    }
+
+    /// Keeps the archive and `read_any`, and replaces the workloads.
+    fn narrowed_to(self, focus: Focus, seed: u64) -> Self {
+        Self {
+            focus: Some(focus),
+            database: Database::ZERO,
+            memory: usize::MAX,
+            collections: if focus.is_dense() { 0 } else { self.collections },
+            has_pressure: false,
+            has_tellers: focus == Focus::Transactions,
+            spans_ranges: focus == Focus::Transactions,
+            announces: false,
+            has_job_queue: match focus {
+                Focus::Pipelines => true,
+                Focus::Transactions => self.has_job_queue,
+                _ => false,
+            },
+            has_pipelines: focus == Focus::Pipelines,
+            has_groups: focus == Focus::Groups,
+            moves_heads: focus == Focus::Groups && one_in(2, seed ^ 0xF011),
+            changes_settings: self.changes_settings && focus == Focus::Failover,
+            ..self
+        }
+    }
+}
+
+/// The archive is off for half of the seeds.
+fn archiving(seed: u64) -> Archiving {
+    let mut random = generator(seed ^ 0xA2C);
+    let behind = Archiving::Behind(Duration::from_millis(*pick(&mut random, &[200, 20])));
+    *pick(&mut random, &[Archiving::Off, Archiving::Off, behind, Archiving::Through])
+}
+
+/// One mesh in four has so little memory that its nodes fill up.
+fn memory(seed: u64) -> usize {
+    let mut random = generator(seed ^ 0xF17);
+    if random.gen_ratio(1, 4) { *pick(&mut random, &[4 << 10, 6 << 10, 10 << 10]) } else { usize::MAX }
+}
+
+/// In one mesh in five, the clients use database 1, 2 or 3.
+fn database(seed: u64) -> Database {
+    let mut random = generator(seed ^ 0xDB16);
+    Database::new(if random.gen_ratio(1, 5) { random.gen_range(1..=3) } else { 0 }).expect("one of the databases")
+}
+
+/// True for one seed in `count`.
+pub(super) fn one_in(count: u32, seed: u64) -> bool {
+    generator(seed).gen_ratio(1, count)
+}
+
+pub(super) fn generator(seed: u64) -> ChaCha8Rng {
+    ChaCha8Rng::seed_from_u64(seed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ten_consecutive_seeds_have_each_focus_and_five_mixed_runs() {
+        for first in [1, 1_000_003, u64::MAX - 10] {
+            let focuses: Vec<Focus> =
+                (first..first + 10).filter_map(|seed| Plan::draw(seed, &Options::default(), false).focus).collect();
+            assert_eq!(focuses.len(), 5);
+            assert!(Focus::ALL.iter().all(|focus| focuses.contains(focus)), "{focuses:?}");
+        }
+    }
+}
