@@ -36,7 +36,7 @@ SLOWER_UNIT_TESTS := actor_sim:: ::exhaustive:: ::random:: postgres:: power_goes
 UNLINTED_SCRIPTS := docker/advisories.sh docker/base-images.sh docker/engine.sh docker/test.sh fuzz/run.sh fuzz/watched.sh
 SCRIPTS = .ci/run .ci/install .ci/environment $(addprefix packaging/debian/,postinst prerm postrm) $(filter-out $(UNLINTED_SCRIPTS),$(shell find benches crates docker examples fuzz packaging tests -name '*.sh'))
 
-.PHONY: help run check test test-long verify fix build package image dist bench micro sim sim-night teeth up scale down test-docker fuzz
+.PHONY: help run check test test-long test-weekly verify fix build package image dist bench micro sim sim-night teeth simulator up scale down test-docker fuzz
 
 help: ## List the targets
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
@@ -57,8 +57,11 @@ else
 	$(CARGO_TEST) $(TESTS)
 endif
 
-test-long: ## Run the slow tests, and list the result of each part; some of them: make test-long ONLY="upgrade planted"
+test-long: ## Run the slow tests, in about an hour on two cores; some parts: make test-long ONLY="upgrade planted"
 	$(RUN_STAGES) tests/long.sh $(ONLY)
+
+test-weekly: ## Run fuzzing, containers, older releases and long simulations, for hours; some parts: make test-weekly ONLY=fuzz
+	$(RUN_STAGES) tests/weekly.sh $(ONLY)
 
 # The first run of clippy is the only check of the production build, which has none of the tests' features. `--examples` gives rustdoc the
 # features of the tests, so that their dependencies are not checked again.
@@ -106,19 +109,22 @@ micro: ## Run the microbenchmarks, and measure the memory per key
 	$(CARGO) bench --locked --bench '*'
 	$(CARGO) test --locked --release --test memory -- --ignored --nocapture
 
-sim: build ## Run random simulations: make sim SEEDS=1..101 MINUTES=10
-	./target/release/keyval sim run --seeds $(SEEDS) --minutes $(MINUTES)
+sim: simulator ## Run random simulations: make sim SEEDS=1..101 MINUTES=10
+	$(TARGET)/long/keyval sim run --seeds $(SEEDS) --minutes $(MINUTES)
 
-sim-night: build ## Run simulations for hours, and add up the results of this commit: make sim-night NIGHT=10000..40000
+sim-night: simulator ## Run simulations for hours, and add up the results of this commit: make sim-night NIGHT=10000..40000
 	@mkdir -p target/tallies
-	./target/release/keyval sim run --seeds $(NIGHT) --minutes $(MINUTES) --tally target/tallies/$$(git describe --always --dirty --abbrev=12).json
+	$(TARGET)/long/keyval sim run --seeds $(NIGHT) --minutes $(MINUTES) --tally target/tallies/$$(git describe --always --dirty --abbrev=12).json
 
 fuzz: ## Fuzz every parser: make fuzz FUZZ_SECONDS=60 (per target)
 	fuzz/run.sh $(FUZZ_SECONDS)
 
-teeth: ## Check that the simulator finds each planted bug: make teeth BUGS="early-ack resent"
-	$(CARGO) build --profile teeth --features planted --locked
-	./target/teeth/keyval sim teeth $(BUGS)
+teeth: simulator ## Check that the simulator finds each planted bug: make teeth BUGS="early-ack resent"
+	$(TARGET)/long/keyval sim teeth $(BUGS)
+
+# With the packages and features of `make test-long`, so that the two share their build.
+simulator:
+	$(CARGO) build --locked --profile long --features planted --package keyval --package keyval-machines --bin keyval --test command_line
 
 up: ## Start a founder and two drones in containers
 	$(COMPOSE) -f $(COMPOSE_FILE) up -d --build

@@ -3,57 +3,33 @@
 #
 # Usage: tests/long.sh [PART...]
 #
-# Slow tests are the ignored ones in tests/cluster, tests/deployment and tests/differential, and the unit tests in a module named
-# `exhaustive`. Other ignored tests are manual measurements and tools.
+# Most tests with real processes wait for timeouts, so the parts that only compute run beside them, at the lowest priority.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
-# shellcheck source=tests/stages.sh
-. tests/stages.sh
+all_parts=(cluster upgrade differential alone model simulation planted)
+# shellcheck source=tests/suites.sh
+. tests/suites.sh
+choose_parts "$@"
 
-all_parts=(cluster upgrade differential deployment model simulation planted fuzz containers)
-release=$(realpath -m "${CARGO_TARGET_DIR:-target}/release/keyval")
-
-cargo_test() {
-  TMPDIR=${TEST_TMPDIR:-/tmp} "${CARGO:-cargo}" test --locked --no-fail-fast "$@"
+build() {
+  cargo_test --no-run --lib --test cluster --test differential || return
+  if is_chosen upgrade; then tests/released-binary.sh 0.3.0 || return; fi
+  if is_chosen cluster || is_chosen alone; then tests/programs/install.sh; fi
 }
 
-submake() {
-  make --no-print-directory "$@"
+computing_parts() {
+  lower_priority
+  part model run_ignored model "$(nproc)" --lib
+  part simulation run_fresh_seeds 100 2
+  part planted keyval sim teeth
 }
 
-# Runs a command against the release build, which is built on first use.
-with_release() {
-  submake build && KEYVAL_BINARY=$release "$@"
-}
-
-run_part() {
-  case $1 in
-    cluster)
-      tests/programs/install.sh || echo "some libraries are not installed; their tests will say which"
-      with_release cargo_test --test cluster -- --include-ignored --skip upgrade
-      ;;
-    upgrade)
-      tests/released-binary.sh 0.1.0 && tests/released-binary.sh 0.2.0 && tests/released-binary.sh 0.3.0 &&
-        with_release cargo_test --test cluster -- --include-ignored upgrade
-      ;;
-    differential) with_release cargo_test --test differential -- --ignored ;;
-    deployment) cargo_test --test deployment -- --ignored ;;
-    model) cargo_test --lib -- --ignored ::exhaustive:: ;;
-    simulation) submake sim SEEDS="${LONG_SEEDS:-1..201}" ;;
-    planted) submake teeth ;;
-    fuzz) submake fuzz ;;
-    containers) submake build && KEYVAL_BUILT=1 docker/test.sh ;;
-  esac
-}
-
-[ $# -gt 0 ] || set -- "${all_parts[@]}"
-for part in "$@"; do
-  if [[ " ${all_parts[*]} " != *" $part "* ]]; then
-    echo "unknown part: $part; the parts are: ${all_parts[*]}" >&2
-    exit 2
-  fi
-done
-for part in "$@"; do
-  stage "$part" run_part "$part"
-done
+if stage build build; then
+  start_in_background computing_parts
+  part cluster run_ignored slow $((3 * $(nproc) / 2)) --test cluster
+  part upgrade run_ignored upgrade 1 --test cluster
+  part differential run_ignored slow 1 --test differential
+  join_background
+  part alone run_ignored alone 1 --test cluster
+fi
 finish

@@ -41,7 +41,7 @@ fn overhead(keys: usize, has_expiry: bool) -> f64 {
 }
 
 #[test]
-#[ignore = "measures the memory of the whole process, which needs an optimized build"]
+#[ignore = "manual: measures the memory of the whole process, which needs an optimized build"]
 fn the_memory_overhead_per_key_is_small() {
     for keys in [5_000_000, 1_000_000] {
         assert!(overhead(keys, false) < 32.0);

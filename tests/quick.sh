@@ -30,7 +30,7 @@ other_tests() {
 
 background_stages() {
   local others target
-  renice -n 19 -p "$BASHPID" >/dev/null
+  lower_priority
   mapfile -t others < <(other_tests)
   stage "unit tests and scenarios" "$cargo" test --locked --no-fail-fast --lib --bins "${others[@]}" -- --quiet
   stage "doc tests" "$cargo" test --locked --doc --quiet
@@ -41,26 +41,13 @@ background_stages() {
   stage simulation "${CARGO_TARGET_DIR:-target}/debug/keyval" sim run --seeds 1..37 --minutes 2
 }
 
-# A shell ignores Ctrl-C in its background jobs, so the job gets a process group that the trap can end.
-start_in_background() {
-  set -m
-  "$@" </dev/null >"$KEYVAL_STAGES/background" 2>&1 &
-  set +m
-  trap 'kill -- -$! 2>/dev/null; exit 130' INT TERM
-}
-
-join_background() {
-  wait $! || status=1
-  cat "$KEYVAL_STAGES/background"
-}
-
 status=0
 start_in_background stage libraries install_libraries
 stage build "$cargo" test --locked --tests --no-run || status=1
-join_background
+join_background || status=1
 if [ $status = 0 ]; then
   start_in_background background_stages "$@"
   stage "process tests" "$cargo" test --locked --no-fail-fast "${process_tests[@]/#/--test=}" -- --test-threads $((3 * $(nproc) / 2))
-  join_background
+  join_background || status=1
 fi
 finish && [ $status = 0 ]

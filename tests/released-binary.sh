@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a release from the git history into target/released, unless it is there already, and prints the path of its binary.
+# Makes a debug build of a release from the git history into target/released, unless it is there already, and prints the path of its binary.
 #
 # Usage: tests/released-binary.sh [VERSION]    (default: 0.1.0)
 set -euo pipefail
@@ -23,9 +23,9 @@ if [ ! -x "$binary" ]; then
     rm -rf "$source"
     mkdir -p "$source"
     git -C "$root" archive "$commit" | tar -x -C "$source"
-    CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_DEBUG=false CARGO_PROFILE_RELEASE_OPT_LEVEL=1 \
-        cargo build --release --locked --bin keyval --manifest-path "$source/Cargo.toml" --target-dir "$source/target" >&2
-    mv "$source/target/release/keyval" "$binary"
+    CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
+        cargo build --locked --bin keyval --manifest-path "$source/Cargo.toml" --target-dir "$source/target" >&2
+    mv "$source/target/debug/keyval" "$binary"
     rm -rf "$source"
 fi
 echo "$binary"

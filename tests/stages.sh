@@ -10,7 +10,8 @@ if [ -z "${KEYVAL_STAGES:-}" ]; then
 fi
 touch "$KEYVAL_STAGES/table"
 
-# stage NAME COMMAND...: runs the command and records its result. Returns the command's status.
+# stage NAME COMMAND...: runs the command and records its result. Returns the command's status. With KEYVAL_SKIPS_FAIL, a
+# command that says that it was skipped has failed.
 stage() {
   local name=$1 status=0 result=passed TIMEFORMAT='%0R %0U %0S' wall user system
   local log=$KEYVAL_STAGES/$name.log times=$KEYVAL_STAGES/$name.times
@@ -22,6 +23,7 @@ stage() {
     result=FAILED
   elif tail -n 1 "$log" | grep -q '^[a-z-]*: skipped: '; then
     result=skipped
+    if [ -n "${KEYVAL_SKIPS_FAIL:-}" ]; then result=FAILED status=1; fi
   fi
   read -r wall user system <"$times"
   printf '%-28s %-8s %8s %8s\n' "$name" "$result" "$(minutes "$wall")" "$(minutes $((user + system)))" >>"$KEYVAL_STAGES/table"
@@ -30,6 +32,28 @@ stage() {
 
 minutes() {
   printf '%d:%02d' $(($1 / 60)) $(($1 % 60))
+}
+
+# start_in_background COMMAND...: runs one job beside the following stages, and keeps its output for join_background. A shell ignores
+# Ctrl-C in its background jobs, so the job gets a process group that the trap can end.
+start_in_background() {
+  set -m
+  "$@" </dev/null >"$KEYVAL_STAGES/background" 2>&1 &
+  set +m
+  trap 'kill -- -$! 2>/dev/null; exit 130' INT TERM
+}
+
+# join_background: waits for the job, prints its output, and returns its status.
+join_background() {
+  local status=0
+  wait $! || status=$?
+  cat "$KEYVAL_STAGES/background"
+  return "$status"
+}
+
+# lower_priority: gives the calling job only the CPU time that the tests with real processes leave.
+lower_priority() {
+  renice -n 19 -p "$BASHPID" >/dev/null
 }
 
 # finish: the last command of a script. Returns 1 if a stage has failed. The outermost script prints the table.

@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 jobs:
-  test-long:
+  tests:
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
@@ -19,7 +19,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        parts: [cluster, upgrade differential deployment, model simulation fuzz, planted]
+        include:
+          - target: test-long
+          - target: test-weekly
+            parts: releases differential deployment units
+          - target: test-weekly
+            parts: simulation fuzz
     steps:
       - uses: actions/checkout@v4
         with:
@@ -33,9 +38,10 @@ jobs:
           init-shell: none
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/install ruby-sidekiq php-cli php-predis lintian
-      - run: . .ci/environment && make test-long ONLY="$PARTS"
+      - run: . .ci/environment && make "$TARGET_NAME" ONLY="$PARTS"
         shell: bash
         env:
+          TARGET_NAME: ${{ matrix.target }}
           PARTS: ${{ matrix.parts }}
 
   containers:

@@ -17,7 +17,7 @@ use crate::mesh::{Mesh, Plan, has_run, until, until_every};
 use crate::number_from_environment;
 
 fn mesh(mode: &str) -> Mesh {
-    let mesh = Mesh::of(Plan::of(3, 2).beside_others().hasty().with("KEYVAL__ARCHIVE__MODE", mode));
+    let mesh = Mesh::of(Plan::of(3, 2).hasty().with("KEYVAL__ARCHIVE__MODE", mode));
     mesh.until_well(0, 3, Duration::from_secs(30));
     mesh
 }
@@ -60,7 +60,7 @@ fn served(mesh: &Mesh, since: Instant) -> (Duration, Duration) {
 #[ignore = "slow: make test-long"]
 fn a_mesh_keeps_all_keys_when_every_node_is_killed() {
     let keys = number_from_environment("KEYVAL_KEYS", 20_000) as u32;
-    let mut mesh = Mesh::of(Plan::of(5, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
+    let mut mesh = Mesh::of(Plan::of(5, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));
     mesh.until_well(0, 5, Duration::from_secs(30));
     let addresses: Vec<String> = mesh.nodes.iter().map(|node| node.cluster.clone()).collect();
     let wrong =
@@ -88,7 +88,7 @@ fn a_mesh_keeps_all_keys_when_every_node_is_killed() {
 
 #[test]
 fn the_dump_of_a_data_directory_has_every_key_of_its_node() {
-    let mut mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
+    let mut mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind"));
     backup::fill(&mesh, 2_000, 20);
     until("the archive has every write", Duration::from_secs(60), || {
         mesh.info(0, "persistence", "archive_behind_bytes") == 0
@@ -117,7 +117,7 @@ fn bytes_in(path: &Path) -> u64 {
 #[test]
 #[ignore = "slow: make test-long"]
 fn a_key_that_is_written_again_and_again_fills_neither_disk_nor_memory() {
-    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
+    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind"));
     let (mut client, value, mut most) = (mesh.client(0), "v".repeat(1_000), 0);
     let writes = number_from_environment("KEYVAL_KEYS", 100_000);
     for _ in 0..writes / 500 {
@@ -143,7 +143,7 @@ fn archive_cpu_time(mesh: &Mesh) -> Duration {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn compaction_takes_little_memory_and_delays_no_client() {
     /// The archive compacts after two seconds without writes.
     const QUIET: Duration = Duration::from_millis(2_500);
@@ -234,7 +234,7 @@ fn a_damaged_archive_is_repaired_from_another_replica() {
 #[test]
 #[ignore = "slow: make test-long"]
 fn every_node_verifies_its_archive_on_request() {
-    let mesh = Mesh::of(Plan::of(3, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
+    let mesh = Mesh::of(Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));
     backup::fill(&mesh, 300, 20);
     let is_well = |node: &serde_json::Value| {
         let undamaged = node["damaged"].as_array().is_some_and(Vec::is_empty);

@@ -19,7 +19,7 @@ const WRITERS: usize = 4;
 const EXPIRY_MS: u64 = 4_102_444_800_000;
 
 pub fn mesh(nodes: usize) -> Mesh {
-    let mesh = Mesh::of(Plan::of(nodes, 2).beside_others());
+    let mesh = Mesh::of(Plan::of(nodes, 2));
     mesh.until_well(0, nodes, Duration::from_secs(120));
     mesh
 }

@@ -28,13 +28,13 @@ const LIMIT: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(2);
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn continuous_faults_lose_no_write_and_events_explain_every_outage() {
     let seed = number_from_environment("KEYVAL_SEED", 1);
-    let end = Instant::now() + Duration::from_secs(number_from_environment("KEYVAL_SECONDS", 20));
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let mut mesh = Mesh::of(Plan::of(NODES, 3).with_faults(seed).with("KEYVAL__NODE__WORKERS", "2"));
     let siege = Siege::lay(&mesh, KEYS);
+    let end = Instant::now() + Duration::from_secs(number_from_environment("KEYVAL_SECONDS", 20));
     let mut reported = RangeEvents::default();
     let mut faults: Vec<NodeFault> = Vec::new();
     while Instant::now() < end {

@@ -12,7 +12,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 
 use crate::client::{Client, Reply};
-use crate::mesh::{Share, binary, until_every};
+use crate::mesh::{binary, until_every, wait_for_room};
 
 const NODES: usize = 3;
 const RANGES: usize = 32;
@@ -25,7 +25,6 @@ struct Triangle {
     prefix: String,
     nodes: Vec<Child>,
     folder: tempfile::TempDir,
-    _share: Share,
 }
 
 fn ip(arguments: &str) -> bool {
@@ -40,9 +39,9 @@ impl Triangle {
     /// None if namespaces cannot be created here.
     fn start(copies: usize) -> Option<Self> {
         static CREATED: AtomicUsize = AtomicUsize::new(0);
+        wait_for_room();
         let prefix = format!("keyval-{}-{}-", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed));
-        let mut mesh =
-            Self { prefix, nodes: Vec::new(), folder: tempfile::tempdir().unwrap(), _share: Share::take(false) };
+        let mut mesh = Self { prefix, nodes: Vec::new(), folder: tempfile::tempdir().unwrap() };
         if !(0..NODES).all(|node| ip(&format!("netns add {}", mesh.namespace(node)))) {
             assert!(std::env::var_os("CI").is_none(), "CI requires network namespaces");
             let _ = writeln!(io::stderr(), "skipped: needs root and iproute2");

@@ -66,10 +66,8 @@ fn a_changed_balance_is_a_violation() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_mesh_started_by_chaos_survives_all_faults() {
-    // Run alone, because this load would disturb tests that measure time.
-    let _alone = crate::mesh::Share::take(true);
     let outcome = outcome(&["--for", "10s", "--seed", "3"]);
     let counts = &outcome["outcomes"];
     let (written, counted, read) = (&counts["acknowledged"], &counts["counted"], &counts["reads"]);
@@ -85,7 +83,7 @@ fn a_mesh_started_by_chaos_survives_all_faults() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn chaos_injects_faults_into_an_existing_mesh_and_leaves_it_healthy() {
     let mesh = Mesh::of(Plan::of(3, 2));
     let dir = mesh.folder().join("mesh");

@@ -26,7 +26,7 @@ const VOID: usize = 3;
 const CUTS: [&[(usize, usize)]; 3] = [&[(0, 1), (1, 0)], &[(1, 0)], &[(1, 2), (2, 1)]];
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn one_cut_link_never_changes_the_term() {
     let mesh = Mesh::of(Plan::of(NODES, 2).with_faults(3));
     let ruler = Ruler::lay().with_disk(mesh.folder());

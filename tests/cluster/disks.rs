@@ -1,6 +1,6 @@
 //! A node whose archive is on a real file system that is full, read-only or frozen.
 //!
-//! Mounting needs root. Without it, these tests print a notice and are skipped.
+//! Mounting needs root. Without it, these tests are skipped, or fail with `CI=true`.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -79,13 +79,18 @@ fn set(mesh: &Mesh, key: &str, value: &str) -> String {
     }
 }
 
+fn skip() {
+    assert!(std::env::var("CI").as_deref() != Ok("true"), "no file system can be mounted here, which CI requires");
+    eprintln!("skipped: no file system can be mounted here");
+}
+
 /// Injects each disk fault in turn. There is one replica, so whatever survives the final kill came from that disk.
 /// `expected_reply` is the start of the reply to a write during the fault.
 fn assert_survives_disk_faults(mode: &str, expected_reply: &str) {
-    let plan = Plan::of(2, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", mode);
+    let plan = Plan::of(2, 1).with("KEYVAL__ARCHIVE__MODE", mode);
     let mut mesh = Mesh::of(plan.with("KEYVAL__CLIENT__PARK", "1s").with("KEYVAL__MESH__RANGES", "16"));
     let Some(disk) = Disk::mount(&mesh.folder().join("disk"), mesh.folder().join("node-3/archive")) else {
-        return eprintln!("skipped: no file system can be mounted here");
+        return skip();
     };
     let node = mesh.add(0);
     mesh.until_well(0, 3, Duration::from_secs(30));
@@ -151,7 +156,7 @@ fn persistence(mesh: &Mesh, node: usize) -> String {
 fn add_on_disk(mesh: &mut Mesh) -> Option<(usize, Disk)> {
     let name = format!("node-{}", mesh.nodes.len() + 1);
     let Some(disk) = Disk::mount(&mesh.folder().join("disk"), mesh.folder().join(&name)) else {
-        eprintln!("skipped: no file system can be mounted here");
+        skip();
         return None;
     };
     std::os::unix::fs::symlink(disk.0.join("log"), mesh.folder().join(format!("{name}.log"))).expect("a link");
@@ -169,7 +174,7 @@ fn all_writes_succeed(mesh: &Mesh, node: usize, value: &str) -> bool {
 }
 
 fn healthy_nodes_take_over(mode: &str, copies: u8) {
-    let plan = Plan::of(2, copies).beside_others().hasty().with("KEYVAL__ARCHIVE__MODE", mode);
+    let plan = Plan::of(2, copies).hasty().with("KEYVAL__ARCHIVE__MODE", mode);
     let mut mesh = Mesh::of(plan.with("KEYVAL__MESH__RANGES", "16"));
     let Some((node, disk)) = add_on_disk(&mut mesh) else { return };
     mesh.until_well(0, 3, PATIENCE);
@@ -213,7 +218,7 @@ fn the_only_replicas_are_copied_off_a_full_disk() {
 #[test]
 #[ignore = "slow: make test-long"]
 fn a_full_disk_shows_in_info_and_the_exit_code_and_the_node_still_starts_and_serves_reads() {
-    let plan = Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind");
+    let plan = Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind");
     let mut mesh = Mesh::without_nodes(plan.with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__NODE__GRACE", "2s"));
     let Some((node, disk)) = add_on_disk(&mut mesh) else { return };
     let reports = |mesh: &Mesh, status: &str, has_unsaved: bool| {

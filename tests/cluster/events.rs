@@ -10,7 +10,7 @@ use crate::mesh::{Mesh, Plan, until, until_every};
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 fn start() -> Mesh {
-    Mesh::of(Plan::of(3, 2).beside_others().hasty().with("KEYVAL__MESH__RANGES", "16"))
+    Mesh::of(Plan::of(3, 2).hasty().with("KEYVAL__MESH__RANGES", "16"))
 }
 
 pub fn ask_json(mesh: &Mesh, node: usize, words: &[&str]) -> Value {

@@ -82,7 +82,7 @@ fn report(what: &str, mut times: Vec<Duration>, limit: Duration, max_late: usize
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn commander_killed_or_paused_is_replaced_within_a_second() {
     let mut mesh = Mesh::of(Plan::of(5, 1).hasty());
     let rounds = rounds(4);
@@ -127,7 +127,7 @@ fn commander_killed_or_paused_is_replaced_within_a_second() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn frequent_commander_changes_do_not_delay_clients() {
     let mesh = Mesh::of(Plan::of(3, 2).with("KEYVAL__CHAOS__COMMANDER_MAX_BEACONS", "20"));
     // A head that has parked for a move would wait for the next commander, so let all moves finish first.
@@ -191,7 +191,7 @@ fn workers_never_have_two_leaders_while_commanders_die() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn ranges_of_a_killed_drone_are_served_by_several_others() {
     let mut mesh = Mesh::of(Plan::of(5, 1).hasty());
     let rounds = rounds(2);

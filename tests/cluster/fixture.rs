@@ -78,7 +78,7 @@ fn assert_serves_fixture(mesh: &Mesh, fixture: &Path) {
 }
 
 fn assert_data_directories_open(fixture: &str) {
-    let mut mesh = Mesh::without_nodes(Plan::of(3, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
+    let mut mesh = Mesh::without_nodes(Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));
     unpack(fixture, mesh.folder());
     // The recorded addresses are stale, so the nodes find each other through `mesh.join`.
     let join = [0, 1, 2].map(|place| mesh.peer_address(place)).join(",");
@@ -114,7 +114,7 @@ fn data_directories_of_feature_level_2_serve_every_key() {
 
 #[test]
 fn released_backups_and_both_export_forms_load_whole() {
-    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__MESH__RANGES", "64"));
+    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__MESH__RANGES", "64"));
     assert_files_load(&mesh, "0.1.0");
     assert_files_load(&mesh, "0.2.0");
     assert_files_load(&mesh, "0.3.0");

@@ -15,7 +15,7 @@ const FOUND: &str = "KEYVAL__MESH__FOUND";
 const JOIN: &str = "KEYVAL__MESH__JOIN";
 
 fn plan() -> Plan {
-    Plan::of(3, 2).beside_others().with("KEYVAL__MESH__RANGES", "16")
+    Plan::of(3, 2).with("KEYVAL__MESH__RANGES", "16")
 }
 
 fn mesh_id(mesh: &Mesh, node: usize) -> Option<String> {

@@ -9,7 +9,7 @@ use crate::mesh::{Mesh, Plan, until};
 
 #[test]
 fn any_node_takes_any_key_and_names_the_commander() {
-    let mesh = Mesh::of(Plan::of(3, 1).beside_others());
+    let mesh = Mesh::of(Plan::of(3, 1));
     for key in 0..64 {
         let (name, value) = (format!("key:{key}"), format!("value {key}"));
         assert_eq!(mesh.ask(key % 3, &["SET", &name, &value]).expect("a reply"), Reply::Simple("OK".into()));
@@ -58,7 +58,7 @@ fn any_node_takes_any_key_and_names_the_commander() {
 
 #[test]
 fn the_cluster_port_redirects_and_pipelines_keep_their_order() {
-    let mesh = Mesh::of(Plan::of(3, 1).beside_others().hasty());
+    let mesh = Mesh::of(Plan::of(3, 1).hasty());
     mesh.until_spread(0, Duration::from_secs(30));
     // The cluster port serves the ranges that its node heads, and redirects the rest.
     let (mut answered, mut moved) = (0, 0);
@@ -94,7 +94,7 @@ fn the_cluster_port_redirects_and_pipelines_keep_their_order() {
 
 #[test]
 fn a_readonly_connection_reads_from_any_replica() {
-    let mesh = Mesh::of(Plan::of(3, 3).beside_others().with("KEYVAL__REPLICATION__READ_ANY", "true"));
+    let mesh = Mesh::of(Plan::of(3, 3).with("KEYVAL__REPLICATION__READ_ANY", "true"));
     mesh.until_well(0, 3, Duration::from_secs(30));
     let names: Vec<String> = (0..60).map(|key| format!("key:{key}")).collect();
     for name in &names {
@@ -130,7 +130,7 @@ fn a_readonly_connection_reads_from_any_replica() {
 
 #[test]
 fn a_password_is_required_when_one_is_set() {
-    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__CLIENT__PASSWORD", "open sesame"));
+    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__CLIENT__PASSWORD", "open sesame"));
     let mut client = mesh.client(0);
     let Reply::Error(text) = client.ask(&["GET", "a"]).expect("a reply") else { panic!("refused") };
     assert!(text.starts_with("NOAUTH"), "{text}");
@@ -144,7 +144,7 @@ fn a_password_is_required_when_one_is_set() {
 
 #[test]
 fn a_client_that_connects_as_the_port_opens_is_served() {
-    let mut mesh = Mesh::of(Plan::of(1, 1).beside_others());
+    let mut mesh = Mesh::of(Plan::of(1, 1));
     let address = mesh.nodes[0].client.clone();
     for _ in 0..40 {
         mesh.kill(0);

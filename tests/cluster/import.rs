@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::mesh::{Mesh, Plan, binary};
 
 fn small_mesh() -> Plan {
-    Plan::of(1, 1).beside_others().with("KEYVAL__MESH__RANGES", "16")
+    Plan::of(1, 1).with("KEYVAL__MESH__RANGES", "16")
 }
 
 fn ctl(mesh: &Mesh, arguments: &[&str]) -> Output {

@@ -42,7 +42,7 @@ fn lose(mesh: &mut Mesh, round: usize, least: Duration) -> Option<Duration> {
 fn oldest_loss(mode: &str, least: Duration) -> Option<Duration> {
     let (rounds, meshes) = (rounds(2), number_from_environment("KEYVAL_MESHES", 1) as usize);
     let play = |first: usize| -> Vec<Duration> {
-        let mut mesh = Mesh::of(Plan::of(3, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", mode));
+        let mut mesh = Mesh::of(Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", mode));
         mesh.until_well(0, 3, Duration::from_secs(30));
         (first..rounds).step_by(meshes).filter_map(|round| lose(&mut mesh, round, least)).collect()
     };

@@ -59,7 +59,7 @@ fn a_large_value_is_forwarded_replicated_and_read_back_over_slow_links() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn the_largest_value_is_forwarded_replicated_archived_and_read_back() {
     let mesh = settled(Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));
     assert_round_trip(&mesh, &remote_key(&mesh).0, 512 << 20);

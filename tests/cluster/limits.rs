@@ -50,7 +50,7 @@ fn clients_beyond_the_file_limit_are_refused_while_peers_and_health_checks_conne
 
 #[test]
 fn the_archive_shrinks_after_many_overwrites_although_writes_trickle_on() {
-    let plan = Plan::of(1, 1).beside_others().with("KEYVAL__MESH__RANGES", "16");
+    let plan = Plan::of(1, 1).with("KEYVAL__MESH__RANGES", "16");
     let mut mesh = Mesh::without_nodes(plan.with("KEYVAL__ARCHIVE__MODE", "through"));
     mesh.add(0);
     until_serving(&mesh);

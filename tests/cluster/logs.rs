@@ -18,7 +18,7 @@ fn json_lines(log: &str) -> Vec<Value> {
 
 #[test]
 fn every_line_of_a_json_log_is_an_object_and_local_prints_the_console_url() {
-    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__LOG__FORMAT", "json"));
+    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__LOG__FORMAT", "json"));
     let lines = json_lines(&fs::read_to_string(&mesh.nodes[0].log).expect("a log"));
     assert!(lines.iter().any(|line| line["term"].is_u64()), "{lines:?}");
     let printed = fs::read_to_string(mesh.folder().join("local.out")).expect("the output");

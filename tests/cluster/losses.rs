@@ -18,25 +18,25 @@ enum Fault {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_killed_commander_delays_writes_for_at_most_a_second() {
     lose("the commander is killed", Fault::Killed, 0)
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_killed_drone_delays_writes_for_at_most_a_second() {
     lose("a drone is killed", Fault::Killed, 2)
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_paused_commander_delays_writes_for_at_most_a_second() {
     lose("the commander is paused", Fault::Paused, 0)
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_paused_drone_delays_writes_for_at_most_a_second() {
     lose("a drone is paused", Fault::Paused, 2)
 }

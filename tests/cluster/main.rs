@@ -1,8 +1,8 @@
 //! Tests with real processes and sockets, observed from outside as a user would.
 //!
-//! `make test` runs the short ones against the debug build. Those that take long or measure latency are ignored, and `make test-long`
-//! runs them against the release build. A test that measures latency runs alone. For more rounds:
-//! `KEYVAL_BINARY=$PWD/target/release/keyval KEYVAL_ROUNDS=20 cargo test --test cluster -- --include-ignored --skip upgrade`.
+//! `make test` runs the short ones against the debug build. The others are ignored, and the reason says when they run: see
+//! `tests/suites.sh`. For more rounds of one: `KEYVAL_ROUNDS=20 cargo test --profile long --test cluster NAME -- --ignored`.
+//! `KEYVAL_BINARY` names another executable to test.
 //! `KEYVAL_SECONDS` and `KEYVAL_SEED` set the length and the faults of `bad_days`. `KEYVAL_KEYS` and `KEYVAL_MEGABYTES` set how much
 //! data is repaired or moved, and `KEYVAL_RATE` the writes per second meanwhile.
 

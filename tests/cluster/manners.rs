@@ -63,7 +63,7 @@ fn waits(mesh: &Mesh, harm: impl FnOnce()) -> Vec<Duration> {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_client_that_never_reads_is_disconnected() {
     let mesh = mesh();
     let mut client = mesh.client(0);
@@ -85,7 +85,7 @@ fn a_client_that_never_reads_is_disconnected() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn large_forwarded_replies_arrive_in_parts_or_are_refused() {
     let mesh = Mesh::of(Plan::of(2, 1).with("KEYVAL__MESH__RANGES", "16"));
     mesh.until_spread(0, PATIENCE);
@@ -107,7 +107,7 @@ fn large_forwarded_replies_arrive_in_parts_or_are_refused() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn mass_expiry_delays_no_client() {
     let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off"));
     let count = number_from_environment("KEYVAL_ENDING", 200_000);
@@ -146,7 +146,7 @@ fn mass_expiry_delays_no_client() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_flood_of_commands_does_not_starve_other_clients() {
     let mesh = mesh();
     let before = resident(&mesh);
@@ -173,7 +173,7 @@ fn a_flood_of_commands_does_not_starve_other_clients() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn clients_beyond_the_limit_are_refused() {
     let mesh = mesh();
     let before = resident(&mesh);
@@ -196,7 +196,7 @@ fn clients_beyond_the_limit_are_refused() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn oversized_commands_get_an_error_or_are_disconnected() {
     let mesh = mesh();
     let before = resident(&mesh);
@@ -253,7 +253,7 @@ fn oversized_commands_get_an_error_or_are_disconnected() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn the_total_client_memory_limit_evicts_the_largest_clients() {
     const LARGE: u64 = 12 << 20;
     let plan = Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off").with("KEYVAL__NODE__WORKERS", "2");
@@ -305,7 +305,7 @@ fn the_total_client_memory_limit_evicts_the_largest_clients() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn unread_replies_stay_within_the_client_memory_limit() {
     let plan = Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off").with("KEYVAL__CLIENT__PARK", "10s");
     let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__MEMORY_LIMIT", "40MiB"));
@@ -327,7 +327,7 @@ fn unread_replies_stay_within_the_client_memory_limit() {
 #[test]
 #[ignore = "slow: make test-long"]
 fn an_unauthenticated_client_that_does_not_read_cannot_fill_memory() {
-    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__CLIENT__PASSWORD", "open sesame"));
+    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__CLIENT__PASSWORD", "open sesame"));
     let (mut stranger, pings) = (mesh.client(0), "PING\r\n".repeat((1 << 20) / 6));
     // The kernel's socket buffers accept a few megabytes.
     let accepted = (0..100).take_while(|_| stranger.raw(pings.as_bytes()).is_ok()).count();

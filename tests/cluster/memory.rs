@@ -145,7 +145,7 @@ fn assert_reported_memory_is_resident(bytes: usize, count: usize) {
 #[test]
 #[ignore = "slow: make test-long"]
 fn an_idle_node_returns_freed_memory_to_the_system() {
-    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off"));
+    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off"));
     // In pages. Read from /proc, because a command would wake the idle node.
     let resident = || {
         let sizes = std::fs::read_to_string(format!("/proc/{}/statm", mesh.nodes[0].pid)).expect("it runs");
@@ -165,7 +165,7 @@ fn an_idle_node_returns_freed_memory_to_the_system() {
 #[test]
 #[ignore = "slow: make test-long"]
 fn a_node_takes_no_huge_pages_whatever_its_host_gives() {
-    let mesh = Mesh::of(Plan::of(1, 1).beside_others());
+    let mesh = Mesh::of(Plan::of(1, 1));
     let status = std::fs::read_to_string(format!("/proc/{}/status", mesh.nodes[0].pid)).expect("it runs");
     assert!(!status.contains("THP_enabled:\t1"), "{status}");
 }

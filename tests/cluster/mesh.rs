@@ -21,7 +21,7 @@ use crate::client::{Client, Reply};
 use crate::proxy::Proxy;
 use crate::releases::is_released_binary;
 use machine::Ports;
-pub use machine::Share;
+pub use machine::wait_for_room;
 
 /// How long a reply may take before a story calls it lost.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -40,25 +40,17 @@ pub struct Plan {
     pub environment: Vec<(String, String)>,
     /// From which seed what happens on the peer links is drawn; none: nothing stands on them.
     pub faults: Option<u64>,
-    /// Whether other meshes may run meanwhile.
-    beside_others: bool,
 }
 
 impl Plan {
     /// So many nodes, with so many copies of each range.
     pub fn of(nodes: usize, copies: u8) -> Self {
-        Self { nodes, copies, environment: Vec::new(), faults: None, beside_others: false }
+        Self { nodes, copies, environment: Vec::new(), faults: None }
     }
 
     /// With a proxy on every peer link, whose chance begins with this seed.
     pub fn with_faults(mut self, seed: u64) -> Self {
         self.faults = Some(seed);
-        self
-    }
-
-    /// The story measures no times: others that do not may run at the same time.
-    pub fn beside_others(mut self) -> Self {
-        self.beside_others = true;
         self
     }
 
@@ -124,7 +116,6 @@ pub struct Mesh {
     plan: Plan,
     /// What a node last found wrong.
     complaint: Mutex<String>,
-    _share: Share,
 }
 
 impl Mesh {
@@ -147,7 +138,7 @@ impl Mesh {
 
     /// Reserves a folder and ports. Nodes are started with [`Mesh::add`].
     pub fn without_nodes(plan: Plan) -> Self {
-        let share = Share::take(!plan.beside_others);
+        wait_for_room();
         let folder = tempfile::tempdir().expect("a temporary folder");
         let ports = Ports::reserve();
         let (proxy, complaint) = (plan.faults.map(Proxy::new), Mutex::default());
@@ -162,7 +153,6 @@ impl Mesh {
             ports,
             plan,
             complaint,
-            _share: share,
         }
     }
 

@@ -9,7 +9,7 @@ use crate::shift::Shift;
 #[test]
 #[ignore = "slow: make test-long"]
 fn copies_are_compared_while_clients_write_and_writes_can_be_paused() {
-    let mesh = Mesh::of(Plan::of(3, 2).beside_others());
+    let mesh = Mesh::of(Plan::of(3, 2));
     for key in 0..300 {
         mesh.ask(key % 3, &["SET", &format!("k{key}"), &format!("v{key}")]).expect("a reply");
     }
@@ -68,7 +68,7 @@ fn copies_are_compared_while_clients_write_and_writes_can_be_paused() {
 
 #[test]
 fn weight_zone_and_settings_are_changed_by_ctl() {
-    let mesh = Mesh::of(Plan::of(2, 1).beside_others().with("KEYVAL__MESH__RANGES", "16"));
+    let mesh = Mesh::of(Plan::of(2, 1).with("KEYVAL__MESH__RANGES", "16"));
     for arguments in
         [&["weight", "node-2", "300"][..], &["zone", "node-2", "east"], &["config", "set", "node_expiry", "1h"]]
     {
@@ -87,7 +87,7 @@ fn weight_zone_and_settings_are_changed_by_ctl() {
 #[test]
 fn a_rolling_restart_goes_on_while_writes_are_paused() {
     const PATIENCE: Duration = Duration::from_secs(60);
-    let mut mesh = Mesh::without_nodes(Plan::of(3, 2).beside_others().hasty().with("KEYVAL__MESH__RANGES", "16"));
+    let mut mesh = Mesh::without_nodes(Plan::of(3, 2).hasty().with("KEYVAL__MESH__RANGES", "16"));
     for nodes in 1..=3 {
         mesh.add(0);
         mesh.until_well(0, nodes, PATIENCE);

@@ -12,7 +12,7 @@ const RANGES: u64 = 16;
 const KEYS: usize = 100;
 
 fn three_nodes(copies: u8) -> Mesh {
-    let mesh = Mesh::of(Plan::of(3, copies).beside_others().with("KEYVAL__MESH__RANGES", &RANGES.to_string()));
+    let mesh = Mesh::of(Plan::of(3, copies).with("KEYVAL__MESH__RANGES", &RANGES.to_string()));
     mesh.until_spread(0, PATIENCE);
     mesh
 }
@@ -84,7 +84,7 @@ fn problems(mesh: &Mesh, code: &str) -> Vec<String> {
 
 /// Writes keys to three nodes, kills them all, and starts the first two again.
 fn two_of_three_return(wait_for_members: &str) -> Mesh {
-    let plan = Plan::of(3, 2).beside_others().with("KEYVAL__MESH__RANGES", &RANGES.to_string());
+    let plan = Plan::of(3, 2).with("KEYVAL__MESH__RANGES", &RANGES.to_string());
     let plan =
         plan.with("KEYVAL__ARCHIVE__MODE", "through").with("KEYVAL__ARCHIVE__WAIT_FOR_MEMBERS", wait_for_members);
     let mut mesh = Mesh::of(plan);
@@ -130,8 +130,7 @@ fn a_drop_ends_the_wait_for_an_absent_node_and_says_where_its_ranges_continue() 
 
 #[test]
 fn a_lone_founder_reports_that_it_has_no_redundancy() {
-    let mut mesh =
-        Mesh::without_nodes(Plan::of(1, 2).beside_others().with("KEYVAL__MESH__RANGES", &RANGES.to_string()));
+    let mut mesh = Mesh::without_nodes(Plan::of(1, 2).with("KEYVAL__MESH__RANGES", &RANGES.to_string()));
     mesh.add(0);
     mesh.until_well(0, 1, PATIENCE);
     assert_eq!((problems(&mesh, "no-redundancy").len(), gauges(&mesh)[1]), (1, Some(RANGES)));

@@ -13,7 +13,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Few ranges, several workers, and nodes that do not suspect each other on a busy machine.
 pub fn plan(nodes: usize, copies: u8) -> Plan {
-    let plan = Plan::of(nodes, copies).beside_others().hasty().with("KEYVAL__MESH__RANGES", "16");
+    let plan = Plan::of(nodes, copies).hasty().with("KEYVAL__MESH__RANGES", "16");
     plan.with("KEYVAL__NODE__WORKERS", "3").with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__CLIENT__PARK", "10s")
 }
 

@@ -140,12 +140,12 @@ fn play_at(mesh: &Mesh, seed: u64) {
 
 #[test]
 fn pipelines_of_all_kinds_are_answered_in_order() {
-    play_at(&Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off")), 1);
-    let mesh = Mesh::of(Plan::of(3, 2).beside_others().with("KEYVAL__REPLICATION__READ_ANY", "true"));
+    play_at(&Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off")), 1);
+    let mesh = Mesh::of(Plan::of(3, 2).with("KEYVAL__REPLICATION__READ_ANY", "true"));
     mesh.until_well(0, 3, Duration::from_secs(30));
     play_at(&mesh, 2);
     drop(mesh);
-    let plan = Plan::of(3, 2).beside_others().with("KEYVAL__REPLICATION__READ_ANY", "true");
+    let plan = Plan::of(3, 2).with("KEYVAL__REPLICATION__READ_ANY", "true");
     let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__MULTI_KEY", "split"));
     mesh.until_well(0, 3, Duration::from_secs(30));
     play_at(&mesh, 2);
@@ -154,7 +154,7 @@ fn pipelines_of_all_kinds_are_answered_in_order() {
 /// Single commands of different clients are batched, so that their keys are prefetched together.
 #[test]
 fn many_clients_with_one_command_each_get_correct_replies() {
-    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
+    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind"));
     let (mut random, mut model) = (ChaCha8Rng::seed_from_u64(3), Model::default());
     let mut clients: Vec<_> = (0..60).map(|number| (mesh.client(0), [format!("of:{number}")])).collect();
     for round in 0..200 {
@@ -172,7 +172,7 @@ fn many_clients_with_one_command_each_get_correct_replies() {
 #[test]
 #[ignore = "slow: make test-long"]
 fn a_client_that_sends_everything_before_reading_gets_all_replies() {
-    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off"));
+    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off"));
     let mut client = Client::connect(&mesh.nodes[0].client, Duration::from_secs(20)).expect("a connection");
     let value = |number: usize| format!("{number:10}").repeat(if number.is_multiple_of(5_000) { 300_000 } else { 100 });
     for number in 0..30_000 {
@@ -205,7 +205,7 @@ fn all_at_once(mesh: &Mesh, node: usize, clients: usize, commands: impl Fn(usize
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_healthy_mesh_refuses_no_command_of_a_burst() {
     // Long timeouts, so that nothing is refused merely because the machine is slow.
     let plan = Plan::of(2, 2).with("KEYVAL__CLIENT__PARK", "20s").with("KEYVAL__FAILURE_TIMEOUT", "3s");
@@ -233,7 +233,7 @@ fn a_healthy_mesh_refuses_no_command_of_a_burst() {
 #[ignore = "slow: make test-long"]
 fn pipelines_in_flight_between_workers_are_answered_after_the_node_is_paused() {
     const DEPTH: usize = 16;
-    let plan = Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off");
+    let plan = Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off");
     let mesh = Mesh::of(plan.with("KEYVAL__NODE__WORKERS", "3").with("KEYVAL__CLIENT__PARK", "100ms"));
     let pipeline: Vec<String> = (10..10 + DEPTH).map(|key| format!("*2\r\n$4\r\nINCR\r\n$3\r\nk{key}\r\n")).collect();
     let (pipeline, mut clients) = (pipeline.concat().repeat(50), [(); 24].map(|()| mesh.client(0)));

@@ -44,7 +44,7 @@ fn spare(mesh: &Mesh) -> Node {
 
 #[test]
 fn malformed_input_closes_one_connection_and_harms_no_other() {
-    let mesh = Mesh::of(Plan::of(3, 1).beside_others());
+    let mesh = Mesh::of(Plan::of(3, 1));
     let mut bystander = mesh.client(0);
     let broken: [(&[u8], &str); 5] = [
         (b"*1\r\n$-5\r\n", "Protocol error"),
@@ -76,7 +76,7 @@ fn malformed_input_closes_one_connection_and_harms_no_other() {
 
 #[test]
 fn a_wrong_start_says_why_and_touches_nothing() {
-    let mut mesh = Mesh::of(Plan::of(3, 1).beside_others());
+    let mut mesh = Mesh::of(Plan::of(3, 1));
     let join: Vec<String> = mesh.nodes.iter().map(|node| node.peer.clone()).collect();
     let join = join.join(",");
 
@@ -133,7 +133,7 @@ fn a_wrong_start_says_why_and_touches_nothing() {
 #[test]
 fn a_member_of_another_mesh_reports_it_and_keeps_its_own() {
     // A node that once belonged to a mesh of its own, pointed at this one.
-    let mesh = Mesh::of(Plan::of(2, 1).beside_others());
+    let mesh = Mesh::of(Plan::of(2, 1));
     let node = spare(&mesh);
     let mut alone = mesh.command(&node, "").stderr(Stdio::null()).spawn().expect("a node starts");
     until("a mesh of its own", Duration::from_secs(10), || {
@@ -168,7 +168,7 @@ fn a_member_of_another_mesh_reports_it_and_keeps_its_own() {
 
 #[test]
 fn an_unreachable_address_to_join_is_said_and_harms_nothing() {
-    let mesh = Mesh::of(Plan::of(1, 1).beside_others());
+    let mesh = Mesh::of(Plan::of(1, 1));
     let node = spare(&mesh);
     let log = mesh.folder().join("lonely.log");
     let mut lonely = mesh

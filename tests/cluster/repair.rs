@@ -31,7 +31,7 @@ const BYSTANDERS: usize = 8;
 #[test]
 #[ignore = "slow: make test-long"]
 fn a_paused_replica_receives_only_the_writes_that_it_missed() {
-    assert_catches_up(Plan::of(NODES, 2).beside_others(), Mesh::pause, |mesh, node| mesh.resume(node));
+    assert_catches_up(Plan::of(NODES, 2), Mesh::pause, |mesh, node| mesh.resume(node));
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn a_killed_replica_loads_its_archive_and_receives_only_the_writes_that_it_misse
         });
         until_nothing_moves(mesh);
     };
-    assert_catches_up(Plan::of(NODES, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"), kill, Mesh::restart);
+    assert_catches_up(Plan::of(NODES, 2).with("KEYVAL__ARCHIVE__MODE", "behind"), kill, Mesh::restart);
 }
 
 /// Waits until no move is pending. A single moving range would count as much as fifty missed writes.
@@ -112,7 +112,7 @@ fn assert_catches_up(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, 
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn repairing_a_range_of_many_values_delays_no_other_range() {
     let megabytes = number_from_environment("KEYVAL_MEGABYTES", 30) as usize;
     let value = "s".repeat(280);
@@ -124,7 +124,7 @@ fn repairing_a_range_of_many_values_delays_no_other_range() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn repairing_a_range_of_one_huge_value_delays_no_other_range() {
     let mesh = Mesh::of(Plan::of(NODES, 2));
     mesh.until_well(0, NODES, Duration::from_secs(60));
@@ -276,7 +276,7 @@ fn repaired(mesh: &Mesh, nodes: &[usize]) -> Repaired {
 const AT_ONCE: (usize, usize) = (24, 6 << 20);
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_range_recovers_from_a_burst_that_exceeds_the_queue_of_a_link() {
     const PATIENCE: Duration = Duration::from_secs(60);
     let mesh = Mesh::of(Plan::of(3, 2).hasty());

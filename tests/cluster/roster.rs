@@ -9,7 +9,7 @@ use crate::mesh::{Mesh, Plan, binary, until};
 
 #[test]
 fn a_local_mesh_is_healthy_and_even_when_it_reports_ready() {
-    let mesh = Mesh::of(Plan::of(3, 2).beside_others());
+    let mesh = Mesh::of(Plan::of(3, 2));
     let roster = mesh.ctl(0, &["nodes"]).expect("the roster");
     let heads: Vec<u64> =
         roster["nodes"].as_array().expect("a list").iter().filter_map(|node| node["heads"].as_u64()).collect();
@@ -33,7 +33,7 @@ fn drop_on_a_terminal(mesh: &Mesh, arguments: &str, typed: &str) -> (bool, Strin
 
 #[test]
 fn on_a_terminal_a_live_node_is_dropped_only_after_confirmation() {
-    let mesh = Mesh::of(Plan::of(4, 3).beside_others().with("KEYVAL__MESH__RANGES", "16"));
+    let mesh = Mesh::of(Plan::of(4, 3).with("KEYVAL__MESH__RANGES", "16"));
     mesh.until_spread(0, Duration::from_secs(30));
     for declined in ["\n", "n\n"] {
         let (succeeded, screen) = drop_on_a_terminal(&mesh, "node-4", declined);
@@ -51,7 +51,7 @@ fn on_a_terminal_a_live_node_is_dropped_only_after_confirmation() {
 #[test]
 #[ignore = "slow: make test-long"]
 fn ten_started_at_once_form_one_mesh() {
-    let mesh = Mesh::of(Plan::of(10, 1).beside_others());
+    let mesh = Mesh::of(Plan::of(10, 1));
     let all: Vec<usize> = (0..10).collect();
     mesh.until_well(3, 10, Duration::from_secs(60));
     mesh.commander(&all);
@@ -64,7 +64,7 @@ fn ten_started_at_once_form_one_mesh() {
 
 /// With this many ranges, one pass over all of them takes the commander longer than its interval between passes, on any machine.
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn the_commander_stays_in_office_when_hundreds_of_ranges_report_at_once() {
     let plan = Plan::of(1, 3).with("KEYVAL__MESH__RANGES", "4096").with("KEYVAL__PLACEMENT__BUDGET", "0B");
     let mut mesh = Mesh::of(plan.with("KEYVAL__ARCHIVE__MODE", "off"));
@@ -76,7 +76,7 @@ fn the_commander_stays_in_office_when_hundreds_of_ranges_report_at_once() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_mesh_that_grew_to_nine_and_shrank_to_three_survives_its_commander() {
     let mut mesh = Mesh::of(Plan::of(3, 1).hasty());
     for key in 0..200 {
@@ -116,7 +116,7 @@ fn a_mesh_that_grew_to_nine_and_shrank_to_three_survives_its_commander() {
 
 #[test]
 fn two_drones_and_a_witness_survive_the_loss_of_either_drone() {
-    let mut mesh = Mesh::of(Plan::of(2, 2).beside_others());
+    let mut mesh = Mesh::of(Plan::of(2, 2));
     let witness = mesh.add_with(0, &[("KEYVAL__NODE__ROLE", "witness"), ("KEYVAL__REPLICATION__FACTOR", "3")]);
     mesh.until_well(0, 3, Duration::from_secs(30));
     // The mesh-wide replication factor overrides the witness's own setting, and `CONFIG GET` shows the effective value.
@@ -146,7 +146,7 @@ fn two_drones_and_a_witness_survive_the_loss_of_either_drone() {
 #[test]
 #[ignore = "slow: make test-long"]
 fn an_expired_node_rejoins_as_a_new_node() {
-    let mut mesh = Mesh::of(Plan::of(2, 2).beside_others().with("KEYVAL__NODE_EXPIRY", "8s"));
+    let mut mesh = Mesh::of(Plan::of(2, 2).with("KEYVAL__NODE_EXPIRY", "8s"));
     let away = mesh.add_with(0, &[("KEYVAL__NODE__ON_TERM", "leave")]);
     mesh.until_well(0, 3, Duration::from_secs(30));
     mesh.kill(away);

@@ -127,7 +127,7 @@ fn a_drained_primary_is_replaced_and_a_witness_answers_but_is_not_named() {
 
 #[test]
 fn discovery_needs_a_login_by_default() {
-    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__CLIENT__PASSWORD", "secret"));
+    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__CLIENT__PASSWORD", "secret"));
     let mut client = connect(&mesh, 0);
     for command in ["SENTINEL MASTERS", "SENTINEL MYID", "SUBSCRIBE +switch-master", "PING", "HELLO 2"] {
         assert!(ask(&mut client, command).starts_with("-NOAUTH "), "{command}");

@@ -18,7 +18,6 @@ const KEYS: usize = 300;
 fn mesh(server: &Server, mode: &str) -> Mesh {
     let certificate = server.certificate();
     let plan = Plan::of(NODES, 2)
-        .beside_others()
         .with("KEYVAL__ARCHIVE__MODE", mode)
         .with("KEYVAL__ARCHIVE__URL", &server.encrypted_url())
         .with("SSL_CERT_FILE", certificate.to_str().expect("text"))
@@ -145,7 +144,7 @@ fn write_without_server(mesh: &Mesh, value: &str) {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn write_behind_does_not_wait_for_a_slow_or_stopped_server_and_catches_up() {
     let Some(mut server) = Server::start() else { return };
     let mut mesh = mesh(&server, "behind");

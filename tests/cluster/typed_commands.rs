@@ -132,7 +132,7 @@ fn add_members(client: &mut Client, key: &str, first: usize, width: usize) {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_million_members_are_forwarded_copied_and_read_without_a_failover() {
     let mesh = settled(Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));
     let (tag, before) = (tag_where(&mesh, |replicas| !replicas.contains(&0)), chains(&mesh));
@@ -144,7 +144,7 @@ fn a_million_members_are_forwarded_copied_and_read_without_a_failover() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_write_or_a_reply_that_exceeds_a_peer_frame_is_refused_without_a_failover() {
     let mesh = settled(Plan::of(3, 2));
     let (tag, before) = (tag_where(&mesh, |replicas| !replicas.contains(&0)), chains(&mesh));

@@ -199,25 +199,25 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
 }
 
 #[test]
-#[ignore = "needs a released binary: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn a_mesh_of_0_1_0_is_upgraded_node_by_node_without_losing_a_write() {
     assert_upgrades_without_losing_a_write(V0_1);
 }
 
 #[test]
-#[ignore = "needs a released binary: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn a_mesh_of_0_2_0_is_upgraded_node_by_node_without_losing_a_write() {
     assert_upgrades_without_losing_a_write(V0_2);
 }
 
 #[test]
-#[ignore = "needs a released binary: make test-long"]
+#[ignore = "upgrade: make test-long"]
 fn a_mesh_of_0_3_0_is_upgraded_node_by_node_without_losing_a_write() {
     assert_upgrades_without_losing_a_write(V0_3);
 }
 
 #[test]
-#[ignore = "needs a released binary: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn the_released_build_refuses_a_snapshot_of_a_higher_level() {
     let mut mesh = Mesh::without_nodes(plan());
     mesh.add(0);

@@ -125,7 +125,7 @@ fn both_packages_are_complete_and_serve_outside_the_checkout() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn the_deb_passes_lintian_without_warnings() {
     if !is_installed("lintian", "apt-get install lintian") {
         return;
@@ -144,7 +144,7 @@ fn packaging_a_missing_binary_says_what_to_do() {
 
 /// Installs the checkout's last commit. Cargo honours `CARGO_TARGET_DIR`, and `KEYVAL_INSTALL_FLAGS` adds flags such as `--debug`.
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn cargo_installs_a_working_binary_from_a_git_url() {
     let (root, _turn) = (tempfile::tempdir().unwrap(), take_turn());
     let checkout = env!("CARGO_MANIFEST_DIR");

@@ -178,7 +178,7 @@ fn a_mesh_replies_like_valkey_while_its_keys_move() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn a_mesh_replies_like_valkey_through_hundreds_of_moves() {
     compare_during_moves(200_000, 200);
 }

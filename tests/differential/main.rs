@@ -91,6 +91,13 @@ fn a_mesh_replies_like_valkey_with_keys_on_all_nodes() {
 
 #[test]
 #[ignore = "slow: make test-long"]
+fn a_mesh_replies_like_valkey_to_a_hundred_thousand_commands() {
+    compare_mesh(ONE_RANGE, 50_000);
+    compare_mesh(ALL_RANGES, 50_000);
+}
+
+#[test]
+#[ignore = "weekly: make test-weekly"]
 fn a_mesh_replies_like_valkey_to_a_million_commands() {
     compare_mesh(ONE_RANGE, 500_000);
     compare_mesh(ALL_RANGES, 500_000);

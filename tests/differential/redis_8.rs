@@ -22,7 +22,7 @@ fn a_mesh_replies_like_redis_with_keys_on_all_nodes() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn a_mesh_replies_like_redis_to_many_commands() {
     compare_mesh(ONE_RANGE, 100_000);
     compare_mesh(ALL_RANGES, 100_000);

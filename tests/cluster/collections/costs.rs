@@ -69,7 +69,7 @@ fn a_small_write_to_10_000_elements_adds_little_to_each_archive() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_small_write_to_a_million_elements_adds_little_to_each_archive() {
     assert_small_writes_archive_little(1_000_000);
 }

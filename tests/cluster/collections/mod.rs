@@ -16,7 +16,7 @@ use crate::mesh::{Mesh, Plan, until};
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 pub fn plan(copies: u8) -> Plan {
-    Plan::of(1, copies).beside_others().hasty().with("KEYVAL__MESH__RANGES", "16")
+    Plan::of(1, copies).hasty().with("KEYVAL__MESH__RANGES", "16")
 }
 
 /// Starts the nodes one by one, so that each can be restarted.

@@ -84,7 +84,7 @@ fn list_and_kill_cover_the_mesh_with_unique_ids() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn list_and_kill_cover_ten_thousand_clients() {
     list_and_kill(3_334);
 }
@@ -141,7 +141,7 @@ fn a_setting_limits_the_commands_to_the_asked_node() {
 }
 
 #[test]
-#[ignore = "needs a released binary: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn during_an_upgrade_each_node_lists_its_own_clients() {
     let mut mesh = Mesh::without_nodes(Plan::of(2, 2).with("KEYVAL__MESH__RANGES", "16"));
     for build in [V0_2.binary(), binary().into()] {

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const SOCKET: &str = "KEYVAL__CLIENT__SOCKET";
 
 fn empty_mesh() -> Mesh {
-    Mesh::without_nodes(Plan::of(1, 1).beside_others().with("KEYVAL__MESH__RANGES", "16"))
+    Mesh::without_nodes(Plan::of(1, 1).with("KEYVAL__MESH__RANGES", "16"))
 }
 
 fn path_in(folder: &Path, name: &str) -> String {
@@ -148,7 +148,7 @@ fn make_certificates(folder: &Path) {
 }
 
 #[test]
-#[ignore = "needs openssl"]
+#[ignore = "slow: make test-long"]
 fn a_client_certificate_from_plain_openssl_is_accepted() {
     let (mut mesh, ca, folder) = (empty_mesh(), Authority::new("nodes"), tempfile::tempdir().unwrap());
     make_certificates(folder.path());
@@ -163,7 +163,7 @@ fn a_client_certificate_from_plain_openssl_is_accepted() {
 }
 
 #[test]
-#[ignore = "needs openssl"]
+#[ignore = "slow: make test-long"]
 fn migrate_reaches_a_source_whose_certificate_has_only_a_common_name() {
     let Some(program) = Program::Valkey.find() else { return };
     let folder = tempfile::tempdir().unwrap();

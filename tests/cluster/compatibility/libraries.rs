@@ -63,7 +63,7 @@ fn until_more_rounds(clients: &mut Process) {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_thousand_clients_load_and_run_scripts_while_the_commander_is_killed() {
     let Some(program) = Program::find(SCRIPT_CLIENTS) else { return };
     keyval::io::sockets::allow_many();

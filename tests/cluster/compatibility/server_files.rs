@@ -143,7 +143,7 @@ fn a_directory_with_a_manifest_is_imported() {
 }
 
 #[test]
-#[ignore = "starts five more servers and meshes"]
+#[ignore = "slow: make test-long"]
 fn the_directory_of_each_server_is_imported_with_either_kind_of_base() {
     assert_directory_is_imported(Program::Valkey, "no");
     for program in [Program::Redis7, Program::Redis8] {

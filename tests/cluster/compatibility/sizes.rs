@@ -38,7 +38,7 @@ fn one_call_of_scan_returns_a_small_database() {
 
 /// The failure timeout and `client.park` have their defaults, and the commands take several times as long.
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn the_longest_command_is_replicated_and_no_node_fails() {
     const MEMBERS: usize = (4 << 20) / 2 - 1;
     let mesh = Mesh::of(Plan::of(3, 2).hasty().with("KEYVAL__MESH__RANGES", "16"));
@@ -61,7 +61,7 @@ fn the_longest_command_is_replicated_and_no_node_fails() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn redis_py_sends_large_commands_and_pipelines() {
     let Some(program) = Program::find("python/large_commands.py") else { return };
     let mesh = start(plan(3, 2));

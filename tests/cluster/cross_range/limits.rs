@@ -6,7 +6,7 @@ use super::*;
 const UNTOUCHED: (&str, &str) = ("MSETNX a 1 b 1;DEL a b", "1 2");
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn too_many_keys_are_refused() {
     let mesh = start(plan(1, 1));
     let client = &mut connect(&mesh, 0);

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 type Keys = BTreeMap<String, String>;
 
 fn plan(nodes: usize, copies: u8, url: &str, mode: &str) -> Plan {
-    let plan = Plan::of(nodes, copies).beside_others().with("KEYVAL__MESH__RANGES", "16");
+    let plan = Plan::of(nodes, copies).with("KEYVAL__MESH__RANGES", "16");
     plan.with("KEYVAL__ARCHIVE__MODE", mode).with("KEYVAL__ARCHIVE__URL", url)
 }
 

@@ -53,7 +53,7 @@ fn a_database_of_0_3_0_opens_whole() {
 }
 
 #[test]
-#[ignore = "needs a released binary: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn the_database_is_migrated_only_after_the_last_released_node_is_upgraded() {
     let Some(server) = Server::start() else { return };
     let (old, new) = builds();
@@ -96,7 +96,7 @@ fn the_database_is_migrated_only_after_the_last_released_node_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs a released binary: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn a_released_mesh_keeps_working_beside_an_upgraded_one() {
     let Some(server) = Server::start() else { return };
     let (mut released, mut keys) = (Mesh::without_nodes(plan(1, 1, &server.url(), "through")), Keys::new());

@@ -43,7 +43,7 @@ fn one_list_or_hash_tag_can_use_the_memory_of_four_workers() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn one_list_or_hash_tag_can_use_the_memory_of_sixteen_workers() {
     assert_one_range_can_use_the_memory(128 << 20, "16");
 }

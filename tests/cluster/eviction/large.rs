@@ -63,7 +63,7 @@ fn watch_memory(mesh: &Mesh, nodes: &[usize], replies: &AtomicUsize, count: usiz
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_thousand_clients_keep_a_hot_set_of_a_million_in_a_full_cache_while_its_head_is_killed() {
     let plan = Plan::of(3, 2).hasty().without_learning().with("KEYVAL__ARCHIVE__MODE", "behind");
     let plan = plan.with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__CLIENT__PARK", "30s");

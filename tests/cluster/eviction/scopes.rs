@@ -125,7 +125,7 @@ fn a_queue_in_a_group_is_safe_beside_a_full_cache_across_a_restart() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_large_queue_is_safe_beside_a_full_cache_across_a_restart() {
     assert_queue_is_safe_in_a_database(32 << 20);
     assert_queue_is_safe_in_a_group(32 << 20);

@@ -114,7 +114,7 @@ fn start_full_mesh_of_0_2_0() -> Mesh {
 }
 
 #[test]
-#[ignore = "needs a released binary: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn a_full_cache_of_0_2_0_keeps_its_limit_and_its_collections_through_an_upgrade() {
     let (mut mesh, mut first) = (start_full_mesh_of_0_2_0(), 0);
     for node in NODES {

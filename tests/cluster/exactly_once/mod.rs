@@ -120,7 +120,7 @@ fn fail_in_turn(mesh: &mut Mesh, victims: &[usize], progress: &Progress) {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn kills_and_freezes_in_turn_cost_no_error_with_the_default_timeouts() {
     let load = Load { clients: 42, depth: 16, ..FULL };
     let mut mesh = start(default_plan().with_fixed_heads());
@@ -128,13 +128,13 @@ fn kills_and_freezes_in_turn_cost_no_error_with_the_default_timeouts() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn kills_and_freezes_in_turn_cost_a_thousand_clients_no_error() {
     counters::run(&mut start(full_plan()), &[0], FULL, |mesh, progress| fail_in_turn(mesh, &[1, 2], progress));
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_thousand_clients_get_no_error_when_their_node_is_frozen_or_cut_off_from_another() {
     counters::run(&mut start(full_plan().with_faults(2)), &[0], FULL, |mesh, progress| {
         for other in [1, 2] {
@@ -149,7 +149,7 @@ fn a_thousand_clients_get_no_error_when_their_node_is_frozen_or_cut_off_from_ano
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn five_hundred_consumers_never_find_an_id_without_its_job_through_kills_and_freezes() {
     jobs::run(&mut start(full_plan()), [0, 1], (500, 40), |mesh, progress| fail_in_turn(mesh, &[2], progress));
 }

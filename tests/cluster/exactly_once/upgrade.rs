@@ -66,7 +66,7 @@ fn count_through_a_kill(third: PathBuf) {
 }
 
 #[test]
-#[ignore = "needs a released binary: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn a_kill_in_a_mesh_with_nodes_of_0_2_0_loses_and_repeats_no_write() {
     count_through_a_kill(V0_2.binary());
     count_through_a_kill(binary().into());

@@ -126,7 +126,7 @@ fn ratio(window: &Window, baseline: &Window) -> f64 {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn drones_come_and_go_while_clients_work() {
     let plan = mesh::Plan::of(3, 2)
         .with("KEYVAL__NODE_EXPIRY", "8s")
@@ -174,7 +174,7 @@ fn drones_come_and_go_while_clients_work() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn six_drones_come_and_leave_together_and_then_the_commander_is_killed() {
     let plan = mesh::Plan::of(3, 2).with("KEYVAL__NODE__ON_TERM", "leave").with("KEYVAL__NODE__GRACE", "27s");
     let mut loaded = LoadedMesh::begin(plan);
@@ -217,7 +217,7 @@ const LONGEST: Duration = Duration::from_millis(500);
 const COPIES: u8 = 3;
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_rolling_restart_causes_no_error_or_long_delay() {
     let mut loaded = LoadedMesh::begin(mesh::Plan::of(5, COPIES));
     for node in 0..5 {

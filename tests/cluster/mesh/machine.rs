@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
-use std::sync::{Condvar, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-
-use super::binary;
+use std::sync::{Condvar, Mutex, PoisonError};
 
 /// Port blocks lie below the ephemeral ports, which outgoing connections could take.
 const FIRST_PORT: u16 = 21_000;
@@ -17,35 +15,18 @@ const PORT_OFFSETS: [u16; 4] = [0, 1000, 2000, 10_000];
 /// A test may run two meshes, and each needs a port block.
 const MAX_TESTS: usize = 8;
 
-static MACHINE: RwLock<()> = RwLock::new(());
 static RUNNING_TESTS: Mutex<usize> = Mutex::new(0);
 static TEST_ENDED: Condvar = Condvar::new();
 
 /// The blocks in use, and the last one that was handed out.
 static PORT_BLOCKS: Mutex<(BTreeSet<u16>, u16)> = Mutex::new((BTreeSet::new(), 0));
 
-/// The right to run a mesh, until it is dropped.
-#[expect(dead_code, reason = "the guards are only held")]
-pub enum Share {
-    Exclusive(RwLockWriteGuard<'static, ()>),
-    Shared(RwLockReadGuard<'static, ()>),
-}
-
-impl Share {
-    /// Waits for room on the machine. A test that measures latency runs alone, except on the debug build, where only tests without
-    /// such measurements run.
-    pub fn take(measures_latency: bool) -> Self {
-        thread_local! {
-            static SLOT: Slot = Slot::wait();
-        }
-        SLOT.with(|_| ());
-        let is_debug_build = binary() == env!("CARGO_BIN_EXE_keyval") && cfg!(debug_assertions);
-        if measures_latency && !is_debug_build {
-            Self::Exclusive(MACHINE.write().unwrap_or_else(PoisonError::into_inner))
-        } else {
-            Self::Shared(MACHINE.read().unwrap_or_else(PoisonError::into_inner))
-        }
+/// Waits until this test may run beside those that are running. It keeps its place until it ends.
+pub fn wait_for_room() {
+    thread_local! {
+        static SLOT: Slot = Slot::wait();
     }
+    SLOT.with(|_| ());
 }
 
 /// Counts a test as running until its thread ends. Tests mostly wait, so two fit on a core; with more, nodes would miss heartbeats.

@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const IN_CHILD: &str = "KEYVAL_TEST_HAS_STORE";
 
 fn small_mesh() -> Mesh {
-    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__MESH__RANGES", "16"));
+    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__MESH__RANGES", "16"));
     mesh.until_well(0, 1, PATIENCE);
     until("the mesh has all features", PATIENCE, || ask(&mut mesh.client(0), "CONFIG SET acllog-max-len 128") == "OK");
     mesh

@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The failure timeout is long, so that a busy machine causes no failure of its own. A killed node is noticed sooner.
 fn start() -> Mesh {
-    let plan = Plan::of(3, 2).beside_others().hasty().with("KEYVAL__MESH__RANGES", "16");
+    let plan = Plan::of(3, 2).hasty().with("KEYVAL__MESH__RANGES", "16");
     let mesh = Mesh::of(plan.with("KEYVAL__FAILURE_TIMEOUT", "2s"));
     mesh.until_spread(0, TIMEOUT);
     mesh

@@ -171,7 +171,7 @@ fn mirrors_of_a_busy_mesh_end_with_no_difference_after_their_restart() {
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "alone: make test-long"]
 fn mirrors_of_a_busy_mesh_end_with_no_difference_after_a_node_is_killed_on_each_side() {
     mirrors_end_with_no_difference(3, number_from_environment("KEYVAL_KEYS", 200_000) as usize, 3_000);
 }
@@ -276,11 +276,11 @@ fn a_restart_with_replace_keeps_a_target_that_was_promoted_or_cut_over() {
 
 /// Prints how long a write takes to appear in the target. `KEYVAL_RATE` sets the writes per second, and `KEYVAL_SECONDS` the length.
 #[test]
-#[ignore = "a measurement; run it alone with --nocapture"]
+#[ignore = "manual: a measurement; run it alone with --nocapture"]
 fn lag_under_constant_writes() {
     let (rate, seconds) =
         (number_from_environment("KEYVAL_RATE", 20_000), number_from_environment("KEYVAL_SECONDS", 15));
-    let start = || Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__FAILURE_TIMEOUT", "2s"));
+    let start = || Mesh::of(Plan::of(1, 1).with("KEYVAL__FAILURE_TIMEOUT", "2s"));
     let (source, mesh, valkey) = (start(), start(), start_valkey());
     let at = &source.nodes[0].client;
     let server = valkey.as_ref().map(|server| ("Valkey", &server.address));

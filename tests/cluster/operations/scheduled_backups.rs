@@ -19,7 +19,7 @@ use crate::shift::{Bell, Shift};
 const PATIENCE: Duration = Duration::from_secs(120);
 
 fn small(nodes: usize) -> Plan {
-    let plan = Plan::of(nodes, 2).beside_others().hasty().with("KEYVAL__MESH__RANGES", "16");
+    let plan = Plan::of(nodes, 2).hasty().with("KEYVAL__MESH__RANGES", "16");
     plan.with("KEYVAL__NODE__WORKERS", "1").with("KEYVAL__FAILURE_TIMEOUT", "1s").with("KEYVAL__CLIENT__PARK", "10s")
 }
 
@@ -242,7 +242,7 @@ fn write_in_order(mut client: Client, writer: usize, bell: &Bell) {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_million_keys_are_backed_up_under_load_although_the_commander_is_killed_during_the_copy() {
     const WRITERS: usize = 4;
     let (target, keys) = (tempfile::tempdir().expect("a folder"), number_from_environment("KEYVAL_KEYS", 1_000_000));

@@ -216,7 +216,7 @@ fn the_secret_is_rotated_under_load_without_a_restart_and_the_old_one_is_refused
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn the_secret_is_rotated_under_a_thousand_clients() {
     keyval::io::sockets::allow_many();
     rotate_through_files(1_000);
@@ -271,7 +271,7 @@ fn a_secret_replaces_the_password_on_the_peer_port_node_by_node() {
 }
 
 #[test]
-#[ignore = "needs a released binary: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn during_an_upgrade_a_node_with_a_next_secret_works_with_older_nodes() {
     let mut mesh = empty_mesh();
     mesh.binary = V0_2.binary();

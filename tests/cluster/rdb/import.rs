@@ -87,7 +87,7 @@ fn an_import_survives_the_death_of_the_node_that_it_was_given() {
 }
 
 #[test]
-#[ignore = "needs KEYVAL_RDB_FILES, a folder of RDB files"]
+#[ignore = "manual: needs KEYVAL_RDB_FILES, a folder of RDB files"]
 fn each_file_of_a_folder_gives_what_a_real_server_loads() {
     let Some(folder) = env::var_os("KEYVAL_RDB_FILES") else { return eprintln!("skipped: set KEYVAL_RDB_FILES") };
     let programs = [Program::Valkey, Program::Redis8].map(|program| program.find().expect("both servers"));

@@ -19,7 +19,7 @@ struct Setup {
 
 impl Setup {
     fn new() -> Self {
-        let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__MESH__RANGES", "16"));
+        let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__MESH__RANGES", "16"));
         mesh.ask(0, &["SET", "color", "blue"]).expect("a reply");
         Self { mesh, mock: Mock::start() }
     }

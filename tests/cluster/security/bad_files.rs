@@ -67,7 +67,7 @@ fn chains_combined_files_and_windows_text_are_accepted() {
 }
 
 #[test]
-#[ignore = "needs openssl"]
+#[ignore = "slow: make test-long"]
 fn self_signed_certificates_with_pkcs1_and_sec1_keys_work_without_a_ca() {
     let folder = Authority::new("unused");
     let (cert, key) = (folder.path("cert"), folder.path("key"));

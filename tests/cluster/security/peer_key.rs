@@ -98,7 +98,7 @@ fn a_password_is_added_and_changed_node_by_node() {
 }
 
 #[test]
-#[ignore = "needs a released binary: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn an_upgrade_closes_the_peer_port_when_the_feature_level_is_committed() {
     let (old, new) = builds();
     let mut mesh = Mesh::without_nodes(plan(3));

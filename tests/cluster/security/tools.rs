@@ -36,9 +36,8 @@ fn local_ctl_and_restore_work_over_tls() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn chaos_cuts_encrypted_peer_links() {
-    let _alone = crate::mesh::Share::take(true);
     let ca = Authority::new("ca");
     let identity = ca.node("node");
     let flags = ["--cacert", &ca.file, "--cert", &identity.cert, "--key", &identity.key];

@@ -183,7 +183,7 @@ at_full_size! {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn no_killed_node_tears_a_rename_of_a_million_members_or_loses_a_transaction() {
     for victim in [Victim::HeadOf("board"), Victim::HeadOf("renamed"), Victim::HeadOf("queue:a"), Victim::Coordinator] {
         kills::rename_and_hot_queue(Size::Full, victim);

@@ -168,7 +168,7 @@ fn a_small_change_to_a_large_document_writes_little() {
 
 mod exhaustive {
     #[test]
-    #[ignore = "slow: make test-long"]
+    #[ignore = "weekly: make test-weekly"]
     fn a_small_change_to_a_document_of_50_megabytes_writes_little() {
         super::assert_small_changes_stay_small(1_000_000);
     }

@@ -50,7 +50,7 @@ fn with_all_guards_every_run_is_atomic_strictly_serializable_and_never_stuck() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "model: make test-long"]
 fn a_wrong_guess_leaves_no_trace() {
     assert_no_violation(&[WRONG_GUESS], false);
 }
@@ -61,13 +61,13 @@ fn a_read_without_locks_sees_a_transaction_whole_or_not_at_all() {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "model: make test-long"]
 fn a_read_without_locks_is_atomic_among_conflicting_transactions() {
     assert_no_violation(&[OPPOSITE_WRITERS], true);
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "model: make test-long"]
 fn the_same_holds_with_ranges_that_a_writer_only_reads() {
     assert_no_violation(&[WRITE_SKEW, THREE_RANGES], false);
 }

@@ -189,3 +189,23 @@ fn a_head_is_lost_if_it_is_dead_or_is_suspected_and_replaced_in_all_ranges() {
     known.roster.get_mut(&TWO).expect("on the roster").dead = Some(INCARNATION);
     assert!(is_lost(&known, 2));
 }
+
+#[test]
+fn a_session_waits_for_its_resent_write_without_blocking_other_sessions() {
+    let mut case = Case::new(Some(TWO));
+    case.submit(1, &[request("a", true)]);
+    assert_eq!(sent(&case.step(adopt(dictionary(2, Some(THREE))))), [(Some(THREE), 2, 1)]);
+    assert_eq!(sent(&case.submit(1, &[request("a", true)])), [], "its first write has no reply yet");
+    assert_eq!(sent(&case.submit(2, &[request("a", true)])), [(Some(THREE), 3, 1)]);
+    assert_eq!(sent(&case.carried(TWO, 1, vec![ok()])), [], "the old head's reply counts for nothing");
+    assert_eq!(sent(&case.carried(THREE, 2, vec![ok()])), [(Some(THREE), 4, 1)]);
+}
+
+#[test]
+fn the_unsent_commands_of_a_batch_are_refused_behind_a_write_that_stays_in_doubt() {
+    let mut case = Case::new(Some(TWO));
+    case.submit(1, &[set_of(MAX_MESSAGE_BYTES), request("a", true), request("a", false)]);
+    let effects = case.until(ms(10_000));
+    assert_eq!(error_codes(&effects), ["UNCERTAIN", "TRYAGAIN", "TRYAGAIN"]);
+    assert!(sent(&effects).iter().all(|(_, _, commands)| *commands == 1), "{:?}", sent(&effects));
+}

@@ -133,7 +133,7 @@ mod exhaustive {
     use super::{Eviction, compare};
 
     #[test]
-    #[ignore = "slow: make test-long"]
+    #[ignore = "weekly: make test-weekly"]
     fn every_policy_in_a_large_cache_is_within_two_points_of_the_exact_one() {
         let policies = Eviction::ALL.map(|(_, policy)| policy);
         compare(&policies[1..], 20_000, 120_000);
