@@ -224,7 +224,7 @@ mod tests {
     fn each_aimed_fault_is_survived() {
         for (_, name, inject) in AIMED_FAULTS {
             let mut world = World::of_three_nodes();
-            let mut nemesis = Nemesis::new(ChaCha8Rng::seed_from_u64(1), false, None);
+            let mut nemesis = Nemesis::new(ChaCha8Rng::seed_from_u64(1), None, None);
             world.advance(Duration::from_secs(20));
             assert_eq!(inject(&mut nemesis, &mut world), Some(()), "{name}");
             assert!(nemesis.wait_until(&mut world, Duration::from_secs(60), |world| !world.has_running_rounds()));

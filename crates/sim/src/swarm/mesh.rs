@@ -26,6 +26,8 @@ pub(super) fn draw(seed: u64, plan: &Plan, options: &Options, random: &mut ChaCh
         None => (&NODES, &COPIES),
         // A command is replicated as such only while two replicas serve, so a transfer must go to a third.
         Some(Focus::Transfers) => (&[4, 4, 5], &[2, 3, 3]),
+        // The other nodes must be a majority without the commander and the replica.
+        Some(Focus::SoleReplicas) => (&[3, 5, 5], &[1]),
         Some(_) => (&[3, 3, 4, 5], &[2, 2, 3]),
     };
     // Draw these even if the options override them, so that the later draws stay the same.

@@ -296,7 +296,7 @@ mod tests {
     #[test]
     fn some_seeds_violate_no_invariant_and_are_reproducible() {
         let options = Options { harm: Duration::from_secs(60), ..Options::default() };
-        for seed in 1..=10 {
+        for seed in 1..=12 {
             let outcome = run_seed(seed, &options);
             assert_eq!(outcome.violation, None, "seed {seed}");
             assert_eq!(outcome.unfinished, 0, "seed {seed}: a history was too wide to check");

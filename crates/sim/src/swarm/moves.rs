@@ -208,7 +208,7 @@ mod tests {
             world.start(host);
         }
         world.start_group_changes(false);
-        let mut nemesis = Nemesis::new(ChaCha8Rng::seed_from_u64(1), false, None);
+        let mut nemesis = Nemesis::new(ChaCha8Rng::seed_from_u64(1), None, None);
         world.advance(Duration::from_secs(6));
         for _ in 0..times {
             if world.checkers.violation().is_none() {

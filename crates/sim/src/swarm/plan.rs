@@ -33,12 +33,15 @@ pub(super) enum Focus {
     Groups,
     /// Rounds of pipelines and a job queue, with faults that lose their replies.
     Pipelines,
+    /// Each range has one replica, which depends on the commander's lease, and the two are cut off from the others.
+    SoleReplicas,
 }
 
 impl Focus {
-    const ALL: [Self; 5] = [Self::Failover, Self::Transactions, Self::Transfers, Self::Groups, Self::Pipelines];
+    const ALL: [Self; 6] =
+        [Self::Failover, Self::Transactions, Self::Transfers, Self::Groups, Self::Pipelines, Self::SoleReplicas];
 
-    /// The even seeds take turns, so that any ten consecutive seeds have each focus.
+    /// The even seeds take turns, so that any twelve consecutive seeds have each focus.
     fn of(seed: u64) -> Option<Self> {
         seed.is_multiple_of(2).then(|| Self::ALL[(seed / 2 % Self::ALL.len() as u64) as usize])
     }
@@ -49,6 +52,7 @@ impl Focus {
         match self {
             Self::Failover => &[Kill, PowerOff, Blink, Isolate, Lease, Neighbours, WakeLate, Succession, Enclave],
             Self::Transfers => &[Kill, Blink, Join, Drain, Joiner, WakeLate],
+            Self::SoleReplicas => &[Enclave, Enclave, Isolate, Lease],
             Self::Transactions | Self::Groups | Self::Pipelines => &[],
         }
     }
@@ -192,11 +196,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ten_consecutive_seeds_have_each_focus_and_five_mixed_runs() {
-        for first in [1, 1_000_003, u64::MAX - 10] {
+    fn twelve_consecutive_seeds_have_each_focus_and_six_mixed_runs() {
+        for first in [1, 1_000_003, u64::MAX - 12] {
             let focuses: Vec<Focus> =
-                (first..first + 10).filter_map(|seed| Plan::draw(seed, &Options::default(), false).focus).collect();
-            assert_eq!(focuses.len(), 5);
+                (first..first + 12).filter_map(|seed| Plan::draw(seed, &Options::default(), false).focus).collect();
+            assert_eq!(focuses.len(), 6);
             assert!(Focus::ALL.iter().all(|focus| focuses.contains(focus)), "{focuses:?}");
         }
     }

@@ -299,7 +299,7 @@ mod tests {
         }
         world.add_client(Workload::default(), Host(0));
         world.advance(Duration::from_secs(20));
-        (world, Nemesis::new(ChaCha8Rng::seed_from_u64(1), false, None))
+        (world, Nemesis::new(ChaCha8Rng::seed_from_u64(1), None, None))
     }
 
     #[test]
