@@ -88,6 +88,32 @@ fn imports_point_down_the_layers() {
     assert_none(&violations);
 }
 
+/// Replication may use the keyspace and the store's shared state, but nothing that knows a command.
+#[test]
+fn replication_imports_no_command() {
+    const ALLOWED: [&str; 6] = [
+        "crate::chain::replication",
+        "crate::chain::context",
+        "crate::exactly_once",
+        "crate::forwarding",
+        "crate::store::Effect",
+        "keyval_engine::keyspace",
+    ];
+    let files = sources("crates/machines/src/chain/replication");
+    assert!(!files.is_empty());
+    let mut violations = Vec::new();
+    for path in files {
+        for (number, line) in code_lines(&path) {
+            let prefixes = ["crate::", "keyval_engine", "keyval_lua", "keyval_resp", "super::super", "super::execution"];
+            let mut paths = prefixes.into_iter().flat_map(|prefix| line.match_indices(prefix)).map(|(at, _)| &line[at..]);
+            if let Some(import) = paths.find(|import| !ALLOWED.iter().any(|allowed| import.starts_with(allowed))) {
+                violations.push(format!("{}:{number}: replication must not use {import}", path.display()));
+            }
+        }
+    }
+    assert_none(&violations);
+}
+
 #[test]
 fn pure_crates_deny_the_impure_calls_of_clippy_toml() {
     for folder in pure_crates() {

@@ -114,7 +114,7 @@ impl Machine for Store {
             Input::Park { range, epoch } => self.with(now, range, effects, |replica, _| {
                 // A handover request for another epoch is stale, and is ignored (guard G20).
                 if replica.chain().epoch == epoch {
-                    replica.park();
+                    replica.replication.park();
                 }
             }),
             Input::Full(full) => self.shared.memory.on_full(full, self.config.me),
@@ -132,7 +132,9 @@ impl Machine for Store {
                 self.on_shared_copy(now, (range, epoch), copy.map(|copy| *copy), effects);
             }
             Input::Count { asker, id, range, epoch, from } => {
-                self.with(now, range, effects, |replica, ctx| replica.start_verification(asker, id, epoch, from, ctx));
+                self.with(now, range, effects, |replica, ctx| {
+                    replica.replication.start_verification(&replica.execution, asker, id, epoch, from, ctx)
+                });
             }
         }
         self.read_archive(effects);
@@ -140,7 +142,8 @@ impl Machine for Store {
         self.drop_obsolete_copies(now, effects);
         self.settle_within_limits(now, effects);
         if self.shared.replies.is_sweep_due() {
-            self.shared.replies.sweep(&mut self.replicas);
+            let mut logs: Vec<_> = self.replicas.iter_mut().flatten().map(|replica| &mut replica.replication).collect();
+            self.shared.replies.sweep(&mut logs);
         }
         self.flush_archive(now, effects);
         self.shared.garbage.free_some(now.instant, self.limits.freed_a_step);
@@ -203,32 +206,33 @@ impl Store {
 
     /// A replica's replication progress. None if this node neither is a member nor keeps a copy.
     pub fn progress(&self, range: RangeId) -> Option<Progress> {
-        self.replica(range).map(RangeReplica::progress)
+        self.replica(range).map(|replica| replica.replication.progress())
     }
 
     /// The size of the largest backlog among the ranges, in bytes.
     pub fn largest_backlog(&self) -> usize {
-        self.replicas.iter().flatten().map(|replica| replica.progress().backlog).max().unwrap_or(0)
+        self.replicas.iter().flatten().map(|replica| replica.replication.progress().backlog).max().unwrap_or(0)
     }
 
     /// Whether this node may reply as the head of a range at this instant. That holds for at most one node of the mesh.
     pub fn may_reply(&self, range: RangeId, now: Now) -> bool {
-        self.replica(range).is_some_and(|replica| replica.may_reply_at(now.instant, &self.shared))
+        self.replica(range).is_some_and(|replica| replica.replication.may_reply_at(now.instant, &self.shared))
     }
 
     /// Whether this node may serve reads of a range at this instant without being its head.
     pub fn serves_replica_reads(&self, range: RangeId, now: Now) -> bool {
-        self.replica(range).is_some_and(|replica| replica.serves_replica_reads_at(now.instant, &self.shared))
+        self.replica(range)
+            .is_some_and(|replica| replica.replication.serves_replica_reads_at(now.instant, &self.shared))
     }
 
     /// A digest of all keys and values of a range.
     pub fn digest(&self, range: RangeId) -> Option<u64> {
-        self.replica(range).map(RangeReplica::digest)
+        self.keyspace(range).map(Keyspace::digest)
     }
 
     /// The number of keys in this node's copy of a range, whether or not it serves.
     pub fn keys(&self, range: RangeId) -> usize {
-        self.replica(range).map_or(0, RangeReplica::keys)
+        self.keyspace(range).map_or(0, Keyspace::len)
     }
 
     /// The ranges of which this store has a replica or a leftover copy.
@@ -278,7 +282,7 @@ impl Store {
 
     /// How many cross-range transactions hold in-memory locks here, counted once for each range. Prepared ones do not count.
     pub fn lock_holders(&self) -> usize {
-        self.replicas.iter().flatten().map(|replica| replica.lock_holders()).sum()
+        self.replicas.iter().flatten().map(|replica| replica.execution.lock_holders()).sum()
     }
 
     /// How many commands have waited for the locks of a cross-range transaction, without being part of one.
@@ -367,7 +371,7 @@ impl Store {
         effects: &mut Vec<Effect>,
         act: impl Fn(&mut RangeReplica, NodeId, &mut Context),
     ) {
-        for replica in self.replicas.iter_mut().flatten().filter(|replica| replica.is_neighbour(node)) {
+        for replica in self.replicas.iter_mut().flatten().filter(|replica| replica.replication.is_neighbour(node)) {
             act(replica, node, &mut Context { now, shared: &mut self.shared, effects, expected: 1 });
             self.touched.push(replica.range());
         }
@@ -375,7 +379,11 @@ impl Store {
 
     fn drop_waiters_of(&mut self, now: Now, node: NodeId, effects: &mut Vec<Effect>) {
         for replica in self.replicas.iter_mut().flatten() {
-            if replica.drop_waiters_of(node, &mut Context { now, shared: &mut self.shared, effects, expected: 1 }) {
+            if replica.execution.drop_waiters_of(
+                &mut replica.replication,
+                node,
+                &mut Context { now, shared: &mut self.shared, effects, expected: 1 },
+            ) {
                 self.touched.push(replica.range());
             }
         }
@@ -405,16 +413,18 @@ impl Store {
                 pending.refuse_not_head(epoch.unwrap_or_default(), &mut ctx);
                 continue;
             };
-            if !replica.is_head() {
+            let RangeReplica { replication, execution } = replica;
+            if !replication.is_head() {
                 let session = (pending.request.session, range);
                 let is_refused = refused.contains(&session);
-                if let Err(pending) = if is_refused { Err(pending) } else { replica.execute_request(pending, &mut ctx) }
+                if let Err(pending) =
+                    if is_refused { Err(pending) } else { execution.execute_request(replication, pending, &mut ctx) }
                 {
-                    pending.refuse_not_head(replica.chain().epoch, &mut ctx);
+                    pending.refuse_not_head(replication.epoch(), &mut ctx);
                     refused.extend((!is_refused).then_some(session));
                 }
-                self.touched.extend(replica.has_announcements().then_some(range));
-            } else if replica.submit(pending, &mut ctx) && self.touched.last() != Some(&range) {
+                self.touched.extend(execution.has_announcements().then_some(range));
+            } else if execution.submit(replication, pending, &mut ctx) && self.touched.last() != Some(&range) {
                 self.touched.push(range);
             }
         }
@@ -474,7 +484,7 @@ impl Store {
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
         let replica = slot.get_or_insert_with(|| {
             let mut replica = Box::new(RangeReplica::new(range));
-            replica.start_archiving(&mut ctx);
+            replica.replication.start_archiving(&mut ctx);
             replica
         });
         if replica.adopt(chain, promises, &mut ctx) {
@@ -487,7 +497,7 @@ impl Store {
     /// Drops this node's replica of a range.
     fn free(&mut self, now: Now, range: RangeId, effects: &mut Vec<Effect>) {
         let Some(replica) = self.replicas[usize::from(range.0)].take() else { return };
-        if let Some(alarm) = replica.alarm {
+        if let Some(alarm) = replica.execution.alarm() {
             self.alarms.remove(&(alarm, range));
         }
         mark(&mut self.stalled, range, false);
@@ -508,7 +518,7 @@ impl Store {
     /// replica (guard G19).
     fn confirm_serving(&mut self, id: u64, ranges: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
         let serves = |(range, epoch): &&(RangeId, Epoch)| {
-            self.replica(*range).is_some_and(|replica| replica.serves() && replica.chain().epoch == *epoch)
+            self.replica(*range).is_some_and(|replica| replica.replication.serves() && replica.chain().epoch == *epoch)
         };
         let ranges = ranges.iter().filter(serves).map(|(range, _)| *range).collect();
         effects.push(Effect::Vouched { id, ranges });
@@ -527,11 +537,9 @@ impl Store {
         let settled = self.shared.archive.settle(number);
         for (turn, (range, place)) in settled.iter().copied().enumerate() {
             let ahead = settled.get(turn + 4).and_then(|(range, _)| self.replica(*range));
-            ahead.into_iter().for_each(RangeReplica::prefetch_durable);
+            ahead.into_iter().for_each(|replica| replica.replication.prefetch_durable());
             let Some(replica) = self.replica_mut(range) else { continue };
-            let was_awaited = replica.is_awaited(limits);
-            replica.on_archived(place);
-            if was_awaited {
+            if replica.replication.on_archived(place, limits) {
                 self.touched.push(range);
             }
         }
@@ -552,11 +560,12 @@ impl Store {
         for (place, range) in changed.iter().copied().enumerate() {
             let ahead = |by| changed.get(place + by).and_then(|range| self.replica(*range));
             ahead(3).into_iter().for_each(keyval_types::prefetch::value);
-            ahead(2).into_iter().for_each(RangeReplica::prefetch_backlog);
-            ahead(1).into_iter().for_each(RangeReplica::prefetch_unflushed);
+            ahead(2).into_iter().for_each(|replica| replica.replication.prefetch_backlog());
+            ahead(1).into_iter().for_each(|replica| replica.replication.prefetch_unflushed());
             // A replica that was dropped since it changed already has a deletion record.
             let Some(replica) = replica_in(&mut self.replicas, range) else { continue };
-            let (record, place, more) = replica.take_archive_record(&self.limits, &mut self.archive_buffers);
+            let (record, place, more) =
+                replica.replication.take_archive_record(&replica.execution, &self.limits, &mut self.archive_buffers);
             snapshot_bytes += more;
             copies.push((range, place));
             records.push(record);
@@ -571,7 +580,7 @@ impl Store {
         while let Some((alarm, range)) = self.alarms.first().copied().filter(|(alarm, _)| *alarm <= now.instant) {
             self.alarms.remove(&(alarm, range));
             if let Some(replica) = self.replica_mut(range) {
-                replica.alarm = None;
+                replica.execution.set_alarm(None);
             }
             self.touched.push(range);
         }
@@ -599,8 +608,10 @@ impl Store {
             let next = replica.settle(&mut Context { now, shared: &mut self.shared, effects, expected: 1 });
             mark(&mut self.stalled, range, replica.waits_for_leases());
             // An earlier timer is left in place. Firing once for nothing is cheaper than moving it in every step.
-            let Some(next) = next.filter(|next| replica.alarm.is_none_or(|alarm| *next < alarm)) else { continue };
-            if let Some(alarm) = replica.alarm.replace(next) {
+            let alarm = replica.execution.alarm();
+            let Some(next) = next.filter(|next| alarm.is_none_or(|alarm| *next < alarm)) else { continue };
+            replica.execution.set_alarm(Some(next));
+            if let Some(alarm) = alarm {
                 self.alarms.remove(&(alarm, range));
             }
             self.alarms.insert((next, range));

@@ -29,7 +29,10 @@ impl Store {
 
     pub(super) fn on_groups_changed(&mut self, now: Now, effects: &mut Vec<Effect>) {
         for replica in self.replicas.iter_mut().flatten() {
-            if replica.on_groups_changed(&mut Context { now, shared: &mut self.shared, effects, expected: 1 }) {
+            if replica.execution.on_groups_changed(
+                &mut replica.replication,
+                &mut Context { now, shared: &mut self.shared, effects, expected: 1 },
+            ) {
                 self.touched.push(replica.range());
             }
         }

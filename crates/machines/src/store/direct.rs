@@ -1,7 +1,7 @@
 //! Direct execution, the fast path: a session runs commands on its worker's store straight from its input buffer, between two of
 //! the store's inputs.
 //!
-//! Any data command whose keys share a slot, a key group or a pinned database qualifies. It takes the same path as a request (`chain::execute`), but
+//! Any data command whose keys share a slot, a key group or a pinned database qualifies. It takes the same path as a request (`chain::execution`), but
 //! nothing is copied or queued, and the reply is encoded in place. The caller must not overtake an earlier request of its client for the
 //! same range, and must step the store afterwards if [`Store::is_unsettled`].
 
@@ -15,14 +15,14 @@ use keyval_resp as resp;
 use keyval_types::{Database, Now, RangeId};
 use smallvec::SmallVec;
 
-use crate::chain::{Context, Invocation, Operation, RangeReplica, ReplyTo, Status};
+use crate::chain::{Context, Invocation, Operation, ReplyTo, Status};
 use crate::exactly_once::WriteId;
 use crate::store::{KeyLocation, PREFETCH_GROUP, Store, replica_in};
 use keyval_control::dictionary::Dictionary;
 
 mod transactions;
 
-pub use crate::chain::replies::MAX_REPLY_LOG_BYTES;
+pub use crate::chain::replication::replies::MAX_REPLY_LOG_BYTES;
 pub use transactions::{DirectTransaction, TransactionLookahead};
 
 /// A command with more arguments skips the fast path and is queued as a request, so that other clients are served in between.
@@ -95,7 +95,7 @@ impl DirectCall<'_> {
         };
         let mut effects = Vec::new();
         let mut ctx = Context { now, shared: &mut store.shared, effects: &mut effects, expected: 1 };
-        let (status, _) = replica.execute(&invocation, reply, &mut ctx);
+        let (status, _) = replica.execution.execute(&mut replica.replication, &invocation, reply, &mut ctx);
         assert!(effects.is_empty(), "{range}: a direct call has effects: {effects:?}");
         if matches!(status, Status::RepliedWithExpiry | Status::Waiting) {
             store.touched.push(range);
@@ -208,7 +208,7 @@ impl Store {
     #[doc(hidden)]
     #[inline]
     pub fn is_clean(&self, range: RangeId) -> bool {
-        self.replica(range).is_some_and(RangeReplica::is_clean)
+        self.replica(range).is_some_and(|replica| replica.replication.is_clean())
     }
 
     /// The size of the reply logs of all ranges, in bytes.

@@ -73,7 +73,7 @@ impl Store {
             ways.iter().filter(|way| way.touch == AccessKind::SharedWrite).filter_map(|way| self.replica(way.range));
         shared.clone().for_each(RangeReplica::prefetch_lists);
         KeyPrefetch::run(keys);
-        shared.for_each(RangeReplica::prefetch_end);
+        shared.for_each(|replica| replica.replication.prefetch_end());
         for (way, key) in ways.iter_mut().zip(keys) {
             way.hint = key.map_or(way.hint, |key| key.hint());
         }

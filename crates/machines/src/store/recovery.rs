@@ -117,7 +117,7 @@ impl Store {
         self.shared.retain_until = None;
         for range in self.ranges().collect::<Vec<_>>() {
             let ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
-            if replica_in(&mut self.replicas, range).is_some_and(|replica| replica.is_obsolete(&ctx)) {
+            if replica_in(&mut self.replicas, range).is_some_and(|replica| replica.replication.is_obsolete(&ctx)) {
                 self.free(now, range, effects);
             }
         }
@@ -139,7 +139,7 @@ impl Store {
             if !is_known || !self.owns(range) || self.pending_loads.contains(range) {
                 continue;
             }
-            let until = self.replica_mut(range).and_then(RangeReplica::offer_copy);
+            let until = self.replica_mut(range).and_then(|replica| replica.replication.offer_copy());
             let known = self.shared_lookups.get(&range).filter(|lookup| lookup.epoch == epoch);
             if !self.limits.shared || known.is_some_and(|lookup| lookup.is_done) {
                 copies.push((range, until));
@@ -177,11 +177,13 @@ impl Store {
         self.extend_retention(now, dictionary);
         if self.replica(range).is_some() {
             // This node already has a replica, because it was joining the chain when the serving replicas failed.
-            return self.with(now, range, effects, |replica, ctx| replica.install_shared_copy(archived, keyspace, ctx));
+            return self.with(now, range, effects, |replica, ctx| {
+                replica.replication.install_shared_copy(&mut replica.execution, archived, keyspace, ctx)
+            });
         }
         self.install_archived(range, archived, keyspace);
         // Retain the copy, because the shared archive is searched only once per epoch.
-        self.replica_mut(range).into_iter().for_each(|replica| replica.retain_in(epoch));
+        self.replica_mut(range).into_iter().for_each(|replica| replica.replication.retain_in(epoch));
         self.adopt_chain(now, range, dictionary.chain(range), &adoption.promises, effects);
         // The archive has the copy under another node's name, so store it as this node's too.
         self.with(now, range, effects, RangeReplica::rearchive);

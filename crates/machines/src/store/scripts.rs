@@ -1,4 +1,4 @@
-//! Hands long scripts to the store's actor, and defers the inputs that need a keyspace while a script has it (`chain::script`).
+//! Hands long scripts to the store's actor, and defers the inputs that need a keyspace while a script has it (`chain::execution::script`).
 //!
 //! A deferred input is like one that waits in the mailbox. The later inputs from the control plane wait behind it, so that no lease
 //! is seen before the chain that it was granted for.
@@ -8,7 +8,7 @@ use keyval_types::{Now, RangeId};
 
 use super::{Effect, Input, Store, chain_of};
 use crate::Machine;
-use crate::chain::{RangeReplica, ScriptJob, ScriptState};
+use crate::chain::{ScriptJob, ScriptState};
 
 impl Store {
     /// Lets long scripts run on threads of their own. The caller must run each job from [`Store::take_script_job`], and return it
@@ -44,7 +44,7 @@ impl Store {
             .lent
             .iter()
             .filter_map(|range| self.replica(*range))
-            .for_each(RangeReplica::interrupt_script);
+            .for_each(|replica| replica.execution.interrupt_script());
         self.shared.scripts.is_reclaiming = true;
         self.deferred.push(input);
         Input::Timer
@@ -60,7 +60,9 @@ impl Store {
 
     pub(super) fn on_script_finished(&mut self, now: Now, job: ScriptJob, effects: &mut Vec<Effect>) {
         let range = job.range;
-        self.with(now, range, effects, |replica, ctx| replica.finish_script(job, ctx));
+        self.with(now, range, effects, |replica, ctx| {
+            replica.execution.finish_script(&mut replica.replication, job, ctx)
+        });
         if self.shared.scripts.lent.is_empty() {
             self.shared.scripts.is_reclaiming = false;
             std::mem::take(&mut self.deferred).into_iter().for_each(|input| self.step(now, input, effects));

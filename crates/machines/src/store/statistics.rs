@@ -21,7 +21,11 @@ impl Store {
     /// The size and traffic of the ranges that this store heads, except those in which a long script is running.
     #[doc(hidden)]
     pub fn range_loads(&self) -> Vec<RangeLoad> {
-        self.replicas.iter().flatten().filter_map(|replica| replica.load(&self.shared)).collect()
+        self.replicas
+            .iter()
+            .flatten()
+            .filter_map(|replica| replica.execution.load(&replica.replication, &self.shared))
+            .collect()
     }
 
     /// Counts a direct command that another node has forwarded. Requests are counted as they run.
@@ -29,13 +33,13 @@ impl Store {
     #[inline]
     pub fn count_forwarded(&mut self, range: RangeId, from: NodeId) {
         if let Some(replica) = replica_in(&mut self.replicas, range) {
-            replica.count_forwarded(from, &self.shared);
+            replica.execution.count_forwarded(from, &self.shared);
         }
     }
 
     /// For each pinned and group range, how many commands each other node has forwarded since its chain last changed.
     #[doc(hidden)]
     pub fn forwarded_commands(&self) -> Vec<(RangeId, NodeId, u64)> {
-        self.replicas.iter().flatten().flat_map(|replica| replica.forwarded_commands()).collect()
+        self.replicas.iter().flatten().flat_map(|replica| replica.execution.forwarded_commands()).collect()
     }
 }

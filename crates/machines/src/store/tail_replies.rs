@@ -1,10 +1,10 @@
-//! The store's side of replies from the tail (`chain::replies::tail`).
+//! The store's side of replies from the tail (`chain::replication::replies::tail`).
 
 use keyval_types::{Now, RangeId};
 
 use super::{Store, replica_in};
 use crate::chain::Context;
-use crate::chain::replies::tail::TailReply;
+use crate::chain::replication::replies::tail::TailReply;
 use crate::exactly_once::WriteId;
 
 impl Store {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::chain::queue::Session;
-use crate::chain::{Limits, PendingRequest};
+use super::Limits;
+use crate::chain::execution::{PendingRequest, Session};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_faults::sites::{self, Site};
 use keyval_messages::client::{NotApplied, Reply};

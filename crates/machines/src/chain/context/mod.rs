@@ -1,6 +1,7 @@
 //! The state and limits that all ranges of a store share, and the context that a range gets for one step.
 
 mod databases;
+pub(super) mod garbage;
 mod limits;
 mod load;
 mod mesh;
@@ -8,20 +9,12 @@ mod mesh;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::announce::Listeners;
-use super::archiving::ArchiveQueue;
-use super::cross_range::{KeyTimes, TransactionCounters};
-use super::expiry::ExpiryScheduler;
-use super::garbage::Garbage;
-use super::groups::{Cascades, Cleared, GroupView};
-use super::lease::HeldLeases;
-use super::memory::Memory;
-use super::mirror::ExtendedBacklogs;
-use super::replica_reads::ReplicaReads;
-use super::replies::SharedReplies;
-use super::script::ScriptState;
-use super::transfer::{Budget, Window};
-use super::watch::Watches;
+use super::execution::{
+    Cascades, Cleared, ExpiryScheduler, GroupView, KeyTimes, Listeners, Memory, ScriptState, TransactionCounters,
+    Watches,
+};
+use super::replication::replies::SharedReplies;
+use super::replication::{ArchiveQueue, Budget, ExtendedBacklogs, HeldLeases, ReplicaReads, Window};
 use crate::large_transfers::LargeTransfers;
 use crate::store::{Config, Effect, Outcomes};
 use keyval_control::dictionary::Dictionary;
@@ -31,6 +24,7 @@ use keyval_messages::pool::Pool;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, RangeId};
 
 use databases::DatabaseLayout;
+use garbage::Garbage;
 pub use limits::Limits;
 use load::Load;
 use mesh::MeshView;

@@ -7,7 +7,9 @@ use keyval_messages::client::CommandArgs;
 
 use super::*;
 use crate::chain::RECEIPT_LIFETIME;
-use crate::chain::blocking::{BACKLOG, GRACE, MAX_IN_TURN, MAX_RECEIPT_BYTES, MAX_RECEIPTS, MAX_WAITER_BYTES};
+use crate::chain::execution::blocking::{
+    BACKLOG, GRACE, MAX_IN_TURN, MAX_RECEIPT_BYTES, MAX_RECEIPTS, MAX_WAITER_BYTES,
+};
 
 const HOLD: Duration = Duration::from_millis(100);
 const BLOCKED: BlockingReply = BlockingReply::Blocked(Vec::new());

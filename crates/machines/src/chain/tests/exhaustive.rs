@@ -13,7 +13,6 @@ use std::hash::Hasher;
 
 use super::tail::KEY;
 use super::*;
-use crate::chain::RangeReplica;
 use crate::forwarding::is_tail_of_pair;
 
 /// How many events of each kind may still happen.
@@ -397,32 +396,13 @@ impl State {
         let _ = write!(print, "{caught_up:?}{}", node.parked.contains(&epoch));
     }
 
-    /// Hashes a replica. Every field is named here, so that the author of a new field must decide whether it distinguishes states.
     fn hash_replica(&self, node: &Node, print: &mut Fingerprint) {
         let (shared, replica) = node.store.internals(R);
         let Some(replica) = replica else { return };
-        assert!(
-            replica.leases.is_cache_fresh(&replica.chain, replica.is_head(), shared),
-            "the cached lease expiry is stale"
-        );
-        #[rustfmt::skip]
-        let RangeReplica {
-            leases, clean_frozen_until, role, handover, applied, clean, whole, keyspace, queue, dirty, backlog, successor, predecessor, chain, gate,
-            releases, is_from_archive, retained_in, followed_until, alarm, replies, head_since,
-            // These fields are ignored: they are derived, are counters, or serve the archive, and in this model no key expires, no
-            // script runs, no client blocks and there are no key groups.
-            serving: _, sole: _, range: _, epoch: _, memory: _, archive: _, expiry_turn: _, ttl_key_count: _, sweep: _, loan: _,
-            waiters: _, purge: _, unannounced: _, locks: _, times: _, groups: _, mirrored: _,
-        } = replica;
-        let (quiet, held_back) = (self.ahead(leases.wait_until()), self.ahead(*clean_frozen_until));
-        let _ = write!(print, "{quiet:?}{held_back:?}{role:?}{handover:?}{applied:?}{clean:?}{whole}");
-        let _ = write!(print, "{keyspace:?}{queue:?}{dirty:?}{backlog:?}{successor:?}{predecessor:?}{:?}", chain.epoch);
-        let _ = write!(print, "{gate:?}{releases:?}{is_from_archive}{retained_in:?}{followed_until:?}");
+        let log = replica.replication.model_state(shared, self.features.tail_replies, |at| self.ahead(at));
+        let _ = write!(print, "{log}{}", replica.execution.model_state());
         let _ = write!(print, "{:?}{:?}", shared.window, shared.retain_until.map(|it| self.ahead(it)));
-        let _ = write!(print, "{:?}", alarm.filter(|_| self.budget.passes > 0));
-        if self.features.tail_replies {
-            let _ = write!(print, "{replies:?}{head_since:?}");
-        }
+        let _ = write!(print, "{:?}", replica.execution.alarm().filter(|_| self.budget.passes > 0));
     }
 }
 

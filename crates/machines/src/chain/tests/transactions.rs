@@ -4,7 +4,7 @@ use keyval_engine::commands::transaction::{WatchToken, exec_request, unwatch_req
 use keyval_messages::client::CommandArgs;
 
 use super::*;
-use crate::chain::watch::{MAX_AGE, MAX_ENTRIES};
+use crate::chain::execution::watch::{MAX_AGE, MAX_ENTRIES};
 
 const ABORTED: Reply = Reply::NullArray;
 

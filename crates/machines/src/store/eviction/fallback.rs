@@ -34,7 +34,12 @@ impl Fallback {
             return None;
         }
         if now >= self.next_beat {
-            let excess: usize = heads.replicas.iter().flatten().map(|replica| replica.excess_bytes(pool, shared)).sum();
+            let excess: usize = heads
+                .replicas
+                .iter()
+                .flatten()
+                .map(|replica| replica.execution.excess_bytes(&replica.replication, pool, shared))
+                .sum();
             shared.memory.debt.raise(excess.div_ceil(EXCESS_DIVISOR));
             *self = Self { next_beat: now + shared.mesh.timing().heartbeat_interval(), ..Self::default() };
         }
@@ -73,7 +78,8 @@ impl Fallback {
     fn survey(&mut self, pool: Pool, heads: &mut Heads<'_>) {
         let is_forced = self.is_forced;
         self.population = Population::new(pool, heads, |replica: &mut RangeReplica, ctx: &Context| {
-            replica.has_full_replica(ctx.shared) && (!is_forced || replica.may_evict(ctx))
+            replica.execution.has_full_replica(&replica.replication, ctx.shared)
+                && (!is_forced || replica.may_evict(ctx))
         });
         let offers: Vec<_> = self.population.iter().map(|population| population.offer(heads)).collect();
         self.plan = Plan::new(&BTreeMap::from([((heads.ctx.shared.me, 0), offers)]));

@@ -172,8 +172,9 @@ impl Store {
         let (memory, policies) = (&self.shared.memory, self.shared.memory.policies());
         let mut all: BTreeMap<Scope, ScopeUsage> =
             policies.groups_with_rules().map(|scope| (scope, ScopeUsage::default())).collect();
-        for replica in self.replicas.iter().flatten().filter(|replica| replica.charged_bytes() > 0) {
-            all.entry(policies.scope_of(replica.range())).or_default().bytes += replica.charged_bytes() as u64;
+        for replica in self.replicas.iter().flatten().filter(|replica| replica.execution.charged_bytes() > 0) {
+            all.entry(policies.scope_of(replica.range())).or_default().bytes +=
+                replica.execution.charged_bytes() as u64;
         }
         for (scope, keys) in memory.evicted() {
             all.entry(*scope).or_default().evicted_keys = *keys;
@@ -195,7 +196,10 @@ impl Store {
         }
         let is_coordinated = dictionary.feature_level() >= FeatureLevel::KEY_GROUPS;
         if self.shared.memory.adopt(policies, is_coordinated, workers) {
-            self.replicas.iter_mut().flatten().for_each(|replica| replica.recount_memory(&mut self.shared));
+            self.replicas
+                .iter_mut()
+                .flatten()
+                .for_each(|replica| replica.execution.recount_memory(&replica.replication, &mut self.shared));
         }
     }
 

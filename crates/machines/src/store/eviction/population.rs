@@ -73,7 +73,7 @@ impl Population {
     ) -> Option<Self> {
         let (mut ranges, mut total) = (Vec::new(), Amount::default());
         for replica in heads.replicas.iter_mut().flatten() {
-            let Amount { keys, bytes } = replica.evictable(pool, heads.ctx.shared);
+            let Amount { keys, bytes } = replica.execution.evictable(&replica.replication, pool, heads.ctx.shared);
             if keys > 0 && is_included(replica, &heads.ctx) {
                 total = Amount { keys: total.keys + keys, bytes: total.bytes + bytes };
                 ranges.push((replica.range(), total.keys));
@@ -106,7 +106,7 @@ impl Population {
         let mut sample: Vec<(u64, usize)> = Vec::new();
         for (range, piece) in (0..spans).flat_map(|span| self.pieces(start + span * keys / spans, length)) {
             let Some(replica) = replica_in(heads.replicas, range) else { continue };
-            let found = replica.candidates(self.pool, piece, self.salt, &heads.ctx);
+            let found = replica.execution.candidates(self.pool, piece, self.salt, &heads.ctx);
             sample.extend(found.iter().map(|key| (key.rank, key.bytes)));
         }
         sample.sort_unstable();
@@ -159,7 +159,7 @@ impl Population {
         if search.is_over() || !replica.may_evict(&heads.ctx) {
             return;
         }
-        let mut found = replica.candidates(self.pool, piece, self.salt, &heads.ctx);
+        let mut found = replica.execution.candidates(self.pool, piece, self.salt, &heads.ctx);
         found.retain(|key| key.rank <= cutoff);
         found.sort_by_key(|key| key.rank);
         let mut victims = Vec::new();
@@ -173,7 +173,7 @@ impl Population {
         }
         if !victims.is_empty() {
             search.evicted += victims.len();
-            search.writes.push((range, replica.evict(victims, &mut heads.ctx)));
+            search.writes.push((range, replica.execution.evict(&mut replica.replication, victims, &mut heads.ctx)));
             heads.touched.push(range);
         }
     }

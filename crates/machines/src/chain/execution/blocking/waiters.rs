@@ -1,0 +1,352 @@
+//! The blocked clients (*waiters*) of one range, queued in one line for each key and wake-up condition.
+//!
+//! The *entitled* waiters of a line are woken: the first one, or during a backlog as many as the key has elements for. Each keeps its place
+//! until its attempt succeeds, it leaves, or it times out. Every waiter has a deadline that its session must keep extending, so a client that vanishes blocks the line only briefly.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_engine::commands::blocking::Condition;
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::chain::ChangeRef;
+use keyval_messages::writes::WriteRef;
+use keyval_types::{Instant, Now};
+
+use super::{Caller, Conditions};
+use crate::chain::context::Context;
+use crate::chain::execution::execute::ReplyTo;
+
+/// How long a blocked client keeps its place in line between the reply to one of its requests and the arrival of the next.
+pub(in crate::chain) const GRACE: Duration = Duration::from_secs(1);
+
+/// The approximate memory of a blocked client, and of each of its keys besides the name.
+const WAITER_BYTES: usize = 200;
+const KEY_BYTES: usize = 200;
+
+/// A key with more elements than this has a backlog. Waiters that take turns pop one element per round trip and would never work it off,
+/// so several attempt at once, and may get the elements in another order.
+pub(in crate::chain) const BACKLOG: usize = 8;
+
+/// Up to this many elements are no backlog if a client waits for each, so a push for a pool of idle consumers is served in order.
+pub(in crate::chain) const MAX_IN_TURN: usize = 32;
+
+/// The most waiters of one line that are entitled at once, which bounds the work per request.
+const MAX_ENTITLED: usize = 128;
+
+/// The longest wait before a key with an alarm is checked again, which bounds the delay if the wall clock jumps.
+const MAX_ALARM_MS: u64 = 1_000;
+
+/// A sequence number that orders blocked clients by their arrival.
+type Arrival = u64;
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::chain::execution) struct Waiters {
+    waiters: BTreeMap<Arrival, Waiter>,
+    arrivals: BTreeMap<Caller, Arrival>,
+    lines: BTreeMap<Bytes, BTreeMap<Condition, BTreeSet<Arrival>>>,
+    deadlines: BTreeSet<(Instant, Arrival)>,
+    /// The keys that may now have a blocked client to wake.
+    changed: BTreeSet<Bytes>,
+    alarms: Alarms,
+    next_arrival: Arrival,
+}
+
+/// When to check keys that become ready without a write, as a stream does whose pending entries grow idle.
+#[derive(Clone, Debug, Default)]
+struct Alarms {
+    times: BTreeMap<Bytes, Instant>,
+    order: BTreeSet<(Instant, Bytes)>,
+}
+
+impl Alarms {
+    fn set(&mut self, key: &Bytes, at: Option<Instant>) {
+        if let Some(old) = self.times.remove(key) {
+            self.order.remove(&(old, key.clone()));
+        }
+        if let Some(at) = at {
+            self.times.insert(key.clone(), at);
+            self.order.insert((at, key.clone()));
+        }
+    }
+
+    fn next(&self) -> Option<Instant> {
+        self.order.first().map(|(at, _)| *at)
+    }
+
+    fn take_due(&mut self, now: Instant) -> Option<Bytes> {
+        let (_, key) = self.order.first().filter(|(at, _)| *at <= now).cloned()?;
+        self.set(&key, None);
+        Some(key)
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Waiter {
+    caller: Caller,
+    conditions: Vec<(Bytes, Condition)>,
+    role: Role,
+    is_woken: bool,
+    /// Where to answer the client's pending `AWAIT`, the long-poll request with which it waits to be woken.
+    listener: Option<ReplyTo>,
+    deadline: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// A client that takes up to this many elements.
+    Client(u32),
+    /// A coordinator, which may have no client for the element that it is woken for.
+    Proxy,
+}
+
+/// The approximate memory of a client that is blocked on these keys.
+pub(super) fn footprint(conditions: &[(impl AsRef<[u8]>, Condition)]) -> usize {
+    let name = |condition: &Condition| condition.group().map_or(0, Bytes::len);
+    WAITER_BYTES
+        + conditions.iter().map(|(key, condition)| KEY_BYTES + key.as_ref().len() + name(condition)).sum::<usize>()
+}
+
+impl Waiters {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiters.is_empty()
+    }
+
+    pub(super) fn contains(&self, caller: Caller) -> bool {
+        self.arrivals.contains_key(&caller)
+    }
+
+    pub(super) fn has_changed_keys(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.deadlines.first().map(|(deadline, _)| *deadline).into_iter().chain(self.alarms.next()).min()
+    }
+
+    /// Notes which keys with blocked clients a write changes. Elements are skipped, because their collection's key changes too.
+    #[inline(never)]
+    pub fn note_write(&mut self, write: WriteRef<'_>) {
+        for change in write.changes().filter(|change| !ChangeRef::is_element(*change)) {
+            match change.key() {
+                Some(key) => self.changed.extend(self.lines.get_key_value(key).map(|(key, _)| key.clone())),
+                None => self.changed.extend(self.lines.keys().cloned()),
+            }
+        }
+    }
+
+    /// Whether a client that blocked earlier is entitled to an element that the caller would take.
+    pub(super) fn must_yield(
+        &self,
+        caller: Caller,
+        conditions: &Conditions<'_>,
+        keyspace: &Keyspace,
+        wall_ms: u64,
+    ) -> bool {
+        let arrival = self.arrivals.get(&caller).copied().unwrap_or(Arrival::MAX);
+        self.is_behind(arrival, conditions, keyspace, wall_ms)
+    }
+
+    /// Whether a coordinator is first in line for one of these keys, and the key is ready.
+    pub(super) fn is_offered_to_proxy(&self, conditions: &Conditions<'_>, keyspace: &Keyspace, wall_ms: u64) -> bool {
+        conditions.iter().any(|(key, condition)| {
+            let first = self.line(key, condition).and_then(BTreeSet::first);
+            first.is_some_and(|first| self.waiters[first].role == Role::Proxy)
+                && condition.is_met(keyspace, key, wall_ms)
+        })
+    }
+
+    /// How many of a key's elements the caller gets if they are dealt out to the line, which the caller is in or about to join.
+    pub(super) fn share(&self, caller: Caller, (key, condition): (&[u8], &Condition), elements: usize) -> usize {
+        let Some(line) = self.line(key, condition).filter(|_| condition.is_exclusive()) else { return elements };
+        let arrival = self.arrivals.get(&caller).copied().unwrap_or(Arrival::MAX);
+        let length = line.len() + usize::from(!line.contains(&arrival));
+        let rest = elements % length;
+        elements / length + usize::from(line.range(..arrival).take(rest).count() < rest)
+    }
+
+    fn line(&self, key: &[u8], condition: &Condition) -> Option<&BTreeSet<Arrival>> {
+        self.lines.get(key)?.get(condition)
+    }
+
+    fn is_behind(
+        &self,
+        arrival: Arrival,
+        conditions: &[(impl AsRef<[u8]>, Condition)],
+        keyspace: &Keyspace,
+        wall_ms: u64,
+    ) -> bool {
+        conditions.iter().filter(|(_, condition)| condition.is_exclusive()).any(|(key, condition)| {
+            let line = self.line(key.as_ref(), condition);
+            line.filter(|line| line.first().is_some_and(|first| *first < arrival)).is_some_and(|line| {
+                let elements = condition.elements(keyspace, key.as_ref(), wall_ms);
+                elements > 0 && !self.deal(line, arrival, elements, |_| {})
+            })
+        })
+    }
+
+    /// Deals a key's elements out to the waiters of its line that arrived before `end`, and visits those that get some. Returns whether
+    /// a waiter behind all of them would be entitled too.
+    fn deal(&self, line: &BTreeSet<Arrival>, end: Arrival, elements: usize, mut visit: impl FnMut(Arrival)) -> bool {
+        let has_backlog = elements > line.len().clamp(BACKLOG, MAX_IN_TURN);
+        let (mut left, places) = (elements, if has_backlog { MAX_ENTITLED } else { 1 });
+        line.range(..end).zip(1..).all(|(arrival, place)| {
+            visit(*arrival);
+            left = left.saturating_sub(match self.waiters[arrival].role {
+                Role::Client(demand) => demand as usize,
+                Role::Proxy => 1,
+            });
+            left > 0 && place < places
+        })
+    }
+
+    /// Puts a blocked client at the end of the line of each of its keys. A client that is in line already keeps its place.
+    pub(super) fn join(&mut self, caller: Caller, conditions: Conditions<'_>, role: Role, ctx: &mut Context) {
+        let known = self.arrivals.get(&caller).copied();
+        let arrival = known.unwrap_or_else(|| self.insert(caller, conditions, ctx));
+        let waiter = self.waiters.get_mut(&arrival).expect("every arrival has its waiter");
+        (waiter.is_woken, waiter.role) = (false, role);
+        // A client that has to let another go first on one key may itself be first on another, so all its keys are checked again.
+        // A reader lets nobody go first and has just found nothing, and a check for each would scan all the other readers.
+        let unchecked =
+            waiter.conditions.iter().filter(|(_, condition)| role == Role::Proxy || condition.is_exclusive());
+        self.changed.extend(unchecked.map(|(key, _)| key.clone()));
+        if waiter.listener.is_none() {
+            self.set_deadline(arrival, ctx.instant() + GRACE);
+        }
+    }
+
+    fn insert(&mut self, caller: Caller, conditions: Conditions<'_>, ctx: &mut Context) -> Arrival {
+        let arrival = self.next_arrival;
+        self.next_arrival += 1;
+        ctx.shared.waiter_bytes += footprint(&conditions);
+        let own = |(key, condition)| (Bytes::copy_from_slice(key), condition);
+        let conditions: Vec<_> = conditions.into_iter().map(own).collect();
+        for (key, condition) in &conditions {
+            self.lines.entry(key.clone()).or_default().entry(condition.clone()).or_default().insert(arrival);
+        }
+        self.arrivals.insert(caller, arrival);
+        self.waiters.insert(
+            arrival,
+            Waiter { caller, conditions, role: Role::Proxy, is_woken: false, listener: None, deadline: Instant(0) },
+        );
+        arrival
+    }
+
+    /// Holds a blocked client's `AWAIT` request until the client is woken, or until `until`. Returns false if the client must retry
+    /// its command at once instead.
+    pub(super) fn listen(&mut self, caller: Caller, listener: ReplyTo, until: Instant) -> bool {
+        let Some(&arrival) = self.arrivals.get(&caller) else { return false };
+        let waiter = self.waiters.get_mut(&arrival).expect("every arrival has its waiter");
+        if waiter.is_woken || waiter.listener.is_some() {
+            return false;
+        }
+        waiter.listener = Some(listener);
+        self.set_deadline(arrival, until);
+        true
+    }
+
+    /// Removes a blocked client. Returns its pending `AWAIT` request, which the caller must answer.
+    pub(super) fn remove(&mut self, caller: Caller, ctx: &mut Context) -> Option<ReplyTo> {
+        let arrival = self.arrivals.remove(&caller)?;
+        let waiter = self.waiters.remove(&arrival).expect("every arrival has its waiter");
+        self.deadlines.remove(&(waiter.deadline, arrival));
+        ctx.shared.waiter_bytes -= footprint(&waiter.conditions);
+        for (key, condition) in waiter.conditions {
+            let Some(lines) = self.lines.get_mut(&key) else { continue };
+            if lines.get_mut(&condition).is_some_and(|line| line.remove(&arrival) && line.is_empty()) {
+                lines.remove(&condition);
+            }
+            if lines.is_empty() {
+                self.lines.remove(&key);
+            } else if condition.is_exclusive() {
+                self.changed.insert(key);
+            }
+        }
+        waiter.listener
+    }
+
+    /// Like [`Waiters::remove`], for the selected clients in the order of their arrival.
+    pub(super) fn remove_all(&mut self, is_selected: impl Fn(Caller) -> bool, ctx: &mut Context) -> Vec<ReplyTo> {
+        let callers = self.waiters.values().map(|waiter| waiter.caller);
+        let callers: Vec<Caller> = callers.filter(|caller| is_selected(*caller)).collect();
+        callers.into_iter().filter_map(|caller| self.remove(caller, ctx)).collect()
+    }
+
+    /// Drops the blocked clients whose next request is overdue, and notes the keys whose alarms are due. Returns the `AWAIT` requests
+    /// whose hold time is over.
+    pub(super) fn expire(&mut self, ctx: &mut Context) -> Vec<ReplyTo> {
+        while let Some(key) = self.alarms.take_due(ctx.instant()) {
+            self.changed.insert(key);
+        }
+        let mut listeners = Vec::new();
+        while let Some(&(deadline, arrival)) = self.deadlines.first()
+            && deadline <= ctx.instant()
+        {
+            let waiter = self.waiters.get_mut(&arrival).expect("every deadline has its waiter");
+            let caller = waiter.caller;
+            match waiter.listener.take() {
+                Some(listener) => {
+                    listeners.push(listener);
+                    self.set_deadline(arrival, ctx.instant() + GRACE);
+                }
+                None => _ = self.remove(caller, ctx),
+            }
+        }
+        listeners
+    }
+
+    /// Wakes the blocked clients that are entitled to a ready key. Returns their pending `AWAIT` requests.
+    pub(super) fn wake(&mut self, keyspace: &Keyspace, now: Now) -> Vec<ReplyTo> {
+        let (mut listeners, mut behind) = (Vec::new(), BTreeSet::new());
+        for key in std::mem::take(&mut self.changed) {
+            self.set_alarm(&key, keyspace, now);
+            for arrival in self.candidates(&key, keyspace, now.wall_ms) {
+                if behind.contains(&arrival)
+                    || self.is_behind(arrival, &self.waiters[&arrival].conditions, keyspace, now.wall_ms)
+                {
+                    // This client is behind another on one of its other keys. That can change without a write to `key`, so check
+                    // `key` again next time.
+                    behind.insert(arrival);
+                    self.changed.insert(key.clone());
+                    continue;
+                }
+                let waiter = self.waiters.get_mut(&arrival).expect("a line holds waiters");
+                waiter.is_woken = true;
+                listeners.extend(waiter.listener.take());
+                self.set_deadline(arrival, now.instant + GRACE);
+            }
+        }
+        listeners
+    }
+
+    /// Has the key checked again when time alone will make it ready for one of its lines.
+    fn set_alarm(&mut self, key: &Bytes, keyspace: &Keyspace, now: Now) {
+        let conditions = self.lines.get(key).into_iter().flat_map(BTreeMap::keys);
+        let due = conditions.filter_map(|condition| condition.due_ms(keyspace, key, now.wall_ms));
+        let delay_ms = due.filter(|due_ms| *due_ms > now.wall_ms).min().map(|due_ms| due_ms - now.wall_ms);
+        self.alarms.set(key, delay_ms.map(|ms| now.instant + Duration::from_millis(ms.min(MAX_ALARM_MS))));
+    }
+
+    /// The clients that are entitled to this key, and not woken yet.
+    fn candidates(&self, key: &[u8], keyspace: &Keyspace, wall_ms: u64) -> Vec<Arrival> {
+        let mut entitled = Vec::new();
+        for (condition, line) in self.lines.get(key).into_iter().flatten() {
+            match condition.elements(keyspace, key, wall_ms) {
+                0 => {}
+                elements if condition.is_exclusive() => {
+                    _ = self.deal(line, Arrival::MAX, elements, |it| entitled.push(it))
+                }
+                _ => entitled.extend(line),
+            }
+        }
+        entitled.retain(|arrival| !self.waiters[arrival].is_woken);
+        entitled
+    }
+
+    fn set_deadline(&mut self, arrival: Arrival, deadline: Instant) {
+        let waiter = self.waiters.get_mut(&arrival).expect("every arrival has its waiter");
+        self.deadlines.remove(&(std::mem::replace(&mut waiter.deadline, deadline), arrival));
+        self.deadlines.insert((deadline, arrival));
+    }
+}

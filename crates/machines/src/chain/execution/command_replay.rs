@@ -1,0 +1,67 @@
+//! Replicates a command instead of the values that it produced (`replication.mode = command`).
+//!
+//! Appending ten bytes to a plain string produces a whole new value. A serving replica has the same data as its predecessor before
+//! each write (guard G6 in docs/internals/protocol.md), so it can run the command again with the head's wall clock. Each replica keeps the
+//! resulting values in its backlog. A replica that missed writes is always sent values, and so is a joiner, which may lack the keys
+//! (guard G9).
+//!
+//! Such a command with its clock is a `ReplicatedCommand`. Only the string commands of the first feature level have one, and only while they write plain
+//! strings. Other commands may be random, and replicate just the elements that they change anyway.
+//!
+//! A replicated command (*recipe*) carries a digest of the head's changes. A replica that gets another result, because it runs
+//! another version or its copy is damaged, applies nothing and asks for the values.
+
+use bytes::Bytes;
+use twox_hash::XxHash3_64;
+
+use crate::chain::context::Context;
+use crate::chain::replication::{Replication, command_bytes};
+use keyval_engine::commands::{self, Call, ChangeLog, Options};
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::chain::{ChangeRef, ReplicatedCommand, Write};
+use keyval_messages::ownership::ReplicationMode;
+use keyval_types::{FeatureLevel, Now};
+
+/// The approximate wire overhead of a change.
+const CHANGE_BYTES: usize = 10;
+
+/// The command to replicate in place of its changes, if the mesh is set to do so, the successor can replay it, and it is shorter.
+#[inline]
+pub(super) fn recipe(
+    replication: &Replication,
+    Call { command, args }: Call<'_>,
+    log: &ChangeLog,
+    ctx: &Context,
+) -> Option<ReplicatedCommand> {
+    let wanted = ctx.shared.mesh.mode() == ReplicationMode::Command
+        && command.work.level == FeatureLevel::BASE
+        && !log.changes().any(ChangeRef::needs_data_types)
+        && replication.has_serving_successor()
+        && command_bytes(&args) < log.changes().map(|change| CHANGE_BYTES + change.data_bytes()).sum();
+    let copied = || args.iter().map(|argument| Bytes::copy_from_slice(argument)).collect();
+    wanted.then(|| ReplicatedCommand { words: copied(), wall_ms: ctx.now.wall_ms, digest: digest(log.changes()) })
+}
+
+/// Replays a replicated command on this copy, and returns the resulting write. None if the result differs from the head's.
+pub(super) fn replay(keyspace: &mut Keyspace, recipe: &ReplicatedCommand, ctx: &Context) -> Option<Write> {
+    let now = Now { wall_ms: recipe.wall_ms, ..ctx.now };
+    // The head replicates a command only if it wrote plain strings, so the replay uses the feature level that has nothing else.
+    let options = Options { level: FeatureLevel::BASE, ..Options::default() };
+    let changes = commands::execute_with(options, keyspace, now, &recipe.words).changes;
+    (digest(changes.iter().map(ChangeRef::from)) == recipe.digest)
+        .then(|| Write { changes, recipe: Some(recipe.clone()) })
+}
+
+/// A digest of the changes: XXH3, with each hash seeding the next.
+fn digest<'a>(changes: impl Iterator<Item = ChangeRef<'a>>) -> u64 {
+    let hash = XxHash3_64::oneshot_with_seed;
+    let expiry = |expires_ms: Option<u64>| expires_ms.unwrap_or(u64::MAX).to_le_bytes();
+    changes.fold(0, |seed, change| match change {
+        ChangeRef::Put(key, data, expires_ms) => hash(hash(hash(seed ^ 1, key), &expiry(expires_ms)), data.slice()),
+        ChangeRef::Delete(key) => hash(seed ^ 2, key),
+        ChangeRef::Expire(key, expires_ms) => hash(hash(seed ^ 3, key), &expiry(expires_ms)),
+        ChangeRef::Clear => hash(seed ^ 4, &[]),
+        // A replicated command never makes these changes. A damaged replica that does gets a different digest.
+        ChangeRef::PutCollection(..) | ChangeRef::PutElement(..) | ChangeRef::DeleteElement(_) => hash(seed ^ 5, &[]),
+    })
+}

@@ -1,0 +1,159 @@
+//! Tells how long keys have been unchanged, so that a coordinator can read several ranges atomically without locks (guard T16 in
+//! docs/internals/protocol.md).
+//!
+//! The request `AGED try command...` runs a read, and replies with an array of that *age* in nanoseconds and the read's reply. An age may
+//! be too low, and never too high. Each range knows when it was last written. While such reads meet recent writes, the store also
+//! keeps the times of writes by the hash of their keys.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_engine::commands::{Args, Call, ReplyWriter};
+use keyval_messages::client::{Reply, Request};
+use keyval_messages::writes::WriteRef;
+use keyval_types::{Instant, RangeId};
+use twox_hash::XxHash3_64;
+
+use crate::chain::context::Context;
+use crate::chain::execution::Execution;
+use crate::chain::execution::execute::{Handled, Invocation, Operation, Status};
+use crate::chain::replication::Replication;
+
+const REQUEST_NAME: &[u8] = b"AGED";
+
+/// Only the first try of a read counts in the statistics of hits and misses.
+const FIRST_TRY: &[u8] = b"first";
+const LATER_TRY: &[u8] = b"again";
+
+/// The number of times that the store keeps by key. Keys with the same index share one.
+const KEY_TIMES: usize = 16_384;
+
+/// Times are kept by key once a read has met a range that was written this recently, and for this long afterwards.
+const RECENT: Duration = Duration::from_millis(100);
+const KEPT_FOR: Duration = Duration::from_secs(10);
+
+/// The request that runs a read and reports the age of its keys. It needs feature level 9.
+pub(crate) fn aged_request(range: RangeId, read: Vec<Bytes>, is_first: bool) -> Request {
+    let header = [REQUEST_NAME, if is_first { FIRST_TRY } else { LATER_TRY }];
+    let words = header.into_iter().map(Bytes::from_static).chain(read).collect();
+    Request { range, words, write: false, session: 0 }
+}
+
+/// The age and the read's reply. An error of the router has no age.
+pub(crate) fn split_aged_reply(reply: Reply) -> (Option<Duration>, Reply) {
+    match reply {
+        Reply::Array(pair) => match <[Reply; 2]>::try_from(pair) {
+            Ok([Reply::Integer(age), reply]) => (Some(Duration::from_nanos(age.try_into().unwrap_or(0))), reply),
+            _ => (None, Reply::error("ERR a head sent an unexpected reply to a cross-range read")),
+        },
+        error => (None, error),
+    }
+}
+
+/// The read of such a request, and whether this is its first try.
+pub(in crate::chain::execution) fn aged_read(args: Args<'_>) -> Option<(Call<'_>, bool)> {
+    let [REQUEST_NAME, which, read @ ..] = args.0 else { return None };
+    let call = Call::new(Args(read)).filter(|call| call.command.is_keyed() && !call.command.writes())?;
+    Some((call, *which == FIRST_TRY))
+}
+
+/// When a range last changed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::chain::execution) struct RangeTimes {
+    /// The last write to any key.
+    written: Instant,
+    /// The last write to all keys, while times are kept by key.
+    flushed: Instant,
+}
+
+impl RangeTimes {
+    #[inline(always)]
+    pub fn note_write(&mut self, write: WriteRef<'_>, is_head: bool, ctx: &mut Context) {
+        self.written = ctx.instant();
+        if ctx.shared.key_times.is_active() && is_head {
+            ctx.shared.key_times.note(write, self, ctx.now.instant);
+        }
+    }
+}
+
+/// When the keys of a store last changed. Empty while no read needs that.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeyTimes {
+    times: Vec<Instant>,
+    needed_until: Instant,
+}
+
+impl KeyTimes {
+    /// Whether writes must record the times of their keys.
+    #[inline]
+    pub(crate) fn is_active(&self) -> bool {
+        !self.times.is_empty()
+    }
+
+    fn index(key: &[u8]) -> usize {
+        XxHash3_64::oneshot(key) as usize % KEY_TIMES
+    }
+
+    #[inline(never)]
+    fn note(&mut self, write: WriteRef<'_>, range: &mut RangeTimes, now: Instant) {
+        if now > self.needed_until {
+            return self.times = Vec::new();
+        }
+        // A write that changes elements also changes the key of their collection.
+        for change in write.changes().filter(|change| !change.is_element()) {
+            match change.key() {
+                Some(key) => self.times[Self::index(key)] = now,
+                None => range.flushed = now,
+            }
+        }
+    }
+
+    /// An instant since which none of the keys has changed.
+    fn latest<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, now: Instant) -> Instant {
+        self.needed_until = now + KEPT_FOR;
+        self.times.resize(KEY_TIMES, now);
+        keys.map(|key| self.times[Self::index(key)]).max().unwrap_or(now)
+    }
+}
+
+impl Execution {
+    /// Executes the read of an `AGED` request. `reply` is as for [`Execution::execute`].
+    pub(in crate::chain::execution) fn execute_aged(
+        &mut self,
+        replication: &mut Replication,
+        (call, is_first): (Call<'_>, bool),
+        invocation: &Invocation<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> (Status, Handled) {
+        let invocation = Invocation { operation: Operation::Data(call, None), replica_reads: false, ..*invocation };
+        self.execute_with(replication, &invocation, reply, ctx, |execution, replication, reply, ctx| {
+            let tally = ctx.shared.change_log().tally.mark();
+            let handled = execution.run(replication, &invocation, reply, ctx);
+            if handled == Handled::Relocated {
+                return handled;
+            }
+            if !is_first {
+                ctx.shared.change_log().tally.roll_back_to(tally);
+            }
+            let (age, value) =
+                (execution.age(replication, call, ctx), reply.take_value().expect("every handler replies"));
+            reply.replace(Reply::Array(vec![Reply::Integer(age.as_nanos().try_into().unwrap_or(i64::MAX)), value]));
+            handled
+        })
+    }
+
+    fn age(&self, replication: &Replication, call: Call<'_>, ctx: &mut Context) -> Duration {
+        let now = ctx.instant();
+        let RangeTimes { mut written, flushed } = self.times;
+        // A key that the read has found expired changes now. Where replicas serve reads, so does one that they may not have yet.
+        let is_unsettled = ctx.shared.replica_reads.may_be_served(now) && !replication.is_clean();
+        if is_unsettled || !ctx.shared.change_log().is_empty() {
+            return Duration::ZERO;
+        }
+        if now < written + RECENT {
+            written = written.min(ctx.shared.key_times.latest(call.keys(), now));
+        }
+        now.since(written.max(flushed).max(replication.stale_reads_until()))
+    }
+}

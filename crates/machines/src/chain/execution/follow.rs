@@ -1,0 +1,97 @@
+//! Serves `MESH FOLLOW`, with which a backup client (the *follower*) copies a range while other clients keep writing.
+//!
+//! As for a joiner, the keys are sent a chunk at a time in keyspace order, each chunk preceded by the writes since the previous one. After
+//! each reply, the follower's copy is exact at one stamp for all keys up to some key. The head keeps no state for the follower except its
+//! backlog. The follower sends its own position, so a new head can continue. If the backlog does not reach back that far, the copy restarts.
+//! That is likelier after a change of head, because only a head that is being followed keeps a longer backlog.
+//!
+//! These replies are reads: they need the head's leases, and wait until every write that they reflect is clean.
+
+use bytes::Bytes;
+
+use crate::chain::context::Context;
+use crate::chain::replication::Replication;
+use keyval_engine::commands::errors;
+use keyval_engine::keyspace::{Keyspace, RecordKey};
+use keyval_messages::chain::ChangeRef;
+use keyval_messages::client::Reply;
+use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition};
+use keyval_resp::integer;
+use keyval_types::{Epoch, Sequence, Stamp};
+use keyval_wire::codec;
+
+/// The reply to `MESH STAMPS`.
+pub(super) fn stamps_reply(replication: &Replication, ctx: &Context) -> Reply {
+    let paused = ctx.shared.mesh.paused().map(|pause| (pause.since_ms, pause.by.0));
+    Reply::bulk(codec::encode(&HeadPosition { applied: replication.applied(), paused }))
+}
+
+/// The reply to `MESH FOLLOW slot options...`.
+pub(super) fn follow_reply(
+    replication: &mut Replication,
+    keyspace: &Keyspace,
+    words: &[Bytes],
+    ctx: &Context,
+) -> Reply {
+    parse_options(&words[3..]).map_or_else(
+        |refusal| refusal,
+        |(place, last)| {
+            replication.keep_for_follower(ctx);
+            Reply::bulk(codec::encode(&followed(replication, keyspace, place, last, ctx.shared.limits.chunk_bytes)))
+        },
+    )
+}
+
+fn followed(
+    replication: &Replication,
+    keyspace: &Keyspace,
+    place: Option<FollowPosition>,
+    last: Sequence,
+    limit: usize,
+) -> FollowReply {
+    let Some(place) = place.filter(|place| replication.has_writes_after(place.applied)) else {
+        let place = FollowPosition { applied: replication.applied(), after: None, in_elements: false };
+        return with_keys(keyspace, FollowReply { anew: true, changes: Vec::new(), place, behind: 0 }, limit);
+    };
+    let writes = replication.writes_after(place.applied, limit);
+    let (mut applied, mut changes) = (place.applied, Vec::new());
+    for (stamp, write) in writes.iter_after(place.applied).take_while(|(stamp, _)| stamp.sequence <= last) {
+        applied = stamp;
+        changes.extend(write.changes().map(ChangeRef::to_change));
+    }
+    let behind = replication.applied().sequence.0 - applied.sequence.0;
+    let sends_keys = place.after.is_some() && behind == 0;
+    let reply = FollowReply { anew: false, changes, place: FollowPosition { applied, ..place }, behind };
+    // Keys are read as of the last write, so all earlier writes must be sent first.
+    if sends_keys { with_keys(keyspace, reply, limit) } else { reply }
+}
+
+/// Adds the next chunk of keys or collection elements to a reply, and advances its position.
+fn with_keys(keyspace: &Keyspace, mut reply: FollowReply, limit: usize) -> FollowReply {
+    let after = reply.place.after.take().map(|key| RecordKey { key, is_element: reply.place.in_elements });
+    let records = keyspace.records(after.as_ref(), limit);
+    let last = records.last_key().filter(|_| !records.is_last);
+    reply.place.in_elements = last.as_ref().is_some_and(|last| last.is_element);
+    reply.place.after = last.map(|last| last.key);
+    reply.changes.extend(records.changes);
+    reply
+}
+
+/// Parses the arguments of `MESH FOLLOW` after the slot: the backup's position if its copy has started, and the last write it wants.
+fn parse_options(words: &[Bytes]) -> Result<(Option<FollowPosition>, Sequence), Reply> {
+    let number = |word: &[u8]| integer(word).and_then(|number| u64::try_from(number).ok());
+    let number = |word: &[u8]| number(word).ok_or_else(errors::not_an_integer);
+    let every = Sequence(u64::MAX);
+    let [epoch, sequence, rest @ ..] = words else {
+        return if words.is_empty() { Ok((None, every)) } else { Err(errors::syntax()) };
+    };
+    let applied = Stamp { epoch: Epoch(number(epoch)?), sequence: Sequence(number(sequence)?) };
+    let in_elements = rest.first().is_some_and(|option| option.eq_ignore_ascii_case(b"afterelement"));
+    let (after, last) = match rest {
+        [] => (None, every),
+        [word, key] if in_elements || word.eq_ignore_ascii_case(b"after") => (Some(key.clone()), every),
+        [word, last] if word.eq_ignore_ascii_case(b"until") => (None, Sequence(number(last)?)),
+        _ => return Err(errors::syntax()),
+    };
+    Ok((Some(FollowPosition { applied, after, in_elements }), last))
+}

@@ -1,0 +1,245 @@
+//! Decodes a request on its arrival, and hands it to the handler for its kind. A request that waits is tried many times, but decoded once.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_engine::commands::blocking::{BlockingRequest, WaiterId};
+use keyval_engine::commands::cross_range::ParticipantRequest;
+use keyval_engine::commands::groups::LIST_MOVING;
+use keyval_engine::commands::transaction::exec_call;
+use keyval_engine::commands::transaction_id::TransactionId;
+use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter, arg_list, errors};
+use keyval_messages::client::Reply;
+use keyval_messages::cross_range::REQUEST_NAME;
+use keyval_wire::codec;
+
+use crate::chain::context::Context;
+use crate::chain::execution::Execution;
+use crate::chain::execution::cross_range::aged_read;
+use crate::chain::execution::execute::{Handled, Invocation, Operation, ReplyTo, Status, take_reply};
+use crate::chain::execution::follow::{follow_reply, stamps_reply};
+use crate::chain::execution::key_count::{KEY_COUNT, key_count_reply};
+use crate::chain::execution::mirror::{is_mirror_request, mirror_reply};
+use crate::chain::execution::queue::PendingRequest;
+use crate::chain::execution::script::{KILL, nothing_to_kill};
+use crate::chain::replication::Replication;
+
+/// What a request asks of a range. Where a request contains a command, `start` is the index of that command's name among the arguments.
+#[derive(Clone, Debug)]
+pub(crate) enum RequestKind {
+    Data(&'static DataCommand),
+    /// A transaction within the range.
+    Exec(&'static DataCommand),
+    /// A transaction that leaves a receipt (`ONCE`).
+    Once(&'static DataCommand, TransactionId),
+    Blocking(WaiterId, BlockingStep),
+    /// A request from the coordinator of a cross-range transaction (`TXN`). None if it is malformed.
+    Participant(Option<Box<ParticipantRequest>>),
+    /// A read that also reports the age of its keys (`AGED`).
+    Aged {
+        command: &'static DataCommand,
+        start: usize,
+        is_first: bool,
+    },
+    /// Lists the keys that must leave the range (`MOVING`).
+    Listing {
+        cursor: u64,
+        count: usize,
+    },
+    /// `SCRIPT KILL`.
+    Kill,
+    Watch,
+    Unwatch,
+    /// `MESH STAMPS`.
+    Stamps,
+    /// `MESH FOLLOW`.
+    Follow,
+    KeyCount,
+    Unknown,
+}
+
+/// A [`BlockingRequest`] that does not borrow the arguments.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum BlockingStep {
+    Attempt { number: u64, start: usize },
+    Join { start: usize },
+    Await(Duration),
+    Leave,
+    Recall(u64),
+}
+
+impl RequestKind {
+    #[inline]
+    pub fn decode(arguments: &[Bytes]) -> Self {
+        let args = arg_list(arguments);
+        Call::new(Args(&args)).map_or_else(|| Self::decode_internal(Args(&args)), |call| Self::Data(call.command))
+    }
+
+    fn decode_internal(args: Args<'_>) -> Self {
+        let start_of = |command: Args<'_>| args.0.len() - command.0.len();
+        if let Some(Call { command, .. }) = exec_call(args) {
+            return TransactionId::of(args).map_or(Self::Exec(command), |id| Self::Once(command, id));
+        }
+        if let Some((waiter, request)) = BlockingRequest::parse(args) {
+            let step = match request {
+                BlockingRequest::Attempt(number, command) => BlockingStep::Attempt { number, start: start_of(command) },
+                BlockingRequest::Join(command) => BlockingStep::Join { start: start_of(command) },
+                BlockingRequest::Await(hold) => BlockingStep::Await(hold),
+                BlockingRequest::Leave => BlockingStep::Leave,
+                BlockingRequest::Recall(number) => BlockingStep::Recall(number),
+            };
+            return Self::Blocking(waiter, step);
+        }
+        if let Some((read, is_first)) = aged_read(args) {
+            return Self::Aged { command: read.command, start: start_of(read.args), is_first };
+        }
+        match args.0 {
+            [REQUEST_NAME, rest @ ..] => {
+                Self::Participant(rest.first().and_then(|payload| codec::decode(payload).ok()).map(Box::new))
+            }
+            [b"WATCH", ..] => Self::Watch,
+            [b"UNWATCH", ..] => Self::Unwatch,
+            [LIST_MOVING, cursor, count] => decimal(cursor)
+                .zip(decimal(count))
+                .map_or(Self::Unknown, |(cursor, count)| Self::Listing { cursor, count }),
+            [KEY_COUNT] => Self::KeyCount,
+            all if *all == KILL => Self::Kill,
+            [_, _, ..] if args.is(0, "mesh") && args.is(1, "stamps") => Self::Stamps,
+            [_, _, _, ..] if args.is(0, "mesh") && args.is(1, "follow") => Self::Follow,
+            _ => Self::Unknown,
+        }
+    }
+
+    /// Whether the reply log serves such a request. The others have receipts or commit records, or read again on purpose.
+    pub fn may_be_numbered(&self) -> bool {
+        !matches!(self, Self::Blocking(..) | Self::Participant(_) | Self::Aged { .. } | Self::Listing { .. })
+    }
+
+    /// Whether the request watches keys or releases them, once it has run.
+    pub fn changes_watches(&self) -> bool {
+        matches!(self, Self::Exec(_) | Self::Once(..) | Self::Watch | Self::Unwatch)
+    }
+}
+
+fn decimal<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+impl Execution {
+    /// Executes a queued request, and answers it now or later. Returns the request if it is blocked.
+    #[expect(clippy::result_large_err, reason = "a blocked request is handed back, which must not allocate")]
+    pub fn execute_request(
+        &mut self,
+        replication: &mut Replication,
+        pending: PendingRequest,
+        ctx: &mut Context,
+    ) -> Result<(), PendingRequest> {
+        let blocked = if self.locks.is_behind_waiter(&pending) {
+            Err(pending)
+        } else {
+            self.try_request(replication, pending, ctx)
+        };
+        match blocked {
+            Err(pending) if self.locks.has_blocked_request() || self.locks.is_behind_waiter(&pending) => {
+                self.locks.wait(pending, ctx);
+                Ok(())
+            }
+            other => other,
+        }
+    }
+
+    /// Like [`Execution::execute_request`], but also returns a request that has met a lock.
+    #[expect(clippy::result_large_err, reason = "a blocked request is handed back, which must not allocate")]
+    pub(super) fn try_request(
+        &mut self,
+        replication: &mut Replication,
+        mut pending: PendingRequest,
+        ctx: &mut Context,
+    ) -> Result<(), PendingRequest> {
+        ctx.shared.cascades.mark(&mut pending);
+        let mut reply = ReplyWriter::building();
+        match self.dispatch(replication, &pending, &mut reply, ctx) {
+            (Status::Replied | Status::RepliedWithExpiry, _) => pending.answer(take_reply(&mut reply), ctx),
+            (Status::Waiting, _) => {}
+            (Status::Blocked, Handled::NeedsThread) => self.lend(replication, pending, ctx),
+            (Status::Blocked, _) => return Err(pending),
+        }
+        Ok(())
+    }
+
+    /// Executes a request with the handler for its kind.
+    fn dispatch(
+        &mut self,
+        replication: &mut Replication,
+        pending: &PendingRequest,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> (Status, Handled) {
+        let args = arg_list(&pending.request.words);
+        let args = Args(&args);
+        let operation = match pending.kind {
+            RequestKind::Data(command) | RequestKind::Exec(command) | RequestKind::Once(command, _) => {
+                Operation::Data(Call { command, args }, None)
+            }
+            _ => Operation::Other(pending),
+        };
+        let invocation = Invocation {
+            operation,
+            writes: pending.request.write,
+            request: Some(pending),
+            id: pending.id.as_ref(),
+            // The router sends a read to a replica other than the head only if the client accepts that.
+            replica_reads: true,
+            reply_to: ReplyTo { ticket: pending.ticket, place: pending.place, since: pending.since },
+        };
+        let (status, handled) = match pending.kind {
+            RequestKind::Blocking(waiter, step) => (
+                self.execute_blocking(replication, (pending.from, waiter), (step, args), &invocation, reply, ctx),
+                Handled::Done,
+            ),
+            RequestKind::Participant(ref request) => {
+                (self.execute_participant(replication, request.as_deref(), &invocation, reply, ctx), Handled::Done)
+            }
+            RequestKind::Once(_, id) => self.execute_once(replication, (pending.from, id), &invocation, reply, ctx),
+            RequestKind::Aged { command, start, is_first } => {
+                let read = Call { command, args: Args(&args.0[start..]) };
+                self.execute_aged(replication, (read, is_first), &invocation, reply, ctx)
+            }
+            RequestKind::Listing { cursor, count } => {
+                self.execute_listing(replication, (cursor, count), &invocation, reply, ctx)
+            }
+            _ => self.execute(replication, &invocation, reply, ctx),
+        };
+        // If a script reached outside this range, a coordinator reruns the transaction and checks its watched keys.
+        if pending.kind.changes_watches() && handled == Handled::Done && status != Status::Blocked {
+            self.update_watches(replication, args, ctx);
+        }
+        if matches!(handled, Handled::Escaped | Handled::Relocated) && status != Status::Blocked {
+            self.start_cascade(pending, ctx.shared);
+        }
+        (status, handled)
+    }
+
+    /// The reply to a request that is no data command and has no handler of its own.
+    #[inline(never)]
+    pub(super) fn other_reply(
+        &mut self,
+        replication: &mut Replication,
+        pending: &PendingRequest,
+        ctx: &mut Context,
+    ) -> Reply {
+        let words = &pending.request.words;
+        let reply = match pending.kind {
+            RequestKind::Stamps => Some(stamps_reply(replication, ctx)),
+            RequestKind::Follow if is_mirror_request(words) => {
+                Some(mirror_reply(replication, &mut self.keyspace, words, ctx))
+            }
+            RequestKind::Follow => Some(follow_reply(replication, &self.keyspace, words, ctx)),
+            RequestKind::Watch | RequestKind::Unwatch => self.watch_reply(replication, Args(&arg_list(words)), ctx),
+            RequestKind::Kill => Some(nothing_to_kill()),
+            RequestKind::KeyCount => Some(key_count_reply(&self.keyspace)),
+            _ => None,
+        };
+        reply.unwrap_or_else(|| errors::unknown_command(words))
+    }
+}

@@ -1,0 +1,250 @@
+//! Long scripts. A command whose script exceeds the limits of a worker is rolled back, and runs again on a thread of its own.
+//!
+//! The range lends its keyspace to that thread as a [`ScriptJob`], and has an empty one meanwhile. When the job returns, its changes
+//! are admitted and committed like those of any command (docs/internals/decisions/0018-scripts.md).
+//!
+//! - While the keyspace is lent, the range holds all commands, and copies nothing to a joiner or to the archive.
+//! - It still forwards, acknowledges and answers earlier writes.
+//! - The chain of the range does not change meanwhile: the store interrupts the script and defers the change (`store::scripts`).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use keyval_acl::Users;
+use keyval_engine::commands::groups::relocated;
+use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting, Server};
+use keyval_engine::commands::transaction::exec_call;
+use keyval_engine::commands::{
+    Args, Audience, Call, CallRules, ChangeLog, Options, ReplyWriter, Txn, arg_list, check_write_size,
+};
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::client::{CommandArgs, Reply};
+use keyval_messages::scripts::Scripts;
+use keyval_types::{Now, RangeId};
+
+use crate::chain::context::{Context, StoreContext};
+use crate::chain::execution::Execution;
+use crate::chain::execution::groups::{ClearedKeys, GroupView};
+use crate::chain::execution::memory::refuse_growth;
+use crate::chain::execution::queue::PendingRequest;
+use crate::chain::replication::{Dataset, Replication};
+use crate::scripts::LongScripts;
+
+/// How many long scripts the ranges of one store run at a time. Each has a thread and its own memory limit. Further ones wait.
+const MAX_LONG_SCRIPTS: usize = 4;
+
+pub(super) const KILL: [&[u8]; 2] = [b"SCRIPT", b"KILL"];
+
+/// The arguments of the request that stops the long script of a range.
+pub fn kill_request() -> CommandArgs {
+    KILL.into_iter().map(bytes::Bytes::from_static).collect()
+}
+
+/// The reply to a [`kill_request`] of a range without a long script.
+pub(super) fn nothing_to_kill() -> Reply {
+    Reply::error("NOTBUSY No scripts in execution right now.")
+}
+
+/// What the ranges of a store share for scripts.
+#[derive(Clone, Debug, Default)]
+pub struct ScriptState {
+    /// Present if the store's actor can run scripts on other threads.
+    pub(crate) clock: Option<Clock>,
+    /// The node's own limits, without the changes of `CONFIG SET`.
+    pub(crate) limits: ScriptLimits,
+    /// The node, for the commands of scripts that concern no keys.
+    pub(crate) server: Option<Arc<dyn Server>>,
+    /// The long scripts of the node's coordinators.
+    pub(crate) coordinated: Arc<LongScripts>,
+    /// The ranges whose keyspace is lent to a script's thread.
+    pub(crate) lent: Vec<RangeId>,
+    /// The long scripts that the store's actor has yet to start on a thread, oldest first. Their ranges are in `lent`.
+    jobs: VecDeque<ScriptJob>,
+    /// Whether a deferred input waits for all scripts to return their keyspaces, so that no new long script may start.
+    pub(crate) is_reclaiming: bool,
+    /// The changes and reply of a script that has finished on its thread, while its request is executed again to commit them.
+    finished: Option<Box<(ChangeLog, Reply)>>,
+}
+
+impl ScriptState {
+    /// Whether the current request's script has just finished on its own thread.
+    #[inline]
+    pub(super) fn has_finished(&self) -> bool {
+        self.finished.is_some()
+    }
+
+    /// The next long script to start, unless too many are running.
+    #[inline]
+    pub(crate) fn take_job(&mut self) -> Option<ScriptJob> {
+        let has_room = self.lent.len() < self.jobs.len() + MAX_LONG_SCRIPTS;
+        self.jobs.pop_front_if(|_| has_room)
+    }
+}
+
+/// The command whose long script has borrowed the range's keyspace to run on another thread.
+#[derive(Clone, Debug)]
+pub(super) struct Loan {
+    pending: PendingRequest,
+    stop: Arc<AtomicBool>,
+    /// Whether a client has sent `SCRIPT KILL`. A script that was stopped for another reason counts as not executed, and runs again.
+    is_killed: bool,
+}
+
+/// A command with everything that it needs to run on another thread.
+#[derive(Clone, Debug)]
+pub struct ScriptJob {
+    pub(crate) range: RangeId,
+    arguments: CommandArgs,
+    keyspace: Keyspace,
+    log: ChangeLog,
+    now: Now,
+    options: Options,
+    counts_reads: bool,
+    is_no_touch: bool,
+    groups: GroupView,
+    cleared: Option<ClearedKeys>,
+    out_of_memory: Option<Reply>,
+    scripts: Arc<Scripts>,
+    users: Option<Arc<Users>>,
+    server: Option<Arc<dyn Server>>,
+    audience: Option<Arc<dyn Audience>>,
+    clock: Clock,
+    limits: ScriptLimits,
+    stop: Arc<AtomicBool>,
+    /// The command's reply. None until the job has run, or if the script must run again.
+    reply: Option<Reply>,
+    was_stopped: bool,
+}
+
+impl ScriptJob {
+    /// Runs the command. The thread needs a stack of [`THREAD_STACK_BYTES`](keyval_engine::commands::scripting::THREAD_STACK_BYTES).
+    pub fn run(&mut self) {
+        let args = arg_list(&self.arguments);
+        let call = Call::new(Args(&args)).or_else(|| exec_call(Args(&args))).expect("the command has run before");
+        let scripting = Scripting::on_own_thread(self.scripts.clone(), self.clock, self.stop.clone())
+            .with_limits(self.limits)
+            .with_users(self.users.clone())
+            .with_server(self.server.clone());
+        let (mut txn, mut reply) = (Txn::new(&mut self.keyspace, &mut self.log, self.now), ReplyWriter::building());
+        txn.configure(self.options);
+        txn.count_reads(self.counts_reads);
+        txn.set_no_touch(self.is_no_touch);
+        let scope = self.groups.scope(self.range, self.cleared.as_ref(), self.now.wall_ms);
+        txn.set_rules(CallRules { scope, read_only: false, out_of_memory: self.out_of_memory.as_ref() });
+        txn.set_scripting(&scripting);
+        txn.set_audience(self.audience.as_deref());
+        if let Err(error) = call.run(&mut txn, &mut reply).and_then(|()| check_write_size(&self.log, &reply)) {
+            self.log.roll_back(&mut self.keyspace);
+            reply.replace(if scripting.is_relocated() { relocated() } else { error.into() });
+        }
+        self.reply = reply.take_value().filter(|_| scripting.retry().is_none());
+        self.was_stopped = scripting.was_killed();
+    }
+
+    /// Gives the job up without running it, because no thread could be started.
+    pub fn refuse(&mut self) {
+        self.reply = Some(busy());
+    }
+}
+
+fn busy() -> Reply {
+    Reply::error("BUSY the node cannot start a thread for a long script; the command was not applied")
+}
+
+impl StoreContext {
+    fn stored_scripts(&self) -> Arc<Scripts> {
+        self.mesh.dictionary().map(|dictionary| dictionary.scripts.clone()).unwrap_or_default()
+    }
+
+    fn users(&self) -> Option<Arc<Users>> {
+        self.mesh.dictionary().map(|dictionary| dictionary.users.clone())
+    }
+
+    /// The environment (stored scripts, clock and users) for a script that runs on the worker's own thread.
+    pub(super) fn scripting(&self, is_direct: bool) -> Scripting {
+        Scripting::on_worker(self.stored_scripts(), self.scripts.clock, is_direct)
+            .with_users(self.users())
+            .with_server(self.scripts.server.clone())
+    }
+
+    /// If the current request's script has just finished on its own thread, moves its changes into the change log and returns its reply.
+    #[inline]
+    pub(super) fn take_finished_script(&mut self) -> Option<Reply> {
+        let (log, reply) = *self.scripts.finished.take()?;
+        self.change_log().join(log);
+        Some(reply)
+    }
+}
+
+impl Execution {
+    /// Moves the keyspace into a job, so that a command with a long script can run on a thread of its own.
+    pub(super) fn lend(&mut self, replication: &Replication, pending: PendingRequest, ctx: &mut Context) {
+        let ScriptState { clock, limits, .. } = ctx.shared.scripts;
+        let Some(clock) = clock else { return pending.answer(busy(), ctx) };
+        let limits = ctx.shared.mesh.dictionary().map_or(limits, |dictionary| limits.overridden_by(&dictionary.config));
+        let stop = Arc::new(AtomicBool::new(false));
+        let job = ScriptJob {
+            range: self.range,
+            arguments: pending.request.words.clone(),
+            now: ctx.now,
+            options: ctx.shared.options(self.range),
+            counts_reads: ctx.shared.memory.evicts(),
+            is_no_touch: pending.is_no_touch(),
+            groups: ctx.shared.groups.clone(),
+            cleared: ctx.shared.cleared.of(self.range).cloned(),
+            out_of_memory: refuse_growth(replication, ctx),
+            scripts: ctx.shared.stored_scripts(),
+            users: ctx.shared.users(),
+            server: ctx.shared.scripts.server.clone(),
+            audience: ctx.shared.listeners.audience.clone(),
+            keyspace: std::mem::take(&mut self.keyspace),
+            log: ctx.shared.change_log().fork(),
+            clock,
+            limits,
+            stop: stop.clone(),
+            reply: None,
+            was_stopped: false,
+        };
+        ctx.shared.scripts.lent.push(self.range);
+        ctx.shared.scripts.jobs.push_back(job);
+        self.loan = Some(Box::new(Loan { pending, stop, is_killed: false }));
+    }
+
+    /// Stops the long script of the range and those of the node's coordinators. Returns whether there was one.
+    pub(super) fn kill_scripts(&mut self, ctx: &Context) -> bool {
+        self.loan.iter_mut().for_each(|loan| loan.is_killed = true);
+        self.interrupt_script();
+        ctx.shared.scripts.coordinated.kill() || self.is_lent()
+    }
+
+    /// Asks the long script to stop, so that the keyspace returns soon.
+    pub fn interrupt_script(&self) {
+        self.loan.iter().for_each(|loan| loan.stop.store(true, Ordering::Relaxed));
+    }
+
+    /// Takes the keyspace back from a script's thread. Commits the script's changes, or rolls them back and queues its request first.
+    pub fn finish_script(&mut self, replication: &mut Replication, job: ScriptJob, ctx: &mut Context) {
+        let Loan { pending, is_killed, .. } = *self.loan.take().expect("a job returns to the range that made it");
+        ctx.shared.scripts.lent.retain(|range| *range != self.range);
+        self.keyspace = job.keyspace;
+        let mut log = job.log;
+        // The script's keys were checked against the table of groups with which it started (guard K1 in docs/internals/protocol.md).
+        let is_current = !ctx.shared.groups.differs_from(job.groups.version(), self.range);
+        let Some(reply) = job.reply.filter(|_| if job.was_stopped { is_killed } else { is_current }) else {
+            log.roll_back(&mut self.keyspace);
+            return self.queue.hold_first(pending, ctx);
+        };
+        ctx.shared.scripts.finished = Some(Box::new((log, reply)));
+        // The replication timeout counts from now. A request that is queued again keeps its arrival time, so that it eventually
+        // times out.
+        let since = pending.since;
+        let result = self.execute_request(replication, PendingRequest { since: ctx.instant(), ..pending }, ctx);
+        if let Some(mut unadmitted) = ctx.shared.scripts.finished.take() {
+            unadmitted.0.roll_back(&mut self.keyspace);
+        }
+        if let Err(pending) = result {
+            self.queue.hold_first(PendingRequest { since, ..pending }, ctx);
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! `WATCH`: the head's table of keys that have not changed.
+//!
+//! `WATCH` gives a key an entry unless it has one, and replies with a [`WatchToken`]. Every write removes the entries of the keys
+//! that it changes. `EXEC` runs only if each of its watched keys has an entry that is no younger than its token. So losing an entry
+//! can abort a transaction but never wrongly admits one, whether by a change of head, a restart, an overflow, old age, or a
+//! collision of hashes.
+//!
+//! - The table knows no clients. An entry counts its watchers so that it can go early, and ages out if one of them vanishes.
+//! - An entry lives within one unbroken tenure of the head, which sees every write of that time.
+//! - The reply to `WATCH` waits until all earlier writes are clean, so that the client's next read reflects them at any replica.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use keyval_engine::commands::transaction::{WatchRequest, WatchToken, Watched};
+use keyval_engine::commands::{Args, Txn};
+use keyval_messages::chain::ChangeRef;
+use keyval_messages::client::Reply;
+use keyval_messages::writes::WriteRef;
+use keyval_types::{Epoch, Instant, RangeId};
+use twox_hash::XxHash3_64;
+
+use crate::chain::context::Context;
+use crate::chain::execution::Execution;
+use crate::chain::replication::Replication;
+
+/// The limit on the watched keys of one store, about 20 MB with short keys. The oldest is dropped for a new one, which aborts its transactions.
+pub(in crate::chain) const MAX_ENTRIES: usize = 100_000;
+
+/// An entry is dropped this long after the last `WATCH` of its key.
+pub(in crate::chain) const MAX_AGE: Duration = Duration::from_secs(600);
+
+/// The longest key of which an entry keeps a copy. Any change of the key groups aborts the watchers of a longer one.
+const MAX_COPIED_KEY_BYTES: usize = 256;
+
+/// A range and the hash of a key.
+type KeyId = (RangeId, u64);
+
+fn key_id(range: RangeId, key: &[u8]) -> KeyId {
+    (range, XxHash3_64::oneshot(key))
+}
+
+/// The watched keys of the ranges that a store heads.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Watches {
+    entries: BTreeMap<KeyId, Entry>,
+    by_age: BTreeSet<(Instant, KeyId)>,
+    next_serial: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Entry {
+    /// None if the key is too long, or shares its hash with another watched key.
+    key: Option<Box<[u8]>>,
+    /// The key has not changed since the `WATCH` that got this token.
+    created: WatchToken,
+    renewed: Instant,
+    watchers: u32,
+    /// Whether the key existed when it was watched. `FLUSHDB` aborts only the transactions that watch an existing key.
+    exists: bool,
+}
+
+impl Entry {
+    fn predates(&self, token: WatchToken) -> bool {
+        self.created.epoch <= token.epoch && self.created.serial <= token.serial
+    }
+}
+
+impl Watches {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// When the oldest watched key reaches `MAX_AGE`.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.by_age.first().map(|(renewed, _)| *renewed + MAX_AGE)
+    }
+
+    /// Forgets the watched keys that are older than `MAX_AGE`, and the oldest ones beyond `MAX_ENTRIES`.
+    pub fn trim(&mut self, now: Instant) {
+        while let Some(&(renewed, id)) = self.by_age.first()
+            && (renewed + MAX_AGE <= now || self.entries.len() > MAX_ENTRIES)
+        {
+            self.remove(id);
+        }
+    }
+
+    /// Forgets the watched keys that a write changes, so that their `EXEC` aborts. Elements are skipped, because their collection's
+    /// key changes too.
+    #[inline(never)]
+    pub(super) fn note_write(&mut self, range: RangeId, write: WriteRef<'_>) {
+        for change in write.changes().filter(|change| !ChangeRef::is_element(*change)) {
+            match change.key() {
+                Some(key) => self.remove(key_id(range, key)),
+                None => self.remove_in(range, |entry| entry.exists),
+            }
+        }
+    }
+
+    /// Whether a key is unchanged since the `WATCH` that got `token`. A token from a later epoch than this head's is refused,
+    /// because another head may have issued it.
+    pub(super) fn is_unchanged(&self, range: RangeId, key: &[u8], token: WatchToken, epoch: Epoch) -> bool {
+        token.epoch <= epoch && self.entries.get(&key_id(range, key)).is_some_and(|entry| entry.predates(token))
+    }
+
+    /// Forgets all watched keys of a range, so that their transactions abort.
+    pub(super) fn forget(&mut self, range: RangeId) {
+        self.remove_in(range, |_| true);
+    }
+
+    /// Forgets the watched keys of a range, except those that are known to stay in it (guard K3 in docs/internals/protocol.md).
+    pub(super) fn forget_departed(&mut self, range: RangeId, stays: impl Fn(&[u8]) -> bool) {
+        self.remove_in(range, |entry| !entry.key.as_deref().is_some_and(&stays));
+    }
+
+    fn add(&mut self, (range, key): (RangeId, &[u8]), token: WatchToken, exists: bool, now: Instant) {
+        let id = key_id(range, key);
+        let entry = self.entries.entry(id).or_insert_with(|| {
+            let key = (key.len() <= MAX_COPIED_KEY_BYTES).then(|| Box::from(key));
+            Entry { key, created: token, renewed: now, watchers: 0, exists }
+        });
+        if entry.key.as_deref() != Some(key) {
+            entry.key = None;
+        }
+        self.by_age.remove(&(entry.renewed, id));
+        self.by_age.insert((now, id));
+        entry.renewed = now;
+        entry.watchers = entry.watchers.saturating_add(1);
+        entry.exists |= exists;
+    }
+
+    fn release(&mut self, id: KeyId, token: WatchToken) {
+        let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.predates(token)) else { return };
+        entry.watchers -= 1;
+        if entry.watchers == 0 {
+            self.remove(id);
+        }
+    }
+
+    fn remove(&mut self, id: KeyId) {
+        if let Some(entry) = self.entries.remove(&id) {
+            self.by_age.remove(&(entry.renewed, id));
+        }
+    }
+
+    fn remove_in(&mut self, range: RangeId, is_doomed: impl Fn(&Entry) -> bool) {
+        let entries = self.entries.range((range, 0)..=(range, u64::MAX));
+        let doomed: Vec<KeyId> = entries.filter(|(_, entry)| is_doomed(entry)).map(|(id, _)| *id).collect();
+        doomed.into_iter().for_each(|id| self.remove(id));
+    }
+}
+
+impl Execution {
+    /// The reply to a request, if the watched keys decide it: for `WATCH`, `UNWATCH`, and an `EXEC` that must not run. The table does not
+    /// change yet, because the request may still be blocked.
+    pub(super) fn watch_reply(
+        &mut self,
+        replication: &Replication,
+        args: Args<'_>,
+        ctx: &mut Context,
+    ) -> Option<Reply> {
+        match WatchRequest::parse(args)? {
+            WatchRequest::Watch(keys) => {
+                self.stage_expiries(keys.iter().copied(), ctx);
+                Some(Reply::text(self.next_token(replication, ctx).to_string()))
+            }
+            WatchRequest::Unwatch(_) => Some(Reply::ok()),
+            WatchRequest::Exec(watched) => {
+                self.stage_expiries(watched.iter().map(|(key, _)| key), ctx);
+                let is_unchanged = ctx.shared.change_log().is_empty() && self.is_unchanged(replication, watched, ctx);
+                (!is_unchanged).then_some(Reply::NullArray)
+            }
+        }
+    }
+
+    /// Adds the keys of a `WATCH`, or releases those of an `UNWATCH` or `EXEC`, once the request has been executed.
+    pub(super) fn update_watches(&self, replication: &Replication, args: Args<'_>, ctx: &mut Context) {
+        let (token, now) = (self.next_token(replication, ctx), ctx.instant());
+        let watches = &mut ctx.shared.watches;
+        match WatchRequest::parse(args) {
+            Some(WatchRequest::Watch(keys)) => {
+                for key in keys {
+                    watches.add((self.range, *key), token, self.keyspace.peek(key).is_some(), now);
+                }
+                watches.next_serial += 1;
+                watches.trim(now);
+            }
+            Some(WatchRequest::Unwatch(watched) | WatchRequest::Exec(watched)) => {
+                let tokens = watched.iter().filter_map(|(key, token)| Some((key, token?)));
+                tokens.for_each(|(key, token)| watches.release(key_id(self.range, key), token));
+            }
+            None => {}
+        }
+    }
+
+    fn next_token(&self, replication: &Replication, ctx: &Context) -> WatchToken {
+        WatchToken { epoch: replication.epoch(), serial: ctx.shared.watches.next_serial }
+    }
+
+    fn is_unchanged(&self, replication: &Replication, watched: Watched<'_>, ctx: &Context) -> bool {
+        let watches = &ctx.shared.watches;
+        watched.iter().all(|(key, token)| {
+            token.is_some_and(|token| watches.is_unchanged(self.range, key, token, replication.epoch()))
+        })
+    }
+
+    /// Adds deletions to the change log for those of these keys, and of their hash fields, that have expired.
+    fn stage_expiries<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, ctx: &mut Context) {
+        let (now, options) = (ctx.now, ctx.shared.options(self.range));
+        let mut txn = Txn::new(&mut self.keyspace, ctx.shared.change_log(), now);
+        txn.configure(options);
+        for key in keys {
+            txn.peek(key);
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! One replica's changes that the archive does not have yet, and how far the archive has synced its writes.
+
+use std::collections::VecDeque;
+
+use keyval_engine::keyspace::Keyspace;
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::chain::ChangeRef;
+use keyval_messages::changes::Changes;
+use keyval_messages::pool::Pool;
+use keyval_messages::writes::WriteRef;
+use keyval_types::{RangeId, Sequence, prefetch};
+
+use super::queue::{ArchiveQueue, Archiving, Position};
+use crate::chain::context::Limits;
+use crate::chain::replication::backlog::Backlog;
+
+/// A range is archived as a snapshot once its archived changes exceed this many times its size, and also one chunk.
+const SNAPSHOT_FACTOR: usize = 3;
+
+/// Only ranges up to this size are archived as snapshots. A larger one would stall its store.
+const MAX_SNAPSHOT_BYTES: usize = 256 << 10;
+
+/// The approximate bytes that a change takes in the archive, on top of its key and value.
+const CHANGE_BYTES: usize = 32;
+
+/// One replica's unflushed changes, and how many of its writes are durable.
+#[derive(Clone, Debug, Default)]
+pub(in crate::chain::replication) struct ArchiveState {
+    changes: Changes,
+    /// The writes after this sequence number follow `changes`. They are read from the backlog at the flush, because also copying each one
+    /// here would cost another cache miss per write.
+    unflushed_after: Option<Sequence>,
+    /// Bytes of all changes since the last snapshot or clear, including the unflushed ones.
+    history_bytes: usize,
+    /// Whether the range is listed for the next flush.
+    is_listed: bool,
+    /// The id of the replica's current copy of the data. The archive's confirmations for an earlier copy do not apply to it.
+    copy: u64,
+    /// The writes up to here are durable.
+    durable: Sequence,
+    /// Whether the archive has ever been fully up to date with this copy.
+    was_up_to_date: bool,
+    /// The writes of a move that may not be acknowledged before they are durable, and are not yet (guard K5). In ascending order.
+    awaited: VecDeque<Sequence>,
+}
+
+impl ArchiveState {
+    /// The state of a copy that was loaded from this node's archive, with the writes up to `durable`.
+    pub fn loaded(durable: Sequence) -> Self {
+        Self { durable, ..Self::default() }
+    }
+
+    /// Assigns a new copy id, so that the archive's confirmations for the dropped data are ignored.
+    pub fn begin_copy(&mut self, queue: &mut ArchiveQueue) {
+        self.copy = queue.next_copy_id();
+        self.durable = Sequence(0);
+        self.was_up_to_date = false;
+    }
+
+    /// Queues a change that the backlog does not have.
+    pub fn push_change(&mut self, change: ChangeRef<'_>, backlog: &Backlog, queue: &mut ArchiveQueue) {
+        if let ChangeRef::Clear = change {
+            self.history_bytes = 0;
+            self.unflushed_after = None;
+        }
+        self.copy_unflushed(backlog);
+        self.count(change, queue);
+        self.changes.push(change);
+    }
+
+    /// Queues the write after `previous`. The caller adds the same write to the backlog afterwards.
+    #[inline]
+    pub fn push_write(&mut self, write: WriteRef<'_>, previous: Sequence, backlog: &Backlog, queue: &mut ArchiveQueue) {
+        if write.is_out_of_line() || write.changes().any(|change| matches!(change, ChangeRef::Clear)) {
+            // Needed even for a write without changes: `Backlog::changes_after` cannot read past a write that is stored out of line.
+            self.copy_unflushed(backlog);
+            write.changes().for_each(|change| self.push_change(change, backlog, queue));
+        } else {
+            self.unflushed_after.get_or_insert(previous);
+            write.changes().for_each(|change| self.count(change, queue));
+        }
+    }
+
+    #[inline]
+    fn count(&mut self, change: ChangeRef<'_>, queue: &mut ArchiveQueue) {
+        let bytes = CHANGE_BYTES + change.data_bytes();
+        self.history_bytes += bytes;
+        queue.count_change(bytes);
+    }
+
+    /// The writes after this sequence number must stay in the backlog until they are flushed.
+    pub fn unflushed_after(&self) -> Option<Sequence> {
+        self.unflushed_after
+    }
+
+    /// Copies the unflushed writes out of the backlog, before another change is queued after them or the backlog drops them.
+    pub fn copy_unflushed(&mut self, backlog: &Backlog) {
+        if let Some(after) = self.unflushed_after.take() {
+            backlog.changes_after(after, |some| self.changes.push_encoded(some));
+        }
+    }
+
+    /// Marks the range as listed for the next flush. Returns false if it was listed already.
+    #[inline]
+    pub(super) fn mark_listed(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_listed, true)
+    }
+
+    pub(super) fn was_up_to_date(&self) -> bool {
+        self.was_up_to_date
+    }
+
+    /// Decides whether to archive a snapshot in place of the unflushed changes, and if so discards those and returns the snapshot's size.
+    /// That pays for a small range with a long history, which the archive can then drop and need not replay.
+    pub(super) fn start_snapshot(&mut self, range: RangeId, keyspace: &Keyspace, limits: &Limits) -> Option<usize> {
+        let size = keyspace.data_bytes() + keyspace.record_count() * CHANGE_BYTES;
+        let least = (size * SNAPSHOT_FACTOR).max(limits.chunk_bytes);
+        // The threshold varies by range, so that equally busy ranges are not all snapshotted at once.
+        let most = least + least / 12 * usize::from(range.0 % 4);
+        if size > MAX_SNAPSHOT_BYTES || self.history_bytes <= most {
+            return None;
+        }
+        self.changes = Changes::default();
+        self.unflushed_after = None;
+        self.history_bytes = size;
+        Some(size)
+    }
+
+    /// Takes the unflushed changes, and builds them in `pool`, which the whole batch shares.
+    pub(super) fn take_changes(&mut self, backlog: &Backlog, pool: &mut Pool) -> Changes {
+        match self.unflushed_after.take_if(|_| self.changes.is_empty()) {
+            Some(after) => Changes::build_in(pool, |all| backlog.changes_after(after, |some| all.push_encoded(some))),
+            None => {
+                self.copy_unflushed(backlog);
+                self.changes.take(pool)
+            }
+        }
+    }
+
+    /// Ends the range's listing for a flush, whose record has the writes up to `sequence`.
+    pub(super) fn finish_record(&mut self, sequence: Sequence) -> Position {
+        self.is_listed = false;
+        Position { copy: self.copy, sequence }
+    }
+
+    /// Records that the archive has synced up to `position`. `last` is the replica's last write, if its copy is complete.
+    pub(super) fn on_archived(&mut self, position: Position, last: Option<Sequence>) {
+        if position.copy == self.copy {
+            self.durable = self.durable.max(position.sequence);
+            self.was_up_to_date |= last == Some(position.sequence);
+            while self.awaited.pop_front_if(|first| *first <= self.durable).is_some() {}
+        }
+    }
+
+    /// The writes up to here are durable.
+    pub fn durable(&self) -> Sequence {
+        self.durable
+    }
+
+    /// Keeps a write from being acknowledged until it is durable, even with write-behind.
+    pub fn await_write(&mut self, sequence: Sequence) {
+        self.awaited.push_back(sequence);
+    }
+
+    /// The last of those writes that is not durable yet.
+    pub fn last_awaited(&self) -> Option<Sequence> {
+        self.awaited.back().copied()
+    }
+
+    /// Forgets those writes, because their copy is discarded.
+    pub fn forget_awaited(&mut self) {
+        self.awaited = VecDeque::new();
+    }
+
+    /// The last write that this replica may acknowledge: with write-through the last durable one, otherwise any before the first of
+    /// a move that is not durable (guard K5).
+    #[inline]
+    pub fn ack_limit(&self, limits: &Limits) -> Sequence {
+        if limits.archiving == Archiving::Through && !planted::is(Bug::ThroughUnsynced) {
+            return self.durable;
+        }
+        self.awaited.front().map_or(Sequence(u64::MAX), |first| Sequence(first.0 - 1))
+    }
+
+    pub fn prefetch_durable(&self) {
+        prefetch::value(&self.durable);
+    }
+}
+
+/// Appends a snapshot: the changes that rebuild a copy from nothing.
+pub(super) fn write_snapshot(keyspace: &Keyspace, changes: &mut Changes) {
+    changes.push(ChangeRef::Clear);
+    keyspace.for_each_record(|change| changes.push(change));
+}

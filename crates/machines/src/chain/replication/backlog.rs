@@ -1,0 +1,543 @@
+//! The backlog of recent writes, from which a lagging replica catches up, and the keys whose writes are not yet on all replicas.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
+
+use twox_hash::XxHash3_64;
+
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::chain::{ChangeRef, Write};
+use keyval_messages::pool::Pool;
+use keyval_messages::writes::{WriteRef, Writes, changes_of, put_write};
+use keyval_types::{Epoch, Sequence, Stamp, prefetch};
+
+/// The overhead of a write in the backlog, on top of its encoded bytes.
+const WRITE_BYTES: usize = size_of::<u32>();
+
+/// The smallest and largest capacity of a segment, unless a single write needs more.
+const SEGMENT_BYTES: RangeInclusive<usize> = 512..=16 << 10;
+
+/// The list of not yet replicated keys is freed when it becomes empty, if its capacity exceeds this.
+const MAX_IDLE_CAPACITY: usize = 1_024;
+
+/// Up to this many not yet replicated keys are searched linearly. Beyond that an index is built.
+const MAX_LINEAR_SEARCH: usize = 16;
+
+/// The newest writes of a range after `base`, in order and without gaps. They are stored in their wire encoding, except for writes with
+/// a large value or a command to replay, which are kept *out of line*. Segments are filled and freed, but never moved.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Backlog {
+    /// The stamp (epoch and sequence number) of the write just before the oldest one kept.
+    base: Stamp,
+    /// The cumulative size of all writes up to `base`.
+    trimmed: u64,
+    /// The stamp of the newest write. It is cached here, like `total`, because reading it from a segment would be a cache miss.
+    last: Stamp,
+    /// The cumulative size of all writes up to `last`.
+    total: u64,
+    segments: VecDeque<Segment>,
+}
+
+/// One or more consecutive writes of one epoch.
+#[derive(Clone, Debug)]
+struct Segment {
+    epoch: Epoch,
+    first: Sequence,
+    /// The cumulative size of all earlier writes.
+    before: u64,
+    text: Vec<u8>,
+    /// The end offset of each write in `text`.
+    ends: Vec<u32>,
+    /// The size and content of the segment's last write, if that is kept outside `text` (a large value or a command to replay).
+    out_of_line: Option<Box<(usize, Write)>>,
+}
+
+/// A batch of writes for one message.
+#[derive(Debug)]
+pub(super) struct WriteBatch {
+    pub writes: Writes,
+    /// The epoch and sequence number of the last write in the batch.
+    pub last: Stamp,
+    /// The bytes that these writes take in the backlog.
+    pub bytes: usize,
+}
+
+impl Segment {
+    /// The epoch and sequence number of this segment's `count`-th write, counted from 1.
+    fn stamp(&self, count: usize) -> Stamp {
+        Stamp { epoch: self.epoch, sequence: Sequence(self.first.0 + count as u64 - 1) }
+    }
+
+    /// The cumulative size of all writes through this segment's `count`-th.
+    fn cost(&self, count: usize) -> u64 {
+        let out_of_line = self.out_of_line.as_deref().filter(|_| count == self.ends.len()).map_or(0, |(cost, _)| *cost);
+        self.before + (self.end(count) + count * WRITE_BYTES + out_of_line) as u64
+    }
+
+    /// The end offset of this segment's `count`-th write.
+    fn end(&self, count: usize) -> usize {
+        count.checked_sub(1).map_or(0, |place| self.ends[place] as usize)
+    }
+
+    /// The number of this segment's writes up to and including `sequence`.
+    fn count_until(&self, sequence: Sequence) -> usize {
+        (sequence.0 + 1 - self.first.0) as usize
+    }
+}
+
+impl Backlog {
+    /// Empties the backlog. The next write must follow `base`.
+    #[inline]
+    pub fn begin_after(&mut self, base: Stamp) {
+        (self.base, self.trimmed, self.last, self.total) = (base, 0, base, 0);
+        if self.segments.capacity() > 0 {
+            self.segments = VecDeque::new();
+        }
+    }
+
+    /// The stamp of the write just before the oldest one kept.
+    pub fn base(&self) -> Stamp {
+        self.base
+    }
+
+    /// The epoch and sequence number of the newest write.
+    pub fn last(&self) -> Stamp {
+        self.last
+    }
+
+    /// Appends the next write.
+    pub fn push(&mut self, stamp: Stamp, write: WriteRef<'_>) {
+        let needed = write.max_encoded_len();
+        let has_room = |segment: &Segment| {
+            segment.epoch == stamp.epoch
+                && segment.out_of_line.is_none()
+                && segment.text.capacity() - segment.text.len() >= needed
+        };
+        if !self.segments.back().is_some_and(has_room) {
+            let room = (self.bytes() / 4).clamp(*SEGMENT_BYTES.start(), *SEGMENT_BYTES.end()).max(needed);
+            self.segments.push_back(Segment {
+                epoch: stamp.epoch,
+                first: stamp.sequence,
+                before: self.total,
+                text: Vec::with_capacity(room),
+                ends: Vec::with_capacity(room / needed),
+                out_of_line: None,
+            });
+        }
+        let segment = self.segments.back_mut().expect("a segment with room was just ensured");
+        put_write(&mut segment.text, stamp.epoch.0 - self.last.epoch.0, write);
+        segment.ends.push(segment.text.len() as u32);
+        if write.is_out_of_line() {
+            let write = write.to_write();
+            segment.out_of_line = Some(Box::new((size(&write), write)));
+        }
+        (self.last, self.total) = (stamp, segment.cost(segment.ends.len()));
+        // No more writes go into this segment, so its spare capacity would be memory that is not accounted for.
+        if segment.out_of_line.is_some() || needed > *SEGMENT_BYTES.end() {
+            segment.text.shrink_to_fit();
+            segment.ends.shrink_to_fit();
+        }
+    }
+
+    /// Whether `stamp` names a kept write or the one just before them. Both epoch and sequence number must match (guard G6 in
+    /// docs/internals/protocol.md).
+    pub fn knows(&self, stamp: Stamp) -> bool {
+        let found = match self.segment(stamp.sequence) {
+            Some(segment) => Some(segment.stamp(segment.count_until(stamp.sequence))),
+            None => Some(self.base).filter(|base| base.sequence == stamp.sequence),
+        };
+        found == Some(stamp) || planted::is(Bug::StampBySequence) && found.is_some()
+    }
+
+    /// The writes after `previous` as values, until their size reaches `limit`. Returns at least one write if there is any.
+    pub fn batch_after(&self, previous: Stamp, limit: usize, pool: &mut Pool) -> WriteBatch {
+        self.run(previous, limit, pool, |_, write| Write { recipe: None, ..write.clone() })
+    }
+
+    /// Like `batch_after`, for a serving replica: a write after `values_until` is sent as its command, if it has one to replay.
+    pub fn recipes_after(&self, previous: Stamp, values_until: Sequence, limit: usize, pool: &mut Pool) -> WriteBatch {
+        self.run(previous, limit, pool, |sequence, write| match &write.recipe {
+            Some(recipe) if sequence > values_until => Write { changes: Vec::new(), recipe: Some(recipe.clone()) },
+            _ => Write { recipe: None, ..write.clone() },
+        })
+    }
+
+    /// Builds a batch of the writes after `previous`. `encode` chooses the form (values or command) of each out-of-line write.
+    fn run(
+        &self,
+        previous: Stamp,
+        limit: usize,
+        pool: &mut Pool,
+        encode: impl Fn(Sequence, &Write) -> Write,
+    ) -> WriteBatch {
+        // The receiver numbers the writes from `previous` on, so any other starting point would give them wrong sequence numbers.
+        assert!(self.knows(previous), "recent writes from {} to {} do not reach {previous}", self.base, self.last());
+        let (mut last, from) = (previous.sequence, self.cost(previous.sequence));
+        let (mut out_of_line, mut until) = (Vec::new(), from);
+        let text = pool.write_buffer(|text| {
+            while until - from < limit as u64
+                && let Some(segment) = self.segment(last.next())
+            {
+                let first = segment.count_until(last);
+                let mut count = first + 1;
+                while count < segment.ends.len() && segment.cost(count) - from < limit as u64 {
+                    count += 1;
+                }
+                text.extend_from_slice(&segment.text[segment.end(first)..segment.end(count)]);
+                (last, until) = (segment.stamp(count).sequence, segment.cost(count));
+                out_of_line.extend(
+                    segment
+                        .out_of_line
+                        .as_deref()
+                        .filter(|_| count == segment.ends.len())
+                        .map(|(_, write)| encode(last, write)),
+                );
+            }
+        });
+        let epoch = self.segment(last).map_or(self.base.epoch, |segment| segment.epoch);
+        let last = Stamp { epoch, sequence: last };
+        WriteBatch { writes: Writes::new(text.freeze(), out_of_line), last, bytes: (until - from) as usize }
+    }
+
+    /// Calls `each` with the encoded changes of every write after `sequence`. None of those writes may be stored out of line.
+    pub fn changes_after(&self, mut sequence: Sequence, mut each: impl FnMut(&[u8])) {
+        assert!(sequence >= self.base.sequence, "recent writes from {} do not reach {sequence}", self.base);
+        while let Some(segment) = self.segment(sequence.next()) {
+            assert!(
+                segment.out_of_line.is_none(),
+                "the write at {} is stored out of line",
+                segment.stamp(segment.ends.len())
+            );
+            for count in segment.count_until(sequence)..segment.ends.len() {
+                each(changes_of(&segment.text[segment.end(count)..segment.end(count + 1)]));
+            }
+            sequence = segment.stamp(segment.ends.len()).sequence;
+        }
+    }
+
+    /// The size of the writes after `sequence`.
+    pub fn bytes_after(&self, sequence: Sequence) -> usize {
+        (self.total - self.cost(sequence)) as usize
+    }
+
+    /// Whether the writes after `sequence` take less than `bytes`.
+    pub fn is_less_after(&self, sequence: Sequence, bytes: usize) -> bool {
+        self.bytes() < bytes || self.bytes_after(sequence) < bytes
+    }
+
+    /// Whether the backlog is within both limits.
+    pub fn is_within(&self, bytes: usize, count: usize) -> bool {
+        self.bytes() <= bytes && self.count() <= count
+    }
+
+    fn count(&self) -> usize {
+        (self.last.sequence.0 - self.base.sequence.0) as usize
+    }
+
+    /// Prefetches the header of the newest segment.
+    #[inline]
+    pub fn prefetch(&self) {
+        self.segments.back().into_iter().for_each(prefetch::value);
+    }
+
+    /// Prefetches the memory for the next write into the CPU cache. Call it after `prefetch`.
+    #[inline]
+    pub fn prefetch_end(&self) {
+        let Some(segment) = self.segments.back() else { return };
+        prefetch::after_end(&segment.text);
+        segment.ends.last().into_iter().for_each(prefetch::value);
+    }
+
+    /// Prefetches the writes after `sequence` in the two newest segments, assuming that they are about equally long.
+    pub fn prefetch_after(&self, sequence: Sequence) {
+        let mut left = (self.last.sequence.0 - sequence.0) as usize;
+        for Segment { text, ends, .. } in self.segments.iter().rev().take(2) {
+            let before = ends.len().saturating_sub(left);
+            prefetch::value(&ends[before..]);
+            prefetch::value(&text[text.len() * before / ends.len()..]);
+            left = left.saturating_sub(ends.len());
+        }
+    }
+
+    /// Drops the oldest writes while the backlog exceeds `bytes` or `count`. Keeps all after `floor`, and the newest `last` writes.
+    pub fn trim(&mut self, floor: Sequence, bytes: usize, count: usize, last: usize) {
+        while let Some(segment) = self.segments.front().filter(|_| self.base.sequence < floor) {
+            if self.count() <= last || self.is_within(bytes, count) {
+                return;
+            }
+            let trimmed = segment.count_until(self.base.sequence) + 1;
+            (self.base, self.trimmed) = (segment.stamp(trimmed), segment.cost(trimmed));
+            if trimmed == segment.ends.len() {
+                self.segments.pop_front();
+            }
+        }
+    }
+
+    /// About how much memory the writes take.
+    pub fn bytes(&self) -> usize {
+        (self.total - self.trimmed) as usize
+    }
+
+    /// The cumulative size of all writes up to `sequence`.
+    fn cost(&self, sequence: Sequence) -> u64 {
+        if sequence >= self.last.sequence {
+            return self.total;
+        }
+        self.segment(sequence).map_or(self.trimmed, |segment| segment.cost(segment.count_until(sequence)))
+    }
+
+    /// The segment that contains a write, if the write is still kept.
+    fn segment(&self, sequence: Sequence) -> Option<&Segment> {
+        if sequence <= self.base.sequence || sequence > self.last.sequence {
+            return None;
+        }
+        // Most lookups are for the newest segment.
+        let newest = self.segments.back().filter(|segment| segment.first <= sequence);
+        newest.or_else(|| self.segments.get(self.segments.partition_point(|segment| segment.first <= sequence) - 1))
+    }
+}
+
+/// The keys whose last write may not be on all replicas yet. Every replica tracks them, because any may become the head.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Dirty {
+    /// The key hashes in write order. A hash collision only makes a read of another key wait for a moment.
+    written: VecDeque<(Sequence, u64)>,
+    /// The last write of each key hash. This index is built when `written` is too long for a linear search, and used until it empties.
+    keys: BTreeMap<u64, Sequence>,
+    /// Every key counts as not yet replicated until this write is on all replicas. Set by `FLUSHDB`, and by a full copy, whose
+    /// commit point is unknown.
+    all: Sequence,
+}
+
+impl Dirty {
+    pub fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Marks all keys as not yet replicated, until the write `sequence` is on all replicas.
+    pub fn note_all(&mut self, sequence: Sequence) {
+        self.all = self.all.max(sequence);
+    }
+
+    pub fn note(&mut self, sequence: Sequence, write: WriteRef<'_>) {
+        // A write to a collection's elements also changes the collection's key, so elements can be skipped.
+        for key in write.changes().filter(|change| !change.is_element()).map(ChangeRef::key) {
+            let Some(key) = key else {
+                self.all = sequence;
+                continue;
+            };
+            let hash = XxHash3_64::oneshot(key);
+            self.written.push_back((sequence, hash));
+            if !self.keys.is_empty() {
+                self.keys.insert(hash, sequence);
+            } else if self.written.len() > MAX_LINEAR_SEARCH {
+                self.keys = self.written.iter().map(|(sequence, hash)| (*hash, *sequence)).collect();
+            }
+        }
+    }
+
+    /// Forgets the writes up to the new commit point.
+    pub fn settle(&mut self, clean: Sequence) {
+        while let Some((_, hash)) = self.written.pop_front_if(|(sequence, _)| *sequence <= clean) {
+            if !self.keys.is_empty() && self.keys.get(&hash).is_some_and(|last| *last <= clean) {
+                self.keys.remove(&hash);
+            }
+        }
+        prefetch::rewind(&mut self.written);
+        if self.written.is_empty() && self.written.capacity() > MAX_IDLE_CAPACITY {
+            self.written = VecDeque::new();
+        }
+    }
+
+    /// Whether a key was written after the commit point.
+    pub fn has(&self, key: &[u8], clean: Sequence) -> bool {
+        if self.all > clean || self.written.is_empty() {
+            return self.all > clean;
+        }
+        let hash = XxHash3_64::oneshot(key);
+        match self.keys.is_empty() {
+            true => self.written.iter().any(|(sequence, written)| *written == hash && *sequence > clean),
+            false => self.keys.get(&hash).is_some_and(|last| *last > clean),
+        }
+    }
+
+    /// Prefetches the front of `written` into the CPU cache.
+    #[inline]
+    pub fn prefetch(&self) {
+        prefetch::queue_front(&self.written);
+    }
+}
+
+/// The approximate memory of a write that is stored out of line.
+fn size(write: &Write) -> usize {
+    let changes = write.changes.iter().map(|change| ChangeRef::from(change).data_bytes() + size_of_val(change));
+    size_of::<Write>()
+        + write.recipe.as_ref().map_or(0, |command| command_bytes(&command.words))
+        + changes.sum::<usize>()
+}
+
+/// The approximate size of a replicated command with these arguments, in bytes.
+pub(crate) fn command_bytes(arguments: &[impl AsRef<[u8]>]) -> usize {
+    const COMMAND_OVERHEAD: usize = 20;
+    const ARGUMENT_OVERHEAD: usize = 3;
+    COMMAND_OVERHEAD + arguments.iter().map(|argument| ARGUMENT_OVERHEAD + argument.as_ref().len()).sum::<usize>()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use keyval_messages::chain::{Change, DataRef, ReplicatedCommand, Value};
+    use keyval_messages::changes::LARGE_CHANGE_BYTES;
+
+    fn stamp(epoch: u64, sequence: u64) -> Stamp {
+        Stamp { epoch: Epoch(epoch), sequence: Sequence(sequence) }
+    }
+
+    fn pool() -> Pool {
+        Pool::new(1 << 10)
+    }
+
+    fn backlog() -> Backlog {
+        let mut backlog = Backlog::default();
+        backlog.begin_after(stamp(1, 3));
+        for sequence in 4..=8 {
+            backlog.push(stamp(2, sequence), WriteRef::One(ChangeRef::Delete(format!("k{sequence}").as_bytes())));
+        }
+        backlog
+    }
+
+    /// The stamps and keys of a batch.
+    fn stamps_and_keys(run: &WriteBatch, previous: Stamp) -> Vec<(Stamp, Vec<u8>)> {
+        let key = |write: WriteRef<'_>| {
+            write.changes().next().and_then(ChangeRef::key).expect("the write has a key").to_vec()
+        };
+        run.writes.iter_after(previous).map(|(stamp, write)| (stamp, key(write))).collect()
+    }
+
+    #[test]
+    fn a_stamp_must_match_in_both_epoch_and_sequence() {
+        let backlog = backlog();
+        assert!(backlog.knows(stamp(1, 3)) && backlog.knows(stamp(2, 4)) && backlog.knows(stamp(2, 8)));
+        assert!(!backlog.knows(stamp(1, 4)) && !backlog.knows(stamp(1, 2)) && !backlog.knows(stamp(2, 9)));
+        assert_eq!(backlog.last(), stamp(2, 8));
+    }
+
+    #[test]
+    fn a_batch_has_the_following_writes_with_their_stamps() {
+        let backlog = backlog();
+        let all = backlog.batch_after(stamp(1, 3), usize::MAX, &mut pool());
+        let expected: Vec<_> =
+            (4..=8).map(|sequence| (stamp(2, sequence), format!("k{sequence}").into_bytes())).collect();
+        assert_eq!((stamps_and_keys(&all, stamp(1, 3)), all.last), (expected.clone(), stamp(2, 8)));
+        let one = backlog.batch_after(stamp(2, 5), 1, &mut pool());
+        assert_eq!((stamps_and_keys(&one, stamp(2, 5)), one.last), (expected[2..3].to_vec(), stamp(2, 6)));
+        assert!(backlog.batch_after(stamp(2, 8), 1, &mut pool()).writes.is_empty());
+    }
+
+    #[test]
+    #[should_panic(expected = "do not reach 1.4")]
+    fn a_batch_after_an_unknown_stamp_panics() {
+        backlog().batch_after(stamp(1, 4), usize::MAX, &mut pool());
+    }
+
+    #[test]
+    fn the_backlog_is_trimmed_as_far_as_the_floor_allows() {
+        let mut backlog = backlog();
+        // An encoded write takes six bytes: one each for epoch, change count, kind and key length, and two for the key.
+        let each = WRITE_BYTES + 6;
+        let kept = |backlog: &Backlog| backlog.last().sequence.0 - backlog.base().sequence.0;
+        assert_eq!(backlog.bytes_after(Sequence(3)), 5 * each);
+        assert_eq!(backlog.bytes_after(Sequence(6)), 2 * each);
+        backlog.trim(Sequence(5), 0, 0, 0);
+        assert_eq!((backlog.base(), kept(&backlog)), (stamp(2, 5), 3));
+        assert_eq!((backlog.bytes_after(Sequence(5)), backlog.bytes()), (3 * each, 3 * each));
+        assert_eq!(stamps_and_keys(&backlog.batch_after(stamp(2, 6), usize::MAX, &mut pool()), stamp(2, 6)).len(), 2);
+        backlog.trim(Sequence(8), 2 * each, 100, 0);
+        assert_eq!(kept(&backlog), 2);
+        backlog.trim(Sequence(8), 0, 0, 1);
+        assert_eq!((kept(&backlog), backlog.last()), (1, stamp(2, 8)));
+        backlog.trim(Sequence(8), 0, 0, 0);
+        assert_eq!((backlog.segments.len(), backlog.bytes(), backlog.base()), (0, 0, stamp(2, 8)));
+    }
+
+    #[test]
+    fn a_large_value_is_shared_and_a_command_is_sent_only_for_replay() {
+        let mut backlog = backlog();
+        let data = Bytes::from(vec![7; LARGE_CHANGE_BYTES]);
+        backlog.push(stamp(2, 9), WriteRef::One(ChangeRef::Put(b"large", DataRef::Alone(&data), None)));
+        let recipe = ReplicatedCommand { words: vec![Bytes::from_static(b"incr")], wall_ms: 1, digest: 2 };
+        let put = Change::Put(Bytes::from_static(b"n"), Value { data: Bytes::from_static(b"1"), expires_ms: Some(3) });
+        let made = Write { changes: vec![put], recipe: Some(recipe.clone()) };
+        backlog.push(stamp(3, 10), WriteRef::Apart(&made));
+        backlog.push(stamp(3, 11), WriteRef::One(ChangeRef::Clear));
+        let writes =
+            |run: WriteBatch| run.writes.iter_after(stamp(2, 8)).map(|(_, write)| write.to_write()).collect::<Vec<_>>();
+        let values = writes(backlog.batch_after(stamp(2, 8), usize::MAX, &mut pool()));
+        let [Write { changes, .. }, second, third] = &values[..] else { panic!("{values:?}") };
+        let [Change::Put(_, value)] = &changes[..] else { panic!("{changes:?}") };
+        assert_eq!(value.data.as_ptr(), data.as_ptr());
+        assert_eq!((&second.changes, &second.recipe, &third.changes[..]), (&made.changes, &None, &[Change::Clear][..]));
+        let recipes = writes(backlog.recipes_after(stamp(2, 8), Sequence(9), usize::MAX, &mut pool()));
+        assert_eq!(recipes[1], Write { changes: Vec::new(), recipe: Some(recipe) });
+        assert_eq!(writes(backlog.recipes_after(stamp(2, 8), Sequence(10), usize::MAX, &mut pool())), values);
+        backlog.trim(Sequence(9), 0, 0, 0);
+        assert_eq!((backlog.segments.len(), backlog.base()), (2, stamp(2, 9)));
+    }
+
+    #[test]
+    fn batches_and_trimming_work_across_segments() {
+        let mut backlog = Backlog::default();
+        backlog.begin_after(stamp(1, 0));
+        let value = [7; 100];
+        for sequence in 1..=2_000 {
+            let put = ChangeRef::Put(b"k", DataRef::Among(&value), None);
+            backlog.push(stamp(1 + sequence / 900, sequence), WriteRef::One(put));
+        }
+        let each = WRITE_BYTES + 106;
+        let room = backlog.segments.iter().map(|segment| segment.text.capacity()).sum::<usize>();
+        assert!(backlog.segments.len() > 15 && room < 2_300 * each, "{} in {}", room, backlog.segments.len());
+        for (from, limit, count) in
+            [(0, usize::MAX, 2_000), (5, 1, 1), (850, 100 * each, 100), (1_999, 9, 1), (2_000, 9, 0)]
+        {
+            let run = backlog.batch_after(stamp(1 + from / 900, from), limit, &mut pool());
+            let stamps: Vec<Stamp> =
+                run.writes.iter_after(stamp(1 + from / 900, from)).map(|(stamp, _)| stamp).collect();
+            let expected: Vec<Stamp> = (from + 1..=from + count).map(|it| stamp(1 + it / 900, it)).collect();
+            assert_eq!((stamps, run.bytes), (expected, count as usize * each));
+            assert!(run.last == stamp(1 + (from + count) / 900, from + count) && backlog.knows(run.last));
+            assert_eq!(backlog.bytes_after(Sequence(from)), (2_000 - from as usize) * each);
+        }
+        backlog.trim(Sequence(1_990), 0, 0, 0);
+        assert_eq!((backlog.bytes(), backlog.base(), backlog.segments.len()), (10 * each, stamp(3, 1_990), 1));
+    }
+
+    #[test]
+    fn spare_capacity_stays_within_the_accounted_size() {
+        let mut backlog = Backlog::default();
+        let (large, many) =
+            (Bytes::from(vec![7; LARGE_CHANGE_BYTES]), Write { changes: vec![Change::Clear; 9_000], recipe: None });
+        for round in 0..100 {
+            let first = round * 3 + 1;
+            backlog.push(stamp(1, first), WriteRef::One(ChangeRef::Delete(b"k")));
+            backlog.push(stamp(1, first + 1), WriteRef::One(ChangeRef::Put(b"k", DataRef::Alone(&large), None)));
+            backlog.push(stamp(1, first + 2), WriteRef::Apart(&many));
+        }
+        let room = |segment: &Segment| segment.text.capacity() + segment.ends.capacity() * WRITE_BYTES;
+        let room = backlog.segments.iter().map(room).sum::<usize>() + 100 * LARGE_CHANGE_BYTES;
+        assert!(room < backlog.bytes() + *SEGMENT_BYTES.end(), "{room} for {}", backlog.bytes());
+    }
+
+    #[test]
+    fn a_key_is_dirty_until_its_last_write_is_clean() {
+        let mut dirty = Dirty::default();
+        (1..=2).for_each(|n| dirty.note(Sequence(n), WriteRef::One(ChangeRef::Delete(b"k"))));
+        dirty.settle(Sequence(1));
+        assert!(dirty.has(b"k", Sequence(1)) && !dirty.has(b"other", Sequence(1)));
+        dirty.settle(Sequence(2));
+        assert!(!dirty.has(b"k", Sequence(2)) && dirty.keys.is_empty() && dirty.written.is_empty());
+        dirty.note(Sequence(3), WriteRef::One(ChangeRef::Clear));
+        assert!(dirty.has(b"other", Sequence(2)) && !dirty.has(b"other", Sequence(3)));
+    }
+}

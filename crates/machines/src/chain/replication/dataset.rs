@@ -1,0 +1,41 @@
+//! What replication needs of the data to which its log is applied.
+
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::chain::{ChangeRef, ReplicatedCommand, Write};
+use keyval_messages::writes::WriteRef;
+
+use crate::chain::context::Context;
+use crate::chain::replication::Replication;
+
+/// The data of one replica, which is the state machine of its log.
+pub(crate) trait Dataset {
+    /// The records, to be copied, archived or compared. Empty while they are lent.
+    fn keyspace(&self) -> &Keyspace;
+
+    /// The records, to load or discard a copy. Such a change is no write of the log, and no client is told of it.
+    fn keyspace_mut(&mut self) -> &mut Keyspace;
+
+    /// Whether the records are on another thread for now, so that they cannot be read.
+    fn is_lent(&self) -> bool;
+
+    /// Applies a write that another replica has made. It becomes the log's next write afterwards.
+    fn apply(&mut self, replication: &Replication, write: WriteRef<'_>, ctx: &mut Context);
+
+    /// The write that a replicated command makes here, without applying it. None if it differs from the head's.
+    fn replay(&mut self, command: &ReplicatedCommand, ctx: &Context) -> Option<Write>;
+}
+
+/// Applies a write's changes to a keyspace, and to nothing else.
+pub(crate) fn apply_changes(keyspace: &mut Keyspace, write: WriteRef<'_>, ctx: &mut Context) {
+    for change in write.changes() {
+        match change {
+            ChangeRef::Clear => discard(keyspace, ctx),
+            _ => keyspace.apply(change),
+        }
+    }
+}
+
+/// Removes all keys. Their memory is freed incrementally.
+pub(super) fn discard(keyspace: &mut Keyspace, ctx: &mut Context) {
+    ctx.shared.garbage.add_keyspace(std::mem::take(keyspace));
+}

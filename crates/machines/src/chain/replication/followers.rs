@@ -1,0 +1,121 @@
+//! Keeps recent writes in the backlog for *followers*: backups and mirrors, which read the log without joining the chain.
+//!
+//! No write ever waits for a follower. One that falls behind the backlog copies the range again.
+
+use std::time::Duration;
+
+use keyval_messages::pool::Pool;
+use keyval_messages::writes::Writes;
+use keyval_types::{Instant, RangeId, Sequence, Stamp};
+
+use crate::chain::context::Context;
+use crate::chain::replication::Replication;
+use crate::chain::replication::backlog::Backlog;
+
+/// How long after a backup's last `MESH FOLLOW` the head keeps recent writes for it, even if the range has no other replica.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How many ranges of a store may exceed their share of the backlog memory at a time. A share is small, and a hot key needs more.
+const MAX_EXTENDED_RANGES: usize = 8;
+
+/// The most unread writes that such a range keeps.
+const MAX_EXTENDED_BYTES: usize = 8 << 20;
+
+/// The ranges of a store whose backlogs exceed their share for a mirror, each with the time at which that ends.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ExtendedBacklogs(Vec<(RangeId, Instant)>);
+
+impl ExtendedBacklogs {
+    fn admit(&mut self, range: RangeId, now: Instant, until: Instant) -> bool {
+        self.0.retain(|(other, end)| *other != range && *end > now);
+        let has_room = self.0.len() < MAX_EXTENDED_RANGES;
+        self.0.extend(has_room.then_some((range, until)));
+        has_room
+    }
+
+    fn release(&mut self, range: RangeId) {
+        self.0.retain(|(other, _)| *other != range);
+    }
+}
+
+/// What a head remembers of its followers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Followers {
+    /// Until this instant a follower may ask for recent writes.
+    until: Option<Instant>,
+    /// The last write that a mirror has read.
+    mirrored: Option<Sequence>,
+}
+
+impl Followers {
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.until.is_some()
+    }
+
+    /// The last write that a mirror has read, if the backlog has room for all later ones. `share` is its usual size.
+    pub fn floor(&self, range: RangeId, backlog: &Backlog, share: usize, ctx: &mut Context) -> Option<Sequence> {
+        let read = self.mirrored.filter(|read| *read >= backlog.base().sequence)?;
+        let unread = backlog.bytes_after(read);
+        let until = self.until?;
+        // All extensions together take at most an eighth of the store's memory.
+        let most = MAX_EXTENDED_BYTES.min(ctx.shared.limits.memory / 8 / MAX_EXTENDED_RANGES);
+        let fits =
+            unread <= share || unread <= most && ctx.shared.extended_backlogs.admit(range, ctx.now.instant, until);
+        fits.then_some(read)
+    }
+}
+
+impl Replication {
+    /// Whether the backlog has all writes after this one.
+    pub fn has_writes_after(&self, previous: Stamp) -> bool {
+        self.backlog.knows(previous)
+    }
+
+    /// About `limit` bytes of the writes after `previous`, for which [`Replication::has_writes_after`] must hold.
+    pub fn writes_after(&self, previous: Stamp, limit: usize) -> Writes {
+        self.backlog.batch_after(previous, limit, &mut Pool::new(0)).writes
+    }
+
+    /// Keeps recent writes for a follower for `FOLLOWER_TIMEOUT`, even if there is no other replica.
+    pub fn keep_for_follower(&mut self, ctx: &Context) {
+        self.followers.until = Some(ctx.instant() + FOLLOWER_TIMEOUT);
+        self.sole = false;
+    }
+
+    /// Also keeps all writes after `read`, as far as there is room.
+    pub fn keep_for_mirror(&mut self, read: Sequence, ctx: &mut Context) {
+        self.keep_for_follower(ctx);
+        self.followers.mirrored = Some(read);
+        ctx.shared.extended_backlogs.release(self.range);
+    }
+
+    /// Stops keeping recent writes for followers that have timed out.
+    pub(super) fn forget_follower(&mut self, ctx: &Context) {
+        if self.followers.until.is_some_and(|until| ctx.instant() >= until) {
+            self.followers = Followers::default();
+            self.sole = self.is_sole();
+        }
+    }
+
+    /// Whether no other node has, had or is loading a copy, and no follower is reading the range.
+    pub(super) fn is_sole(&self) -> bool {
+        self.chain.holders.len() == 1 && self.chain.former.is_empty() && !self.followers.is_active()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_few_backlogs_are_extended_at_a_time() {
+        let (mut extended, until) = (ExtendedBacklogs::default(), Instant(10));
+        let late = RangeId(MAX_EXTENDED_RANGES as u16);
+        assert!((0..late.0).all(|range| extended.admit(RangeId(range), Instant(0), until)));
+        assert!(extended.admit(RangeId(0), Instant(1), until) && !extended.admit(late, Instant(1), until));
+        extended.release(RangeId(0));
+        assert!(extended.admit(late, Instant(1), until) && !extended.admit(RangeId(0), Instant(1), until));
+        assert!(extended.admit(RangeId(0), until, Instant(20)));
+    }
+}

@@ -1,0 +1,105 @@
+//! Sends and receives the messages between the replicas of a chain, and fences them by epoch, incarnation and position.
+
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::chain::{ChainFrame, ChainMessage};
+use keyval_types::{Incarnation, NodeId};
+
+use crate::chain::context::Context;
+use crate::chain::replication::transfer::Piece;
+use crate::chain::replication::{Dataset, Replication};
+use crate::store::Effect;
+
+impl Replication {
+    pub(super) fn send(&self, to: NodeId, message: ChainMessage, ctx: &mut Context) {
+        let frame = ChainFrame { range: self.range, epoch: self.epoch, message };
+        ctx.effects.push(Effect::Send { to, frame });
+    }
+
+    /// Handles a replication message from another node.
+    pub fn on_frame(
+        &mut self,
+        dataset: &mut impl Dataset,
+        from: NodeId,
+        incarnation: Incarnation,
+        frame: ChainFrame,
+        ctx: &mut Context,
+    ) {
+        // Frames of other epochs are dropped: a higher epoch counts only once the dictionary has it (guard G3), and a lower one is
+        // stale (guard G4). The neighbours resynchronise with `Hello` once they share an epoch, which recovers whatever is lost
+        // here.
+        if planted::is(Bug::OldEpoch) && frame.epoch < self.epoch {
+            return self.on_stale_message(dataset, frame.message, ctx);
+        }
+        if frame.epoch != self.epoch {
+            if let ChainMessage::Released = frame.message
+                && self.releases.receive_late(frame.epoch, from, incarnation)
+            {
+                self.leases.end_wait(ctx.instant());
+            }
+            return;
+        }
+        // This incarnation is not a member, so it has no neighbours (guard G1).
+        if self.role.is_none() {
+            return;
+        }
+        if let ChainMessage::Released = frame.message {
+            self.releases.receive(&self.chain.holders[0], from, incarnation);
+            return;
+        }
+        // Only messages from a neighbour, in its listed incarnation, are accepted (guard G4).
+        if self.predecessor.as_ref().is_some_and(|it| (it.node, it.incarnation) == (from, incarnation)) {
+            self.on_predecessor_message(dataset, frame.message, ctx);
+        } else if self.successor.as_ref().is_some_and(|it| (it.node, it.incarnation) == (from, incarnation)) {
+            self.on_successor_message(dataset, frame.message, ctx);
+        }
+    }
+
+    /// Handles a message of an old epoch. Only a bug that the simulator injects gets here.
+    fn on_stale_message(&mut self, dataset: &mut impl Dataset, message: ChainMessage, ctx: &mut Context) {
+        match message {
+            ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {
+                self.on_successor_message(dataset, message, ctx);
+            }
+            _ => self.on_predecessor_message(dataset, message, ctx),
+        }
+    }
+
+    fn on_predecessor_message(&mut self, dataset: &mut impl Dataset, message: ChainMessage, ctx: &mut Context) {
+        match message {
+            ChainMessage::Forward { previous, writes } => self.on_forward(dataset, previous, writes, ctx),
+            ChainMessage::Chunk { streaming, part, entries, complete } => {
+                self.on_chunk(dataset, streaming, part, entries, complete, ctx);
+            }
+            ChainMessage::Piece { streaming, part, key, offset, data, last, expires_ms, size } => {
+                let piece = Piece { key, offset, data, end: last.then_some(expires_ms), size, is_element: false };
+                self.on_piece(dataset, streaming, part, piece, ctx);
+            }
+            ChainMessage::Records { streaming, part, records, complete } => {
+                self.on_records(dataset, streaming, part, &records, complete, ctx);
+            }
+            ChainMessage::ElementPiece { streaming, part, key, offset, data, last, expires_ms, size } => {
+                let piece = Piece { key, offset, data, end: last.then_some(expires_ms), size, is_element: true };
+                self.on_piece(dataset, streaming, part, piece, ctx);
+            }
+            ChainMessage::Streamed { streaming, part, previous, writes } => {
+                self.on_streamed(dataset, streaming, part, (previous, writes), ctx);
+            }
+            ChainMessage::Mark { asker, id, from, to } => self.on_mark(dataset, asker, id, (from, to), ctx),
+            // These messages only travel toward the head, so they are ignored when they come from the predecessor.
+            ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {}
+            ChainMessage::Released => {}
+        }
+    }
+
+    fn on_successor_message(&mut self, dataset: &impl Dataset, message: ChainMessage, ctx: &mut Context) {
+        match message {
+            ChainMessage::Hello { applied, refused } => self.on_hello(dataset, applied, refused, ctx),
+            ChainMessage::Ack { sequence, unkept } => self.on_ack(sequence, unkept, ctx),
+            ChainMessage::Received { streaming, part } => self.on_received(streaming, part, ctx),
+            // These messages only travel toward the tail, so they are ignored when they come from the successor.
+            ChainMessage::Forward { .. } | ChainMessage::Chunk { .. } | ChainMessage::Streamed { .. } => {}
+            ChainMessage::Records { .. } | ChainMessage::ElementPiece { .. } => {}
+            ChainMessage::Piece { .. } | ChainMessage::Mark { .. } | ChainMessage::Released => {}
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Hands a range over to another replica without a gap in service (guards G20 and G21 in docs/internals/protocol.md).
+//!
+//! At the commander's request the head *parks*: it stops accepting writes for the rest of its epoch, and reports that once all its writes
+//! are clean. If it can, it also *releases* the range: it stops replying, and sends `Released` to the other replicas. The head of the next
+//! epoch may then reply at once, without waiting for the leases of this one to expire.
+
+use std::time::Duration;
+
+use crate::chain::context::Context;
+use crate::chain::replication::Replication;
+use crate::store::Effect;
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::chain::ChainMessage;
+use keyval_messages::ownership::Replica;
+use keyval_types::{Epoch, Incarnation, Instant, NodeId};
+
+/// How far a head has come in handing its range over to another replica. Within an epoch it only moves forward.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Handover(Stage);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    NotRequested,
+    /// The commander has asked this head to hand over. It keeps accepting writes until every serving replica has sent an acknowledgement
+    /// in the chain's current epoch, which shows that the replica has adopted that epoch. A next head that has not would have to wait for
+    /// this head's lease to expire before it may serve (guard G21 in docs/internals/protocol.md).
+    Requested,
+    /// The head accepts no more writes in this epoch. `reported_at` is when it last reported that to the commander.
+    Parked { reported_at: Option<Instant> },
+    /// The head accepts no more writes and sends no more replies in this epoch.
+    Released { reported_at: Instant },
+}
+
+impl Handover {
+    pub fn accepts_writes(self) -> bool {
+        matches!(self.0, Stage::NotRequested | Stage::Requested)
+    }
+
+    pub fn is_released(self) -> bool {
+        matches!(self.0, Stage::Released { .. }) && !planted::is(Bug::ReleasedAnswers)
+    }
+
+    /// When the head must tell the commander again that it has stopped accepting writes. None before the first report.
+    pub fn next_report(self, period: Duration) -> Option<Instant> {
+        match self.0 {
+            Stage::Parked { reported_at: Some(at) } | Stage::Released { reported_at: at } => Some(at + period),
+            Stage::NotRequested | Stage::Requested | Stage::Parked { reported_at: None } => None,
+        }
+    }
+
+    fn request(&mut self) {
+        // Only a later epoch ends a handover, so repeated requests are harmless (guard G20).
+        if self.0 == Stage::NotRequested {
+            self.0 = Stage::Requested;
+        }
+    }
+
+    fn is_requested(self) -> bool {
+        self.0 == Stage::Requested
+    }
+
+    fn park(&mut self) {
+        self.0 = Stage::Parked { reported_at: None };
+    }
+
+    fn is_report_due(self, ctx: &Context) -> bool {
+        !self.accepts_writes()
+            && self.next_report(ctx.shared.mesh.timing().heartbeat_interval()).is_none_or(|at| ctx.instant() >= at)
+    }
+
+    fn note_report(&mut self, now: Instant, releases: bool) {
+        self.0 = if releases { Stage::Released { reported_at: now } } else { Stage::Parked { reported_at: Some(now) } };
+    }
+}
+
+/// Tracks the `Released` message, with which a head promises to send no more replies, so that the next need not wait (guard G21).
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Releases {
+    /// The head of this epoch has sent `Released`, and so never replies in this epoch again.
+    is_received: bool,
+    /// The previous epoch and its head. If that head's `Released` still arrives, this head need not wait for its leases to expire.
+    expected: Option<(Epoch, NodeId, Incarnation)>,
+}
+
+impl Releases {
+    /// Whether the head of the current epoch has promised to send no more replies.
+    pub fn is_received(&self) -> bool {
+        self.is_received
+    }
+
+    /// Records a `Released` message of the current epoch, if it comes from that epoch's head.
+    pub fn receive(&mut self, head: &Replica, from: NodeId, incarnation: Incarnation) {
+        self.is_received |= (head.node, head.incarnation) == (from, incarnation);
+    }
+
+    /// Expects a `Released` message from the head of the previous epoch.
+    pub fn expect_from(&mut self, epoch: Epoch, head: &Replica) {
+        self.expected = Some((epoch, head.node, head.incarnation));
+    }
+
+    /// Whether a `Released` message of another epoch is the expected one. It can be late because the new chain travels separately.
+    pub fn receive_late(&mut self, epoch: Epoch, from: NodeId, incarnation: Incarnation) -> bool {
+        self.expected.take_if(|expected| *expected == (epoch, from, incarnation)).is_some()
+    }
+}
+
+impl Replication {
+    /// Starts a handover of this range, at the commander's request.
+    pub fn park(&mut self) {
+        if self.is_head() {
+            self.handover.request();
+        }
+    }
+
+    /// Whether all serving replicas after this one have acknowledged, in this epoch, the writes up to the commit point.
+    fn successors_have_acked(&self) -> bool {
+        let successor = self.successor.as_ref().filter(|successor| successor.serves);
+        successor.is_none_or(|successor| successor.has_acked && successor.acked >= self.clean)
+    }
+
+    /// Whether this head accepts no more writes in this epoch, because it is handing its range over.
+    #[inline]
+    pub fn is_parked(&self) -> bool {
+        !self.handover.accepts_writes()
+    }
+
+    /// Tells the commander that the head is ready for a handover: it accepts no more writes, all are replicated, and their replies
+    /// are sent (guard G20). Repeats every heartbeat until the epoch changes.
+    pub fn report_parked(&mut self, has_waiting_replies: bool, ctx: &mut Context) {
+        let now = ctx.instant();
+        if self.handover.is_requested() && self.successors_have_acked() {
+            self.handover.park();
+        }
+        if !self.handover.is_report_due(ctx) || !self.is_clean() || has_waiting_replies {
+            return;
+        }
+        // Once this head has waited out the leases of earlier heads, none of them can reply. So if it stops replying too, the next
+        // head need not wait (guard G21).
+        let releases = self.handover.is_released() || !self.leases.is_waiting(now) && self.chain.serving().count() > 1;
+        self.handover.note_report(now, releases);
+        if releases {
+            let others: Vec<_> = self.chain.serving().map(|h| h.node).filter(|node| *node != ctx.shared.me).collect();
+            others.into_iter().for_each(|node| self.send(node, ChainMessage::Released, ctx));
+        }
+        ctx.effects.push(Effect::Parked { range: self.range, epoch: self.epoch });
+    }
+}

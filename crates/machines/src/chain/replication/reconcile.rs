@@ -1,0 +1,343 @@
+//! Synchronises neighbours after a new epoch or a reconnect, by comparing the stamps (epoch and sequence number) of their last writes.
+//!
+//! A replica sends `Hello` with its last stamp to its predecessor. The predecessor looks that stamp up in its backlog and sends the writes
+//! after it. A joiner whose stamp is not found gets a full copy. In the other direction, a predecessor *probes* with an empty `Forward`
+//! whether its own last stamp is also the successor's. So it does not matter which of the two adopts the epoch first, or notices a broken link.
+
+use crate::chain::context::Context;
+use crate::chain::replication::transfer::{CatchUpGate, TransferReceiver, TransferSender, copy_bytes};
+use crate::chain::replication::{Dataset, Replication};
+use keyval_faults::planted::{self, Bug};
+use keyval_faults::sites::{self, Site};
+use keyval_messages::chain::ChainMessage;
+use keyval_messages::ownership::Replica;
+use keyval_messages::writes::{WriteRef, Writes};
+use keyval_types::{Incarnation, Instant, NodeId, Sequence, Stamp, Timing};
+
+/// The state of replication from the previous replica in the chain, for one epoch.
+#[derive(Clone, Debug)]
+pub(super) struct Predecessor {
+    pub node: NodeId,
+    pub incarnation: Incarnation,
+    /// Whether this replica's last write was matched with the predecessor's log in this epoch, and since the link last broke.
+    pub is_synced: bool,
+    /// When this replica last sent `Hello`, which reports its last write, if that is still unanswered.
+    hello_sent_at: Option<Instant>,
+    /// The last write acknowledged to the predecessor in this epoch.
+    pub acknowledged: Sequence,
+    /// The last write reported to the predecessor as durable.
+    pub durable: Sequence,
+    /// Whether the predecessor expects an acknowledgement even if there is no new write to acknowledge.
+    pub ack_requested: bool,
+    /// The state of receiving a full copy of the range from the predecessor.
+    pub transfer: TransferReceiver,
+}
+
+/// The state of replication to the next replica in the chain, for one epoch.
+#[derive(Clone, Debug)]
+pub(super) struct Successor {
+    pub node: NodeId,
+    pub incarnation: Incarnation,
+    /// Whether the successor is serving, rather than still loading its copy.
+    pub serves: bool,
+    /// Whether the successor's last write is known. Only then are new writes forwarded (guard G7 in docs/internals/protocol.md).
+    pub is_synced: bool,
+    /// This replica's last write when it asked the successor, with an empty `Forward`, whether it has the same. None once answered.
+    pub probed: Option<Stamp>,
+    /// The write after which missed writes were last resent, and when.
+    repaired: Option<(Stamp, Instant)>,
+    /// The bytes of missed writes sent so far, while a joining replica catches up under the bandwidth limit. None otherwise.
+    pub throttled_bytes: Option<usize>,
+    /// The last write sent to the successor.
+    pub sent: Stamp,
+    /// Writes up to here are sent as values rather than commands, because the successor missed them or could not replay one.
+    pub values_until: Sequence,
+    /// Whether the successor has acknowledged anything in this epoch, which shows that its copy is complete.
+    pub has_acked: bool,
+    /// Whether a joining successor has been sent a reply log that is too large to repeat, since its position was last learnt.
+    pub is_log_in_flight: bool,
+    /// The last write that the successor has acknowledged in this epoch.
+    pub acked: Sequence,
+    /// The last write that the successor has reported as durable, as far as its archive mode requires that.
+    pub durable: Sequence,
+    /// Once a joining successor has acknowledged this write, it is nearly caught up, and this replica starts to wait for it on
+    /// every write.
+    pub gate_at: Sequence,
+    /// The state of sending a full copy of the range to the successor.
+    pub transfer: TransferSender,
+}
+
+impl Predecessor {
+    pub fn new(holder: &Replica) -> Self {
+        Self {
+            node: holder.node,
+            incarnation: holder.incarnation,
+            is_synced: false,
+            hello_sent_at: None,
+            acknowledged: Sequence(0),
+            durable: Sequence(0),
+            ack_requested: false,
+            transfer: TransferReceiver::default(),
+        }
+    }
+
+    /// When this replica must report its last write (`Hello`) again, because there was no answer or a full copy has stalled.
+    pub fn next_hello(&self, timing: &Timing) -> Option<Instant> {
+        match self.transfer.is_incomplete() {
+            true => self.transfer.stall_deadline(timing),
+            false => {
+                self.hello_sent_at.filter(|_| !self.is_synced).map(|sent_at| sent_at + timing.heartbeat_interval())
+            }
+        }
+    }
+
+    /// Records the arrival of the expected message of a full copy.
+    pub fn finish_part(&mut self, complete: bool, now: Instant) {
+        // With a complete copy, the replica waits for forwarded writes, and reports its position (`Hello`) again if none come.
+        if self.transfer.finish_part(complete, now) && complete {
+            self.hello_sent_at = Some(now);
+        }
+    }
+}
+
+impl Successor {
+    pub fn new(holder: &Replica) -> Self {
+        Self {
+            node: holder.node,
+            incarnation: holder.incarnation,
+            serves: holder.state.serves(),
+            is_synced: false,
+            probed: None,
+            repaired: None,
+            throttled_bytes: None,
+            sent: Stamp::default(),
+            values_until: Sequence(0),
+            has_acked: false,
+            is_log_in_flight: false,
+            acked: Sequence(0),
+            durable: Sequence(0),
+            gate_at: Sequence(0),
+            transfer: TransferSender::default(),
+        }
+    }
+
+    /// Whether the successor may lack the entries of the reply log for the writes that it has.
+    #[inline]
+    pub fn lacks_reply_log(&self) -> bool {
+        !self.serves && !self.has_acked
+    }
+}
+
+impl Replication {
+    /// Reports this replica's last write to the predecessor (`Hello`), as on every new link and in every new epoch.
+    pub(super) fn send_hello(&mut self, ctx: &mut Context) {
+        let Some(predecessor) = &mut self.predecessor else { return };
+        predecessor.is_synced = false;
+        predecessor.hello_sent_at = Some(ctx.instant());
+        predecessor.transfer.note_hello_sent();
+        let (to, refused) = (predecessor.node, predecessor.transfer.number());
+        self.send(to, ChainMessage::Hello { applied: self.applied, refused }, ctx);
+    }
+
+    /// Reports this replica's last write (`Hello`) again if the predecessor has not answered in time, or a full copy has stalled.
+    pub(super) fn repeat_hello(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
+        let Some(predecessor) = &mut self.predecessor else { return };
+        if predecessor.next_hello(ctx.shared.mesh.timing()).is_none_or(|next| ctx.instant() < next) {
+            return;
+        }
+        if predecessor.transfer.abandon() {
+            self.drop_partial_copy(dataset, ctx);
+        }
+        self.send_hello(ctx);
+    }
+
+    /// Probes whether the successor's last write is the same as this replica's.
+    pub(super) fn probe_successor(&mut self, ctx: &mut Context) {
+        let Some(successor) = self.successor.as_mut().filter(|_| self.whole) else { return };
+        if successor.transfer.may_drop_copy() {
+            return self.restart_transfer(ctx);
+        }
+        successor.is_synced = false;
+        successor.probed = Some(self.applied);
+        self.send_empty_forward(self.applied, ctx);
+    }
+
+    /// Handles the successor's Hello, which names the last write that it has applied.
+    pub(super) fn on_hello(&mut self, dataset: &impl Dataset, applied: Stamp, refused: u32, ctx: &mut Context) {
+        let Some(successor) = &mut self.successor else { return };
+        successor.transfer.note_seen(refused);
+        // The `Hello` describes data that the successor will drop when a full copy that is already in flight arrives, so it cannot
+        // be trusted (guard G7).
+        if successor.transfer.may_drop_copy() {
+            return self.start_transfer(refused, ctx);
+        }
+        let Some(successor) = &self.successor else { return };
+        // A serving replica keeps all that it has acknowledged, so a `Hello` that reports less is from an earlier connection.
+        if successor.serves && applied.sequence < successor.acked {
+            return;
+        }
+        // Fault injection: it is always safe to send a joining replica a full copy, as long as writes do not wait for it yet.
+        let is_forced = !successor.serves && !self.gate.is_closed() && sites::fires(Site::StreamAnew);
+        if self.backlog.knows(applied) && !is_forced && !self.prefers_full_copy(dataset, applied, ctx) {
+            // Ignore a duplicate `Hello` that was sent before the resent writes arrived. If those were lost, another follows soon.
+            let is_duplicate =
+                |(from, then)| from == applied && ctx.instant() < then + ctx.shared.mesh.timing().heartbeat_interval();
+            if !successor.is_synced || !successor.repaired.is_some_and(is_duplicate) {
+                self.repair(dataset, applied, ctx);
+            }
+            return;
+        }
+        // A serving replica never has a write that its predecessor lacks, and never lacks a committed one (guards G5 and G6).
+        assert!(
+            !successor.serves,
+            "range {}: node {} serves with {applied}, which its predecessor {} does not have: {}",
+            self.range,
+            successor.node,
+            ctx.shared.me,
+            self.describe()
+        );
+        // This joining replica was reported as caught up, so it lacks nothing and may be promoted at any moment. The `Hello` is stale.
+        if self.gate.reported_at().is_some() {
+            return;
+        }
+        self.start_transfer(refused, ctx);
+    }
+
+    /// Whether a joining replica that lacks more than one batch of writes should get a full copy although the backlog would do.
+    /// That is so if it has no data, or if the range is smaller than the writes that it missed.
+    fn prefers_full_copy(&self, dataset: &impl Dataset, applied: Stamp, ctx: &Context) -> bool {
+        let Some(successor) = self.successor.as_ref().filter(|it| !it.serves && !self.gate.is_closed()) else {
+            return false;
+        };
+        let missed = self.backlog.bytes_after(applied.sequence);
+        let has_none = applied == Stamp::default();
+        let is_old = !successor.transfer.has_started() && missed > copy_bytes(dataset.keyspace());
+        missed > ctx.shared.limits.chunk_bytes && (has_none || is_old)
+    }
+
+    /// Resends the writes that the successor missed after `from`.
+    fn repair(&mut self, dataset: &impl Dataset, from: Stamp, ctx: &mut Context) {
+        self.cancel_transfer(ctx);
+        let gate_at = self.applied.sequence;
+        let missed = gate_at.0 - from.sequence.0;
+        let Some(successor) = &mut self.successor else { return };
+        successor.is_synced = true;
+        successor.sent = from;
+        successor.repaired = Some((from, ctx.instant()));
+        successor.throttled_bytes = (!successor.serves && !self.gate.is_closed()).then_some(0);
+        successor.gate_at = gate_at;
+        successor.values_until = gate_at;
+        successor.is_log_in_flight = false;
+        ctx.shared.transfers.writes_repaired += missed;
+        // An empty Forward tells the successor at once that it is in sync, even if its writes must wait for the bandwidth budget.
+        if missed == 0 || self.backlog.bytes_after(from.sequence) > ctx.shared.limits.chunk_bytes {
+            self.send_empty_forward(from, ctx);
+        }
+        self.forward(dataset, ctx);
+    }
+
+    /// Handles writes from the predecessor, which must directly follow `previous`.
+    pub(super) fn on_forward(
+        &mut self,
+        dataset: &mut impl Dataset,
+        previous: Stamp,
+        writes: Writes,
+        ctx: &mut Context,
+    ) {
+        let Some(predecessor) = &mut self.predecessor else { return };
+        // `previous` must be this replica's last write, in both epoch and sequence number (guard G6). An incomplete copy has no
+        // last write yet.
+        let same = match () {
+            () if planted::is(Bug::GapApplied) => true,
+            () if planted::is(Bug::StampBySequence) => previous.sequence == self.applied.sequence,
+            () => previous == self.applied,
+        };
+        if predecessor.transfer.blocks_forwards() || !same {
+            // An empty `Forward` asks for this replica's position, and is answered at once. A gap is reported only if no `Hello` is
+            // in flight.
+            if !predecessor.transfer.is_incomplete() && (writes.is_empty() || predecessor.is_synced) {
+                self.send_hello(ctx);
+            }
+            return;
+        }
+        predecessor.is_synced = true;
+        predecessor.hello_sent_at = None;
+        predecessor.ack_requested = true;
+        if !self.whole {
+            self.whole = true;
+            self.schedule_flush(ctx);
+        }
+        self.head_groups_version = self.head_groups_version.max(writes.groups_version());
+        let is_complete = self.apply_forwarded(dataset, previous, &writes, ctx);
+        self.receive_replies(previous, &writes, ctx);
+        if !is_complete || sites::fires(Site::HelloAgain) {
+            self.send_hello(ctx);
+        }
+    }
+
+    /// Applies forwarded writes. Returns false if it stopped at a replicated command that gave a different result here.
+    fn apply_forwarded(
+        &mut self,
+        dataset: &mut impl Dataset,
+        previous: Stamp,
+        writes: &Writes,
+        ctx: &mut Context,
+    ) -> bool {
+        for (stamp, write) in writes.iter_after(previous) {
+            let Some(recipe) = write.recipe() else {
+                self.receive_write(dataset, stamp, write, ctx);
+                continue;
+            };
+            let refused = sites::fires(Site::RecipeRefused);
+            // A joiner may lack the command's keys (guard G9).
+            let replayed = self.serves().then(|| dataset.replay(recipe, ctx)).flatten();
+            let Some(replayed) = replayed.filter(|_| !refused) else {
+                ctx.shared.transfers.recipes_refused += 1;
+                return false;
+            };
+            self.receive_write(dataset, stamp, WriteRef::Apart(&replayed), ctx);
+        }
+        true
+    }
+
+    /// Resynchronises with a neighbour after a new link, since earlier messages may have been lost.
+    pub fn link_up(&mut self, dataset: &mut impl Dataset, node: NodeId, ctx: &mut Context) {
+        self.link_down(dataset, node, ctx);
+        if self.predecessor.as_ref().is_some_and(|predecessor| predecessor.node == node) {
+            self.send_hello(ctx);
+        }
+        if self.successor.as_ref().is_some_and(|successor| successor.node == node) {
+            self.probe_successor(ctx);
+        }
+    }
+
+    /// Handles a broken link to a node. If writes wait for a joining replica on that node, they go on waiting (guard G16).
+    pub fn link_down(&mut self, dataset: &mut impl Dataset, node: NodeId, ctx: &mut Context) {
+        if self.successor.as_ref().is_some_and(|successor| successor.node == node) {
+            if planted::is(Bug::GateBreaks) {
+                self.gate = CatchUpGate::default();
+            }
+            self.cancel_transfer(ctx);
+            self.successor.iter_mut().for_each(|successor| successor.is_synced = false);
+        }
+        if self.predecessor.as_ref().is_some_and(|predecessor| predecessor.node == node) {
+            self.abandon_partial_copy(dataset, ctx);
+        }
+    }
+
+    /// Drops a partly received full copy (guard G6). The next `Hello`, within a heartbeat, requests a new one.
+    pub(super) fn abandon_partial_copy(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
+        let Some(predecessor) = &mut self.predecessor else { return };
+        predecessor.is_synced = false;
+        predecessor.hello_sent_at = Some(ctx.instant());
+        if predecessor.transfer.abandon() {
+            self.drop_partial_copy(dataset, ctx);
+        }
+    }
+
+    /// Whether `node` is this replica's predecessor or successor.
+    pub fn is_neighbour(&self, node: NodeId) -> bool {
+        self.predecessor.as_ref().is_some_and(|predecessor| predecessor.node == node)
+            || self.successor.as_ref().is_some_and(|successor| successor.node == node)
+    }
+}

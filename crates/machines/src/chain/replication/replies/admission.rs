@@ -1,0 +1,65 @@
+//! Decides whether a head runs a numbered command. It does so when the command is about to run, because a duplicate may run while the
+//! command waits.
+
+use keyval_messages::client::Reply;
+
+use super::{SharedReplies, restore};
+use crate::chain::replication::Replication;
+use crate::exactly_once::{Attempt, WriteId};
+use crate::forwarding::overtaken;
+
+/// What a head does with a numbered command.
+#[derive(Debug)]
+pub(crate) enum Verdict {
+    Run,
+    /// The command has run, may have run, or has been given up. This is its reply.
+    Answer(Reply),
+}
+
+impl Replication {
+    /// Whether this head must refuse a command, because it was routed before this node became the head. Another head may have run it
+    /// since then, and its entry may be gone (guard G30 in docs/internals/protocol.md).
+    #[inline]
+    pub fn predates_tenure(&self, id: Option<&WriteId>) -> bool {
+        id.is_some_and(|id| id.version < self.head_since)
+    }
+
+    #[inline]
+    pub fn verdict(&mut self, id: &WriteId, writes: bool, shared: &mut SharedReplies) -> Verdict {
+        match shared.senders.note_id(id).filter(|sender| id.number >= sender.low_water) {
+            None => Verdict::Answer(given_up()),
+            // Only a resend can have run ahead of the first attempt.
+            Some(sender) if id.number >= sender.resent_below => Verdict::Run,
+            Some(sender) => self.look_up(id, id.number < sender.in_doubt_below, writes),
+        }
+    }
+
+    /// `may_be_overtaken` is whether this store may have seen the command in doubt.
+    #[cold]
+    fn look_up(&mut self, id: &WriteId, may_be_overtaken: bool, writes: bool) -> Verdict {
+        let lost = || if writes { reply_lost() } else { overtaken() };
+        if let Some(stored) = self.replies.find(&id.sender, id.number) {
+            return Verdict::Answer(restore(stored).unwrap_or_else(lost));
+        }
+        let may_be_evicted = self.replies.is_at_or_below_floor(&id.sender, id.number);
+        let may_have_run = match id.attempt {
+            Attempt::First => may_be_evicted,
+            // A later write may have survived that the read would now see.
+            Attempt::Repeat => may_be_evicted && (may_be_overtaken || !writes),
+            Attempt::InDoubt(generation) => may_be_evicted || generation != self.chain.generation,
+        };
+        if may_have_run { Verdict::Answer(lost()) } else { Verdict::Run }
+    }
+}
+
+fn reply_lost() -> Reply {
+    Reply::error(
+        "UNCERTAIN the reply was lost and the range did not keep it; the command may or may not have been applied",
+    )
+}
+
+fn given_up() -> Reply {
+    Reply::error(
+        "UNCERTAIN the command arrived after its node had given up on it or was declared dead; it may or may not have been applied",
+    )
+}

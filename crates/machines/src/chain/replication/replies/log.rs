@@ -1,0 +1,234 @@
+//! The entries of one range, in one buffer and in their wire form.
+//!
+//! The buffer is trimmed only when it is full, and is at most half full afterwards. So each entry is read a constant number of times on
+//! average, even while a low-water mark stands still.
+
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
+use keyval_messages::replies::{ReplyEntry, StoredReply, entries, mark_for_tail};
+use keyval_types::{Sequence, prefetch};
+
+use super::sender_of;
+use super::senders::Senders;
+use crate::exactly_once::Sender;
+
+const MIN_CAPACITY: usize = 512;
+
+/// A buffer beyond this capacity shrinks once it is nearly empty.
+const MAX_IDLE_CAPACITY: usize = 16 << 10;
+
+/// About the length of an entry with a compact reply.
+const USUAL_ENTRY_BYTES: usize = 32;
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::chain::replication) struct ReplyLog {
+    /// The entries, in the order of their sequences.
+    text: Vec<u8>,
+    /// No entry has a higher sequence.
+    last: Sequence,
+    /// Where the entries that were last forwarded end: no entry before this offset has a higher sequence.
+    cursor: (Sequence, usize),
+    /// The highest evicted number of each sender, until its low-water mark passes that.
+    floors: BTreeMap<Sender, u64>,
+    /// Present from a lookup until entries next move. Only resends cause lookups.
+    index: Option<Box<Index>>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Index {
+    /// The offset of each entry, by sender and number.
+    offsets: BTreeMap<Sender, BTreeMap<u64, usize>>,
+    /// The entries from this offset on are not indexed yet.
+    end: usize,
+}
+
+/// The writes after `clean` up to `applied`. Their entries stay, because a successor may still need them. An entry beyond `applied` has no
+/// write yet, and may never get one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct InFlight {
+    pub clean: Sequence,
+    pub applied: Sequence,
+}
+
+impl InFlight {
+    fn contains(self, sequence: Sequence) -> bool {
+        self.clean < sequence && sequence <= self.applied
+    }
+}
+
+impl ReplyLog {
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.text.len()
+    }
+
+    /// Prefetches the memory for the next entry.
+    #[inline]
+    pub fn prefetch_end(&self) {
+        if self.text.capacity() > 0 {
+            prefetch::prefix(&self.text[self.text.len()..], USUAL_ENTRY_BYTES);
+        }
+    }
+
+    /// Appends an entry, and returns its length.
+    #[inline]
+    pub(super) fn push(&mut self, entry: &ReplyEntry<'_>, in_flight: InFlight, senders: &Senders) -> usize {
+        self.make_room(entry.max_encoded_len(), in_flight, senders);
+        let start = self.text.len();
+        entry.put(&mut self.text);
+        self.last = entry.sequence;
+        self.text.len() - start
+    }
+
+    /// Removes the entry that was just pushed.
+    pub(super) fn pop(&mut self, length: usize) {
+        self.text.truncate(self.text.len() - length);
+    }
+
+    /// Marks the entry that was just pushed for the tail, if it belongs to this write and has a reply. Returns whether it did.
+    #[inline]
+    pub(super) fn mark_last(&mut self, length: usize, write: Sequence) -> bool {
+        let start = self.text.len() - length;
+        self.last == write && mark_for_tail(&mut self.text[start..])
+    }
+
+    /// The entry of a command.
+    pub(super) fn find(&mut self, sender: &Sender, number: u64) -> Option<StoredReply<'_>> {
+        let index = self.index.get_or_insert_default();
+        for (entry, length) in entries(&self.text[index.end..]) {
+            index.offsets.entry(sender_of(&entry)).or_default().insert(entry.number, index.end);
+            index.end += length;
+        }
+        let offset = *index.offsets.get(sender)?.get(&number)?;
+        ReplyEntry::read(&self.text[offset..]).map(|(entry, _)| entry.reply)
+    }
+
+    /// Whether the entry of a command may have been evicted.
+    pub(super) fn is_at_or_below_floor(&self, sender: &Sender, number: u64) -> bool {
+        self.floors.get(sender).is_some_and(|floor| number <= *floor)
+    }
+
+    /// Whether [`ReplyLog::copy`] would certainly append nothing.
+    #[inline]
+    pub(super) fn has_nothing_after(&self, previous: Sequence) -> bool {
+        self.last <= previous && self.floors.is_empty()
+    }
+
+    /// Appends the floors, and the entries of the writes after `previous` up to `last`.
+    pub(super) fn copy(&mut self, previous: Sequence, last: Sequence, buffer: &mut BytesMut) {
+        for (&Sender { node, incarnation, source }, &number) in &self.floors {
+            let (sequence, reply) = (Sequence(0), StoredReply::Floor);
+            ReplyEntry { sequence, node, incarnation, source, number, low_water: 0, reply, is_for_tail: false }
+                .put(buffer);
+        }
+        let start = self.offset_after(previous, if self.cursor.0 <= previous { self.cursor.1 } else { 0 });
+        let end = self.offset_after(last, start);
+        self.cursor = (last, end);
+        buffer.extend_from_slice(&self.text[start..end]);
+    }
+
+    /// Takes over what a predecessor has copied for the writes after `previous`, as far as those have been applied. Returns whether
+    /// any entry is for the tail.
+    pub(super) fn receive(
+        &mut self,
+        text: &[u8],
+        previous: Sequence,
+        in_flight: InFlight,
+        senders: &mut Senders,
+    ) -> bool {
+        let mut has_any_for_tail = false;
+        let (mut start, mut end, mut first, mut last) = (0, 0, previous.next(), Sequence(0));
+        for (entry, length) in entries(text).take_while(|(entry, _)| entry.sequence <= in_flight.applied) {
+            end += length;
+            if matches!(entry.reply, StoredReply::Floor) {
+                raise_floor(&mut self.floors, &entry);
+                start = end;
+            } else {
+                senders.raise_low_water(sender_of(&entry), entry.low_water);
+                (first, last) = (first.min(entry.sequence), entry.sequence);
+                has_any_for_tail |= entry.is_for_tail;
+            }
+        }
+        // A former head may have entries for a write that it never made, and a joiner receives the whole log more than once.
+        if self.last >= first {
+            self.last = Sequence(first.0 - 1);
+            self.retain(|entry, _| entry.sequence < first);
+        }
+        if start < end {
+            self.make_room(end - start, in_flight, senders);
+            self.text.extend_from_slice(&text[start..end]);
+            self.last = last;
+        }
+        has_any_for_tail
+    }
+
+    /// Drops the entries and floors of the commands that will never run again (guard G29 in docs/internals/protocol.md).
+    pub(super) fn trim(&mut self, in_flight: InFlight, senders: &Senders) {
+        self.floors.retain(|sender, floor| !senders.is_finished(sender, *floor));
+        self.retain(|entry, _| {
+            in_flight.contains(entry.sequence) || !senders.is_finished(&sender_of(entry), entry.number)
+        });
+    }
+
+    /// Evicts the oldest entries, until the log is no larger than `limit`.
+    pub(super) fn evict(&mut self, in_flight: InFlight, limit: usize) {
+        let mut excess = self.text.len().saturating_sub(limit);
+        if excess == 0 {
+            return;
+        }
+        let mut floors = std::mem::take(&mut self.floors);
+        self.retain(|entry, length| {
+            let stays = excess == 0 || in_flight.contains(entry.sequence);
+            if !stays {
+                excess = excess.saturating_sub(length);
+                raise_floor(&mut floors, entry);
+            }
+            stays
+        });
+        self.floors = floors;
+    }
+
+    /// The offset of the first entry after a write. The search begins at the offset `from`.
+    #[inline]
+    fn offset_after(&self, sequence: Sequence, from: usize) -> usize {
+        if self.last <= sequence {
+            return self.text.len();
+        }
+        let earlier = entries(&self.text[from..]).take_while(|(entry, _)| entry.sequence <= sequence);
+        from + earlier.map(|(_, length)| length).sum::<usize>()
+    }
+
+    #[inline]
+    fn make_room(&mut self, bytes: usize, in_flight: InFlight, senders: &Senders) {
+        if self.text.capacity() - self.text.len() < bytes {
+            self.trim(in_flight, senders);
+            let capacity = (2 * (self.text.len() + bytes)).max(MIN_CAPACITY);
+            self.text.reserve_exact(capacity - self.text.len());
+        }
+    }
+
+    /// Keeps the entries that `keep` accepts. It also gets the length of each.
+    fn retain(&mut self, mut keep: impl FnMut(&ReplyEntry<'_>, usize) -> bool) {
+        let (mut read, mut kept) = (0, 0);
+        while let Some((entry, length)) = ReplyEntry::read(&self.text[read..]) {
+            if keep(&entry, length) {
+                if kept < read {
+                    self.text.copy_within(read..read + length, kept);
+                }
+                kept += length;
+            }
+            read += length;
+        }
+        self.text.truncate(kept);
+        (self.cursor, self.index) = ((Sequence(0), 0), None);
+        if self.text.capacity() > MAX_IDLE_CAPACITY.max(8 * kept) {
+            self.text.shrink_to(MAX_IDLE_CAPACITY.max(4 * kept));
+        }
+    }
+}
+
+fn raise_floor(floors: &mut BTreeMap<Sender, u64>, entry: &ReplyEntry<'_>) {
+    let floor = floors.entry(sender_of(entry)).or_default();
+    *floor = entry.number.max(*floor);
+}

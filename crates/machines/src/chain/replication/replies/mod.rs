@@ -1,0 +1,170 @@
+//! The *reply log* of a range, with which a numbered command runs at most once (guards G28 to G30 in docs/internals/protocol.md).
+//! `exactly_once` is the senders' end.
+//!
+//! - A head records the reply of a numbered command under the sequence of the range's next write. That is the command's own write, if it
+//!   makes one. The entry travels with that write, so any later head has both or neither.
+//! - A joiner receives the whole log before it acknowledges anything.
+//! - An entry stays until its sender's low-water mark has passed it or the sender is dead. Such a command never runs again.
+//! - An entry that the bound evicts leaves a *floor*. A command at or below the floor that may have run does not run.
+//!
+//! `log` holds the entries of one range, `senders` the marks, and `budget` the bound. `admission` decides whether a command runs, and
+//! `forwarding` sends and receives entries. With `tail`, the client's node takes a reply from its own replica.
+
+mod admission;
+mod budget;
+mod forwarding;
+mod log;
+mod senders;
+pub(crate) mod tail;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use keyval_messages::client::Reply;
+use keyval_messages::replies::{ReplyEntry, StoredReply};
+use keyval_wire::codec;
+
+pub(crate) use admission::Verdict;
+use budget::Budget;
+pub use budget::MAX_REPLY_LOG_BYTES;
+use log::InFlight;
+pub(super) use log::ReplyLog;
+use senders::Senders;
+use tail::TailReply;
+
+use crate::chain::replication::Replication;
+use crate::exactly_once::{Sender, WriteId};
+use keyval_control::dictionary::Dictionary;
+
+/// A larger reply is not kept.
+const MAX_REPLY_BYTES: usize = 1 << 20;
+
+/// The capacity that the buffer for encoding keeps between replies.
+const SCRATCH_BYTES: usize = 64 << 10;
+
+/// What the reply logs of a store share.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedReplies {
+    senders: Senders,
+    budget: Budget,
+    /// Holds a reply's CBOR while its entry is written.
+    scratch: Vec<u8>,
+    /// The length of the entry that was recorded last, in any range.
+    last_entry_bytes: usize,
+    /// The replies that this store's tails have for this node's sessions, until the driver takes them.
+    pub from_tails: VecDeque<TailReply>,
+}
+
+impl SharedReplies {
+    /// Learns from a new dictionary which senders are dead.
+    pub fn adopt(&mut self, before: Option<&Dictionary>, dictionary: &Dictionary) {
+        self.senders.adopt(before, dictionary);
+    }
+
+    /// The size of all logs.
+    pub fn bytes(&self) -> usize {
+        self.budget.bytes()
+    }
+
+    #[inline]
+    pub fn is_sweep_due(&self) -> bool {
+        self.budget.is_sweep_due()
+    }
+
+    /// Trims the logs of all ranges, including those that get no more writes, and evicts entries if the bound requires that.
+    #[cold]
+    pub fn sweep(&mut self, replicas: &mut [&mut Replication]) {
+        let was_full = self.budget.is_full();
+        for replica in replicas.iter_mut() {
+            let in_flight = replica.writes_in_flight();
+            self.change(&mut replica.replies, |log, senders| log.trim(in_flight, senders));
+        }
+        let sizes = replicas.iter().map(|replica| replica.replies.bytes());
+        if let Some(limit) = self.budget.eviction_limit(was_full, sizes) {
+            for replica in replicas.iter_mut() {
+                let in_flight = replica.writes_in_flight();
+                self.change(&mut replica.replies, |log, _| log.evict(in_flight, limit));
+            }
+        }
+        self.budget.finish_sweep();
+    }
+
+    /// Changes a log, and accounts for its new size.
+    #[inline]
+    fn change(&mut self, log: &mut ReplyLog, change: impl FnOnce(&mut ReplyLog, &mut Senders)) {
+        let before = log.bytes();
+        change(log, &mut self.senders);
+        self.budget.resize(before, log.bytes());
+    }
+}
+
+impl Replication {
+    /// Records the reply of a command that has run and is not committed yet. Returns the entry's length.
+    #[inline]
+    pub fn record_reply(&mut self, id: &WriteId, reply: &Reply, shared: &mut SharedReplies) -> usize {
+        let SharedReplies { senders, budget, scratch, last_entry_bytes, .. } = shared;
+        let Sender { node, incarnation, source } = id.sender;
+        let (sequence, number, low_water) = (self.applied.sequence.next(), id.number, id.low_water);
+        let reply = stored_form(reply, budget, scratch);
+        let entry = ReplyEntry { sequence, node, incarnation, source, number, low_water, reply, is_for_tail: false };
+        let (before, in_flight) = (self.replies.bytes(), self.writes_in_flight());
+        let length = self.replies.push(&entry, in_flight, senders);
+        budget.resize(before, self.replies.bytes());
+        *last_entry_bytes = length;
+        if !scratch.is_empty() {
+            scratch.clear();
+            scratch.shrink_to(SCRATCH_BYTES);
+        }
+        length
+    }
+
+    /// Removes the entry that was just recorded, because its command is rolled back.
+    pub fn retract_reply(&mut self, length: usize, shared: &mut SharedReplies) {
+        shared.change(&mut self.replies, |log, _| log.pop(length));
+    }
+
+    /// Empties the log, because the writes that it describes are gone, or belong to an earlier generation.
+    pub(super) fn clear_replies(&mut self, shared: &mut SharedReplies) {
+        shared.change(&mut self.replies, |log, _| *log = ReplyLog::default());
+    }
+
+    /// A replica that does not serve knows no commit point, and forwards nothing to a replica that serves.
+    #[inline]
+    fn writes_in_flight(&self) -> InFlight {
+        let applied = self.applied.sequence;
+        InFlight { clean: if self.serves() { self.clean } else { applied }, applied }
+    }
+}
+
+#[inline]
+fn sender_of(entry: &ReplyEntry<'_>) -> Sender {
+    Sender { node: entry.node, incarnation: entry.incarnation, source: entry.source }
+}
+
+#[inline]
+fn stored_form<'a>(reply: &'a Reply, budget: &mut Budget, scratch: &'a mut Vec<u8>) -> StoredReply<'a> {
+    let mut fits = |bytes: usize| bytes <= MAX_REPLY_BYTES && budget.admits(bytes);
+    match reply {
+        Reply::Simple(text) if text == "OK" => StoredReply::Ok,
+        Reply::Null => StoredReply::Null,
+        Reply::Integer(integer) => StoredReply::Integer(*integer),
+        _ if !fits(reply.bulk_bytes()) => StoredReply::TooLarge,
+        Reply::Bulk(bytes) => StoredReply::Bulk(bytes),
+        _ => {
+            codec::encode_into(reply, &mut *scratch);
+            if fits(scratch.len()) { StoredReply::Cbor(scratch) } else { StoredReply::TooLarge }
+        }
+    }
+}
+
+/// None if the reply was not kept.
+fn restore(stored: StoredReply<'_>) -> Option<Reply> {
+    match stored {
+        StoredReply::Ok => Some(Reply::ok()),
+        StoredReply::Null => Some(Reply::Null),
+        StoredReply::Integer(integer) => Some(Reply::Integer(integer)),
+        StoredReply::Bulk(bytes) => Some(Reply::Bulk(Bytes::copy_from_slice(bytes))),
+        StoredReply::Cbor(bytes) => codec::decode(bytes).ok(),
+        StoredReply::TooLarge | StoredReply::Floor => None,
+    }
+}

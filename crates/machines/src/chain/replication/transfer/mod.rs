@@ -1,0 +1,392 @@
+//! Full copies for joining replicas (*joiners*). The joiner's predecessor (the *source*) streams its keyspace in chunks while
+//! clients keep writing. It then closes the *catch-up gate*: from there on it acknowledges only writes that the joiner has.
+//!
+//! Chunks and concurrent writes (both called *parts*) travel on the bulk connection, in the order in which the source read and
+//! applied them (guard G8 in docs/internals/protocol.md). After the last chunk, the source waits until the joiner has received every part.
+//! Writes from that interval stay in the backlog and follow as ordinary `Forward` messages on the data connection. So the two
+//! connections never overtake each other.
+//!
+//! Flow control limits the unacknowledged parts of each range, and of many ranges together (`window`). If clients write faster than the
+//! joiner receives, their writes are delayed at times: a head does not execute them, and another source does not acknowledge them.
+//!
+//! `sender` and `receiver` hold the state of the two ends, `gate` that of the gate, `budget` limits the bandwidth, and `large` splits values.
+
+mod budget;
+mod gate;
+mod large;
+mod receiver;
+mod sender;
+mod window;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::chain::context::{Context, Limits, StoreContext};
+use crate::chain::replication::{Dataset, Replication, apply_changes};
+use crate::store::Effect;
+use keyval_engine::keyspace::Keyspace;
+use keyval_faults::planted::{self, Bug};
+use keyval_faults::sites::{self, Site};
+use keyval_messages::chain::{ChainMessage, Change, ChangeRef, DataRef, RecordKind, Value};
+use keyval_messages::ownership::Chain;
+use keyval_messages::writes::Writes;
+use keyval_types::{Instant, Sequence, Stamp, Timing};
+
+pub(crate) use budget::Budget;
+pub(super) use gate::CatchUpGate;
+pub(super) use large::Piece;
+pub(super) use receiver::TransferReceiver;
+use sender::NextStep;
+pub(super) use sender::TransferSender;
+use window::Share;
+pub(crate) use window::Window;
+
+/// The bytes that each key of a full copy counts toward the bandwidth limit, on top of its key and value.
+const ENTRY_BYTES: usize = 128;
+
+/// How many times faster an under-replicated range is copied than one that only moves to another node.
+const REPAIR_SPEEDUP: u64 = 2;
+
+/// A throttled full copy is sent as about this many messages per second. Clients wait for at most one of them, and timers are no finer.
+const PARTS_PER_SECOND: u64 = 512;
+
+/// A transfer that is silent for this long counts as lost. This is a fallback for link failures that go unnoticed, so it is longer than
+/// one large value takes on a slow link.
+fn stall_timeout(timing: &Timing) -> Duration {
+    timing.voter_timeout() * 6
+}
+
+/// The limit in bytes per second for copying a range. It is higher if the range is under-replicated, or has a replica on a leaving node.
+fn bandwidth(chain: &Chain, shared: &StoreContext) -> Option<u64> {
+    let moving = shared.limits.moving?;
+    let is_urgent = shared.mesh.is_under_replicated(chain) || shared.mesh.has_leaving_replica(chain);
+    Some(if is_urgent { moving.saturating_mul(REPAIR_SPEEDUP) } else { moving })
+}
+
+/// The approximate cost of a full copy, in bytes.
+pub(super) fn copy_bytes(keyspace: &Keyspace) -> usize {
+    keyspace.data_bytes() + keyspace.record_count() * ENTRY_BYTES
+}
+
+impl Replication {
+    /// Starts a full copy to the joining replica, unless one is in progress that has neither stalled nor been refused.
+    pub(super) fn start_transfer(&mut self, refused: u32, ctx: &mut Context) {
+        if self.sender().is_some_and(|sender| !sender.is_healthy(refused, ctx)) {
+            self.restart_transfer(ctx);
+        }
+    }
+
+    #[inline]
+    fn sender(&self) -> Option<&TransferSender> {
+        self.successor.as_ref().map(|successor| &successor.transfer)
+    }
+
+    pub(super) fn restart_transfer(&mut self, ctx: &mut Context) {
+        self.cancel_transfer(ctx);
+        let share = if ctx.shared.mesh.is_under_replicated(&self.chain) { Share::Repairs } else { Share::Moves };
+        let Some(successor) = &mut self.successor else { return };
+        successor.is_synced = false;
+        // The joining replica's acknowledgements were for the data that it is about to drop.
+        if !planted::is(Bug::DroppedCopyCounts) {
+            (successor.probed, successor.has_acked) = (None, false);
+            (successor.acked, successor.durable) = (Sequence(0), Sequence(0));
+        }
+        successor.transfer.start(share(successor.node), self.applied, ctx);
+    }
+
+    pub(super) fn cancel_transfer(&mut self, ctx: &mut Context) {
+        if let Some(successor) = &mut self.successor {
+            successor.transfer.cancel(ctx);
+        }
+    }
+
+    /// The writes after this sequence number must stay in the backlog for the transfer in progress.
+    pub(super) fn transfer_floor(&self) -> Option<Sequence> {
+        self.sender()?.backlog_floor()
+    }
+
+    /// Whether new writes must wait, because clients write faster than the joining replica receives its copy.
+    pub(super) fn is_transfer_behind(&self, limits: &Limits) -> bool {
+        self.sender().is_some_and(|sender| sender.is_behind(limits))
+    }
+
+    /// Sends as many messages of the full copy as flow control and the bandwidth limit allow.
+    pub fn send_parts(&mut self, dataset: &impl Dataset, ctx: &mut Context) {
+        if dataset.is_lent() {
+            return;
+        }
+        let limits = ctx.shared.limits;
+        while let Some(step) = self.sender().and_then(|sender| sender.next_step(&self.backlog, &limits)) {
+            match step {
+                NextStep::Restart => self.restart_transfer(ctx),
+                NextStep::Finish => return self.finish_transfer(ctx),
+                NextStep::Send { writes, share } => {
+                    // Once writes wait for the joining replica (the gate is closed), clients wait for this copy, so the per-node
+                    // limit does not apply.
+                    let share = share.filter(|_| !self.gate.is_closed());
+                    if !ctx.shared.window.may_send(share, self.range, &limits) || !writes && !self.budget_allows(ctx) {
+                        return;
+                    }
+                    self.send_part(dataset, writes, ctx);
+                }
+            }
+        }
+    }
+
+    /// Whether the bandwidth limit allows the next message to a joining replica now. The limit is bypassed if clients wait for the
+    /// copy, or if that replica would otherwise time out.
+    pub(super) fn budget_allows(&self, ctx: &mut Context) -> bool {
+        !self.is_throttled(ctx)
+            || self.sender().and_then(|sender| sender.keepalive_at(ctx)).is_some_and(|at| at <= ctx.instant())
+            || ctx.shared.budget.may_send(ctx.instant(), self.range, ctx.shared.mesh.is_under_replicated(&self.chain))
+    }
+
+    /// Whether this transfer is throttled: a bandwidth limit is set, and no client waits for the copy.
+    fn is_throttled(&self, ctx: &Context) -> bool {
+        let limits = &ctx.shared.limits;
+        limits.moving.is_some()
+            && !self.is_transfer_behind(limits)
+            && self.has_min_replicas(ctx)
+            && !self.gate.is_closed()
+    }
+
+    /// Bytes of keys and values for the next message of a full copy. A throttled copy uses smaller messages, down to a quarter of a
+    /// chunk.
+    fn part_bytes(&self, ctx: &Context) -> usize {
+        let most = ctx.shared.limits.chunk_bytes;
+        let Some(bytes_per_second) = bandwidth(&self.chain, ctx.shared).filter(|_| self.is_throttled(ctx)) else {
+            return most;
+        };
+        usize::try_from(bytes_per_second / PARTS_PER_SECOND).unwrap_or(most).clamp(most.div_ceil(4), most)
+    }
+
+    /// When a throttled copy must send a message despite the bandwidth limit, so that the joining replica does not time out.
+    pub(super) fn next_keepalive(&self, ctx: &Context) -> Option<Instant> {
+        self.sender()?.keepalive_at(ctx).filter(|at| *at > ctx.instant())
+    }
+
+    /// Counts sent bytes toward the bandwidth limit, which delays the next message of any full copy.
+    pub(super) fn charge_budget(&self, bytes: usize, ctx: &mut Context) {
+        if let Some(bytes_per_second) = bandwidth(&self.chain, ctx.shared) {
+            ctx.shared.budget.spend(ctx.now.instant, bytes, bytes_per_second);
+        }
+    }
+
+    fn send_part(&mut self, dataset: &impl Dataset, writes: bool, ctx: &mut Context) {
+        let limit = if writes { ctx.shared.limits.chunk_bytes } else { self.part_bytes(ctx) };
+        let Some(successor) = &mut self.successor else { return };
+        let part = match writes {
+            true => successor.transfer.next_writes(&self.backlog, limit, ctx).map(|message| (message, 0)),
+            false => successor.transfer.next_chunk(dataset.keyspace(), self.applied, limit, ctx),
+        };
+        let Some((message, spent)) = part else { return };
+        let to = successor.node;
+        self.send(to, message, ctx);
+        if spent > 0 {
+            self.charge_budget(spent, ctx);
+        }
+    }
+
+    /// Ends a full copy once the joining replica has received all of it on the bulk connection. Later writes use the data
+    /// connection (guard G8).
+    fn finish_transfer(&mut self, ctx: &mut Context) {
+        let gate_at = self.applied.sequence;
+        let Some(successor) = &mut self.successor else { return };
+        let Some(sent) = successor.transfer.finish() else { return };
+        successor.is_synced = true;
+        successor.throttled_bytes = None;
+        successor.sent = sent;
+        successor.gate_at = gate_at;
+        successor.is_log_in_flight = false;
+        if sent == self.applied {
+            self.send_empty_forward(sent, ctx);
+        }
+    }
+
+    /// Handles the joining replica's confirmation of the messages up to number `part` of full copy number `streaming`.
+    pub(super) fn on_received(&mut self, streaming: u32, part: u32, ctx: &mut Context) {
+        if let Some(successor) = &mut self.successor {
+            successor.transfer.on_received(streaming, part, ctx);
+        }
+    }
+
+    /// Handles a chunk of a full copy that holds only plain strings.
+    pub(super) fn on_chunk(
+        &mut self,
+        dataset: &mut impl Dataset,
+        streaming: u32,
+        part: u32,
+        entries: Vec<(Bytes, Value)>,
+        complete: Option<Stamp>,
+        ctx: &mut Context,
+    ) {
+        if !self.accept_records(dataset, streaming, part, ctx) {
+            return;
+        }
+        for (key, value) in &entries {
+            self.archive_change(ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms), ctx);
+        }
+        dataset.keyspace_mut().put_all(entries);
+        self.finish_records(complete, ctx);
+    }
+
+    /// Handles a chunk of a full copy that holds records of any data type.
+    pub(super) fn on_records(
+        &mut self,
+        dataset: &mut impl Dataset,
+        streaming: u32,
+        part: u32,
+        records: &[Change],
+        complete: Option<Stamp>,
+        ctx: &mut Context,
+    ) {
+        if self.accept_records(dataset, streaming, part, ctx) {
+            records.iter().for_each(|record| self.load_record(dataset, record.into(), ctx));
+            self.finish_records(complete, ctx);
+        }
+    }
+
+    fn load_record(&mut self, dataset: &mut impl Dataset, record: ChangeRef<'_>, ctx: &mut Context) {
+        dataset.keyspace_mut().apply(record);
+        self.archive_change(record, ctx);
+    }
+
+    /// Prepares to apply a chunk of a full copy. Returns false if the chunk must be ignored.
+    fn accept_records(&mut self, dataset: &mut impl Dataset, streaming: u32, part: u32, ctx: &mut Context) -> bool {
+        // A serving replica never discards a write, so it never accepts a full copy (guard G5).
+        if self.serves() || !self.is_next_part(dataset, streaming, part, ctx) {
+            return false;
+        }
+        if let Some(predecessor) = &mut self.predecessor {
+            predecessor.transfer.discard_pieces();
+        }
+        dataset.keyspace_mut().tick(ctx.instant().seconds());
+        true
+    }
+
+    fn finish_records(&mut self, complete: Option<Stamp>, ctx: &mut Context) {
+        if let Some(stamp) = complete {
+            self.applied = stamp;
+            self.archive.copy_unflushed(&self.backlog);
+            self.backlog.begin_after(stamp);
+            // The commit point of the new copy is unknown, so all keys count as not yet replicated until an acknowledgement shows it.
+            self.dirty.note_all(stamp.sequence);
+            self.whole = true;
+            self.schedule_flush(ctx);
+        }
+        self.finish_part(complete.is_some(), ctx);
+    }
+
+    /// Handles a piece of a large value in a full copy.
+    pub(super) fn on_piece(
+        &mut self,
+        dataset: &mut impl Dataset,
+        streaming: u32,
+        part: u32,
+        piece: Piece,
+        ctx: &mut Context,
+    ) {
+        if self.serves() || !self.is_next_part(dataset, streaming, part, ctx) {
+            return;
+        }
+        let Some(predecessor) = &mut self.predecessor else { return };
+        // A piece out of order is ignored and not confirmed, so the sender eventually restarts the copy.
+        if !predecessor.transfer.add_piece(&piece) {
+            return;
+        }
+        if let Some(expires_ms) = piece.end
+            && let Some((key, data)) = predecessor.transfer.take_value()
+        {
+            dataset.keyspace_mut().tick(ctx.instant().seconds());
+            let kind = if piece.is_element { RecordKind::Element } else { RecordKind::String };
+            self.load_record(dataset, ChangeRef::put(kind, &key, DataRef::Alone(&data), expires_ms), ctx);
+        }
+        self.finish_part(false, ctx);
+    }
+
+    /// Handles writes that the predecessor applied while it was sending the full copy.
+    pub(super) fn on_streamed(
+        &mut self,
+        dataset: &mut impl Dataset,
+        streaming: u32,
+        part: u32,
+        (previous, writes): (Stamp, Writes),
+        ctx: &mut Context,
+    ) {
+        if self.serves() || part == 0 || !self.is_next_part(dataset, streaming, part, ctx) {
+            return;
+        }
+        if !self.whole {
+            for (_, write) in writes.iter_after(previous) {
+                apply_changes(dataset.keyspace_mut(), write, ctx);
+                write.changes().for_each(|change| self.archive_change(change, ctx));
+            }
+        } else if previous == self.applied {
+            writes.iter_after(previous).for_each(|(stamp, write)| self.receive_write(dataset, stamp, write, ctx));
+        }
+        self.finish_part(false, ctx);
+    }
+
+    /// Whether this is the next expected message of a full copy. Message 0 of a newer copy starts that copy and drops the existing
+    /// data (guard G6).
+    fn is_next_part(&mut self, dataset: &mut impl Dataset, streaming: u32, part: u32, ctx: &mut Context) -> bool {
+        let Some(predecessor) = &mut self.predecessor else { return false };
+        if streaming > predecessor.transfer.number() && part == 0 {
+            predecessor.transfer.start(streaming);
+            predecessor.is_synced = false;
+            self.drop_partial_copy(dataset, ctx);
+            return true;
+        }
+        let is_next = predecessor.transfer.expects(streaming, part);
+        // This fault is injected at only one message of each copy, so that large copies still finish eventually.
+        if is_next && part == 1 && sites::fires(Site::CopyRefused) {
+            self.abandon_partial_copy(dataset, ctx);
+            return false;
+        }
+        is_next
+    }
+
+    fn finish_part(&mut self, complete: bool, ctx: &mut Context) {
+        let now = ctx.instant();
+        let Some(predecessor) = &mut self.predecessor else { return };
+        predecessor.finish_part(complete, now);
+        self.confirm_part(ctx);
+    }
+
+    /// Confirms the last message of a full copy, so that the sender continues. Withheld while this node's archive is too far behind.
+    pub(super) fn confirm_part(&mut self, ctx: &mut Context) {
+        if ctx.shared.archive.is_full(&ctx.shared.limits) {
+            return;
+        }
+        let now = ctx.instant();
+        let Some(predecessor) = &mut self.predecessor else { return };
+        let Some((streaming, part)) = predecessor.transfer.take_confirmation(now) else { return };
+        let to = predecessor.node;
+        self.send(to, ChainMessage::Received { streaming, part }, ctx);
+    }
+
+    /// Makes writes wait for a joining replica once it is nearly caught up (guard G15). Once it has caught up, reports that to the
+    /// commander every heartbeat (guard G17).
+    pub(super) fn close_gate(&mut self, dataset: &impl Dataset, ctx: &mut Context) {
+        let Some(joiner) = self.successor.as_ref().filter(|successor| !successor.serves && self.serves()) else {
+            return;
+        };
+        let acked = joiner.acked.min(joiner.durable);
+        if joiner.is_synced && joiner.has_acked && acked >= joiner.gate_at {
+            // Writes must wait for the joining replica before it is reported as caught up. Those acknowledged without it end at
+            // `applied`.
+            self.gate.close(self.applied.sequence);
+        }
+        if self.gate.take_report(acked, ctx.instant(), ctx.shared.mesh.timing().heartbeat_interval()) {
+            let holder = self.chain.holders.last().expect("the joiner is listed");
+            ctx.effects.push(Effect::CaughtUp {
+                range: self.range,
+                epoch: self.epoch,
+                joiner: holder.node,
+                incarnation: holder.incarnation,
+                bytes: dataset.keyspace().bytes() as u64,
+            });
+        }
+    }
+}

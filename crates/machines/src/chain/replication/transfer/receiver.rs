@@ -1,0 +1,123 @@
+//! The receiving end of a full copy: tracks which message (*part*) is expected, reassembles large values, and detects a stalled sender.
+
+use bytes::Bytes;
+
+use super::large::Piece;
+use super::stall_timeout;
+use keyval_types::{Instant, Timing};
+
+/// The most memory reserved up front for a value. No client can write a larger one.
+const MAX_RESERVED_BYTES: u64 = 512 << 20;
+
+/// The full copies that are received from one predecessor in one epoch.
+#[derive(Clone, Debug, Default)]
+pub(in crate::chain::replication) struct TransferReceiver {
+    /// The number of the current or last full copy. Zero if there was none.
+    number: u32,
+    /// The number of the next message expected of the current copy. None if the copy was abandoned.
+    next_part: Option<u32>,
+    /// While the copy is incomplete: since when this replica has been waiting for its next message.
+    waiting_since: Option<Instant>,
+    /// Whether this replica has abandoned a copy and has not told the sender yet, which would otherwise wait for ever.
+    is_abandoned: bool,
+    /// A large value that is arriving in pieces.
+    partial_value: Option<Box<PartialValue>>,
+    /// The copy number and message number last received, until they are confirmed to the sender.
+    unconfirmed: Option<(u32, u32)>,
+}
+
+/// A large value that a joining replica is reassembling from its pieces.
+#[derive(Clone, Debug)]
+struct PartialValue {
+    key: Bytes,
+    data: Vec<u8>,
+}
+
+impl TransferReceiver {
+    /// The number of the current or last full copy. Zero if there was none.
+    pub fn number(&self) -> u32 {
+        self.number
+    }
+
+    /// Whether a full copy has started to arrive but is not complete yet.
+    #[inline]
+    pub fn is_incomplete(&self) -> bool {
+        self.waiting_since.is_some()
+    }
+
+    /// Whether forwarded writes must be refused: the copy is incomplete, or its sender does not know that it was abandoned.
+    #[inline]
+    pub fn blocks_forwards(&self) -> bool {
+        self.is_incomplete() || self.is_abandoned
+    }
+
+    /// When an incomplete copy counts as stalled. None while the sender is waiting for this replica's confirmation.
+    pub fn stall_deadline(&self, timing: &Timing) -> Option<Instant> {
+        self.waiting_since.filter(|_| self.unconfirmed.is_none()).map(|since| since + stall_timeout(timing))
+    }
+
+    /// Abandons the current transfer. Returns whether an incomplete copy must be dropped.
+    pub fn abandon(&mut self) -> bool {
+        self.is_abandoned |= self.next_part.take().is_some();
+        self.partial_value = None;
+        self.waiting_since.take().is_some()
+    }
+
+    /// Records that a `Hello` was sent, which tells the predecessor that its copy was abandoned.
+    pub fn note_hello_sent(&mut self) {
+        self.is_abandoned = false;
+    }
+
+    /// Records the arrival of the copy's next message, which then needs a confirmation. Returns false if none was expected.
+    pub fn finish_part(&mut self, complete: bool, now: Instant) -> bool {
+        self.unconfirmed = self.next_part.map(|part| (self.number, part));
+        let Some(part) = self.next_part else { return false };
+        self.next_part = Some(part + 1);
+        let is_incomplete = !complete && (part == 0 || self.waiting_since.is_some());
+        self.waiting_since = is_incomplete.then_some(now);
+        true
+    }
+
+    pub(super) fn start(&mut self, number: u32) {
+        self.number = number;
+        self.next_part = Some(0);
+        self.is_abandoned = false;
+        self.partial_value = None;
+    }
+
+    pub(super) fn expects(&self, number: u32, part: u32) -> bool {
+        number == self.number && self.next_part == Some(part)
+    }
+
+    /// The copy number and message number to confirm to the sender, if any. Restarts the timeout for the next message.
+    pub(super) fn take_confirmation(&mut self, now: Instant) -> Option<(u32, u32)> {
+        let confirmation = self.unconfirmed.take()?;
+        self.waiting_since = self.waiting_since.map(|_| now);
+        Some(confirmation)
+    }
+
+    /// Appends a piece to the large value that is arriving. Returns false if the piece is out of order.
+    pub(super) fn add_piece(&mut self, piece: &Piece) -> bool {
+        if piece.offset == 0 {
+            // Reserve all the memory at once. A growing buffer would be copied repeatedly while clients wait.
+            let data = Vec::with_capacity(piece.size.min(MAX_RESERVED_BYTES) as usize);
+            self.partial_value = Some(Box::new(PartialValue { key: piece.key.clone(), data }));
+        }
+        let fits = |value: &&mut PartialValue| value.data.len() as u64 == piece.offset;
+        let Some(value) = self.partial_value.as_deref_mut().filter(fits) else { return false };
+        value.data.extend_from_slice(&piece.data);
+        true
+    }
+
+    /// The key and data of the large value, after its last piece.
+    pub(super) fn take_value(&mut self) -> Option<(Bytes, Bytes)> {
+        let PartialValue { key, mut data } = *self.partial_value.take()?;
+        data.shrink_to_fit();
+        Some((key, data.into()))
+    }
+
+    /// Discards a partly received value, because the sender has moved on to other keys.
+    pub(super) fn discard_pieces(&mut self) {
+        self.partial_value = None;
+    }
+}

@@ -1,0 +1,275 @@
+//! The sending end of a full copy: decides which message (*part*) comes next, builds it, and tracks the joining replica's confirmations.
+
+use super::large::LargeValue;
+use super::window::Share;
+use super::{ENTRY_BYTES, stall_timeout};
+use crate::chain::context::{Context, Limits, TransferCounters};
+use crate::chain::replication::backlog::Backlog;
+use keyval_engine::keyspace::{Keyspace, RecordKey, Records};
+use keyval_faults::planted::{self, Bug};
+use keyval_faults::sites::{self, Site};
+use keyval_messages::chain::{ChainMessage, Change, ChangeRef};
+use keyval_types::{Instant, Sequence, Stamp};
+
+/// Once a full copy has sent this many chunks' worth of client writes in a row, new writes wait until a chunk of keys has been sent.
+const MAX_WRITE_CHUNKS: usize = 4;
+
+/// The full copies that are sent to one successor in one epoch. They are numbered from 1.
+#[derive(Clone, Debug, Default)]
+pub(in crate::chain::replication) struct TransferSender {
+    current: Option<Box<OutgoingTransfer>>,
+    /// The number of full copies started in this epoch.
+    started: u32,
+    /// The number of the newest copy whose first message the successor has certainly received. That message makes it drop its old data.
+    newest_seen: u32,
+}
+
+/// The sender's state of a full copy in progress.
+#[derive(Clone, Debug)]
+struct OutgoingTransfer {
+    /// Identifies the transfer within this epoch.
+    number: u32,
+    /// The flow-control window that this copy's unconfirmed messages count toward.
+    share: Share,
+    /// The number of messages sent so far, which is also the number of the next one.
+    next_part: u32,
+    /// The number of messages that the joining replica has confirmed.
+    received: u32,
+    /// The last key or element read from the keyspace. The next chunk starts after it.
+    after: Option<RecordKey>,
+    /// The large value that is being sent in pieces.
+    large: Option<LargeValue>,
+    /// Whether all keys have been read and sent.
+    read: bool,
+    /// Bytes of writes sent since the last chunk of keys.
+    writes: usize,
+    /// The last write that the messages sent so far reflect.
+    sent: Stamp,
+    /// When the joining replica last confirmed a message, or else when the copy started.
+    confirmed_at: Instant,
+}
+
+/// What a transfer in progress needs next.
+pub(super) enum NextStep {
+    /// Start over: the joining replica cannot keep up, and the writes that it lacks cannot be buffered for ever.
+    Restart,
+    /// End the copy: the joining replica has confirmed every message.
+    Finish,
+    /// Send client writes, or else a chunk of keys. The message needs room in the flow-control window `share`, if there is one.
+    Send { writes: bool, share: Option<Share> },
+}
+
+impl TransferSender {
+    pub fn is_active(&self) -> bool {
+        self.current.is_some()
+    }
+
+    /// Whether any transfer was started in this epoch.
+    pub fn has_started(&self) -> bool {
+        self.started > 0
+    }
+
+    /// Records that the successor has received the first message of copy `number`.
+    pub fn note_seen(&mut self, number: u32) {
+        self.newest_seen = self.newest_seen.max(number.min(self.started));
+    }
+
+    /// Whether the successor may still drop its data, because the first message of a full copy may be in flight.
+    pub fn may_drop_copy(&self) -> bool {
+        self.newest_seen < self.started
+    }
+
+    /// Whether a copy is in progress that has not stalled, and is newer than copy number `refused`, which the successor has given up.
+    pub(super) fn is_healthy(&self, refused: u32, ctx: &Context) -> bool {
+        self.current.as_ref().is_some_and(|transfer| {
+            refused < transfer.number && ctx.instant() < transfer.confirmed_at + stall_timeout(ctx.shared.mesh.timing())
+        })
+    }
+
+    /// Starts the next transfer. The caller has cancelled the previous one.
+    pub(super) fn start(&mut self, share: Share, applied: Stamp, ctx: &mut Context) {
+        self.started += 1;
+        self.current = Some(Box::new(OutgoingTransfer {
+            number: self.started,
+            share,
+            next_part: 0,
+            received: 0,
+            after: None,
+            large: None,
+            read: false,
+            writes: 0,
+            sent: applied,
+            confirmed_at: ctx.instant(),
+        }));
+        ctx.shared.transfers.streamings += 1;
+    }
+
+    /// Ends the copy in progress, and frees the flow-control room of its unconfirmed messages.
+    pub(super) fn cancel(&mut self, ctx: &mut Context) {
+        let Some(transfer) = self.current.take() else { return };
+        ctx.shared.window.release(transfer.share, transfer.next_part - transfer.received);
+    }
+
+    /// Ends a copy whose messages are all confirmed. Returns the last write that the joining replica has.
+    pub(super) fn finish(&mut self) -> Option<Stamp> {
+        self.current.take().map(|transfer| transfer.sent)
+    }
+
+    /// The writes after this sequence number have not been sent yet.
+    pub(super) fn backlog_floor(&self) -> Option<Sequence> {
+        let transfer = self.current.as_ref()?;
+        (transfer.next_part > 0).then_some(transfer.sent.sequence)
+    }
+
+    /// Whether clients write faster than the joining replica receives. New writes then wait for the next chunk of keys, or the copy
+    /// would never finish.
+    #[inline]
+    pub(super) fn is_behind(&self, limits: &Limits) -> bool {
+        self.current.as_ref().is_some_and(|transfer| transfer.writes >= MAX_WRITE_CHUNKS * limits.chunk_bytes)
+    }
+
+    /// When a message must be sent regardless of the bandwidth limit, so that the joining replica does not time out.
+    pub(super) fn keepalive_at(&self, ctx: &Context) -> Option<Instant> {
+        let transfer = self.current.as_ref()?;
+        (!transfer.read && ctx.shared.limits.moving.is_some())
+            .then(|| transfer.confirmed_at + stall_timeout(ctx.shared.mesh.timing()) / 2)
+    }
+
+    /// What the copy in progress should do next. None if there is no copy, or if it must wait for a confirmation.
+    #[inline]
+    pub(super) fn next_step(&self, backlog: &Backlog, limits: &Limits) -> Option<NextStep> {
+        let transfer = self.current.as_ref()?;
+        // Before the first chunk the joining replica misses no writes, because that chunk will reflect everything applied by then.
+        let behind = self.backlog_floor().map_or(0, |sent| backlog.bytes_after(sent));
+        if behind > limits.streaming_bytes {
+            return Some(NextStep::Restart);
+        }
+        let in_flight = transfer.next_part - transfer.received;
+        if transfer.read && in_flight == 0 {
+            return Some(NextStep::Finish);
+        }
+        let writes = behind > if transfer.read { limits.dirty_bytes } else { 0 } && !planted::is(Bug::ChunksMissWrites);
+        if in_flight >= limits.parts_a_range || transfer.read && !writes {
+            return None;
+        }
+        Some(NextStep::Send { writes, share: transfer.share_needed(writes) })
+    }
+
+    /// Builds the copy's next message from the client writes that the joining replica lacks.
+    pub(super) fn next_writes(&mut self, backlog: &Backlog, limit: usize, ctx: &mut Context) -> Option<ChainMessage> {
+        let transfer = self.current.as_mut()?;
+        let part = transfer.begin_part(ctx);
+        let batch = if planted::is(Bug::RecipesToJoiner) {
+            backlog.recipes_after(transfer.sent, Sequence(0), limit, &mut ctx.shared.sent)
+        } else {
+            backlog.batch_after(transfer.sent, limit, &mut ctx.shared.sent)
+        };
+        transfer.writes += batch.bytes;
+        let previous = std::mem::replace(&mut transfer.sent, batch.last);
+        Some(ChainMessage::Streamed { streaming: transfer.number, part, previous, writes: batch.writes })
+    }
+
+    /// Builds the copy's next message from the keyspace, whose last write is `applied`. Also returns its cost for the bandwidth limit.
+    pub(super) fn next_chunk(
+        &mut self,
+        keyspace: &Keyspace,
+        applied: Stamp,
+        limit: usize,
+        ctx: &mut Context,
+    ) -> Option<(ChainMessage, usize)> {
+        let transfer = self.current.as_mut()?;
+        let part = transfer.begin_part(ctx);
+        // The chunk is read now, so it reflects every write applied so far. Earlier writes have already been sent.
+        transfer.sent = applied;
+        transfer.writes = 0;
+        let before = ctx.shared.transfers;
+        let message = transfer.next_records(keyspace, part, limit, &mut ctx.shared.transfers);
+        let after = ctx.shared.transfers;
+        let count = (after.entries_streamed - before.entries_streamed) as usize;
+        Some((message, (after.bytes_streamed - before.bytes_streamed) as usize + count * ENTRY_BYTES))
+    }
+
+    /// Handles the joining replica's confirmation of all messages of copy `number` up to `part`.
+    pub(super) fn on_received(&mut self, number: u32, part: u32, ctx: &mut Context) {
+        self.note_seen(number);
+        let Some(transfer) = &mut self.current else { return };
+        if transfer.number != number || part >= transfer.next_part || part < transfer.received {
+            return;
+        }
+        ctx.shared.window.release(transfer.share, part + 1 - transfer.received);
+        transfer.received = part + 1;
+        transfer.confirmed_at = ctx.instant();
+    }
+}
+
+impl OutgoingTransfer {
+    /// Counts the copy's next message as in flight, and returns its number.
+    fn begin_part(&mut self, ctx: &mut Context) -> u32 {
+        let part = self.next_part;
+        self.next_part += 1;
+        ctx.shared.window.take(self.share);
+        part
+    }
+
+    /// The flow-control window in which the next message needs room, if any. A started copy may always have one message in flight,
+    /// or its receiver would time out. Client writes and the chunk after them are exempt too, because clients would wait.
+    fn share_needed(&self, writes: bool) -> Option<Share> {
+        let stands_still = self.next_part > 0 && self.received == self.next_part;
+        (!stands_still && !writes && self.writes == 0).then_some(self.share)
+    }
+
+    /// Builds a message with the next keys or elements, or with the next piece of a value that is larger than a chunk.
+    fn next_records(
+        &mut self,
+        keyspace: &Keyspace,
+        part: u32,
+        limit: usize,
+        transfers: &mut TransferCounters,
+    ) -> ChainMessage {
+        let limit = if sites::fires(Site::SmallChunk) { 1 } else { limit };
+        if let Some(message) = self.next_piece(keyspace, part, limit, transfers) {
+            return message;
+        }
+        let mut records = keyspace.records(self.after.as_ref(), limit);
+        if planted::is(Bug::ElementsNotCopied) && records.last_key().is_some_and(|last| last.is_element) {
+            records = Records { changes: Vec::new(), is_last: true };
+        }
+        transfers.entries_streamed += records.changes.len() as u64;
+        if let [only] = &records.changes[..] {
+            self.large = LargeValue::of(only, limit);
+        }
+        if let Some(message) = self.next_piece(keyspace, part, limit, transfers) {
+            return message;
+        }
+        transfers.bytes_streamed +=
+            records.changes.iter().map(|change| ChangeRef::from(change).data_bytes() as u64).sum::<u64>();
+        self.after = records.last_key().or(self.after.take());
+        self.read = records.is_last;
+        records_message(self.number, part, records.changes, records.is_last.then_some(self.sent))
+    }
+
+    /// The next piece of the value that is being sent, unless that value has been replaced.
+    fn next_piece(
+        &mut self,
+        keyspace: &Keyspace,
+        part: u32,
+        limit: usize,
+        transfers: &mut TransferCounters,
+    ) -> Option<ChainMessage> {
+        let large = self.large.take()?;
+        self.after = Some(large.record().clone());
+        let piece;
+        (piece, self.large) = large.next(keyspace, limit)?;
+        transfers.bytes_streamed += piece.data.len() as u64;
+        Some(piece.into_message(self.number, part))
+    }
+}
+
+/// Plain strings are sent as a `Chunk`, which nodes of every feature level understand.
+fn records_message(streaming: u32, part: u32, records: Vec<Change>, complete: Option<Stamp>) -> ChainMessage {
+    if records.iter().any(|record| ChangeRef::from(record).needs_data_types()) {
+        return ChainMessage::Records { streaming, part, records, complete };
+    }
+    let string = |record| if let Change::Put(key, value) = record { Some((key, value)) } else { None };
+    ChainMessage::Chunk { streaming, part, entries: records.into_iter().filter_map(string).collect(), complete }
+}
