@@ -104,8 +104,10 @@ fn replication_imports_no_command() {
     let mut violations = Vec::new();
     for path in files {
         for (number, line) in code_lines(&path) {
-            let prefixes = ["crate::", "keyval_engine", "keyval_lua", "keyval_resp", "super::super", "super::execution"];
-            let mut paths = prefixes.into_iter().flat_map(|prefix| line.match_indices(prefix)).map(|(at, _)| &line[at..]);
+            let prefixes =
+                ["crate::", "keyval_engine", "keyval_lua", "keyval_resp", "super::super", "super::execution"];
+            let mut paths =
+                prefixes.into_iter().flat_map(|prefix| line.match_indices(prefix)).map(|(at, _)| &line[at..]);
             if let Some(import) = paths.find(|import| !ALLOWED.iter().any(|allowed| import.starts_with(allowed))) {
                 violations.push(format!("{}:{number}: replication must not use {import}", path.display()));
             }

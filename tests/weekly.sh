@@ -4,7 +4,7 @@
 # Usage: tests/weekly.sh [PART...]
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
-all_parts=(releases differential deployment units simulation fuzz containers)
+all_parts=(cluster differential deployment units simulation fuzz containers)
 # shellcheck source=tests/suites.sh
 . tests/suites.sh
 choose_parts "$@"
@@ -12,7 +12,7 @@ choose_parts "$@"
 # Any crate may have unit tests to run.
 packages=()
 
-older_releases() {
+process_tests() {
   tests/released-binary.sh 0.1.0 && tests/released-binary.sh 0.2.0 && run_ignored weekly 1 --test cluster
 }
 
@@ -24,7 +24,7 @@ containers() {
   make --no-print-directory build && KEYVAL_BUILT=1 docker/test.sh
 }
 
-part releases older_releases
+part cluster process_tests
 part differential run_ignored weekly 1 --test differential
 part deployment run_ignored weekly 1 --test deployment
 part units run_ignored weekly "$(nproc)" --lib

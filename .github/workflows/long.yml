@@ -22,7 +22,9 @@ jobs:
         include:
           - target: test-long
           - target: test-weekly
-            parts: releases differential deployment units
+            parts: cluster
+          - target: test-weekly
+            parts: differential deployment units
           - target: test-weekly
             parts: simulation fuzz
     steps:

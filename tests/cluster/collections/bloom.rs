@@ -24,7 +24,7 @@ fn filters_survive_a_move_a_failover_a_restart_a_backup_and_an_export() {
 }
 
 #[test]
-#[ignore = "alone: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn filters_of_100_megabytes_survive_a_move_a_failover_a_restart_a_backup_and_an_export() {
     assert_survive(75_000_000, 200_000);
 }

@@ -18,7 +18,7 @@ fn collections_of_20_000_elements_survive_a_move_a_failover_a_restart_and_a_rest
 }
 
 #[test]
-#[ignore = "alone: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn collections_of_a_million_elements_survive_a_move_a_failover_a_restart_and_a_restore() {
     assert_survive(&Plan::of(1, 2).hasty().with("KEYVAL__MESH__RANGES", "16"), 1_000_000);
 }

@@ -129,12 +129,18 @@ fn kills_and_freezes_in_turn_cost_no_error_with_the_default_timeouts() {
 
 #[test]
 #[ignore = "alone: make test-long"]
+fn a_killed_node_costs_a_thousand_clients_no_error() {
+    counters::run(&mut start(full_plan()), &[0], FULL, |mesh, progress| faults::kill_and_restart(mesh, 1, progress));
+}
+
+#[test]
+#[ignore = "weekly: make test-weekly"]
 fn kills_and_freezes_in_turn_cost_a_thousand_clients_no_error() {
     counters::run(&mut start(full_plan()), &[0], FULL, |mesh, progress| fail_in_turn(mesh, &[1, 2], progress));
 }
 
 #[test]
-#[ignore = "alone: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn a_thousand_clients_get_no_error_when_their_node_is_frozen_or_cut_off_from_another() {
     counters::run(&mut start(full_plan().with_faults(2)), &[0], FULL, |mesh, progress| {
         for other in [1, 2] {
@@ -149,7 +155,7 @@ fn a_thousand_clients_get_no_error_when_their_node_is_frozen_or_cut_off_from_ano
 }
 
 #[test]
-#[ignore = "alone: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn five_hundred_consumers_never_find_an_id_without_its_job_through_kills_and_freezes() {
     jobs::run(&mut start(full_plan()), [0, 1], (500, 40), |mesh, progress| fail_in_turn(mesh, &[2], progress));
 }

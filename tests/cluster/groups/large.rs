@@ -103,7 +103,7 @@ fn assert_list_is_whole(mesh: &Mesh, length: usize) {
 }
 
 #[test]
-#[ignore = "alone: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn a_million_keys_and_a_long_list_move_both_ways_under_a_thousand_clients_and_a_kill() {
     let keys = number_from_environment("KEYVAL_KEYS", 1_000_000) as usize;
     let (mut mesh, mut increments) = (start(large_plan(2)), Increments::default());
@@ -129,7 +129,7 @@ fn a_million_keys_and_a_long_list_move_both_ways_under_a_thousand_clients_and_a_
 }
 
 #[test]
-#[ignore = "alone: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn a_crash_of_all_nodes_during_a_move_loses_no_archived_key() {
     let keys = number_from_environment("KEYVAL_KEYS", 300_000) as usize;
     let mut mesh = start(large_plan(2));

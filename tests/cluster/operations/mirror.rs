@@ -171,7 +171,7 @@ fn mirrors_of_a_busy_mesh_end_with_no_difference_after_their_restart() {
 }
 
 #[test]
-#[ignore = "alone: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn mirrors_of_a_busy_mesh_end_with_no_difference_after_a_node_is_killed_on_each_side() {
     mirrors_end_with_no_difference(3, number_from_environment("KEYVAL_KEYS", 200_000) as usize, 3_000);
 }

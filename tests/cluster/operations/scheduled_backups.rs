@@ -242,7 +242,7 @@ fn write_in_order(mut client: Client, writer: usize, bell: &Bell) {
 }
 
 #[test]
-#[ignore = "alone: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn a_million_keys_are_backed_up_under_load_although_the_commander_is_killed_during_the_copy() {
     const WRITERS: usize = 4;
     let (target, keys) = (tempfile::tempdir().expect("a folder"), number_from_environment("KEYVAL_KEYS", 1_000_000));

@@ -156,9 +156,9 @@ fn a_killed_head_tears_no_rename_and_loses_no_transaction() {
 
 /// Declares an ignored test for each load.
 macro_rules! at_full_size {
-    ($($name:ident: $load:path,)*) => {$(
+    (#[$ignore:meta] $($name:ident: $load:path,)*) => {$(
         #[test]
-        #[ignore = "slow: make test-long"]
+        #[$ignore]
         fn $name() {
             run(Size::Full, &[$load]);
         }
@@ -166,14 +166,19 @@ macro_rules! at_full_size {
 }
 
 at_full_size! {
-    two_thousand_idle_workers_take_no_locks_and_get_every_job: contention::idle_workers,
-    a_hot_transaction_costs_no_more_with_500_clients_than_with_10: contention::hot_queue,
-    fifty_clients_of_a_script_on_four_keys_all_succeed: contention::hot_script,
-    writers_wait_for_a_script_that_holds_their_key_for_seconds: contention::held_key,
+    #[ignore = "alone: make test-long"]
     zrangestore_takes_ten_of_a_million_members: large_values::zrangestore,
     a_million_members_are_renamed: large_values::rename,
     a_list_of_five_million_is_copied_and_renamed: large_values::copy,
     commands_on_hundreds_of_keys_of_mixed_sizes_complete: many_keys::all_types,
+}
+
+at_full_size! {
+    #[ignore = "slow: make test-long"]
+    two_thousand_idle_workers_take_no_locks_and_get_every_job: contention::idle_workers,
+    a_hot_transaction_costs_no_more_with_500_clients_than_with_10: contention::hot_queue,
+    fifty_clients_of_a_script_on_four_keys_all_succeed: contention::hot_script,
+    writers_wait_for_a_script_that_holds_their_key_for_seconds: contention::held_key,
     a_script_sets_100_000_keys: scripts::set_keys,
     a_script_finds_and_deletes_50_000_keys: scripts::delete_by_pattern,
     a_script_empties_a_queue_of_6_000_jobs: scripts::empty_queue,
@@ -183,7 +188,7 @@ at_full_size! {
 }
 
 #[test]
-#[ignore = "alone: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn no_killed_node_tears_a_rename_of_a_million_members_or_loses_a_transaction() {
     for victim in [Victim::HeadOf("board"), Victim::HeadOf("renamed"), Victim::HeadOf("queue:a"), Victim::Coordinator] {
         kills::rename_and_hot_queue(Size::Full, victim);
