@@ -32,4 +32,4 @@ if stage build build; then
   join_background
   part alone run_ignored alone 1 --test cluster
 fi
-finish
+finish "${parts[@]}"

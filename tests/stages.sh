@@ -56,10 +56,14 @@ lower_priority() {
   renice -n 19 -p "$BASHPID" >/dev/null
 }
 
-# finish: the last command of a script. Returns 1 if a stage has failed. The outermost script prints the table.
+# finish [NAME...]: the last command of a script. Returns 1 if a stage has failed, or if a named one has no result. The outermost script
+# prints the table.
 finish() {
-  local status=0
-  if grep -q ' FAILED ' "$KEYVAL_STAGES/table"; then status=1; fi
+  local status=0 name
+  for name in "$@"; do
+    grep -q "^$name " "$KEYVAL_STAGES/table" || printf '%-28s %-8s %s\n' "$name" FAILED "it did not run" >>"$KEYVAL_STAGES/table"
+  done
+  if [ ! -s "$KEYVAL_STAGES/table" ] || grep -q ' FAILED ' "$KEYVAL_STAGES/table"; then status=1; fi
   if [ "${stages_owner:-}" = $$ ]; then
     printf '\n%-28s %-8s %8s %8s\n' stage result time CPU
     cat "$KEYVAL_STAGES/table"

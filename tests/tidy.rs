@@ -175,20 +175,24 @@ fn every_sleep_is_a_polling_interval_or_a_deliberate_delay() {
 /// `tests/long.sh` and `tests/weekly.sh` select tests by these reasons, so a test with another one would never run.
 #[test]
 fn every_ignored_test_names_the_suite_that_runs_it() {
-    let suites_for = |path: &Path| -> &[&str] {
-        let folders: [(&str, &[&str]); 3] = [
+    let suites_for = |path: &Path| -> Option<&[&str]> {
+        let folders: [(&str, &[&str]); 6] = [
             ("tests/cluster", &["slow: make test-long", "alone: make test-long", "upgrade: make test-long"]),
             ("tests/differential", &["slow: make test-long"]),
             ("crates/machines/src", &["model: make test-long"]),
+            ("tests/deployment", &[]),
+            ("crates/engine/src", &[]),
+            ("src", &[]),
         ];
-        folders.into_iter().find(|(folder, _)| path.starts_with(root().join(folder))).map_or(&[], |(_, suites)| suites)
+        folders.into_iter().find(|(folder, _)| path.starts_with(root().join(folder))).map(|(_, suites)| suites)
     };
     let mut violations = Vec::new();
     for path in all_sources() {
         for (number, line) in code_lines(&path) {
             let Some(rest) = line.trim().strip_prefix("#[ignore") else { continue };
             let reason = rest.trim_start_matches([' ', '=', '"']).trim_end_matches(['"', ']']);
-            let runs = reason == "weekly: make test-weekly" || suites_for(&path).contains(&reason);
+            let suites = suites_for(&path);
+            let runs = suites.is_some_and(|suites| reason == "weekly: make test-weekly" || suites.contains(&reason));
             if !runs && !reason.starts_with("manual: ") {
                 violations
                     .push(format!("{}:{number}: no suite runs a test that is ignored as {reason:?}", path.display()));

@@ -24,7 +24,7 @@ jobs:
           - target: test-weekly
             parts: cluster
           - target: test-weekly
-            parts: differential deployment units
+            parts: release differential deployment units
           - target: test-weekly
             parts: simulation fuzz
     steps:
@@ -53,4 +53,4 @@ jobs:
       - uses: actions/checkout@v4
       - run: sudo apt-get update -qq && sudo apt-get install -y -qq redis-tools
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
-      - run: make test-docker
+      - run: make test-weekly ONLY=containers

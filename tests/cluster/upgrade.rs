@@ -1,4 +1,5 @@
-//! A mesh of released binaries is upgraded node by node while clients write: `make test-long ONLY=upgrade`.
+//! A mesh of released binaries is upgraded node by node while clients write. `make test-long` starts from the last release, and
+//! `make test-weekly` from the older ones.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! A full cache with long lists and sorted sets is upgraded node by node: `make test-long ONLY=upgrade`.
+//! A full cache with long lists and sorted sets is upgraded node by node from 0.2.0.
 
 use std::ops::Range;
 use std::path::Path;
