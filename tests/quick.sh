@@ -50,4 +50,4 @@ if [ $status = 0 ]; then
   stage "process tests" "$cargo" test --locked --no-fail-fast "${process_tests[@]/#/--test=}" -- --test-threads $((3 * $(nproc) / 2))
   join_background || status=1
 fi
-finish && [ $status = 0 ]
+finish build && [ $status = 0 ]
