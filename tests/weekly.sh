@@ -12,30 +12,25 @@ choose_parts "$@"
 # Any crate may have unit tests to run.
 packages=()
 
-process_tests() {
-  tests/released-binary.sh 0.1.0 && tests/released-binary.sh 0.2.0 && run_ignored weekly 1 --test cluster
+# Runs a command against the binary that is shipped. It is faster than the tests' own build, and aborts on a panic.
+with_release() {
+  make --no-print-directory build && KEYVAL_BINARY=$(realpath "${CARGO_TARGET_DIR:-target}/release/keyval") "$@"
+}
+
+slow_process_tests() {
+  tests/released-binary.sh 0.1.0 && tests/released-binary.sh 0.2.0 && with_release run_ignored weekly 1 --test cluster
 }
 
 long_seeds() {
   cargo_test --no-run --test cluster && run_fresh_seeds 400 10
 }
 
-# The quick process tests, against the binary that is shipped: it is optimised at link time, and aborts on a panic.
-release_binary() {
-  make --no-print-directory build &&
-    KEYVAL_BINARY=$(realpath "${CARGO_TARGET_DIR:-target}/release/keyval") cargo_test --test cluster
-}
-
-containers() {
-  make --no-print-directory build && KEYVAL_BUILT=1 docker/test.sh
-}
-
-part cluster process_tests
-part release release_binary
+part cluster slow_process_tests
+part release with_release cargo_test --test cluster
 part differential run_ignored weekly 1 --test differential
 part deployment run_ignored weekly 1 --test deployment
 part units run_ignored weekly "$(nproc)" --lib
 part simulation long_seeds
 part fuzz make --no-print-directory fuzz
-part containers containers
+part containers with_release env KEYVAL_BUILT=1 docker/test.sh
 finish "${parts[@]}"

@@ -130,7 +130,8 @@ fn kills_and_freezes_in_turn_cost_no_error_with_the_default_timeouts() {
 #[test]
 #[ignore = "alone: make test-long"]
 fn a_killed_node_costs_a_thousand_clients_no_error() {
-    counters::run(&mut start(full_plan()), &[0], FULL, |mesh, progress| faults::kill_and_restart(mesh, 1, progress));
+    let load = Load { depth: 16, ..FULL };
+    counters::run(&mut start(full_plan()), &[0], load, |mesh, progress| faults::kill_and_restart(mesh, 1, progress));
 }
 
 #[test]

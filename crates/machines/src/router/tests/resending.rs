@@ -206,6 +206,8 @@ fn the_unsent_commands_of_a_batch_are_refused_behind_a_write_that_stays_in_doubt
     let mut case = Case::new(Some(TWO));
     case.submit(1, &[set_of(MAX_MESSAGE_BYTES), request("a", true), request("a", false)]);
     let effects = case.until(ms(10_000));
-    assert_eq!(error_codes(&effects), ["UNCERTAIN", "TRYAGAIN", "TRYAGAIN"]);
+    let mut replies = answers(&effects);
+    replies.sort();
+    assert_eq!(replies, [(1, 0, "UNCERTAIN".into()), (1, 1, "TRYAGAIN".into()), (1, 2, "TRYAGAIN".into())]);
     assert!(sent(&effects).iter().all(|(_, _, commands)| *commands == 1), "{:?}", sent(&effects));
 }
