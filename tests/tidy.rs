@@ -91,7 +91,9 @@ fn imports_point_down_the_layers() {
 /// Replication may use the keyspace and the store's shared state, but nothing that knows a command.
 #[test]
 fn replication_imports_no_command() {
-    const ALLOWED: [&str; 6] = [
+    const ALLOWED: [&str; 7] = [
+        // A visibility, not an import.
+        "crate::chain)",
         "crate::chain::replication",
         "crate::chain::context",
         "crate::exactly_once",
