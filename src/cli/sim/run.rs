@@ -46,7 +46,9 @@ pub struct RunArgs {
 pub(super) fn seeds(text: &str) -> Result<(u64, u64), String> {
     let number = |text: &str| text.trim().parse::<u64>().map_err(|_| format!("{text:?} is not a valid seed"));
     match text.split_once("..") {
-        Some((first, end)) => Ok((number(first)?, number(end)?)),
+        Some((first, end)) => Some((number(first)?, number(end)?))
+            .filter(|(first, end)| first < end)
+            .ok_or_else(|| format!("{text:?} has no seed, because a range excludes its end")),
         None => number(text).map(|seed| (seed, seed + 1)),
     }
 }
@@ -79,7 +81,7 @@ pub(super) fn run_seeds(
     threads: Option<usize>,
     options: &RunOptions,
 ) -> Total {
-    let threads = threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    let threads = threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1);
     let count = seeds.size_hint().0;
     let seeds = Mutex::new(seeds.enumerate());
     let (sender, receiver) = channel();
@@ -257,4 +259,15 @@ fn report_seed_on_panic(mesh: &MeshArgs, shrink: bool) {
         }
         std::process::exit(1);
     }));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_without_a_seed_is_refused() {
+        assert_eq!([seeds("5"), seeds("5..6")], [Ok((5, 6)), Ok((5, 6))]);
+        assert!(seeds("5..5").is_err() && seeds("101..1").is_err());
+    }
 }

@@ -1,4 +1,5 @@
-//! Tracks which nodes are out of memory. Each node reports its level in its heartbeats, and heads act on it (see `chain::memory`).
+//! Tracks which nodes are out of memory. Each node reports its level in its heartbeats, and heads act on it
+//! (see `chain::execution::memory`).
 
 use std::sync::Arc;
 

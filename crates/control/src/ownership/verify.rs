@@ -1,7 +1,7 @@
 //! Checks that all replicas of a range hold the same data. The node at which an operator asks queries the heads and compares.
 //!
 //! A range is compared one interval at a time. The head picks the end of the interval and sends a marker down the chain, so that all
-//! replicas compute their digests at the same write (`chain::verify`). A query that gets no complete answer is retried a few times,
+//! replicas compute their digests at the same write (`replication::verify`). A query that gets no complete answer is retried a few times,
 //! from the start of the range if the chain has changed. Replicas that still differ or do not answer are reported.
 //!
 //! Only a few ranges are compared at once, so a worker does no more than an occasional short step between client commands. Ranges

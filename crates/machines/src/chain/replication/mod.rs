@@ -55,12 +55,12 @@
 //!
 //! # Interface
 //!
-//! Execution meets replication in three places:
+//! A command meets replication in three places. Besides these, execution reads the role and the chain, and serves followers from the log.
 //!
 //! | | methods |
 //! |---|---|
 //! | Admit: may this replica reply or write now? | [`Replication::may_reply`], [`Replication::accepts_writes`], [`Replication::verdict`] |
-//! | Commit: this is the next write. | [`Replication::append`] at the head, [`Dataset::apply`] at the other replicas |
+//! | Commit: this is the next write. | [`Replication::record_reply`] and [`Replication::append`] at the head, [`Dataset::apply`] at the other replicas |
 //! | What is clean? | [`Replication::clean`], [`Replication::is_dirty`] |
 
 mod adopt;
