@@ -3,7 +3,7 @@
 //! - `replication` owns the log: stamps, the backlog, leases, neighbours, transfers and the archive. It knows no command.
 //! - `execution` owns the keys, and runs commands on them. It asks the log whether it may, appends its writes, and replies once they are clean.
 //!
-//! Each opens with its protocol. [`RangeReplica`] holds both, and decides in which order they work during a step. `context` is the state
+//! Each opens with its protocol. `RangeReplica` holds both, and decides in which order they work during a step. `context` is the state
 //! that the ranges of a store share.
 
 mod context;
