@@ -223,12 +223,17 @@ mod tests {
     #[test]
     fn each_aimed_fault_is_survived() {
         for (_, name, inject) in AIMED_FAULTS {
-            let mut world = World::of_three_nodes();
-            let mut nemesis = Nemesis::new(ChaCha8Rng::seed_from_u64(1), None, None);
-            world.advance(Duration::from_secs(20));
-            assert_eq!(inject(&mut nemesis, &mut world), Some(()), "{name}");
-            assert!(nemesis.wait_until(&mut world, Duration::from_secs(60), |world| !world.has_running_rounds()));
-            assert_eq!(world.checkers.violation(), None, "{name}");
+            // A fault may miss its moment, depending on the draws.
+            let strikes = |seed: &u64| {
+                let mut world = World::of_three_nodes();
+                let mut nemesis = Nemesis::new(ChaCha8Rng::seed_from_u64(*seed), None, None);
+                world.advance(Duration::from_secs(20));
+                let has_struck = inject(&mut nemesis, &mut world).is_some();
+                assert!(nemesis.wait_until(&mut world, Duration::from_secs(60), |world| !world.has_running_rounds()));
+                assert_eq!(world.checkers.violation(), None, "{name}, seed {seed}");
+                has_struck
+            };
+            assert!((1..=5).filter(strikes).count() > 0, "{name}");
         }
     }
 }
