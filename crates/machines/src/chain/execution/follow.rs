@@ -54,7 +54,8 @@ fn followed(
         return with_keys(keyspace, FollowReply { anew: true, changes: Vec::new(), place, behind: 0 }, limit);
     };
     let writes = replication.writes_after(place.applied, limit);
-    let (mut applied, mut changes) = (place.applied, Vec::new());
+    let mut applied = place.applied;
+    let mut changes = Vec::new();
     for (stamp, write) in writes.iter_after(place.applied).take_while(|(stamp, _)| stamp.sequence <= last) {
         applied = stamp;
         changes.extend(write.changes().map(ChangeRef::to_change));

@@ -176,7 +176,8 @@ impl Execution {
 
     /// Adds the keys of a `WATCH`, or releases those of an `UNWATCH` or `EXEC`, once the request has been executed.
     pub(super) fn update_watches(&self, replication: &Replication, args: Args<'_>, ctx: &mut Context) {
-        let (token, now) = (self.next_token(replication, ctx), ctx.instant());
+        let token = self.next_token(replication, ctx);
+        let now = ctx.instant();
         let watches = &mut ctx.shared.watches;
         match WatchRequest::parse(args) {
             Some(WatchRequest::Watch(keys)) => {

@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn only_a_few_backlogs_are_extended_at_a_time() {
-        let (mut extended, until) = (ExtendedBacklogs::default(), Instant(10));
+        let mut extended = ExtendedBacklogs::default();
+        let until = Instant(10);
         let late = RangeId(MAX_EXTENDED_RANGES as u16);
         assert!((0..late.0).all(|range| extended.admit(RangeId(range), Instant(0), until)));
         assert!(extended.admit(RangeId(0), Instant(1), until) && !extended.admit(late, Instant(1), until));

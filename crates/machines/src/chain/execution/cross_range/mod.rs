@@ -219,7 +219,8 @@ impl Participant<'_> {
         steps: (&[Step], Plan),
         ctx: &mut Context,
     ) -> Vec<StepResult> {
-        let (out_of_memory, options) = (refuse_growth(replication, ctx), ctx.shared.options(self.range));
+        let out_of_memory = refuse_growth(replication, ctx);
+        let options = ctx.shared.options(self.range);
         let shared = &mut *ctx.shared;
         let range = self.range;
         let epoch = replication.epoch();

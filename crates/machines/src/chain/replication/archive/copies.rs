@@ -16,7 +16,8 @@ impl Replication {
     pub fn from_archive(range: RangeId, archived: ArchivedCopy) -> Self {
         let mut replica = Self::new(range);
         // Start one epoch earlier, so that `adopt` processes the archived epoch again and finds that this restarted node is no member.
-        let (epoch, generation) = (Epoch(archived.epoch.0.saturating_sub(1)), archived.generation);
+        let epoch = Epoch(archived.epoch.0.saturating_sub(1));
+        let generation = archived.generation;
         replica.replace_chain(Arc::new(Chain { epoch, generation, ..Chain::clone(&replica.chain) }));
         replica.install(archived);
         replica.archive = ArchiveState::loaded(archived.applied.sequence);
