@@ -6,7 +6,7 @@ mod exports;
 
 #[cfg(feature = "test-tools")]
 pub use exports::sim;
-pub use exports::{commands, messages, types, wire};
+pub use exports::{commands, machines, messages, types, wire};
 pub use keyval_faults::{planted, sites};
 
 /// The keys of one range.
@@ -15,16 +15,6 @@ pub mod keyspace {
     pub use keyval_engine::keyspace::{
         Amount, CURSOR_BITS, DiscardedKeyspace, Entry, Hint, KeyChunk, KeyPrefetch, Keyspace, Sample, ScanStep,
     };
-}
-
-/// The pure state machines that decide what the mesh does.
-pub mod machines {
-    #[allow(deprecated)]
-    pub use keyval_control::deprecated::chronicle;
-    pub use keyval_control::{dictionary, election, event_log, heartbeat, joining, ownership, placement};
-    #[allow(deprecated)]
-    pub use keyval_machines::deprecated::door;
-    pub use keyval_machines::{Machine, chain, router, store};
 }
 
 /// The client protocol, RESP2 and RESP3.

@@ -4,6 +4,7 @@
 #![allow(deprecated)]
 
 pub mod commands;
+pub mod machines;
 pub mod messages;
 #[cfg(feature = "test-tools")]
 pub mod sim;

@@ -19,6 +19,7 @@ pub mod forwarding;
 pub mod heartbeat;
 pub mod joining;
 pub mod monitoring;
+pub mod node;
 pub mod orders;
 pub mod ownership;
 pub mod peer;

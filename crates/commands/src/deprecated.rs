@@ -106,3 +106,5 @@ pub mod view {
         headed_ranges(published, node)
     }
 }
+
+keyval_control::released_machine!(crate::blocking::BlockingCommand, crate::blocking::Input, crate::blocking::Effect);

@@ -4,6 +4,61 @@
 
 #![allow(deprecated, missing_docs)]
 
+use keyval_types::{Instant, Now};
+
+/// A state machine without I/O, clock or threads: it turns each input into effects, which its actor performs.
+///
+/// Inputs and effects have their released types, which [`released_machine`](crate::released_machine) converts.
+pub trait Machine {
+    /// The state machine's inputs. They include a `Timer` variant, which the actor delivers at [`Machine::deadline`].
+    type Input;
+    /// What the state machine asks its actor to do, in order.
+    type Effect;
+
+    /// Handles `input` at time `now` and appends the resulting effects.
+    fn step(&mut self, now: Now, input: Self::Input, effects: &mut Vec<Self::Effect>);
+
+    /// When the state machine next needs a `Timer` input. Any step may change it.
+    fn deadline(&self) -> Option<Instant>;
+}
+
+/// Implements the released [`Machine`] for a state machine, given its released input and effect, which convert with `From`.
+#[macro_export]
+macro_rules! released_machine {
+    ($machine:ty, $input:ty, $effect:ty) => {
+        impl $crate::deprecated::Machine for $machine {
+            type Input = $input;
+            type Effect = $effect;
+
+            fn step(&mut self, now: keyval_types::Now, input: $input, effects: &mut Vec<$effect>) {
+                let mut current = Vec::new();
+                $crate::Machine::step(self, now, input.into(), &mut current);
+                effects.extend(current.into_iter().map(<$effect>::from));
+            }
+
+            fn deadline(&self) -> Option<keyval_types::Instant> {
+                $crate::Machine::deadline(self)
+            }
+        }
+    };
+}
+
+released_machine!(crate::election::Election, machine_io::ElectionInput, crate::election::Effect);
+released_machine!(crate::heartbeat::Heartbeat, machine_io::HeartbeatInput, crate::heartbeat::Effect);
+released_machine!(crate::joining::Joining, crate::joining::Input, crate::joining::Effect);
+released_machine!(crate::ownership::Ownership, machine_io::OwnershipInput, crate::ownership::Effect);
+
+/// The released inputs of the state machines, for the simulator's adapters.
+pub mod machine_io {
+    pub use crate::election::Input as ElectionInput;
+    pub use crate::heartbeat::Input as HeartbeatInput;
+    pub use crate::ownership::Input as OwnershipInput;
+
+    pub fn released_command(command: keyval_messages::ownership::Command) -> keyval_messages::ownership::Command {
+        command
+    }
+}
+
 #[deprecated(note = "use `event_log`")]
 pub mod chronicle {
     use crate::event_log::{DEFAULT_CAPACITY, EventLog, RecordedEvent, UnrecordedEvent};

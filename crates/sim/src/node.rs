@@ -1,9 +1,10 @@
 //! One simulated process: the production state machines, wired together as `actors` wires them.
 //!
-//! [`MachineInput`] is an input for one of the state machines. `routes` turns each effect into an input for another one, or into
-//! an [`Out`] that leaves the process. Inputs are delivered in order and take no simulated time. A state machine can be stalled,
+//! `NodeInput` is an input for one of the state machines. `control` and `routes` turn each effect into an input for another one, or into
+//! an `Output` that leaves the process. Inputs are delivered in order and take no simulated time. A state machine can be stalled,
 //! and its inputs then queue up as they do for an actor on a busy thread.
 
+mod control;
 mod inspection;
 mod interface;
 mod routes;
@@ -29,13 +30,15 @@ use keyval_messages::client::RelayMessage;
 use keyval_messages::cross_range::Overdue as Leftover;
 use keyval_messages::election::Recovered;
 use keyval_messages::forwarding::BatchMessage;
-use keyval_messages::monitoring::MonitoringMessage;
+use keyval_messages::node::NodeMessage;
 use keyval_messages::ownership::{MeshSettings, NodeDescriptor};
-use keyval_messages::peer::{Lane, PeerMessage};
+use keyval_messages::peer::Lane;
 use keyval_pipeline::sender_of;
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId};
 
-pub use interface::{MachineId, MachineInput, Out, Setup};
+pub(crate) use control::Proposal;
+pub use interface::{MachineId, Setup};
+pub(crate) use interface::{NodeInput, Output};
 pub(crate) use session::Connection;
 use worker::{Worker, WorkerInput};
 
@@ -44,7 +47,7 @@ pub use crate::deprecated::node::*;
 /// An input that waits to be delivered within a process.
 #[derive(Debug)]
 enum Delivery {
-    Machine(MachineInput),
+    Machine(NodeInput),
     /// For the sessions and bundles of the worker with this index, which share a thread with its store.
     Worker(usize, Box<WorkerInput>),
 }
@@ -162,7 +165,7 @@ struct EffectBuffers {
     router: Vec<router::Effect>,
 }
 
-impl MachineInput {
+impl NodeInput {
     fn recipient(&self) -> MachineId {
         match self {
             Self::Joining(_) => MachineId::Joining,
@@ -170,7 +173,7 @@ impl MachineInput {
             Self::Heartbeat(_) => MachineId::Heartbeat,
             Self::Ownership(_) => MachineId::Ownership,
             Self::Store(worker, _) => MachineId::Store(*worker),
-            Self::Door(_) => MachineId::Door,
+            Self::Router(_) => MachineId::Door,
         }
     }
 }
@@ -213,25 +216,15 @@ impl MachineId {
 }
 
 impl Node {
-    /// Starts a process. It resumes as a member if its disk has a mesh (`known`), and otherwise looks for one.
-    pub fn start(
-        setup: Setup,
-        known: Option<(MeshId, MeshSettings, Recovered)>,
-        archived: &[RangeId],
-        now: Now,
-        out: &mut Vec<Out>,
-    ) -> Self {
-        Self::start_at(FeatureLevel::HIGHEST, setup, known, archived, now, out)
-    }
-
-    /// Like `start`, for a build whose highest feature level is `feature_level`.
+    /// Starts a process whose highest feature level is `feature_level`. It resumes as a member if its disk has a mesh (`known`), and
+    /// otherwise looks for one.
     pub(crate) fn start_at(
         feature_level: FeatureLevel,
         setup: Setup,
         known: Option<(MeshId, MeshSettings, Recovered)>,
         archived: &[RangeId],
         now: Now,
-        out: &mut Vec<Out>,
+        out: &mut Vec<Output>,
     ) -> Self {
         let NodeDescriptor { id: me, incarnation, .. } = setup.candidate;
         let config = |worker| store::Config { me, incarnation, worker, workers: setup.workers, park: setup.park };
@@ -277,7 +270,7 @@ impl Node {
                 node.joining = Some(Joining::new(join, found, candidate, now));
             }
         }
-        node.on_timer(now, out);
+        node.fire_timers(now, out);
         node
     }
 
@@ -311,12 +304,12 @@ impl Node {
     }
 
     /// Delivers an input to a state machine, and then all inputs that the process's state machines send each other as a result.
-    pub fn handle(&mut self, mail: MachineInput, now: Now, out: &mut Vec<Out>) {
+    pub(crate) fn take_input(&mut self, mail: NodeInput, now: Now, out: &mut Vec<Output>) {
         self.post(mail);
         self.deliver(now, out);
     }
 
-    fn post(&mut self, input: MachineInput) {
+    fn post(&mut self, input: NodeInput) {
         self.mail.push_back(Delivery::Machine(input));
     }
 
@@ -326,13 +319,13 @@ impl Node {
     }
 
     /// Reports that no byte of a forwarded batch of commands was sent.
-    pub(crate) fn on_batch_not_sent(&mut self, id: u64, now: Now, out: &mut Vec<Out>) {
+    pub(crate) fn on_batch_not_sent(&mut self, id: u64, now: Now, out: &mut Vec<Output>) {
         self.post_to_worker(sender_of(id, self.workers.len()), WorkerInput::NotSent(id));
         self.deliver(now, out);
     }
 
     /// Fires the timer of each state machine that is due, and asserts that it then moves its deadline forward.
-    pub fn on_timer(&mut self, now: Now, out: &mut Vec<Out>) {
+    pub(crate) fn fire_timers(&mut self, now: Now, out: &mut Vec<Output>) {
         self.refresh_deadlines();
         for index in 0..self.deadlines.len() {
             let due = |deadline: &Instant| *deadline <= now.instant;
@@ -340,9 +333,9 @@ impl Node {
             let machine_id = MachineId::from_index(index);
             if machine_id == MachineId::Heartbeat {
                 let streamed = self.stores.iter().map(|store| store.transfers().bytes_streamed).sum();
-                self.post(MachineInput::Heartbeat(heartbeat::Input::Streamed(streamed)));
+                self.post(NodeInput::Heartbeat(heartbeat::Input::Streamed(streamed)));
             }
-            self.handle(self.timer_of(machine_id), now, out);
+            self.take_input(self.timer_of(machine_id), now, out);
             if let Some(next) = self.deadlines[index].filter(due) {
                 assert!(
                     next > deadline,
@@ -352,14 +345,14 @@ impl Node {
         }
     }
 
-    fn timer_of(&self, machine_id: MachineId) -> MachineInput {
+    fn timer_of(&self, machine_id: MachineId) -> NodeInput {
         match machine_id {
-            MachineId::Joining => MachineInput::Joining(joining::Input::Timer),
-            MachineId::Election => MachineInput::Election(election::Input::Timer),
-            MachineId::Heartbeat => MachineInput::Heartbeat(heartbeat::Input::Timer),
-            MachineId::Ownership => MachineInput::Ownership(ownership::Input::Timer),
-            MachineId::Store(worker) => MachineInput::Store(worker, store::Input::Timer),
-            MachineId::Door => MachineInput::Door(router::Input::Timer),
+            MachineId::Joining => NodeInput::Joining(joining::Input::Timer),
+            MachineId::Election => NodeInput::Election(election::Input::Timer),
+            MachineId::Heartbeat => NodeInput::Heartbeat(heartbeat::Input::Timer),
+            MachineId::Ownership => NodeInput::Ownership(ownership::Input::Timer),
+            MachineId::Store(worker) => NodeInput::Store(worker, store::Input::Timer),
+            MachineId::Door => NodeInput::Router(router::Input::Timer),
         }
     }
 
@@ -402,76 +395,67 @@ impl Node {
     }
 
     /// Delivers a message from a peer.
-    pub fn on_peer(
+    pub(crate) fn take_message(
         &mut self,
         from: (NodeId, Incarnation),
         connection: u64,
-        message: PeerMessage,
+        message: NodeMessage,
         now: Now,
-        out: &mut Vec<Out>,
+        out: &mut Vec<Output>,
     ) {
         let (peer, incarnation) = from;
         let mail = match message {
-            PeerMessage::Election(message) => MachineInput::Election(election::Input::Peer { from: peer, message }),
-            PeerMessage::Heartbeat(message) => {
-                MachineInput::Heartbeat(heartbeat::Input::Peer { from: peer, incarnation, message })
-            }
-            PeerMessage::Ownership(message) => {
-                MachineInput::Ownership(ownership::Input::Peer { from: peer, incarnation, message })
-            }
-            PeerMessage::Chain(frame) => {
+            NodeMessage::Control(message) => control::input_of(from, message),
+            NodeMessage::Chain(frame) => {
                 let worker = self.worker(frame.range);
-                MachineInput::Store(worker, store::Input::Peer { from: peer, incarnation, frame })
+                NodeInput::Store(worker, store::Input::Peer { from: peer, incarnation, frame })
             }
-            PeerMessage::Monitoring(MonitoringMessage::Observed(observations)) => {
-                MachineInput::Election(election::Input::Observed { from: peer, observations })
-            }
-            PeerMessage::Monitoring(_) => unreachable!("simulated nodes ask for no reports"),
-            PeerMessage::Batch(BatchMessage::Commands(batch)) => {
+            NodeMessage::Service(_) => unreachable!("simulated nodes have no services"),
+            NodeMessage::Batch(BatchMessage::Commands(batch)) => {
                 self.on_commands(peer, connection, &batch, out);
                 return self.deliver(now, out);
             }
-            PeerMessage::Batch(BatchMessage::Replies(replies)) => {
+            NodeMessage::Batch(BatchMessage::Replies(replies)) => {
                 self.post_to_worker(sender_of(replies.id, self.workers.len()), WorkerInput::Replies(peer, replies));
                 return self.deliver(now, out);
             }
-            PeerMessage::Batch(BatchMessage::Memory(message)) => {
+            NodeMessage::Batch(BatchMessage::Memory(message)) => {
                 self.post_memory_message(peer, &message);
                 return self.deliver(now, out);
             }
-            PeerMessage::PubSub(_) => unreachable!("simulated nodes have no broker"),
-            PeerMessage::Relay(RelayMessage::Carry { id, requests }) => {
+            NodeMessage::Broker(_) => unreachable!("simulated nodes have no broker"),
+            NodeMessage::Relay(RelayMessage::Carry { id, requests }) => {
                 self.submit_to_stores(BatchSource::Peer { node: peer, connection, id }, requests, out);
                 return self.deliver(now, out);
             }
-            PeerMessage::Relay(RelayMessage::Carried { id, from, outcomes }) => {
-                MachineInput::Door(router::Input::Carried { peer, id, from, outcomes })
+            NodeMessage::Relay(RelayMessage::Carried { id, from, outcomes }) => {
+                NodeInput::Router(router::Input::Carried { peer, id, from, outcomes })
             }
         };
-        self.handle(mail, now, out);
+        self.take_input(mail, now, out);
     }
 
     /// Tells the router and the stores that an outgoing connection to a peer was established or lost.
-    pub fn on_link(&mut self, peer: NodeId, lane: Lane, up: bool, now: Now, out: &mut Vec<Out>) {
+    pub(crate) fn link_changed(&mut self, peer: NodeId, lane: Lane, up: bool, now: Now, out: &mut Vec<Output>) {
         if lane == Lane::Control {
             return;
         }
         if lane == Lane::Data {
             let input = if up { router::Input::LinkUp(peer) } else { router::Input::LinkDown(peer) };
-            self.handle(MachineInput::Door(input), now, out);
+            self.take_input(NodeInput::Router(input), now, out);
             (0..self.workers.len()).filter(|_| !up).for_each(|to| self.post_to_worker(to, WorkerInput::LinkDown(peer)));
         }
         for worker in 0..self.stores.len() {
             let input = if up { store::Input::LinkUp(peer) } else { store::Input::LinkDown(peer) };
-            self.handle(MachineInput::Store(worker, input), now, out);
+            self.take_input(NodeInput::Store(worker, input), now, out);
         }
     }
 
     /// Reports that an incoming data connection has opened or closed. Either way, frames from the peer may have been lost.
-    pub fn on_incoming_connection(&mut self, peer: NodeId, up: bool, now: Now, out: &mut Vec<Out>) {
+    pub(crate) fn inbound_changed(&mut self, peer: NodeId, up: bool, now: Now, out: &mut Vec<Output>) {
         for worker in 0..self.stores.len() {
             let input = if up { store::Input::LinkUp(peer) } else { store::Input::LinkDown(peer) };
-            self.handle(MachineInput::Store(worker, input), now, out);
+            self.take_input(NodeInput::Store(worker, input), now, out);
         }
     }
 
@@ -483,7 +467,7 @@ impl Node {
     }
 
     /// Lets a stalled state machine run again, and delivers its queued inputs.
-    pub fn unstall(&mut self, machine_id: MachineId, now: Now, out: &mut Vec<Out>) {
+    pub(crate) fn resume(&mut self, machine_id: MachineId, now: Now, out: &mut Vec<Output>) {
         self.mail.extend(self.stalled.remove(&machine_id).unwrap_or_default());
         self.stale_deadlines |= 1 << machine_id.index();
         self.deliver(now, out);
@@ -493,14 +477,14 @@ impl Node {
         usize::from(range.0) % self.stores.len()
     }
 
-    fn deliver(&mut self, now: Now, out: &mut Vec<Out>) {
+    fn deliver(&mut self, now: Now, out: &mut Vec<Output>) {
         let mut luck = self.setup.luck;
         sites::with(&mut luck, || self.deliver_all(now, out));
         self.setup.luck = luck;
         self.refresh_deadlines();
     }
 
-    fn deliver_all(&mut self, now: Now, out: &mut Vec<Out>) {
+    fn deliver_all(&mut self, now: Now, out: &mut Vec<Output>) {
         while let Some(mail) = self.mail.pop_front() {
             let machine_id = mail.recipient();
             if let Some(waiting) = self.stalled.get_mut(&machine_id) {
@@ -515,15 +499,15 @@ impl Node {
         }
     }
 
-    fn step(&mut self, mail: MachineInput, now: Now, out: &mut Vec<Out>) {
+    fn step(&mut self, mail: NodeInput, now: Now, out: &mut Vec<Output>) {
         match mail {
-            MachineInput::Joining(input) => {
+            NodeInput::Joining(input) => {
                 let Some(machine) = &mut self.joining else { return };
                 let mut effects = Vec::new();
                 machine.step(now, input, &mut effects);
                 effects.into_iter().for_each(|effect| self.route_joining(effect, out));
             }
-            MachineInput::Election(input) => {
+            NodeInput::Election(input) => {
                 // Drop Raft inputs until the node has joined a mesh. Their senders retry.
                 let Some(machine) = &mut self.election else { return };
                 let mut effects = std::mem::take(&mut self.buffers.election);
@@ -531,19 +515,19 @@ impl Node {
                 effects.drain(..).for_each(|effect| self.route_election(effect, out));
                 self.buffers.election = effects;
             }
-            MachineInput::Heartbeat(input) => {
+            NodeInput::Heartbeat(input) => {
                 let mut effects = std::mem::take(&mut self.buffers.heartbeat);
                 self.heartbeat.step(now, input, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_heartbeat(effect, out));
                 self.buffers.heartbeat = effects;
             }
-            MachineInput::Ownership(input) => {
+            NodeInput::Ownership(input) => {
                 let mut effects = std::mem::take(&mut self.buffers.ownership);
                 self.ownership.step(now, input, &mut effects);
                 effects.drain(..).for_each(|effect| self.route_ownership(effect, out));
                 self.buffers.ownership = effects;
             }
-            MachineInput::Store(worker, input) => {
+            NodeInput::Store(worker, input) => {
                 if let store::Input::Adopt(adoption) = &input {
                     self.adopted = Some(adoption.clone());
                 }
@@ -555,7 +539,7 @@ impl Node {
                 self.route_memory_messages(worker, out);
                 self.check_bundles(worker, now, out);
             }
-            MachineInput::Door(input) => self.step_routers(input, now, out),
+            NodeInput::Router(input) => self.step_routers(input, now, out),
         }
     }
 
@@ -567,7 +551,7 @@ impl Node {
         self.stores[worker].receive_frame(now, (from, incarnation), frame, effects);
         let has_more = matches!(
             self.mail.front(),
-            Some(Delivery::Machine(MachineInput::Store(next, store::Input::Peer { .. }))) if *next == worker
+            Some(Delivery::Machine(NodeInput::Store(next, store::Input::Peer { .. }))) if *next == worker
         );
         if !has_more {
             self.stores[worker].step(now, store::Input::Timer, effects);
@@ -575,7 +559,7 @@ impl Node {
     }
 
     /// Gives an input to the router that it is for, or to all. A router's ids carry its worker's index, as on the wire.
-    fn step_routers(&mut self, mut input: router::Input, now: Now, out: &mut Vec<Out>) {
+    fn step_routers(&mut self, mut input: router::Input, now: Now, out: &mut Vec<Output>) {
         use router::Input::{Carried, NotSent, Outcomes, Overdue, Submit, Withdraw};
         let count = self.routers.len();
         let only = match &mut input {
@@ -593,11 +577,7 @@ impl Node {
             effects.drain(..).for_each(|effect| self.route_router(worker, effect, out));
             self.buffers.router = effects;
             _ = self.routers[worker].take_evidence();
-            for change in self.routers[worker].take_group_changes() {
-                // No request of the simulation has such an id, so the result is ignored.
-                let id = u64::MAX - self.next_ticket();
-                self.post(MachineInput::Ownership(ownership::Input::Order { id, order: change.to_order() }));
-            }
+            self.order_group_changes(worker);
         }
     }
 }

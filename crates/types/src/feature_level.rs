@@ -74,6 +74,10 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const ABSORBED_GROUPS: Self = Self::COMPATIBILITY;
 
+    /// Gives every message between nodes and every Raft command a type of its own. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const TYPED_MESSAGES: Self = Self::COMPATIBILITY;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::COMPATIBILITY;

@@ -5,7 +5,7 @@
 
 use bytes::{Buf, BufMut, BytesMut};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
-use keyval_messages::peer::{Lane, PeerMessage};
+use keyval_messages::peer::Lane;
 use keyval_types::{Epoch, RangeId, Sequence};
 
 use crate::frame::{DATA_LIMIT, FrameError, push_with};
@@ -15,17 +15,22 @@ const BYTE_STRING: u8 = 0x5a;
 
 const RECORD_BYTES: usize = 26;
 
+pub use crate::deprecated::acks::*;
+
 /// Whether a message can be part of such a frame.
 #[inline]
-pub fn is_ack(message: &PeerMessage) -> bool {
-    matches!(message, PeerMessage::Chain(ChainFrame { message: ChainMessage::Ack { .. }, .. }))
+pub fn holds(frame: &ChainFrame) -> bool {
+    matches!(frame.message, ChainMessage::Ack { .. })
 }
 
 /// Appends one frame with all these messages, which must be acknowledgements.
 ///
 /// # Errors
 /// If the frame would be too long for the data lane.
-pub fn push<'a>(acks: impl ExactSizeIterator<Item = &'a PeerMessage>, buffer: &mut BytesMut) -> Result<(), FrameError> {
+pub fn push_all<'a>(
+    acks: impl ExactSizeIterator<Item = &'a ChainFrame>,
+    buffer: &mut BytesMut,
+) -> Result<(), FrameError> {
     push_with(DATA_LIMIT, buffer, |buffer| {
         buffer.put_u8(BYTE_STRING);
         buffer.put_u32((acks.len() * RECORD_BYTES) as u32);
@@ -42,8 +47,8 @@ pub fn read(frame: &[u8], lane: Lane) -> Option<impl Iterator<Item = ChainFrame>
 }
 
 #[inline]
-fn encode(ack: &PeerMessage) -> [u8; RECORD_BYTES] {
-    let PeerMessage::Chain(ChainFrame { range, epoch, message: ChainMessage::Ack { sequence, unkept } }) = ack else {
+fn encode(ack: &ChainFrame) -> [u8; RECORD_BYTES] {
+    let ChainFrame { range, epoch, message: ChainMessage::Ack { sequence, unkept } } = ack else {
         unreachable!("{ack:?} is no acknowledgement");
     };
     let mut record = [0; RECORD_BYTES];
@@ -62,6 +67,8 @@ fn decode(record: &[u8; RECORD_BYTES]) -> ChainFrame {
 
 #[cfg(test)]
 mod tests {
+    use keyval_messages::peer::PeerMessage;
+
     use super::*;
     use crate::frame::{self, Frames};
 

@@ -49,3 +49,28 @@ pub mod handshake {
         }
     }
 }
+
+pub mod acks {
+    use bytes::BytesMut;
+    use keyval_messages::peer::PeerMessage;
+
+    use crate::acks::{holds, push_all};
+    use crate::frame::FrameError;
+
+    pub fn is_ack(message: &PeerMessage) -> bool {
+        matches!(message, PeerMessage::Chain(frame) if holds(frame))
+    }
+
+    /// # Errors
+    /// If the frame would be too long for the data lane.
+    pub fn push<'a>(
+        acks: impl ExactSizeIterator<Item = &'a PeerMessage>,
+        buffer: &mut BytesMut,
+    ) -> Result<(), FrameError> {
+        let frames = acks.map(|ack| match ack {
+            PeerMessage::Chain(frame) => frame,
+            _ => unreachable!("{ack:?} is no acknowledgement"),
+        });
+        push_all(frames, buffer)
+    }
+}

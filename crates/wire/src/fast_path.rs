@@ -91,7 +91,7 @@ pub(super) fn write(message: &PeerMessage, buffer: &mut BytesMut) -> bool {
     }
 }
 
-fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buffer: &mut BytesMut) -> bool {
+pub(super) fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buffer: &mut BytesMut) -> bool {
     let begin = |buffer: &mut BytesMut, kind: u8, fields: u8| {
         buffer.put_slice(CHAIN);
         put_number(buffer, 0, u64::from(range.0));

@@ -120,7 +120,7 @@ impl Frames {
 
 /// A writer that reserves spare capacity along with a large value. Otherwise the next byte would reallocate the buffer and copy
 /// the value.
-struct ReservingWriter<'a>(&'a mut BytesMut);
+pub(crate) struct ReservingWriter<'a>(pub &'a mut BytesMut);
 
 impl Write for ReservingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

@@ -19,8 +19,8 @@ use keyval_commands::view::{ConnectionState, PortKind, View};
 use keyval_commands::{Spec, resolve};
 use keyval_messages::client::Reply;
 use keyval_messages::monitoring::MonitoringMessage;
+use keyval_messages::node::ServiceMessage;
 use keyval_messages::ownership::Member;
-use keyval_messages::peer::PeerMessage;
 use keyval_resp as resp;
 use keyval_types::{FeatureLevel, NodeId};
 use serde::de::DeserializeOwned;
@@ -210,7 +210,7 @@ async fn ask<T: DeserializeOwned>(node: &Node, peer: NodeId, request: Request) -
 
 fn send(node: &Node, to: NodeId, id: u64, message: &impl Serialize) -> bool {
     let json = serde_json::to_string(message).expect("plain data always has an encoding");
-    node.send(to, PeerMessage::Monitoring(MonitoringMessage::Report { id, json })).is_ok()
+    node.send(to, ServiceMessage::Monitoring(MonitoringMessage::Report { id, json })).is_ok()
 }
 
 /// Answers the requests of other nodes, in order.

@@ -19,7 +19,7 @@ use keyval_machines::router::{self, Effect, Input};
 use keyval_messages::client::{RelayMessage, Reply, Request};
 use keyval_messages::cross_range::Report;
 use keyval_messages::heartbeat::FailureReason;
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::NodeMessage;
 use keyval_types::{Instant, NodeId, Version};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
@@ -350,7 +350,7 @@ impl MachineActor for Router {
             Effect::Carry { to, id, requests } => {
                 // Encode this worker's number in the batch id, so that the peer's replies are passed back to this router.
                 let number = id * self.node.workers as u64 + self.worker as u64;
-                let message = PeerMessage::Relay(RelayMessage::Carry { id: number, requests });
+                let message = NodeMessage::Relay(RelayMessage::Carry { id: number, requests });
                 if self.node.send(to, message).is_err() {
                     self.unsent.push((to, id));
                 }

@@ -9,8 +9,7 @@ use actix::{Addr, Context};
 use keyval_control::election::{self, Effect, Input};
 use keyval_control::{heartbeat, ownership};
 use keyval_messages::election::JournalWrite;
-use keyval_messages::monitoring::MonitoringMessage;
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::ControlMessage;
 use keyval_storage::journal::Journal;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -50,7 +49,7 @@ impl MachineActor for Election {
                 }
             }
             Effect::Send { to, message } => {
-                let _ = node.send(to, PeerMessage::Election(message));
+                let _ = node.send(to, ControlMessage::Election(message));
             }
             Effect::Publish(published) => {
                 node.publish(&published);
@@ -68,7 +67,7 @@ impl MachineActor for Election {
             }
             Effect::Note(event) => node.record_event(event),
             Effect::SendObservations { to, observations } => {
-                let _ = node.send(to, PeerMessage::Monitoring(MonitoringMessage::Observed(observations)));
+                let _ = node.send(to, ControlMessage::Observed(observations));
             }
             Effect::History { history, unrecorded } => node.follow_history(history, unrecorded),
             Effect::End(reason) => node.fail(reason),

@@ -12,7 +12,7 @@ use keyval_control::heartbeat::{self, Effect, Input};
 use keyval_control::{election, ownership};
 use keyval_machines::{router, store};
 use keyval_messages::heartbeat::ARCHIVE_FAILED;
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::ControlMessage;
 use keyval_types::Instant;
 
 use super::archive_outage::ArchiveOutage;
@@ -158,7 +158,7 @@ impl MachineActor for Heartbeat {
         let actors = node.actors();
         match effect {
             Effect::Send { to, message } => {
-                let _ = node.send(to, PeerMessage::Heartbeat(message));
+                let _ = node.send(to, ControlMessage::Heartbeat(message));
             }
             Effect::Confirm { ask } => {
                 if let Some(election) = node.election() {

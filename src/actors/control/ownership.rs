@@ -13,8 +13,9 @@ use keyval_control::ownership::{self, Effect, Input};
 use keyval_control::{election, heartbeat};
 use keyval_machines::store;
 use keyval_messages::joining::JoinAnswer;
+use keyval_messages::node::ControlMessage;
 use keyval_messages::ownership::OwnershipMessage;
-use keyval_messages::peer::{PeerKey, PeerMessage};
+use keyval_messages::peer::PeerKey;
 use keyval_messages::status::Verification;
 use keyval_types::RangeId;
 use tokio::sync::oneshot;
@@ -156,7 +157,7 @@ impl MachineActor for Ownership {
         let actors = self.node.actors();
         match effect {
             Effect::Send { to, message } => {
-                let _ = self.node.send(to, PeerMessage::Ownership(message));
+                let _ = self.node.send(to, ControlMessage::Ownership(message));
             }
             Effect::Propose { request, command } => {
                 if let Some(election) = self.node.election() {

@@ -9,7 +9,7 @@ use keyval_commands::mesh::{self, MAX_REPORT_ENTRIES};
 use keyval_messages::activity::{KeyReport, SlowCommand};
 use keyval_messages::client::Reply;
 use keyval_messages::monitoring::{MonitoringMessage, ReportRequest};
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::ServiceMessage;
 use keyval_messages::status::NodeName;
 use keyval_types::{FeatureLevel, NodeId};
 use tokio::sync::oneshot;
@@ -45,7 +45,7 @@ pub async fn collect(node: Arc<Node>, request: ReportRequest) -> Reply {
 /// Sends this node's report (activity, slow log or keys) to the node that asked for it.
 pub async fn send_report(node: Arc<Node>, ReportWanted { from, id, request }: ReportWanted) {
     let json = own_report(&node, request).await;
-    let _ = node.send(from, PeerMessage::Monitoring(MonitoringMessage::Report { id, json }));
+    let _ = node.send(from, ServiceMessage::Monitoring(MonitoringMessage::Report { id, json }));
 }
 
 async fn report_of(node: Arc<Node>, target: NodeId, request: ReportRequest) -> Result<String, String> {
@@ -58,7 +58,7 @@ async fn report_of(node: Arc<Node>, target: NodeId, request: ReportRequest) -> R
     }
     let (id, (reply, report)) = (node.server.last_task_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
     lock(&node.server.reports).insert((target, id), reply);
-    let result = match node.send(target, PeerMessage::Monitoring(MonitoringMessage::Request { id, request })) {
+    let result = match node.send(target, ServiceMessage::Monitoring(MonitoringMessage::Request { id, request })) {
         Ok(()) => timeout(TIMEOUT, report).await.ok().and_then(Result::ok).ok_or("the node did not answer in time"),
         Err(_) => Err("the node is unreachable"),
     };

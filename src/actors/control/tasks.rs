@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use keyval_machines::store;
+use keyval_messages::node::ControlMessage;
 use keyval_messages::ownership::{Member, OwnershipMessage};
-use keyval_messages::peer::PeerMessage;
 use keyval_messages::tasks::Task;
 use keyval_types::{NodeId, Version};
 use tokio::sync::oneshot;
@@ -37,7 +37,7 @@ pub fn on_task(node: &Arc<Node>, from: NodeId, id: u64, task: Task) {
         if task == Task::Save && result.is_ok() {
             record_save(&node);
         }
-        let _ = node.send(from, PeerMessage::Ownership(OwnershipMessage::TaskDone { id, result }));
+        let _ = node.send(from, ControlMessage::Ownership(OwnershipMessage::TaskDone { id, result }));
     });
 }
 
@@ -66,7 +66,7 @@ async fn ask(node: &Node, target: NodeId, id: u64, task: Task) -> Result<(), Str
     const UNREACHABLE: &str = "the node is unreachable";
     let (reply, result) = oneshot::channel();
     lock(&node.server.tasks).insert(id, reply);
-    node.send(target, PeerMessage::Ownership(OwnershipMessage::Task { id, task })).map_err(|_| UNREACHABLE)?;
+    node.send(target, ControlMessage::Ownership(OwnershipMessage::Task { id, task })).map_err(|_| UNREACHABLE)?;
     let has_failed =
         |node: &Node| !node.adopted().is_some_and(|it| it.dictionary.member(target).is_some_and(Member::serves));
     tokio::select! {

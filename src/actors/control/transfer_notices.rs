@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use actix_rt::time::sleep;
 use keyval_messages::heartbeat::HeartbeatMessage;
-use keyval_messages::peer::{Lane, PeerMessage};
+use keyval_messages::node::ControlMessage;
+use keyval_messages::peer::Lane;
 use keyval_types::FeatureLevel;
 
 use crate::actors::state::node::Node;
@@ -32,6 +33,6 @@ fn notify_peers(node: &Node, left: Duration) {
     }
     let notice = HeartbeatMessage::Transferring { for_ms: left.as_millis() as u32 };
     for peer in node.connections.connected_peers(Lane::Control) {
-        let _ = node.send(peer, PeerMessage::Heartbeat(notice.clone()));
+        let _ = node.send(peer, ControlMessage::Heartbeat(notice.clone()));
     }
 }

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use keyval_messages::chain::ChainFrame;
-use keyval_messages::peer::{Lane, PeerMessage};
-use keyval_types::{Incarnation, NodeId};
-use keyval_wire::acks;
-use keyval_wire::frame::{self, FrameError, Frames};
+use keyval_messages::node::NodeMessage;
+use keyval_messages::peer::Lane;
+use keyval_types::{FeatureLevel, Incarnation, NodeId};
+use keyval_wire::frame::{FrameError, Frames};
+use keyval_wire::{acks, envelope};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::actors::peer::dispatcher::Dispatcher;
@@ -38,6 +39,8 @@ pub struct Remote {
     pub node: NodeId,
     pub incarnation: Incarnation,
     pub lane: Lane,
+    /// The highest feature level that both ends support.
+    pub level: FeatureLevel,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -139,9 +142,10 @@ async fn dispatch(
             chain_frames.extend(acks);
             continue;
         }
-        match frame::message(&frame, remote.lane)? {
-            PeerMessage::Chain(frame) => chain_frames.push(frame),
-            message => {
+        match envelope::read(&frame, remote.lane)? {
+            None => {}
+            Some(NodeMessage::Chain(frame)) => chain_frames.push(frame),
+            Some(message) => {
                 delivered(dispatcher.deliver_frames(remote, chain_frames).await)?;
                 delivered(dispatcher.deliver(remote, message, replies).await)?;
             }

@@ -12,7 +12,7 @@ use keyval_machines::{router, store};
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::client::{NotApplied, Outcome, RelayMessage};
 use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MemoryMessage};
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::NodeMessage;
 use keyval_pipeline::{PeerBundles, divide, sender_of};
 use keyval_types::{Instant, NodeId};
 
@@ -74,21 +74,22 @@ impl Dispatcher {
     }
 
     /// Returns false if the message could not be delivered and the connection must be closed.
-    pub async fn deliver(&self, from: Remote, message: PeerMessage, replies: &Arc<Outbox>) -> bool {
+    pub async fn deliver(&self, from: Remote, message: NodeMessage, replies: &Arc<Outbox>) -> bool {
         match message {
-            PeerMessage::Election(_)
-            | PeerMessage::Heartbeat(_)
-            | PeerMessage::Ownership(_)
-            | PeerMessage::Monitoring(_) => {
+            NodeMessage::Service(message) => {
+                self.node.offer_to_service(from.node, message);
+                true
+            }
+            NodeMessage::Control(message) => {
                 self.node.offer_to_control_plane(from.node, from.incarnation, message);
                 true
             }
-            PeerMessage::Chain(frame) => self.deliver_frames(from, &mut vec![frame]).await,
-            PeerMessage::Relay(message) => self.on_relay(from, message, replies).await,
-            PeerMessage::Batch(BatchMessage::Commands(batch)) => self.on_commands(from.node, &batch, replies).await,
-            PeerMessage::Batch(BatchMessage::Replies(replies)) => self.on_replies(from.node, replies).await,
-            PeerMessage::Batch(BatchMessage::Memory(message)) => self.on_memory(from.node, message).await,
-            PeerMessage::PubSub(message) => {
+            NodeMessage::Chain(frame) => self.deliver_frames(from, &mut vec![frame]).await,
+            NodeMessage::Relay(message) => self.on_relay(from, message, replies).await,
+            NodeMessage::Batch(BatchMessage::Commands(batch)) => self.on_commands(from.node, &batch, replies).await,
+            NodeMessage::Batch(BatchMessage::Replies(replies)) => self.on_replies(from.node, replies).await,
+            NodeMessage::Batch(BatchMessage::Memory(message)) => self.on_memory(from.node, message).await,
+            NodeMessage::Broker(message) => {
                 self.node.pubsub.on_peer(self.now(), (from.node, from.incarnation), message, replies);
                 true
             }

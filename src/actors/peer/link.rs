@@ -213,12 +213,12 @@ impl LinkTask {
         let Established { peer, authentication, stream, input } = established;
         tracing::debug!(peer = %self.peer, lane = ?self.lane, incarnation = %peer.incarnation, "link up");
         self.logged_error = None;
-        let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: self.lane };
+        let level = FeatureLevel::of_protocol_version(peer.version);
+        let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: self.lane, level };
         if let (Lane::Control, Some(election)) = (self.lane, self.node.election()) {
-            let level = FeatureLevel::of_protocol_version(peer.version);
             deliver(election, election::Input::PeerLevel { node: peer.node, incarnation: peer.incarnation, level });
         }
-        self.outbox.set_state(LinkState::Up);
+        self.outbox.set_up(level);
         // Tell the stores of every data connection, but of a bulk connection (full syncs) only if frames were lost before it.
         if self.lane == Lane::Data || std::mem::take(&mut self.has_lost_frames) {
             self.report_up();

@@ -12,6 +12,7 @@ use bytes::BytesMut;
 use keyval_machines::store;
 use keyval_messages::joining::{JoinAnswer, JoinMessage};
 use keyval_messages::peer::{Lane, PeerRefusal};
+use keyval_types::FeatureLevel;
 use keyval_types::NodeId;
 use keyval_wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -141,7 +142,8 @@ async fn read_join_request(stream: &mut Stream, input: &mut BytesMut) -> Result<
 /// Serves a control connection on this thread, and any other on a worker.
 fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established) {
     let Established { peer, authentication, stream, input } = inbound;
-    let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: peer.lane };
+    let level = FeatureLevel::of_protocol_version(peer.version);
+    let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: peer.lane, level };
     if remote.lane == Lane::Control {
         let dispatcher = Dispatcher::new(node.clone(), stores, None);
         actix_rt::spawn(serve(node, dispatcher, remote, peer.shares_key, authentication, stream, input));
@@ -172,6 +174,7 @@ async fn serve(
     input: BytesMut,
 ) {
     let replies = Outbox::for_lane(remote.lane, LinkState::Up);
+    replies.set_up(remote.level);
     let last_received = Arc::new(LastReceived::new(node.now().instant));
     let entry =
         Inbound { incarnation: remote.incarnation, replies: replies.clone(), last_received: last_received.clone() };

@@ -10,12 +10,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};
 
 use bytes::BytesMut;
+use keyval_messages::chain::ChainFrame;
 use keyval_messages::client::RelayMessage;
 use keyval_messages::forwarding::BatchMessage;
-use keyval_messages::peer::{Lane, PeerMessage};
+use keyval_messages::node::{ControlMessage, NodeMessage};
+use keyval_messages::peer::Lane;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId};
-use keyval_wire::acks;
-use keyval_wire::frame::{self, FrameError};
+use keyval_wire::frame::FrameError;
+use keyval_wire::{acks, envelope};
 use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::{read, write};
@@ -86,21 +88,22 @@ struct Links {
 
 impl ConnectionTable {
     /// Queues a message on the peer connection for its kind (control, data or bulk). After an error, no byte of it will be sent.
-    pub fn send(&self, to: NodeId, message: PeerMessage) -> Result<(), SendError> {
-        let outbox = self.outbox_for(to, &message).ok_or(SendError::Down)?;
+    pub fn send(&self, to: NodeId, message: NodeMessage) -> Result<(), SendError> {
+        let is_election = matches!(message, NodeMessage::Control(ControlMessage::Election(_)));
+        let outbox = self.outbox_for(to, message.lane(), is_election).ok_or(SendError::Down)?;
         push(&outbox, &message)
     }
 
     /// Sends replication frames and leaves the list empty. The frames for one connection keep their order and are queued
     /// under one lock, because taking a lock stalls until the thread's pending memory writes have completed. If the
     /// mesh's `level` allows it, consecutive acknowledgements share a frame.
-    pub fn send_frames(&self, frames: &mut Vec<(NodeId, PeerMessage)>, level: FeatureLevel) {
-        let is_joined = |(_, sent): &(NodeId, PeerMessage)| level >= FeatureLevel::KEY_GROUPS && acks::is_ack(sent);
-        let connection = |(to, frame): &(NodeId, PeerMessage)| (*to, frame.lane());
+    pub fn send_frames(&self, frames: &mut Vec<(NodeId, ChainFrame)>, level: FeatureLevel) {
+        let is_joined = |(_, frame): &(NodeId, ChainFrame)| level >= FeatureLevel::KEY_GROUPS && acks::holds(frame);
+        let connection = |(to, frame): &(NodeId, ChainFrame)| (*to, frame.lane());
         frames.sort_by_key(connection);
         for group in frames.chunk_by(|one, next| connection(one) == connection(next)) {
-            let (to, first) = &group[0];
-            let Some(outbox) = self.outbox_for(*to, first) else { continue };
+            let (to, lane) = connection(&group[0]);
+            let Some(outbox) = self.outbox_for(to, lane, false) else { continue };
             let runs = group.chunk_by(|one, next| is_joined(one) && is_joined(next));
             outbox.push_chain_frames(runs.map(|run| {
                 let are_acks = is_joined(&run[0]);
@@ -110,16 +113,13 @@ impl ConnectionTable {
         frames.clear();
     }
 
-    fn outbox_for(&self, to: NodeId, message: &PeerMessage) -> Option<Arc<Outbox>> {
-        let lane = message.lane();
+    fn outbox_for(&self, to: NodeId, lane: Lane, is_election: bool) -> Option<Arc<Outbox>> {
         let link = read(&self.links).get(&to).map(|links| links.lanes.of(lane).clone());
         // A peer with a new address must learn of the commander before the roster can be updated, so election messages
         // fall back to its inbound connection. Other messages do not, or a node that cannot be dialled would look
         // healthy.
-        let is_usable =
-            |link: &Arc<Outbox>| !matches!(message, PeerMessage::Election(_)) || link.state() == LinkState::Up;
         match link {
-            Some(link) if is_usable(&link) => Some(link),
+            Some(link) if !is_election || link.state() == LinkState::Up => Some(link),
             link => self.inbound_outbox(to, lane).or(link),
         }
     }
@@ -194,36 +194,37 @@ impl ConnectionTable {
 }
 
 /// Encodes a message into an outbox. After an error, no byte of the message will be sent.
-pub fn push(outbox: &Outbox, message: &PeerMessage) -> Result<(), SendError> {
-    outbox.push(kind(message), |bytes| frame::push_message(message, bytes))
+pub fn push(outbox: &Outbox, message: &NodeMessage) -> Result<(), SendError> {
+    outbox.push(kind(message), |level, bytes| envelope::push(message, level, bytes))
 }
 
 /// Encodes one frame, for a run of acknowledgements or for any single message.
-fn encode_run(run: &[(NodeId, PeerMessage)], are_acks: bool, bytes: &mut BytesMut) -> Result<(), FrameError> {
-    if are_acks { acks::push(run.iter().map(|(_, ack)| ack), bytes) } else { frame::push_message(&run[0].1, bytes) }
+fn encode_run(run: &[(NodeId, ChainFrame)], are_acks: bool, bytes: &mut BytesMut) -> Result<(), FrameError> {
+    if are_acks {
+        acks::push_all(run.iter().map(|(_, ack)| ack), bytes)
+    } else {
+        envelope::push_chain(&run[0].1, bytes)
+    }
 }
 
-fn kind(message: &PeerMessage) -> FrameKind {
+fn kind(message: &NodeMessage) -> FrameKind {
     match message {
-        PeerMessage::Election(_)
-        | PeerMessage::Heartbeat(_)
-        | PeerMessage::Ownership(_)
-        | PeerMessage::Monitoring(_) => FrameKind::Control,
-        PeerMessage::Relay(RelayMessage::Carry { id, .. }) => FrameKind::Forward(*id),
-        PeerMessage::Batch(BatchMessage::Commands(batch)) => FrameKind::Batch(batch.id),
-        PeerMessage::Relay(RelayMessage::Carried { .. }) | PeerMessage::Batch(BatchMessage::Replies(_)) => {
+        NodeMessage::Control(_) | NodeMessage::Service(_) => FrameKind::Control,
+        NodeMessage::Relay(RelayMessage::Carry { id, .. }) => FrameKind::Forward(*id),
+        NodeMessage::Batch(BatchMessage::Commands(batch)) => FrameKind::Batch(batch.id),
+        NodeMessage::Relay(RelayMessage::Carried { .. }) | NodeMessage::Batch(BatchMessage::Replies(_)) => {
             FrameKind::Reply
         }
         // Like a reply, a message about memory limits is dropped without closing the connection.
-        PeerMessage::Batch(BatchMessage::Memory(_)) => FrameKind::Reply,
+        NodeMessage::Batch(BatchMessage::Memory(_)) => FrameKind::Reply,
         // Pub/sub messages are queued like replication frames: they are valid on one connection only, and must not be lost unnoticed.
-        PeerMessage::Chain(_) | PeerMessage::PubSub(_) => FrameKind::Chain,
+        NodeMessage::Chain(_) | NodeMessage::Broker(_) => FrameKind::Chain,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use keyval_messages::chain::{ChainFrame, ChainMessage};
+    use keyval_messages::chain::ChainMessage;
     use keyval_messages::election::{ElectionMessage, MessageKind};
     use keyval_types::{Epoch, RangeId, Sequence, Term};
 
@@ -272,7 +273,7 @@ mod tests {
         let [control, data, bulk] =
             [Lane::Control, Lane::Data, Lane::Bulk].map(|lane| Outbox::for_lane(lane, LinkState::Down));
         connections.add_links(peer, Lanes { control: control.clone(), data, bulk }, Arc::default());
-        let message = || PeerMessage::Election(raft_heartbeat());
+        let message = || ControlMessage::Election(raft_heartbeat()).into();
         assert_eq!(connections.send(peer, message()), Err(SendError::Down));
         let entry = entry(1);
         connections.add_inbound(peer, Lane::Control, entry.clone());
@@ -298,7 +299,7 @@ mod tests {
                 0 => ChainMessage::Received { streaming: 1, part },
                 _ => ChainMessage::Chunk { streaming: 1, part, entries: Vec::new(), complete: None },
             };
-            sent.push((NodeId(peer), PeerMessage::Chain(ChainFrame { range: RangeId(1), epoch: Epoch(1), message })));
+            sent.push((NodeId(peer), ChainFrame { range: RangeId(1), epoch: Epoch(1), message }));
         }
         let mut left = sent.clone();
         connections.send_frames(&mut left, FeatureLevel::HIGHEST);
@@ -306,7 +307,7 @@ mod tests {
         for (peer, lane, outbox) in outboxes {
             let (mut expected, mut buffer) = (BytesMut::new(), FrameBuffer::default());
             for (_, message) in sent.iter().filter(|(to, message)| (*to, message.lane()) == (peer, lane)) {
-                frame::push_message(message, &mut expected).expect("it is short");
+                envelope::push_chain(message, &mut expected).expect("it is short");
             }
             assert!(!outbox.was_idle(), "nothing is queued for {peer} on {lane:?}");
             actix_rt::System::new().block_on(outbox.take(&mut buffer));
@@ -323,7 +324,7 @@ mod tests {
         let to_peer = |range: u16| {
             let ack = ChainMessage::Ack { sequence: Sequence(1), unkept: 0 };
             let message = if range == 3 { ChainMessage::Released } else { ack };
-            (peer, PeerMessage::Chain(ChainFrame { range: RangeId(range), epoch: Epoch(1), message }))
+            (peer, ChainFrame { range: RangeId(range), epoch: Epoch(1), message })
         };
         for (level, frames) in [(FeatureLevel::BATCHED_FORWARDING, 6), (FeatureLevel::KEY_GROUPS, 3)] {
             let (mut sent, mut buffer) = ((0..6).map(to_peer).collect::<Vec<_>>(), FrameBuffer::default());

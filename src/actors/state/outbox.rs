@@ -15,6 +15,7 @@ use std::task::Poll;
 
 use bytes::BytesMut;
 use keyval_messages::peer::Lane;
+use keyval_types::FeatureLevel;
 use keyval_wire::frame::FrameError;
 use tokio::sync::Notify;
 
@@ -123,6 +124,8 @@ pub struct Outbox {
 #[derive(Debug)]
 struct State {
     link: LinkState,
+    /// The highest feature level that both ends of the connection support. The lowest while there is no connection.
+    level: FeatureLevel,
     queued: FrameBuffer,
     /// Whether a replication frame was dropped because the queue was full, so that the connection must be closed.
     broken: bool,
@@ -202,7 +205,14 @@ impl Outbox {
     }
 
     fn new(limits: Limits, link: LinkState) -> Self {
-        let state = State { link, queued: FrameBuffer::default(), broken: false, wanted: false, busy: false };
+        let state = State {
+            link,
+            level: FeatureLevel::BASE,
+            queued: FrameBuffer::default(),
+            broken: false,
+            wanted: false,
+            busy: false,
+        };
         Self { limits, state: Mutex::new(state), wake: Notify::new() }
     }
 
@@ -210,9 +220,12 @@ impl Outbox {
     pub fn push(
         &self,
         kind: FrameKind,
-        encode: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
+        encode: impl FnOnce(FeatureLevel, &mut BytesMut) -> Result<(), FrameError>,
     ) -> Result<(), SendError> {
-        let result = self.lock().push(kind, encode, self.limits);
+        let mut state = self.lock();
+        let level = state.level;
+        let result = state.push(kind, |bytes| encode(level, bytes), self.limits);
+        drop(state);
         self.wake.notify_one();
         result
     }
@@ -292,6 +305,7 @@ impl Outbox {
     pub fn set_state(&self, link: LinkState) -> Vec<FrameKind> {
         let mut state = self.lock();
         state.link = link;
+        state.level = FeatureLevel::BASE;
         match link {
             LinkState::Up | LinkState::Idle => {
                 state.broken = false;
@@ -302,6 +316,12 @@ impl Outbox {
                 std::mem::take(&mut state.queued).kinds_from(0).collect()
             }
         }
+    }
+
+    /// Marks the connection as established, between two ends that both support `level`.
+    pub fn set_up(&self, level: FeatureLevel) {
+        self.set_state(LinkState::Up);
+        self.lock().level = level;
     }
 
     /// Whether the outbox is empty and nothing was queued since the last call.
@@ -342,7 +362,7 @@ mod tests {
     }
 
     fn push(outbox: &Outbox, size: usize, kind: FrameKind) -> Result<(), SendError> {
-        outbox.push(kind, |bytes| {
+        outbox.push(kind, |_, bytes| {
             bytes.resize(bytes.len() + size, 0);
             Ok(())
         })
@@ -422,7 +442,7 @@ mod tests {
     #[test]
     fn an_oversized_frame_leaves_no_trace() {
         let outbox = outbox(LinkState::Up);
-        let too_long = |bytes: &mut BytesMut| {
+        let too_long = |_, bytes: &mut BytesMut| {
             bytes.extend_from_slice(b"half");
             Err(FrameError::TooLong { length: 9, limit: 8 })
         };

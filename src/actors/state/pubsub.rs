@@ -15,7 +15,7 @@ use keyval_control::compatibility::effective_config;
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::Audience;
 use keyval_machines::broker::{Broker, Effect, Flush, Mesh};
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::NodeMessage;
 use keyval_messages::pubsub::{Announcement, PubSubMessage, Topic};
 use keyval_types::{Incarnation, Instant, NodeId};
 use tokio::sync::Notify;
@@ -193,7 +193,7 @@ impl PubSub {
 /// Sends a pub/sub message to a peer. Errors are ignored: they close the connection, and both nodes' brokers are told of that.
 fn send(outbox: Option<&Arc<Outbox>>, message: PubSubMessage) {
     if let Some(outbox) = outbox {
-        let _ = connections::push(outbox, &PeerMessage::PubSub(message));
+        let _ = connections::push(outbox, &NodeMessage::Broker(message));
     }
 }
 

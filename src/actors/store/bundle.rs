@@ -7,7 +7,7 @@ use keyval_engine::commands::Call;
 use keyval_machines::direct::{DirectCall, Execution};
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchMessage, BatchReplies};
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::NodeMessage;
 use keyval_pipeline::{Bundle, Meter};
 use keyval_types::{Instant, Now};
 use keyval_wire::frame::DATA_LIMIT;
@@ -113,15 +113,15 @@ impl Meter for Stopwatch<'_> {
 /// is gone, and the peer then treats the outcome as unknown.
 pub fn send_replies(outbox: &Outbox, replies: BatchReplies) {
     let may_fit = replies.values.iter().map(Reply::bulk_bytes).sum::<usize>() <= DATA_LIMIT;
-    let message = PeerMessage::Batch(BatchMessage::Replies(replies));
+    let message = NodeMessage::Batch(BatchMessage::Replies(replies));
     if may_fit && connections::push(outbox, &message) != Err(SendError::TooLong) {
         return;
     }
     // Only the last reply can be too long, because a bundle stops once its replies are large.
-    if let PeerMessage::Batch(BatchMessage::Replies(mut replies)) = message
+    if let NodeMessage::Batch(BatchMessage::Replies(mut replies)) = message
         && let Some(last) = replies.values.last_mut()
     {
         *last = reply_too_long();
-        let _ = connections::push(outbox, &PeerMessage::Batch(BatchMessage::Replies(replies)));
+        let _ = connections::push(outbox, &NodeMessage::Batch(BatchMessage::Replies(replies)));
     }
 }

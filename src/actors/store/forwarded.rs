@@ -7,7 +7,7 @@ use keyval_control::heartbeat;
 use keyval_machines::forwarding::TailReply;
 use keyval_messages::forwarding::{BatchMessage, BatchReplies};
 use keyval_messages::heartbeat::FailureReason;
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::NodeMessage;
 use keyval_pipeline::{Bundle, Peer, Returned};
 use keyval_types::{Instant, NodeId};
 
@@ -36,7 +36,7 @@ impl Worker {
     pub fn forward(&self, session: SessionAddress, bundle: Bundle, peer: Peer, now: Instant) {
         let batch = self.forwarded.borrow_mut().forward((session, bundle), peer, now, self.store().version());
         let id = batch.id;
-        if self.node.connections.send(peer.node, PeerMessage::Batch(BatchMessage::Commands(batch))).is_err() {
+        if self.node.connections.send(peer.node, NodeMessage::Batch(BatchMessage::Commands(batch))).is_err() {
             self.on_batch_event(BatchEvent::NotSent(id));
         } else if !self.is_watching_forwarded.replace(true) {
             deliver(&self.stores[self.number], WatchForwarded);

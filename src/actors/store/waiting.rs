@@ -11,7 +11,7 @@ use std::task::Waker;
 use actix::Recipient;
 use keyval_machines::store::Outcomes;
 use keyval_messages::client::{Outcome, RelayMessage, Reply};
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::NodeMessage;
 use keyval_types::NodeId;
 use keyval_wire::frame::DATA_LIMIT;
 use rustc_hash::FxHashMap;
@@ -218,12 +218,12 @@ pub(super) fn reply_too_long() -> Reply {
 fn send_to_peer(outbox: &Outbox, id: u64, from: u32, outcomes: Vec<Outcome>) {
     let weight = |outcome: &Outcome| if let Outcome::Replied(reply) = outcome { reply.bulk_bytes() } else { 0 };
     let may_fit = outcomes.iter().map(weight).sum::<usize>() <= DATA_LIMIT;
-    let message = PeerMessage::Relay(RelayMessage::Carried { id, from, outcomes });
+    let message = NodeMessage::Relay(RelayMessage::Carried { id, from, outcomes });
     // Only an oversized message needs handling. After any other error the connection is gone, and the peer reports `UNCERTAIN`.
     if may_fit && connections::push(outbox, &message) != Err(SendError::TooLong) {
         return;
     }
-    let PeerMessage::Relay(RelayMessage::Carried { mut outcomes, .. }) = message else { return };
+    let NodeMessage::Relay(RelayMessage::Carried { mut outcomes, .. }) = message else { return };
     let half = outcomes.len() / 2;
     if half == 0 {
         outcomes = vec![Outcome::Replied(reply_too_long())];

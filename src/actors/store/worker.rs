@@ -18,7 +18,7 @@ use keyval_machines::store::{Config, Effect, Input, KeyLocation, PREFETCH_GROUP,
 use keyval_machines::{Machine, router};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::forwarding::BatchMessage;
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::NodeMessage;
 use keyval_pipeline::{Forwarded, WorkerState};
 use keyval_types::{Database, FeatureLevel, Incarnation, Instant, NodeId, Now};
 
@@ -64,7 +64,7 @@ pub struct Worker {
     /// The buffer for the state machine's effects, reused between steps to avoid allocation.
     effects: Cell<Vec<Effect>>,
     /// Replication frames collected while effects are performed, to be sent together.
-    unsent_frames: RefCell<Vec<(NodeId, PeerMessage)>>,
+    unsent_frames: RefCell<Vec<(NodeId, ChainFrame)>>,
     /// Whether a `Settle` message, which asks the store actor to step its state machine, is already in its mailbox.
     is_settle_pending: Cell<bool>,
     /// The state machine's deadline when the store actor last set its timer. If the deadline moves earlier, the actor must be woken.
@@ -336,7 +336,7 @@ impl Worker {
                 }
             } else {
                 // The stores repeat what is lost.
-                let _ = self.node.connections.send(to, PeerMessage::Batch(BatchMessage::Memory(message)));
+                let _ = self.node.connections.send(to, NodeMessage::Batch(BatchMessage::Memory(message)));
             }
         }
     }
@@ -349,7 +349,7 @@ impl Worker {
                 if let ChainMessage::Forward { writes, .. } = &frame.message {
                     self.node.record_progress(writes.bytes());
                 }
-                self.unsent_frames.borrow_mut().push((to, PeerMessage::Chain(frame)));
+                self.unsent_frames.borrow_mut().push((to, frame));
             }
             Effect::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
                 let input = ownership::Input::CaughtUp { range, epoch, joiner, incarnation, bytes };

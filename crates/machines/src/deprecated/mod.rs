@@ -6,6 +6,9 @@
 
 mod direct;
 
+keyval_control::released_machine!(crate::router::Router, crate::router::Input, crate::router::Effect);
+keyval_control::released_machine!(crate::store::Store, crate::store::Input, crate::store::Effect);
+
 pub mod chain {
     use keyval_messages::ownership::Chain;
     use keyval_types::{Incarnation, NodeId};

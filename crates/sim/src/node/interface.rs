@@ -14,11 +14,13 @@ use keyval_messages::client::{Reply, Request};
 use keyval_messages::election::JournalWrite;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::ownership::{Chain, Command, MeshSettings, NodeDescriptor};
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::NodeMessage;
+use keyval_messages::ownership::{Chain, MeshSettings, NodeDescriptor};
 use keyval_messages::pubsub::Announcement;
 use keyval_messages::status::Verification;
 use keyval_types::{MeshId, NodeId, RangeId};
+
+use super::control::Proposal;
 
 /// The configuration of a process.
 #[derive(Clone, Debug)]
@@ -64,7 +66,7 @@ pub enum MachineId {
 
 /// An input for one of the state machines of a simulated process.
 #[derive(Clone, Debug)]
-pub enum MachineInput {
+pub(crate) enum NodeInput {
     /// An input for the joining state machine, which looks for a mesh.
     Joining(joining::Input),
     /// An input for the election state machine, which runs Raft.
@@ -76,16 +78,16 @@ pub enum MachineInput {
     /// An input for the store (the state machine that holds replicas) of the worker with this index.
     Store(usize, store::Input),
     /// An input for the router, which forwards client commands to the heads of their ranges.
-    Door(router::Input),
+    Router(router::Input),
 }
 
 /// An effect that leaves the process, or that the simulator observes.
 #[derive(Debug)]
-pub enum Out {
+pub(crate) enum Output {
     /// Sends a message to a peer, on the connection lane (control, data or bulk) for its type.
-    Send(NodeId, PeerMessage),
+    Send(NodeId, NodeMessage),
     /// Sends a reply on the connection with this id.
-    SendBack(u64, PeerMessage),
+    SendBack(u64, NodeMessage),
     /// Writes to the Raft journal.
     Persist(JournalWrite),
     /// Writes to the archive: the worker, the number of the write, and its records.
@@ -111,7 +113,7 @@ pub enum Out {
     /// The node has published a new committed state.
     Published(Arc<Published>),
     /// The node has proposed this Raft command as commander.
-    Proposed(Command),
+    Proposed(Proposal),
     /// This node, as coordinator of a cross-range transaction, sends a request to the head on the given node, which may be itself.
     Requested(NodeId, Request),
     /// A store on this node receives a request from the given node, which coordinates a cross-range transaction.

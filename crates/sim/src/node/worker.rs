@@ -14,7 +14,7 @@ use keyval_machines::{router, store};
 use keyval_messages::client::{Outcome, Reply};
 use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MemoryMessage};
 use keyval_messages::heartbeat::FailureReason;
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::NodeMessage;
 use keyval_pipeline::{
     Bundle, CHECK_INTERVAL, Client, Destination, Forwarded, Meter, Returned, Step, Turn, WorkerState, divide,
     planning_dictionary,
@@ -22,7 +22,7 @@ use keyval_pipeline::{
 use keyval_types::{Eviction, Instant, NodeId, Now, RangeId};
 
 use super::session::{Connection, Dispatch, Ran, Session};
-use super::{Delivery, MachineInput, Node, Out};
+use super::{Delivery, Node, NodeInput, Output};
 
 /// The bit that is set in the ticket of a transaction's releases, so that no client takes their replies for its own.
 const RELEASE_TICKET: u64 = 1 << 62;
@@ -104,8 +104,8 @@ impl Meter for Listing {
 }
 
 impl Node {
-    /// Accepts a client's connection. Each reply leaves as an [`Out::Answer`] with the connection's id and the command's position.
-    pub(crate) fn connect(&mut self, connection: Connection, now: Now, out: &mut Vec<Out>) {
+    /// Accepts a client's connection. Each reply leaves as an [`Output::Answer`] with the connection's id and the command's position.
+    pub(crate) fn connect(&mut self, connection: Connection, now: Now, out: &mut Vec<Output>) {
         self.post_to_session(connection.id, WorkerInput::Connect(connection));
         self.deliver(now, out);
     }
@@ -125,16 +125,18 @@ impl Node {
     }
 
     /// Divides a peer's batch of commands among the workers.
-    pub(super) fn on_commands(&mut self, peer: NodeId, connection: u64, batch: &CommandBatch, out: &mut Vec<Out>) {
+    pub(super) fn on_commands(&mut self, peer: NodeId, connection: u64, batch: &CommandBatch, out: &mut Vec<Output>) {
         match divide(peer, batch, self.workers.len(), Some(&self.stores[0])) {
             Ok(parts) => parts.into_iter().for_each(|(worker, bundle)| {
                 self.post_to_worker(worker, WorkerInput::Execute(Origin::Peer(connection), bundle));
             }),
-            Err(declined) => out.push(Out::SendBack(connection, PeerMessage::Batch(BatchMessage::Replies(declined)))),
+            Err(declined) => {
+                out.push(Output::SendBack(connection, NodeMessage::Batch(BatchMessage::Replies(declined))))
+            }
         }
     }
 
-    pub(super) fn step_worker(&mut self, worker: usize, input: WorkerInput, now: Now, out: &mut Vec<Out>) {
+    pub(super) fn step_worker(&mut self, worker: usize, input: WorkerInput, now: Now, out: &mut Vec<Output>) {
         let Worker { sessions, forwarded, .. } = &mut self.workers[worker];
         match input {
             WorkerInput::Connect(connection) => {
@@ -164,7 +166,7 @@ impl Node {
             }
             WorkerInput::Memory(from, message) => {
                 self.stores[worker].receive_memory_message(from, &message);
-                self.step(MachineInput::Store(worker, store::Input::Timer), now, out);
+                self.step(NodeInput::Store(worker, store::Input::Timer), now, out);
             }
             WorkerInput::LinkDown(peer) => {
                 let returned = forwarded.on_link_down(peer);
@@ -174,7 +176,7 @@ impl Node {
     }
 
     /// Gives up the bundles that will not return, if it is time to look for them.
-    pub(super) fn check_bundles(&mut self, worker: usize, now: Now, out: &mut Vec<Out>) {
+    pub(super) fn check_bundles(&mut self, worker: usize, now: Now, out: &mut Vec<Output>) {
         let (Worker { sessions, forwarded, check_at, .. }, store) = (&mut self.workers[worker], &self.stores[worker]);
         if check_at.take_if(|at| *at <= now.instant).is_none() {
             return;
@@ -194,7 +196,7 @@ impl Node {
         for returned in all {
             assert!(!returned.has_invalid_replies(), "{} has sent invalid replies", returned.peer);
             if returned.is_peer_unreachable() {
-                self.post(MachineInput::Heartbeat(heartbeat::Input::Unreachable(
+                self.post(NodeInput::Heartbeat(heartbeat::Input::Unreachable(
                     returned.peer,
                     FailureReason::Unreachable,
                 )));
@@ -204,7 +206,7 @@ impl Node {
     }
 
     /// Gives a session an input, and then does whatever its pipeline is ready for.
-    fn with_session(&mut self, id: u64, now: Now, out: &mut Vec<Out>, input: impl FnOnce(&mut Session)) {
+    fn with_session(&mut self, id: u64, now: Now, out: &mut Vec<Output>, input: impl FnOnce(&mut Session)) {
         let worker = self.worker_of_session(id);
         let Some(mut session) = self.workers[worker].sessions.remove(&id) else { return };
         input(&mut session);
@@ -216,7 +218,7 @@ impl Node {
             while let Some(step) = session.pipeline.next_step(|| now.instant, &mut self.workers[worker].pipelines) {
                 self.perform_step((worker, id), &mut session, step, now, out);
             }
-            out.extend(session.take_replies().into_iter().map(|(position, reply)| Out::Answer(id, position, reply)));
+            out.extend(session.take_replies().into_iter().map(|(position, reply)| Output::Answer(id, position, reply)));
             self.send_releases(id, &mut session);
             if !session.pipeline.is_done() {
                 return drop(self.workers[worker].sessions.insert(id, session));
@@ -238,7 +240,7 @@ impl Node {
         if !requests.is_empty() {
             let ticket = RELEASE_TICKET | self.next_ticket();
             let input = router::Input::Submit { ticket, session: !id, requests, passes_on: true, reads_here: false };
-            self.post(MachineInput::Door(input));
+            self.post(NodeInput::Router(input));
         }
     }
 
@@ -248,7 +250,7 @@ impl Node {
         session: &mut Session,
         step: Step,
         now: Now,
-        out: &mut Vec<Out>,
+        out: &mut Vec<Output>,
     ) {
         match step {
             Step::Send(to, bundle) => {
@@ -265,7 +267,7 @@ impl Node {
                         self.routes.forwarded += 1;
                         let version = self.stores[worker].version();
                         let batch = self.workers[worker].forwarded.forward((id, bundle), peer, now.instant, version);
-                        out.push(Out::Send(peer.node, PeerMessage::Batch(BatchMessage::Commands(batch))));
+                        out.push(Output::Send(peer.node, NodeMessage::Batch(BatchMessage::Commands(batch))));
                     }
                 }
             }
@@ -280,7 +282,7 @@ impl Node {
             Step::Submit(requests) => {
                 self.routes.routed += 1;
                 let (passes_on, reads_here) = (session.client.forwards, session.client.replica_reads);
-                self.post(MachineInput::Door(router::Input::Submit {
+                self.post(NodeInput::Router(router::Input::Submit {
                     ticket: id,
                     session: id,
                     requests,
@@ -291,12 +293,12 @@ impl Node {
         }
     }
 
-    fn execute(&mut self, worker: usize, (origin, mut bundle): (Origin, Bundle), now: Now, out: &mut Vec<Out>) {
+    fn execute(&mut self, worker: usize, (origin, mut bundle): (Origin, Bundle), now: Now, out: &mut Vec<Output>) {
         let (ticket, mut listing) = (self.next_ticket(), Listing(Vec::new()));
         bundle.execute(&mut self.stores[worker], now, ticket, &mut listing);
         if bundle.is_left_to_tail() {
             self.routes.direct += 1;
-            return self.post(MachineInput::Store(worker, store::Input::Timer));
+            return self.post(NodeInput::Store(worker, store::Input::Timer));
         }
         let mut bundle = Some(Box::new(bundle));
         let waiter = || Waiter::Bundle(origin, bundle.take().expect("it waits once"));
@@ -310,7 +312,7 @@ impl Node {
         (worker, ticket): (usize, u64),
         ran: &[Ran],
         waiter: impl FnOnce() -> Waiter,
-        out: &mut Vec<Out>,
+        out: &mut Vec<Output>,
     ) {
         out.extend(
             ran.iter().filter(|ran| ran.place.is_none()).filter_map(|ran| self.reply_event(ran.range, ran.writes)),
@@ -321,7 +323,7 @@ impl Node {
             self.workers[worker].waiting.insert(ticket, Waiting { ranges, waiter: waiter() });
         }
         if self.stores[worker].is_unsettled() {
-            self.post(MachineInput::Store(worker, store::Input::Timer));
+            self.post(NodeInput::Store(worker, store::Input::Timer));
         }
     }
 
@@ -330,7 +332,7 @@ impl Node {
         (worker, ticket): (usize, u64),
         place: u32,
         outcome: Outcome,
-        out: &mut Vec<Out>,
+        out: &mut Vec<Output>,
     ) {
         let mut waiting = self.workers[worker].waiting.remove(&ticket).expect("the outcome is awaited");
         let range = waiting.ranges.remove(&place).expect("every write has one outcome");
@@ -348,11 +350,14 @@ impl Node {
         }
     }
 
-    fn send_back(&mut self, origin: Origin, bundle: Bundle, out: &mut Vec<Out>) {
+    fn send_back(&mut self, origin: Origin, bundle: Bundle, out: &mut Vec<Output>) {
         match origin {
             Origin::Session(id) => self.post_to_session(id, WorkerInput::Executed(id, bundle)),
             Origin::Peer(connection) => {
-                out.push(Out::SendBack(connection, PeerMessage::Batch(BatchMessage::Replies(bundle.into_replies()))));
+                out.push(Output::SendBack(
+                    connection,
+                    NodeMessage::Batch(BatchMessage::Replies(bundle.into_replies())),
+                ));
             }
         }
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::client::Workload;
 use crate::disk::Health;
 use crate::network::Host;
-use crate::node::{MachineId, MachineInput};
+use crate::node::{MachineId, NodeInput};
 use crate::world::{NodeSpec, Requester, World, add_group, parse_pattern, remove_group};
 use keyval_control::groups::GroupChange;
 use keyval_control::heartbeat;
@@ -479,7 +479,7 @@ fn report_failure(world: &mut World, arguments: &mut Arguments) -> Result<(), Bo
     let ((from, incarnation), (about, its)) = (identity(from).ok_or("no node")?, identity(about).ok_or("no node")?);
     for _ in 0..arguments.number("times", 1)? {
         let message = HeartbeatMessage::Report { about, incarnation: its, why: FailureReason::Unreachable };
-        world.deliver(commander, MachineInput::Heartbeat(heartbeat::Input::Peer { from, incarnation, message }));
+        world.deliver_input(commander, NodeInput::Heartbeat(heartbeat::Input::Peer { from, incarnation, message }));
     }
     Ok(())
 }

@@ -14,16 +14,21 @@ use keyval_types::{Now, RangeId};
 use super::{Event, WatchAction, World};
 use crate::checker::{Acknowledged, Fact};
 use crate::network::Host;
-use crate::node::{MachineId, MachineInput, Node, Out};
+use crate::node::{MachineId, Node, NodeInput, Output};
 
 impl World {
     /// Delivers an input to a state machine of the given process, unless that process has exited.
-    pub(super) fn deliver_to(&mut self, host: Host, process: u64, mail: MachineInput) {
-        self.call_process(host, process, |node, now, out| node.handle(mail, now, out));
+    pub(super) fn deliver_to(&mut self, host: Host, process: u64, mail: NodeInput) {
+        self.call_process(host, process, |node, now, out| node.take_input(mail, now, out));
     }
 
     /// Calls the given process unless it has exited, and performs its effects.
-    pub(super) fn call_process(&mut self, host: Host, process: u64, call: impl FnOnce(&mut Node, Now, &mut Vec<Out>)) {
+    pub(super) fn call_process(
+        &mut self,
+        host: Host,
+        process: u64,
+        call: impl FnOnce(&mut Node, Now, &mut Vec<Output>),
+    ) {
         let now = self.read(host);
         let mut out = std::mem::take(&mut self.out_buffer);
         if let Some(node) = self.process(host, process) {
@@ -33,7 +38,7 @@ impl World {
     }
 
     /// Delivers an input to a state machine of the host's current process.
-    pub fn deliver(&mut self, host: Host, mail: MachineInput) {
+    pub(crate) fn deliver_input(&mut self, host: Host, mail: NodeInput) {
         let process = self.places[host.0].process;
         self.deliver_to(host, process, mail);
         self.arm_timer(host);
@@ -42,7 +47,7 @@ impl World {
     /// Fires a node's election timeout now.
     pub fn time_out(&mut self, host: Host) {
         self.log(host, || "reaches its election timeout".into());
-        self.deliver(host, MachineInput::Election(election::Input::TimeOut));
+        self.deliver_input(host, NodeInput::Election(election::Input::TimeOut));
     }
 
     /// Stalls a state machine for `span`, like an actor on a busy thread.
@@ -62,7 +67,7 @@ impl World {
     }
 
     /// Applies the effects that left a process, in order.
-    pub(super) fn apply_effects(&mut self, host: Host, mut out: Vec<Out>) {
+    pub(super) fn apply_effects(&mut self, host: Host, mut out: Vec<Output>) {
         self.check_tail_replies(host);
         for out in out.drain(..) {
             // An earlier effect has ended the process, so the rest are dropped.
@@ -70,33 +75,33 @@ impl World {
                 return;
             }
             match out {
-                Out::Send(to, message) => self.send(host, to, message),
-                Out::SendBack(connection, message) => self.send_back(connection, message),
-                Out::Persist(save) => self.on_persist(host, save),
-                Out::Archive(worker, number, records) => self.on_archive(host, worker, number, records),
-                Out::Recall(worker, ranges) => self.on_load(host, worker, &ranges),
-                Out::Salvage(worker, lookups) => self.on_shared_load(host, worker, lookups),
-                Out::Ask(address) => self.on_ask_to_join(host, address),
-                Out::Found => self.on_found(host),
-                Out::Joined(mesh, settings) => self.on_joined(host, mesh, settings),
-                Out::JoinAnswer(connection, answer) => self.on_join_answer(connection, answer),
-                Out::Answer(ticket, place, reply) => self.on_answer(host, ticket, place, reply),
-                Out::Ordered(id, result) => self.on_ordered(host, id, result),
-                Out::Verified(id, result) => self.on_verified(host, id, result),
-                Out::Published(published) => self.on_published(host, published),
-                Out::Proposed(command) => self.on_proposed(host, &command),
-                Out::Requested(to, request) => self.watch_request(WatchAction::Says, (host, to), &request),
-                Out::Received(from, request) => self.watch_request(WatchAction::Hears, (host, from), &request),
-                Out::Executed(range, chain) => self.on_executed(host, range, &chain),
-                Out::Read(range, chain) => self.on_read(host, range, &chain),
-                Out::Announced(range, chain, all) => self.on_announced(range, &chain, &all),
-                Out::Note(event) => self.on_note(host, event),
-                Out::History(history) => self.on_history(host, history),
-                Out::Say(text) => {
+                Output::Send(to, message) => self.send(host, to, message),
+                Output::SendBack(connection, message) => self.send_back(connection, message),
+                Output::Persist(save) => self.on_persist(host, save),
+                Output::Archive(worker, number, records) => self.on_archive(host, worker, number, records),
+                Output::Recall(worker, ranges) => self.on_load(host, worker, &ranges),
+                Output::Salvage(worker, lookups) => self.on_shared_load(host, worker, lookups),
+                Output::Ask(address) => self.on_ask_to_join(host, address),
+                Output::Found => self.on_found(host),
+                Output::Joined(mesh, settings) => self.on_joined(host, mesh, settings),
+                Output::JoinAnswer(connection, answer) => self.on_join_answer(connection, answer),
+                Output::Answer(ticket, place, reply) => self.on_answer(host, ticket, place, reply),
+                Output::Ordered(id, result) => self.on_ordered(host, id, result),
+                Output::Verified(id, result) => self.on_verified(host, id, result),
+                Output::Published(published) => self.on_published(host, published),
+                Output::Proposed(command) => self.on_proposed(host, &command),
+                Output::Requested(to, request) => self.watch_request(WatchAction::Says, (host, to), &request),
+                Output::Received(from, request) => self.watch_request(WatchAction::Hears, (host, from), &request),
+                Output::Executed(range, chain) => self.on_executed(host, range, &chain),
+                Output::Read(range, chain) => self.on_read(host, range, &chain),
+                Output::Announced(range, chain, all) => self.on_announced(range, &chain, &all),
+                Output::Note(event) => self.on_note(host, event),
+                Output::History(history) => self.on_history(host, history),
+                Output::Say(text) => {
                     self.log(host, || format!("logs: {text}"));
                 }
-                Out::End(reason) => self.on_end(host, reason),
-                Out::BeginAgain(reason) => self.on_restart(host, reason),
+                Output::End(reason) => self.on_end(host, reason),
+                Output::BeginAgain(reason) => self.on_restart(host, reason),
             }
         }
         self.out_buffer = out;

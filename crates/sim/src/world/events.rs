@@ -13,7 +13,7 @@ use crate::checker::Fact;
 use crate::client::pipelines::Pipeline;
 use crate::clock::Time;
 use crate::network::{self, Host, between};
-use crate::node::{MachineId, MachineInput, Node};
+use crate::node::{MachineId, Node, NodeInput};
 
 /// How often the checkers get a snapshot of all nodes.
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
@@ -195,7 +195,7 @@ impl World {
             Event::JoinAnswered(host, process, address, answer) => {
                 self.record(b'J', host, process);
                 let input = joining::Input::Answered { address, answer };
-                self.deliver_to(host, process, MachineInput::Joining(input));
+                self.deliver_to(host, process, NodeInput::Joining(input));
             }
             Event::JoinUnanswered(connection) => self.on_join_unanswered(connection),
             Event::Submitted(host, process, ask) => self.on_submitted(host, process, ask),
@@ -212,7 +212,7 @@ impl World {
             Event::Producer => self.on_producer(),
             Event::Consumer(consumer) => self.on_consumer(consumer),
             Event::Withdraw(host, process, session) => {
-                self.deliver_to(host, process, MachineInput::Door(router::Input::Withdraw(session)))
+                self.deliver_to(host, process, NodeInput::Router(router::Input::Withdraw(session)))
             }
             Event::Sample => self.on_sample(),
             Event::CheckMembership(host, process, pause) => self.on_check_membership(host, process, pause),
@@ -225,7 +225,7 @@ impl World {
                 let now = self.read(host);
                 if let Some(node) = self.process(host, process) {
                     let mut out = Vec::new();
-                    node.unstall(room, now, &mut out);
+                    node.resume(room, now, &mut out);
                     self.apply_effects(host, out);
                 }
             }
@@ -261,7 +261,7 @@ impl World {
         let now = self.read(host);
         let mut out = std::mem::take(&mut self.out_buffer);
         if let Some(node) = &mut self.places[host.0].node {
-            node.on_timer(now, &mut out);
+            node.fire_timers(now, &mut out);
         }
         self.apply_effects(host, out);
     }

@@ -12,7 +12,7 @@ use crate::checker::Fact;
 use crate::clock::{Clock, Time};
 use crate::disk::{Disk, Health, Identity};
 use crate::network::{Context, Host};
-use crate::node::{MachineInput, Node, Out, Setup};
+use crate::node::{Node, NodeInput, Output, Setup};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election;
 use keyval_faults::sites::SiteState;
@@ -455,7 +455,7 @@ impl World {
             return self.later(DISK_RETRY_INTERVAL, Event::Loaded(host, process, worker, range));
         }
         let copy = place.archive.copy(range).cloned().map(Box::new);
-        self.deliver_to(host, process, MachineInput::Store(worker, store::Input::Recalled { range, copy }));
+        self.deliver_to(host, process, NodeInput::Store(worker, store::Input::Recalled { range, copy }));
     }
 
     /// Schedules a read of the shared archive, which takes as long as a sync of the local disk.
@@ -474,7 +474,7 @@ impl World {
         };
         let salvaged: Vec<_> = lookups.iter().map(|lookup| (lookup.range, lookup.epoch, newest(lookup))).collect();
         for (range, epoch, copy) in salvaged {
-            self.deliver_to(host, process, MachineInput::Store(worker, store::Input::Salvaged { range, epoch, copy }));
+            self.deliver_to(host, process, NodeInput::Store(worker, store::Input::Salvaged { range, epoch, copy }));
         }
     }
 
@@ -488,7 +488,7 @@ impl World {
             return self.later(DISK_RETRY_INTERVAL, Event::Archived(host, process));
         }
         for (worker, number) in place.archive.sync() {
-            self.deliver_to(host, process, MachineInput::Store(worker, store::Input::Archived(number)));
+            self.deliver_to(host, process, NodeInput::Store(worker, store::Input::Archived(number)));
         }
         self.begin_archiving(host);
     }
@@ -521,7 +521,7 @@ impl World {
         };
         self.show_log(host);
         self.record(b'S', host, count as u64);
-        self.deliver_to(host, process, MachineInput::Election(input));
+        self.deliver_to(host, process, NodeInput::Election(input));
         // A failure is reported only once, because the process exits on it.
         if refusal.is_none() {
             self.begin_sync(host);
@@ -562,8 +562,8 @@ impl World {
         let process = place.process;
         self.later(MEMBERSHIP_CHECK_INTERVAL, Event::CheckMembership(host, process, MEMBERSHIP_CHECK_INTERVAL));
         let Some(node) = &mut self.places[host.0].node else { return };
-        let mut out: Vec<Out> = Vec::new();
-        node.on_timer(now, &mut out);
+        let mut out: Vec<Output> = Vec::new();
+        node.fire_timers(now, &mut out);
         self.apply_effects(host, out);
     }
 

@@ -20,6 +20,7 @@ mod requests;
 mod rounds;
 mod tellers;
 mod watch;
+mod watch_requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,7 +42,7 @@ use super::checker::Checkers;
 use super::client::{Client, KeyRotation};
 use super::clock::Time;
 use super::network::{self, Host, Network};
-use super::node::Out;
+use super::node::Output;
 use super::queue::Queue;
 use super::trace::Trace;
 use events::{Event, SAMPLE_INTERVAL};
@@ -128,7 +129,7 @@ pub struct World {
     /// The breakpoint that stops the run at a chosen message or proposal, if one is set.
     watched: Option<Watch>,
     /// A reusable buffer for the effects that leave a process.
-    out_buffer: Vec<Out>,
+    out_buffer: Vec<Output>,
     /// A reusable buffer for the events that the network schedules.
     later: Vec<(Time, network::Event)>,
     /// A reusable buffer for the network's notifications.

@@ -1,7 +1,7 @@
 //! Carries messages between simulated processes, and runs their handshakes and join requests.
 //!
-//! About one message in sixty goes through the production codec and must decode to the original. The others are passed as values,
-//! which saves at least a quarter of the run time.
+//! Messages go through the production codec, in their legacy form while any host is of an older release. Of the frequent ones, which
+//! are the same at all levels, only one in sixty does. The others are passed as values, which saves a quarter of the run time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::hosts::MEMBERSHIP_CHECK_INTERVAL;
 use super::{Event, Joiner, WatchAction, World};
 use crate::checker::Fact;
 use crate::network::{self, DialResult, FramePayload, Host, Kind, Notification, Side};
-use crate::node::{MachineInput, Node};
+use crate::node::{Node, NodeInput};
 use crate::trace::fingerprint;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::{heartbeat, ownership};
@@ -22,10 +22,12 @@ use keyval_messages::client::RelayMessage;
 use keyval_messages::election::ElectionMessage;
 use keyval_messages::forwarding::BatchMessage;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::peer::{Lane, PROTOCOL, PeerMessage, PeerRefusal};
-use keyval_types::{Incarnation, NodeId, Version};
-use keyval_wire::frame;
+use keyval_messages::node::{ControlMessage, NodeMessage};
+use keyval_messages::peer::{Lane, PROTOCOL, PeerRefusal};
+use keyval_types::{FeatureLevel, Incarnation, NodeId, Version};
+use keyval_wire::frame::Frames;
 use keyval_wire::handshake::{Called, Caller, LocalState, TIME_LIMIT};
+use keyval_wire::{envelope, legacy};
 
 /// The initial capacity of a frame's buffer, which fits most frames.
 const TYPICAL_FRAME_BYTES: usize = 256;
@@ -37,23 +39,20 @@ const ENCODE_PERIOD: u64 = 61;
 const BATCH: u64 = 1 << 63;
 
 impl World {
-    pub(super) fn send(&mut self, from: Host, to: NodeId, message: PeerMessage) {
-        if let PeerMessage::Election(message) = &message {
+    pub(super) fn send(&mut self, from: Host, to: NodeId, message: NodeMessage) {
+        if let NodeMessage::Control(ControlMessage::Election(message)) = &message {
             self.on_election_message(from, message);
         }
         self.watch_message(WatchAction::Says, (from, to), &message);
         let lane = message.lane();
         let kind = match &message {
-            PeerMessage::Election(_)
-            | PeerMessage::Heartbeat(_)
-            | PeerMessage::Ownership(_)
-            | PeerMessage::Monitoring(_) => Kind::Word,
-            PeerMessage::Relay(RelayMessage::Carry { id, .. }) => Kind::Carry(*id),
-            PeerMessage::Batch(BatchMessage::Commands(batch)) => Kind::Carry(batch.id | BATCH),
-            PeerMessage::Relay(RelayMessage::Carried { .. })
-            | PeerMessage::Batch(BatchMessage::Replies(_) | BatchMessage::Memory(_))
-            | PeerMessage::Chain(_)
-            | PeerMessage::PubSub(_) => Kind::InOrder,
+            NodeMessage::Control(_) | NodeMessage::Service(_) => Kind::Word,
+            NodeMessage::Relay(RelayMessage::Carry { id, .. }) => Kind::Carry(*id),
+            NodeMessage::Batch(BatchMessage::Commands(batch)) => Kind::Carry(batch.id | BATCH),
+            NodeMessage::Relay(RelayMessage::Carried { .. })
+            | NodeMessage::Batch(BatchMessage::Replies(_) | BatchMessage::Memory(_))
+            | NodeMessage::Chain(_)
+            | NodeMessage::Broker(_) => Kind::InOrder,
         };
         let frame = (self.parcel(message), kind);
         match self.host_of(from, to) {
@@ -76,17 +75,27 @@ impl World {
         self.checkers.observe(self.queue.now(), &fact);
     }
 
-    fn parcel(&mut self, message: PeerMessage) -> FramePayload {
+    fn parcel(&mut self, message: NodeMessage) -> FramePayload {
         self.messages_sent += 1;
+        let is_unchanged = matches!(
+            message,
+            NodeMessage::Chain(_) | NodeMessage::Control(ControlMessage::Election(_) | ControlMessage::Heartbeat(_))
+        );
         let mut bytes = BytesMut::new();
-        if self.messages_sent.is_multiple_of(ENCODE_PERIOD) {
+        if !is_unchanged || self.messages_sent.is_multiple_of(ENCODE_PERIOD) {
             bytes.reserve(TYPICAL_FRAME_BYTES);
-            frame::push_message(&message, &mut bytes).expect("no message is longer than its lane allows");
+            envelope::push(&message, self.lowest_level(), &mut bytes)
+                .expect("no message is longer than its lane allows");
         }
-        FramePayload { bytes, said: Some(Box::new(message)) }
+        FramePayload { bytes, said: is_unchanged.then(|| Box::new(legacy::encode(message))) }
     }
 
-    pub(super) fn send_back(&mut self, connection: u64, message: PeerMessage) {
+    /// The feature level that every host supports.
+    fn lowest_level(&self) -> FeatureLevel {
+        self.places.iter().map(|place| place.feature_level).min().unwrap_or(FeatureLevel::HIGHEST)
+    }
+
+    pub(super) fn send_back(&mut self, connection: u64, message: NodeMessage) {
         let parcel = self.parcel(message);
         self.on_network_change(|network, context| network.send_back(connection, parcel, context));
     }
@@ -145,9 +154,9 @@ impl World {
         let (Some(local), Some(remote)) = (process(host), self.host_of(host, peer).and_then(process)) else { return };
         if local.published.as_ref().is_some_and(|it| it.dictionary.feature_level() < local.feature_level) {
             let ((node, incarnation), level) = (remote.me(), remote.feature_level.min(local.feature_level));
-            self.deliver(
+            self.deliver_input(
                 host,
-                MachineInput::Election(keyval_control::election::Input::PeerLevel { node, incarnation, level }),
+                NodeInput::Election(keyval_control::election::Input::PeerLevel { node, incarnation, level }),
             );
         }
     }
@@ -165,13 +174,13 @@ impl World {
                 let message = unpack(parcel, lane);
                 if self.trace.logs_all() {
                     let name = |node| self.names.get(&node).map_or("?", String::as_str);
-                    self.trace.log_message(at, name(from.node), name(node.me().0), &message);
+                    self.trace.log_message(at, name(from.node), name(node.me().0), &legacy::encode(message.clone()));
                 }
                 if lane == Lane::Control {
                     place.heard.insert(from.node, (from.life, at));
                 }
                 let watched = self.watched.is_some().then(|| message.clone());
-                node.on_peer((from.node, from.life), connection, message, now, &mut out);
+                node.take_message((from.node, from.life), connection, message, now, &mut out);
                 if let Some(message) = watched {
                     self.watch_message(WatchAction::Hears, (host, from.node), &message);
                 }
@@ -180,34 +189,34 @@ impl World {
                 self.trace.hash_event(at, b'U', host.0 as u64, peer.0);
                 let name = &place.name;
                 self.trace.log_detail(at, || format!("{name} has a link to {peer:?} for {lane:?}"));
-                node.on_link(peer, lane, true, now, &mut out);
+                node.link_changed(peer, lane, true, now, &mut out);
             }
             Notification::Down { peer, lane, .. } => {
                 self.trace.hash_event(at, b'V', host.0 as u64, peer.0);
                 let name = &place.name;
                 self.trace.log_detail(at, || format!("{name} lost its link to {peer:?} for {lane:?}"));
-                node.on_link(peer, lane, false, now, &mut out);
+                node.link_changed(peer, lane, false, now, &mut out);
             }
             Notification::Called { caller, lane, .. } => match lane {
                 Lane::Control => drop(place.heard.insert(caller.node, (caller.life, at))),
-                Lane::Data => node.on_incoming_connection(caller.node, true, now, &mut out),
+                Lane::Data => node.inbound_changed(caller.node, true, now, &mut out),
                 Lane::Bulk => {}
             },
             Notification::HungUp { caller, lane, .. } => match lane {
                 Lane::Control => drop(place.heard.remove(&caller.node)),
-                Lane::Data => node.on_incoming_connection(caller.node, false, now, &mut out),
+                Lane::Data => node.inbound_changed(caller.node, false, now, &mut out),
                 Lane::Bulk => {}
             },
             Notification::Unreached { peer, lane, after_break, port_closed, refusal, .. } => {
                 let name = &place.name;
                 self.trace.log_detail(at, || format!("{name} does not reach {peer:?} for {lane:?}: {refusal:?}"));
                 if lane == Lane::Control && after_break {
-                    node.handle(MachineInput::Heartbeat(heartbeat::Input::LinkBroken(peer)), now, &mut out);
+                    node.take_input(NodeInput::Heartbeat(heartbeat::Input::LinkBroken(peer)), now, &mut out);
                 }
                 if lane == Lane::Control && port_closed {
-                    node.handle(MachineInput::Heartbeat(heartbeat::Input::PortClosed(peer)), now, &mut out);
-                    node.handle(
-                        MachineInput::Election(keyval_control::election::Input::PortClosed(peer)),
+                    node.take_input(NodeInput::Heartbeat(heartbeat::Input::PortClosed(peer)), now, &mut out);
+                    node.take_input(
+                        NodeInput::Election(keyval_control::election::Input::PortClosed(peer)),
                         now,
                         &mut out,
                     );
@@ -215,15 +224,15 @@ impl World {
                 if let Some(version) = refusal.as_ref().and_then(PeerRefusal::removed_as_of) {
                     let ours = node.published.as_ref().map_or(Version(0), |it| it.dictionary.version);
                     if version >= ours {
-                        out.push(crate::node::Out::End("removed from the mesh".into()));
+                        out.push(crate::node::Output::End("removed from the mesh".into()));
                     }
                 }
             }
             Notification::NotSent { peer, carries, .. } => {
                 for id in carries {
                     match id & BATCH {
-                        0 => node.handle(
-                            MachineInput::Door(keyval_machines::router::Input::NotSent { peer, id }),
+                        0 => node.take_input(
+                            NodeInput::Router(keyval_machines::router::Input::NotSent { peer, id }),
                             now,
                             &mut out,
                         ),
@@ -381,7 +390,7 @@ impl World {
         let joiner = Joiner { host, process, address, contact: (contact, self.places[contact.0].process) };
         self.joiners.insert(connection, joiner);
         self.later(2 * TIME_LIMIT, Event::JoinUnanswered(connection));
-        self.deliver(contact, MachineInput::Ownership(ownership::Input::Joining { connection, candidate }));
+        self.deliver_input(contact, NodeInput::Ownership(ownership::Input::Joining { connection, candidate }));
     }
 
     pub(super) fn on_join_answer(&mut self, connection: u64, answer: JoinAnswer) {
@@ -492,16 +501,16 @@ impl World {
     }
 }
 
-/// Takes the message out of a frame's payload. If it was also encoded, asserts that the bytes decode to the same message.
-fn unpack(FramePayload { mut bytes, said }: FramePayload, lane: Lane) -> PeerMessage {
-    let said = *said.expect("a message was sent");
-    if !bytes.is_empty() {
-        let frame =
-            frame::Frames::of(lane).next(&mut bytes).expect("a frame is well formed").expect("a frame is whole");
-        let heard = frame::message(&frame, lane).expect("what was encoded can be decoded");
-        assert_eq!(heard, said, "the decoded message differs from the original");
+/// Takes the message out of a frame's payload. If it has both forms, asserts that they are equal.
+fn unpack(FramePayload { mut bytes, said }: FramePayload, lane: Lane) -> NodeMessage {
+    let said = said.and_then(|said| legacy::decode(*said));
+    if bytes.is_empty() {
+        return said.expect("a message was sent");
     }
-    said
+    let frame = Frames::of(lane).next(&mut bytes).expect("a frame is well formed").expect("a frame is whole");
+    let heard = envelope::read(&frame, lane).ok().flatten().expect("what was encoded can be decoded");
+    assert!(said.is_none_or(|said| said == heard), "the decoded message differs from the original");
+    heard
 }
 
 fn side(host: Host, known: &LocalState) -> Side {

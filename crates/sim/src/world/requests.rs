@@ -10,7 +10,7 @@ use crate::checker::Fact;
 use crate::client::{Client, HistoryEntry, Workload, chance};
 use crate::clock::Time;
 use crate::network::{Host, between};
-use crate::node::{Connection, MachineInput};
+use crate::node::{Connection, NodeInput};
 use keyval_commands::view::PortKind;
 use keyval_control::ownership;
 use keyval_machines::router;
@@ -133,10 +133,10 @@ impl World {
         let database = self.database;
         match pending.payload.clone() {
             Payload::Order(order) => {
-                self.deliver_to(host, process, MachineInput::Ownership(ownership::Input::Order { id, order }));
+                self.deliver_to(host, process, NodeInput::Ownership(ownership::Input::Order { id, order }));
             }
             Payload::Verify(range) => {
-                self.deliver_to(host, process, MachineInput::Ownership(ownership::Input::Verify { id, range }));
+                self.deliver_to(host, process, NodeInput::Ownership(ownership::Input::Verify { id, range }));
             }
             Payload::Requests(requests) => {
                 let requests = requests.into_iter().map(|request| Request { session: id, ..request }).collect();
@@ -161,7 +161,7 @@ impl World {
         self.requests.get_mut(&ticket).expect("the request is pending").commands[0].parts = vec![None; requests.len()];
         let session = requests[0].session;
         let input = router::Input::Submit { ticket, session, requests, passes_on: true, reads_here };
-        self.deliver_to(host, process, MachineInput::Door(input));
+        self.deliver_to(host, process, NodeInput::Router(input));
     }
 
     fn accept(&mut self, host: Host, process: u64, connection: Connection) {

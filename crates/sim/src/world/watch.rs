@@ -4,15 +4,12 @@ use std::time::Duration;
 
 use super::World;
 use crate::network::Host;
+use crate::node::Proposal;
 use crate::trace::variant_name;
-use keyval_engine::commands::cross_range::ParticipantRequest;
 use keyval_messages::chain::ChainMessage;
-use keyval_messages::client::Request;
-use keyval_messages::cross_range::REQUEST_NAME;
+use keyval_messages::node::{ControlMessage, NodeMessage};
 use keyval_messages::ownership::{Command, OwnershipMessage};
-use keyval_messages::peer::PeerMessage;
 use keyval_types::{NodeId, RangeId};
-use keyval_wire::codec;
 
 /// The kind of event that a watch waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,22 +79,11 @@ impl World {
         self.watched.take()?.seen
     }
 
-    pub(super) fn watch_message(&mut self, action: WatchAction, ends: (Host, NodeId), message: &PeerMessage) {
+    pub(super) fn watch_message(&mut self, action: WatchAction, ends: (Host, NodeId), message: &NodeMessage) {
         self.watch_exchange(action, ends, || name_and_range(message));
     }
 
-    /// Checks whether a request from a transaction coordinator is the event that the run's breakpoint waits for.
-    pub(super) fn watch_request(&mut self, action: WatchAction, ends: (Host, NodeId), request: &Request) {
-        self.watch_exchange(action, ends, || {
-            if request.words[0] != REQUEST_NAME {
-                return (String::from_utf8_lossy(&request.words[0]).into_owned(), Some(request.range));
-            }
-            let payload: ParticipantRequest = codec::decode(&request.words[1]).expect("a coordinator has encoded it");
-            (variant_name(&payload), Some(request.range))
-        });
-    }
-
-    fn watch_exchange(
+    pub(super) fn watch_exchange(
         &mut self,
         action: WatchAction,
         (host, peer): (Host, NodeId),
@@ -111,7 +97,7 @@ impl World {
         }
     }
 
-    pub(super) fn on_proposed(&mut self, host: Host, command: &Command) {
+    pub(super) fn on_proposed(&mut self, host: Host, command: &Proposal) {
         let Some(watch) = self.watched_by(host, WatchAction::Proposes) else { return };
         let is_meant = match command {
             Command::SetChains(changes) => {
@@ -141,11 +127,11 @@ impl World {
 }
 
 /// The name of a message, and the range that it is about.
-fn name_and_range(message: &PeerMessage) -> (String, Option<RangeId>) {
+fn name_and_range(message: &NodeMessage) -> (String, Option<RangeId>) {
     match message {
-        PeerMessage::Election(message) => (variant_name(&message.kind), None),
-        PeerMessage::Heartbeat(message) => (variant_name(message), None),
-        PeerMessage::Ownership(message) => {
+        NodeMessage::Control(ControlMessage::Election(message)) => (variant_name(&message.kind), None),
+        NodeMessage::Control(ControlMessage::Heartbeat(message)) => (variant_name(message), None),
+        NodeMessage::Control(ControlMessage::Ownership(message)) => {
             let range = match message {
                 OwnershipMessage::CaughtUp { range, .. }
                 | OwnershipMessage::Parked { range, .. }
@@ -154,14 +140,15 @@ fn name_and_range(message: &PeerMessage) -> (String, Option<RangeId>) {
             };
             (variant_name(message), range)
         }
-        PeerMessage::Chain(frame) => match &frame.message {
+        NodeMessage::Control(message) => (variant_name(message), None),
+        NodeMessage::Chain(frame) => match &frame.message {
             // A `Forward` without writes gets its own name, so that a scenario that waits for `forward` stops only at real writes.
             ChainMessage::Forward { writes, .. } if writes.is_empty() => ("comparison".into(), Some(frame.range)),
             message => (variant_name(message), Some(frame.range)),
         },
-        PeerMessage::Relay(message) => (variant_name(message), None),
-        PeerMessage::Monitoring(message) => (variant_name(message), None),
-        PeerMessage::Batch(message) => (variant_name(message), None),
-        PeerMessage::PubSub(message) => (variant_name(message), None),
+        NodeMessage::Relay(message) => (variant_name(message), None),
+        NodeMessage::Service(message) => (variant_name(message), None),
+        NodeMessage::Batch(message) => (variant_name(message), None),
+        NodeMessage::Broker(message) => (variant_name(message), None),
     }
 }

@@ -7,7 +7,7 @@ use actix_rt::time::timeout;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::{Evidence, NodeLoad};
 use keyval_messages::monitoring::MonitoringMessage;
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::ServiceMessage;
 use keyval_types::{FeatureLevel, NodeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -45,7 +45,7 @@ pub fn send(node: &Node, dictionary: &Dictionary, to: NodeId, message: &GroupsMe
 /// Sends a value as the report with this id. Returns whether it was queued.
 pub fn send_json(node: &Node, to: NodeId, id: u64, value: &impl Serialize) -> bool {
     let json = serde_json::to_string(value).expect("plain data always has an encoding");
-    node.send(to, PeerMessage::Monitoring(MonitoringMessage::Report { id, json })).is_ok()
+    node.send(to, ServiceMessage::Monitoring(MonitoringMessage::Report { id, json })).is_ok()
 }
 
 /// A node's answer, if it arrives in time.

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
 use keyval_messages::monitoring::MonitoringMessage;
+use keyval_messages::node::ServiceMessage;
 use keyval_messages::ownership::MemberState;
-use keyval_messages::peer::PeerMessage;
 use keyval_types::{FeatureLevel, NodeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -170,7 +170,7 @@ impl Drop for Pending<'_> {
 
 /// Returns whether the message was queued.
 fn send(node: &Node, to: NodeId, id: u64, json: String) -> bool {
-    node.send(to, PeerMessage::Monitoring(MonitoringMessage::Report { id, json })).is_ok()
+    node.send(to, ServiceMessage::Monitoring(MonitoringMessage::Report { id, json })).is_ok()
 }
 
 fn encode(value: &impl Serialize) -> String {

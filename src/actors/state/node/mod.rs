@@ -3,12 +3,14 @@
 //! Nothing here makes protocol decisions.
 
 mod config;
+mod control_plane;
 mod events;
 mod exit;
 mod mesh;
 mod peer_keys;
 mod peers;
 mod secrets;
+mod services;
 mod settings;
 mod users;
 

@@ -1,7 +1,7 @@
 //! Exchanges proofs of the mesh secrets with peers, and reports how far a rotation is.
 
 use keyval_messages::monitoring::MonitoringMessage;
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::node::ServiceMessage;
 use keyval_types::{FeatureLevel, NodeId};
 
 use super::Node;
@@ -17,7 +17,8 @@ impl Node {
         if self.can_announce_secrets() {
             let announcement = self.secrets.announcement_for(to);
             let json = serde_json::to_string(&announcement).expect("plain data always has an encoding");
-            let _ = self.send(to, PeerMessage::Monitoring(MonitoringMessage::Report { id: SECRETS_MESSAGE_ID, json }));
+            let _ =
+                self.send(to, ServiceMessage::Monitoring(MonitoringMessage::Report { id: SECRETS_MESSAGE_ID, json }));
         }
     }
 

@@ -230,34 +230,7 @@ pub mod network {
     }
 }
 
-pub mod node {
-    use keyval_types::{NodeId, Now};
-
-    use crate::node::{MachineInput, Node, Out};
-
-    #[deprecated(note = "use `MachineInput`")]
-    pub use crate::node::MachineInput as Mail;
-
-    #[deprecated(note = "use `MachineId`")]
-    pub use crate::node::MachineId as Room;
-
-    impl Node {
-        #[deprecated(note = "use `handle`")]
-        pub fn hear(&mut self, mail: MachineInput, now: Now, out: &mut Vec<Out>) {
-            self.handle(mail, now, out)
-        }
-
-        #[deprecated(note = "use `on_incoming_connection`")]
-        pub fn on_call(&mut self, peer: NodeId, up: bool, now: Now, out: &mut Vec<Out>) {
-            self.on_incoming_connection(peer, up, now, out)
-        }
-
-        #[deprecated(note = "use `describe_activity`")]
-        pub fn doing(&self) -> String {
-            self.describe_activity()
-        }
-    }
-}
+pub mod node;
 
 mod queue {
     use crate::clock::Time;

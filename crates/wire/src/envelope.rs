@@ -1,0 +1,65 @@
+//! Encodes and decodes the frames of [`NodeMessage`]s.
+//!
+//! A connection whose two ends support [`FeatureLevel::TYPED_MESSAGES`] carries the message itself, behind two bytes that begin no
+//! [`PeerMessage`]. Any other connection carries its [`legacy`] form. A replication frame has the same form at all levels. A node reads
+//! both forms on every connection, because it queues frames before it knows what the peer supports.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use keyval_messages::chain::ChainFrame;
+use keyval_messages::node::NodeMessage;
+use keyval_messages::peer::Lane;
+#[cfg(doc)]
+use keyval_messages::peer::PeerMessage;
+use keyval_types::FeatureLevel;
+
+use crate::frame::{self, FrameError, ReservingWriter};
+use crate::{codec, fast_path, legacy};
+
+/// The CBOR header of variant 8 of an enum. [`PeerMessage`] has variants 0 to 7.
+const TYPED: &[u8] = &[0xa1, 8];
+
+/// The CBOR header of [`PeerMessage::Chain`].
+const CHAIN: &[u8] = &[0xa1, 3];
+
+/// Appends a message as a frame, for a connection whose ends both support `level`.
+///
+/// # Errors
+/// If the encoded message exceeds the frame limit of its lane.
+pub fn push(message: &NodeMessage, level: FeatureLevel, buffer: &mut BytesMut) -> Result<(), FrameError> {
+    if let NodeMessage::Chain(frame) = message {
+        return push_chain(frame, buffer);
+    }
+    if level < FeatureLevel::TYPED_MESSAGES {
+        return frame::push_message(&legacy::encode(message.clone()), buffer);
+    }
+    frame::push_with(frame::limit(message.lane()), buffer, |buffer| {
+        buffer.put_slice(TYPED);
+        codec::encode_into(message, ReservingWriter(buffer));
+    })
+}
+
+/// Appends a replication frame.
+///
+/// # Errors
+/// If it exceeds the frame limit of its lane.
+pub fn push_chain(frame: &ChainFrame, buffer: &mut BytesMut) -> Result<(), FrameError> {
+    frame::push_with(frame::limit(frame.lane()), buffer, |buffer| {
+        if !fast_path::write_chain(frame, buffer) {
+            buffer.put_slice(CHAIN);
+            codec::encode_into(frame, ReservingWriter(buffer));
+        }
+    })
+}
+
+/// Decodes a frame that arrived on a connection of this lane. None for a message that the receiver should ignore.
+///
+/// # Errors
+/// If the frame is not a message, or belongs on another lane.
+pub fn read(frame: &Bytes, lane: Lane) -> Result<Option<NodeMessage>, FrameError> {
+    let Some(encoded) = frame.strip_prefix(TYPED) else { return frame::message(frame, lane).map(legacy::decode) };
+    let message: NodeMessage = codec::decode(encoded)?;
+    match message.lane() {
+        expected if expected == lane => Ok(Some(message)),
+        expected => Err(FrameError::WrongLane { said: expected, lane }),
+    }
+}

@@ -1,0 +1,36 @@
+//! The encodings of feature levels 9 and below.
+//!
+//! The message types of those levels were released and cannot grow, so the levels carry newer messages inside older ones. Only this
+//! module knows how. It is used at the edges alone: for frames, for the Raft log, and by the adapters in the `deprecated` modules.
+
+pub mod broker;
+pub mod control;
+pub mod services;
+
+use keyval_messages::node::NodeMessage;
+use keyval_messages::peer::PeerMessage;
+
+/// The form of a message that a node of level 9 understands.
+pub fn encode(message: NodeMessage) -> PeerMessage {
+    match message {
+        NodeMessage::Control(message) => control::encode(message),
+        NodeMessage::Service(message) => services::encode(message),
+        NodeMessage::Broker(message) => PeerMessage::PubSub(broker::encode(message)),
+        NodeMessage::Chain(frame) => PeerMessage::Chain(frame),
+        NodeMessage::Relay(message) => PeerMessage::Relay(message),
+        NodeMessage::Batch(message) => PeerMessage::Batch(message),
+    }
+}
+
+/// The inverse of [`encode`]. None if the inner message is malformed or unknown. The receiver ignores it, as nodes of level 9 do.
+#[inline]
+pub fn decode(message: PeerMessage) -> Option<NodeMessage> {
+    match message {
+        PeerMessage::Chain(frame) => Some(NodeMessage::Chain(frame)),
+        PeerMessage::Relay(message) => Some(NodeMessage::Relay(message)),
+        PeerMessage::Batch(message) => Some(NodeMessage::Batch(message)),
+        PeerMessage::PubSub(message) => Some(NodeMessage::Broker(broker::decode(message))),
+        message if services::is_service(&message) => services::decode(message).map(NodeMessage::Service),
+        message => control::decode(message).map(NodeMessage::Control),
+    }
+}

@@ -1,0 +1,29 @@
+//! The pure state machines that decide what the mesh does.
+
+mod control;
+
+pub use self::control::*;
+pub use keyval_control::deprecated::Machine;
+pub use keyval_machines::deprecated::door;
+
+/// One replica of one range.
+pub mod chain {
+    pub use keyval_machines::chain::{
+        Archiving, FULL, FULL_LEVEL, Gone, Inspect, Limits, Progress, RECEIPT_LIFETIME, RemovedKeys, ReplicaSnapshot,
+        ScriptJob, Told, TransferCounters, Transfers, Written, key_count_request, kill_request, place_in, position_in,
+    };
+}
+
+/// Routes each client command to the head of its range, and returns the reply.
+pub mod router {
+    pub use keyval_machines::router::{Config, Effect, Input, Router};
+}
+
+/// The replicas of one worker thread.
+pub mod store {
+    pub use keyval_machines::store::{
+        Archiving, Config, Effect, FULL, FULL_LEVEL, GROUP, Gone, Group, Input, Inspect, KeyLocation, Limits, Lookup,
+        Outcomes, PREFETCH_GROUP, Progress, RECEIPT_LIFETIME, RemovedKeys, ReplicaSnapshot, ScriptJob, Store, Told,
+        TransferCounters, Transfers, Way, Written, kill_request,
+    };
+}

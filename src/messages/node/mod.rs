@@ -1,0 +1,59 @@
+//! What nodes send each other after the handshake.
+//!
+//! These types are not exported, and are free to change with the feature level. A node that supports only level 9 or less is sent
+//! a [`PeerMessage`](crate::peer::PeerMessage) instead, to and from which `keyval_wire::legacy` converts.
+
+mod broker;
+mod control;
+mod services;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::broker::*;
+pub use self::control::*;
+pub use self::services::*;
+use crate::chain::ChainFrame;
+use crate::client::RelayMessage;
+use crate::forwarding::BatchMessage;
+use crate::peer::Lane;
+
+/// A message between two nodes. The connection identifies the sender and its incarnation.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum NodeMessage {
+    /// Raft, heartbeats and orders.
+    Control(ControlMessage),
+    /// What one node asks of another on behalf of a client or an operator.
+    Service(ServiceMessage),
+    /// Subscriptions, published messages and invalidations.
+    Broker(BrokerMessage),
+    /// Replication of one range.
+    Chain(ChainFrame),
+    /// Requests from a router to a head, and their outcomes.
+    Relay(RelayMessage),
+    /// Clients' commands and their replies as RESP bytes.
+    Batch(BatchMessage),
+}
+
+impl NodeMessage {
+    /// The connection on which this message must be sent.
+    pub fn lane(&self) -> Lane {
+        match self {
+            Self::Control(message) if message.is_bulk() => Lane::Bulk,
+            Self::Control(_) | Self::Service(_) => Lane::Control,
+            Self::Chain(frame) => frame.lane(),
+            Self::Broker(_) | Self::Relay(_) | Self::Batch(_) => Lane::Data,
+        }
+    }
+}
+
+impl From<ControlMessage> for NodeMessage {
+    fn from(message: ControlMessage) -> Self {
+        Self::Control(message)
+    }
+}
+
+impl From<ServiceMessage> for NodeMessage {
+    fn from(message: ServiceMessage) -> Self {
+        Self::Service(message)
+    }
+}
