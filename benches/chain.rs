@@ -12,9 +12,9 @@ use keyval_control::election::Published;
 use keyval_control::heartbeat::{Adoption, Lease, Leases};
 use keyval_machines::Machine;
 use keyval_machines::store::{Config, Effect, Input, Store};
-use keyval_messages::client::Request;
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
+use keyval_messages::request::RangeRequest;
 use keyval_types::{Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
 
 const RANGES: u16 = 16;
@@ -57,12 +57,12 @@ fn head(now: Now) -> Store {
     store
 }
 
-fn request(write: bool, number: u32) -> Request {
+fn request(write: bool, number: u32) -> RangeRequest {
     let key = Bytes::from(format!("key:{number:012}"));
     let range = RangeId::of_key(&key, usize::from(RANGES));
     let mut words = vec![Bytes::from_static(if write { b"SET" } else { b"GET" }), key];
     words.extend(write.then(|| Bytes::from(vec![b'x'; 64])));
-    Request { range, words: words.into(), write, session: 1 }
+    RangeRequest { range, words: words.into(), write, session: 1 }
 }
 
 fn chain(criterion: &mut Criterion) {

@@ -88,6 +88,39 @@ fn imports_point_down_the_layers() {
     assert_none(&violations);
 }
 
+/// Only the edges know how feature level 9 carries newer messages inside older ones.
+#[test]
+fn only_the_edges_use_the_legacy_encodings() {
+    const EDGES: [&str; 9] = [
+        "crates/wire/src",
+        "src/messages",
+        "src/exports",
+        // The Raft log, the reply log and the receipts keep entries in those forms.
+        "crates/control/src/dictionary/log_entry.rs",
+        "crates/machines/src/chain/replication/replies/mod.rs",
+        "crates/machines/src/chain/execution/blocking/receipts/transactions.rs",
+        // The response of an older node does not say its type.
+        "src/actors/state/node/calls.rs",
+        // The simulator's frames and outcomes are released types.
+        "crates/sim/src/world/peers.rs",
+        "crates/sim/src/world/requests.rs",
+    ];
+    const NAMES: [&str; 6] =
+        ["legacy::", "::legacy", "Request::NO_TOUCH", "REQUEST_NAME", "::LOCKED", "MonitoringMessage"];
+    let mut violations = Vec::new();
+    for path in all_sources() {
+        let name = path.strip_prefix(root()).expect("a path in the project").to_string_lossy().into_owned();
+        if name.contains("deprecated") || name.contains("tests") || EDGES.iter().any(|edge| name.starts_with(edge)) {
+            continue;
+        }
+        for (number, line) in code_lines(&path).into_iter().take_while(|(_, line)| line != "mod tests {") {
+            let found = NAMES.iter().find(|legacy| line.contains(**legacy));
+            violations.extend(found.map(|legacy| format!("{name}:{number}: only an edge may use {legacy}")));
+        }
+    }
+    assert_none(&violations);
+}
+
 /// Replication may use the keyspace and the store's shared state, but nothing that knows a command.
 #[test]
 fn replication_imports_no_command() {

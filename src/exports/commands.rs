@@ -1,9 +1,10 @@
 //! Every command that a client can send: the full table, the commands that need no data, and the
 //! routing of those that do.
 
+pub use keyval_commands::deprecated::requests::{Plan, plan, plan_in};
 pub use keyval_commands::{
-    Ask, Brief, Executed, Fact, Flags, Join, KeyMap, KeyPlaces, Layout, Merge, Plan, Reach, Route, Scope, Spec, TABLE,
-    Work, admit, brief, brief_at, brief_of, errors, execute, keys, lookup, plan, plan_in, resolve,
+    Ask, Brief, Executed, Fact, Flags, Join, KeyMap, KeyPlaces, Layout, Merge, Reach, Route, Scope, Spec, TABLE, Work,
+    admit, brief, brief_at, brief_of, errors, execute, keys, lookup, resolve,
 };
 #[doc(hidden)]
 pub use keyval_commands::{ClientTotals, Planner, info_with_totals};
@@ -20,9 +21,8 @@ pub mod acl {
 /// A blocking command on its client's node: the state machine that attempts it, waits, and attempts
 /// it again.
 pub mod blocking {
-    pub use keyval_commands::blocking::{
-        BlockingCommand, Config, Effect, Input, Interruption, RECALL_WINDOW, WaiterId,
-    };
+    pub use keyval_commands::blocking::{BlockingCommand, Config, Interruption, RECALL_WINDOW, WaiterId};
+    pub use keyval_commands::deprecated::requests::{Effect, Input};
 }
 
 /// The `CLIENT` subcommands that control connections: `KILL`, `PAUSE`, `UNBLOCK`, `REPLY` and the
@@ -50,14 +50,16 @@ pub mod connection {
 
 /// `KEYS` and `RANDOMKEY`.
 pub mod key_walk {
-    pub use keyval_commands::key_walk::{Goal, KeyWalk, Step};
+    pub use keyval_commands::deprecated::requests::Step;
+    pub use keyval_commands::key_walk::{Goal, KeyWalk};
 }
 
 /// Counts the keys of every database for `INFO keyspace`, by asking the heads of the ranges that
 /// `DBSIZE` would ask.
 #[doc(hidden)]
 pub mod keyspace_census {
-    pub use keyval_commands::keyspace_census::{KeyCounts, reports_keyspace, requests};
+    pub use keyval_commands::deprecated::requests::requests;
+    pub use keyval_commands::keyspace_census::{KeyCounts, reports_keyspace};
 }
 
 /// `MESH`: the queries and orders of operators, which any node accepts on its client port.

@@ -28,12 +28,6 @@ pub struct ChainFrame {
 }
 
 impl ChainFrame {
-    /// The connection on which the frame must be sent.
-    #[doc(hidden)]
-    pub fn lane(&self) -> crate::peer::Lane {
-        if self.is_bulk() { crate::peer::Lane::Bulk } else { crate::peer::Lane::Data }
-    }
-
     /// Whether the frame goes over the connection for bulk data. Everything for a joining replica does until that replica has caught
     /// up, so that it arrives in order (guard G8).
     pub fn is_bulk(&self) -> bool {

@@ -1,4 +1,6 @@
-//! Client requests and replies, independent of the port that they use, and the messages that forward them between nodes.
+//! Client requests and replies, independent of the port that they use.
+//!
+//! `RelayMessage`, `Outcome` and `NotApplied` are the forms of feature level 9. A node works with those of `request`.
 
 use std::fmt;
 use std::ops::Deref;

@@ -1,6 +1,7 @@
 //! Batches of client commands that a node forwards as the client sent them, and the replies as the client receives them.
 //!
-//! These messages need `FeatureLevel::BATCHED_FORWARDING`.
+//! These messages need `FeatureLevel::BATCHED_FORWARDING`. `BatchMessage` and `CommandBatch` are the forms of feature level 9. A node
+//! works with those of `batch`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

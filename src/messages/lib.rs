@@ -4,6 +4,7 @@
 
 pub mod activity;
 pub mod archive;
+pub mod batch;
 pub mod chain;
 pub mod changes;
 pub mod client;
@@ -27,10 +28,13 @@ pub mod pool;
 pub mod pubsub;
 #[doc(hidden)]
 pub mod replies;
+pub mod request;
+pub mod response;
 pub mod scripts;
 mod shared_causes;
 #[doc(hidden)]
 pub mod statistics;
 pub mod status;
 pub mod tasks;
+pub mod write_id;
 pub mod writes;

@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use keyval_engine::commands::cross_range::oversized;
 use keyval_engine::commands::errors;
-use keyval_engine::commands::groups::{relocated, stale};
 use keyval_engine::commands::signal::error_text;
+use keyval_messages::response::Rejection;
 
 use crate::client::{Client, Reply};
 use crate::cross_range::{connect, plan, start};
@@ -23,9 +22,9 @@ const KEYS: usize = 12;
 /// The errors on which the mesh acts.
 fn signals(mesh: &Mesh) -> Vec<String> {
     let replies = [
-        relocated(),
-        stale(),
-        oversized(),
+        Rejection::Relocated.error(),
+        Rejection::Stale.error(),
+        Rejection::Oversized.error(),
         errors::try_again(),
         errors::behind_refused(),
         errors::database_moved(),

@@ -14,11 +14,12 @@ use keyval_control::election::Published;
 use keyval_engine::commands::execute;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::Change;
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{
     Addresses, Chain, Member, MemberState, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
+use keyval_messages::request::RangeRequest;
 use keyval_resp::{Protocol, decode, encode_flat};
 use keyval_types::{Eviction, Incarnation, MeshId, NodeId, Now, Slot, Term, Version};
 
@@ -108,7 +109,7 @@ impl World {
         Self { ranges: vec![Keyspace::new(); RANGES.into()], state: ConnectionState::new(3, false), view }
     }
 
-    fn execute_request(&mut self, request: &Request) -> Reply {
+    fn execute_request(&mut self, request: &RangeRequest) -> Reply {
         // The cluster port redirects commands for ranges that another node heads.
         let published = self.view.published.as_ref().expect("this mesh is known");
         let own = headed_ranges(published, NodeId(1)).contains(&request.range);
@@ -150,11 +151,11 @@ impl World {
     }
 
     fn walk(&mut self, mut walk: KeyWalk) -> Reply {
-        let mut step = walk.start(1);
+        let mut step = walk.begin(1);
         loop {
             step = match step {
                 Step::Send(requests) => {
-                    walk.step(requests.iter().map(|request| self.execute_request(request)).collect())
+                    walk.advance(requests.iter().map(|request| self.execute_request(request)).collect())
                 }
                 Step::Reply(reply) => return reply,
             };

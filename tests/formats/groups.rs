@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use keyval_control::groups::{Affinity, Footprint, Footprints, GroupChange};
 use keyval_control::memory_rules::{MemoryRule, RuleEdit, Scope, Target, Update};
-use keyval_engine::commands::groups::{
-    GroupOrigin, GroupTable, Listing, PULL, Pattern, RuleState, relocated, stale, with_version,
-};
+use keyval_engine::commands::groups::{GroupOrigin, GroupTable, Listing, Pattern, RuleState};
 use keyval_messages::ownership::{Command, Replica, ReplicaState};
+use keyval_messages::request::{RangeOperation, RangeRequest};
+use keyval_messages::response::Rejection;
 use keyval_types::{Database, Eviction, FeatureLevel, NodeId, RangeId};
+use keyval_wire::legacy::requests::{encode_request, encode_response};
 
 use crate::golden::{Golden, case, wrap};
 use crate::raft::{apply, dictionary};
@@ -19,6 +20,11 @@ fn patterns() -> Vec<Pattern> {
 
 fn add(name: &str, patterns: Vec<Pattern>) -> GroupChange {
     GroupChange::Add { name: name.into(), patterns, origin: GroupOrigin::Learned, reason: "busy".into() }
+}
+
+/// The arguments of a request at feature level 9.
+fn words(request: RangeRequest) -> Vec<Bytes> {
+    encode_request(request).words.to_vec()
 }
 
 #[test]
@@ -69,11 +75,14 @@ fn key_groups_keep_their_bytes() {
         .cbor(variants!(Scope: Database(database), Group(RANGE)))
         .cbor(variants!(Target: Scope(Scope::Group(RANGE)), Group("jobs".into())))
         .cbor(case("Update", vec![Update::Keep, Update::Clear, Update::Set(7_u64)]))
-        .cbor(case("versioned", with_version(7, &[Bytes::from("DBSIZE")]).to_vec()))
-        .cbor(case("Listing/request", Listing::request(7, 256, 100).to_vec()))
+        .cbor(case(
+            "versioned",
+            words(RangeRequest::command(RANGE, vec![Bytes::from("DBSIZE")].into(), false).planned_by(7)),
+        ))
+        .cbor(case("Listing/request", words(Listing::request(RANGE, 7, 256, 100))))
         .cbor(case("Listing/reply", Listing { cursor: 512, keys: vec![KEY] }.into_reply()))
-        .cbor(case("relocated", relocated()))
-        .cbor(case("stale", stale()));
-    golden.bytes("pull-name", PULL);
+        .cbor(case("relocated", encode_response(Rejection::Relocated.into())))
+        .cbor(case("stale", encode_response(Rejection::Stale.into())));
+    golden.bytes("pull-name", &words(RangeRequest::without_command(RANGE, RangeOperation::Pull(Vec::new()), true))[0]);
     golden.finish();
 }

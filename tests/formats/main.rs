@@ -16,5 +16,6 @@ mod groups;
 mod handshake;
 mod peer;
 mod raft;
+mod requests;
 mod samples;
 mod storage;

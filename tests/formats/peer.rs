@@ -19,11 +19,13 @@ use keyval_messages::monitoring::{MonitoringMessage, ReportRequest};
 use keyval_messages::ownership::{Order, OwnershipMessage};
 use keyval_messages::peer::PeerMessage;
 use keyval_messages::pubsub::{Announcement, Interest, PubSubMessage, Publication, Topic};
+use keyval_messages::request::{BlockingStep, RangeOperation, RangeRequest};
 use keyval_messages::tasks::Task;
 use keyval_messages::writes::{WriteRef, Writes, put_write};
 use keyval_types::{Epoch, Incarnation, Sequence};
 use keyval_wire::codec;
 use keyval_wire::frame::{self, Frames};
+use keyval_wire::legacy::requests::encode_request;
 
 use crate::golden::{Cases, Golden, case, wrap};
 use crate::samples::*;
@@ -377,11 +379,14 @@ fn transaction_requests_keep_their_bytes() {
 #[test]
 fn blocking_requests_and_replies_keep_their_bytes() {
     let waiter = WaiterId { incarnation: Incarnation(2), client: 17, first_attempt: 3 };
+    let step = |step| encode_request(waiter.request(RANGE, step)).words;
+    let command = vec!["BLPOP".into(), KEY, "0".into()].into();
+    let attempt = RangeRequest::new(RANGE, RangeOperation::Blocking(waiter, BlockingStep::Attempt(4)), command, true);
     let requests = [
-        case("attempt", waiter.attempt(KEY, 4, &["BLPOP".into(), KEY, "0".into()])),
-        case("await", waiter.wait(Duration::from_millis(1_500))),
-        case("leave", waiter.leave()),
-        case("recall", waiter.recall(4)),
+        case("attempt", encode_request(attempt).words),
+        case("await", step(BlockingStep::Await(Duration::from_millis(1_500)))),
+        case("leave", step(BlockingStep::Leave)),
+        case("recall", step(BlockingStep::Recall(4))),
     ];
     let replies = [
         case("blocked", BlockingReply::Blocked(vec!["5-1".into()])),

@@ -21,12 +21,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_engine::commands::blocking::BlockingReply;
 pub use keyval_engine::commands::blocking::WaiterId;
-use keyval_engine::commands::groups::is_relocated;
 use keyval_engine::commands::signal::is_uncertain;
-use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_machines::Machine;
 use keyval_machines::store::RECEIPT_LIFETIME;
-use keyval_messages::client::{CommandArgs, Reply, Request};
+use keyval_messages::client::Request;
+use keyval_messages::client::{CommandArgs, Reply};
+use keyval_messages::request::BlockingStep;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::{Rejection, Response};
 use keyval_types::{Database, Instant, Now, RangeId};
 
 pub use super::action::Interruption;
@@ -67,7 +69,7 @@ pub enum Input {
     /// The deadline has come. This input also starts the command.
     Timer,
     /// The reply to the outstanding request.
-    Reply(Reply),
+    Reply(Response),
     /// Ends the command as soon as no result can be lost by that.
     Interrupt(Interruption),
 }
@@ -75,15 +77,15 @@ pub enum Input {
 /// An effect of [`BlockingCommand`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Submits a request to the router, as the router session in [`Request::session`]. Its reply is an [`Input::Reply`].
+    /// Submits a request to the router, as the router session in [`RangeRequest::session`]. Its reply is an [`Input::Reply`].
     Send {
         /// The request.
-        request: Request,
+        request: RangeRequest,
         /// Whether the cluster port may answer with `MOVED`. Only the first request may be, since the client waits here afterwards.
         may_redirect: bool,
     },
     /// Likewise submits a request whose reply is dropped.
-    Notify(Request),
+    Notify(RangeRequest),
     /// Has the router refuse the client's requests that are not on their way to a head.
     Withdraw,
     /// The command is over, with this reply if the client gets one. A reply to an outstanding request must be dropped.
@@ -103,7 +105,6 @@ pub struct BlockingCommand {
     id: WaiterId,
     range: RangeId,
     arguments: CommandArgs,
-    routing_key: Bytes,
     writes: bool,
     hold: Duration,
     timeout_at: Option<Instant>,
@@ -131,9 +132,12 @@ impl Machine for BlockingCommand {
         let now = now.instant;
         match input {
             Input::Timer => {}
-            Input::Reply(reply) if is_relocated(&reply) && self.step != Step::Recall => self.relocate(now, effects),
+            Input::Reply(reply) if reply.is(Rejection::Relocated) && self.step != Step::Recall => {
+                self.relocate(now, effects)
+            }
             Input::Reply(reply) => {
-                if let Some(result) = self.on_reply(now, reply.into()) {
+                let is_transient = reply.is_for_waiting() && !reply.is(Rejection::DatabaseMoved);
+                if let Some(result) = self.on_reply(now, reply.into_reply().into(), is_transient) {
                     return effects.push(Effect::Finish(Some(result)));
                 }
             }
@@ -158,13 +162,10 @@ impl Machine for BlockingCommand {
 impl BlockingCommand {
     /// A command that has not been attempted yet.
     pub fn new(Config { id, request, timeout, park }: Config, now: Instant) -> Self {
-        let args = arg_list(&request.words);
-        let routing_key = Call::new(Args(&args)).and_then(Call::first_key).map(Bytes::copy_from_slice);
         Self {
             id,
             range: request.range,
-            arguments: request.words.clone(),
-            routing_key: routing_key.unwrap_or_default(),
+            arguments: request.words,
             writes: request.write,
             hold: park.max(MIN_HOLD),
             timeout_at: (!timeout.is_zero() && timeout <= MAX_TIMEOUT).then(|| now + timeout),
@@ -202,12 +203,14 @@ impl BlockingCommand {
     }
 
     /// The effects of dropping the command together with its session.
-    pub fn abandon(&self) -> Vec<Effect> {
+    #[doc(hidden)]
+    pub fn on_close(&self) -> Vec<Effect> {
         self.is_in_doubt().then_some(Effect::Withdraw).into_iter().chain([self.leave()]).collect()
     }
 
-    /// Chooses the next step. Returns the client's reply if there is none.
-    fn on_reply(&mut self, now: Instant, reply: BlockingReply) -> Option<Reply> {
+    /// Chooses the next step. Returns the client's reply if there is none. `is_transient` is whether the same request may
+    /// succeed later.
+    fn on_reply(&mut self, now: Instant, reply: BlockingReply, is_transient: bool) -> Option<Reply> {
         let may_recall = now < self.attempted_at + RECALL_WINDOW;
         let (step, pause) = match (self.step, reply) {
             (Step::Await, BlockingReply::Idle) if self.is_confirmed => (Step::Await, Duration::ZERO),
@@ -225,7 +228,7 @@ impl BlockingCommand {
                 (Step::Await, Duration::ZERO)
             }
             (Step::Attempt, BlockingReply::Result(error)) if is_uncertain(&error) => (Step::Recall, Duration::ZERO),
-            (Step::Attempt, BlockingReply::Result(error)) if is_transient(&error) => {
+            (Step::Attempt, BlockingReply::Result(error)) if is_transient => {
                 self.refusal = Some(error);
                 (Step::Attempt, RETRY_PAUSE)
             }
@@ -305,13 +308,15 @@ impl BlockingCommand {
         let may_redirect = self.next_attempt == self.id.first_attempt;
         let request = match self.step {
             Step::Attempt => {
-                let words = self.id.attempt(self.routing_key.clone(), self.next_attempt, &self.arguments);
+                let attempt = self.request(BlockingStep::Attempt(self.next_attempt), self.writes);
                 (self.next_attempt, self.attempted_at) = (self.next_attempt + 1, now);
-                self.request(words, self.writes)
+                RangeRequest { words: self.arguments.clone(), ..attempt }
             }
             // The client's later requests must not queue behind it in the router. The complement of a client id is no client's id.
-            Step::Await => Request { session: !self.id.client, ..self.request(self.id.wait(self.hold(now)), false) },
-            Step::Recall => self.request(self.id.recall(self.next_attempt - 1), true),
+            Step::Await => {
+                RangeRequest { session: !self.id.client, ..self.request(BlockingStep::Await(self.hold(now)), false) }
+            }
+            Step::Recall => self.request(BlockingStep::Recall(self.next_attempt - 1), true),
         };
         effects.push(Effect::Send { request, may_redirect });
     }
@@ -326,15 +331,10 @@ impl BlockingCommand {
     }
 
     fn leave(&self) -> Effect {
-        Effect::Notify(self.request(self.id.leave(), false))
+        Effect::Notify(self.request(BlockingStep::Leave, false))
     }
 
-    fn request(&self, words: CommandArgs, write: bool) -> Request {
-        Request { range: self.range, words, write, session: self.id.client }
+    fn request(&self, step: BlockingStep, write: bool) -> RangeRequest {
+        RangeRequest { write, session: self.id.client, ..self.id.request(self.range, step) }
     }
-}
-
-/// Whether the same request may succeed later.
-fn is_transient(reply: &Reply) -> bool {
-    errors::is_for_waiting(reply) && *reply != errors::database_moved()
 }

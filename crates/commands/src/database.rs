@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use keyval_control::dictionary::Dictionary;
-use keyval_engine::commands::groups::{GroupTable, Locator, with_version};
+use keyval_engine::commands::groups::{GroupTable, Locator};
 use keyval_engine::commands::{Args, Call, KeyMap, arg_list};
-use keyval_messages::client::{CommandArgsVec, Reply, Request};
+use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_resp::{self as resp, ProtocolError};
 use keyval_types::{Database, FeatureLevel, RangeId};
 
@@ -81,7 +81,7 @@ fn parse_index(argument: &[u8]) -> Result<Database, Reply> {
 /// # Errors
 /// The error reply, when the command cannot be run.
 pub fn plan_in(spec: &Spec, arguments: CommandArgsVec, layout: Layout, reach: Reach<'_>) -> Result<Plan, Reply> {
-    Planner { layout, table: None }.plan(spec, arguments, reach)
+    Planner { layout, table: None }.plan_command(spec, arguments, reach)
 }
 
 /// Plans the commands of a connection by its database's ranges and the mesh's key groups.
@@ -122,7 +122,8 @@ impl<'a> Planner<'a> {
     ///
     /// # Errors
     /// The error reply, when the command cannot be run.
-    pub fn plan(self, spec: &Spec, arguments: CommandArgsVec, reach: Reach<'_>) -> Result<Plan, Reply> {
+    #[doc(hidden)]
+    pub fn plan_command(self, spec: &Spec, arguments: CommandArgsVec, reach: Reach<'_>) -> Result<Plan, Reply> {
         if self.version() == 0 || !self.may_become_stale(spec) {
             return self.route(spec, arguments, reach);
         }
@@ -169,12 +170,11 @@ impl<'a> Planner<'a> {
         if self.needs_transaction(spec, reach) {
             return Ok(one(spec, arguments, self.layout.database.spanning_range()));
         }
-        let words = |request: &Request| with_version(version, &request.words);
         match &mut plan {
-            Plan::One(request) => request.words = words(request),
+            Plan::One(request) => request.groups = version,
             Plan::Many(requests, _) => {
                 let of_zero = requests.iter_mut().filter(|request| self.database_of(request.range) == Database::ZERO);
-                of_zero.for_each(|request| request.words = words(request));
+                of_zero.for_each(|request| request.groups = version);
             }
             Plan::Walk(walk) => walk.set_version(version),
             Plan::Connection | Plan::Mesh => {}
@@ -304,7 +304,7 @@ mod tests {
         Ok(match plan_in(resolve(&arguments)?, arguments, layout, reach)? {
             Plan::One(request) => vec![request.range.0],
             Plan::Many(requests, _) => requests.iter().map(|request| request.range.0).collect(),
-            Plan::Walk(mut walk) => match walk.start(0) {
+            Plan::Walk(mut walk) => match walk.begin(0) {
                 Step::Send(requests) => requests.iter().map(|request| request.range.0).collect(),
                 Step::Reply(_) => Vec::new(),
             },

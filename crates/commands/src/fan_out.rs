@@ -1,7 +1,8 @@
 //! What commands that query many ranges share: which ranges they cover, and how they read each range's reply.
 
-use keyval_engine::commands::signal::Signal;
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::ErrorCode;
 use keyval_types::RangeId;
 
 /// The ranges that a command may cover, which depends on the client's port.
@@ -25,7 +26,7 @@ impl Reach<'_> {
 }
 
 pub(super) fn is_moved(reply: &Reply) -> bool {
-    Signal::of(reply) == Some(Signal::Moved)
+    ErrorCode::of(reply) == Some(ErrorCode::Moved)
 }
 
 /// Moves the keys of one range's scan reply into `found`. Returns the range's next cursor, which is 0 at its end.
@@ -45,7 +46,7 @@ pub(super) fn take_step(step: Vec<Reply>, found: &mut Vec<Reply>) -> u64 {
 #[derive(Debug, PartialEq)]
 pub enum Step {
     /// Sends these requests, of which there is at least one, and passes their replies to the walk.
-    Send(Vec<Request>),
+    Send(Vec<RangeRequest>),
     /// Replies to the client.
     Reply(Reply),
 }

@@ -1,9 +1,10 @@
 //! `KEYS` and `RANDOMKEY`. The session runs them as rounds of `SCAN` requests, so no store spends longer on them than on a scan.
 
 use bytes::Bytes;
-use keyval_engine::commands::groups::{Locator, with_version};
+use keyval_engine::commands::groups::Locator;
 use keyval_engine::keyspace::CURSOR_BITS;
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeRequest;
 use keyval_types::{Database, RangeId};
 
 pub use super::fan_out::Step;
@@ -153,9 +154,10 @@ impl KeyWalk {
     }
 
     /// The first step. `seed` decides what `RANDOMKEY` finds.
-    pub fn start(&mut self, seed: u64) -> Step {
+    #[doc(hidden)]
+    pub fn begin(&mut self, seed: u64) -> Step {
         if self.delegate.is_some() {
-            return self.step(Vec::new());
+            return self.advance(Vec::new());
         }
         self.random_state = seed;
         // One range is usually enough to find a key.
@@ -163,7 +165,8 @@ impl KeyWalk {
     }
 
     /// The next step, from the replies to the last one's requests, in their order.
-    pub fn step(&mut self, replies: Vec<Reply>) -> Step {
+    #[doc(hidden)]
+    pub fn advance(&mut self, replies: Vec<Reply>) -> Step {
         match &mut self.delegate {
             Some(Delegate::Slots(walk)) => return walk.step(replies),
             Some(Delegate::Scan(walk)) => return walk.step(replies, self.version),
@@ -199,7 +202,7 @@ impl KeyWalk {
         if self.open.is_empty() && self.found.is_empty() && self.recheck == Recheck::IfEmpty {
             self.recheck = Recheck::Sent;
             let (range, words) = (Database::ZERO.spanning_range(), vec![Bytes::from_static(b"RANDOMKEY")].into());
-            return Step::Send(vec![Request { range, words, write: false, session: 0 }]);
+            return Step::Send(vec![RangeRequest::command(range, words, false)]);
         }
         if self.open.is_empty() {
             return Step::Reply(self.reply());
@@ -207,7 +210,7 @@ impl KeyWalk {
         Step::Send(self.open.iter().map(|cursor| self.request(cursor)).collect())
     }
 
-    fn request(&self, cursor: &Cursor) -> Request {
+    fn request(&self, cursor: &Cursor) -> RangeRequest {
         let count = match self.goal {
             Goal::Matching => KEYS_PER_RANGE.min(KEYS_PER_ROUND / self.open.len()),
             Goal::Random => SAMPLE_SIZE,
@@ -215,7 +218,7 @@ impl KeyWalk {
         let scan = ["SCAN".into(), cursor.position.to_string().into(), "COUNT".into(), count.to_string().into()];
         let pattern = self.pattern.iter().flat_map(|pattern| ["MATCH".into(), pattern.clone()]);
         let command: Vec<Bytes> = scan.into_iter().chain(pattern).collect();
-        Request { range: cursor.range, words: with_version(self.version, &command), write: false, session: 0 }
+        RangeRequest::command(cursor.range, command.into(), false).planned_by(self.version)
     }
 
     fn reply(&mut self) -> Reply {
@@ -270,17 +273,17 @@ mod tests {
     fn run(ranges: &mut [Keyspace], goal: Goal, pattern: &'static str, seed: u64) -> (Reply, usize) {
         let mut walk = KeyWalk::new(goal, &["".into(), pattern.into()], KeyMap::Sharded(RANGES).into(), Reach::Mesh)
             .expect("a short pattern");
-        let (mut step, mut most) = (walk.start(seed), 0);
+        let (mut step, mut most) = (walk.begin(seed), 0);
         loop {
             let requests = match step {
                 Step::Send(requests) => requests,
                 Step::Reply(reply) => return (reply, most),
             };
-            let scan = |request: &Request| {
+            let scan = |request: &RangeRequest| {
                 execute(&mut ranges[usize::from(request.range.0)], Now::default(), &request.words).reply
             };
             let before = walk.found.len();
-            step = walk.step(requests.iter().map(scan).collect());
+            step = walk.advance(requests.iter().map(scan).collect());
             most = most.max(walk.found.len().saturating_sub(before));
         }
     }
@@ -319,8 +322,8 @@ mod tests {
             let mut walk =
                 KeyWalk::new(Goal::Matching, &[], KeyMap::Sharded(RANGES).into(), Reach::Node(&[RangeId(1)]))
                     .expect("no pattern");
-            walk.start(1);
-            walk.step(vec![reply])
+            walk.begin(1);
+            walk.advance(vec![reply])
         };
         assert_eq!(step_after(errors::try_again()), Step::Reply(errors::try_again()));
         assert_eq!(step_after(errors::moved(Slot(1), "a:1")), Step::Reply(Reply::Array(Vec::new())));

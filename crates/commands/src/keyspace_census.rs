@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keyval_control::availability::Availability;
 use keyval_control::election::Published;
-use keyval_machines::chain::key_count_request;
-use keyval_messages::client::{CommandArgs, Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeOperation;
+use keyval_messages::request::RangeRequest;
 use keyval_types::{Database, FeatureLevel, NodeId, RangeId};
 
 pub use super::info::reports_keyspace;
@@ -44,15 +45,15 @@ fn ranges(published: &Published, head: Option<NodeId>) -> impl Iterator<Item = (
 }
 
 /// One request for each range that is served. See [`Availability::new`] for `commander_lease_expired`.
-pub fn requests(published: &Published, head: Option<NodeId>, commander_lease_expired: bool) -> Vec<Request> {
-    let words: CommandArgs = match published.dictionary.feature_level() >= FeatureLevel::OBSERVABILITY {
-        true => key_count_request(),
-        false => vec![Bytes::from_static(b"DBSIZE")].into(),
+pub fn requests(published: &Published, head: Option<NodeId>, commander_lease_expired: bool) -> Vec<RangeRequest> {
+    let request = |range| match published.dictionary.feature_level() >= FeatureLevel::OBSERVABILITY {
+        true => RangeRequest::without_command(range, RangeOperation::KeyCount, false),
+        false => RangeRequest::command(range, vec![Bytes::from_static(b"DBSIZE")].into(), false),
     };
     let availability = Availability::new(published, commander_lease_expired);
     let is_served = |range: &RangeId| availability.is_served(&published.dictionary.chains[usize::from(range.0)]);
     let served = ranges(published, head).map(|(_, range)| range).filter(is_served);
-    served.map(|range| Request { range, words: words.clone(), write: false, session: 0 }).collect()
+    served.map(request).collect()
 }
 
 impl KeyCounts {

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use keyval_engine::commands::signal::is_uncertain;
 use keyval_engine::commands::slot_stats::Query;
 use keyval_messages::client::Reply;
+use keyval_messages::response::code_of;
 
 use super::errors;
 use super::fan_out::is_moved;
@@ -45,9 +46,7 @@ impl Merge {
         let (writes, skips_moved) = (self.writes, self.skips_moved);
         let moved = |reply: &Reply| skips_moved && is_moved(reply);
         if self.strategy == Strategy::AnySuccess {
-            let rank = |reply: &Reply| {
-                if let Reply::Error(text) = reply { 2 - u8::from(text.starts_with("NOTBUSY ")) } else { 0 }
-            };
+            let rank = |reply: &Reply| (matches!(reply, Reply::Error(_)), code_of(reply) != Some("NOTBUSY"));
             return replies.into_iter().min_by_key(rank).unwrap_or_else(errors::joining);
         }
         if let Strategy::SlotStats(query, slots) = self.strategy {

@@ -1,7 +1,9 @@
 //! The slots that a node heads, whose keys it answers for on the cluster port in whichever range they are.
 
-use keyval_engine::commands::groups::{GroupTable, count_slots_request};
-use keyval_messages::client::{Reply, Request};
+use keyval_engine::commands::groups::GroupTable;
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeOperation;
+use keyval_messages::request::RangeRequest;
 use keyval_types::{Database, RangeId};
 
 /// The slots that a node heads.
@@ -30,8 +32,8 @@ impl OwnSlots {
     }
 
     /// The transaction that counts the keys of the slots.
-    pub fn count_request(&self) -> Request {
-        let (range, words) = (Database::ZERO.spanning_range(), count_slots_request(&self.ranges));
-        Request { range, words, write: false, session: 0 }
+    pub fn count_request(&self) -> RangeRequest {
+        let count = RangeOperation::CountSlots(self.ranges.clone());
+        RangeRequest::without_command(Database::ZERO.spanning_range(), count, false)
     }
 }

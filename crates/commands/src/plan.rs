@@ -23,7 +23,8 @@ use keyval_engine::commands::scan::Scan;
 use keyval_engine::commands::slot_stats::Query;
 use keyval_engine::commands::{Args, KeyMap, arg_list, execute, flush, slot};
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply, Request};
+use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
+use keyval_messages::request::RangeRequest;
 use keyval_resp::{self as resp, ProtocolError};
 use keyval_types::{Database, Now, RangeId, Slot};
 
@@ -38,9 +39,9 @@ pub enum Plan {
     /// An operator's command, which the [`mesh`](crate::mesh) module answers.
     Mesh,
     /// One range; its reply is the client's.
-    One(Request),
+    One(RangeRequest),
     /// Requests to any number of ranges. Their replies are passed to the [`Merge`] in the same order.
-    Many(Vec<Request>, Merge),
+    Many(Vec<RangeRequest>, Merge),
     /// Rounds of requests, each of which depends on the replies to the last.
     Walk(Box<KeyWalk>),
 }
@@ -88,7 +89,7 @@ pub(super) fn plan_by(
 }
 
 pub(super) fn one(spec: &Spec, arguments: CommandArgsVec, range: RangeId) -> Plan {
-    Plan::One(Request { range, words: arguments.into(), write: spec.writes(), session: 0 })
+    Plan::One(RangeRequest::command(range, arguments.into(), spec.writes()))
 }
 
 fn shared_slot(spec: &Spec, arguments: &[Bytes]) -> Result<Slot, Reply> {
@@ -133,7 +134,7 @@ fn on_slot(spec: &Spec, arguments: CommandArgsVec, locator: Locator<'_>) -> Resu
     // The heads refuse an invalid count.
     let limit = arguments.get(3).map(|count| resp::integer(count).map_or(0, |count| count as usize));
     let (strategy, words) = (limit.map_or(Strategy::Sum, Strategy::Keys), CommandArgs::from(arguments));
-    let request = |range| Request { range, words: words.clone(), write: false, session: 0 };
+    let request = |range| RangeRequest::command(range, words.clone(), false);
     let requests = std::iter::once(range).chain(group_ranges(locator)).map(request).collect();
     Ok(Plan::Many(requests, Merge { strategy, writes: false, skips_moved: false }))
 }
@@ -167,7 +168,11 @@ fn split(
 }
 
 /// One request for each range that has some of the keys, with the indexes of those keys in the command.
-fn parts(spec: &Spec, arguments: CommandArgsVec, locator: Locator<'_>) -> impl Iterator<Item = (Request, Vec<usize>)> {
+fn parts(
+    spec: &Spec,
+    arguments: CommandArgsVec,
+    locator: Locator<'_>,
+) -> impl Iterator<Item = (RangeRequest, Vec<usize>)> {
     let mut parts: BTreeMap<RangeId, (CommandArgsVec, Vec<usize>)> = BTreeMap::new();
     let mut arguments = arguments.into_iter();
     let (name, mut place) = (arguments.next().expect("an admitted command has a name"), 0);
@@ -178,9 +183,9 @@ fn parts(spec: &Spec, arguments: CommandArgsVec, locator: Locator<'_>) -> impl I
         place += 1;
     }
     let write = spec.writes();
-    parts.into_iter().map(move |(range, (arguments, indexes))| {
-        (Request { range, words: arguments.into(), write, session: 0 }, indexes)
-    })
+    parts
+        .into_iter()
+        .map(move |(range, (arguments, indexes))| (RangeRequest::command(range, arguments.into(), write), indexes))
 }
 
 fn every(
@@ -193,7 +198,7 @@ fn every(
     if spec.writes() {
         flush::check_options(Args(&arg_list(arguments)))?;
     }
-    let request = |range| Request { range, words: arguments.clone(), write: spec.writes(), session: 0 };
+    let request = |range| RangeRequest::command(range, arguments.clone(), spec.writes());
     let requests = locator.ranges().filter(|range| reach.covers(*range)).map(request).collect();
     let strategy = match join {
         Join::Ok => Strategy::Ok,
@@ -210,7 +215,7 @@ fn slot_stats(arguments: &CommandArgs, locator: Locator<'_>, reach: Reach<'_>) -
     let asked = (first..=last).map(RangeId).filter(|range| reach.covers(*range));
     let slots = asked.clone().map(|range| range.slots(locator.map().ids().len()));
     let slots: Vec<_> = slots.map(|(first, last)| first.0..=last.0).collect();
-    let request = |range| Request { range, words: arguments.clone(), write: false, session: 0 };
+    let request = |range| RangeRequest::command(range, arguments.clone(), false);
     let requests = asked.chain(group_ranges(locator).filter(|_| !slots.is_empty())).map(request).collect();
     let (strategy, skips_moved) = (Strategy::SlotStats(query, slots), reach.skips_moved());
     Ok(Plan::Many(requests, Merge { strategy, writes: false, skips_moved }))
@@ -239,7 +244,7 @@ pub(super) fn scan(
     // The cursor of a database's only range is the client's.
     if stops.len() == 1 && stops[0].start == 0 && !reach.skips_moved() {
         let (range, words) = (stops[0].range, scan.to_arguments().into());
-        return Ok(Plan::One(Request { range, words, write: false, session: 0 }));
+        return Ok(Plan::One(RangeRequest::command(range, words, false)));
     }
     Ok(Plan::Walk(Box::new(KeyWalk::scanning(ScanWalk::new(scan, stops, reach.skips_moved())))))
 }

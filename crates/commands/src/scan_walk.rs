@@ -6,10 +6,10 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use keyval_engine::commands::groups::with_version;
 use keyval_engine::commands::scan::{DEFAULT_COUNT, Scan};
 use keyval_engine::commands::{Args, arg_list};
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeRequest;
 use keyval_types::RangeId;
 
 use super::fan_out::{Step, is_moved, take_step};
@@ -120,13 +120,13 @@ impl ScanWalk {
         self.count.div_ceil(index.max(1)).max(DEFAULT_COUNT).min(self.count)
     }
 
-    fn requests(&self, version: u64) -> Vec<Request> {
+    fn requests(&self, version: u64) -> Vec<RangeRequest> {
         let args = arg_list(&self.arguments);
         let whole = Scan::parse(Args(&args)).expect("the arguments are those of a valid scan");
         let request = |(index, stop): (usize, &Stop)| {
             let mut part = whole;
             (part.cursor, part.count) = (self.position, self.count_at(index));
-            Request { range: stop.range, words: with_version(version, &part.to_arguments()), write: false, session: 0 }
+            RangeRequest::command(stop.range, part.to_arguments().into(), false).planned_by(version)
         };
         // A range that is scanned from its middle is large, and is queried alone.
         let window = if self.position == 0 { self.window } else { 1 };

@@ -9,8 +9,9 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use keyval_engine::commands::groups::{GroupTable, RuleState, with_version};
-use keyval_messages::client::{Reply, Request};
+use keyval_engine::commands::groups::{GroupTable, RuleState};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeRequest;
 use keyval_types::RangeId;
 
 use super::fan_out::{Step, is_moved, take_step};
@@ -36,7 +37,7 @@ enum Stage {
     /// Ranges to scan, each from a position.
     Scan(Vec<(RangeId, u64)>),
     /// The command itself, for the ranges that have no keys of other nodes.
-    Whole(Vec<Request>, Merge),
+    Whole(Vec<RangeRequest>, Merge),
 }
 
 impl Stage {
@@ -66,7 +67,7 @@ pub(super) struct SlotWalk {
 
 impl SlotWalk {
     /// `whole` is the plan for the node's ranges that belong to no group. Without one, its sharded ranges are scanned too.
-    pub fn new(task: Task, slots: OwnSlots, table: &GroupTable, whole: Option<(Vec<Request>, Merge)>) -> Self {
+    pub fn new(task: Task, slots: OwnSlots, table: &GroupTable, whole: Option<(Vec<RangeRequest>, Merge)>) -> Self {
         let groups = table.groups().iter();
         let leaving = groups.clone().filter(|group| group.rules.iter().any(|rule| rule.state == RuleState::Leaving));
         let own = match whole {
@@ -154,20 +155,20 @@ impl SlotWalk {
         })
     }
 
-    fn scan(&self, range: RangeId, position: u64) -> Request {
+    fn scan(&self, range: RangeId, position: u64) -> RangeRequest {
         let mut command: Vec<Bytes> =
             vec!["SCAN".into(), position.to_string().into(), "COUNT".into(), KEYS_PER_RANGE.to_string().into()];
         if let Task::List(Some(pattern), _) = &self.task {
             command.extend([Bytes::from_static(b"MATCH"), pattern.clone()]);
         }
-        Request { range, words: with_version(self.version, &command), write: false, session: 0 }
+        RangeRequest::command(range, command.into(), false).planned_by(self.version)
     }
 }
 
 /// Deletes keys that a range has listed. If they are moving, its head relocates the command and a transaction finds them.
-fn deletion(range: RangeId, keys: Vec<Bytes>) -> Option<Request> {
+fn deletion(range: RangeId, keys: Vec<Bytes>) -> Option<RangeRequest> {
     (!keys.is_empty()).then(|| {
         let words = std::iter::once(Bytes::from_static(b"UNLINK")).chain(keys).collect();
-        Request { range, words, write: true, session: 0 }
+        RangeRequest::command(range, words, true)
     })
 }

@@ -1,10 +1,12 @@
 //! An entry of the full command table, and the helpers that build and read entries.
 
 use bytes::Bytes;
+use keyval_engine::commands::Precedence;
 use keyval_engine::commands::{CommandSpec, DataCommand, MovableKeys, SUBCOMMANDS};
 pub use keyval_engine::commands::{Flags, Join, KeyPlaces, Route};
 
 pub use super::work::Work;
+use super::work::{Command, Control};
 
 /// A command or subcommand.
 pub type Spec = CommandSpec<Work>;
@@ -70,4 +72,13 @@ pub fn keys<'a>(spec: &Spec, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a
         .places(if names_channels(spec) { 0 } else { arguments.len() })
         .chain(movable)
         .map(|place| &arguments[place])
+}
+
+/// Which earlier commands of its connection a command waits for.
+pub fn precedence(spec: &Spec) -> Precedence {
+    match spec.work {
+        Work::Data(_, command) => command.work.precedence,
+        Work::Transaction(Control::Exec) | Work::PubSub(Command::Publish { .. }) => Precedence::Signal,
+        _ => Precedence::Value,
+    }
 }

@@ -22,11 +22,12 @@ use keyval_control::dictionary::{Dictionary, RemovedNode};
 use keyval_control::election::Published;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::{Change, Value};
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{
     Addresses, Chain, MemberState, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
+use keyval_messages::request::RangeRequest;
 use keyval_resp::{Protocol, encode_flat};
 use keyval_types::{Eviction, Incarnation, MeshId, NodeId, Now, RangeId, Slot, Term, Version};
 
@@ -41,7 +42,7 @@ fn planned(text: &str, reach: Reach<'_>) -> Result<Plan, Reply> {
     plan(resolve(&words)?, words.into(), RANGES, reach)
 }
 
-fn many(text: &str) -> (Vec<Request>, Merge) {
+fn many(text: &str) -> (Vec<RangeRequest>, Merge) {
     match planned(text, Reach::Mesh) {
         Ok(Plan::Many(requests, merge)) => (requests, merge),
         other => panic!("{text}: {other:?}"),
@@ -84,7 +85,7 @@ fn the_table_is_consistent() {
 
 #[test]
 fn one_key_goes_to_its_range() {
-    let request = Request { range: range_of("a"), words: words("GET a").into(), write: false, session: 0 };
+    let request = RangeRequest::command(range_of("a"), words("GET a").into(), false);
     assert_eq!(planned("GET a", Reach::Mesh), Ok(Plan::One(request.clone())));
     assert_eq!(planned("GET a", Reach::Node(&[])), Ok(Plan::One(request)));
     let Ok(Plan::One(request)) = planned("set a 1", Reach::Mesh) else { panic!("one range") };

@@ -83,6 +83,13 @@ pub enum Step {
 #[derive(Debug)]
 pub struct Continuation(Rest);
 
+/// Notes that the request with this index was rejected because its keys are moving.
+pub fn note_relocated(continuation: &mut Continuation, index: u32) {
+    if let Rest::Watch(_, relocated) = &mut continuation.0 {
+        relocated.push(index);
+    }
+}
+
 impl Continuation {
     /// Whether a queued command may wait for other nodes, so that the session must use [`Transaction::remainder`].
     #[doc(hidden)]
@@ -93,7 +100,7 @@ impl Continuation {
 
 #[derive(Debug)]
 enum Rest {
-    Watch(Vec<(RangeId, Vec<Bytes>)>),
+    Watch(Vec<(RangeId, Vec<Bytes>)>, Vec<u32>),
     /// Holds the requests that release the watched keys, if a coordinator has to check those first.
     Exec(LocalCommands, Vec<Request>),
 }
@@ -234,7 +241,7 @@ impl Transaction {
     #[doc(hidden)]
     pub fn remainder(&mut self, continuation: Continuation, reply: Reply) -> Result<Remainder, Reply> {
         match continuation.0 {
-            Rest::Watch(ranges) => Err(self.watches.record_all(ranges, reply)),
+            Rest::Watch(ranges, relocated) => Err(self.watches.record_all(ranges, &relocated, reply)),
             Rest::Exec(local, releases) => {
                 self.watches.add_releases(releases);
                 local.remainder(reply)
@@ -273,8 +280,8 @@ impl Transaction {
         let mut requests: Vec<Request> = ranges.iter().map(request).collect();
         Ok(match requests.len() {
             0 => Step::Reply(Reply::ok()),
-            1 => Step::Await(requests.remove(0), Continuation(Rest::Watch(ranges))),
-            _ => Step::AwaitAll(requests, Continuation(Rest::Watch(ranges))),
+            1 => Step::Await(requests.remove(0), Continuation(Rest::Watch(ranges, Vec::new()))),
+            _ => Step::AwaitAll(requests, Continuation(Rest::Watch(ranges, Vec::new()))),
         })
     }
 

@@ -36,9 +36,9 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::Record;
 use keyval_messages::chain::Change;
 use keyval_messages::changes::Changes;
-use keyval_messages::client::Request;
 use keyval_messages::ownership::Chain;
 use keyval_messages::pool::Pool;
+use keyval_messages::request::RangeRequest;
 use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, Version};
 pub use prefetch::{KeyLocation, PREFETCH_GROUP};
 pub use recovery::Lookup;
@@ -389,7 +389,13 @@ impl Store {
         }
     }
 
-    fn on_batch(&mut self, now: Now, (ticket, from): (u64, NodeId), requests: Vec<Request>, effects: &mut Vec<Effect>) {
+    fn on_batch(
+        &mut self,
+        now: Now,
+        (ticket, from): (u64, NodeId),
+        requests: Vec<RangeRequest>,
+        effects: &mut Vec<Effect>,
+    ) {
         let count = requests.len();
         // Once a session's command for a range is refused, its later ones are too, so that they cannot overtake it.
         let mut refused: Vec<(u64, RangeId)> = Vec::new();

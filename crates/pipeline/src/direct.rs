@@ -1,6 +1,7 @@
 //! Executes data commands and whole transactions on this worker's store, straight from the input buffer into the output buffer.
 
 use bytes::BytesMut;
+use keyval_engine::commands::Precedence;
 use keyval_engine::commands::{Args, Call, Join, ReplyWriter, Route};
 use keyval_machines::direct::{self, DirectCall, DirectTransaction, Execution, Lookahead, TransactionLookahead};
 use keyval_machines::exactly_once::WriteId;
@@ -11,7 +12,7 @@ use keyval_types::RangeId;
 
 use crate::batch::{Batch, CHUNK_BYTES};
 use crate::host::{Client, Host, Summary};
-use crate::order::{Access, Level};
+use crate::order::Access;
 use crate::pipeline::{Context, Turn};
 use crate::resending::{self, DirectWrites, Hold};
 
@@ -44,8 +45,8 @@ where
 #[inline(always)]
 pub(crate) fn access_of(call: Call<'_>, range: RangeId) -> Access {
     let (command, writes) = (call.command, call.command.writes());
-    let level = if writes || command.work.is_compound { Level::of(command.name.as_bytes()) } else { Level::Value };
-    Access { level, range, writes }
+    let precedence = if writes || command.work.is_compound { command.work.precedence } else { Precedence::Value };
+    Access { precedence, range, writes }
 }
 
 impl<H: Host> Direct<'_, '_, H> {
@@ -175,7 +176,7 @@ impl<H: Host> Direct<'_, '_, H> {
     /// All keys are read at one instant and none has an intent, so the command is atomic (guard T5 in docs/internals/protocol.md).
     fn execute_per_key(&mut self, call: Call<'_>, length: usize) -> bool {
         let Context { store, client, output, host, .. } = self.context;
-        let is_next = self.batch.is_done() && self.batch.has_room(output) && !self.batch.refuses(Level::Value);
+        let is_next = self.batch.is_done() && self.batch.has_room(output) && !self.batch.refuses(Precedence::Value);
         if !is_next || !runs_per_key(call, *client, *host) || store.locator(client.database).is_none() {
             return false;
         }
@@ -232,7 +233,7 @@ impl<H: Host> Direct<'_, '_, H> {
     /// Returns false, without any effect, if the transaction cannot run here now.
     fn execute_transaction(&mut self, transaction: DirectTransaction<'_>) -> bool {
         let (exec, writes) = (transaction.exec, transaction.queued().any(|(call, _)| call.command.writes()));
-        let access = Access { level: Level::Signal, range: exec.range(), writes };
+        let access = Access { precedence: Precedence::Signal, range: exec.range(), writes };
         let keys = || transaction.queued().flat_map(|(call, _)| call.keys());
         // A direct transaction has neither a script nor `PUBLISH`, so it cannot overtake a message.
         if !self.may_start(access) || !obeys_slots(self.context.client, self.context.store, keys) {

@@ -34,7 +34,7 @@ pub use batch::{Batch, Known};
 pub use bundle::{Bundle, Cost, Meter, PeerBundles, divide};
 pub use forwarded::{CHECK_INTERVAL, Forwarded, Returned, sender_of};
 pub use host::{Client, Host, Observed, Summary};
-pub use order::{Level, Ordering};
+pub use order::Ordering;
 pub use pipeline::{Context, MAX_UNREAD_BYTES, Pipeline, Step, Turn};
 pub use round::{Replies, Sent, Unpacked};
 pub use routes::{Destination, Peer, planning_dictionary};

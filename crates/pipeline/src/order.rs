@@ -6,13 +6,16 @@
 //! A script may escape, and then runs later and on any range. Its head hands back the commands behind it (guard K2), but other heads
 //! cannot. So behind a script for a key group or a pinned database, only the commands for that range share its stage (guard K7).
 
+use bytes::Bytes;
+use keyval_commands::{lookup, precedence};
+use keyval_engine::commands::Precedence;
 use keyval_faults::planted::{self, Bug};
 use keyval_types::RangeId;
 
 /// Which earlier commands of its connection a command waits for, besides those for its own range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Ordering {
-    /// The writes of lower [`Level`]s.
+    /// The writes of lower [`Precedence`]s.
     #[default]
     Causal,
     /// All.
@@ -21,44 +24,15 @@ pub enum Ordering {
     Slot,
 }
 
-/// Programs write data before they refer to it, and refer to it before they announce it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
-    /// All other commands, including reads.
-    Value,
-    /// Changes to the membership of a list, set, sorted set or stream.
-    Reference,
-    /// Messages, deletions, scripts and transactions.
-    Signal,
-}
-
-impl Level {
-    /// The level of a command, by its name in lower case.
-    #[inline]
-    pub fn of(name: &[u8]) -> Self {
-        match name {
-            b"lpush" | b"rpush" | b"lpushx" | b"rpushx" | b"linsert" | b"lmove" | b"rpoplpush" | b"blmove"
-            | b"brpoplpush" | b"xadd" | b"sadd" | b"srem" | b"smove" | b"zadd" | b"zrem" => Self::Reference,
-            b"publish" | b"spublish" | b"del" | b"delex" | b"unlink" | b"exec" | b"eval" | b"evalsha" | b"fcall"
-            | b"eval_ro" | b"evalsha_ro" | b"fcall_ro" => Self::Signal,
-            _ => Self::Value,
-        }
-    }
-
-    /// Like [`Level::of`], for a name as a client has sent it.
-    pub(crate) fn of_any_case(name: &[u8]) -> Self {
-        let mut buffer = [0; 16];
-        let Some(lower) = buffer.get_mut(..name.len()) else { return Self::Value };
-        lower.copy_from_slice(name);
-        lower.make_ascii_lowercase();
-        Self::of(lower)
-    }
+/// The precedence of a request's command.
+pub(crate) fn precedence_of(words: &[Bytes]) -> Precedence {
+    words.first().and_then(|name| lookup(name)).map_or(Precedence::Value, precedence)
 }
 
 /// What the order depends on of a command.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Access {
-    pub level: Level,
+    pub precedence: Precedence,
     pub range: RangeId,
     pub writes: bool,
 }
@@ -119,7 +93,7 @@ impl Stages {
         let stage = match self.ordering {
             Ordering::Slot => 0,
             Ordering::Strict => last.saturating_add(1),
-            Ordering::Causal if last == 0 && access.level == Level::Value => 0,
+            Ordering::Causal if last == 0 && access.precedence == Precedence::Value => 0,
             Ordering::Causal => self.causal_stage(access),
         };
         stage.max(self.behind_script(access.range))
@@ -146,18 +120,18 @@ impl Stages {
         self.last.map_or(0, |last| last.saturating_add(1))
     }
 
-    fn causal_stage(&self, Access { level, range, .. }: Access) -> u16 {
-        let is_skipped = level == Level::Reference && planted::is(Bug::StageSkipped);
+    fn causal_stage(&self, Access { precedence, range, .. }: Access) -> u16 {
+        let is_skipped = precedence == Precedence::Reference && planted::is(Bug::StageSkipped);
         let after = |writes: &LastWrites| writes.stage + u16::from(writes.only_range != Some(range) && !is_skipped);
         let of_range = self.late.iter().find(|(late, _)| *late == range).map(|(_, stage)| *stage);
-        self.writes[..level as usize].iter().flatten().map(after).chain(of_range).max().unwrap_or(0)
+        self.writes[..precedence as usize].iter().flatten().map(after).chain(of_range).max().unwrap_or(0)
     }
 
     /// Records an unfinished command.
     #[inline]
-    pub fn add(&mut self, Access { level, range, writes }: Access, stage: u16) {
+    pub fn add(&mut self, Access { precedence, range, writes }: Access, stage: u16) {
         self.last = self.last.max(Some(stage));
-        if writes && let Some(last) = self.writes.get_mut(level as usize) {
+        if writes && let Some(last) = self.writes.get_mut(precedence as usize) {
             match last {
                 Some(last) if last.stage > stage => {}
                 Some(last) if last.stage == stage => last.only_range = last.only_range.filter(|only| *only == range),
@@ -189,8 +163,8 @@ impl Stages {
 /// A write that has failed for lack of a head. The commands that rely on it are refused if the client has sent them without knowing that.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Failure {
-    /// The lowest level of a failed write.
-    pub level: Level,
+    /// The lowest precedence of a failed write.
+    pub precedence: Precedence,
     /// The position of the last failed write, until its batch is done.
     pub place: Option<u32>,
     /// The driver has yet to take in all the input that has arrived.
@@ -200,17 +174,17 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// The failure after a write of this level has failed too. None if no command relies on such a write.
-    pub fn after(earlier: Option<Self>, (place, level): (u32, Level), ordering: Ordering) -> Option<Self> {
-        let matters = ordering == Ordering::Strict || ordering == Ordering::Causal && level < Level::Signal;
-        let level = earlier.map_or(level, |earlier| earlier.level.min(level));
+    /// The failure after a write of this precedence has failed too. None if no command relies on such a write.
+    pub fn after(earlier: Option<Self>, (place, precedence): (u32, Precedence), ordering: Ordering) -> Option<Self> {
+        let matters = ordering == Ordering::Strict || ordering == Ordering::Causal && precedence < Precedence::Signal;
+        let precedence = earlier.map_or(precedence, |earlier| earlier.precedence.min(precedence));
         let place = earlier.and_then(|earlier| earlier.place).max(Some(place));
         let is_kept = matters && !planted::is(Bug::FailureForgotten);
-        is_kept.then_some(Self { level, place, is_new: true, is_ending: false }).or(earlier)
+        is_kept.then_some(Self { precedence, place, is_new: true, is_ending: false }).or(earlier)
     }
 
-    pub fn refuses(self, level: Level, ordering: Ordering) -> bool {
-        ordering == Ordering::Strict || level > self.level
+    pub fn refuses(self, precedence: Precedence, ordering: Ordering) -> bool {
+        ordering == Ordering::Strict || precedence > self.precedence
     }
 }
 
@@ -223,7 +197,11 @@ mod tests {
     use super::*;
 
     fn write(name: &str, range: u16) -> Access {
-        Access { level: Level::of_any_case(name.as_bytes()), range: RangeId(range), writes: true }
+        Access {
+            precedence: precedence_of(&[Bytes::copy_from_slice(name.as_bytes())]),
+            range: RangeId(range),
+            writes: true,
+        }
     }
 
     fn stages(ordering: Ordering, commands: &[Access]) -> Vec<u16> {
@@ -260,7 +238,7 @@ mod tests {
             let staged: Vec<_> = commands.iter().zip(stages(Ordering::Causal, &commands)).collect();
             for (index, (later, later_stage)) in staged.iter().enumerate() {
                 for (earlier, stage) in &staged[..index] {
-                    let is_relied_on = earlier.writes && earlier.level < later.level;
+                    let is_relied_on = earlier.writes && earlier.precedence < later.precedence;
                     let is_in_order = if earlier.range == later.range { stage <= later_stage } else { !is_relied_on || stage < later_stage };
                     prop_assert!(is_in_order, "{staged:?}");
                 }

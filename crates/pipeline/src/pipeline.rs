@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use keyval_commands::{Planner, Reach, errors};
 use keyval_machines::store::{PREFETCH_GROUP, Store};
-use keyval_messages::client::{Outcome, Request};
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
+use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_types::{Instant, Now};
 
 use crate::batch::Batch;
@@ -103,7 +103,7 @@ pub enum Step {
     /// Take all replies of the bundled commands, and dispatch those that come back instead.
     Unpack(Replies),
     /// Submit requests to the router. Their replies go to [`Batch::answer`].
-    Submit(Vec<Request>),
+    Submit(Vec<RangeRequest>),
     /// Call [`Pipeline::replan`] after this pause, because a head has other key groups than those that planned a command.
     Replan(Duration),
 }
@@ -164,6 +164,7 @@ impl Pipeline {
         direct.waiting -= 1;
         match outcome {
             Outcome::Replied(reply) => self.batch.answer_later(place as usize, reply),
+            Outcome::Rejected(rejection) => self.batch.answer_later(place as usize, rejection.error()),
             // The head has applied the write, so no other outcome says that it is lost for good.
             Outcome::Uncertain | Outcome::NotApplied(_) => direct.lost.push(place),
         }

@@ -9,7 +9,8 @@ use keyval_engine::commands::scripting::{ScriptKind, with_revision};
 use keyval_engine::commands::{ArgList, Args, Call, arg_list};
 use keyval_faults::planted::{self, Bug};
 use keyval_machines::exactly_once::{self, Attempt, WriteId};
-use keyval_messages::client::{CommandArgsVec, Request};
+use keyval_messages::client::CommandArgsVec;
+use keyval_messages::request::RangeRequest;
 use keyval_resp::{self as resp, Protocol, borrow_arguments};
 use keyval_types::{Instant, RangeId, Version};
 
@@ -35,7 +36,7 @@ impl Routing {
     }
 
     /// The request that repeats a RESP-encoded command, whose first send had this id.
-    pub fn resend(&self, id: WriteId, (range, write): (RangeId, bool), command: &[u8]) -> Request {
+    pub fn resend(&self, id: WriteId, (range, write): (RangeId, bool), command: &[u8]) -> RangeRequest {
         let id = WriteId { attempt: Attempt::InDoubt(self.dictionary.chain(range).generation), ..id };
         let (mut arguments, _) = parse(command);
         // The next head may not know the script yet, and then has to wait for it.
@@ -43,8 +44,8 @@ impl Routing {
         if matches!(kind, Some(ScriptKind::Sha | ScriptKind::Function)) {
             arguments[1] = with_revision(&arguments[1], self.dictionary.scripts.revision);
         }
-        let words = if planted::is(Bug::Resent) { arguments.into() } else { id.prefix(&arguments) };
-        Request { range, words, write, session: 0 }
+        let id = Some(id).filter(|_| !planted::is(Bug::Resent));
+        RangeRequest { id, ..RangeRequest::command(range, arguments.into(), write) }
     }
 }
 
@@ -110,7 +111,7 @@ impl DirectWrites {
     }
 
     /// The request that repeats the write at a position of the batch. None if it has no number.
-    pub fn resend(&self, place: u32) -> Option<Request> {
+    pub fn resend(&self, place: u32) -> Option<RangeRequest> {
         let (routing, first) = self.numbering.as_ref()?;
         let Kept { range, number, start, .. } = *self.kept.iter().find(|kept| kept.place == place)?;
         Some(routing.resend(WriteId { number, ..*first }, (range, true), &self.commands[start..]))

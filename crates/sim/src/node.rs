@@ -26,13 +26,13 @@ use keyval_faults::sites;
 use keyval_machines::coordinator::{self, Coordinator};
 use keyval_machines::store::{Progress, Store};
 use keyval_machines::{Machine, router, store};
-use keyval_messages::client::RelayMessage;
+use keyval_messages::batch::BatchMessage;
 use keyval_messages::cross_range::Overdue as Leftover;
 use keyval_messages::election::Recovered;
-use keyval_messages::forwarding::BatchMessage;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::ownership::{MeshSettings, NodeDescriptor};
 use keyval_messages::peer::Lane;
+use keyval_messages::request::RelayMessage;
 use keyval_pipeline::sender_of;
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId};
 
@@ -548,7 +548,7 @@ impl Node {
         let store::Input::Peer { from, incarnation, frame } = input else {
             return self.stores[worker].step(now, input, effects);
         };
-        self.stores[worker].receive_frame(now, (from, incarnation), frame, effects);
+        self.stores[worker].take_frame(now, (from, incarnation), frame, effects);
         let has_more = matches!(
             self.mail.front(),
             Some(Delivery::Machine(NodeInput::Store(next, store::Input::Peer { .. }))) if *next == worker

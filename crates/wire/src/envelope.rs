@@ -6,7 +6,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use keyval_messages::chain::ChainFrame;
-use keyval_messages::node::NodeMessage;
+use keyval_messages::node::{NodeMessage, lane_of};
 use keyval_messages::peer::Lane;
 #[cfg(doc)]
 use keyval_messages::peer::PeerMessage;
@@ -15,11 +15,11 @@ use keyval_types::FeatureLevel;
 use crate::frame::{self, FrameError, ReservingWriter};
 use crate::{codec, fast_path, legacy};
 
-/// The CBOR header of variant 8 of an enum. [`PeerMessage`] has variants 0 to 7.
+/// The CBOR header of a map with the one key 8. That of a [`PeerMessage`] has the name of its variant.
 const TYPED: &[u8] = &[0xa1, 8];
 
 /// The CBOR header of [`PeerMessage::Chain`].
-const CHAIN: &[u8] = &[0xa1, 3];
+const CHAIN: &[u8] = b"\xa1\x65Chain";
 
 /// Appends a message as a frame, for a connection whose ends both support `level`.
 ///
@@ -34,7 +34,9 @@ pub fn push(message: &NodeMessage, level: FeatureLevel, buffer: &mut BytesMut) -
     }
     frame::push_with(frame::limit(message.lane()), buffer, |buffer| {
         buffer.put_slice(TYPED);
-        codec::encode_into(message, ReservingWriter(buffer));
+        if !fast_path::write_typed(message, buffer) {
+            codec::encode_into(message, ReservingWriter(buffer));
+        }
     })
 }
 
@@ -43,7 +45,7 @@ pub fn push(message: &NodeMessage, level: FeatureLevel, buffer: &mut BytesMut) -
 /// # Errors
 /// If it exceeds the frame limit of its lane.
 pub fn push_chain(frame: &ChainFrame, buffer: &mut BytesMut) -> Result<(), FrameError> {
-    frame::push_with(frame::limit(frame.lane()), buffer, |buffer| {
+    frame::push_with(frame::limit(lane_of(frame)), buffer, |buffer| {
         if !fast_path::write_chain(frame, buffer) {
             buffer.put_slice(CHAIN);
             codec::encode_into(frame, ReservingWriter(buffer));
@@ -57,7 +59,7 @@ pub fn push_chain(frame: &ChainFrame, buffer: &mut BytesMut) -> Result<(), Frame
 /// If the frame is not a message, or belongs on another lane.
 pub fn read(frame: &Bytes, lane: Lane) -> Result<Option<NodeMessage>, FrameError> {
     let Some(encoded) = frame.strip_prefix(TYPED) else { return frame::message(frame, lane).map(legacy::decode) };
-    let message: NodeMessage = codec::decode(encoded)?;
+    let message = fast_path::read_typed(frame, TYPED.len()).map_or_else(|| codec::decode(encoded), Ok)?;
     match message.lane() {
         expected if expected == lane => Ok(Some(message)),
         expected => Err(FrameError::WrongLane { said: expected, lane }),

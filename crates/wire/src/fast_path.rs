@@ -12,7 +12,9 @@ use std::ops::Range;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use keyval_messages::chain::{ChainFrame, ChainMessage, MAX_COPIED_BYTES, Value};
+use keyval_messages::node::NodeMessage;
 use keyval_messages::peer::PeerMessage;
+use keyval_messages::write_id::WriteId;
 use keyval_messages::writes::Writes;
 use keyval_types::{Epoch, RangeId, Sequence, Stamp};
 
@@ -47,14 +49,18 @@ const ACK: u8 = 2;
 const CHUNK: u8 = 3;
 const RECEIVED: u8 = 6;
 
-/// Decodes a frame, or returns `None` if it must be left to the generic codec.
+/// Decodes the message that begins at `start`, or returns `None` if it must be left to the generic codec.
+pub(super) fn read_typed(frame: &Bytes, start: usize) -> Option<NodeMessage> {
+    let mut reader = Reader { bytes: frame, offset: start };
+    match () {
+        () if reader.consume(batch::BATCH) => batch::read(reader).map(NodeMessage::Batch),
+        () if reader.consume(relay::RELAY) => relay::read(reader).map(NodeMessage::Relay),
+        () => None,
+    }
+}
+
+/// Decodes a replication frame, or returns `None` if it must be left to the generic codec.
 pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
-    if frame.starts_with(relay::RELAY) {
-        return relay::read(frame).map(PeerMessage::Relay);
-    }
-    if frame.starts_with(batch::BATCH) {
-        return batch::read(frame).map(PeerMessage::Batch);
-    }
     let mut reader = Reader { bytes: frame, offset: 0 };
     reader.expect(CHAIN)?;
     let range = RangeId(u16::try_from(reader.number(0)?).ok()?);
@@ -82,13 +88,17 @@ pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
 }
 
 /// Appends the encoding of a message. Returns false, without writing, if it must be left to the generic codec.
-pub(super) fn write(message: &PeerMessage, buffer: &mut BytesMut) -> bool {
+pub(super) fn write_typed(message: &NodeMessage, buffer: &mut BytesMut) -> bool {
     match message {
-        PeerMessage::Chain(frame) => write_chain(frame, buffer),
-        PeerMessage::Relay(message) => relay::write(message, buffer),
-        PeerMessage::Batch(message) => batch::write(message, buffer),
+        NodeMessage::Relay(message) => relay::write(message, buffer),
+        NodeMessage::Batch(message) => batch::write(message, buffer),
         _ => false,
     }
+}
+
+/// Like [`write_typed`].
+pub(super) fn write(message: &PeerMessage, buffer: &mut BytesMut) -> bool {
+    matches!(message, PeerMessage::Chain(frame) if write_chain(frame, buffer))
 }
 
 pub(super) fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buffer: &mut BytesMut) -> bool {
@@ -261,6 +271,10 @@ impl Reader<'_> {
         Some(Stamp { epoch, sequence: Sequence(self.number(0)?) })
     }
 
+    fn write_id(&mut self) -> Option<WriteId> {
+        WriteId::from_bytes(&self.bytes[self.span()?])
+    }
+
     /// Reads an array. Beyond [`MAX_PREALLOCATED_ITEMS`], memory grows with the items actually read and not with the declared length.
     fn list<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         let count = self.number(ARRAY)?;
@@ -335,12 +349,30 @@ mod tests {
 
     use super::*;
     use crate::codec;
+    use keyval_messages::batch::{BatchMessage, CommandBatch, Numbering, Positions};
     use keyval_messages::chain::{Change, Write};
-    use keyval_messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
-    use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
+    use keyval_messages::client::Reply;
+    use keyval_messages::forwarding::{BatchReplies, ReplyInfo};
     use keyval_messages::replies::{ReplyEntry, StoredReply};
+    use keyval_messages::request::{NotApplied, Outcome, RangeRequest, RelayMessage};
+    use keyval_messages::write_id::{Attempt, Sender};
     use keyval_messages::writes::{WriteRef, put_write};
-    use keyval_types::{Incarnation, NodeId};
+    use keyval_types::{Incarnation, NodeId, Version};
+
+    /// A replication frame is encoded alike in both envelopes.
+    fn write(message: &NodeMessage, buffer: &mut BytesMut) -> bool {
+        if let NodeMessage::Chain(frame) = message { write_chain(frame, buffer) } else { write_typed(message, buffer) }
+    }
+
+    fn read(frame: &Bytes) -> Option<NodeMessage> {
+        read_typed(frame, 0).or_else(|| super::read(frame).and_then(crate::legacy::decode))
+    }
+
+    fn any_id() -> impl Strategy<Value = Option<WriteId>> {
+        let sender = Sender::router(NodeId(1), Incarnation(2), 3);
+        let id = move |number| WriteId { sender, number, low_water: 0, version: Version(4), attempt: Attempt::First };
+        option::of((0..u64::MAX / 2).prop_map(id))
+    }
 
     fn any_number() -> impl Strategy<Value = u64> {
         (any::<u64>(), 0..64_u32).prop_map(|(number, shift)| number >> shift)
@@ -369,24 +401,33 @@ mod tests {
         })
     }
 
-    fn any_message() -> impl Strategy<Value = PeerMessage> {
-        prop_oneof![any_frame(), any_relay(usual_outcome()).prop_map(PeerMessage::Relay), any_batch()]
+    fn any_message() -> impl Strategy<Value = NodeMessage> {
+        prop_oneof![any_frame(), any_relay(usual_outcome()).prop_map(NodeMessage::Relay), any_batch()]
     }
 
-    fn any_batch() -> impl Strategy<Value = PeerMessage> {
+    fn any_batch() -> impl Strategy<Value = NodeMessage> {
         let bytes = || vec(any::<u8>(), 0..40).prop_map(Bytes::from);
         let cost = prop_oneof![Just((0, (0, 0))), (any_number(), (0..300_u32, 0..300_u32))];
         let info = (any::<u32>(), cost).prop_map(|(length, (nanos, lookups))| ReplyInfo { length, nanos, lookups });
-        let commands = (any_number(), any::<(u8, bool, bool)>(), bytes()).prop_map(
-            |(id, (database, is_resp3, counts_lookups), commands)| {
-                BatchMessage::Commands(CommandBatch { id, database, is_resp3, counts_lookups, commands })
+        let commands = (any_number(), any::<(u8, bool, bool, bool)>(), bytes(), any_number(), any_id()).prop_map(
+            |(id, (database, is_resp3, counts_lookups, is_from_tail), commands, groups, first)| {
+                let numbering = first.map(|first| Numbering { first, is_from_tail, reads: Positions::default() });
+                BatchMessage::Commands(CommandBatch {
+                    id,
+                    database,
+                    is_resp3,
+                    counts_lookups,
+                    commands,
+                    groups,
+                    numbering,
+                })
             },
         );
         let replies =
             (any_number(), bytes(), vec(info, 0..30), bytes()).prop_map(|(id, positions, replies, encoded)| {
                 BatchMessage::Replies(BatchReplies { id, positions, replies, encoded, values: Vec::new() })
             });
-        prop_oneof![commands, replies].prop_map(PeerMessage::Batch)
+        prop_oneof![commands, replies].prop_map(NodeMessage::Batch)
     }
 
     fn usual_outcome() -> impl Strategy<Value = Outcome> {
@@ -409,9 +450,13 @@ mod tests {
 
     fn any_relay(outcome: impl Strategy<Value = Outcome>) -> impl Strategy<Value = RelayMessage> {
         let words = vec(vec(any::<u8>(), 0..30).prop_map(Bytes::from), 0..6);
-        let request = (any::<u16>(), words, any::<bool>(), any_number()).prop_map(|(range, words, write, session)| {
-            Request { range: RangeId(range), words: words.into(), write, session }
-        });
+        let request = (any::<u16>(), words, any::<bool>(), any_number(), any_id()).prop_map(
+            |(range, words, write, session, id)| RangeRequest {
+                session,
+                id,
+                ..RangeRequest::command(RangeId(range), words.into(), write)
+            },
+        );
         prop_oneof![
             (any_number(), vec(request, 0..30)).prop_map(|(id, requests)| RelayMessage::Carry { id, requests }),
             (any_number(), any::<u32>(), vec(outcome, 0..30)).prop_map(|(id, from, outcomes)| RelayMessage::Carried {
@@ -422,7 +467,7 @@ mod tests {
         ]
     }
 
-    fn any_frame() -> impl Strategy<Value = PeerMessage> {
+    fn any_frame() -> impl Strategy<Value = NodeMessage> {
         let stamp = || (any_number(), any_number()).prop_map(|(e, s)| Stamp { epoch: Epoch(e), sequence: Sequence(s) });
         let bytes = || vec(any::<u8>(), 0..30).prop_map(Bytes::from);
         let value = (bytes(), option::of(any_number())).prop_map(|(data, expires_ms)| Value { data, expires_ms });
@@ -436,7 +481,7 @@ mod tests {
                 .prop_map(|(sequence, unkept)| ChainMessage::Ack { sequence: Sequence(sequence), unkept }),
         ];
         (any::<u16>(), any_number(), message).prop_map(|(range, epoch, message)| {
-            PeerMessage::Chain(ChainFrame { range: RangeId(range), epoch: Epoch(epoch), message })
+            NodeMessage::Chain(ChainFrame { range: RangeId(range), epoch: Epoch(epoch), message })
         })
     }
 
@@ -451,7 +496,7 @@ mod tests {
 
         #[test]
         fn rare_outcomes_also_match_the_generic_codec(message in any_relay(any_outcome())) {
-            let (message, mut buffer) = (PeerMessage::Relay(message), BytesMut::new());
+            let (message, mut buffer) = (NodeMessage::Relay(message), BytesMut::new());
             prop_assert!(write(&message, &mut buffer));
             prop_assert_eq!(&buffer[..], &codec::encode(&message)[..]);
             prop_assert!(read(&buffer.freeze()).is_none_or(|read| read == message));
@@ -491,11 +536,11 @@ mod tests {
 
     #[test]
     fn relayed_messages_do_not_keep_the_frame_alive() {
-        let request = Request { range: RangeId(1), words: vec!["word".into()].into(), write: true, session: 2 };
+        let request = RangeRequest::command(RangeId(1), vec!["word".into()].into(), true);
         let carry = RelayMessage::Carry { id: 3, requests: vec![request] };
         let carried = RelayMessage::Carried { id: 3, from: 0, outcomes: vec![Outcome::Replied(Reply::text("value"))] };
         for message in [carry, carried] {
-            let frame = Bytes::from(codec::encode(&PeerMessage::Relay(message)));
+            let frame = Bytes::from(codec::encode(&NodeMessage::Relay(message)));
             let read = read(&frame);
             assert!(read.is_some() && frame.is_unique(), "{read:?}");
         }
@@ -503,7 +548,7 @@ mod tests {
 
     #[test]
     fn other_messages_fall_back_to_the_generic_codec() {
-        let frame = |message| PeerMessage::Chain(ChainFrame { range: RangeId(1), epoch: Epoch(2), message });
+        let frame = |message| NodeMessage::Chain(ChainFrame { range: RangeId(1), epoch: Epoch(2), message });
         let separate = Write { changes: Vec::new(), recipe: None };
         let mut text = Vec::new();
         put_write(&mut text, 0, WriteRef::Apart(&separate));

@@ -17,6 +17,7 @@ use keyval_commands::client_control::Action;
 use keyval_commands::connection::{self, CommandOutcome};
 use keyval_commands::view::{ConnectionState, View};
 use keyval_commands::{Spec, errors};
+use keyval_engine::commands::signal::{is_try_again, is_uncertain};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::ownership::Order;
 use keyval_types::FeatureLevel;
@@ -66,13 +67,13 @@ impl AclCommand {
         let _turn = node.users.turn.lock().await;
         loop {
             order(&node, None).await.map_err(|error| match error {
-                Reply::Error(text) if text.starts_with("UNCERTAIN") => {
+                error if is_uncertain(&error) => {
                     Reply::error("TRYAGAIN no commander was reached; the users are unchanged")
                 }
                 other => other,
             })?;
             match self.perform().await {
-                Err(Reply::Error(text)) if text.starts_with("TRYAGAIN") => {}
+                Err(error) if is_try_again(&error) => {}
                 result => return result,
             }
         }

@@ -16,10 +16,12 @@ use keyval_control::groups::Evidence;
 use keyval_control::{heartbeat, ownership};
 use keyval_machines::coordinator::{self, Coordinator};
 use keyval_machines::router::{self, Effect, Input};
-use keyval_messages::client::{RelayMessage, Reply, Request};
+use keyval_messages::client::Reply;
 use keyval_messages::cross_range::Report;
 use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::node::NodeMessage;
+use keyval_messages::request::{RangeRequest, RelayMessage};
+use keyval_messages::response::Response;
 use keyval_types::{Instant, NodeId, Version};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
@@ -47,7 +49,7 @@ pub struct Submit {
     pub session: Addr<Session>,
     /// The id of the client that sent the commands.
     pub client: u64,
-    pub requests: Vec<Request>,
+    pub requests: Vec<RangeRequest>,
     /// Whether to forward commands for other nodes, as the client port does, instead of replying MOVED.
     pub forwards: bool,
     /// Whether this node's replica may serve reads of a range whose head is another node.
@@ -60,13 +62,13 @@ pub struct Submit {
 pub struct Notify {
     /// The id of the client on whose behalf the requests are sent.
     pub client: u64,
-    pub requests: Vec<Request>,
+    pub requests: Vec<RangeRequest>,
 }
 
 /// Replies for a session, each with the position of its command in the batch.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Answers(pub Vec<(u32, Reply)>);
+pub struct Answers(pub Vec<(u32, Response)>);
 
 /// The statistics of a cross-range transaction, with the position of its request in the batch. Sent to the session before the reply.
 #[derive(Debug, Message)]
@@ -77,7 +79,7 @@ pub struct Coordinated(pub u32, pub Report);
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct SubmitBlocking {
-    pub request: Request,
+    pub request: RangeRequest,
     /// Whether to forward the request if it is for another node, instead of replying MOVED.
     pub forwards: bool,
     /// The session and the blocking command that wait for the reply. `None` discards the reply.
@@ -87,7 +89,7 @@ pub struct SubmitBlocking {
 /// The reply to one request of the blocking command with this id.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct BlockingAnswer(pub WaiterId, pub Reply);
+pub struct BlockingAnswer(pub WaiterId, pub Response);
 
 struct PendingBatch {
     reply_to: ReplyTo,
@@ -112,7 +114,7 @@ pub struct Router {
     last_ticket: u64,
     pending: HashMap<u64, PendingBatch>,
     /// Replies grouped by the ticket (id) of their batch, buffered until the mailbox is empty.
-    answers: Vec<(u64, Vec<(u32, Reply)>)>,
+    answers: Vec<(u64, Vec<(u32, Response)>)>,
     /// Batches that could not be forwarded because no peer connection accepted them, as peer and batch id.
     unsent: Vec<(NodeId, u64)>,
     /// The version of the node's list of large values in transit that was last passed to the state machine.
@@ -156,7 +158,7 @@ impl Router {
         self.node.transfers.changed_since(&mut self.transfers_version).map(Input::LargeTransfers)
     }
 
-    fn buffer_reply(&mut self, ticket: u64, place: u32, reply: Reply) {
+    fn buffer_reply(&mut self, ticket: u64, place: u32, reply: Response) {
         match self.answers.last_mut() {
             Some((last, answers)) if *last == ticket => answers.push((place, reply)),
             _ => self.answers.push((ticket, vec![(place, reply)])),
@@ -170,7 +172,7 @@ impl Router {
         }
     }
 
-    fn send_replies(&mut self, ticket: u64, answers: Vec<(u32, Reply)>) {
+    fn send_replies(&mut self, ticket: u64, answers: Vec<(u32, Response)>) {
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
         pending.unanswered = pending.unanswered.saturating_sub(answers.len());
         match &pending.reply_to {
@@ -178,7 +180,9 @@ impl Router {
             ReplyTo::BlockingCommand(session, id) => {
                 answers.into_iter().for_each(|(_, reply)| deliver(session, BlockingAnswer(*id, reply)));
             }
-            ReplyTo::Query(channel) => _ = channel.send(answers),
+            ReplyTo::Query(channel) => {
+                _ = channel.send(answers.into_iter().map(|(place, response)| (place, response.into_reply())).collect());
+            }
         }
         if pending.unanswered == 0 {
             self.pending.remove(&ticket);
@@ -205,7 +209,7 @@ impl Router {
         }
     }
 
-    fn send_to_stores(&self, ticket: u64, requests: Vec<Request>) {
+    fn send_to_stores(&self, ticket: u64, requests: Vec<RangeRequest>) {
         let requester = Requester::Router { router: self.reply_to.clone(), ticket };
         for (store, batch) in split(requests, self.node.workers, &requester) {
             // A store with an older dictionary might deny being the head. Run the batch inline only if the store is up to date;

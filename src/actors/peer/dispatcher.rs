@@ -9,10 +9,11 @@ use std::time::Duration;
 use actix::prelude::SendError;
 use actix_rt::time::sleep;
 use keyval_machines::{router, store};
+use keyval_messages::batch::{BatchMessage, CommandBatch};
 use keyval_messages::chain::ChainFrame;
-use keyval_messages::client::{NotApplied, Outcome, RelayMessage};
-use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MemoryMessage};
+use keyval_messages::forwarding::{BatchReplies, MemoryMessage};
 use keyval_messages::node::NodeMessage;
+use keyval_messages::request::{NotApplied, Outcome, RelayMessage};
 use keyval_pipeline::{PeerBundles, divide, sender_of};
 use keyval_types::{Instant, NodeId};
 

@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};
 
 use bytes::BytesMut;
+use keyval_messages::batch::BatchMessage;
 use keyval_messages::chain::ChainFrame;
-use keyval_messages::client::RelayMessage;
-use keyval_messages::forwarding::BatchMessage;
-use keyval_messages::node::{ControlMessage, NodeMessage};
+use keyval_messages::node::{ControlMessage, NodeMessage, lane_of};
 use keyval_messages::peer::Lane;
+use keyval_messages::request::RelayMessage;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId};
 use keyval_wire::frame::FrameError;
 use keyval_wire::{acks, envelope};
@@ -99,7 +99,7 @@ impl ConnectionTable {
     /// mesh's `level` allows it, consecutive acknowledgements share a frame.
     pub fn send_frames(&self, frames: &mut Vec<(NodeId, ChainFrame)>, level: FeatureLevel) {
         let is_joined = |(_, frame): &(NodeId, ChainFrame)| level >= FeatureLevel::KEY_GROUPS && acks::holds(frame);
-        let connection = |(to, frame): &(NodeId, ChainFrame)| (*to, frame.lane());
+        let connection = |(to, frame): &(NodeId, ChainFrame)| (*to, lane_of(frame));
         frames.sort_by_key(connection);
         for group in frames.chunk_by(|one, next| connection(one) == connection(next)) {
             let (to, lane) = connection(&group[0]);
@@ -306,7 +306,7 @@ mod tests {
         assert!(left.is_empty());
         for (peer, lane, outbox) in outboxes {
             let (mut expected, mut buffer) = (BytesMut::new(), FrameBuffer::default());
-            for (_, message) in sent.iter().filter(|(to, message)| (*to, message.lane()) == (peer, lane)) {
+            for (_, message) in sent.iter().filter(|(to, message)| (*to, lane_of(message)) == (peer, lane)) {
                 envelope::push_chain(message, &mut expected).expect("it is short");
             }
             assert!(!outbox.was_idle(), "nothing is queued for {peer} on {lane:?}");

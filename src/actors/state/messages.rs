@@ -8,10 +8,11 @@ use keyval_commands::blocking::Interruption;
 use keyval_control::election::Published;
 use keyval_control::groups::{Evidence, MoveProgress, RangeLoad};
 use keyval_control::memory_rules::{Scope, ScopeUsage};
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::monitoring::ReportRequest;
 use keyval_messages::ownership::{NodeDescriptor, Order};
+use keyval_messages::request::RangeRequest;
 use keyval_messages::status::Verification;
 use keyval_types::{NodeId, RangeId};
 use tokio::sync::mpsc::UnboundedSender;
@@ -84,7 +85,7 @@ pub struct ReportWanted {
 pub struct Query {
     /// The id of the client on whose behalf the requests are sent.
     pub client: u64,
-    pub requests: Vec<Request>,
+    pub requests: Vec<RangeRequest>,
     /// Receives the replies, each with the index of its request in `requests`.
     pub reply_to: UnboundedSender<Vec<(u32, Reply)>>,
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use actix::{AsyncContext, Context, Handler, Message};
 use keyval_machines::store::{self, Effect, Input};
 use keyval_messages::chain::ChainFrame;
-use keyval_messages::client::Request;
 use keyval_messages::forwarding::MemoryMessage;
+use keyval_messages::request::RangeRequest;
 use keyval_pipeline::CHECK_INTERVAL;
 use keyval_types::{Incarnation, NodeId};
 
@@ -32,7 +32,7 @@ pub struct Batch {
     /// The router or peer to which the outcomes are sent.
     pub requester: Requester,
     /// The commands to run. All are for ranges of this store.
-    pub requests: Vec<Request>,
+    pub requests: Vec<RangeRequest>,
     /// The commands' positions in the requester's batch, if that was split between several stores.
     pub places: Option<Vec<u32>>,
 }

@@ -1,7 +1,7 @@
 //! Splits a batch of requests between the stores of a node, and carries their outcomes back to a router.
 
 use actix::Message;
-use keyval_messages::client::Request;
+use keyval_messages::request::RangeRequest;
 
 use crate::actors::store::actor::Batch;
 use crate::actors::store::waiting::{Requester, Run};
@@ -17,11 +17,11 @@ pub struct Runs {
 }
 
 /// Returns one batch for each worker that owns any of the requests' ranges.
-pub fn split(requests: Vec<Request>, workers: usize, requester: &Requester) -> Vec<(usize, Batch)> {
+pub fn split(requests: Vec<RangeRequest>, workers: usize, requester: &Requester) -> Vec<(usize, Batch)> {
     if workers == 1 {
         return vec![(0, Batch { requester: requester.clone(), requests, places: None })];
     }
-    let mut parts: Vec<(Vec<Request>, Vec<u32>)> = (0..workers).map(|_| (Vec::new(), Vec::new())).collect();
+    let mut parts: Vec<(Vec<RangeRequest>, Vec<u32>)> = (0..workers).map(|_| (Vec::new(), Vec::new())).collect();
     for (place, request) in requests.into_iter().enumerate() {
         let (requests, places) = &mut parts[request.range.worker(workers)];
         requests.push(request);

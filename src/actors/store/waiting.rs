@@ -10,8 +10,9 @@ use std::task::Waker;
 
 use actix::Recipient;
 use keyval_machines::store::Outcomes;
-use keyval_messages::client::{Outcome, RelayMessage, Reply};
+use keyval_messages::client::Reply;
 use keyval_messages::node::NodeMessage;
+use keyval_messages::request::{Outcome, RelayMessage};
 use keyval_types::NodeId;
 use keyval_wire::frame::DATA_LIMIT;
 use rustc_hash::FxHashMap;

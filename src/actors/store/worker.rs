@@ -16,8 +16,8 @@ use bytes::BytesMut;
 use keyval_control::{heartbeat, ownership};
 use keyval_machines::store::{Config, Effect, Input, KeyLocation, PREFETCH_GROUP, Store};
 use keyval_machines::{Machine, router};
+use keyval_messages::batch::BatchMessage;
 use keyval_messages::chain::{ChainFrame, ChainMessage};
-use keyval_messages::forwarding::BatchMessage;
 use keyval_messages::node::NodeMessage;
 use keyval_pipeline::{Forwarded, WorkerState};
 use keyval_types::{Database, FeatureLevel, Incarnation, Instant, NodeId, Now};
@@ -194,7 +194,7 @@ impl Worker {
             store.prefetch_frames(frames.as_slice());
             for frame in frames.by_ref().take(PREFETCH_GROUP) {
                 tracing::trace!(target: "keyval::steps", %from, ?frame);
-                store.receive_frame(now, (from, incarnation), frame, &mut effects);
+                store.take_frame(now, (from, incarnation), frame, &mut effects);
             }
             step_all(&mut *store, now, [Input::Timer], &mut effects);
             drop(store);

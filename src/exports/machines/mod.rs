@@ -16,14 +16,16 @@ pub mod chain {
 
 /// Routes each client command to the head of its range, and returns the reply.
 pub mod router {
-    pub use keyval_machines::router::{Config, Effect, Input, Router};
+    pub use keyval_machines::deprecated::router::{Effect, Input};
+    pub use keyval_machines::router::{Config, Router};
 }
 
 /// The replicas of one worker thread.
 pub mod store {
+    pub use keyval_machines::deprecated::store_io::{Effect, Input, Outcomes};
     pub use keyval_machines::store::{
-        Archiving, Config, Effect, FULL, FULL_LEVEL, GROUP, Gone, Group, Input, Inspect, KeyLocation, Limits, Lookup,
-        Outcomes, PREFETCH_GROUP, Progress, RECEIPT_LIFETIME, RemovedKeys, ReplicaSnapshot, ScriptJob, Store, Told,
-        TransferCounters, Transfers, Way, Written, kill_request,
+        Archiving, Config, FULL, FULL_LEVEL, GROUP, Gone, Group, Inspect, KeyLocation, Limits, Lookup, PREFETCH_GROUP,
+        Progress, RECEIPT_LIFETIME, RemovedKeys, ReplicaSnapshot, ScriptJob, Store, Told, TransferCounters, Transfers,
+        Way, Written, kill_request,
     };
 }

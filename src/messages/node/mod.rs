@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 pub use self::broker::*;
 pub use self::control::*;
 pub use self::services::*;
+use crate::batch::BatchMessage;
 use crate::chain::ChainFrame;
-use crate::client::RelayMessage;
-use crate::forwarding::BatchMessage;
 use crate::peer::Lane;
+use crate::request::RelayMessage;
 
 /// A message between two nodes. The connection identifies the sender and its incarnation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -40,10 +40,15 @@ impl NodeMessage {
         match self {
             Self::Control(message) if message.is_bulk() => Lane::Bulk,
             Self::Control(_) | Self::Service(_) => Lane::Control,
-            Self::Chain(frame) => frame.lane(),
+            Self::Chain(frame) => lane_of(frame),
             Self::Broker(_) | Self::Relay(_) | Self::Batch(_) => Lane::Data,
         }
     }
+}
+
+/// The connection on which a replication frame must be sent.
+pub fn lane_of(frame: &ChainFrame) -> Lane {
+    if frame.is_bulk() { Lane::Bulk } else { Lane::Data }
 }
 
 impl From<ControlMessage> for NodeMessage {

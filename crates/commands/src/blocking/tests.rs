@@ -1,7 +1,7 @@
 //! The steps of a blocking command, with the replies given by hand.
 
-use keyval_engine::commands::groups::relocated;
 use keyval_types::Incarnation;
+use keyval_wire::legacy::requests::encode_request;
 
 use super::*;
 
@@ -39,7 +39,7 @@ impl Case {
         self.command.step(self.now, input, &mut effects);
         let show = |effect| match effect {
             Effect::Send { request, .. } | Effect::Notify(request) => {
-                String::from_utf8(request.words.join(&b' ')).expect("text")
+                String::from_utf8(encode_request(request).words.join(&b' ')).expect("text")
             }
             Effect::Finish(Some(Reply::Error(text))) => text.split(' ').next().unwrap_or_default().to_owned(),
             Effect::Finish(Some(reply)) => format!("{reply:?}"),
@@ -49,7 +49,11 @@ impl Case {
     }
 
     fn reply(&mut self, reply: impl Into<Reply>) -> String {
-        self.step(Input::Reply(reply.into()))
+        self.step(Input::Reply(Response::Reply(reply.into())))
+    }
+
+    fn reject(&mut self, rejection: Rejection) -> String {
+        self.step(Input::Reply(rejection.into()))
     }
 
     fn after(&mut self, span: Duration) -> String {
@@ -124,7 +128,7 @@ fn refusals_are_retried_and_reported_only_if_no_head_was_reached_in_time() {
     assert_eq!(case.after(RETRY_PAUSE), "ATTEMPT k 1-7-0 1 BLPOP k 1");
     assert_eq!(case.after(SECOND), "Withdraw");
     assert_eq!(case.reply(errors::try_again()), "TRYAGAIN");
-    assert_eq!(Case::woken(0).reply(errors::database_moved()), "TRYAGAIN");
+    assert_eq!(Case::woken(0).reject(Rejection::DatabaseMoved), "TRYAGAIN");
 }
 
 #[test]
@@ -150,7 +154,7 @@ fn a_timeout_gets_the_refusal_if_the_keys_cannot_be_seen() {
 fn a_relocated_command_goes_on_at_the_coordinator_with_its_remaining_timeout() {
     let mut case = Case::woken(1_000);
     case.after(SECOND / 2);
-    assert_eq!(case.reply(relocated()), "LEAVE 1-7-0; ATTEMPT k 1-7-0 2 BLPOP k 0");
+    assert_eq!(case.reject(Rejection::Relocated), "LEAVE 1-7-0; ATTEMPT k 1-7-0 2 BLPOP k 0");
     assert_eq!(case.command.range, Database::ZERO.spanning_range());
     case.reply(BlockingReply::Blocked(Vec::new()));
     assert_eq!(case.after(SECOND / 2), "LEAVE 1-7-0; NullArray");
@@ -160,6 +164,6 @@ fn a_relocated_command_goes_on_at_the_coordinator_with_its_remaining_timeout() {
 fn a_timeout_never_shows_that_the_command_was_relocated() {
     let mut case = Case::start("BLPOP k 1", 1_000);
     assert_eq!(case.after(SECOND), "");
-    assert_eq!(case.reply(relocated()), "ATTEMPT k 1-7-0 1 BLPOP k 1");
+    assert_eq!(case.reject(Rejection::Relocated), "ATTEMPT k 1-7-0 1 BLPOP k 1");
     assert_eq!(case.reply(BlockingReply::Blocked(Vec::new())), "LEAVE 1-7-0; NullArray");
 }

@@ -1,8 +1,9 @@
 //! Classifies a reply, and measures the sizes of requests and replies.
 
 use bytes::Bytes;
-use keyval_engine::commands::signal::{Signal, error_text};
+use keyval_engine::commands::signal::error_text;
 use keyval_messages::client::Reply;
+use keyval_messages::response::ErrorCode;
 
 use super::CommandId;
 
@@ -40,8 +41,8 @@ impl ReplyKind {
     #[inline]
     pub fn of(reply: &Reply) -> Self {
         let Some(text) = error_text(reply) else { return Self::Success };
-        match (Signal::of(reply), error_code(text)) {
-            (Some(Signal::Moved | Signal::CrossSlot | Signal::Escaped), _) => Self::Misrouted,
+        match (ErrorCode::of(reply), error_code(text)) {
+            (Some(ErrorCode::Moved | ErrorCode::CrossSlot), _) => Self::Misrouted,
             (_, "OOM" | "NOAUTH" | "NOPERM") => Self::Refusal,
             _ => Self::Failure,
         }

@@ -67,11 +67,20 @@ pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
 /// # Errors
 /// The error reply, for an unknown command or the wrong arity.
 pub fn resolve(arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
+    let spec = find(arguments)?;
+    if spec.takes(arguments.len()) { Ok(spec) } else { Err(errors::wrong_number(spec.name)) }
+}
+
+/// Like [`resolve`], but does not check the arity.
+///
+/// # Errors
+/// The error reply for an unknown command.
+pub fn find(arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
     let mut spec = arguments.first().and_then(|name| lookup(name)).ok_or_else(|| errors::unknown_command(arguments))?;
     if let (false, Some(name)) = (spec.subcommands.is_empty(), arguments.get(1)) {
         spec = spec.subcommand(name).ok_or_else(|| errors::unknown_subcommand(spec, name))?;
     }
-    if spec.takes(arguments.len()) { Ok(spec) } else { Err(errors::wrong_number(spec.name)) }
+    Ok(spec)
 }
 
 /// Like [`resolve`], and checks that this connection may run the command.

@@ -1,8 +1,6 @@
 //! Plans in a database with key groups.
 
-use keyval_engine::commands::groups::{
-    Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, group_range, split_version,
-};
+use keyval_engine::commands::groups::{Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, group_range};
 use keyval_types::Database;
 
 use super::*;
@@ -27,14 +25,14 @@ fn table(state: RuleState) -> GroupTable {
 fn plan_with(state: RuleState, text: &str, reach: Reach<'_>) -> Result<Plan, Reply> {
     let (table, words) = (table(state), words(text));
     let planner = Planner { layout: Layout::assumed(RANGES, false, Database::ZERO), table: Some(&table) };
-    planner.plan(resolve(&words)?, words.into(), reach)
+    planner.plan_command(resolve(&words)?, words.into(), reach)
 }
 
-fn requests(state: RuleState, text: &str, reach: Reach<'_>) -> Vec<Request> {
+fn requests(state: RuleState, text: &str, reach: Reach<'_>) -> Vec<RangeRequest> {
     match plan_with(state, text, reach) {
         Ok(Plan::One(request)) => vec![request],
         Ok(Plan::Many(requests, _)) => requests,
-        Ok(Plan::Walk(mut walk)) => match walk.start(0) {
+        Ok(Plan::Walk(mut walk)) => match walk.begin(0) {
             Step::Send(requests) => requests,
             Step::Reply(_) => Vec::new(),
         },
@@ -76,7 +74,7 @@ fn commands_on_all_keys_cover_the_groups_and_carry_the_version() {
     assert_eq!(targets(RuleState::Settled, "SCAN 0", Reach::Node(&headed)), [RangeId(3), queue()]);
     assert_eq!(targets(RuleState::Settled, "DBSIZE", Reach::Mesh).len(), RANGES + 1);
     let flush = requests(RuleState::Settled, "FLUSHALL", Reach::Mesh);
-    let unversioned = flush.iter().filter(|request| split_version(&request.words).0 == 0).count();
+    let unversioned = flush.iter().filter(|request| request.groups == 0).count();
     assert_eq!((flush.len(), unversioned), (RANGES + Database::COUNT + 1, Database::COUNT - 1));
 }
 
@@ -106,7 +104,7 @@ fn on_own_slots(state: RuleState, text: &str) -> (Vec<(RangeId, String)>, Reply)
         Ok(Plan::Many(requests, merge)) => return (Vec::new(), merge.finish(vec![page; requests.len()])),
         other => panic!("{text}: {other:?}"),
     };
-    let mut step = walk.start(0);
+    let mut step = walk.begin(0);
     loop {
         let requests = match step {
             Step::Send(requests) => requests,
@@ -114,7 +112,7 @@ fn on_own_slots(state: RuleState, text: &str) -> (Vec<(RangeId, String)>, Reply)
         };
         let mut replies = Vec::new();
         for request in requests {
-            let command = split_version(&request.words).1;
+            let command = &request.words;
             let is_scan = command[0] == "SCAN";
             let shown = if is_scan { &command[..1] } else { command };
             sent.push((
@@ -123,7 +121,7 @@ fn on_own_slots(state: RuleState, text: &str) -> (Vec<(RangeId, String)>, Reply)
             ));
             replies.push(if is_scan { page.clone() } else { Reply::Integer(5) });
         }
-        step = walk.step(replies);
+        step = walk.advance(replies);
     }
 }
 

@@ -6,15 +6,20 @@ use super::*;
 use crate::key_walk::Step;
 
 /// A call of `SCAN` in a mesh of `count` ranges, as a session makes it. Returns the reply, and the requests of each round.
-fn call(count: usize, text: &str, reach: Reach<'_>, answer: impl Fn(&Request) -> Reply) -> (Reply, Vec<Vec<Request>>) {
+fn call(
+    count: usize,
+    text: &str,
+    reach: Reach<'_>,
+    answer: impl Fn(&RangeRequest) -> Reply,
+) -> (Reply, Vec<Vec<RangeRequest>>) {
     let words = words(text);
     let spec = resolve(&words).expect("a command");
     let Ok(Plan::Walk(mut walk)) = plan(spec, words.into(), count, reach) else { panic!("{text} is a walk") };
-    let (mut step, mut rounds) = (walk.start(0), Vec::new());
+    let (mut step, mut rounds) = (walk.begin(0), Vec::new());
     loop {
         match step {
             Step::Send(requests) => {
-                step = walk.step(requests.iter().map(&answer).collect());
+                step = walk.advance(requests.iter().map(&answer).collect());
                 rounds.push(requests);
             }
             Step::Reply(reply) => return (reply, rounds),
@@ -22,7 +27,7 @@ fn call(count: usize, text: &str, reach: Reach<'_>, answer: impl Fn(&Request) ->
     }
 }
 
-fn answer(ranges: &[Keyspace], request: &Request) -> Reply {
+fn answer(ranges: &[Keyspace], request: &RangeRequest) -> Reply {
     execute(&ranges[usize::from(request.range.0)], Now::default(), &request.words).reply
 }
 
@@ -109,7 +114,7 @@ proptest! {
 #[test]
 fn a_scan_step_examines_few_keys_beyond_those_it_returns() {
     let ranges = filled(&(0..20_000).collect());
-    let step = |request: &Request| answer(&ranges, request);
+    let step = |request: &RangeRequest| answer(&ranges, request);
     let requests = call(RANGES, "SCAN 0 COUNT 300", Reach::Mesh, step).1.remove(0);
     let keys = |step: Reply| match &step {
         Reply::Array(step) if let Reply::Array(keys) = &step[1] => keys.len(),
@@ -173,7 +178,8 @@ fn a_long_key_is_matched_unless_that_takes_many_times_its_length() {
 #[test]
 fn a_scan_resumes_at_a_range_that_could_not_answer() {
     let ranges = filled(&(0..500).collect());
-    let step = |request: &Request| if request.range.0 == 5 { errors::try_again() } else { answer(&ranges, request) };
+    let step =
+        |request: &RangeRequest| if request.range.0 == 5 { errors::try_again() } else { answer(&ranges, request) };
     let (reply, rounds) = call(RANGES, "SCAN 0 COUNT 1000", Reach::Mesh, step);
     let Reply::Array(reply) = reply else { panic!("cursor and keys") };
     assert_eq!(rounds.len(), 1);

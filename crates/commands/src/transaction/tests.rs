@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::{KeyMap, resolve};
+use keyval_messages::response::Rejection;
 
 const LAYOUT: Layout =
     Layout { map: KeyMap::Sharded(16), sharded: 16, total: 17, database: Database::ZERO, coordinates: false };
@@ -175,7 +176,9 @@ fn the_number_of_queued_commands_is_not_limited() {
 #[test]
 fn a_relocated_watch_fails_its_exec_and_fetches_the_keys() {
     let mut transaction = Transaction::default();
-    assert_eq!(watch(&mut transaction, &COORDINATED, "a", keyval_engine::commands::groups::relocated()), Reply::ok());
+    let Step::Await(_, mut continuation) = send(&mut transaction, &COORDINATED, "WATCH a") else { panic!("not sent") };
+    note_relocated(&mut continuation, 0);
+    assert_eq!(transaction.resume(continuation, Rejection::Relocated.error(), |_, _| unreachable!()), Reply::ok());
     let [fetch] = &transaction.take_releases()[..] else { panic!("not one request") };
     assert_eq!((fetch.range, text(fetch).as_str()), (Database::ZERO.spanning_range(), "EXEC  0 2 EXISTS a"));
     assert!(fetch.write);

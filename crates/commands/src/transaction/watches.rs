@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keyval_engine::commands::cross_range::exec_request;
-use keyval_engine::commands::groups::{Locator, is_relocated};
+use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::transaction::{WatchToken, unwatch_request};
 use keyval_messages::client::{Reply, Request};
 use keyval_types::{Database, RangeId};
@@ -64,17 +64,19 @@ impl Watches {
         Ok(ranges.into_iter().collect())
     }
 
-    /// Takes the reply to a `WATCH`, which is an array if several heads were asked. Returns the client's.
-    pub fn record_all(&mut self, ranges: Vec<(RangeId, Vec<Bytes>)>, reply: Reply) -> Reply {
+    /// Takes the reply to a `WATCH`, which is an array if several heads were asked. `relocated` has the indexes of those that
+    /// have answered that the keys are moving. Returns the client's reply.
+    pub fn record_all(&mut self, ranges: Vec<(RangeId, Vec<Bytes>)>, relocated: &[u32], reply: Reply) -> Reply {
         let replies = if let Reply::Array(replies) = reply { replies } else { vec![reply; ranges.len()] };
-        let recorded = ranges.into_iter().zip(replies).map(|((range, keys), reply)| self.record(range, keys, reply));
+        let answers = (0..).zip(ranges).zip(replies);
+        let recorded =
+            answers.map(|((index, (range, keys)), reply)| self.record(range, keys, reply, relocated.contains(&index)));
         recorded.filter(|reply| *reply != Reply::ok()).last().unwrap_or_else(Reply::ok)
     }
 
-    fn record(&mut self, range: RangeId, keys: Vec<Bytes>, reply: Reply) -> Reply {
+    fn record(&mut self, range: RangeId, keys: Vec<Bytes>, reply: Reply, is_moving: bool) -> Reply {
         let token = if let Reply::Bulk(token) = &reply { WatchToken::parse(token) } else { None };
         // The `EXEC` fails as if a key had changed. The keys are fetched meanwhile, so that the client's next try can watch them.
-        let is_moving = is_relocated(&reply);
         self.releases.extend(is_moving.then(|| fetch(&keys)));
         if token.is_some() || errors::is_for_waiting(&reply) {
             for key in keys {

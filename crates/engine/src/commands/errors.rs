@@ -3,9 +3,10 @@
 
 use bytes::Bytes;
 
-use super::{CommandError, CommandSpec, signal};
+use super::{CommandError, CommandSpec};
 pub use keyval_keymap::cross_slot;
 use keyval_messages::client::Reply;
+use keyval_messages::response::{ErrorCode, Rejection};
 use keyval_types::Slot;
 
 /// How many bytes of a client's input an error quotes.
@@ -128,7 +129,7 @@ pub fn cross_slot_with_advice() -> Reply {
 
 /// A command was routed by an outdated value of `databases.pin_zero`.
 pub fn database_moved() -> Reply {
-    Reply::error("TRYAGAIN databases.pin_zero has just changed; nothing was applied")
+    Rejection::DatabaseMoved.error()
 }
 
 /// More keys than one command may have.
@@ -145,12 +146,12 @@ pub fn try_again() -> Reply {
 
 /// Not applied: an earlier command of the pipeline timed out.
 pub fn behind_refused() -> Reply {
-    Reply::error("TRYAGAIN An earlier command of this pipeline timed out; nothing was applied, try again")
+    Rejection::BehindFailure.error()
 }
 
 /// Whether a reply reports a timeout, either for the range or for the outcome.
 pub fn is_for_waiting(reply: &Reply) -> bool {
-    signal::is_unavailable(reply) || signal::is_uncertain(reply)
+    ErrorCode::of(reply).is_some_and(ErrorCode::is_for_waiting)
 }
 
 /// Not applied: this node is not in a mesh yet.

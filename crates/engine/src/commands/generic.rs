@@ -218,7 +218,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         flags: Flags::WRITE,
         key_flags: &["RM", "delete"],
         summary: "Deletes keys and returns how many existed.",
-        work: DataWork::new(Route::Split(Join::Sum), del),
+        work: DataWork::new(Route::Split(Join::Sum), del).signalling(),
         ..MANY
     },
     DataCommand {
@@ -227,7 +227,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         key_flags: &["RM", "delete"],
         since: "4.0.0",
         summary: "Deletes keys, like DEL.",
-        work: DataWork::new(Route::Split(Join::Sum), del),
+        work: DataWork::new(Route::Split(Join::Sum), del).signalling(),
         ..MANY
     },
     DataCommand {

@@ -332,7 +332,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         key_flags: INSERT,
         summary: "Prepends elements to a list.",
         complexity: "O(log N) for each element",
-        work: DataWork::typed(|txn, args, reply| push(txn, args, reply, End::Front, true)),
+        work: DataWork::typed(|txn, args, reply| push(txn, args, reply, End::Front, true)).referring(),
         ..LIST
     },
     DataCommand {
@@ -342,7 +342,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         key_flags: INSERT,
         summary: "Appends elements to a list.",
         complexity: "O(log N) for each element",
-        work: DataWork::typed(|txn, args, reply| push(txn, args, reply, End::Back, true)),
+        work: DataWork::typed(|txn, args, reply| push(txn, args, reply, End::Back, true)).referring(),
         ..LIST
     },
     DataCommand {
@@ -353,7 +353,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         since: "2.2.0",
         summary: "Prepends elements to a list that exists.",
         complexity: "O(log N) for each element",
-        work: DataWork::typed(|txn, args, reply| push(txn, args, reply, End::Front, false)),
+        work: DataWork::typed(|txn, args, reply| push(txn, args, reply, End::Front, false)).referring(),
         ..LIST
     },
     DataCommand {
@@ -364,7 +364,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         since: "2.2.0",
         summary: "Appends elements to a list that exists.",
         complexity: "O(log N) for each element",
-        work: DataWork::typed(|txn, args, reply| push(txn, args, reply, End::Back, false)),
+        work: DataWork::typed(|txn, args, reply| push(txn, args, reply, End::Back, false)).referring(),
         ..LIST
     },
     DataCommand {
@@ -409,7 +409,8 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         since: "6.2.0",
         summary: "Moves an element from an end of one list to an end of another.",
         complexity: "O(log N)",
-        work: DataWork::typed(|txn, args, reply| move_element(txn, args, reply, end(args, 3)?, end(args, 4)?)),
+        work: DataWork::typed(|txn, args, reply| move_element(txn, args, reply, end(args, 3)?, end(args, 4)?))
+            .referring(),
         ..LIST
     },
     DataCommand {
@@ -422,7 +423,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         since: "1.2.0",
         summary: "Moves the last element of one list to the front of another.",
         complexity: "O(log N)",
-        work: DataWork::typed(|txn, args, reply| move_element(txn, args, reply, End::Back, End::Front)),
+        work: DataWork::typed(|txn, args, reply| move_element(txn, args, reply, End::Back, End::Front)).referring(),
         ..LIST
     },
     DataCommand {
@@ -483,7 +484,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         since: "2.2.0",
         summary: "Inserts an element before or after another.",
         complexity: "O(N) to find the other element",
-        work: DataWork::typed(linsert),
+        work: DataWork::typed(linsert).referring(),
         ..LIST
     },
     DataCommand {

@@ -24,7 +24,7 @@ const PUBLISH: DataCommand = DataCommand {
     name: "publish",
     arity: 3,
     flags: Flags::MAY_WRITE.and(Flags::PUBSUB).and(Flags::FAST),
-    work: DataWork::typed(publish::<false>).with_level(FeatureLevel::TRANSACTIONS),
+    work: DataWork::typed(publish::<false>).with_level(FeatureLevel::TRANSACTIONS).signalling(),
     ..DataCommand::DEFAULTS
 };
 

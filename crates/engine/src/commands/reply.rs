@@ -6,6 +6,7 @@
 use bytes::BytesMut;
 use keyval_messages::chain::DataRef;
 use keyval_messages::client::Reply;
+use keyval_messages::response::{Rejection, Response};
 
 use super::reply_builder::{Aggregate, ReplyBuilder};
 use crate::keyspace::Entry;
@@ -23,6 +24,8 @@ pub struct ReplyWriter<'a> {
     value: Option<Reply>,
     /// Present while that value is an aggregate that is not complete.
     builder: Option<Box<ReplyBuilder>>,
+    /// Present if `value` is the error of this rejection.
+    rejection: Option<Rejection>,
 }
 
 #[derive(Debug)]
@@ -66,7 +69,7 @@ impl<'a> ReplyWriter<'a> {
     /// Builds the reply as a value.
     #[inline]
     pub fn building() -> Self {
-        Self { output: None, value: None, builder: None }
+        Self { output: None, value: None, builder: None, rejection: None }
     }
 
     /// Appends the reply to `buffer`. Errors, and a string of more than `max_copied` bytes, are built as values instead.
@@ -75,7 +78,7 @@ impl<'a> ReplyWriter<'a> {
         let start = buffer.len();
         let output =
             Output { buffer, protocol, start, max_copied, in_aggregate: false, omits_header: false, overflowed: false };
-        Self { output: Some(output), value: None, builder: None }
+        Self { output: Some(output), value: None, builder: None, rejection: None }
     }
 
     /// Appends only the elements of an array reply, so that several replies can be joined into one array.
@@ -93,6 +96,7 @@ impl<'a> ReplyWriter<'a> {
         }
         self.value = None;
         self.builder = None;
+        self.rejection = None;
     }
 
     /// Whether an aggregate was too large to encode in place. The reply is incomplete then, and must not be sent.
@@ -255,6 +259,21 @@ impl<'a> ReplyWriter<'a> {
     pub fn replace(&mut self, reply: Reply) {
         self.restart_as_value();
         self.value = Some(reply);
+    }
+
+    /// Like [`ReplyWriter::replace`]. A rejection becomes its error, unless it is taken with [`ReplyWriter::take_response`].
+    #[inline]
+    pub fn respond(&mut self, response: Response) {
+        self.restart_as_value();
+        self.rejection = response.rejection();
+        self.value = Some(response.into_reply());
+    }
+
+    /// Like [`ReplyWriter::take_value`], but tells a rejection from an error.
+    #[inline]
+    pub fn take_response(&mut self) -> Option<Response> {
+        let value = self.take_value()?;
+        Some(self.rejection.take().map_or(Response::Reply(value), Response::Rejected))
     }
 
     fn begin(&mut self, kind: Aggregate, length: usize) {

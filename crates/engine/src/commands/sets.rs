@@ -210,7 +210,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         key_flags: &["RW", "insert"],
         summary: "Adds members to a set and returns how many are new.",
         complexity: PER_MEMBER,
-        work: DataWork::typed(sadd),
+        work: DataWork::typed(sadd).referring(),
         ..SET
     },
     DataCommand {
@@ -220,7 +220,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         key_flags: &["RW", "delete"],
         summary: "Removes members, and the set with its last member.",
         complexity: PER_MEMBER,
-        work: DataWork::typed(srem),
+        work: DataWork::typed(srem).referring(),
         ..SET
     },
     DataCommand {
@@ -231,7 +231,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         key_flags: &["RW", "access", "delete"],
         other_key_flags: &["RW", "insert"],
         summary: "Moves a member to another set.",
-        work: DataWork::typed(smove),
+        work: DataWork::typed(smove).referring(),
         ..SET
     },
     DataCommand {

@@ -112,7 +112,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         since: "8.4.0",
         summary: "Deletes a key, optionally only if its value or its digest equals or differs from the given one.",
         complexity: "O(N) in the length of the string, with a condition",
-        work: DataWork::new(Route::Keys, delex).with_level(FeatureLevel::REDIS_8),
+        work: DataWork::new(Route::Keys, delex).with_level(FeatureLevel::REDIS_8).signalling(),
         ..STRING
     },
     DataCommand {

@@ -75,6 +75,18 @@ pub type DataCommand = CommandSpec<DataWork>;
 /// The function that executes a data command.
 pub type Handler = fn(&mut Txn<'_>, Args<'_>, &mut ReplyWriter<'_>) -> Result<(), CommandError>;
 
+/// Orders a connection's commands for different ranges: a command waits for the earlier writes of lower precedence. Programs write
+/// data before they refer to it, and refer to it before they announce it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Precedence {
+    /// All other commands, including reads.
+    Value,
+    /// Changes to the membership of a list, set, sorted set or stream.
+    Reference,
+    /// Messages, deletions, scripts and transactions.
+    Signal,
+}
+
 /// Where and how a data command is executed.
 #[derive(Clone, Copy, Debug)]
 pub struct DataWork {
@@ -92,6 +104,8 @@ pub struct DataWork {
     pub is_compound: bool,
     /// Some arguments make it access another database, or keys of other slots that it does not name.
     pub reaches_further: bool,
+    /// Which earlier commands of its connection it waits for.
+    pub precedence: Precedence,
 }
 
 impl GatedCommand for DataCommand {
@@ -116,6 +130,7 @@ impl DataWork {
             movable_keys: None,
             is_compound: false,
             reaches_further: false,
+            precedence: Precedence::Value,
         }
     }
 
@@ -131,7 +146,17 @@ impl DataWork {
 
     /// The same for a command that runs other commands.
     pub const fn compound(self) -> Self {
-        Self { is_compound: true, ..self }
+        Self { is_compound: true, ..self.signalling() }
+    }
+
+    /// The same work, with [`Precedence::Reference`].
+    pub const fn referring(self) -> Self {
+        Self { precedence: Precedence::Reference, ..self }
+    }
+
+    /// The same work, with [`Precedence::Signal`].
+    pub const fn signalling(self) -> Self {
+        Self { precedence: Precedence::Signal, ..self }
     }
 
     /// The same for a command that may [reach further](Self::reaches_further) than its keys.

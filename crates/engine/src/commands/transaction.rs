@@ -12,10 +12,10 @@ use std::fmt;
 
 use bytes::Bytes;
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
+use keyval_messages::response::Rejection;
 use keyval_types::{Epoch, FeatureLevel};
 use smallvec::SmallVec;
 
-use super::signal::ESCAPE;
 use super::{Args, Call, CommandError, DataCommand, DataWork, ReplyWriter, Txn, errors};
 
 /// The limit on the arguments of a transaction, on its changes, and on its replies. Each must fit into one frame between nodes.
@@ -119,7 +119,7 @@ pub fn exec_call(args: Args<'_>) -> Option<Call<'_>> {
     split_exec(args).map(|_| Call { command: &EXEC, args })
 }
 
-/// The routing key of an [`exec_call`] without a `TransactionId`. None for any other call.
+/// The routing key of an [`exec_call`]. None for any other call.
 #[doc(hidden)]
 #[inline]
 pub fn exec_routing_key(call: Call<'_>) -> Option<&[u8]> {
@@ -129,9 +129,9 @@ pub fn exec_routing_key(call: Call<'_>) -> Option<&[u8]> {
     }
 }
 
-/// The watched keys of an `EXEC` request, and the arguments after them. The request may have a `TransactionId` in front.
+/// The watched keys of an `EXEC` request, and the arguments after them.
 pub(super) fn split_exec(args: Args<'_>) -> Option<(Watched<'_>, &[&[u8]])> {
-    let ([b"EXEC", _, rest @ ..] | [b"ONCE", _, b"EXEC", _, rest @ ..]) = args.0 else { return None };
+    let [b"EXEC", _, rest @ ..] = args.0 else { return None };
     split_counted(rest, 2).map(|(watched, rest)| (Watched(watched), rest))
 }
 
@@ -150,7 +150,7 @@ fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
         let start = txn.savepoint();
         let result = txn.run(call);
         if txn.scripting().is_some_and(|scripting| scripting.has_escaped()) {
-            return Err(CommandError::other(ESCAPE));
+            return Err(CommandError::other(Rejection::Escaped.text()));
         }
         if txn.scripting().is_some_and(|scripting| scripting.was_stopped()) {
             return Err(aborted(&result));

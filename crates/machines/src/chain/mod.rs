@@ -27,9 +27,9 @@ pub use context::{Limits, TransferCounters};
 use execution::Execution;
 pub(crate) use execution::{Allowance, Debt, Limit, Memory, Policies, Pool, Pressure, Quota, ScriptState, Usage};
 pub(super) use execution::{
-    DECISION_LIFETIME, Invocation, Operation, PendingRequest, ReplyTo, Status, aged_request, split_aged_reply,
+    DECISION_LIFETIME, Invocation, Operation, PendingRequest, ReplyTo, Status, split_aged_reply,
 };
-pub use execution::{FULL_LEVEL, RECEIPT_LIFETIME, RemovedKeys, ScriptJob, key_count_request, kill_request};
+pub use execution::{FULL_LEVEL, RECEIPT_LIFETIME, RemovedKeys, ScriptJob, kill_request};
 pub(super) use replication::AccessKind;
 pub use replication::{Archiving, Progress, ReplicaSnapshot, position_in};
 use replication::{Dataset, Replication};

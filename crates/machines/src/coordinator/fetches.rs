@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use keyval_engine::commands::groups::PULL;
-use keyval_messages::client::Request;
+use keyval_messages::request::RangeOperation;
+use keyval_messages::request::RangeRequest;
 use keyval_types::Database;
 
 /// The most keys of one fetch. Further ones are dropped, and come back if they are read again.
@@ -26,13 +26,13 @@ impl Fetches {
     }
 
     /// The transaction that is to start now, if any. Call [`Fetches::on_end`] when it is over.
-    pub fn start(&mut self) -> Option<Request> {
+    pub fn start(&mut self) -> Option<RangeRequest> {
         if self.is_running || self.wanted.is_empty() {
             return None;
         }
         self.is_running = true;
-        let words = std::iter::once(Bytes::from_static(PULL)).chain(std::mem::take(&mut self.wanted)).collect();
-        Some(Request { range: Database::ZERO.spanning_range(), words, write: true, session: 0 })
+        let pull = RangeOperation::Pull(std::mem::take(&mut self.wanted).into_iter().collect());
+        Some(RangeRequest::without_command(Database::ZERO.spanning_range(), pull, true))
     }
 
     pub fn on_end(&mut self) {
@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn one_bounded_fetch_runs_at_a_time() {
         let keys: Vec<Bytes> = (0..2 * MAX_KEYS).map(|number| number.to_string().into()).collect();
-        let (mut fetches, length) = (Fetches::default(), |request: Request| request.words.len());
+        let (mut fetches, length) = (Fetches::default(), |request: RangeRequest| request.words.len());
         fetches.want(&keys);
         assert_eq!(fetches.start().map(length), Some(1 + MAX_KEYS));
         fetches.want(&keys[..1]);

@@ -110,5 +110,5 @@ impl Lines {
 }
 
 fn size(members: &[Member]) -> usize {
-    members.iter().flat_map(|member| member.request.words.iter()).map(|word| word.len() + 8).sum()
+    members.iter().flat_map(|member| member.request.contents()).map(|word| word.len() + 8).sum()
 }

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use keyval_engine::commands::blocking::WaiterId;
 use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest};
 use keyval_engine::commands::groups::Locator;
-use keyval_messages::client::{Reply, Request};
-use keyval_messages::cross_range::{AttemptId, REQUEST_NAME};
+use keyval_messages::client::Reply;
+use keyval_messages::cross_range::AttemptId;
+use keyval_messages::request::RangeOperation;
+use keyval_messages::request::RangeRequest;
 use keyval_types::{FeatureLevel, Now, RangeId, Timing};
 use keyval_wire::codec;
 
@@ -170,16 +171,15 @@ impl Links {
     /// Sends one message to the head of each range.
     pub fn send(&mut self, purpose: Purpose, messages: impl IntoIterator<Item = (RangeId, ParticipantRequest)>) {
         let request = |(range, message): (RangeId, ParticipantRequest)| {
-            let words = [Bytes::from_static(REQUEST_NAME), codec::encode(&message).into()].into_iter().collect();
             // Only `Prepare` and `Commit` count as writes, which the router never sends twice. The other messages are safe to resend.
             let write = matches!(message, ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. });
-            Request { range, words, write, session: 0 }
+            RangeRequest::without_command(range, RangeOperation::Participant(codec::encode(&message).into()), write)
         };
         self.submit(purpose, messages.into_iter().map(request).collect());
     }
 
     /// Submits requests in a router session of their own, so that they queue behind no others.
-    pub fn submit(&mut self, purpose: Purpose, requests: Vec<Request>) {
+    pub fn submit(&mut self, purpose: Purpose, requests: Vec<RangeRequest>) {
         let session = self.next_own_id();
         self.submit_as(session, (true, false), purpose, requests);
     }
@@ -189,7 +189,7 @@ impl Links {
         session: u64,
         (passes_on, reads_here): (bool, bool),
         purpose: Purpose,
-        requests: Vec<Request>,
+        requests: Vec<RangeRequest>,
     ) {
         if requests.is_empty() {
             return;

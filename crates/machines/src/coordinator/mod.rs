@@ -29,11 +29,14 @@ pub(crate) use links::OWN_SESSION;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use keyval_engine::commands::blocking::{BlockingRequest, WaiterId};
+use keyval_engine::commands::blocking::WaiterId;
 use keyval_engine::commands::cross_range::{Confinement, ParticipantReply, ParticipantRequest, may_escape};
 use keyval_engine::commands::errors;
 use keyval_engine::commands::scripting::{Clock, MAX_RUNNING_SCRIPTS, ScriptLimits};
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::BlockingStep;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::Response;
 use keyval_types::{Database, FeatureLevel, Instant, Now, RangeId};
 
 use self::cleanup::Cleanup;
@@ -45,7 +48,6 @@ use self::sweep::{Sweeps, Task};
 use self::transaction::{Member, Transaction};
 use self::waits::{Action, Waits};
 use crate::Machine;
-use crate::exactly_once::WriteId;
 use crate::own_limits::OwnLimits;
 use crate::router::diversion::{Run, RunId};
 use crate::router::{self, Effect, Input, Router};
@@ -88,7 +90,7 @@ pub struct Coordinator {
     cleanup: Cleanup,
     sweeps: Sweeps,
     /// The replies to diverted commands that have yet to be returned to the router.
-    finished_runs: Vec<(RunId, Vec<(u32, Reply)>)>,
+    finished_runs: Vec<(RunId, Vec<(u32, Response)>)>,
 }
 
 #[derive(Debug)]
@@ -123,10 +125,9 @@ impl Machine for Coordinator {
         let start = effects.len();
         match input {
             Input::Submit { ticket, session, requests, passes_on, reads_here }
-                if requests.iter().any(|it| {
-                    let command = WriteId::split(&it.words).map_or(&it.words[..], |(_, command)| command);
-                    it.range.spanned_database().is_some() || passes_on && may_escape(command)
-                }) =>
+                if requests
+                    .iter()
+                    .any(|it| it.range.spanned_database().is_some() || passes_on && may_escape(&it.words)) =>
             {
                 self.on_pipeline(Pipeline::new((Owner::Session(ticket), session), requests, (passes_on, reads_here)));
             }
@@ -299,12 +300,14 @@ impl Coordinator {
         }
     }
 
-    fn on_answer(&mut self, ticket: u64, place: u32, reply: Reply) {
+    fn on_answer(&mut self, ticket: u64, place: u32, reply: Response) {
         let Some((purpose, range)) = self.links.take_answer(ticket, place) else { return };
         match purpose {
             Purpose::Segment { pipeline, first } => self.complete((pipeline, first + place), reply),
             Purpose::Attempt { transaction, id, phase } => {
-                let (bytes, reply) = (reply.bulk_bytes(), decode(reply));
+                let reply = reply.into_reply();
+                let bytes = reply.bulk_bytes();
+                let reply = decode(reply);
                 if self.transactions.get(&transaction).is_some_and(|entry| entry.transaction.attempt() == Some(id)) {
                     self.with_transaction(transaction, |it, links| it.on_reply(phase, range, (reply, bytes), links));
                 } else if let Ok(ParticipantReply::Ran { .. }) = reply {
@@ -313,17 +316,19 @@ impl Coordinator {
                     self.links.send(Purpose::Ignored, [(range, ParticipantRequest::Abort(id))]);
                 }
             }
-            Purpose::Cleanup(task) => self.cleanup.on_reply(task, decode(reply), &mut self.links),
+            Purpose::Cleanup(task) => self.cleanup.on_reply(task, decode(reply.into_reply()), &mut self.links),
             Purpose::Snapshot(number) => self.on_snapshot_reply(number, place, reply),
             Purpose::Join(waiter) => self.with_waits(|waits, links| waits.on_joined(waiter, reply, links)),
-            Purpose::Await(waiter) => self.with_waits(|waits, links| waits.on_awaited(waiter, reply, links)),
+            Purpose::Await(waiter) => {
+                self.with_waits(|waits, links| waits.on_awaited(waiter, reply.into_reply(), links))
+            }
             Purpose::Positions(query) => self.with_waits(|waits, links| waits.on_positions(query, place, reply, links)),
-            Purpose::Listing(task) => self.sweeps.on_listed(self.links.now.instant, task, reply),
+            Purpose::Listing(task) => self.sweeps.on_listed(self.links.now.instant, task, reply.into_reply()),
             Purpose::Ignored => {}
         }
     }
 
-    fn on_blocking(&mut self, waiter: WaiterId, blocking: BlockingRequest<'_>, origin: Origin, whole: Request) {
+    fn on_blocking(&mut self, waiter: WaiterId, blocking: BlockingStep, origin: Origin, whole: RangeRequest) {
         self.with_waits(|waits, links| waits.on_request((waiter, blocking), origin, whole, links));
     }
 
@@ -339,13 +344,13 @@ impl Coordinator {
     }
 
     /// Queues one try of a blocking command whose keys span several ranges.
-    fn begin_attempt(&mut self, request: Request, origin: Origin, waiter: WaiterId) {
+    fn begin_attempt(&mut self, request: RangeRequest, origin: Origin, waiter: WaiterId) {
         let member = Member::new(request, origin, Some(waiter), &self.links);
         self.enter_line(vec![member]);
     }
 
     /// Queues consecutive transactions of one pipeline.
-    fn begin_all(&mut self, requests: Vec<(Origin, Request)>) {
+    fn begin_all(&mut self, requests: Vec<(Origin, RangeRequest)>) {
         let members = requests.into_iter().map(|(origin, request)| Member::new(request, origin, None, &self.links));
         let members = members.collect();
         self.enter_line(members);

@@ -11,12 +11,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use keyval_engine::commands::blocking::BlockingRequest;
 use keyval_engine::commands::cross_range::{Footprint, may_escape};
-use keyval_engine::commands::groups::{is_relocated, is_stale};
-use keyval_engine::commands::{Args, arg_list, errors};
-use keyval_messages::client::{Reply, Request};
+use keyval_engine::commands::{Args, arg_list};
 use keyval_messages::cross_range::Report;
+use keyval_messages::request::RangeOperation;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::{Rejection, Response};
 use keyval_types::{FeatureLevel, RangeId};
 
 use super::Coordinator;
@@ -24,7 +24,7 @@ use super::lines::MAX_GROUP_MEMBERS;
 use super::links::Purpose;
 use super::snapshots::{History, is_snapshot};
 use super::sweep::TaskId;
-use crate::exactly_once::{Attempt, WriteId};
+use crate::exactly_once::Attempt;
 use crate::router::diversion::RunId;
 use crate::router::{Effect, refusals};
 
@@ -49,9 +49,7 @@ pub(super) struct Pipeline {
     /// (`reads_here`).
     routing: (bool, bool),
     /// The commands that have not started yet, each with its position.
-    queued: VecDeque<(u32, Request)>,
-    /// The ids that queued commands arrived with, by position.
-    ids: BTreeMap<u32, WriteId>,
+    queued: VecDeque<(u32, RangeRequest)>,
     /// The range of the command at each position, if it is a write.
     writes: Vec<Option<RangeId>>,
     /// For each range, the position of its first write that has failed for lack of a head.
@@ -59,19 +57,18 @@ pub(super) struct Pipeline {
     /// How many commands have started and are not answered yet.
     running: usize,
     /// The replies so far, by position, unless the owner is a session. Other owners get them all at the end.
-    replies: Vec<(u32, Reply)>,
+    replies: Vec<(u32, Response)>,
 }
 
 impl Pipeline {
-    pub fn new((owner, session): (Owner, u64), requests: Vec<Request>, routing: (bool, bool)) -> Self {
+    pub fn new((owner, session): (Owner, u64), requests: Vec<RangeRequest>, routing: (bool, bool)) -> Self {
         let writes = requests.iter().map(|request| request.write.then_some(request.range)).collect();
-        let mut queued: VecDeque<(u32, Request)> =
-            (0..).zip(requests.into_iter().map(|request| Request { session, ..request })).collect();
-        let ids = queued.iter_mut().filter_map(|(place, it)| Some((*place, WriteId::strip(&mut it.words)?))).collect();
-        Self { owner, session, routing, queued, ids, writes, failed: BTreeMap::new(), running: 0, replies: Vec::new() }
+        let queued: VecDeque<(u32, RangeRequest)> =
+            (0..).zip(requests.into_iter().map(|request| RangeRequest { session, ..request })).collect();
+        Self { owner, session, routing, queued, writes, failed: BTreeMap::new(), running: 0, replies: Vec::new() }
     }
 
-    fn answer(&mut self, place: u32, reply: Reply, effects: &mut Vec<Effect>) {
+    fn answer(&mut self, place: u32, reply: Response, effects: &mut Vec<Effect>) {
         match self.owner {
             Owner::Session(ticket) => effects.push(Effect::Answer { ticket, place, reply }),
             Owner::Router(_) | Owner::Sweep(_) | Owner::Fetch => self.replies.push((place, reply)),
@@ -79,9 +76,10 @@ impl Pipeline {
     }
 
     /// Answers a command that has run, and notes whether it is a failed write.
-    fn finish(&mut self, place: u32, reply: Reply, effects: &mut Vec<Effect>) {
-        let has_moved = || is_stale(&reply) || is_relocated(&reply) || reply == errors::database_moved();
-        let has_failed = || errors::is_for_waiting(&reply) && !has_moved();
+    fn finish(&mut self, place: u32, reply: Response, effects: &mut Vec<Effect>) {
+        let has_moved =
+            matches!(reply.rejection(), Some(Rejection::Stale | Rejection::Relocated | Rejection::DatabaseMoved));
+        let has_failed = || reply.is_for_waiting() && !has_moved;
         if let Some(range) = self.writes[place as usize].filter(|_| has_failed()) {
             self.failed.entry(range).and_modify(|first| *first = place.min(*first)).or_insert(place);
         }
@@ -94,13 +92,17 @@ impl Pipeline {
         if self.failed.is_empty() {
             return;
         }
-        let is_behind = |(place, it): &(u32, Request)| self.failed.get(&it.range).is_some_and(|failed| failed < place);
+        let is_behind =
+            |(place, it): &(u32, RangeRequest)| self.failed.get(&it.range).is_some_and(|failed| failed < place);
         let refused: VecDeque<_>;
         (refused, self.queued) = std::mem::take(&mut self.queued).into_iter().partition(is_behind);
         for (place, request) in refused {
-            let is_in_doubt = self.ids.remove(&place).is_some_and(|id| matches!(id.attempt, Attempt::InDoubt(_)));
-            let reply =
-                if is_in_doubt && request.write { refusals::unanswered("the head") } else { errors::behind_refused() };
+            let is_in_doubt = request.id.is_some_and(|id| matches!(id.attempt, Attempt::InDoubt(_)));
+            let reply = if is_in_doubt && request.write {
+                refusals::unanswered("the head").into()
+            } else {
+                Rejection::BehindFailure.into()
+            };
             self.answer(place, reply, effects);
         }
     }
@@ -129,7 +131,9 @@ impl Coordinator {
         match owner {
             Owner::Session(_) => {}
             Owner::Router(run) => self.finished_runs.push((run, replies)),
-            Owner::Sweep(task) => self.sweeps.on_pulled(self.links.now.instant, task, &replies[0].1),
+            Owner::Sweep(task) => {
+                self.sweeps.on_pulled(self.links.now.instant, task, &replies[0].1.clone().into_reply())
+            }
             Owner::Fetch => self.links.fetches.on_end(),
         }
     }
@@ -138,14 +142,13 @@ impl Coordinator {
         let pipeline = self.pipelines.get_mut(&number).expect("it is being advanced");
         let (place, request) = pipeline.queued.pop_front().expect("a command is next");
         pipeline.running = 1;
-        let words = request.words.clone();
-        if let Some((waiter, blocking)) = BlockingRequest::parse(Args(&arg_list(&words))) {
+        if let RangeOperation::Blocking(waiter, blocking) = request.operation {
             return self.on_blocking(waiter, blocking, (number, place), request);
         }
         let can_group = self.links.has_level(FeatureLevel::LARGE_TRANSACTIONS);
         // A head that has diverted a read would not serve its part of a snapshot either.
         let is_of_session = matches!(pipeline.owner, Owner::Session(_));
-        let kind = |request: &Request| (request.range, request.write, is_of_session && is_snapshot(request));
+        let kind = |request: &RangeRequest| (request.range, request.write, is_of_session && is_snapshot(request));
         let (first, mut group) = (kind(&request), vec![((number, place), request)]);
         while can_group
             && group.len() < MAX_GROUP_MEMBERS
@@ -162,7 +165,7 @@ impl Coordinator {
     }
 
     /// Takes back the last of a pipeline's running transactions, so that it starts after the others have ended.
-    pub(super) fn postpone(&mut self, (number, place): Origin, request: Request) {
+    pub(super) fn postpone(&mut self, (number, place): Origin, request: RangeRequest) {
         let pipeline = self.pipelines.get_mut(&number).expect("a pipeline outlives its commands");
         pipeline.queued.push_front((place, request));
         pipeline.running -= 1;
@@ -172,7 +175,7 @@ impl Coordinator {
         let pipeline = self.pipelines.get_mut(&number).expect("it is being advanced");
         let (first, mut requests) = (pipeline.queued[0].0, Vec::new());
         // The replies are numbered from `first` on, so a segment ends where refused commands have left a gap.
-        while let Some((place, request)) = pipeline.queued.pop_front_if(|(place, it)| {
+        while let Some((_, request)) = pipeline.queued.pop_front_if(|(place, it)| {
             it.range.spanned_database().is_none() && *place == first + requests.len() as u32
         }) {
             let is_script = pipeline.routing.0 && may_escape(&request.words);
@@ -181,10 +184,7 @@ impl Coordinator {
                     let locator = known.locator(known.database_of(request.range));
                     !self.links.config.confinement.is_confined(Args(&arg_list(&request.words)), locator)
                 });
-            requests.push(match pipeline.ids.remove(&place) {
-                Some(id) => Request { words: id.prefix(&request.words), ..request },
-                None => request,
-            });
+            requests.push(request);
             if is_last {
                 break;
             }
@@ -199,9 +199,9 @@ impl Coordinator {
     }
 
     /// Answers a running command of a pipeline, and starts the next commands after the last one.
-    pub(super) fn complete(&mut self, (number, place): Origin, reply: Reply) {
+    pub(super) fn complete(&mut self, (number, place): Origin, reply: impl Into<Response>) {
         let pipeline = self.pipelines.get_mut(&number).expect("a pipeline outlives its commands");
-        pipeline.finish(place, reply, &mut self.links.effects);
+        pipeline.finish(place, reply.into(), &mut self.links.effects);
         self.advance(number);
     }
 

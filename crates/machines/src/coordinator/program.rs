@@ -12,7 +12,8 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 use keyval_engine::commands::cross_range::{self, Executed, Failure, Layout, Ranges, Results, Work};
 use keyval_engine::commands::errors;
 use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting, Server, THREAD_STACK_BYTES};
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeRequest;
 use keyval_types::Now;
 
 use super::Coordinator;
@@ -77,7 +78,7 @@ impl fmt::Debug for Stacks {
 
 /// A group of transactions, and everything that its coroutine needs to run them.
 pub(super) struct Job {
-    pub requests: Vec<Request>,
+    pub requests: Vec<RangeRequest>,
     pub has_script: bool,
     pub dictionary: Arc<Dictionary>,
     pub now: Now,
@@ -165,7 +166,7 @@ impl Program {
     /// Creates a transaction's coroutine, which starts with the first [`Program::resume`]. None if the system has no memory for its
     /// stack.
     pub fn new(job: Job, stacks: &mut Stacks) -> Option<Self> {
-        let (has_script, is_exec) = (job.has_script, job.requests[0].words[0] == "EXEC");
+        let (has_script, is_exec) = (job.has_script, job.requests[0].is_exec());
         let new_stack = || DefaultStack::new(if has_script { THREAD_STACK_BYTES } else { STACK_BYTES }).ok();
         let stack = stacks.idle[usize::from(has_script)].pop().or_else(new_stack)?;
         let coroutine =

@@ -9,16 +9,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyval_engine::commands::cross_range::{Failure, SplitCommand};
-use keyval_engine::commands::groups::is_relocated;
 use keyval_engine::commands::{Args, Call, Route, arg_list};
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeOperation;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::{Rejection, Response};
 use keyval_types::Instant;
 
 use super::Coordinator;
 use super::links::Purpose;
 use super::pipeline::Origin;
-use crate::chain::{aged_request, split_aged_reply};
+use crate::chain::split_aged_reply;
 
 /// A key that was written just before the first try is old enough by the third, unless the round trips keep getting longer.
 const MAX_TRIES: u32 = 8;
@@ -28,7 +30,7 @@ pub(super) type Snapshots = BTreeMap<u64, Snapshot>;
 /// One try of the consecutive reads of a pipeline.
 #[derive(Debug)]
 pub(super) struct Snapshot {
-    reads: Vec<(Origin, Request)>,
+    reads: Vec<(Origin, RangeRequest)>,
     /// For each read, how to join the replies to its parts, and their number.
     splits: Vec<(SplitCommand, usize)>,
     /// The replies to the parts of all reads.
@@ -37,6 +39,8 @@ pub(super) struct Snapshot {
     sent: Instant,
     /// The lowest age among the replies that were too young.
     youngest: Option<Duration>,
+    /// Whether a head has answered that the keys are moving.
+    is_relocated: bool,
     history: History,
 }
 
@@ -48,13 +52,13 @@ pub(super) struct History {
 }
 
 /// Whether a request for a spanning range can run as a snapshot.
-pub(super) fn is_snapshot(request: &Request) -> bool {
+pub(super) fn is_snapshot(request: &RangeRequest) -> bool {
     let is_split = |call: Call<'_>| matches!(call.command.work.route, Route::Split(_));
     !request.write && Call::new(Args(&arg_list(&request.words))).is_some_and(is_split)
 }
 
 impl Coordinator {
-    pub(super) fn start_snapshot(&mut self, reads: Vec<(Origin, Request)>, history: History) {
+    pub(super) fn start_snapshot(&mut self, reads: Vec<(Origin, RangeRequest)>, history: History) {
         if reads.iter().any(|(_, request)| self.has_moving_key(request)) {
             return self.begin_all(reads);
         }
@@ -64,22 +68,29 @@ impl Coordinator {
             let (split, parts) =
                 SplitCommand::new(&request.words, |key| map.range_of(key)).expect("such a read has only keys");
             splits.push((split, parts.len()));
-            requests.extend(parts.into_iter().map(|(range, part)| aged_request(range, part, history.tries == 0)));
+            requests.extend(parts.into_iter().map(|(range, part)| RangeRequest {
+                is_no_touch: request.is_no_touch,
+                ..RangeRequest::new(range, RangeOperation::Aged { is_first: history.tries == 0 }, part.into(), false)
+            }));
         }
         let (number, session, outstanding) = (self.links.next_number(), reads[0].1.session, requests.len());
         let (replies, sent) = (vec![Reply::Null; outstanding], self.links.now.instant);
-        self.snapshots.insert(number, Snapshot { reads, splits, replies, outstanding, sent, youngest: None, history });
+        self.snapshots.insert(
+            number,
+            Snapshot { reads, splits, replies, outstanding, sent, youngest: None, is_relocated: false, history },
+        );
         self.links.submit_as(session, (true, false), Purpose::Snapshot(number), requests);
     }
 
-    fn has_moving_key(&self, read: &Request) -> bool {
+    fn has_moving_key(&self, read: &RangeRequest) -> bool {
         let map = self.links.locator(read.range);
         map.is_moving() && read.words[1..].iter().any(|key| map.place_of(key).source.is_some())
     }
 
-    pub(super) fn on_snapshot_reply(&mut self, number: u64, place: u32, reply: Reply) {
+    pub(super) fn on_snapshot_reply(&mut self, number: u64, place: u32, reply: Response) {
         let snapshot = self.snapshots.get_mut(&number).expect("a snapshot outlives its requests");
-        let (age, reply) = split_aged_reply(reply);
+        snapshot.is_relocated |= reply.is(Rejection::Relocated);
+        let (age, reply) = split_aged_reply(reply.into_reply());
         // The head's clock may run fast, and this node's may run slow.
         let (timing, elapsed) = (self.links.timing(), self.links.now.instant.since(snapshot.sent));
         let is_young = |age: &Duration| *age <= timing.for_grantor(timing.for_grantor(elapsed));
@@ -93,11 +104,11 @@ impl Coordinator {
         }
     }
 
-    fn finish_snapshot(&mut self, Snapshot { reads, splits, replies, youngest, history, .. }: Snapshot) {
+    fn finish_snapshot(&mut self, Snapshot { reads, splits, replies, youngest, is_relocated, history, .. }: Snapshot) {
         let has_failed = replies.iter().any(|reply| matches!(reply, Reply::Error(_)));
         let tries = history.tries + 1;
         match youngest {
-            _ if replies.iter().any(is_relocated) => self.begin_all(reads),
+            _ if is_relocated => self.begin_all(reads),
             // The keys have aged since the last try, so they may not have been written again.
             Some(_) if !has_failed && tries < MAX_TRIES && youngest > history.youngest => {
                 self.start_snapshot(reads, History { tries, youngest });

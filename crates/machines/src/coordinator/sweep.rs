@@ -16,10 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_engine::commands::groups::{Group, GroupTable, Listing, PULL, Rule, RuleState};
+use keyval_engine::commands::groups::{Group, GroupTable, Listing, Rule, RuleState};
 use keyval_engine::keyspace::CURSOR_BITS;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeOperation;
+use keyval_messages::request::RangeRequest;
 use keyval_types::{Database, Instant, RangeId};
 
 use keyval_control::groups::{GroupChange, MoveProgress};
@@ -55,9 +57,9 @@ pub(super) type TaskId = (u64, usize);
 #[derive(Debug)]
 pub(super) enum Task {
     /// A request for a head. Its reply goes to [`Sweeps::on_listed`].
-    List(TaskId, Request),
+    List(TaskId, RangeRequest),
     /// A transaction. Its reply goes to [`Sweeps::on_pulled`].
-    Pull(TaskId, Request),
+    Pull(TaskId, RangeRequest),
 }
 
 /// The sweeps of one node.
@@ -279,8 +281,8 @@ impl Pass {
             && let Some(index) = self.ready.pop_front()
         {
             let Source { range, cursor, .. } = self.sources[index];
-            let words = Listing::request(version, cursor.unwrap_or(0), cursor.map_or(0, |_| PAGE_KEYS));
-            tasks.push(Task::List((number, index), Request { range, words, write: false, session: 0 }));
+            let request = Listing::request(range, version, cursor.unwrap_or(0), cursor.map_or(0, |_| PAGE_KEYS));
+            tasks.push(Task::List((number, index), request));
             self.listings += 1;
         }
     }
@@ -295,10 +297,10 @@ impl Pass {
             let count = member.found.len().min(member.pull_keys);
             started += count;
             let keys: Vec<Bytes> = member.found.drain(..count).collect();
-            let words = std::iter::once(Bytes::from_static(PULL)).chain(keys.iter().cloned()).collect();
+            let pull = RangeOperation::Pull(keys.clone());
             self.last_pull += 1;
             self.pulls.insert(self.last_pull, (*range, keys));
-            let request = Request { range: Database::ZERO.spanning_range(), words, write: true, session: 0 };
+            let request = RangeRequest::without_command(Database::ZERO.spanning_range(), pull, true);
             tasks.push(Task::Pull((number, self.last_pull), request));
         }
         started

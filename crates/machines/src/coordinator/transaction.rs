@@ -23,8 +23,9 @@ use keyval_engine::commands::cross_range::{
 use keyval_engine::commands::errors;
 use keyval_engine::commands::signal::{is_try_again, is_unavailable, is_uncertain};
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{AttemptId, Ending, LockToken, Report};
+use keyval_messages::request::RangeRequest;
 use keyval_types::{FeatureLevel, Instant, RangeId};
 
 use super::links::{Links, Purpose};
@@ -71,7 +72,7 @@ pub(super) enum Round {
 /// A client's transaction.
 #[derive(Debug)]
 pub(super) struct Member {
-    pub request: Request,
+    pub request: RangeRequest,
     /// The position in the client's pipeline that gets the reply.
     pub origin: Origin,
     /// The blocked client, if this is one try of a blocking command such as `BLPOP`.
@@ -90,7 +91,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub fn new(request: Request, origin: Origin, waiter: Option<WaiterId>, links: &Links) -> Self {
+    pub fn new(request: RangeRequest, origin: Origin, waiter: Option<WaiterId>, links: &Links) -> Self {
         let arrived = links.now.instant;
         Self {
             request,
@@ -511,9 +512,7 @@ impl Transaction {
     /// Restarts or fails the transaction, after a reply which shows that this attempt has certainly not committed.
     fn on_failure(&mut self, answer: Result<ParticipantReply, Reply>, links: &mut Links) {
         match answer {
-            Ok(ParticipantReply::Refused(error))
-                if self.members[0].request.words[0] == "EXEC" && !is_try_again(&error) =>
-            {
+            Ok(ParticipantReply::Refused(error)) if self.members[0].request.is_exec() && !is_try_again(&error) => {
                 self.fail_or_separate(Reply::error(errors::exec_aborted_by(&error)), links);
             }
             Ok(ParticipantReply::Refused(error)) => self.fail_or_separate(error, links),

@@ -1,21 +1,27 @@
-//! Former names that releases 0.1.0 and 0.2.0 exported. Each forwards to the current name, and keyval itself uses none of them.
+//! Former names and types that releases exported. Each forwards to the current one, and keyval itself uses none of them.
 //!
 //! Each submodule is named after the module that exported its items.
 
 #![allow(deprecated, missing_docs)]
 
 mod direct;
-
-keyval_control::released_machine!(crate::router::Router, crate::router::Input, crate::router::Effect);
-keyval_control::released_machine!(crate::store::Store, crate::store::Input, crate::store::Effect);
+pub mod router;
+pub mod store_io;
 
 pub mod chain {
+    use keyval_messages::client::CommandArgs;
     use keyval_messages::ownership::Chain;
-    use keyval_types::{Incarnation, NodeId};
+    use keyval_messages::request::{RangeOperation, RangeRequest};
+    use keyval_types::{Incarnation, NodeId, RangeId};
+    use keyval_wire::legacy::requests::encode_request;
 
     use crate::chain::{FULL_LEVEL, RemovedKeys, ReplicaSnapshot, TransferCounters, position_in};
 
     pub use super::direct::{Told, Written};
+
+    pub fn key_count_request() -> CommandArgs {
+        encode_request(RangeRequest::without_command(RangeId(0), RangeOperation::KeyCount, false)).words
+    }
 
     #[deprecated(note = "use `position_in`")]
     pub fn place_in(chain: &Chain, node: NodeId, incarnation: Incarnation) -> Option<usize> {
@@ -39,7 +45,8 @@ pub mod chain {
 pub mod door {
     use crate::router::Router;
 
-    pub use crate::router::{Config, Effect, Input};
+    pub use super::router::{Effect, Input};
+    pub use crate::router::Config;
 
     #[deprecated(note = "use `router::Router`")]
     pub type Door = Router;

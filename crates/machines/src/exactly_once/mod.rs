@@ -6,10 +6,9 @@
 //! - Each id carries its sender's low-water mark, below which the replicas forget.
 //! - After a loss the sender repeats the commands in their order. The head answers from its table, or runs them.
 
-mod id;
 mod numbers;
 
-pub use id::{Attempt, Sender, WriteId};
+pub use keyval_messages::write_id::{Attempt, Sender, WriteId};
 pub use numbers::Numbers;
 
 use keyval_types::FeatureLevel;

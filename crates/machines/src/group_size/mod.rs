@@ -6,8 +6,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use keyval_engine::commands::groups::{Locator, Pattern, with_version};
-use keyval_messages::client::{CommandArgs, Reply, Request};
+use keyval_engine::commands::groups::{Locator, Pattern};
+use keyval_messages::client::{CommandArgs, Reply};
+use keyval_messages::request::RangeRequest;
 use keyval_types::RangeId;
 
 const SAMPLED_RANGES: usize = 16;
@@ -43,18 +44,20 @@ impl<'a> SizeEstimate<'a> {
     }
 
     /// The first round, under this version of the table: for each sampled range a `DBSIZE`, and a `SCAN` for each prefix.
-    pub fn scans(&self, version: u64) -> Vec<Request> {
+    pub fn scans(&self, version: u64) -> Vec<RangeRequest> {
         let scan = |glob: Bytes| -> Vec<Bytes> {
             vec!["SCAN".into(), "0".into(), "COUNT".into(), KEYS_PER_RANGE.to_string().into(), "MATCH".into(), glob]
         };
         let commands = std::iter::once(vec![Bytes::from_static(b"DBSIZE")]).chain(self.prefixes().map(glob).map(scan));
-        let commands: Vec<CommandArgs> = commands.map(|command| with_version(version, &command)).collect();
+        let commands: Vec<CommandArgs> = commands.map(CommandArgs::from).collect();
         let ranges = self.locator.map().ranges().take(SAMPLED_RANGES);
-        ranges.flat_map(|range| commands.iter().map(move |command| read(range, command.clone()))).collect()
+        ranges
+            .flat_map(|range| commands.iter().map(move |command| read(range, command.clone()).planned_by(version)))
+            .collect()
     }
 
     /// Takes the replies of the first round, and returns the second. None if a request has failed.
-    pub fn measurements(&mut self, replies: &[Reply]) -> Option<Vec<Request>> {
+    pub fn measurements(&mut self, replies: &[Reply]) -> Option<Vec<RangeRequest>> {
         let (mut found, mut others, mut ranges) = (BTreeSet::<&Bytes>::new(), 0.0_f64, 0.0_f64);
         for of_range in replies.chunks(1 + self.prefixes().count()) {
             let (Reply::Integer(keys), pages) = of_range.split_first()? else { return None };
@@ -101,8 +104,8 @@ impl<'a> SizeEstimate<'a> {
     }
 }
 
-fn read(range: RangeId, words: CommandArgs) -> Request {
-    Request { range, words, write: false, session: 0 }
+fn read(range: RangeId, words: CommandArgs) -> RangeRequest {
+    RangeRequest::command(range, words, false)
 }
 
 fn glob(prefix: &Pattern) -> Bytes {

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use keyval_engine::commands::groups::{Pattern, stale};
+use keyval_engine::commands::groups::Pattern;
 use keyval_engine::commands::{KeyMap, glob};
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::Rejection;
 
 use super::SizeEstimate;
 
@@ -20,7 +22,7 @@ const MAP: KeyMap = KeyMap::Sharded(64);
 /// The size of each key.
 type Sizes = BTreeMap<Bytes, u64>;
 
-fn answer(sizes: &Sizes, request: &Request) -> Reply {
+fn answer(sizes: &Sizes, request: &RangeRequest) -> Reply {
     let keys = sizes.keys().filter(|key| MAP.range_of(key) == request.range);
     match &request.words[0][..] {
         b"DBSIZE" => Reply::Integer(keys.count() as i64),
@@ -34,7 +36,7 @@ fn answer(sizes: &Sizes, request: &Request) -> Reply {
 
 fn estimate(sizes: &Sizes, patterns: &[Pattern], examples: &[Bytes]) -> u64 {
     let ask =
-        |requests: Vec<Request>| -> Vec<Reply> { requests.iter().map(|request| answer(sizes, request)).collect() };
+        |requests: Vec<RangeRequest>| -> Vec<Reply> { requests.iter().map(|request| answer(sizes, request)).collect() };
     let mut estimate = SizeEstimate::new(MAP.into(), patterns, examples);
     let pages = ask(estimate.scans(0));
     let measured = ask(estimate.measurements(&pages).unwrap());
@@ -59,6 +61,6 @@ fn a_large_key_that_is_known_by_name_counts_exactly_once() {
 fn a_failed_request_gives_no_estimate() {
     let patterns = [prefix("q:")];
     let mut estimate = SizeEstimate::new(MAP.into(), &patterns, &[]);
-    assert!(estimate.measurements(&[Reply::Integer(1), stale()]).is_none());
-    assert_eq!(estimate.total(&[stale()]), None);
+    assert!(estimate.measurements(&[Reply::Integer(1), Rejection::Stale.error()]).is_none());
+    assert_eq!(estimate.total(&[Rejection::Stale.error()]), None);
 }

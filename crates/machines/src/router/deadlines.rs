@@ -7,8 +7,8 @@ use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Destination, Route, Sent};
 use super::{Effect, Router};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
-use keyval_messages::client::Request;
 use keyval_messages::ownership::MemberState;
+use keyval_messages::request::RangeRequest;
 use keyval_types::{Instant, RangeId};
 
 /// How long beyond `client.park` the router waits for the reply to a sent command. The head may hold a command for all of
@@ -38,7 +38,7 @@ impl Router {
     /// Holds a command that waits for a live transaction, and gives its whole queue more time. The range gets no backoff, because its
     /// head serves the other keys.
     pub(super) fn on_locked(&mut self, now: Instant, command: CommandId, has_room: bool, effects: &mut Vec<Effect>) {
-        let Request { range, session, .. } = *self.request(command);
+        let RangeRequest { range, session, .. } = *self.request(command);
         let queue = self.queues.get_or_create(range, session);
         queue.extended_until = now + self.config.park;
         if !has_room {

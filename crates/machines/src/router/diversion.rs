@@ -11,12 +11,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use keyval_engine::commands::cross_range::{Confinement, is_escape, is_oversized_reply, may_escape, widen};
-use keyval_engine::commands::groups::{is_relocated, is_stale, split_version, stale};
+use keyval_engine::commands::cross_range::{Confinement, may_escape, widen};
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, arg_list, errors};
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::request::RangeOperation;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::{Rejection, Response};
 use keyval_types::{FeatureLevel, Instant};
 
 use super::refusals::{self, ParkReason};
@@ -38,7 +38,7 @@ pub(crate) struct Run {
     pub id: RunId,
     pub session: u64,
     /// The commands, addressed to their database's spanning range.
-    pub requests: Vec<Request>,
+    pub requests: Vec<RangeRequest>,
 }
 
 /// Where the commands of a [`Run`] came from.
@@ -82,14 +82,14 @@ impl Router {
         &mut self,
         now: Instant,
         id: &RunId,
-        replies: Vec<(u32, Reply)>,
+        replies: Vec<(u32, Response)>,
         effects: &mut Vec<Effect>,
     ) {
         let extended_until = now + self.config.park;
         for (index, reply) in replies {
             let command = CommandId { batch: id.batch, index: id.places[index as usize] };
             let queue = self.end_diversion(command);
-            if errors::is_for_waiting(&reply) {
+            if reply.is_for_waiting() {
                 self.refuse(command, reply, effects);
             } else {
                 queue.extended_until = extended_until;
@@ -99,30 +99,32 @@ impl Router {
         self.diversions.waiting.entry(id.batch).or_default();
     }
 
-    /// Handles a head's reply, which may say that the command must run elsewhere.
-    pub(super) fn on_head_reply(&mut self, now: Instant, command: CommandId, reply: Reply, effects: &mut Vec<Effect>) {
-        self.record_confinement(command, &reply);
-        if !matches!(reply, Reply::Error(_)) {
-            self.on_reply(command, reply, effects);
-        } else if is_relocated(&reply) {
-            self.on_relocated(now, command, reply, effects);
-        } else if is_stale(&reply) {
-            self.answer(command, reply, effects);
-        } else if (is_oversized_reply(&reply) || is_escape(&reply) && self.can_escape(command))
-            && self.can_divert(command)
-        {
-            self.divert(command, effects);
-        } else {
-            self.on_reply(command, reply, effects);
+    /// Handles a head's response, which may say that the command must run elsewhere.
+    pub(super) fn on_head_response(
+        &mut self,
+        now: Instant,
+        command: CommandId,
+        response: Response,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.record_confinement(command, &response);
+        match response.rejection() {
+            Some(Rejection::Relocated) => self.on_relocated(now, command, effects),
+            Some(Rejection::Stale) => self.answer(command, response, effects),
+            Some(Rejection::Oversized) if self.can_divert(command) => self.divert(command, effects),
+            Some(Rejection::Escaped) if self.can_escape(command) && self.can_divert(command) => {
+                self.divert(command, effects)
+            }
+            _ => self.on_reply(command, response, effects),
         }
     }
 
     fn can_divert(&self, command: CommandId) -> bool {
-        self.diversions.confinement.is_some() && can_be_transaction(&self.request(command).words)
+        self.diversions.confinement.is_some() && can_be_transaction(self.request(command))
     }
 
-    fn record_confinement(&self, command: CommandId, reply: &Reply) {
-        let Request { range, words, .. } = self.request(command);
+    fn record_confinement(&self, command: CommandId, reply: &Response) {
+        let RangeRequest { range, words, .. } = self.request(command);
         if may_escape(words)
             && let (Some(confinement), Some(known)) = (&self.diversions.confinement, self.dictionary())
         {
@@ -142,19 +144,20 @@ impl Router {
 
     /// A request that cannot run as a transaction is sent again if it has only followed a diverted command. Otherwise its sender must
     /// plan it again.
-    fn on_relocated(&mut self, now: Instant, command: CommandId, reply: Reply, effects: &mut Vec<Effect>) {
+    fn on_relocated(&mut self, now: Instant, command: CommandId, effects: &mut Vec<Effect>) {
         if self.can_divert(command) {
             self.divert(command, effects);
         } else if self.is_behind_diverted(command) {
             self.park(now, command, ParkReason::Order, effects);
         } else {
-            let reply = if is_for_whole_range(&self.request(command).words) { stale() } else { reply };
-            self.answer(command, reply, effects);
+            let rejection =
+                if is_for_whole_range(self.request(command)) { Rejection::Stale } else { Rejection::Relocated };
+            self.answer(command, rejection, effects);
         }
     }
 
     fn divert(&mut self, command: CommandId, effects: &mut Vec<Effect>) {
-        let Request { range, session, .. } = *self.request(command);
+        let RangeRequest { range, session, .. } = *self.request(command);
         // A command in doubt is in the reply log if a later one depends on it.
         let is_overtaken = self.queues.get(range, session).is_some_and(|queue| queue.last_applied > Some(command));
         if is_overtaken && !self.entry(command).numbering.is_in_doubt() {
@@ -164,17 +167,13 @@ impl Router {
         let entry = &mut batch.commands[command.index as usize];
         entry.diverted = Some(Diverted::Waiting);
         entry.numbering.end_doubt();
-        let request = entry.request.as_mut().expect("the command is not answered");
-        if batch.resendable.take().is_some() {
-            // A coordinator does not understand `ONCE` and its id.
-            request.words = request.words[2..].iter().cloned().collect();
-        }
+        batch.resendable = None;
         self.queues.get_or_create(range, session).diverted.insert(command);
         self.diversions.waiting.entry(command.batch).or_default();
     }
 
     fn end_diversion(&mut self, command: CommandId) -> &mut Queue {
-        let Request { range, session, .. } = *self.request(command);
+        let RangeRequest { range, session, .. } = *self.request(command);
         self.unblocked.push((range, session));
         let queue = self.queues.get_or_create(range, session);
         queue.diverted.remove(&command);
@@ -183,14 +182,14 @@ impl Router {
 
     /// Whether an earlier command of the same queue is diverted.
     pub(super) fn is_behind_diverted(&self, command: CommandId) -> bool {
-        let Request { range, session, .. } = *self.request(command);
+        let RangeRequest { range, session, .. } = *self.request(command);
         self.queues.get(range, session).is_some_and(|queue| queue.has_diverted_before(command))
     }
 
     /// Notes that `by` may have been applied, and refuses the diverted commands ahead of it in its queue. A head below feature level 9
     /// goes on with the commands behind a script that has escaped.
     pub(super) fn refuse_overtaken_diverted(&mut self, by: CommandId, effects: &mut Vec<Effect>) {
-        let Request { range, session, .. } = *self.request(by);
+        let RangeRequest { range, session, .. } = *self.request(by);
         let queue = self.queues.get_or_create(range, session);
         queue.last_applied = queue.last_applied.max(Some(by));
         if !queue.has_diverted_before(by) {
@@ -232,7 +231,7 @@ impl Router {
 
     /// Whether a command is diverted, and its queue has nothing in flight and nothing ahead of it but diverted commands of its batch.
     fn is_ready(&self, command: CommandId) -> bool {
-        let Request { range, session, .. } = *self.request(command);
+        let RangeRequest { range, session, .. } = *self.request(command);
         let is_first = |queue: &Queue| {
             queue.in_flight == 0
                 && queue.parked.first().is_none_or(|parked| *parked > command)
@@ -251,7 +250,11 @@ impl Router {
                 self.end_diversion(command);
                 self.refuse(
                     command,
-                    if is_withdrawn { errors::try_again() } else { errors::behind_refused() },
+                    if is_withdrawn {
+                        errors::try_again().into()
+                    } else {
+                        Response::Rejected(Rejection::BehindFailure)
+                    },
                     effects,
                 );
                 continue;
@@ -275,14 +278,17 @@ impl Router {
 }
 
 /// Whether a request means the same to a coordinator as to the head of its range: a command with keys, a script, or an `EXEC`.
-fn can_be_transaction(words: &[Bytes]) -> bool {
-    let args = arg_list(words);
-    Call::new(Args(&args)).is_some_and(|call| call.keys().next().is_some())
-        || exec_call(Args(&args)).is_some()
-        || may_escape(words)
+fn can_be_transaction(request: &RangeRequest) -> bool {
+    let args = arg_list(&request.words);
+    let has_keys = || Call::new(Args(&args)).is_some_and(|call| call.keys().next().is_some());
+    matches!(request.operation, RangeOperation::Command | RangeOperation::Once(_))
+        && request.groups == 0
+        && (has_keys() || exec_call(Args(&args)).is_some() || may_escape(&request.words))
 }
 
-/// Whether a request is one range's part of a command for a whole database. Under version 0 of the key groups it has no prefix.
-fn is_for_whole_range(words: &[Bytes]) -> bool {
-    split_version(words).0 > 0 || Call::new(Args(&arg_list(words))).is_some() && !can_be_transaction(words)
+/// Whether a request is one range's part of a command for a whole database. Version 0 of the key groups does not tell.
+fn is_for_whole_range(request: &RangeRequest) -> bool {
+    let is_data_command =
+        request.operation == RangeOperation::Command && Call::new(Args(&arg_list(&request.words))).is_some();
+    request.groups > 0 || is_data_command && !can_be_transaction(request)
 }

@@ -33,10 +33,10 @@ use crate::exactly_once::{Numbers, Sender};
 use crate::large_transfers::LargeTransfers;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::heartbeat::Adoption;
-use keyval_engine::commands::errors;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::client::{Outcome, Reply, Request};
 use keyval_messages::cross_range::{Overdue, Report};
+use keyval_messages::request::{Outcome, RangeRequest};
+use keyval_messages::response::{Rejection, Response};
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
 pub(crate) mod deadlines;
@@ -86,8 +86,8 @@ pub enum Input {
         ticket: u64,
         /// Identifies the session within this router. Its commands for one range are applied in submission order.
         session: u64,
-        /// The client's commands, in the order in which it sent them. A command whose reply the session has lost has its id in front.
-        requests: Vec<Request>,
+        /// The client's commands, in the order in which it sent them. A command whose reply the session has lost has its id.
+        requests: Vec<RangeRequest>,
         /// Whether to forward commands that another node heads (client port), or to reply `MOVED` (cluster port).
         passes_on: bool,
         /// Whether this node may serve reads from its replica although another node heads the range.
@@ -143,7 +143,7 @@ pub enum Effect {
         /// Identifies the batch in `Input::Outcomes`. The router assigns it; it is not a session's ticket.
         ticket: u64,
         /// The commands for the local stores to execute.
-        requests: Vec<Request>,
+        requests: Vec<RangeRequest>,
     },
     /// Forward commands to another node (`RelayMessage::Carry`).
     Carry {
@@ -152,7 +152,7 @@ pub enum Effect {
         /// Identifies the batch, and is never reused by this router. A node with several routers makes it unique across them.
         id: u64,
         /// The commands to forward.
-        requests: Vec<Request>,
+        requests: Vec<RangeRequest>,
     },
     /// The reply to one command of a session's batch.
     Answer {
@@ -160,8 +160,8 @@ pub enum Effect {
         ticket: u64,
         /// The command's index in the batch.
         place: u32,
-        /// The reply for the client.
-        reply: Reply,
+        /// The reply for the client, or why the session must run the command in another way.
+        reply: Response,
     },
     /// Tell the failure detector (`heartbeat`) that client commands could not be delivered to the given node.
     Unreachable(NodeId),
@@ -322,7 +322,7 @@ impl Router {
         &mut self,
         now: Instant,
         (ticket, session): (u64, u64),
-        mut requests: Vec<Request>,
+        mut requests: Vec<RangeRequest>,
         (passes_on, reads_here): (bool, bool),
         effects: &mut Vec<Effect>,
     ) {
@@ -333,7 +333,7 @@ impl Router {
         let (batch, unanswered) = (self.last_batch, requests.len() as u32);
         let resendable = self.make_resendable(batch, session, &mut requests);
         let mut commands: Vec<_> =
-            requests.into_iter().map(|request| Entry::new(Request { session, ..request })).collect();
+            requests.into_iter().map(|request| Entry::new(RangeRequest { session, ..request })).collect();
         resending::choose_numbered(&mut commands);
         let forwards = passes_on || commands.iter().any(|entry| entry.numbering.is_in_doubt());
         let (deadline, failed) = (now + self.config.park, BTreeMap::new());
@@ -355,10 +355,10 @@ impl Router {
         );
         for command in (0..unanswered).map(|index| CommandId { batch, index }) {
             if self.is_behind_failure(command) {
-                self.refuse(command, errors::behind_refused(), effects);
+                self.refuse(command, Rejection::BehindFailure, effects);
                 continue;
             }
-            let Request { range, write, .. } = *self.request(command);
+            let RangeRequest { range, write, .. } = *self.request(command);
             let is_next = !self.parked_queues.contains(&(range, session));
             // Only the head answers from the reply log.
             let is_new_read = !write && !self.entry(command).numbering.has_id();
@@ -464,7 +464,7 @@ impl Router {
     }
 
     /// The request of a command that has not been answered yet.
-    fn request(&self, command: CommandId) -> &Request {
+    fn request(&self, command: CommandId) -> &RangeRequest {
         self.entry(command).request.as_ref().expect("the command is not answered yet")
     }
 
@@ -495,7 +495,7 @@ impl Router {
             self.outgoing.len() - 1
         });
         if has_id {
-            request.words = self.next_id(command, request.range).prefix(&request.words);
+            request.id = Some(self.next_id(command, request.range));
         }
         let batch = self.batches.get_mut(&command.batch).expect("the command is not answered yet");
         batch.commands[command.index as usize].was_sent = true;
@@ -515,11 +515,11 @@ impl Router {
     }
 
     /// Replies to a command and forgets it. Any outcome that arrives for it later is ignored.
-    fn answer(&mut self, command: CommandId, reply: Reply, effects: &mut Vec<Effect>) {
+    fn answer(&mut self, command: CommandId, reply: impl Into<Response>, effects: &mut Vec<Effect>) {
         let Some(batch) = self.batches.get_mut(&command.batch) else { return };
         let answered = batch.commands[command.index as usize].request.take();
         assert!(answered.is_some(), "command {command:?} is answered twice");
-        effects.push(Effect::Answer { ticket: batch.ticket, place: command.index, reply });
+        effects.push(Effect::Answer { ticket: batch.ticket, place: command.index, reply: reply.into() });
         batch.unanswered -= 1;
         if batch.unanswered == 0 {
             if let Some(hold) = batch.hold {

@@ -10,8 +10,9 @@
 
 use std::time::Duration;
 
-use keyval_engine::commands::transaction_id::TransactionId;
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::request::{RangeOperation, TransactionId};
 use keyval_types::Instant;
 
 use super::refusals::ParkReason;
@@ -40,11 +41,11 @@ impl Router {
         &self,
         batch: u64,
         session: u64,
-        requests: &mut [Request],
+        requests: &mut [RangeRequest],
     ) -> Option<Box<Resendable>> {
         let [request] = requests else { return None };
         let is_eligible = request.write
-            && request.words.first().is_some_and(|name| name == "EXEC")
+            && request.is_exec()
             && !self.dictionary().is_some_and(exactly_once::is_supported)
             && self.is_pinned(request.range)
             && self.route(request.range) != Route::To(Destination::Here)
@@ -56,7 +57,7 @@ impl Router {
                 number: batch,
                 is_resent: false,
             };
-            request.words = id.prefix(&request.words);
+            request.operation = RangeOperation::Once(id);
             Box::new(Resendable { id, uncertain: None })
         })
     }
@@ -78,12 +79,12 @@ impl Router {
             return self.refuse(command, reply, effects);
         };
         batch.deadline = deadline;
-        request.words = TransactionId { is_resent: true, ..resendable.id }.prefix(&request.words);
+        request.operation = RangeOperation::Once(TransactionId { is_resent: true, ..resendable.id });
         resendable.uncertain = Some(reply);
         self.park(now, command, ParkReason::Unreachable, effects);
     }
 
-    /// The `UNCERTAIN` error of a transaction that has been resent with `ONCE`. None for any other command.
+    /// The `UNCERTAIN` error of a transaction that has been resent with its id. None for any other command.
     pub(super) fn once_loss(&self, command: CommandId) -> Option<&Reply> {
         self.batches.get(&command.batch)?.resendable.as_ref()?.uncertain.as_ref()
     }

@@ -1,8 +1,8 @@
 //! Refuses the commands that can no longer run in their order (guard G31 in docs/internals/protocol.md): those that a later command has
 //! overtaken, and those behind a write of their batch and range that has failed.
 
-use keyval_engine::commands::errors;
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::{Rejection, Response};
 
 use super::refusals::{self, ParkReason};
 use super::state::CommandId;
@@ -10,10 +10,10 @@ use super::{Effect, Router};
 
 impl Router {
     /// Gives up on a command that is neither parked nor in flight. It gets `error`, unless it may already have been applied.
-    pub(super) fn refuse(&mut self, command: CommandId, error: Reply, effects: &mut Vec<Effect>) {
-        let reply = self.uncertain_reply(command).cloned().unwrap_or(error);
-        let Request { range, session, write, .. } = *self.request(command);
-        if write && errors::is_for_waiting(&reply) && !self.is_behind_failure(command) {
+    pub(super) fn refuse(&mut self, command: CommandId, error: impl Into<Response>, effects: &mut Vec<Effect>) {
+        let reply = self.uncertain_reply(command).cloned().map_or(error.into(), Response::Reply);
+        let RangeRequest { range, session, write, .. } = *self.request(command);
+        if write && reply.is_for_waiting() && !self.is_behind_failure(command) {
             let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
             batch.failed.insert(range, command.index);
             self.failures.push((command, range, session));
@@ -35,7 +35,7 @@ impl Router {
             let Some(queue) = self.queues.get(range, session) else { continue };
             let later = queue.parked.range(failed..CommandId { index: u32::MAX, ..failed }).copied();
             for command in later.filter(|command| self.is_behind_failure(*command)).collect::<Vec<_>>() {
-                self.refuse_parked(command, errors::behind_refused(), effects);
+                self.refuse_parked(command, Rejection::BehindFailure, effects);
             }
         }
     }
@@ -47,7 +47,7 @@ impl Router {
         if self.parked_queues.is_empty() {
             return;
         }
-        let Request { range, session, .. } = *self.request(by);
+        let RangeRequest { range, session, .. } = *self.request(by);
         let Some(queue) = self.queues.get(range, session) else { return };
         let earlier = queue.parked.range(..by).copied();
         for command in earlier.filter(|it| self.entry(*it).park_reason != ParkReason::Lost).collect::<Vec<_>>() {

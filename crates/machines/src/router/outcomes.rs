@@ -9,7 +9,9 @@ use super::state::{CommandId, Destination, Route, Sent};
 use super::{Effect, Router};
 use keyval_control::dictionary::Dictionary;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::{NotApplied, Outcome, RangeRequest};
+use keyval_messages::response::Response;
 use keyval_types::{Instant, NodeId, RangeId};
 
 impl Router {
@@ -52,13 +54,8 @@ impl Router {
         // Only the current head's outcomes affect the range's backoff. If the head has changed since, the new one is tried at once.
         let is_of_head = |router: &Self| router.route(range) == Route::To(to);
         let reason = match outcome {
-            Outcome::Replied(reply) => {
-                self.on_head_reply(now, command, reply, effects);
-                if self.has_backoff(range) && is_of_head(self) && self.reset_backoff(range) {
-                    self.resume(now, range, effects);
-                }
-                return;
-            }
+            Outcome::Replied(reply) => return self.on_response(now, (command, to), reply.into(), effects),
+            Outcome::Rejected(rejection) => return self.on_response(now, (command, to), rejection.into(), effects),
             Outcome::Uncertain if self.entry(command).numbering.has_id() => {
                 if is_of_head(self) {
                     self.back_off_range(now, range);
@@ -68,8 +65,8 @@ impl Router {
             Outcome::Uncertain if write => {
                 return self.on_unknown_outcome(now, command, refusals::unconfirmed(), effects);
             }
-            Outcome::NotApplied(NotApplied::LOCKED) => return self.on_locked(now, command, true, effects),
-            Outcome::NotApplied(NotApplied::LOCKED_NO_ROOM) => return self.on_locked(now, command, false, effects),
+            Outcome::NotApplied(NotApplied::Locked) => return self.on_locked(now, command, true, effects),
+            Outcome::NotApplied(NotApplied::LockedNoRoom) => return self.on_locked(now, command, false, effects),
             Outcome::Uncertain | Outcome::NotApplied(NotApplied::NotHead(_)) => ParkReason::Moving,
             Outcome::NotApplied(NotApplied::Held) => ParkReason::Held,
             Outcome::NotApplied(NotApplied::Busy) => ParkReason::Busy,
@@ -79,6 +76,20 @@ impl Router {
             self.back_off_range(now, range);
         }
         self.park(now, command, reason, effects);
+    }
+
+    fn on_response(
+        &mut self,
+        now: Instant,
+        (command, to): (CommandId, Destination),
+        response: Response,
+        effects: &mut Vec<Effect>,
+    ) {
+        let range = self.request(command).range;
+        self.on_head_response(now, command, response, effects);
+        if self.has_backoff(range) && self.route(range) == Route::To(to) && self.reset_backoff(range) {
+            self.resume(now, range, effects);
+        }
     }
 
     pub(super) fn on_not_sent(&mut self, now: Instant, peer: NodeId, id: u64, effects: &mut Vec<Effect>) {
@@ -175,7 +186,7 @@ impl Router {
         let peer = node_of(sent.to);
         for slot in sent.slots.iter_mut().rev() {
             let Some(command) = *slot else { continue };
-            let Request { range, session, write, .. } = *self.request(command);
+            let RangeRequest { range, session, write, .. } = *self.request(command);
             let (queue, has_id) = ((range, session), self.entry(command).numbering.has_id());
             if !matches!(self.route(range), Route::To(head) if head != sent.to) || stay.contains(&queue) {
                 continue;
@@ -198,7 +209,7 @@ impl Router {
 
     /// Marks a command as no longer in flight. Returns its range, and whether it is a write.
     fn end_flight(&mut self, command: CommandId) -> (RangeId, bool) {
-        let Request { range, session, write, .. } = *self.request(command);
+        let RangeRequest { range, session, write, .. } = *self.request(command);
         let queue = self.queues.get_or_create(range, session);
         queue.in_flight -= 1;
         if queue.in_flight == 0 {

@@ -9,8 +9,8 @@ use super::state::{CommandId, Destination, LinkState, Route};
 use super::{Effect, MAX_PARKED, MAX_PARKED_BYTES, Router};
 use keyval_control::heartbeat::Adoption;
 use keyval_engine::commands::errors;
-use keyval_messages::client::Reply;
 use keyval_messages::ownership::MemberState;
+use keyval_messages::response::Response;
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
 /// The bounds of the exponential backoff for a range whose head refused a command, and for an unreachable node.
@@ -78,7 +78,7 @@ impl Router {
         }
     }
 
-    pub(super) fn refuse_parked(&mut self, command: CommandId, error: Reply, effects: &mut Vec<Effect>) {
+    pub(super) fn refuse_parked(&mut self, command: CommandId, error: impl Into<Response>, effects: &mut Vec<Effect>) {
         self.unpark(command);
         self.refuse(command, error, effects);
     }

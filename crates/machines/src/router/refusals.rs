@@ -4,9 +4,9 @@
 //! `UNCERTAIN`, so none retries on it.
 
 use super::{CommandId, Effect, Route, Router};
-use keyval_engine::commands::groups::split_version;
 use keyval_engine::commands::{Args, Call, arg_list, errors};
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeRequest;
 use keyval_types::{Instant, NodeId, RangeId, Slot};
 
 /// Why the router holds (parks) a command instead of sending it.
@@ -27,8 +27,8 @@ pub(super) enum ParkReason {
 }
 
 /// The approximate memory that a request takes, in bytes.
-pub(super) fn bytes_of(request: &Request) -> usize {
-    64 + request.words.iter().map(|word| word.len() + 32).sum::<usize>()
+pub(super) fn bytes_of(request: &RangeRequest) -> usize {
+    64 + request.contents().iter().map(|word| word.len() + 32).sum::<usize>()
 }
 
 pub(super) fn too_many_parked() -> Reply {
@@ -134,8 +134,8 @@ impl Router {
 
     /// The slot to name in a `MOVED` reply: that of the request's first key, or else any slot of its range, which leads to the same
     /// head.
-    fn slot(&self, request: &Request) -> Slot {
-        let (ranges, args) = (self.ranges(), arg_list(split_version(&request.words).1));
+    fn slot(&self, request: &RangeRequest) -> Slot {
+        let (ranges, args) = (self.ranges(), arg_list(&request.words));
         let first_key = Call::new(Args(&args)).and_then(Call::first_key);
         let mut slots = first_key.into_iter().chain(args.iter().skip(1).copied()).map(Slot::of_key);
         slots.find(|slot| slot.range(ranges) == request.range).unwrap_or_else(|| request.range.slots(ranges).0)

@@ -2,16 +2,18 @@
 //! docs/internals/protocol.md).
 //!
 //! - A command keeps its number through all its sends, and its batch holds the low-water mark until its last reply.
-//! - A session hands over the commands that it has lost with their ids in front. Those keep their sender, number and mark.
+//! - A session hands over the commands that it has lost with their ids. Those keep their sender, number and mark.
 //! - A command is *in doubt* once one of its sends has had an unknown outcome. Such a write gets its reply or `UNCERTAIN`.
 
 use std::collections::BTreeSet;
 
 use keyval_engine::commands::errors;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::client::{Reply, Request};
-use keyval_messages::cross_range::REQUEST_NAME;
+use keyval_messages::client::Reply;
 use keyval_messages::ownership::MemberState;
+use keyval_messages::request::RangeOperation;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::Response;
 use keyval_types::{Generation, Incarnation, Instant, NodeId, RangeId};
 
 use super::refusals::{self, ParkReason};
@@ -49,9 +51,9 @@ pub(super) struct Numbering {
 }
 
 impl Numbering {
-    /// Takes over the id in front of a request, if there is one.
-    pub fn take_from(request: &mut Request) -> Self {
-        let id = WriteId::strip(&mut request.words);
+    /// Takes over the id of a request, if there is one.
+    pub fn take_from(request: &mut RangeRequest) -> Self {
+        let id = request.id.take();
         let generation = id.and_then(|id| match id.attempt {
             Attempt::InDoubt(generation) => Some(generation),
             Attempt::First | Attempt::Repeat => None,
@@ -87,11 +89,8 @@ pub(super) fn choose_numbered(commands: &mut [Entry]) {
 }
 
 /// Whether a request recovers from a lost reply in its own way: by a commit record, by a receipt, or by running again.
-fn is_internal(request: &Request) -> bool {
-    matches!(
-        request.words.first().map(|name| &name[..]),
-        Some(REQUEST_NAME | b"AGED" | b"ONCE" | b"ATTEMPT" | b"RECALL" | b"JOIN" | b"AWAIT" | b"LEAVE")
-    )
+fn is_internal(request: &RangeRequest) -> bool {
+    request.operation != RangeOperation::Command
 }
 
 impl Router {
@@ -141,9 +140,9 @@ impl Router {
     }
 
     /// Passes on a head's reply. If the head could not settle a command in doubt, a write ends as uncertain and a read as refused.
-    pub(super) fn on_reply(&mut self, command: CommandId, reply: Reply, effects: &mut Vec<Effect>) {
+    pub(super) fn on_reply(&mut self, command: CommandId, reply: Response, effects: &mut Vec<Effect>) {
         self.refuse_overtaken(command, effects);
-        if errors::is_for_waiting(&reply) && self.entry(command).numbering.is_in_doubt() {
+        if reply.is_for_waiting() && self.entry(command).numbering.is_in_doubt() {
             self.refuse(command, errors::try_again(), effects);
         } else {
             self.answer(command, reply, effects);

@@ -10,7 +10,7 @@ use super::once::Resendable;
 use super::refusals::ParkReason;
 use super::resending::Numbering;
 use super::{MAX_MESSAGE_BYTES, MAX_MESSAGE_COMMANDS};
-use keyval_messages::client::Request;
+use keyval_messages::request::RangeRequest;
 use keyval_types::{Incarnation, Instant, NodeId, RangeId};
 
 /// The capacity that the hash table of per-session command queues keeps when it is empty.
@@ -67,7 +67,7 @@ pub(super) struct Batch {
 #[derive(Debug)]
 pub(super) struct Entry {
     /// The client's command, without its number. None once it is answered.
-    pub request: Option<Request>,
+    pub request: Option<RangeRequest>,
     /// Why the router last held the command back instead of sending it.
     pub park_reason: ParkReason,
     /// While the command is parked: its time in `Router::parked`.
@@ -79,7 +79,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    pub fn new(mut request: Request) -> Self {
+    pub fn new(mut request: RangeRequest) -> Self {
         let numbering = Numbering::take_from(&mut request);
         Self {
             request: Some(request),
@@ -107,7 +107,7 @@ pub(super) struct Sent {
 pub(super) struct Outgoing {
     pub id: u64,
     pub to: Destination,
-    pub requests: Vec<Request>,
+    pub requests: Vec<RangeRequest>,
     pub slots: Vec<CommandId>,
     bytes: usize,
 }
@@ -121,7 +121,7 @@ impl Outgoing {
         self.requests.len() < MAX_MESSAGE_COMMANDS && self.bytes + bytes <= MAX_MESSAGE_BYTES
     }
 
-    pub fn add(&mut self, command: CommandId, request: Request, bytes: usize) {
+    pub fn add(&mut self, command: CommandId, request: RangeRequest, bytes: usize) {
         self.slots.push(command);
         self.requests.push(request);
         self.bytes += bytes;

@@ -13,11 +13,14 @@ use crate::exactly_once::{Attempt, WriteId};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
-use keyval_messages::client::NotApplied;
+use keyval_engine::commands::errors;
+use keyval_messages::client::Reply;
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{
     Addresses, Cause, Chain, Member, MemberState, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
+use keyval_messages::request::NotApplied;
+use keyval_messages::request::RangeOperation;
 use keyval_types::{Epoch, FeatureLevel, Generation, MeshId, Term, Version};
 
 const ME: NodeId = NodeId(1);
@@ -83,15 +86,15 @@ fn adopt(dictionary: Dictionary) -> Input {
     Input::Adopt(Arc::new(Adoption { published: Arc::new(published), promises: BTreeMap::new() }))
 }
 
-fn request(key: &str, write: bool) -> Request {
+fn request(key: &str, write: bool) -> RangeRequest {
     let name: &'static [u8] = if write { b"SET" } else { b"GET" };
     let words = vec![name.into(), key.as_bytes().to_vec().into()];
-    Request { range: RangeId::of_key(key.as_bytes(), RANGES as usize), words: words.into(), write, session: 0 }
+    RangeRequest::command(RangeId::of_key(key.as_bytes(), RANGES as usize), words.into(), write)
 }
 
 /// A `SET` with a value of this size.
-fn set_of(bytes: usize) -> Request {
-    Request { words: vec!["SET".into(), "a".into(), vec![0; bytes].into()].into(), ..request("a", true) }
+fn set_of(bytes: usize) -> RangeRequest {
+    RangeRequest { words: vec!["SET".into(), "a".into(), vec![0; bytes].into()].into(), ..request("a", true) }
 }
 
 struct Case {
@@ -124,11 +127,11 @@ impl Case {
         effects
     }
 
-    fn submit(&mut self, session: u64, requests: &[Request]) -> Vec<Effect> {
+    fn submit(&mut self, session: u64, requests: &[RangeRequest]) -> Vec<Effect> {
         self.submit_at(session, requests, true)
     }
 
-    fn submit_at(&mut self, session: u64, requests: &[Request], passes_on: bool) -> Vec<Effect> {
+    fn submit_at(&mut self, session: u64, requests: &[RangeRequest], passes_on: bool) -> Vec<Effect> {
         self.ticket += 1;
         self.step(Input::Submit {
             ticket: self.ticket,
@@ -175,9 +178,10 @@ fn answers(effects: &[Effect]) -> Vec<(u64, u32, String)> {
     effects.iter().filter_map(answer).collect()
 }
 
-fn text(reply: &Reply) -> &str {
-    match reply {
-        Reply::Simple(text) | Reply::Error(text) => text,
+fn text(response: &Response) -> &str {
+    match response {
+        Response::Reply(Reply::Simple(text) | Reply::Error(text)) => text,
+        Response::Rejected(rejection) => rejection.text(),
         other => panic!("{other:?}"),
     }
 }
@@ -206,7 +210,7 @@ fn ids(effects: &[Effect]) -> Vec<Option<WriteId>> {
         Effect::Local { requests, .. } | Effect::Carry { requests, .. } => requests.as_slice(),
         _ => &[],
     });
-    requests.map(|request| WriteId::split(&request.words).map(|(id, _)| id)).collect()
+    requests.map(|request| request.id).collect()
 }
 
 /// The id under which a session hands over a command whose reply it has lost.
@@ -215,8 +219,8 @@ fn lost_id(number: u64) -> WriteId {
     WriteId { sender, number, low_water: 3, version: Version(0), attempt }
 }
 
-fn lost(number: u64, request: Request) -> Request {
-    Request { words: lost_id(number).prefix(&request.words), ..request }
+fn lost(number: u64, request: RangeRequest) -> RangeRequest {
+    RangeRequest { id: Some(lost_id(number)), ..request }
 }
 
 // Tests of where commands are sent.
@@ -248,11 +252,11 @@ fn the_client_port_forwards_and_the_cluster_port_redirects() {
 #[test]
 fn a_long_batch_is_forwarded_in_parts() {
     let mut case = Case::new(Some(TWO));
-    let in_range = |range: u16| Request { range: RangeId(range), ..request("k", true) };
-    let many: Vec<Request> = (0..1_200).map(|place| in_range(place / 128)).collect();
+    let in_range = |range: u16| RangeRequest { range: RangeId(range), ..request("k", true) };
+    let many: Vec<RangeRequest> = (0..1_200).map(|place| in_range(place / 128)).collect();
     let parts: Vec<usize> = sent(&case.submit(1, &many)).iter().map(|(_, _, count)| *count).collect();
     assert_eq!(parts, [512, 512, 176]);
-    let large = |range| Request { range: RangeId(range), ..set_of(700_000) };
+    let large = |range| RangeRequest { range: RangeId(range), ..set_of(700_000) };
     let parts: Vec<usize> = sent(&case.submit(2, &[large(1), large(2)])).iter().map(|part| part.2).collect();
     assert_eq!(parts, [1, 1]);
 }
@@ -325,7 +329,7 @@ fn parked_commands_are_bounded_in_number_and_size() {
     let large = set_of(MAX_PARKED_BYTES / 8 * 5);
     assert_eq!(case.submit(1, std::slice::from_ref(&large)), []);
     assert!(first_reply(&case.submit(1, &[large])).starts_with("TRYAGAIN too many commands"));
-    let small: Vec<Request> = (0..MAX_PARKED).map(|_| request("b", true)).collect();
+    let small: Vec<RangeRequest> = (0..MAX_PARKED).map(|_| request("b", true)).collect();
     assert_eq!(answers(&case.submit(2, &small)).len(), 1);
     case.until(ms(10_000));
     assert_eq!((case.router.parked_bytes, case.router.parked.len(), case.router.parked_queues.len()), (0, 0, 0));
@@ -469,7 +473,9 @@ fn busy(node: NodeId, until: Instant) -> Input {
 
 fn error_codes(effects: &[Effect]) -> Vec<&str> {
     let codes = effects.iter().filter_map(|effect| match effect {
-        Effect::Answer { reply: Reply::Error(text), .. } => text.split(' ').next(),
+        Effect::Answer { reply: reply @ (Response::Reply(Reply::Error(_)) | Response::Rejected(_)), .. } => {
+            text(reply).split(' ').next()
+        }
         _ => None,
     });
     codes.collect()
@@ -503,7 +509,7 @@ fn a_large_transfer_extends_no_deadline_of_another_chain_or_of_a_suspected_head(
 #[test]
 fn a_command_waits_for_its_pinned_range_and_is_forwarded_from_the_cluster_port() {
     let (mut case, range) = (Case::new(Some(ME)), RangeId(RANGES));
-    let write = [Request { range, ..request("a", true) }];
+    let write = [RangeRequest { range, ..request("a", true) }];
     assert_eq!(case.submit_at(1, &write, false), [Effect::CreateRange(range)]);
     assert_eq!(case.submit_at(2, &write, false), []);
     let repeated = case.until(case.now + PARK / 2);

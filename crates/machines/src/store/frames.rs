@@ -13,7 +13,7 @@ impl Store {
     /// least with [`Input::Timer`]. Each range then acknowledges all its new writes at once.
     #[doc(hidden)]
     #[inline]
-    pub fn receive_frame(
+    pub fn take_frame(
         &mut self,
         now: Now,
         (from, incarnation): (NodeId, Incarnation),

@@ -12,10 +12,10 @@ use keyval_control::heartbeat::{Adoption, Leases};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::{ChainFrame, ReplicaDigest};
-use keyval_messages::client::{Outcome, Request};
 use keyval_messages::cross_range::Overdue;
 use keyval_messages::heartbeat::FullNodes;
 use keyval_messages::pubsub::Announcement;
+use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp};
 
 /// The outcomes of consecutive commands of a batch. Replicated writes finish one by one, so a single outcome needs no allocation.
@@ -52,7 +52,7 @@ pub enum Input {
         /// The node whose router sent the batch. Together with a request's session id, it identifies a session in the mesh.
         from: NodeId,
         /// The commands, each with its range.
-        requests: Vec<Request>,
+        requests: Vec<RangeRequest>,
     },
     /// A replication message from another replica.
     Peer {

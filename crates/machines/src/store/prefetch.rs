@@ -5,13 +5,12 @@
 //! (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
 
 use crate::chain::{AccessKind, Archiving, RangeReplica};
-use crate::exactly_once::WriteId;
 use crate::store::Store;
 use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::keyspace::{Hint, KeyPrefetch};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
-use keyval_messages::client::Request;
+use keyval_messages::request::RangeRequest;
 use keyval_types::{Database, RangeId, prefetch};
 
 /// The most keys that are prefetched together. A processor cannot overlap more cache misses than this.
@@ -80,17 +79,13 @@ impl Store {
     }
 
     /// Prefetches the first key of each of the next requests of a batch. A single request has nothing to overlap with.
-    pub(super) fn prefetch_requests(&self, requests: &[Request]) {
+    pub(super) fn prefetch_requests(&self, requests: &[RangeRequest]) {
         if requests.len() < 2 {
             return;
         }
         let ways = &mut [KeyLocation::default(); PREFETCH_GROUP][..requests.len().min(PREFETCH_GROUP)];
-        for (way, Request { range, words, write, .. }) in ways.iter_mut().zip(requests) {
-            let is_numbered = words.first().is_some_and(|name| name == WriteId::NAME);
-            *way = words
-                .get(if is_numbered { 3 } else { 1 })
-                .and_then(|key| self.locate_in(*range, key, *write))
-                .unwrap_or_default();
+        for (way, RangeRequest { range, words, write, .. }) in ways.iter_mut().zip(requests) {
+            *way = words.get(1).and_then(|key| self.locate_in(*range, key, *write)).unwrap_or_default();
         }
         self.prefetch(ways);
     }

@@ -12,12 +12,15 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 use keyval_commands::key_walk::{KeyWalk, Step};
 use keyval_commands::{Merge, Spec, errors, transaction};
+use keyval_engine::commands::Precedence;
 use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
 use keyval_engine::commands::groups::Locator;
-use keyval_engine::commands::signal::{Signal, error_text};
+use keyval_engine::commands::signal::error_text;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::client::{CommandArgsVec, Reply, Request};
+use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::{Rejection, Response};
 use keyval_resp::{self as resp, Protocol};
 use keyval_types::RangeId;
 
@@ -27,7 +30,7 @@ use requests::{Part, Requests, Unsent};
 use whole::{WholeCommand, needs_new_plan};
 
 use crate::host::Client;
-use crate::order::{Access, Failure, Level, Ordering, Stages};
+use crate::order::{Access, Failure, Ordering, Stages, precedence_of};
 use crate::pipeline::MAX_UNREAD_BYTES;
 
 /// A longer reply is encoded only when the client is ready for it.
@@ -62,8 +65,8 @@ pub struct Batch {
 struct Slot {
     /// The connection's protocol when the command arrived.
     protocol: Protocol,
-    /// The command's level if it may write, in which case an unknown outcome must be reported as `UNCERTAIN`.
-    write: Option<Level>,
+    /// The command's precedence if it may write, in which case an unknown outcome must be reported as `UNCERTAIN`.
+    write: Option<Precedence>,
     state: State,
     /// The bytes of memory that the command's replies took when last counted.
     held: usize,
@@ -163,7 +166,7 @@ impl Batch {
     }
 
     /// Adds an atomic multi-key command, and accepts only more of those until the batch is done.
-    pub fn add_to_series(&mut self, protocol: Protocol, request: Request) {
+    pub fn add_to_series(&mut self, protocol: Protocol, request: RangeRequest) {
         self.add_one(protocol, request, true);
         self.has_open_series |= !self.is_sealed;
         self.is_sealed = true;
@@ -194,14 +197,14 @@ impl Batch {
     /// Whether the next command may start at once, without the router.
     #[inline]
     pub(crate) fn may_start(&self, access: Access) -> bool {
-        !self.requests.may_have(access.range) && self.stages.stage_of(access) == 0 && !self.refuses(access.level)
+        !self.requests.may_have(access.range) && self.stages.stage_of(access) == 0 && !self.refuses(access.precedence)
     }
 
-    /// Whether the next command of this level must get [`errors::behind_refused`], because a write that it relies on has failed. The
+    /// Whether the next command of this precedence must get [`errors::behind_refused`], because a write that it relies on has failed. The
     /// batch sees to that for requests.
     #[inline]
-    pub fn refuses(&self, level: Level) -> bool {
-        self.failure.is_some_and(|failure| failure.refuses(level, self.stages.ordering()))
+    pub fn refuses(&self, precedence: Precedence) -> bool {
+        self.failure.is_some_and(|failure| failure.refuses(precedence, self.stages.ordering()))
     }
 
     pub(crate) fn has_failure(&self) -> bool {
@@ -210,21 +213,24 @@ impl Batch {
 
     /// Records that the write at a position has failed for lack of a head, and refuses the unsent requests that rely on it.
     #[cold]
-    pub(crate) fn note_failure(&mut self, place: u32, level: Level) {
+    pub(crate) fn note_failure(&mut self, place: u32, precedence: Precedence) {
         let ordering = self.stages.ordering();
-        self.failure = Failure::after(self.failure, (place, level), ordering);
+        self.failure = Failure::after(self.failure, (place, precedence), ordering);
         let Some(failure) = self.failure else { return };
-        // A command in a later stage may have a lower level, but then follows another one for its range.
-        let relies = |unsent: &Unsent| unsent.stage > 0 || failure.refuses(access_of(&unsent.request).level, ordering);
+        // A command in a later stage may have a lower precedence, but then follows another one for its range.
+        let relies =
+            |unsent: &Unsent| unsent.stage > 0 || failure.refuses(access_of(&unsent.request).precedence, ordering);
         self.requests.refuse(|unsent| unsent.part.0 > place && relies(unsent));
     }
 
     /// Refuses the unsent requests that rely on a refused write. The failure itself may be that of a later command, and then has
     /// spared them.
     #[cold]
-    fn note_refusal(&mut self, place: u32, level: Level) {
+    fn note_refusal(&mut self, place: u32, precedence: Precedence) {
         let is_strict = self.stages.ordering() == Ordering::Strict;
-        self.requests.refuse(|unsent| unsent.part.0 > place && (is_strict || access_of(&unsent.request).level > level));
+        self.requests.refuse(|unsent| {
+            unsent.part.0 > place && (is_strict || access_of(&unsent.request).precedence > precedence)
+        });
     }
 
     /// Whether a resent command may be unanswered.
@@ -282,9 +288,6 @@ impl Batch {
     /// called if that happens to an error.
     #[inline]
     pub fn reply(&mut self, reply: Reply, client: Client, output: &mut BytesMut, on_error: impl FnOnce(&str)) {
-        let needs_advice =
-            Signal::of(&reply) == Some(Signal::CrossSlot) && client.forwards && reply == errors::cross_slot();
-        let reply = if needs_advice { errors::cross_slot_with_advice() } else { reply };
         if !self.is_done() || reply.bulk_bytes().max(reply.footprint()) > MAX_EAGER_REPLY_BYTES {
             return self.ready(client.protocol, reply);
         }
@@ -321,7 +324,7 @@ impl Batch {
 
     /// Adds a command that an actor answers later, and returns its position for [`Batch::answer_later`].
     pub fn add_pending(&mut self, protocol: Protocol) -> usize {
-        self.slots.push_back(Slot { protocol, write: Some(Level::Signal), state: State::Waiting, held: 0 });
+        self.slots.push_back(Slot { protocol, write: Some(Precedence::Signal), state: State::Waiting, held: 0 });
         self.written + self.slots.len() - 1
     }
 
@@ -331,19 +334,19 @@ impl Batch {
         if !is_committed {
             self.stages.add(access, 0);
         }
-        self.slots.push_back(Slot { protocol, write: Some(access.level), state: State::Waiting, held: 0 });
+        self.slots.push_back(Slot { protocol, write: Some(access.precedence), state: State::Waiting, held: 0 });
         self.next_place() - 1
     }
 
     /// Queues the request that repeats a direct write, ahead of all others.
-    pub(crate) fn resend_first(&mut self, place: u32, request: Request) {
+    pub(crate) fn resend_first(&mut self, place: u32, request: RangeRequest) {
         self.requests.push_front(Unsent { request, part: (place, 0), stage: 0, is_resent: true, is_refused: false });
     }
 
     /// Adds a bundled command that is repeated, and returns its position. What it had to wait for was acknowledged before its first send.
-    pub(crate) fn add_resent(&mut self, protocol: Protocol, level: Level, request: Request) -> u32 {
-        let (place, write) = (self.next_place(), request.write.then_some(level));
-        self.stages.add(Access { level, range: request.range, writes: request.write }, 0);
+    pub(crate) fn add_resent(&mut self, protocol: Protocol, precedence: Precedence, request: RangeRequest) -> u32 {
+        let (place, write) = (self.next_place(), request.write.then_some(precedence));
+        self.stages.add(Access { precedence, range: request.range, writes: request.write }, 0);
         self.requests.push(Unsent { request, part: (place, 0), stage: 0, is_resent: true, is_refused: false });
         self.slots.push_back(Slot { protocol, write, state: State::Waiting, held: 0 });
         place
@@ -379,9 +382,9 @@ impl Batch {
     pub fn add_request(
         &mut self,
         protocol: Protocol,
-        request: Request,
+        request: RangeRequest,
         locator: Locator<'_>,
-        is_confined: impl FnOnce(&Request) -> bool,
+        is_confined: impl FnOnce(&RangeRequest) -> bool,
     ) {
         let (range, is_script) = (request.range, may_escape(&request.words));
         let is_barrier = range.spanned_database().is_some()
@@ -398,34 +401,40 @@ impl Batch {
     }
 
     /// Returns the command's stage.
-    fn add_one(&mut self, protocol: Protocol, request: Request, is_barrier: bool) -> u16 {
+    fn add_one(&mut self, protocol: Protocol, request: RangeRequest, is_barrier: bool) -> u16 {
         let access = access_of(&request);
         let stage = if is_barrier { self.stages.stage_of_barrier(access) } else { self.stages.stage_of(access) };
         self.queue(request, (self.next_place(), 0), stage);
-        let write = access.writes.then_some(access.level);
+        let write = access.writes.then_some(access.precedence);
         self.slots.push_back(Slot { protocol, write, state: State::Waiting, held: 0 });
         stage
     }
 
-    fn queue(&mut self, request: Request, part: Part, stage: u16) {
+    fn queue(&mut self, request: RangeRequest, part: Part, stage: u16) {
         let access = access_of(&request);
         self.stages.add(access, stage);
-        self.requests.push(Unsent { request, part, stage, is_resent: false, is_refused: self.refuses(access.level) });
+        self.requests.push(Unsent {
+            request,
+            part,
+            stage,
+            is_resent: false,
+            is_refused: self.refuses(access.precedence),
+        });
     }
 
     /// Adds a command for any number of ranges, whose replies are merged.
-    pub fn add_multi_range(&mut self, protocol: Protocol, requests: Vec<Request>, merge: Merge) {
+    pub fn add_multi_range(&mut self, protocol: Protocol, requests: Vec<RangeRequest>, merge: Merge) {
         if requests.is_empty() {
             return self.ready(protocol, merge.finish(Vec::new()));
         }
-        let write = requests.iter().map(access_of).find(|access| access.writes).map(|access| access.level);
+        let write = requests.iter().map(access_of).find(|access| access.writes).map(|access| access.precedence);
         let state = self.scatter(self.next_place(), requests, Continuation::Merge(merge));
         self.slots.push_back(Slot { protocol, write, state, held: 0 });
     }
 
     /// Adds a command that visits the ranges in several steps, and accepts no more commands until the batch is done.
     pub fn walk(&mut self, protocol: Protocol, mut walk: Box<KeyWalk>, seed: u64) {
-        let state = self.follow(self.next_place(), walk.start(seed), walk);
+        let state = self.follow(self.next_place(), walk.begin(seed), walk);
         self.slots.push_back(Slot { protocol, write: None, state, held: 0 });
         self.is_sealed = true;
     }
@@ -450,7 +459,7 @@ impl Batch {
 
     /// Adds a transaction command for one range, whose reply goes to the session for more processing. Accepts no more commands until
     /// the batch is done.
-    pub fn intercept(&mut self, protocol: Protocol, request: Request, continuation: transaction::Continuation) {
+    pub fn intercept(&mut self, protocol: Protocol, request: RangeRequest, continuation: transaction::Continuation) {
         self.add_one(protocol, request, true);
         self.slots.back_mut().expect("it was just added").state = State::Intercepted(Box::new(continuation), None);
         self.is_sealed = true;
@@ -460,7 +469,7 @@ impl Batch {
     pub fn intercept_all(
         &mut self,
         protocol: Protocol,
-        requests: Vec<Request>,
+        requests: Vec<RangeRequest>,
         continuation: transaction::Continuation,
     ) {
         let state = self.scatter(self.next_place(), requests, Continuation::Intercept(Box::new(continuation)));
@@ -486,7 +495,7 @@ impl Batch {
     }
 
     /// Queues the requests of the multi-range command at position `place`, and returns the state that collects their replies.
-    fn scatter(&mut self, place: u32, requests: Vec<Request>, then: Continuation) -> State {
+    fn scatter(&mut self, place: u32, requests: Vec<RangeRequest>, then: Continuation) -> State {
         let left = requests.len();
         let stage = requests.iter().map(|request| self.stages.stage_of(access_of(request))).max().unwrap_or(0);
         let stage = self.whole.as_ref().map_or(stage, |whole| stage.max(whole.first_stage));
@@ -508,14 +517,14 @@ impl Batch {
     }
 
     /// Answers the requests that are refused, and removes the next ones to submit.
-    pub(crate) fn take_requests(&mut self) -> Option<Vec<Request>> {
+    pub(crate) fn take_requests(&mut self) -> Option<Vec<RangeRequest>> {
         if self.requests.unsent() == 0 {
             return None;
         }
         // The refusal of a write refuses the requests that rely on it in turn.
         while let Some(refused) = self.requests.take_refused() {
             for Unsent { part, .. } in refused {
-                self.record_reply(part, errors::behind_refused());
+                self.record_reply(part, Rejection::BehindFailure.into());
             }
         }
         self.requests.take()
@@ -527,11 +536,12 @@ impl Batch {
     }
 
     /// Records the reply to a request. `place` is the request's index among those submitted last.
-    pub fn answer(&mut self, place: u32, reply: Reply) {
+    pub fn answer(&mut self, place: u32, reply: impl Into<Response>) {
+        let reply = reply.into();
         let Some(part) = self.requests.finish(place) else { return };
         // This request timed out, so refuse the rest of its stage, or under strict order all. Each might wait as long again, and run
         // after the client has given up.
-        if errors::is_for_waiting(&reply) && !needs_new_plan(&reply) && !planted::is(Bug::FailureForgotten) {
+        if reply.is_for_waiting() && !needs_new_plan(&reply) && !planted::is(Bug::FailureForgotten) {
             let (stage, is_strict) = (self.requests.stage(), self.stages.ordering() == Ordering::Strict);
             self.requests.refuse(|unsent| unsent.stage == stage || is_strict);
         }
@@ -539,30 +549,38 @@ impl Batch {
     }
 
     #[inline]
-    fn record_reply(&mut self, part: Part, reply: Reply) {
+    fn record_reply(&mut self, part: Part, reply: Response) {
         match self.whole.as_ref().is_some_and(|whole| whole.place == part.0) {
             true => self.record_whole_reply(part, reply),
             false => self.store_reply(part, reply),
         }
     }
 
-    fn store_reply(&mut self, (place, part): Part, reply: Reply) {
+    fn store_reply(&mut self, (place, part): Part, reply: Response) {
         let Some(index) = (place as usize).checked_sub(self.written).filter(|index| *index < self.slots.len()) else {
             return;
         };
-        if let Some(level) = self.slots[index].write.filter(|_| errors::is_for_waiting(&reply)) {
+        if let Some(precedence) = self.slots[index].write.filter(|_| reply.is_for_waiting()) {
             // A refusal is no new failure, or a client that never pauses would be refused for ever.
-            if self.refuses(level) && reply == errors::behind_refused() {
-                self.note_refusal(place, level);
+            if self.refuses(precedence) && reply.is(Rejection::BehindFailure) {
+                self.note_refusal(place, precedence);
             } else {
-                self.note_failure(place, level);
+                self.note_failure(place, precedence);
             }
         }
         if let Some(failure) = &mut self.failure {
             // This reply may be the one that the failed write's error has waited behind.
             failure.is_new |= failure.place.is_some_and(|failed| failed as usize >= self.written);
         }
-        let (slot, held) = (&mut self.slots[index], reply.footprint());
+        let slot = &mut self.slots[index];
+        if reply.is(Rejection::Relocated)
+            && let State::Intercepted(then, _) | State::Many { then: Continuation::Intercept(then), .. } =
+                &mut slot.state
+        {
+            transaction::note_relocated(then, part);
+        }
+        let reply = reply.into_reply();
+        let held = reply.footprint();
         slot.held += held;
         self.held += held;
         if let State::Intercepted(_, answer) = &mut slot.state {
@@ -585,7 +603,7 @@ impl Batch {
                     if !walk.keeps_keys() {
                         self.held -= std::mem::take(&mut self.slots[index].held);
                     }
-                    self.follow(place, walk.step(replies), walk)
+                    self.follow(place, walk.advance(replies), walk)
                 }
             };
         }
@@ -593,7 +611,7 @@ impl Batch {
 
     /// Records the reply to a command that was added with [`Batch::add_pending`].
     pub fn answer_later(&mut self, place: usize, reply: Reply) {
-        self.record_reply((place as u32, 0), reply);
+        self.record_reply((place as u32, 0), reply.into());
     }
 
     /// Encodes the replies at the front that are complete, until `output` has `enough` bytes. Returns whether more are ready.
@@ -648,7 +666,7 @@ impl Batch {
     }
 }
 
-fn access_of(request: &Request) -> Access {
-    let level = request.words.first().map_or(Level::Value, |name| Level::of_any_case(name));
-    Access { level, range: request.range, writes: request.write }
+fn access_of(request: &RangeRequest) -> Access {
+    let precedence = precedence_of(&request.words);
+    Access { precedence, range: request.range, writes: request.write }
 }

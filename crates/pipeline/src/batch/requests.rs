@@ -1,6 +1,6 @@
 //! The requests of a batch, which go to the router one stage at a time, and a large stage in parts.
 
-use keyval_messages::client::Request;
+use keyval_messages::request::RangeRequest;
 use keyval_types::RangeId;
 
 /// The most arguments that are sent to the router at a time, which is a few milliseconds of work. A larger request is sent alone.
@@ -11,7 +11,7 @@ pub(super) type Part = (u32, u32);
 
 #[derive(Debug)]
 pub(super) struct Unsent {
-    pub request: Request,
+    pub request: RangeRequest,
     pub part: Part,
     pub stage: u16,
     /// The request repeats a command whose outcome is unknown.
@@ -94,7 +94,7 @@ impl Requests {
     }
 
     /// Removes the next requests of the first stage, up to [`MAX_SUBMITTED_ARGUMENTS`]. None while others are in flight.
-    pub fn take(&mut self) -> Option<Vec<Request>> {
+    pub fn take(&mut self) -> Option<Vec<RangeRequest>> {
         let stage = self.unsent.iter().map(|unsent| unsent.stage).min().filter(|_| self.in_flight == 0)?;
         let (mut arguments, mut requests) = (0, Vec::with_capacity(self.unsent.len().min(MAX_SUBMITTED_ARGUMENTS)));
         let is_next = |unsent: &mut Unsent| {

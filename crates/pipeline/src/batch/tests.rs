@@ -1,19 +1,20 @@
 //! The order of replies, the size of the output, and the stages and refusals of requests.
 
 use keyval_engine::commands::KeyMap;
+use keyval_engine::commands::Precedence;
 use keyval_engine::commands::groups::group_range;
 
 use super::requests::MAX_SUBMITTED_ARGUMENTS;
 use super::*;
 
 impl Batch {
-    fn add_single_range(&mut self, protocol: Protocol, request: Request) {
+    fn add_single_range(&mut self, protocol: Protocol, request: RangeRequest) {
         self.add_request(protocol, request, KeyMap::Sharded(16).into(), |_| true);
     }
 }
 
-fn request(write: bool) -> Request {
-    Request { range: RangeId(1), words: vec!["word".into()].into(), write, session: 0 }
+fn request(write: bool) -> RangeRequest {
+    RangeRequest::command(RangeId(1), vec!["word".into()].into(), write)
 }
 
 fn written(batch: &mut Batch) -> String {
@@ -68,7 +69,10 @@ fn writing_stops_at_the_output_limit() {
 fn a_large_batch_is_submitted_in_parts_one_at_a_time() {
     let mut batch = Batch::new(Ordering::Slot);
     for words in [MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS + 1, 1] {
-        batch.add_single_range(Protocol::Resp2, Request { words: vec!["word".into(); words].into(), ..request(true) });
+        batch.add_single_range(
+            Protocol::Resp2,
+            RangeRequest { words: vec!["word".into(); words].into(), ..request(true) },
+        );
     }
     for (first, count) in [(0, 2), (2, 1), (3, 1)] {
         assert_eq!(batch.take_requests().map(|all| all.len()), Some(count as usize));
@@ -86,7 +90,7 @@ fn unsent_requests_are_refused_after_a_timeout() {
     for _ in 0..3 {
         batch.add_single_range(
             Protocol::Resp2,
-            Request { words: vec!["word".into(); MAX_SUBMITTED_ARGUMENTS].into(), ..request(true) },
+            RangeRequest { words: vec!["word".into(); MAX_SUBMITTED_ARGUMENTS].into(), ..request(true) },
         );
     }
     batch.take_requests();
@@ -156,8 +160,8 @@ fn closing_reports_writes_as_uncertain_and_reads_as_retryable() {
     assert_eq!(codes, ["-UNCERTAIN", "-TRYAGAIN"]);
 }
 
-fn write(name: &'static str, range: u16) -> Request {
-    Request { range: RangeId(range), words: vec![name.into()].into(), write: true, session: 0 }
+fn write(name: &'static str, range: u16) -> RangeRequest {
+    RangeRequest::command(RangeId(range), vec![name.into()].into(), true)
 }
 
 fn codes(batch: &mut Batch) -> Vec<String> {
@@ -191,14 +195,14 @@ fn a_failed_value_refuses_the_references_that_the_client_has_sent_by_then() {
     batch.answer(0, errors::uncertain());
     assert_eq!(batch.take_requests(), None);
     assert_eq!(codes(&mut batch), ["-UNCERTAIN", "-TRYAGAIN", "+OK", "-TRYAGAIN"]);
-    assert!(batch.has_new_failure() && batch.refuses(Level::Reference) && !batch.refuses(Level::Value));
+    assert!(batch.has_new_failure() && batch.refuses(Precedence::Reference) && !batch.refuses(Precedence::Value));
     batch.on_input_buffered();
     batch.add_single_range(Protocol::Resp2, write("DEL", 3));
     assert_eq!((batch.take_requests(), codes(&mut batch)), (None, vec!["-TRYAGAIN".to_owned()]));
     batch.on_new_input(true);
-    assert!(!batch.has_new_failure() && batch.refuses(Level::Signal), "a command had partly arrived");
+    assert!(!batch.has_new_failure() && batch.refuses(Precedence::Signal), "a command had partly arrived");
     batch.on_new_input(true);
-    assert!(!batch.refuses(Level::Signal));
+    assert!(!batch.refuses(Precedence::Signal));
 }
 
 #[test]
@@ -221,7 +225,7 @@ fn a_failed_reference_refuses_its_signal_although_a_later_value_has_failed_first
 #[test]
 fn a_value_that_is_refused_behind_a_timeout_refuses_its_reference() {
     let mut batch = Batch::new(Ordering::Causal);
-    let large_read = Request { words: vec!["word".into(); MAX_SUBMITTED_ARGUMENTS].into(), ..request(false) };
+    let large_read = RangeRequest { words: vec!["word".into(); MAX_SUBMITTED_ARGUMENTS].into(), ..request(false) };
     for request in [large_read, write("SET", 2), write("LPUSH", 3)] {
         batch.add_single_range(Protocol::Resp2, request);
     }
@@ -252,7 +256,7 @@ fn a_write_in_doubt_is_sent_again_although_an_earlier_one_has_failed() {
     let mut batch = Batch::new(Ordering::Strict);
     batch.add_single_range(Protocol::Resp2, write("SET", 1));
     batch.take_requests();
-    batch.add_resent(Protocol::Resp2, Level::Reference, write("LPUSH", 2));
+    batch.add_resent(Protocol::Resp2, Precedence::Reference, write("LPUSH", 2));
     batch.answer(0, errors::try_again());
     assert_eq!(batch.take_requests(), Some(vec![write("LPUSH", 2)]));
 }
@@ -291,12 +295,16 @@ fn input_is_buffered_again_if_the_error_has_waited_behind_another_reply() {
     assert!(batch.has_new_failure());
 }
 
-fn script(range: RangeId) -> Request {
-    Request { range, words: vec!["EVAL".into(), "return 1".into(), "1".into(), "key".into()].into(), ..request(true) }
+fn script(range: RangeId) -> RangeRequest {
+    RangeRequest {
+        range,
+        words: vec!["EVAL".into(), "return 1".into(), "1".into(), "key".into()].into(),
+        ..request(true)
+    }
 }
 
 /// The requests of each submission, if each is answered before the next.
-fn submissions(ordering: Ordering, requests: &[Request]) -> Vec<Vec<Request>> {
+fn submissions(ordering: Ordering, requests: &[RangeRequest]) -> Vec<Vec<RangeRequest>> {
     let (mut batch, mut all) = (Batch::new(ordering), Vec::new());
     for request in requests {
         batch.add_single_range(Protocol::Resp2, request.clone());
@@ -333,7 +341,7 @@ fn confined_scripts_for_sharded_ranges_are_in_flight_together() {
 #[test]
 fn a_command_for_another_range_waits_for_a_resent_script() {
     let (mut batch, group) = (Batch::new(Ordering::Causal), group_range(16, 0));
-    batch.add_resent(Protocol::Resp2, Level::Signal, script(group));
+    batch.add_resent(Protocol::Resp2, Precedence::Signal, script(group));
     batch.hold_behind_script(group);
     batch.add_single_range(Protocol::Resp2, request(false));
     assert_eq!(batch.take_requests(), Some(vec![script(group)]));

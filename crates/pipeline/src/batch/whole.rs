@@ -9,15 +9,15 @@
 use std::time::Duration;
 
 use keyval_commands::{Plan, Planner, Reach, Spec, errors};
-use keyval_engine::commands::groups::{is_relocated, is_stale};
+use keyval_engine::commands::Precedence;
 use keyval_engine::commands::signal::is_uncertain;
 use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::response::{Rejection, Response};
 use keyval_resp::Protocol;
 use keyval_types::Instant;
 
 use super::requests::Part;
 use super::{Batch, Continuation, Slot, State, access_of};
-use crate::order::Level;
 
 /// The pause in which the dictionary can reach this node or the head. It doubles with each repetition.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
@@ -52,8 +52,8 @@ enum Phase {
 }
 
 /// Whether a head has refused a request because of the key groups.
-pub(super) fn needs_new_plan(reply: &Reply) -> bool {
-    is_stale(reply) || is_relocated(reply)
+pub(super) fn needs_new_plan(response: &Response) -> bool {
+    matches!(response.rejection(), Some(Rejection::Stale | Rejection::Relocated))
 }
 
 impl Batch {
@@ -69,7 +69,7 @@ impl Batch {
         (planner, reach): (Planner<'_>, Reach<'_>),
         seed: u64,
     ) -> Result<(), Reply> {
-        let (plan, version) = (planner.plan(spec, arguments.clone(), reach)?, planner.version());
+        let (plan, version) = (planner.plan_command(spec, arguments.clone(), reach)?, planner.version());
         self.whole = Some(Box::new(WholeCommand {
             place: self.next_place(),
             first_stage: if version > 0 { self.stages.after_all() } else { 0 },
@@ -82,7 +82,7 @@ impl Batch {
             pause: FIRST_PAUSE,
             has_applied: false,
         }));
-        let write = spec.writes().then_some(Level::Value);
+        let write = spec.writes().then_some(Precedence::Value);
         self.slots.push_back(Slot { protocol, write, state: State::Waiting, held: 0 });
         self.is_sealed = true;
         self.attempt_whole(plan);
@@ -107,13 +107,13 @@ impl Batch {
         whole.phase = Phase::Running;
         let (place, is_in_time) = (whole.place, now < *whole.repeated_since.get_or_insert(now) + park);
         let plan = if is_in_time {
-            planner.plan(whole.spec, whole.arguments.clone(), reach)
+            planner.plan_command(whole.spec, whole.arguments.clone(), reach)
         } else {
             Err(errors::try_again())
         };
         match plan {
             Ok(plan) => self.attempt_whole(plan),
-            Err(reply) => self.record_reply((place, 0), reply),
+            Err(reply) => self.record_reply((place, 0), reply.into()),
         }
     }
 
@@ -127,20 +127,23 @@ impl Batch {
             }
             Plan::Many(requests, merge) if requests.is_empty() => State::Ready(merge.finish(Vec::new())),
             Plan::Many(requests, merge) => self.scatter(place, requests, Continuation::Merge(merge)),
-            Plan::Walk(mut walk) => self.follow(place, walk.start(seed), walk),
+            Plan::Walk(mut walk) => self.follow(place, walk.begin(seed), walk),
             Plan::Connection | Plan::Mesh => unreachable!("a command on all keys concerns ranges"),
         };
         self.slots[place as usize - self.written].state = state;
         self.review_whole();
     }
 
-    pub(super) fn record_whole_reply(&mut self, part: Part, mut reply: Reply) {
+    pub(super) fn record_whole_reply(&mut self, part: Part, mut reply: Response) {
         let whole = self.whole.as_mut().expect("the reply is for that command");
-        let is_refusal = matches!(reply, Reply::Error(_)) && !is_uncertain(&reply);
+        let is_refusal = match &reply {
+            Response::Reply(reply) => matches!(reply, Reply::Error(_)) && !is_uncertain(reply),
+            Response::Rejected(_) => true,
+        };
         whole.has_applied |= whole.spec.writes() && !is_refusal;
         if needs_new_plan(&reply) {
             // This error ends the attempt, whose result is dropped. Unlike `TRYAGAIN`, it does not count as a failed write.
-            (whole.phase, reply) = (Phase::Refused, Reply::error("ERR the key groups have changed"));
+            (whole.phase, reply) = (Phase::Refused, Reply::error("ERR the key groups have changed").into());
         }
         self.store_reply(part, reply);
         self.review_whole();
@@ -171,10 +174,8 @@ impl Batch {
 mod tests {
     use bytes::{Bytes, BytesMut};
     use keyval_commands::{Layout, resolve};
-    use keyval_engine::commands::groups::{
-        Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, group_range, split_version, stale,
-    };
-    use keyval_messages::client::Request;
+    use keyval_engine::commands::groups::{Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, group_range};
+    use keyval_messages::request::RangeRequest;
     use keyval_types::{Database, RangeId};
 
     use super::*;
@@ -199,7 +200,7 @@ mod tests {
     }
 
     /// Answers the next requests, and returns them.
-    fn answer(batch: &mut Batch, replies: Vec<Reply>) -> Vec<Request> {
+    fn answer(batch: &mut Batch, replies: Vec<Response>) -> Vec<RangeRequest> {
         let requests = batch.take_requests().expect("requests");
         assert_eq!(requests.len(), replies.len());
         (0..).zip(replies).for_each(|(place, reply)| batch.answer(place, reply));
@@ -216,34 +217,34 @@ mod tests {
     fn a_flush_that_meets_the_first_group_is_repeated_as_a_transaction_before_any_later_command() {
         let mut batch = Batch::new(Ordering::Strict);
         add(&mut batch, "FLUSHDB", None);
-        answer(&mut batch, vec![Reply::ok(), stale()]);
+        answer(&mut batch, vec![Reply::ok().into(), Rejection::Stale.into()]);
         assert!(written(&mut batch).is_empty() && batch.is_sealed() && !batch.has_failure());
         assert_eq!((batch.take_pause(), batch.take_pause()), (Some(FIRST_PAUSE), None));
         batch.replan(planner(Some(&table(RuleState::Joining))), Reach::Mesh, Instant(0), PARK);
-        assert_eq!(answer(&mut batch, vec![Reply::ok()])[0].range, Database::ZERO.spanning_range());
+        assert_eq!(answer(&mut batch, vec![Reply::ok().into()])[0].range, Database::ZERO.spanning_range());
         assert_eq!((written(&mut batch).as_str(), batch.held(), batch.is_sealed()), ("+OK\r\n", 0, false));
     }
 
     #[test]
     fn a_stale_walk_drops_the_keys_that_it_has_found() {
-        let page = |keys| Reply::Array(vec![Reply::text("0"), Reply::Array(keys)]);
+        let page = |keys| Response::Reply(Reply::Array(vec![Reply::text("0"), Reply::Array(keys)]));
         let mut batch = Batch::new(Ordering::Causal);
         add(&mut batch, "KEYS *", None);
-        answer(&mut batch, vec![page(vec![Reply::text("a")]), stale()]);
+        answer(&mut batch, vec![page(vec![Reply::text("a")]), Rejection::Stale.into()]);
         assert!(batch.take_pause().is_some());
         batch.replan(planner(Some(&table(RuleState::Settled))), Reach::Mesh, Instant(0), PARK);
         let requests = answer(&mut batch, vec![page(vec![Reply::text("a")]), page(Vec::new()), page(Vec::new())]);
-        assert!(requests.iter().all(|request| split_version(&request.words).0 == 1));
+        assert!(requests.iter().all(|request| request.groups == 1));
         assert_eq!(written(&mut batch), "*1\r\n$1\r\na\r\n");
     }
 
     #[test]
     fn a_flush_that_stays_stale_is_uncertain_if_a_range_has_applied_it() {
-        for (first, code) in [(Reply::ok(), "-UNCERTAIN"), (stale(), "-TRYAGAIN")] {
+        for (first, code) in [(Reply::ok().into(), "-UNCERTAIN"), (Rejection::Stale.into(), "-TRYAGAIN")] {
             let mut batch = Batch::new(Ordering::Causal);
             add(&mut batch, "FLUSHDB", None);
-            for (reply, now) in [(first, Instant(0)), (stale(), Instant(0) + PARK)] {
-                answer(&mut batch, vec![reply, stale()]);
+            for (reply, now) in [(first, Instant(0)), (Rejection::Stale.into(), Instant(0) + PARK)] {
+                answer(&mut batch, vec![reply, Rejection::Stale.into()]);
                 assert!(batch.take_pause().is_some());
                 batch.replan(planner(None), Reach::Mesh, now, PARK);
             }
@@ -254,11 +255,11 @@ mod tests {
     #[test]
     fn with_groups_a_count_starts_after_the_earlier_commands() {
         let mut batch = Batch::new(Ordering::Slot);
-        let write = Request { range: RangeId(0), words: vec!["SET".into()].into(), write: true, session: 0 };
+        let write = RangeRequest::command(RangeId(0), vec!["SET".into()].into(), true);
         batch.add_request(Protocol::Resp2, write, keyval_engine::commands::KeyMap::Sharded(16).into(), |_| true);
         add(&mut batch, "DBSIZE", Some(&table(RuleState::Settled)));
-        answer(&mut batch, vec![Reply::ok()]);
-        answer(&mut batch, vec![Reply::Integer(1); 3]);
+        answer(&mut batch, vec![Reply::ok().into()]);
+        answer(&mut batch, vec![Reply::Integer(1).into(); 3]);
         assert_eq!(written(&mut batch), "+OK\r\n:3\r\n");
     }
 }

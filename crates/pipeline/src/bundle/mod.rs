@@ -3,7 +3,6 @@
 //! The receiving worker executes them directly, and stops at the first command that its store declines. A bundle returns once, when
 //! none of its replies waits for replication any more.
 
-mod numbering;
 mod peer;
 
 use std::collections::VecDeque;
@@ -17,13 +16,14 @@ use keyval_engine::commands::tally::Lookups;
 use keyval_engine::commands::{ArgList, Args, Call, ReplyWriter};
 use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead, MAX_ARGUMENTS};
 use keyval_machines::store::{PREFETCH_GROUP, Store};
+use keyval_messages::batch::Numbering;
 use keyval_messages::chain::MAX_COPIED_BYTES;
-use keyval_messages::client::{Outcome, Reply};
+use keyval_messages::client::Reply;
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
+use keyval_messages::request::Outcome;
 use keyval_resp::{Protocol, borrow_arguments};
 use keyval_types::{Database, Now, RangeId, Version};
 
-pub(crate) use numbering::{Numbering, Positions, Trailer};
 use peer::{MAX_ENCODED_BYTES, MAX_REPLY_BYTES, PeerPart};
 pub use peer::{PeerBundles, divide};
 
@@ -36,6 +36,9 @@ pub struct Bundle {
     pub(crate) settings: Settings,
     /// The commands as raw RESP bytes, with their numbers. Emptied when they are executed.
     pub(crate) commands: Bytes,
+    /// As in [`CommandBatch`](keyval_messages::batch::CommandBatch).
+    pub(crate) numbering: Option<Numbering>,
+    pub(crate) groups: u64,
     pub(crate) contents: Contents,
     /// The reply and cost of each command, in order. Commands beyond the last entry were declined, and have not run.
     pub(crate) answers: VecDeque<(Answer, Cost)>,
@@ -142,6 +145,8 @@ impl Bundle {
             index: 0,
             settings,
             commands,
+            numbering: None,
+            groups: 0,
             contents,
             answers,
             encoded,
@@ -155,7 +160,8 @@ impl Bundle {
     /// store reports their outcomes under `ticket`, for [`Bundle::on_outcome`].
     pub fn execute(&mut self, store: &mut Store, now: Now, ticket: u64, meter: &mut impl Meter) -> usize {
         let bytes = std::mem::take(&mut self.commands);
-        let (mut commands, Trailer { numbering, groups }) = Trailer::split(&bytes);
+        let mut commands = &bytes[..];
+        let Self { numbering, groups, .. } = *self;
         // Under other key groups, a command could be logged in another range than the one to which its sender would resend it.
         let is_stale = store.dictionary().is_some_and(|dictionary| dictionary.groups().version() != groups);
         let (mut lookahead, mut waiting) = (Lookahead::default(), 0);
@@ -241,7 +247,11 @@ impl Bundle {
     /// Takes the outcome of a write that has waited for replication. The head has applied it, so any failure is `UNCERTAIN`.
     #[inline]
     pub fn on_outcome(&mut self, place: u32, outcome: Outcome) {
-        let reply = if let Outcome::Replied(reply) = outcome { reply } else { errors::uncertain() };
+        let reply = match outcome {
+            Outcome::Replied(reply) => reply,
+            Outcome::Rejected(rejection) => rejection.error(),
+            Outcome::NotApplied(_) | Outcome::Uncertain => errors::uncertain(),
+        };
         self.answers[place as usize].0 = Answer::Value(reply);
     }
 

@@ -6,13 +6,15 @@ use bytes::{Bytes, BytesMut};
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::signal::error_text;
 use keyval_machines::store::Store;
+use keyval_messages::batch::CommandBatch;
 use keyval_messages::client::Reply;
-use keyval_messages::forwarding::{BatchReplies, CommandBatch, MAX_BATCH_COMMANDS, ReplyInfo};
+use keyval_messages::forwarding::{BatchReplies, MAX_BATCH_COMMANDS, ReplyInfo};
+use keyval_messages::write_id::Attempt;
 use keyval_resp::{self as resp, Protocol};
 use keyval_types::{Database, NodeId};
 use smallvec::SmallVec;
 
-use super::{Answer, Bundle, Settings, Trailer, first_command};
+use super::{Answer, Bundle, Settings, first_command};
 
 /// A longer reply is sent to the peer as a `Reply` value rather than as RESP bytes, so that the peer can write it to its client in
 /// chunks.
@@ -45,6 +47,9 @@ pub fn divide(
     store: Option<&Store>,
 ) -> Result<PeerBundles, BatchReplies> {
     let declined = || BatchReplies { id: batch.id, ..BatchReplies::default() };
+    if batch.numbering.is_some_and(|numbering| numbering.first.attempt != Attempt::First) {
+        return Err(declined());
+    }
     let protocol = if batch.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
     let database = Database::new(batch.database.into()).ok_or_else(declined)?;
     let settings = Settings { protocol, replica_reads: false, database, counts_lookups: batch.counts_lookups };
@@ -52,20 +57,21 @@ pub fn divide(
         // Guess the number and size of the replies from the commands' size, which usually avoids a reallocation.
         let capacity = (MAX_BATCH_COMMANDS.min(commands.len() / 32 + 1), MAX_ENCODED_BYTES.min(3 * commands.len()));
         let part = PeerPart { id: batch.id, from, positions, is_left_to_tail: false };
-        Bundle { peer: Some(part), ..Bundle::new(settings, commands, capacity) }
+        Bundle {
+            peer: Some(part),
+            numbering: batch.numbering,
+            groups: batch.groups,
+            ..Bundle::new(settings, commands, capacity)
+        }
     };
     if workers == 1 {
         return Ok([(0, bundle(batch.commands.clone(), Bytes::new()))].into());
     }
-    let (commands, trailer) = Trailer::split(&batch.commands);
+    let commands = &batch.commands;
     let locator = store.and_then(|store| store.locator(database)).filter(|_| !commands.is_empty());
     let parts = locator.and_then(|locator| sort_by_worker(commands, locator, workers));
     let parts = parts.ok_or_else(declined)?.into_iter().enumerate().filter(|(_, (commands, _))| !commands.is_empty());
-    let numbered = |(worker, (mut commands, positions)): (usize, (BytesMut, Vec<u8>))| {
-        trailer.append_to(&mut commands);
-        (worker, bundle(commands.freeze(), positions.into()))
-    };
-    Ok(parts.map(numbered).collect())
+    Ok(parts.map(|(worker, (commands, positions))| (worker, bundle(commands.freeze(), positions.into()))).collect())
 }
 
 /// Each worker's commands, with their positions in `input`. `None` if there are too many, or if any of them needs the router.

@@ -15,14 +15,15 @@ use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::tally::Lookups;
 use keyval_machines::forwarding::{GRACE, TailReply, is_head_lost};
 use keyval_machines::store::Config;
+use keyval_messages::batch::CommandBatch;
 use keyval_messages::client::Reply;
-use keyval_messages::forwarding::{BatchReplies, CommandBatch, ReplyInfo};
+use keyval_messages::forwarding::{BatchReplies, ReplyInfo};
 use keyval_messages::ownership::MemberState;
 use keyval_resp::Protocol;
 use keyval_types::{Instant, NodeId, Version};
 use rustc_hash::FxHashMap;
 
-use crate::bundle::{Answer, Bundle, Cost, Loss, OwnTail, Trailer, first_command};
+use crate::bundle::{Answer, Bundle, Cost, Loss, OwnTail, first_command};
 use crate::routes::Peer;
 
 /// How often the driver must call [`Forwarded::check`] while bundles are unanswered.
@@ -111,11 +112,12 @@ impl<T> Forwarded<T> {
         self.last_number += 1;
         let id = self.id_of(bundle.own_tail.map_or(self.last_number, |tail| TAIL_OFFSET + tail.number));
         let (settings, contents, commands) = (bundle.settings, bundle.contents, bundle.commands.clone());
+        let Bundle { groups, numbering, .. } = bundle;
         bundle.answers.resize_with(contents.count, || (Answer::Waiting, Cost::default()));
         let (deadline, routed_by) = (now + self.config.park + GRACE, (!contents.writes).then_some(version));
         self.outstanding.insert(id, Outstanding { to, bundle, unanswered: contents.count, peer, deadline, routed_by });
         let (database, is_resp3) = (settings.database.number() as u8, settings.protocol == Protocol::Resp3);
-        CommandBatch { id, database, is_resp3, counts_lookups: settings.counts_lookups, commands }
+        CommandBatch { id, database, is_resp3, counts_lookups: settings.counts_lookups, commands, groups, numbering }
     }
 
     fn id_of(&self, number: u64) -> u64 {
@@ -183,7 +185,7 @@ impl<T> Outstanding<T> {
         let Peer { node, incarnation } = self.peer;
         let is_suspect = || dictionary.member(node).is_none_or(|member| member.standing == MemberState::Suspect);
         let locator = dictionary.locator(self.bundle.settings.database);
-        let mut commands = Trailer::split(&self.bundle.commands).0;
+        let mut commands = &self.bundle.commands[..];
         let ranges = std::iter::from_fn(|| {
             let (range, length) = first_command(commands, locator)?;
             commands = &commands[length..];

@@ -7,12 +7,14 @@
 
 use bytes::BytesMut;
 use keyval_control::dictionary::Dictionary;
+use keyval_engine::commands::Precedence;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::scripting::ScriptKind;
 use keyval_engine::commands::{ArgList, Args, Call};
 use keyval_faults::planted::{self, Bug};
 use keyval_machines::direct::MAX_ARGUMENTS;
 use keyval_machines::store::{PREFETCH_GROUP, Store};
+use keyval_messages::batch::Positions;
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 use keyval_resp::borrow_arguments;
 use keyval_types::{FeatureLevel, RangeId};
@@ -20,10 +22,10 @@ use smallvec::SmallVec;
 
 use super::{Round, Sent, Share, ShareState, Source};
 use crate::batch::{Batch, CHUNK_BYTES};
-use crate::bundle::{Contents, Positions, Trailer};
+use crate::bundle::Contents;
 use crate::direct::{access_of, obeys_slots, runs_per_key};
 use crate::host::{Client, Host};
-use crate::order::{Level, Ordering, Stages};
+use crate::order::{Ordering, Stages};
 use crate::pipeline::{Context, Turn};
 use crate::resending::encode;
 use crate::routes::Destination;
@@ -208,7 +210,7 @@ impl<H: Host> Assembly<'_, H> {
             || is_script && !self.host.knows_script(call, self.locator)
             || is_script && !self.host.keeps_message_order(call, access.range, self.dictionary)
             || access.writes && self.has_per_key_read
-            || self.batch.refuses(access.level)
+            || self.batch.refuses(access.precedence)
         {
             return None;
         }
@@ -243,7 +245,10 @@ impl<H: Host> Assembly<'_, H> {
             !self.client.splits_reads && self.dictionary.feature_level() >= FeatureLevel::LARGE_TRANSACTIONS;
         let is_first_stage =
             self.stages.ordering() != Ordering::Strict && !self.stages.has_several() && !self.stages.has_script();
-        !is_atomic && is_first_stage && !self.batch.refuses(Level::Value) && runs_per_key(call, self.client, self.host)
+        !is_atomic
+            && is_first_stage
+            && !self.batch.refuses(Precedence::Value)
+            && runs_per_key(call, self.client, self.host)
     }
 
     fn add_per_key(&mut self, call: Call<'_>, sent: Sent) -> Option<()> {
@@ -287,7 +292,7 @@ impl<H: Host> Assembly<'_, H> {
             contents: Contents::default(),
             numbered_reads: Positions::default(),
             numbering: None,
-            state: ShareState::Unsent(BytesMut::with_capacity(room + Trailer::MAX_BYTES)),
+            state: ShareState::Unsent(BytesMut::with_capacity(room)),
         });
         self.shares.len() - 1
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use keyval_engine::commands::DataCommand;
 use keyval_machines::forwarding::is_tail_of_pair;
+use keyval_messages::batch::{Numbering, Positions};
 use keyval_messages::chain::MAX_COPIED_BYTES;
 use keyval_types::{Instant, RangeId};
 use smallvec::SmallVec;
@@ -19,7 +20,7 @@ use smallvec::SmallVec;
 pub(crate) use assembly::assemble;
 pub use replies::{Replies, Unpacked};
 
-use crate::bundle::{Bundle, Contents, Numbering, OwnTail, Positions, Settings, Trailer};
+use crate::bundle::{Bundle, Contents, OwnTail, Settings};
 use crate::host::Client;
 use crate::resending::{Hold, Routing};
 use crate::routes::Destination;
@@ -133,7 +134,7 @@ impl Round {
         (self.unsent, self.outstanding) = (self.unsent - 1, self.outstanding + 1);
         let (tail_range, mut own_tail) = (self.range_with_own_tail(index, worker), None);
         let share = &mut self.shares[index];
-        let ShareState::Unsent(mut commands) = std::mem::replace(&mut share.state, ShareState::Sent) else {
+        let ShareState::Unsent(commands) = std::mem::replace(&mut share.state, ShareState::Sent) else {
             unreachable!("only an unsent share is next");
         };
         let Contents { count, writes } = share.contents;
@@ -142,15 +143,14 @@ impl Round {
             own_tail = tail_range.map(|range| OwnTail { range, number: first.number, version: first.version });
             share.numbering = Some(Numbering { first, reads: share.numbered_reads, is_from_tail: own_tail.is_some() });
         }
-        if writes {
-            let groups = self.routing.dictionary.groups().version();
-            Trailer { numbering: share.numbering, groups }.append_to(&mut commands);
-        }
+        let groups = if writes { self.routing.dictionary.groups().version() } else { 0 };
         let Client { protocol, replica_reads, database, .. } = self.client;
         let settings = Settings { protocol, replica_reads, database, counts_lookups: self.has_per_key_read };
         let reply_bytes = count * self.reply_bytes.min(MAX_COPIED_BYTES);
         let mut bundle = Bundle::new(settings, commands.freeze(), (count, reply_bytes));
         (bundle.index, bundle.contents, bundle.own_tail) = (index, share.contents, own_tail);
+        bundle.numbering = share.numbering;
+        bundle.groups = groups;
         Some((share.destination, bundle))
     }
 

@@ -16,7 +16,6 @@ use super::{Round, Sent, Share, ShareState, Source};
 use crate::batch::Batch;
 use crate::bundle::{Answer, Bundle, Cost, Loss};
 use crate::host::Summary;
-use crate::order::Level;
 use crate::resending::parse;
 use crate::routes::Destination;
 
@@ -103,7 +102,7 @@ impl Replies {
                 match self.resolve((index, position), range, sent, batch) {
                     Ok((reply, cost)) => {
                         if sent.command.writes() && errors::is_for_waiting(&reply) {
-                            batch.note_failure(batch.next_place(), Level::of(sent.command.name.as_bytes()));
+                            batch.note_failure(batch.next_place(), sent.command.work.precedence);
                         }
                         let summary = Summary::of(&reply);
                         batch.reply(reply, self.round.client, output, on_error);
@@ -152,8 +151,8 @@ impl Replies {
             && let Some(id) = share.numbering.and_then(|numbering| numbering.id_at(position, writes))
         {
             let request = self.round.routing.resend(id, (range, writes), self.bytes_of(sent));
-            let level = Level::of(sent.command.name.as_bytes());
-            let place = batch.add_resent(self.round.client.protocol, level, request);
+            let precedence = sent.command.work.precedence;
+            let place = batch.add_resent(self.round.client.protocol, precedence, request);
             let locator = self.round.routing.dictionary.locator(self.round.client.database);
             if sent.command.work.is_compound && locator.is_dedicated(range) {
                 batch.hold_behind_script(range);

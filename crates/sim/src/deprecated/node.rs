@@ -6,7 +6,8 @@ use keyval_control::deprecated::machine_io::{ElectionInput, HeartbeatInput, Owne
 use keyval_control::election::Published;
 use keyval_control::history::History;
 use keyval_control::joining;
-use keyval_machines::{router, store};
+use keyval_machines::deprecated::{router, store_io};
+use keyval_machines::store;
 use keyval_messages::archive::Record;
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::election::{JournalWrite, Recovered};
@@ -35,7 +36,7 @@ pub enum MachineInput {
     Election(ElectionInput),
     Heartbeat(HeartbeatInput),
     Ownership(OwnershipInput),
-    Store(usize, store::Input),
+    Store(usize, store_io::Input),
     Door(router::Input),
 }
 
@@ -96,13 +97,15 @@ impl From<Output> for Out {
             Output::Found => Self::Found,
             Output::Joined(first, second) => Self::Joined(first, second),
             Output::JoinAnswer(first, second) => Self::JoinAnswer(first, second),
-            Output::Answer(first, second, third) => Self::Answer(first, second, third),
+            Output::Answer(ticket, place, response) => {
+                Self::Answer(ticket, place, legacy::requests::encode_response(response))
+            }
             Output::Ordered(first, second) => Self::Ordered(first, second),
             Output::Verified(first, second) => Self::Verified(first, second),
             Output::Published(first) => Self::Published(first),
             Output::Proposed(proposal) => Self::Proposed(released_command(proposal)),
-            Output::Requested(first, second) => Self::Requested(first, second),
-            Output::Received(first, second) => Self::Received(first, second),
+            Output::Requested(to, request) => Self::Requested(to, legacy::requests::encode_request(request)),
+            Output::Received(from, request) => Self::Received(from, legacy::requests::encode_request(request)),
             Output::Executed(first, second) => Self::Executed(first, second),
             Output::Read(first, second) => Self::Read(first, second),
             Output::Announced(first, second, third) => Self::Announced(first, second, third),

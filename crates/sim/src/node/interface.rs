@@ -10,13 +10,14 @@ use keyval_faults::sites::SiteState;
 use keyval_machines::store::Limits;
 use keyval_machines::{router, store};
 use keyval_messages::archive::Record;
-use keyval_messages::client::{Reply, Request};
 use keyval_messages::election::JournalWrite;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::ownership::{Chain, MeshSettings, NodeDescriptor};
 use keyval_messages::pubsub::Announcement;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::Response;
 use keyval_messages::status::Verification;
 use keyval_types::{MeshId, NodeId, RangeId};
 
@@ -105,7 +106,7 @@ pub(crate) enum Output {
     /// Answers the join request on the connection with this id.
     JoinAnswer(u64, JoinAnswer),
     /// Replies to a client's command: the id of its pipelined batch, the command's index in that batch, and the reply.
-    Answer(u64, u32, Reply),
+    Answer(u64, u32, Response),
     /// Replies to the operator command with this id.
     Ordered(u64, Result<Vec<String>, String>),
     /// Replies to the operator's request to compare replicas with this id.
@@ -115,9 +116,9 @@ pub(crate) enum Output {
     /// The node has proposed this Raft command as commander.
     Proposed(Proposal),
     /// This node, as coordinator of a cross-range transaction, sends a request to the head on the given node, which may be itself.
-    Requested(NodeId, Request),
+    Requested(NodeId, RangeRequest),
     /// A store on this node receives a request from the given node, which coordinates a cross-range transaction.
-    Received(NodeId, Request),
+    Received(NodeId, RangeRequest),
     /// A store has executed a command as head of this range under this chain, and is replying now.
     Executed(RangeId, Arc<Chain>),
     /// A store has served a read of this range under this chain, although it is not the head.

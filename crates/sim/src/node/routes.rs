@@ -3,24 +3,25 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
 use super::worker::WorkerInput;
 use super::{BatchCommand, BatchSource, Node, NodeInput, Output, PendingBatch};
 use keyval_control::{heartbeat, ownership};
-use keyval_engine::commands::groups::is_relocated;
 use keyval_machines::{router, store};
-use keyval_messages::client::{Outcome, RelayMessage, Request};
-use keyval_messages::cross_range::REQUEST_NAME;
-use keyval_messages::forwarding::{BatchMessage, MemoryMessage};
+use keyval_messages::batch::BatchMessage;
+use keyval_messages::forwarding::MemoryMessage;
 use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::node::NodeMessage;
+use keyval_messages::request::RangeOperation;
+use keyval_messages::request::{Outcome, RangeRequest, RelayMessage};
+use keyval_messages::response::Rejection;
 use keyval_types::{NodeId, RangeId};
 
 /// The requests that belong to cross-range transactions, or to cross-range reads without locks.
-fn of_coordinators(requests: &[Request]) -> impl Iterator<Item = Request> {
-    let is_own = |name: &Bytes| name == REQUEST_NAME || name == "AGED";
-    requests.iter().filter(move |request| request.words.first().is_some_and(is_own)).cloned()
+fn of_coordinators(requests: &[RangeRequest]) -> impl Iterator<Item = RangeRequest> {
+    let is_own = |request: &&RangeRequest| {
+        matches!(request.operation, RangeOperation::Participant(_) | RangeOperation::Aged { .. })
+    };
+    requests.iter().filter(is_own).cloned()
 }
 
 impl Node {
@@ -125,13 +126,13 @@ impl Node {
     }
 
     /// Splits a batch of commands by the worker that owns each range, and submits each part to that worker's store.
-    pub(super) fn submit_to_stores(&mut self, source: BatchSource, requests: Vec<Request>, out: &mut Vec<Output>) {
+    pub(super) fn submit_to_stores(&mut self, source: BatchSource, requests: Vec<RangeRequest>, out: &mut Vec<Output>) {
         let from = match source {
             BatchSource::Router { .. } => self.me().0,
             BatchSource::Peer { node, .. } => node,
         };
         out.extend(of_coordinators(&requests).map(|request| Output::Received(from, request)));
-        let mut parts: BTreeMap<usize, (Vec<BatchCommand>, Vec<Request>)> = BTreeMap::new();
+        let mut parts: BTreeMap<usize, (Vec<BatchCommand>, Vec<RangeRequest>)> = BTreeMap::new();
         for (place, request) in requests.into_iter().enumerate() {
             let part = parts.entry(self.worker(request.range)).or_default();
             part.0.push(BatchCommand { index: place as u32, range: request.range, write: request.write });
@@ -168,11 +169,11 @@ impl Node {
         for (BatchCommand { index: place, range, write }, outcome) in commands.into_iter().zip(outcomes) {
             match &outcome {
                 // A relocation says nothing about any key, so it needs no lease. But only a head knows that the write has not run.
-                Outcome::Replied(reply) if is_relocated(reply) => {
+                Outcome::Rejected(Rejection::Relocated) => {
                     assert!(self.is_head_of(range), "range {range}: a replica other than the head relocated a command");
                 }
                 // Capture the chain now, because the store may adopt another before the checkers see the reply.
-                Outcome::Replied(_) => out.extend(self.reply_event(range, write)),
+                Outcome::Replied(_) | Outcome::Rejected(_) => out.extend(self.reply_event(range, write)),
                 _ => {}
             }
             let outcomes = vec![outcome];

@@ -13,7 +13,9 @@ use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_machines::direct::DirectTransaction;
 use keyval_machines::store::Store;
-use keyval_messages::client::{CommandArgsVec, Reply, Request};
+use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::request::RangeRequest;
+use keyval_messages::request::requests_of;
 use keyval_pipeline::{
     Client, Context, Host, Observed, Ordering, Pipeline, Replies, Summary, Turn, Unpacked, WorkerState,
 };
@@ -161,8 +163,8 @@ impl Session {
     }
 
     /// The requests that end watches, or fetch keys that could not be watched.
-    pub fn take_releases(&mut self) -> Vec<Request> {
-        self.transaction.take_releases()
+    pub fn take_releases(&mut self) -> Vec<RangeRequest> {
+        requests_of(self.transaction.take_releases())
     }
 
     fn reply(&mut self, reply: Reply) {
@@ -185,7 +187,7 @@ impl Session {
             let added = self.pipeline.batch.add_whole(protocol, (spec, arguments), (planner, Reach::Mesh), seed);
             return added.unwrap_or_else(|reply| self.reply(reply));
         }
-        match planner.plan(spec, arguments.clone(), Reach::Mesh) {
+        match planner.plan_command(spec, arguments.clone(), Reach::Mesh) {
             Ok(Plan::One(request)) => self.add_request(request, node),
             Ok(Plan::Many(requests, merge)) => self.pipeline.batch.add_multi_range(protocol, requests, merge),
             Ok(Plan::Connection) => {
@@ -207,9 +209,11 @@ impl Session {
         let (batch, protocol) = (&mut self.pipeline.batch, self.client.protocol);
         match self.transaction.step(spec, arguments, &routing) {
             Step::Reply(reply) => self.reply(reply),
-            Step::Forward(request) => self.add_request(request, node),
-            Step::AwaitAll(requests, continuation) => batch.intercept_all(protocol, requests, continuation),
-            Step::Await(request, continuation) => batch.intercept(protocol, request, continuation),
+            Step::Forward(request) => self.add_request(request.into(), node),
+            Step::AwaitAll(requests, continuation) => {
+                batch.intercept_all(protocol, requests_of(requests), continuation)
+            }
+            Step::Await(request, continuation) => batch.intercept(protocol, request.into(), continuation),
             Step::Resume(reply, continuation) => {
                 let reply =
                     self.transaction.resume(continuation, reply, |_, _| unsupported("connection commands in MULTI"));
@@ -218,9 +222,9 @@ impl Session {
         }
     }
 
-    fn add_request(&mut self, request: Request, node: &Dispatch) {
+    fn add_request(&mut self, request: RangeRequest, node: &Dispatch) {
         let locator = node.planner().locator();
-        let is_confined = |script: &Request| node.is_confined(Args(&arg_list(&script.words)), locator);
+        let is_confined = |script: &RangeRequest| node.is_confined(Args(&arg_list(&script.words)), locator);
         self.pipeline.batch.add_request(self.client.protocol, request, locator, is_confined);
     }
 }

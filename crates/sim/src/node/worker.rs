@@ -11,10 +11,12 @@ use keyval_engine::commands::Call;
 use keyval_machines::direct::{DirectCall, Execution};
 use keyval_machines::forwarding::TailReply;
 use keyval_machines::{router, store};
-use keyval_messages::client::{Outcome, Reply};
-use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MemoryMessage};
+use keyval_messages::batch::{BatchMessage, CommandBatch};
+use keyval_messages::forwarding::{BatchReplies, MemoryMessage};
 use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::node::NodeMessage;
+use keyval_messages::request::Outcome;
+use keyval_messages::response::Response;
 use keyval_pipeline::{
     Bundle, CHECK_INTERVAL, Client, Destination, Forwarded, Meter, Returned, Step, Turn, WorkerState, divide,
     planning_dictionary,
@@ -35,7 +37,7 @@ pub(super) enum WorkerInput {
     /// A bundle returns to the session with this id.
     Executed(u64, Bundle),
     /// The router's reply to a request of the session with this id.
-    Answer(u64, u32, Reply),
+    Answer(u64, u32, Response),
     /// The outcome of a direct write of the session with this id.
     Outcome(u64, u32, Outcome),
     Replies(NodeId, BatchReplies),
@@ -218,7 +220,9 @@ impl Node {
             while let Some(step) = session.pipeline.next_step(|| now.instant, &mut self.workers[worker].pipelines) {
                 self.perform_step((worker, id), &mut session, step, now, out);
             }
-            out.extend(session.take_replies().into_iter().map(|(position, reply)| Output::Answer(id, position, reply)));
+            out.extend(
+                session.take_replies().into_iter().map(|(position, reply)| Output::Answer(id, position, reply.into())),
+            );
             self.send_releases(id, &mut session);
             if !session.pipeline.is_done() {
                 return drop(self.workers[worker].sessions.insert(id, session));

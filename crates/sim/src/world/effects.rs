@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::requests::reply_of;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::{self, Published};
 use keyval_control::history::History;
@@ -85,7 +86,7 @@ impl World {
                 Output::Found => self.on_found(host),
                 Output::Joined(mesh, settings) => self.on_joined(host, mesh, settings),
                 Output::JoinAnswer(connection, answer) => self.on_join_answer(connection, answer),
-                Output::Answer(ticket, place, reply) => self.on_answer(host, ticket, place, reply),
+                Output::Answer(ticket, place, reply) => self.on_answer(host, ticket, place, reply_of(reply)),
                 Output::Ordered(id, result) => self.on_ordered(host, id, result),
                 Output::Verified(id, result) => self.on_verified(host, id, result),
                 Output::Published(published) => self.on_published(host, published),

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use super::requests::response_of;
 use bytes::Bytes;
 use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, RECALL_WINDOW, WaiterId};
 use keyval_machines::Machine;
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::client::Request;
+use keyval_messages::request::{BlockingStep, RangeOperation};
 use keyval_resp as resp;
 use keyval_types::{Generation, Instant, RangeId};
 use rand::Rng;
@@ -215,7 +218,7 @@ impl World {
         let Some((_, is_recall)) = pop.request.take_if(|(request, _)| *request == name) else { return };
         let RequestOutcome::Reply(reply) = outcome else { return self.lose_pop(index) };
         self.job_queue.recalled += u64::from(is_recall && matches!(reply, Reply::Array(_)));
-        self.step_pop(index, Input::Reply(reply));
+        self.step_pop(index, Input::Reply(response_of(reply)));
     }
 
     fn step_pop(&mut self, index: usize, input: Input) {
@@ -237,7 +240,7 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::Send { request, .. } => {
-                    let is_recall = request.words[0] == "RECALL";
+                    let is_recall = matches!(request.operation, RangeOperation::Blocking(_, BlockingStep::Recall(_)));
                     let name =
                         self.submit(host, Payload::InSession(request), Requester::Consumer(index), SESSION_TIMEOUT);
                     self.pop(index).request = Some((name, is_recall));

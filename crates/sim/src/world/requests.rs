@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use keyval_messages::response::Response;
+use keyval_wire::legacy;
 use rand::Rng;
 
 use super::{Event, World};
@@ -14,8 +16,9 @@ use crate::node::{Connection, NodeInput};
 use keyval_commands::view::PortKind;
 use keyval_control::ownership;
 use keyval_machines::router;
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
 use keyval_messages::ownership::Order;
+use keyval_messages::request::RangeRequest;
 use keyval_messages::status::Verification;
 use keyval_pipeline::Ordering;
 use keyval_types::{Database, RangeId};
@@ -62,9 +65,9 @@ pub(super) enum Payload {
     /// One command on the client port, in another database than [`World::database`].
     InDatabase(Database, Vec<Bytes>),
     /// Commands that the sender has already turned into per-range requests for the router. The replies to several become one array.
-    Requests(Vec<Request>),
+    Requests(Vec<RangeRequest>),
     /// One ready-made request of a blocking command, submitted to the router under the session id that the request carries.
-    InSession(Request),
+    InSession(RangeRequest),
     Order(Order),
     Verify(Option<RangeId>),
 }
@@ -86,6 +89,16 @@ struct PendingCommand {
     is_settled: bool,
     /// For ready-made requests: the replies so far, one for each. Empty for a command of a pipeline.
     parts: Vec<Option<Reply>>,
+}
+
+/// A response as the reply of a [`RequestOutcome`], which is a released type.
+pub(super) fn reply_of(response: Response) -> Reply {
+    legacy::requests::encode_response(response)
+}
+
+/// The inverse of [`reply_of`].
+pub(super) fn response_of(reply: Reply) -> Response {
+    legacy::requests::decode_response(reply)
 }
 
 impl World {
@@ -139,7 +152,7 @@ impl World {
                 self.deliver_to(host, process, NodeInput::Ownership(ownership::Input::Verify { id, range }));
             }
             Payload::Requests(requests) => {
-                let requests = requests.into_iter().map(|request| Request { session: id, ..request }).collect();
+                let requests = requests.into_iter().map(|request| RangeRequest { session: id, ..request }).collect();
                 self.on_requests(host, process, id, requests, true);
             }
             Payload::InSession(request) => self.on_requests(host, process, id, vec![request], false),
@@ -157,7 +170,7 @@ impl World {
         }
     }
 
-    fn on_requests(&mut self, host: Host, process: u64, ticket: u64, requests: Vec<Request>, reads_here: bool) {
+    fn on_requests(&mut self, host: Host, process: u64, ticket: u64, requests: Vec<RangeRequest>, reads_here: bool) {
         self.requests.get_mut(&ticket).expect("the request is pending").commands[0].parts = vec![None; requests.len()];
         let session = requests[0].session;
         let input = router::Input::Submit { ticket, session, requests, passes_on: true, reads_here };

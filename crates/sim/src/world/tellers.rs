@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
+use super::requests::response_of;
 use bytes::Bytes;
 use keyval_commands as commands;
 use keyval_commands::Layout;
+use keyval_commands::transaction::note_relocated;
 use keyval_commands::transaction::{Continuation, Routing, Step, Transaction};
 use keyval_engine::commands::cross_range::exec_request;
-use keyval_messages::client::{CommandArgsVec, Reply, Request};
+use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::Rejection;
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
@@ -203,7 +207,7 @@ impl World {
     }
 
     /// The request for a command, or for an `EXEC` of the `queued` commands. All but single-key commands go to the coordinator.
-    fn request_for(&self, index: usize, arguments: CommandArgsVec, queued: &[String]) -> Request {
+    fn request_for(&self, index: usize, arguments: CommandArgsVec, queued: &[String]) -> RangeRequest {
         let resolve = |arguments: &CommandArgsVec| commands::resolve(arguments).expect("a teller sends valid commands");
         let (spec, spanning) = (resolve(&arguments), self.database.spanning_range());
         let queued: Vec<_> = queued.iter().map(|command| split(command)).collect();
@@ -216,7 +220,7 @@ impl World {
                 arguments.into_iter().collect(),
             ),
         };
-        Request { range, words, write, session: 0 }
+        RangeRequest::command(range, words, write)
     }
 
     fn start_task(&mut self, index: usize) {
@@ -246,7 +250,13 @@ impl World {
         burst.is_multiple_of(CROWDED_PERIOD).then(|| Host(burst / CROWDED_PERIOD % self.places.len()))
     }
 
-    fn teller_sends(&mut self, index: usize, requests: Vec<Request>, continuation: Option<Continuation>) {
+    fn teller_sends(
+        &mut self,
+        index: usize,
+        requests: Vec<impl Into<RangeRequest>>,
+        continuation: Option<Continuation>,
+    ) {
+        let requests: Vec<RangeRequest> = requests.into_iter().map(Into::into).collect();
         let teller = &mut self.tellers[index];
         teller.continuation = continuation;
         let (at, timeout) = (teller.at, teller.timeout());
@@ -258,7 +268,10 @@ impl World {
         let teller = &mut self.tellers[index];
         let mut reply =
             if let RequestOutcome::Reply(reply) = outcome { reply.clone() } else { Reply::error("UNCERTAIN no reply") };
-        if let Some(continuation) = teller.continuation.take() {
+        if let Some(mut continuation) = teller.continuation.take() {
+            let parts = if let Reply::Array(parts) = &reply { parts } else { std::slice::from_ref(&reply) };
+            let relocated = (0..).zip(parts).filter(|(_, part)| response_of((*part).clone()).is(Rejection::Relocated));
+            relocated.for_each(|(index, _)| note_relocated(&mut continuation, index));
             reply = teller.transaction.resume(continuation, reply, |_, _| unreachable!("it queues only data commands"));
         }
         self.teller_receives(index, &reply);
@@ -270,7 +283,7 @@ impl World {
             return;
         }
         for request in self.tellers[index].transaction.take_releases() {
-            let request = Request { session: self.next_id(), ..request };
+            let request = RangeRequest { session: self.next_id(), ..request.into() };
             self.submit(self.tellers[index].at, Payload::InSession(request), Requester::Nobody, SPANNING_TIMEOUT);
         }
     }

@@ -1,13 +1,15 @@
 //! The fast path for small commands that a router forwards to another node, and for their replies.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use keyval_messages::request::RangeOperation;
 
 use super::{ARRAY, FALSE, MAP, Reader, TRUE, put_bytes, put_number};
 use crate::codec;
-use keyval_messages::client::{CommandArgsVec, Outcome, RelayMessage, Reply, Request};
+use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::request::{Outcome, RangeRequest, RelayMessage};
 use keyval_types::RangeId;
 
-/// The first bytes of every encoded `PeerMessage::Relay`.
+/// The first bytes of every encoded `NodeMessage::Relay`.
 pub(super) const RELAY: &[u8] = b"\xa1\x65Relay\xa1";
 
 /// The variant indices in `RelayMessage`.
@@ -24,14 +26,14 @@ const NULL: &[u8] = &[4];
 /// Larger frames and values are left to the generic codec, since copying dominates their cost.
 const MAX_FAST_PATH_BYTES: usize = 64 << 10;
 
-/// Decodes a frame that begins with [`RELAY`].
-pub(super) fn read(frame: &Bytes) -> Option<RelayMessage> {
+/// Decodes what follows [`RELAY`].
+pub(super) fn read(Reader { bytes: frame, offset }: Reader<'_>) -> Option<RelayMessage> {
     if frame.len() > MAX_FAST_PATH_BYTES {
         return None;
     }
     // The arguments are slices of one copy of the frame, so that a waiting command does not pin the connection's read buffer.
-    let own = (frame.get(RELAY.len()) == Some(&CARRY)).then(|| Bytes::copy_from_slice(frame));
-    let mut reader = Reader { bytes: own.as_ref().unwrap_or(frame), offset: RELAY.len() };
+    let own = (frame.get(offset) == Some(&CARRY)).then(|| Bytes::copy_from_slice(frame));
+    let mut reader = Reader { bytes: own.as_ref().unwrap_or(frame), offset };
     let message = match reader.byte()? {
         CARRY => {
             reader.expect(&[MAP + 2, 0])?;
@@ -62,11 +64,7 @@ pub(super) fn write(message: &RelayMessage, buffer: &mut BytesMut) -> bool {
     };
     match message {
         RelayMessage::Carry { id, requests } => {
-            if requests
-                .iter()
-                .flat_map(|request| &request.words[..])
-                .any(|argument| argument.len() > MAX_FAST_PATH_BYTES)
-            {
+            if requests.iter().flat_map(RangeRequest::contents).any(|bytes| bytes.len() > MAX_FAST_PATH_BYTES) {
                 return false;
             }
             begin(buffer, CARRY, 2, *id);
@@ -90,14 +88,31 @@ pub(super) fn write(message: &RelayMessage, buffer: &mut BytesMut) -> bool {
     true
 }
 
-fn put_request(buffer: &mut BytesMut, Request { range, words, write, session }: &Request) {
-    buffer.put_slice(&[MAP + 4, 0]);
+fn put_request(buffer: &mut BytesMut, request: &RangeRequest) {
+    let RangeRequest {
+        range,
+        words,
+        write,
+        session,
+        id,
+        groups: 0,
+        is_no_touch: false,
+        operation: RangeOperation::Command,
+    } = request
+    else {
+        return codec::encode_into(request, buffer.writer());
+    };
+    buffer.put_slice(&[MAP + 4 + u8::from(id.is_some()), 0]);
     put_number(buffer, 0, u64::from(range.0));
     buffer.put_u8(1);
     put_number(buffer, ARRAY, words.len() as u64);
     words.iter().for_each(|argument| put_bytes(buffer, argument));
     buffer.put_slice(&[2, if *write { TRUE } else { FALSE }, 3]);
     put_number(buffer, 0, *session);
+    if let Some(id) = id {
+        buffer.put_u8(4);
+        put_bytes(buffer, &id.to_bytes());
+    }
 }
 
 fn put_outcome(buffer: &mut BytesMut, outcome: &Outcome) {
@@ -114,8 +129,11 @@ fn put_outcome(buffer: &mut BytesMut, outcome: &Outcome) {
 }
 
 impl Reader<'_> {
-    fn request(&mut self) -> Option<Request> {
-        self.expect(&[MAP + 4, 0])?;
+    fn request(&mut self) -> Option<RangeRequest> {
+        let has_id = self.consume(&[MAP + 5, 0]);
+        if !has_id {
+            self.expect(&[MAP + 4, 0])?;
+        }
         let range = RangeId(u16::try_from(self.number(0)?).ok()?);
         self.expect(&[1])?;
         let mut words = CommandArgsVec::new();
@@ -125,7 +143,9 @@ impl Reader<'_> {
         self.expect(&[2])?;
         let write = self.boolean()?;
         self.expect(&[3])?;
-        Some(Request { range, words: words.into(), write, session: self.number(0)? })
+        let session = self.number(0)?;
+        let id = if has_id { Some(self.expect(&[4]).and_then(|()| self.write_id())?) } else { None };
+        Some(RangeRequest { session, id, ..RangeRequest::command(range, words.into(), write) })
     }
 
     fn outcome(&mut self) -> Option<Outcome> {

@@ -3,8 +3,10 @@
 //! The message types of those levels were released and cannot grow, so the levels carry newer messages inside older ones. Only this
 //! module knows how. It is used at the edges alone: for frames, for the Raft log, and by the adapters in the `deprecated` modules.
 
+mod batches;
 pub mod broker;
 pub mod control;
+pub mod requests;
 pub mod services;
 
 use keyval_messages::node::NodeMessage;
@@ -17,8 +19,8 @@ pub fn encode(message: NodeMessage) -> PeerMessage {
         NodeMessage::Service(message) => services::encode(message),
         NodeMessage::Broker(message) => PeerMessage::PubSub(broker::encode(message)),
         NodeMessage::Chain(frame) => PeerMessage::Chain(frame),
-        NodeMessage::Relay(message) => PeerMessage::Relay(message),
-        NodeMessage::Batch(message) => PeerMessage::Batch(message),
+        NodeMessage::Relay(message) => PeerMessage::Relay(requests::encode(message)),
+        NodeMessage::Batch(message) => PeerMessage::Batch(batches::encode(message)),
     }
 }
 
@@ -27,8 +29,8 @@ pub fn encode(message: NodeMessage) -> PeerMessage {
 pub fn decode(message: PeerMessage) -> Option<NodeMessage> {
     match message {
         PeerMessage::Chain(frame) => Some(NodeMessage::Chain(frame)),
-        PeerMessage::Relay(message) => Some(NodeMessage::Relay(message)),
-        PeerMessage::Batch(message) => Some(NodeMessage::Batch(message)),
+        PeerMessage::Relay(message) => Some(NodeMessage::Relay(requests::decode(message))),
+        PeerMessage::Batch(message) => Some(NodeMessage::Batch(batches::decode(message))),
         PeerMessage::PubSub(message) => Some(NodeMessage::Broker(broker::decode(message))),
         message if services::is_service(&message) => services::decode(message).map(NodeMessage::Service),
         message => control::decode(message).map(NodeMessage::Control),

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler, Message, SpawnHandle};
 use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
+use keyval_commands::precedence;
 use keyval_commands::{Flags, Plan, Spec, errors, keys};
 use keyval_engine::commands::{Args, Call, DataCommand, arg_list};
 use keyval_machines::{Machine, router};
+use keyval_messages::client::Request;
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
-use keyval_pipeline::Level;
+use keyval_messages::request::RangeRequest;
 use keyval_types::{FeatureLevel, Instant};
 
 use super::Session;
@@ -74,7 +76,7 @@ impl Session {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
         }
-        if self.pipeline.batch.refuses(Level::of(spec.name.as_bytes())) {
+        if self.pipeline.batch.refuses(precedence(spec)) {
             return self.reply(errors::behind_refused());
         }
         let hashes = keys(spec, &arguments).map(|key| key_hash(self.connection.database(), key)).collect();
@@ -82,8 +84,8 @@ impl Session {
             Some(Wait::Keys { hashes, has_timeout: !timeout.is_zero(), needs_keys: spec.name == "xreadgroup" });
         let layout = self.connection.layout(&self.node);
         self.connection.note_use_of(layout.map);
-        let request = match self.connection.planner(&self.node).plan(spec, arguments, self.connection.reach()) {
-            Ok(Plan::One(request)) => request,
+        let request = match self.connection.planner(&self.node).plan_command(spec, arguments, self.connection.reach()) {
+            Ok(Plan::One(RangeRequest { range, words, write, .. })) => Request { range, words, write, session: 0 },
             Ok(plan) => unreachable!("a blocking command has one range: {plan:?}"),
             Err(reply) => return self.reply(reply),
         };
@@ -126,7 +128,7 @@ impl Session {
     pub(super) fn abandon_blocking(&mut self, context: &mut Context<Self>) {
         let Some(command) = self.blocking.command.take() else { return };
         self.node.clients.set_wait(&self.client, None);
-        command.abandon().into_iter().for_each(|effect| self.perform_blocking(command.id(), effect, context));
+        command.on_close().into_iter().for_each(|effect| self.perform_blocking(command.id(), effect, context));
     }
 
     fn step_blocking(&mut self, input: Input, context: &mut Context<Self>) {

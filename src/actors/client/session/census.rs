@@ -9,7 +9,8 @@ use bytes::Bytes;
 use keyval_commands::Spec;
 use keyval_commands::keyspace_census::{self, reports_keyspace};
 use keyval_control::availability::commander_lease_expired;
-use keyval_messages::client::{CommandArgsVec, Request};
+use keyval_messages::client::CommandArgsVec;
+use keyval_messages::request::RangeRequest;
 use tokio::sync::mpsc::unbounded_channel;
 
 use super::Session;
@@ -50,7 +51,7 @@ impl Session {
     }
 }
 
-async fn census(node: Arc<Node>, router: Addr<Router>, client: u64, requests: Vec<Request>) {
+async fn census(node: Arc<Node>, router: Addr<Router>, client: u64, requests: Vec<RangeRequest>) {
     let number = lock(&node.activity.key_counts).begin();
     let ranges: Vec<_> = requests.iter().map(|request| request.range).collect();
     let (reply_to, mut replies) = unbounded_channel();

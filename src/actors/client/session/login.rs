@@ -18,6 +18,7 @@ use keyval_engine::commands::scripting::{caller_argument, with_reads_request};
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::Topic;
+use keyval_messages::response::code_of;
 use keyval_types::{Database, Instant};
 
 use super::Session;
@@ -241,7 +242,7 @@ impl Session {
         if !matches!(reply, Reply::Error(_)) {
             self.switch_user();
         }
-        if self.has_caught_up || reply != errors::wrong_pass() {
+        if self.has_caught_up || code_of(&reply) != Some("WRONGPASS") {
             return self.reply(reply);
         }
         let (node, name) = (self.node.clone(), acl::login_name(spec, &arguments).unwrap_or_default());

@@ -49,6 +49,7 @@ use bytes::{Buf, BytesMut};
 use keyval_commands::transaction::Transaction;
 use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::response::ErrorCode;
 use keyval_pipeline::{MAX_UNREAD_BYTES, Pipeline};
 use keyval_resp::Parser;
 
@@ -292,6 +293,9 @@ impl Session {
         self.statistics.end_command(Some(&reply));
         self.prepare_output();
         let client = self.connection.routing(&self.node);
+        // The clients of the client port know nothing of slots.
+        let needs_advice = client.forwards && ErrorCode::of(&reply) == Some(ErrorCode::CrossSlot);
+        let reply = if needs_advice { errors::cross_slot_with_advice() } else { reply };
         self.pipeline.batch.reply(reply, client, &mut self.output, |text| self.node.clients.record_error(text));
     }
 

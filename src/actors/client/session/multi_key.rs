@@ -5,7 +5,8 @@
 
 use bytes::Bytes;
 use keyval_commands::{Layout, Plan, Reach, Route, Spec, Work, keys, lookup, plan};
-use keyval_messages::client::{CommandArgsVec, Request};
+use keyval_messages::client::CommandArgsVec;
+use keyval_messages::request::RangeRequest;
 use keyval_settings::MultiKey;
 use keyval_types::FeatureLevel;
 
@@ -37,7 +38,7 @@ impl Session {
         // The plan for a mesh of one range checks the arguments, and leaves the command whole.
         match plan(spec, arguments, 1, Reach::Mesh) {
             Ok(Plan::One(request)) => {
-                let request = Request { range: layout.database.spanning_range(), ..request };
+                let request = RangeRequest { range: layout.database.spanning_range(), ..request };
                 self.pipeline.batch.add_to_series(self.connection.protocol(), request);
             }
             Ok(other) => unreachable!("all keys lie in the only range: {other:?}"),

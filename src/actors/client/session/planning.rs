@@ -8,7 +8,8 @@ use actix::{AsyncContext, Context, Handler, Message};
 use keyval_commands::view::PortKind;
 use keyval_commands::{Plan, Spec, errors};
 use keyval_engine::commands::{Args, arg_list};
-use keyval_messages::client::{CommandArgsVec, Reply, Request};
+use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::request::RangeRequest;
 
 use super::Session;
 use crate::actors::runtime::mailbox::deliver;
@@ -51,7 +52,7 @@ impl Session {
         if planner.may_become_stale(spec) {
             return batch.add_whole(protocol, (spec, arguments), (planner, reach), seed());
         }
-        match planner.plan(spec, arguments, reach)? {
+        match planner.plan_command(spec, arguments, reach)? {
             Plan::One(request) => self.add_request(request),
             Plan::Many(requests, merge) => batch.add_multi_range(protocol, requests, merge),
             Plan::Walk(walk) => batch.walk(protocol, walk, seed()),
@@ -61,10 +62,10 @@ impl Session {
     }
 
     /// Adds a single-request command to the batch.
-    pub(super) fn add_request(&mut self, request: Request) {
+    pub(super) fn add_request(&mut self, request: RangeRequest) {
         let locator = self.connection.planner(&self.node).locator();
         let is_confined =
-            |script: &Request| self.connection.is_confined(&self.node, Args(&arg_list(&script.words)), locator);
+            |script: &RangeRequest| self.connection.is_confined(&self.node, Args(&arg_list(&script.words)), locator);
         self.pipeline.batch.add_request(self.connection.protocol(), request, locator, is_confined);
     }
 

@@ -13,10 +13,10 @@ use keyval_commands::client_control::ReplyMode;
 use keyval_commands::pubsub::tracking::{self, Mode, Tracking};
 use keyval_commands::pubsub::{Command, Subscriptions, encode_push, encode_redirect_broken};
 use keyval_commands::{Spec, errors};
+use keyval_engine::commands::Precedence;
 use keyval_machines::broker::{Push, Scope, TRACKING};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::{Publication, Topic};
-use keyval_pipeline::Level;
 use keyval_types::FeatureLevel;
 
 use super::scripting::{Resume, Suspension};
@@ -63,7 +63,7 @@ impl Session {
         let result = match command {
             Command::Subscribe(topic) => self.change_subscriptions(true, (topic, &arguments[1..]), context),
             Command::Unsubscribe(topic) => self.change_subscriptions(false, (topic, &arguments[1..]), context),
-            Command::Publish { .. } if self.pipeline.batch.refuses(Level::Signal) => Err(errors::behind_refused()),
+            Command::Publish { .. } if self.pipeline.batch.refuses(Precedence::Signal) => Err(errors::behind_refused()),
             Command::Publish { is_sharded } => self.publish(is_sharded, arguments, context),
             Command::Query(_) => return self.reply(self.query_pubsub(command, &arguments).expect("it is a query")),
             Command::Tracking => self.configure_tracking(&arguments, context),

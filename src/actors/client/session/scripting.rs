@@ -11,6 +11,7 @@ use keyval_commands::{Spec, errors};
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::DataCommand;
 use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::request::requests_of;
 use keyval_types::FeatureLevel;
 
 use super::Session;
@@ -106,6 +107,7 @@ impl Session {
             }
             Ok(Step::Kill) => {
                 let (requests, merge) = kill_requests(dictionary.chains.len());
+                let requests = requests_of(requests);
                 // No request would reach this node's own scripts if it heads no range.
                 if self.node.scripts.long_scripts.kill() {
                     deliver(&self.router, Notify { client: self.client.id, requests });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler};
-use keyval_messages::client::Request;
+use keyval_messages::request::RangeRequest;
 use keyval_pipeline::{Bundle, Destination, MAX_UNREAD_BYTES, Replies, Step, Unpacked};
 use keyval_types::Now;
 
@@ -81,10 +81,13 @@ impl Session {
         self.answered = true;
     }
 
-    fn submit(&self, requests: Vec<Request>, context: &mut Context<Self>) {
+    fn submit(&self, mut requests: Vec<RangeRequest>, context: &mut Context<Self>) {
+        if self.connection.state.no_touch {
+            requests.iter_mut().for_each(|request| request.is_no_touch = true);
+        }
         let submit = Submit {
             session: context.address(),
-            client: self.client.id | if self.connection.state.no_touch { Request::NO_TOUCH } else { 0 },
+            client: self.client.id,
             requests,
             forwards: self.connection.forwards(),
             accepts_replica_reads: self.connection.accepts_replica_reads(),

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use keyval_commands::Spec;
 use keyval_commands::transaction::{Continuation, Routing, Step};
 use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_messages::request::requests_of;
 
 use super::Session;
 use super::exec_tail::Progress;
@@ -23,11 +24,11 @@ impl Session {
         let protocol = self.connection.protocol();
         match self.transaction.step(spec, arguments, &routing) {
             Step::Reply(reply) => self.reply(reply),
-            Step::Forward(request) => self.add_request(request),
+            Step::Forward(request) => self.add_request(request.into()),
             Step::AwaitAll(requests, continuation) => {
-                self.pipeline.batch.intercept_all(protocol, requests, continuation)
+                self.pipeline.batch.intercept_all(protocol, requests_of(requests), continuation)
             }
-            Step::Await(request, continuation) => self.pipeline.batch.intercept(protocol, request, continuation),
+            Step::Await(request, continuation) => self.pipeline.batch.intercept(protocol, request.into(), continuation),
             Step::Resume(reply, continuation) if continuation.may_wait() => {
                 match self.transaction.remainder(continuation, reply) {
                     Ok(remainder) => {
@@ -89,7 +90,7 @@ impl Session {
     fn after_transaction_step(&mut self) {
         let state = &mut self.connection.state;
         (state.queued_commands, state.watched_keys) = (self.transaction.queued(), self.transaction.watched());
-        let requests = self.transaction.take_releases();
+        let requests = requests_of(self.transaction.take_releases());
         if !requests.is_empty() {
             // `deliver` ignores the mailbox capacity, but there is at most one such message per `WATCH` that the router has answered.
             deliver(&self.router, Notify { client: self.client.id, requests });

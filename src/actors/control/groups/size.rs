@@ -9,7 +9,8 @@ use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::{NodeLoad, show_bytes};
 use keyval_engine::commands::groups::Pattern;
 use keyval_machines::group_size::SizeEstimate;
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeRequest;
 use keyval_types::Database;
 use tokio::sync::mpsc::unbounded_channel;
 
@@ -68,7 +69,7 @@ pub async fn estimate(node: &Node, patterns: &[Pattern], examples: &[Bytes]) -> 
 }
 
 /// The replies in the order of the requests.
-async fn query(node: &Node, requests: Vec<Request>) -> Option<Vec<Reply>> {
+async fn query(node: &Node, requests: Vec<RangeRequest>) -> Option<Vec<Reply>> {
     let (count, (reply_to, mut answers)) = (requests.len(), unbounded_channel());
     if !offer(&node.actors().queries, Query { client: CLIENT, requests, reply_to }) {
         return None;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use keyval_acl::User;
 use keyval_commands::pubsub::Command;
 use keyval_commands::view::{ConnectionState, PortKind};
-use keyval_commands::{Flags, Work, acl, resolve};
+use keyval_commands::{Flags, Work, acl, find};
 use keyval_control::dictionary::scripts::EvictionRisk;
 use keyval_engine::commands::Args;
 use keyval_engine::commands::scripting::{Server, Sha};
@@ -88,11 +88,9 @@ impl Server for ScriptServer {
 
     fn query(&self, args: Args<'_>, database: Database, caller: Option<(&[u8], &User)>) -> Option<Reply> {
         let arguments: Vec<Bytes> = args.0.iter().copied().map(Bytes::copy_from_slice).collect();
-        let spec = match resolve(&arguments) {
-            Ok(spec) => spec,
-            Err(Reply::Error(text)) if text.starts_with("ERR wrong number") => {
-                return Some(Reply::error("ERR Wrong number of args calling command from script"));
-            }
+        let spec = match find(&arguments) {
+            Ok(spec) if spec.takes(arguments.len()) => spec,
+            Ok(_) => return Some(Reply::error("ERR Wrong number of args calling command from script")),
             Err(error) => return Some(error),
         };
         if spec.flags.has(Flags::NOSCRIPT) {

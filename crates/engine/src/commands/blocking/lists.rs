@@ -96,7 +96,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         arity: 6,
         since: "6.2.0",
         summary: "Like LMOVE, and waits if the source is empty.",
-        work: work(|txn, args, reply| bmove(txn, args, reply, end(args, 3)?, end(args, 4)?)),
+        work: work(|txn, args, reply| bmove(txn, args, reply, end(args, 3)?, end(args, 4)?)).referring(),
         ..BLOCKING_MOVE
     },
     DataCommand {
@@ -104,7 +104,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         arity: 4,
         since: "2.2.0",
         summary: "Like RPOPLPUSH, and waits if the source is empty.",
-        work: work(|txn, args, reply| bmove(txn, args, reply, End::Back, End::Front)),
+        work: work(|txn, args, reply| bmove(txn, args, reply, End::Back, End::Front)).referring(),
         ..BLOCKING_MOVE
     },
 ];

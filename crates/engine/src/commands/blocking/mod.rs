@@ -7,7 +7,7 @@
 mod condition;
 mod interest;
 mod lists;
-mod request;
+mod reply;
 #[cfg(test)]
 mod tests;
 
@@ -15,8 +15,9 @@ use std::time::Duration;
 
 pub use condition::{Condition, conditions};
 pub use interest::{Interest, Waiting};
+pub use keyval_messages::request::WaiterId;
 pub(super) use lists::COMMANDS;
-pub use request::{BlockingReply, BlockingRequest, Supply, WaiterId};
+pub use reply::{BlockingReply, Supply};
 
 use super::streams::read;
 use super::{Call, CommandError, Flags, long_double};

@@ -1,11 +1,9 @@
 //! Timeouts, and the forms of the requests.
 
-use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_types::Incarnation;
 
 use super::*;
-use crate::commands::{Args, arg_list};
+use crate::commands::Args;
 
 #[test]
 fn only_a_call_with_a_valid_timeout_may_block() {
@@ -30,19 +28,7 @@ fn only_a_call_with_a_valid_timeout_may_block() {
 }
 
 #[test]
-fn requests_and_replies_parse_to_what_they_were_made_from() {
-    let (waiter, hold) =
-        (WaiterId { incarnation: Incarnation(2), client: 7, first_attempt: 3 }, Duration::from_secs(1));
-    for (words, request) in [
-        (waiter.attempt("k".into(), 4, &[Bytes::from("BLPOP")]), BlockingRequest::Attempt(4, Args(&[b"BLPOP"]))),
-        (waiter.wait(hold), BlockingRequest::Await(hold)),
-        (waiter.leave(), BlockingRequest::Leave),
-        (waiter.recall(4), BlockingRequest::Recall(4)),
-    ] {
-        let args = arg_list(&words);
-        assert_eq!(BlockingRequest::parse(Args(&args)), Some((waiter, request)));
-        assert!(Call::new(Args(&args)).is_none());
-    }
+fn replies_parse_to_what_they_were_made_from() {
     for reply in [
         BlockingReply::Result(Reply::Array(vec![Reply::text("BLOCKED"), Reply::text("WOKEN")])),
         BlockingReply::Blocked(vec!["1-0".into()]),

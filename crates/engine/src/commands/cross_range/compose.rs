@@ -2,10 +2,10 @@
 //!
 //! Each makes all its checks before its first change, because a step that has run cannot be undone alone.
 
+use super::failure::{Failure, is_error};
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 
-use super::Failure;
 use super::executor::{Command, Executor};
 use super::parts::{owned, with_keys};
 use super::protocol::Step;
@@ -13,10 +13,6 @@ use super::split::SplitCommand;
 use crate::commands::groups::Locator;
 use crate::commands::{errors, execute};
 use crate::keyspace::Keyspace;
-
-pub(super) fn is_error(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(_))
-}
 
 fn is_null(reply: &Reply) -> bool {
     matches!(reply, Reply::Null | Reply::NullArray)

@@ -2,34 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use super::reach::{destination, named};
 use bytes::Bytes;
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_messages::client::Reply;
 use keyval_types::{Database, FeatureLevel, RangeId};
 
-use super::Failure;
-use super::executor::{Command, Executor, malformed};
+use super::executor::{Command, Executor};
+use super::failure::{Failure, malformed};
 use super::gather::Scratch;
 use super::moves::Transfer;
 use super::protocol::{Step, StepResult};
 use crate::commands::generic::{CopyOptions, database_number, same_objects};
 use crate::commands::{
-    Args, Call, CommandError, DataCommand, DataWork, Flags, Join, KeyMap, KeyPlaces, ReplyWriter, Route, Txn,
+    Args, CommandError, DataCommand, DataWork, Flags, Join, KeyMap, KeyPlaces, ReplyWriter, Route, Txn,
 };
-
-/// The valid databases among the arguments of `MOVE` or `COPY`.
-pub(super) fn named(call: Call<'_>) -> impl Iterator<Item = Database> {
-    let database = match call.command.name {
-        "move" => destination(call.args).ok(),
-        "copy" => CopyOptions::parse(call.args).ok().and_then(|options| options.database),
-        _ => None,
-    };
-    database.into_iter()
-}
-
-fn destination(args: Args<'_>) -> Result<Database, CommandError> {
-    database_number(args.integer(2)?)
-}
 
 /// MOVE key db
 ///

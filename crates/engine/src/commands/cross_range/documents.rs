@@ -6,9 +6,8 @@ use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_types::RangeId;
 
-use super::Failure;
-use super::compose::is_error;
-use super::executor::{Command, Executor, malformed};
+use super::executor::{Command, Executor};
+use super::failure::{Failure, is_error, malformed};
 use super::parts::owned;
 use super::protocol::Step;
 use super::split::join_replies;

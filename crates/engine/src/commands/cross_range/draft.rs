@@ -14,7 +14,7 @@ use keyval_messages::cross_range::{LockSet, LockToken};
 use keyval_messages::pubsub::Publication;
 use keyval_types::{Now, RangeId};
 
-use super::MAX_BYTES;
+use super::failure::MAX_BYTES;
 use super::pages::{Page, large_keys};
 use super::placeholders::{self, Base, id_of, size_of_changes, stage};
 use super::protocol::{Plan, Step, StepResult};

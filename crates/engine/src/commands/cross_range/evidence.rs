@@ -7,7 +7,7 @@ use keyval_messages::cross_range::LockSet;
 use keyval_types::{Database, RangeId};
 
 use super::draft::locks_of;
-use super::executor::Layout;
+use super::layout::Layout;
 use super::protocol::Step;
 use crate::commands::groups::Locator;
 use crate::commands::{Args, Call, transaction};

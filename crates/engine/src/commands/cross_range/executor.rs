@@ -3,104 +3,36 @@
 use std::cell::{Cell, RefCell};
 use std::fmt;
 
+use super::failure::{Failure, malformed};
+use super::job::{Executed, Job};
+use super::layout::Layout;
 use bytes::Bytes;
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
 use keyval_messages::cross_range::LockToken;
-use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now, RangeId};
+use keyval_messages::request::RangeOperation;
+use keyval_messages::request::RangeRequest;
+use keyval_types::{Database, FeatureLevel, Now, RangeId};
 
-use super::evidence::{JoinedKeys, Witness};
+use super::evidence::Witness;
 use super::lookahead::Lookahead;
 use super::parts::owned;
 use super::protocol::{Step, StepResult};
+use super::ranges::Ranges;
+use super::reach;
 use super::whereabouts::Whereabouts;
-use super::{Failure, Ranges, reach};
-use crate::commands::groups::{COUNT_SLOTS, GroupTable, Locator, PULL, group_range};
-use crate::commands::scripting::{Clock, Retry, ScriptLimits, Scripting};
+use crate::commands::scripting::{Retry, Scripting};
 use crate::commands::transaction::{self, MAX_TRANSACTION_BYTES};
 use crate::commands::txn::Remote;
 use crate::commands::{Args, Call, ChangeLog, Flags, KeyMap, Options, Route, Txn, arg_list, errors};
 use crate::keyspace::Keyspace;
 use keyval_resp as resp;
 
-/// What a transaction knows of the mesh.
-#[derive(Clone, Copy, Debug)]
-pub struct Layout<'a> {
-    /// The number of sharded ranges.
-    pub sharded: usize,
-    /// The number of ranges that exist, pinned ones included.
-    pub total: usize,
-    /// Whether database 0 is pinned.
-    pub pin_zero: bool,
-    /// The keyspace notifications that are wanted.
-    pub events: KeyspaceEvents,
-    /// The feature level that the mesh has committed.
-    pub level: FeatureLevel,
-    /// The key groups, if the mesh has ever had one. An attempt uses one table throughout.
-    pub groups: Option<&'a GroupTable>,
-}
-
-impl<'a> Layout<'a> {
-    /// Finds the ranges of a database's keys.
-    pub fn locator(&self, database: Database) -> Locator<'a> {
-        let map = KeyMap::of_database(database, self.sharded, self.pin_zero);
-        self.groups.map_or_else(|| map.into(), |groups| Locator::new(map, groups))
-    }
-
-    /// Whether a range is one of those that database 0 may use.
-    pub(super) fn is_of_database_zero(&self, range: RangeId) -> bool {
-        usize::from(range.0) < self.sharded
-            || range == Database::ZERO.pinned_range(self.sharded)
-            || range >= group_range(self.sharded, 0)
-    }
-}
-
-/// What one attempt at a group of transactions runs with.
-pub struct Job<'a> {
-    /// What the coordinator knows of the mesh.
-    pub layout: Layout<'a>,
-    /// When the attempt began.
-    pub now: Now,
-    /// Gives each attempt its own random numbers.
-    pub seed: u32,
-    /// The limits of scripts.
-    pub limits: ScriptLimits,
-    /// Measures the running time of scripts. Without a clock, that time is estimated from their work.
-    pub clock: Option<Clock>,
-    /// Creates the environment for one run of a script.
-    pub scripting: &'a dyn Fn() -> Scripting,
-}
-
-/// The result of one transaction, which holds once its group has committed.
-#[derive(Debug, PartialEq)]
-pub struct Finished {
-    /// The reply for the client.
-    pub reply: Reply,
-    /// Whether the transaction was rolled back.
-    pub is_refused: bool,
-    /// The number of ranges that it used.
-    pub ranges: u32,
-    /// Present if a key group could have kept the transaction in fewer ranges.
-    pub joined: Option<JoinedKeys>,
-    /// For the last transaction of a group: the moving keys that the group has read and left at their sources.
-    pub unmoved: Vec<Bytes>,
-}
-
-/// The result of a group of transactions.
-#[derive(Debug, PartialEq)]
-pub struct Executed {
-    /// One result for each transaction.
-    pub transactions: Vec<Finished>,
-    /// The ranges that have run only wrong guesses, steps of refused transactions, or searches for moving keys that they do not
-    /// have. They must be aborted instead of committed.
-    pub unused: Vec<RangeId>,
-}
-
 /// Runs transactions one after the other, each a data command, an `EXEC` request or an internal one for a spanning range. The caller commits or
 /// aborts what they have done in the ranges.
 ///
 /// # Errors
 /// When the attempt must be aborted.
-pub fn execute(requests: &[Request], job: &Job<'_>, ranges: &dyn Ranges) -> Result<Executed, Failure> {
+pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) -> Result<Executed, Failure> {
     let (lookahead, home) = (RefCell::new(Lookahead::new(requests, job, ranges)), Cell::new(None));
     let (whereabouts, mut transactions) = (RefCell::new(Whereabouts::default()), Vec::new());
     // Each run of a transaction sees the same `TIME`, or its steps would never match those that the heads have run on a guess.
@@ -125,7 +57,11 @@ pub fn execute(requests: &[Request], job: &Job<'_>, ranges: &dyn Ranges) -> Resu
                 failure: RefCell::default(),
             };
             lookahead.borrow_mut().begin_run(reach::has_script(Args(&args)), requests.len() - index);
-            let result = executor.transaction(Args(&args), request.range.spanned_database().unwrap_or_default());
+            let result = match &request.operation {
+                RangeOperation::Pull(keys) => executor.pull_listed(&arg_list(keys)),
+                RangeOperation::CountSlots(ranges) => executor.count_slots(ranges),
+                _ => executor.transaction(Args(&args), request.range.spanned_database().unwrap_or_default()),
+            };
             times_us[index] = scripting.time_us.get();
             let mut lookahead = lookahead.borrow_mut();
             if !lookahead.is_guessing() {
@@ -281,8 +217,6 @@ impl Executor<'_> {
         match (transaction::queued_commands(args), call) {
             (Some(commands), _) => self.exec(args, &commands, database),
             (None, Some(call)) => self.command(Command::of_client(call, database)),
-            (None, None) if args.0.first() == Some(&PULL) => self.pull_listed(&args.0[1..]),
-            (None, None) if args.len() == 2 && args.0[0] == COUNT_SLOTS => self.count_slots(args.0[1]),
             (None, None) => Err(Failure::Refused(errors::syntax())),
         }
     }
@@ -495,10 +429,4 @@ fn aborted(failure: Failure) -> Failure {
         Failure::Refused(cause) => Failure::Refused(Reply::error(errors::exec_aborted_by(&cause))),
         other => other,
     }
-}
-
-pub(super) fn malformed() -> Failure {
-    Failure::Refused(Reply::error(
-        "ERR a head sent an unexpected reply to a cross-range transaction; nothing was applied",
-    ))
 }

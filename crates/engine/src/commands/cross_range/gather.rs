@@ -12,11 +12,11 @@ use keyval_messages::pubsub::Publication;
 use keyval_types::{Now, RangeId};
 
 use super::executor::{Command, Executor};
+use super::failure::{Failure, MAX_BYTES, MAX_KEYS, too_large, too_many_keys};
 use super::moves::{Destination, page_of};
 use super::pages::{FIRST_PAGE_ELEMENTS, Page};
 use super::placeholders::{Base, export, size_of_changes};
 use super::protocol::Step;
-use super::{Failure, MAX_BYTES, MAX_KEYS, too_large, too_many_keys};
 use crate::commands::groups::Locator;
 use crate::commands::{Call, ChangeLog, Txn, sort};
 use crate::keyspace::{Amount, DiscardedKeyspace, Keyspace};

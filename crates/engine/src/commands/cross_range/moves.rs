@@ -9,8 +9,8 @@ use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Publication;
 use keyval_types::{Database, FeatureLevel, KeyspaceEvents, RangeId};
 
-use super::Failure;
-use super::executor::{Command, Executor, malformed};
+use super::executor::{Command, Executor};
+use super::failure::{Failure, malformed};
 use super::pages::Page;
 use super::protocol::{Step, StepResult};
 use crate::commands::generic::{CopyOptions, same_objects};

@@ -4,26 +4,14 @@
 //! in pages. That holds for both ports, from feature level 9 on.
 
 use bytes::Bytes;
-use keyval_messages::client::Reply;
 
 use super::pages::MAX_WHOLE_STRING_BYTES;
 use super::reach::is_staged_when_large;
-use crate::commands::signal::{OVERSIZED, Signal};
 use crate::commands::{Args, Call, arg_list, transaction};
 use crate::keyspace::Keyspace;
 
 /// A head copies up to this many times the elements that it sweeps in one step.
 const STEPS_AT_ONCE: usize = 32;
-
-/// The reply of a head that has declined a request for its size.
-pub fn oversized() -> Reply {
-    Reply::error(OVERSIZED)
-}
-
-/// Whether a reply is [`oversized`].
-pub fn is_oversized_reply(reply: &Reply) -> bool {
-    Signal::of(reply) == Some(Signal::Oversized)
-}
 
 /// Whether a head may decline a request for its size. Later commands of its pipeline must then wait for its reply.
 #[inline]

@@ -1,7 +1,7 @@
 //! What the coordinator of a cross-range transaction and the heads of its ranges exchange.
 //!
-//! A [`ParticipantRequest`] travels as the client request `TXN payload`, and its [`ParticipantReply`] as a bulk string. Both are CBOR,
-//! in which variants and fields are numbered, so new ones go last. `TXN` is in no command table, so a client cannot send it.
+//! A [`ParticipantRequest`] travels as the payload of `RangeOperation::Participant`, and its [`ParticipantReply`] as a bulk string.
+//! Both are CBOR, in which variants and fields are numbered, so new ones go last.
 //! docs/internals/protocol.md lists the safety rules.
 
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use keyval_messages::pubsub::Publication;
 use keyval_types::RangeId;
 use serde::{Deserialize, Serialize};
 
-use super::algebra::Read;
+use super::algebra::read::Read;
 use super::pages::Page;
 use super::placeholders::size_of_changes;
 use crate::commands::{Args, Txn, arg_list};

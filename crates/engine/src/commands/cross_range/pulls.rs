@@ -16,9 +16,9 @@ use keyval_messages::client::Reply;
 use keyval_messages::cross_range::LockSet;
 use keyval_types::{Database, RangeId};
 
-use super::Failure;
 use super::draft::locks_of;
 use super::executor::{Command, Executor};
+use super::failure::Failure;
 use super::moves::{Destination, page_of};
 use super::protocol::Step;
 use super::usage::{self, Presence, Usage};

@@ -1,39 +1,51 @@
 //! Tells whether a request needs a coordinator.
 //!
 //! A command whose keys show that is addressed to its database's [spanning range](keyval_types::Database::spanning_range). A script
-//! first runs at the head of its declared keys. If it reaches further there, it *escapes*: the head rolls it back and replies
-//! [`Signal::Escaped`], and the client's node runs it again as a cross-range transaction.
+//! first runs at the head of its declared keys. If it reaches further there, it *escapes*: the head rolls it back and answers
+//! [`Rejection::Escaped`], and the client's node runs it again as a cross-range transaction.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply, Request};
+use keyval_messages::client::{CommandArgs, CommandArgsVec};
+use keyval_messages::request::RangeOperation;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::{Rejection, Response};
 use keyval_types::{Database, RangeId, Slot};
 use twox_hash::XxHash3_64;
 
-use super::databases;
-use crate::commands::groups::{Locator, split_version};
+use crate::commands::generic::{CopyOptions, database_number};
+use crate::commands::groups::Locator;
 use crate::commands::scripting::ScriptKind;
-use crate::commands::signal::{Signal, error_text};
+use crate::commands::signal::error_text;
 use crate::commands::transaction::{self, WatchToken};
-use crate::commands::{Args, Call, DataCommand, arg_list, sort};
+use crate::commands::{Args, Call, CommandError, DataCommand, arg_list, sort};
 
-/// Whether a head has rolled a request back because its script escaped.
-pub fn is_escape(reply: &Reply) -> bool {
-    Signal::of(reply) == Some(Signal::Escaped)
+/// The valid databases among the arguments of `MOVE` or `COPY`.
+pub(super) fn named(call: Call<'_>) -> impl Iterator<Item = Database> {
+    let database = match call.command.name {
+        "move" => destination(call.args).ok(),
+        "copy" => CopyOptions::parse(call.args).ok().and_then(|options| options.database),
+        _ => None,
+    };
+    database.into_iter()
+}
+
+pub(super) fn destination(args: Args<'_>) -> Result<Database, CommandError> {
+    database_number(args.integer(2)?)
 }
 
 impl Call<'_> {
     /// Whether the command may concern another database, whichever is selected, or keys of other slots that it does not name.
     #[inline(never)]
     pub(in crate::commands) fn may_reach_further(self) -> bool {
-        self.has_foreign_patterns() || databases::named(self).next().is_some()
+        self.has_foreign_patterns() || named(self).next().is_some()
     }
 
     /// Whether the command concerns another database than the selected one.
     pub fn leaves_database(self, selected: Database) -> bool {
         self.command.work.reaches_further
-            && (self.command.name == "swapdb" || databases::named(self).any(|database| database != selected))
+            && (self.command.name == "swapdb" || named(self).any(|database| database != selected))
     }
 
     /// Whether the command may read keys that it does not name, in other ranges than that of its first key.
@@ -92,19 +104,16 @@ pub(super) fn watched_ranges(args: Args<'_>) -> impl Iterator<Item = RangeId> {
 }
 
 /// The request for a coordinator that takes the place of one that has escaped or was relocated.
-pub fn widen(request: &Request, database: Database) -> Request {
-    let (_, command) = split_version(&request.words);
-    let args = arg_list(command);
-    let words = match transaction::split_exec(Args(&args)) {
-        None => command.iter().cloned().collect(),
+pub fn widen(request: &RangeRequest, database: Database) -> RangeRequest {
+    let words = match transaction::split_exec(Args(&arg_list(&request.words))) {
+        None => request.words.clone(),
         Some((watched, _)) => {
             let ranges = Bytes::from(request.range.0.to_be_bytes().repeat(watched.iter().count()));
-            // The id in front of an `EXEC` means nothing to a coordinator.
-            let name = if command[0] == "EXEC" { 0 } else { 2 };
-            [command[name].clone(), ranges].into_iter().chain(command[name + 2..].iter().cloned()).collect()
+            [request.words[0].clone(), ranges].into_iter().chain(request.words[2..].iter().cloned()).collect()
         }
     };
-    Request { range: database.spanning_range(), words, ..request.clone() }
+    // The id of an `EXEC` means nothing to a coordinator.
+    RangeRequest { range: database.spanning_range(), words, operation: RangeOperation::Command, ..request.clone() }
 }
 
 /// Whether a request for one range is a script, or an `EXEC` with one.
@@ -133,7 +142,7 @@ pub struct Footprint {
 
 impl Footprint {
     /// The footprint of a request for a spanning range. A reader and a writer share no hashes.
-    pub fn of(request: &Request) -> Self {
+    pub fn of(request: &RangeRequest) -> Self {
         let args = arg_list(&request.words);
         let commands = transaction::queued_commands(Args(&args)).unwrap_or_else(|| vec![Args(&args)]);
         let keys = commands.into_iter().filter_map(Call::new).flat_map(|call| {
@@ -178,11 +187,12 @@ impl Confinement {
     }
 
     /// Records the reply of a script's head.
-    pub fn record(&self, args: Args<'_>, locator: Locator<'_>, reply: &Reply) {
+    pub fn record(&self, args: Args<'_>, locator: Locator<'_>, response: &Response) {
         let Some((entry, hash)) = self.entry(args, locator) else { return };
-        if is_escape(reply) {
+        let has_succeeded = matches!(response, Response::Reply(reply) if error_text(reply).is_none());
+        if response.is(Rejection::Escaped) {
             entry.store(hash | HAS_ESCAPED, Ordering::Relaxed);
-        } else if error_text(reply).is_none() && entry.load(Ordering::Relaxed) & !HAS_ESCAPED != hash {
+        } else if has_succeeded && entry.load(Ordering::Relaxed) & !HAS_ESCAPED != hash {
             entry.store(hash, Ordering::Relaxed);
         }
     }

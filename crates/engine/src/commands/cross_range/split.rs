@@ -6,9 +6,7 @@ use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_types::RangeId;
 
-use super::Failure;
-use super::compose::is_error;
-use super::executor::malformed;
+use super::failure::{Failure, is_error, malformed};
 use crate::commands::{Args, Call, Join, Route, arg_list};
 
 /// The command for each range, in ascending order of the ranges.

@@ -11,7 +11,7 @@
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{Change, ChangeRef};
 
-use super::Draft;
+use super::draft::Draft;
 use super::pages::put_element;
 use super::placeholders::{id_of, with_id};
 use crate::commands::ChangeLog;

@@ -7,8 +7,7 @@ use bytes::Bytes;
 use keyval_messages::chain::{Change, ChangeRef, Value};
 use keyval_messages::client::Reply;
 
-use super::Failure;
-use super::executor::malformed;
+use super::failure::{Failure, malformed};
 use super::protocol::StepResult;
 use crate::commands::Txn;
 use crate::keyspace::Keyspace;

@@ -6,8 +6,8 @@ use keyval_messages::client::Reply;
 use keyval_types::{Database, RangeId};
 use twox_hash::XxHash3_64;
 
-use super::Failure;
-use super::executor::{Command, Executor, malformed};
+use super::executor::{Command, Executor};
+use super::failure::{Failure, malformed};
 use super::parts::owned;
 use super::protocol::Step;
 use super::split::join_replies;
@@ -34,10 +34,9 @@ impl Executor<'_> {
     }
 
     /// `COUNTSLOTS ranges`, with two bytes for each sharded range.
-    pub(super) fn count_slots(&self, ranges: &[u8]) -> Result<Reply, Failure> {
+    pub(super) fn count_slots(&self, ranges: &[RangeId]) -> Result<Reply, Failure> {
         let (sharded, map) = (self.layout.sharded, self.layout.locator(Database::ZERO));
-        let own: BTreeSet<RangeId> =
-            ranges.as_chunks::<2>().0.iter().map(|it| RangeId(u16::from_be_bytes(*it))).collect();
+        let own: BTreeSet<RangeId> = ranges.iter().copied().collect();
         let step = |range: RangeId| match usize::from(range.0) < sharded {
             true => Step::Command { arguments: vec!["DBSIZE".into()], needs_memory: false, is_scripted: false },
             false => Step::CountSlots { sharded: sharded as u16, ranges: own.clone() },

@@ -13,15 +13,12 @@
 //!   as its source.
 
 mod fence;
-mod requests;
+mod listing;
 mod scan;
 
 pub use fence::Fence;
 pub use keyval_keymap::{
     Group, GroupOrigin, GroupTable, Locator, MAX_GROUPS, PIN_GROUP, Pattern, Place, Rule, RuleState, group_range,
 };
-pub use requests::{
-    COUNT_SLOTS, LIST_MOVING, Listing, PULL, count_slots_request, is_relocated, is_stale, relocated, split_version,
-    stale, with_version,
-};
+pub use listing::Listing;
 pub use scan::ScanOrder;

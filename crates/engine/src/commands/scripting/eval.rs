@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use keyval_lua::{Error, Invocation, Program, Sha, Stop, script_flags};
 use keyval_messages::client::Reply;
+use keyval_messages::response::Rejection;
 use keyval_messages::scripts::ScriptFlags;
 use keyval_types::FeatureLevel;
 use smallvec::SmallVec;
@@ -12,7 +13,7 @@ use super::caller::{self, Caller};
 use super::host::TxnHost;
 use super::reads::{Reads, quote_marks};
 use super::{MAX_MESSAGE_BYTES, Retry, Scripting, split_revision, with_vm};
-use crate::commands::signal::{self, ESCAPE};
+use crate::commands::signal::{self};
 use crate::commands::{
     Args, CallRules, CommandError, DataCommand, DataWork, Flags, Handler, MovableKeys, ReplyWriter, Txn,
 };
@@ -179,7 +180,7 @@ impl Attempt<'_, '_> {
             Stop::Host if self.scripting.is_direct => return self.retry(Retry::Later),
             Stop::Host => {
                 self.scripting.has_escaped.set(true);
-                return CommandError::other(ESCAPE);
+                return CommandError::other(Rejection::Escaped.text());
             }
             Stop::Time if limits.slice.is_some() => {
                 self.scripting.retry.set(self.scripting.can_move.then_some(Retry::Later));

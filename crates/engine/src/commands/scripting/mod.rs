@@ -21,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_acl::Users;
 pub use keyval_lua::{Clock, Error, Limits, Sha, Slice, Vm};
+use keyval_messages::response::Rejection;
 use keyval_messages::scripts::{Script, Scripts};
 
 pub use self::caller::{caller_argument, with_reads_request};
@@ -214,9 +215,9 @@ impl Scripting {
         self.has_escaped.get()
     }
 
-    /// Whether a script has escaped only because of the key groups. Its reply must then be `relocated`, which no client sees.
-    pub fn is_relocated(&self) -> bool {
-        self.has_escaped() && self.is_relocated.get()
+    /// Why a coordinator must run the command, if a script has escaped. It is relocated if only the key groups have made it escape.
+    pub fn rejection(&self) -> Option<Rejection> {
+        self.has_escaped().then(|| if self.is_relocated.get() { Rejection::Relocated } else { Rejection::Escaped })
     }
 
     /// Whether the kill flag has stopped a script.

@@ -221,7 +221,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         since: "1.2.0",
         summary: "Adds members to a sorted set, or changes their scores.",
         complexity: PER_MEMBER,
-        work: DataWork::typed(zadd),
+        work: DataWork::typed(zadd).referring(),
         ..SORTED_SET
     },
     DataCommand {
@@ -242,7 +242,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         since: "1.2.0",
         summary: "Removes members from a sorted set.",
         complexity: PER_MEMBER,
-        work: DataWork::typed(zrem),
+        work: DataWork::typed(zrem).referring(),
         ..SORTED_SET
     },
     DataCommand {

@@ -287,7 +287,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         tips: NONDETERMINISTIC,
         summary: "Appends an entry to a stream, optionally trims the stream, and returns the entry's ID.",
         complexity: "O(log N), and as much for each trimmed entry",
-        work: DataWork::typed(xadd),
+        work: DataWork::typed(xadd).referring(),
         ..WRITER
     },
     DataCommand {

@@ -4,10 +4,11 @@
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
+use keyval_messages::response::Rejection;
 use keyval_types::{Database, RangeId};
 
 use super::Txn;
-use crate::commands::groups::{Fence, relocated};
+use crate::commands::groups::Fence;
 use crate::commands::{
     Args, Call, DataCommand, Flags, KeyMap, ReplyWriter, Savepoint, errors, nested_only, publish, table,
 };
@@ -105,7 +106,7 @@ impl Refusal {
             Self::OutOfMemory(reply) => reply,
             Self::ForeignKey => errors::cross_slot(),
             Self::WholeDatabase(command) => errors::needs_pinned_database(command.name),
-            Self::Relocated => relocated(),
+            Self::Relocated => Rejection::Relocated.error(),
         }
     }
 }

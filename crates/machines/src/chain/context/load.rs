@@ -6,7 +6,8 @@ use super::Limits;
 use crate::chain::execution::{PendingRequest, Session};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_faults::sites::{self, Site};
-use keyval_messages::client::{NotApplied, Reply};
+use keyval_messages::client::Reply;
+use keyval_messages::request::NotApplied;
 use keyval_types::{NodeId, RangeId};
 
 /// The commands and replies that wait in all ranges of a store, and the bytes read in the current step.

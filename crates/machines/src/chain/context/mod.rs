@@ -19,8 +19,8 @@ use crate::large_transfers::LargeTransfers;
 use crate::store::{Config, Effect, Outcomes};
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::{ChangeLog, Options};
-use keyval_messages::client::Outcome;
 use keyval_messages::pool::Pool;
+use keyval_messages::request::Outcome;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, RangeId};
 
 use databases::DatabaseLayout;

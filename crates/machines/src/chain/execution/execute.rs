@@ -11,15 +11,15 @@
 
 use std::time::Duration;
 
-use keyval_engine::commands::cross_range::{is_escape, is_oversized, oversized};
-use keyval_engine::commands::groups::{is_relocated, relocated};
+use keyval_engine::commands::cross_range::is_oversized;
 use keyval_engine::commands::scripting::Retry;
 use keyval_engine::commands::transaction::exec_routing_key;
 use keyval_engine::commands::{Call, CallRules, ChangeLog, Flags, ReplyWriter, Txn, check_write_size};
 use keyval_engine::keyspace::Hint;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::Write;
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::response::{Rejection, Response};
 use keyval_messages::writes::WriteRef;
 use keyval_types::{FeatureLevel, Instant};
 
@@ -124,7 +124,7 @@ impl<'a> Invocation<'a> {
     /// The node and client id of a queued command.
     #[inline(always)]
     pub fn requester(&self) -> Option<Session> {
-        self.request.map(|pending| (pending.from, pending.request.session & !Request::NO_TOUCH))
+        self.request.map(|pending| (pending.from, pending.request.session))
     }
 
     /// Whether the command is a script or an `EXEC`.
@@ -211,7 +211,7 @@ impl Execution {
             Some(id) if !is_blocked && (has_changes || !is_own_direct(id, invocation, ctx)) => {
                 let value = take_reply(reply);
                 let length = replication.record_reply(id, &value, &mut ctx.shared.replies);
-                reply.reply(value);
+                reply.respond(value);
                 Some(length)
             }
             _ => None,
@@ -278,7 +278,7 @@ impl Execution {
         Some(match () {
             () if invocation.is_direct() => Status::Blocked,
             () if admission.may_reply && replication.is_clean() => {
-                reply.replace(answer);
+                reply.respond(answer);
                 Status::Replied
             }
             () if !self.queue.has_room(ctx) => Status::Blocked,
@@ -342,13 +342,7 @@ impl Execution {
         ctx: &mut Context,
     ) -> Handled {
         if let Some(finished) = ctx.shared.take_finished_script() {
-            let handled = match () {
-                () if is_escape(&finished) => Handled::Escaped,
-                () if is_relocated(&finished) => Handled::Relocated,
-                () => Handled::Done,
-            };
-            reply.replace(finished);
-            return handled;
+            return respond(reply, finished);
         }
         if let Some(objection) = self.fence().objection(invocation, ctx) {
             return object(replication, objection, invocation, reply);
@@ -368,9 +362,12 @@ impl Execution {
         if is_oversized(call, &self.keyspace, ctx.shared.limits.keys_a_step)
             && ctx.shared.options(self.range).level >= FeatureLevel::LARGE_TRANSACTIONS
         {
-            reply.replace(oversized());
             // Only a request passes a coordinator on its way back, so a direct command must become one first.
-            return if invocation.is_direct() { Handled::MustWait } else { Handled::Escaped };
+            return if invocation.is_direct() {
+                Handled::MustWait
+            } else {
+                respond(reply, Rejection::Oversized.into())
+            };
         }
         if call.command.work.is_compound
             && let Some(aborted) = self.watch_reply(replication, call.args, ctx)
@@ -409,9 +406,7 @@ impl Execution {
         match scripting.retry() {
             Some(Retry::Later) => Handled::MustWait,
             Some(Retry::OnOwnThread) => Handled::NeedsThread,
-            None if scripting.is_relocated() => object(replication, relocated(), invocation, reply),
-            None if scripting.has_escaped() => Handled::Escaped,
-            None => Handled::Done,
+            None => scripting.rejection().map_or(Handled::Done, |it| object(replication, it, invocation, reply)),
         }
     }
 
@@ -592,12 +587,23 @@ fn is_own_direct(id: &WriteId, invocation: &Invocation<'_>, ctx: &Context) -> bo
     invocation.is_direct() && (id.sender.node, id.sender.incarnation) == (ctx.shared.me, ctx.shared.incarnation)
 }
 
+/// Makes a response the result of a handler.
+pub(super) fn respond(reply: &mut ReplyWriter<'_>, response: Response) -> Handled {
+    let handled = match response.rejection() {
+        Some(Rejection::Relocated) => Handled::Relocated,
+        Some(Rejection::Escaped | Rejection::Oversized) => Handled::Escaped,
+        _ => Handled::Done,
+    };
+    reply.respond(response);
+    handled
+}
+
 #[inline]
 fn done(reply: &mut ReplyWriter<'_>, value: Reply) -> Handled {
     reply.replace(value);
     Handled::Done
 }
 
-pub(super) fn take_reply(reply: &mut ReplyWriter<'_>) -> Reply {
-    reply.take_value().expect("a reply that may wait is built as a value")
+pub(super) fn take_reply(reply: &mut ReplyWriter<'_>) -> Response {
+    reply.take_response().expect("a reply that may wait is built as a value")
 }

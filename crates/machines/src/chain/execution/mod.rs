@@ -61,21 +61,21 @@ use std::collections::VecDeque;
 use std::mem::offset_of;
 
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::client::{NotApplied, Reply};
+use keyval_messages::client::Reply;
+use keyval_messages::request::NotApplied;
 use keyval_types::{Instant, RangeId, prefetch};
 
 use announce::Announcements;
 pub(super) use announce::Listeners;
 pub use blocking::RECEIPT_LIFETIME;
 use blocking::{Purge, Waiters};
-pub(crate) use cross_range::{DECISION_LIFETIME, aged_request, split_aged_reply};
+pub(crate) use cross_range::{DECISION_LIFETIME, split_aged_reply};
 pub(super) use cross_range::{KeyTimes, TransactionCounters};
 use cross_range::{Locks, RangeTimes};
 pub(crate) use execute::{Invocation, Operation, ReplyTo, Status};
 pub(super) use expiry::ExpiryScheduler;
 use groups::GroupState;
 pub(super) use groups::{Cascades, Cleared, GroupView};
-pub use key_count::key_count_request;
 pub(crate) use memory::{Allowance, Debt, Limit, Memory, Policies, Pool, Pressure, Quota, Usage};
 pub use memory::{FULL_LEVEL, RemovedKeys};
 pub(crate) use queue::PendingRequest;
@@ -181,7 +181,7 @@ impl Execution {
 
     /// Executes or queues a request at the head. Returns whether the caller must call `settle`.
     pub fn submit(&mut self, replication: &mut Replication, pending: PendingRequest, ctx: &mut Context) -> bool {
-        if replication.predates_tenure(pending.id.as_ref()) {
+        if replication.predates_tenure(pending.request.id.as_ref()) {
             pending.refuse_with_session(NotApplied::NotHead(replication.epoch()), ctx);
             return false;
         }

@@ -18,10 +18,9 @@ use crate::chain::execution::Execution;
 use crate::chain::execution::execute::ReplyTo;
 use crate::chain::execution::request::RequestKind;
 use crate::chain::replication::{Dataset, Replication};
-use crate::exactly_once::WriteId;
-use keyval_engine::commands::groups::split_version;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
+use keyval_messages::request::{NotApplied, Outcome, RangeRequest};
+use keyval_messages::response::Response;
 use keyval_types::{Epoch, Instant, NodeId, Sequence, prefetch};
 
 /// A command that has not run yet, with what is needed to route its reply.
@@ -35,13 +34,8 @@ pub(crate) struct PendingRequest {
     pub since: Instant,
     /// The node whose router sent the command.
     pub from: NodeId,
-    /// The request, without its id and the version of the groups.
-    pub request: Request,
+    pub request: RangeRequest,
     pub kind: RequestKind,
-    /// Present if the command is numbered.
-    pub id: Option<WriteId>,
-    /// The version of the table of groups that the request has named, or else zero.
-    pub groups: u64,
     /// Whether the request must be relocated, because an earlier one of its session was handed to a coordinator.
     pub is_cascaded: bool,
 }
@@ -55,7 +49,7 @@ struct WaitingReply {
     ticket: u64,
     place: u32,
     since: Instant,
-    reply: Reply,
+    reply: Response,
     sequence: Sequence,
     kind: ReplyKind,
 }
@@ -90,29 +84,15 @@ pub(super) struct Queue {
 impl PendingRequest {
     /// Decodes a request that has arrived from a node's router.
     #[inline]
-    pub fn new(ReplyTo { ticket, place, since }: ReplyTo, from: NodeId, mut request: Request) -> Self {
-        let id = WriteId::strip(&mut request.words);
-        let (groups, command) = split_version(&request.words);
-        if command.len() < request.words.len() {
-            request.words = command.iter().cloned().collect();
-        }
-        let kind = RequestKind::decode(&request.words);
-        Self {
-            ticket,
-            place,
-            since,
-            from,
-            request,
-            id: id.filter(|_| kind.may_be_numbered()),
-            kind,
-            groups,
-            is_cascaded: false,
-        }
+    pub fn new(ReplyTo { ticket, place, since }: ReplyTo, from: NodeId, mut request: RangeRequest) -> Self {
+        let kind = RequestKind::decode(&request);
+        request.id = request.id.filter(|_| kind.may_be_numbered());
+        Self { ticket, place, since, from, request, kind, is_cascaded: false }
     }
 
     /// Whether the client has `CLIENT NO-TOUCH` on, so that its reads leave the LRU and LFU data alone.
     pub(super) fn is_no_touch(&self) -> bool {
-        self.request.session & Request::NO_TOUCH != 0
+        self.request.is_no_touch
     }
 
     /// Refuses the command because this node is not the range's head in `epoch`.
@@ -141,9 +121,12 @@ impl PendingRequest {
     }
 
     /// Sends the reply of an executed command.
-    pub fn answer(self, reply: Reply, ctx: &mut Context) {
-        ctx.shared.load.count_reply(&reply, &ctx.shared.limits);
-        ctx.answer(self.ticket, self.place, Outcome::Replied(reply));
+    pub fn answer(self, response: impl Into<Response>, ctx: &mut Context) {
+        let response = response.into();
+        if let Response::Reply(reply) = &response {
+            ctx.shared.load.count_reply(reply, &ctx.shared.limits);
+        }
+        ctx.answer(self.ticket, self.place, response.into());
     }
 
     pub(in crate::chain) fn session(&self) -> Session {
@@ -151,7 +134,7 @@ impl PendingRequest {
     }
 
     pub(in crate::chain) fn bytes(&self) -> usize {
-        self.request.words.iter().map(|word| word.len() + 32).sum()
+        self.request.contents().iter().map(|word| word.len() + 32).sum()
     }
 }
 
@@ -280,8 +263,10 @@ impl Queue {
     }
 
     /// Queues a reply until the writes up to `sequence` are on all replicas. Sequence numbers must not decrease between calls.
-    pub fn wait(&mut self, to: ReplyTo, reply: Reply, sequence: Sequence, kind: ReplyKind, ctx: &mut Context) {
-        ctx.shared.load.count_reply(&reply, &ctx.shared.limits);
+    pub fn wait(&mut self, to: ReplyTo, reply: Response, sequence: Sequence, kind: ReplyKind, ctx: &mut Context) {
+        if let Response::Reply(reply) = &reply {
+            ctx.shared.load.count_reply(reply, &ctx.shared.limits);
+        }
         let answer = WaitingReply { ticket: to.ticket, place: to.place, since: to.since, reply, sequence, kind };
         let until = answer.until(ctx.shared);
         self.reply_deadline = Some(self.reply_deadline.map_or(until, |known| known.min(until)));
@@ -309,7 +294,7 @@ impl Queue {
             }
             let answer = self.replies.remove(stay).expect("the index was just checked");
             ctx.shared.load.remove_reply();
-            ctx.answer(answer.ticket, answer.place, Outcome::Replied(answer.reply));
+            ctx.answer(answer.ticket, answer.place, answer.reply.into());
         }
         if self.replies.is_empty() {
             prefetch::rewind(&mut self.replies);
@@ -400,7 +385,7 @@ impl Execution {
             && let Some(pending) = self.queue.held.pop_front()
         {
             let (session, write) = (pending.session(), pending.request.write);
-            let is_stale = replication.predates_tenure(pending.id.as_ref());
+            let is_stale = replication.predates_tenure(pending.request.id.as_ref());
             if is_stale || pending.is_over_step_limit(ctx.shared) {
                 self.queue.uncount(&pending, ctx);
                 pending.refuse_with_session(

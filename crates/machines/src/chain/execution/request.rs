@@ -1,47 +1,39 @@
 //! Decodes a request on its arrival, and hands it to the handler for its kind. A request that waits is tried many times, but decoded once.
 
-use std::time::Duration;
-
-use bytes::Bytes;
-use keyval_engine::commands::blocking::{BlockingRequest, WaiterId};
 use keyval_engine::commands::cross_range::ParticipantRequest;
-use keyval_engine::commands::groups::LIST_MOVING;
 use keyval_engine::commands::transaction::exec_call;
-use keyval_engine::commands::transaction_id::TransactionId;
 use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter, arg_list, errors};
 use keyval_messages::client::Reply;
-use keyval_messages::cross_range::REQUEST_NAME;
+use keyval_messages::request::{BlockingStep, RangeOperation, RangeRequest, TransactionId, WaiterId};
 use keyval_wire::codec;
 
 use crate::chain::context::Context;
 use crate::chain::execution::Execution;
-use crate::chain::execution::cross_range::aged_read;
 use crate::chain::execution::execute::{Handled, Invocation, Operation, ReplyTo, Status, take_reply};
 use crate::chain::execution::follow::{follow_reply, stamps_reply};
-use crate::chain::execution::key_count::{KEY_COUNT, key_count_reply};
+use crate::chain::execution::key_count::key_count_reply;
 use crate::chain::execution::mirror::{is_mirror_request, mirror_reply};
 use crate::chain::execution::queue::PendingRequest;
 use crate::chain::execution::script::{KILL, nothing_to_kill};
 use crate::chain::replication::Replication;
 
-/// What a request asks of a range. Where a request contains a command, `start` is the index of that command's name among the arguments.
+/// What a request asks of a range, with its command looked up.
 #[derive(Clone, Debug)]
 pub(crate) enum RequestKind {
     Data(&'static DataCommand),
     /// A transaction within the range.
     Exec(&'static DataCommand),
-    /// A transaction that leaves a receipt (`ONCE`).
+    /// A transaction that leaves a receipt.
     Once(&'static DataCommand, TransactionId),
     Blocking(WaiterId, BlockingStep),
-    /// A request from the coordinator of a cross-range transaction (`TXN`). None if it is malformed.
+    /// A request from the coordinator of a cross-range transaction. None if it is malformed.
     Participant(Option<Box<ParticipantRequest>>),
-    /// A read that also reports the age of its keys (`AGED`).
+    /// A read that also reports the age of its keys.
     Aged {
         command: &'static DataCommand,
-        start: usize,
         is_first: bool,
     },
-    /// Lists the keys that must leave the range (`MOVING`).
+    /// Lists the keys that must leave the range.
     Listing {
         cursor: u64,
         count: usize,
@@ -58,51 +50,35 @@ pub(crate) enum RequestKind {
     Unknown,
 }
 
-/// A [`BlockingRequest`] that does not borrow the arguments.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum BlockingStep {
-    Attempt { number: u64, start: usize },
-    Join { start: usize },
-    Await(Duration),
-    Leave,
-    Recall(u64),
-}
-
 impl RequestKind {
     #[inline]
-    pub fn decode(arguments: &[Bytes]) -> Self {
-        let args = arg_list(arguments);
-        Call::new(Args(&args)).map_or_else(|| Self::decode_internal(Args(&args)), |call| Self::Data(call.command))
+    pub fn decode(request: &RangeRequest) -> Self {
+        let args = arg_list(&request.words);
+        let args = Args(&args);
+        match request.operation {
+            RangeOperation::Command => {
+                Call::new(args).map_or_else(|| Self::of_other(args), |call| Self::Data(call.command))
+            }
+            RangeOperation::Once(id) => exec_call(args).map_or(Self::Unknown, |call| Self::Once(call.command, id)),
+            RangeOperation::Blocking(waiter, step) => Self::Blocking(waiter, step),
+            RangeOperation::Participant(ref payload) => Self::Participant(codec::decode(payload).ok().map(Box::new)),
+            RangeOperation::Aged { is_first } => Call::new(args)
+                .filter(|call| call.command.is_keyed() && !call.command.writes())
+                .map_or(Self::Unknown, |call| Self::Aged { command: call.command, is_first }),
+            RangeOperation::ListMoving { cursor, count } => Self::Listing { cursor, count },
+            RangeOperation::KeyCount => Self::KeyCount,
+            RangeOperation::Pull(_) | RangeOperation::CountSlots(_) => Self::Unknown,
+        }
     }
 
-    fn decode_internal(args: Args<'_>) -> Self {
-        let start_of = |command: Args<'_>| args.0.len() - command.0.len();
+    /// The kind of a command that is no data command.
+    fn of_other(args: Args<'_>) -> Self {
         if let Some(Call { command, .. }) = exec_call(args) {
-            return TransactionId::of(args).map_or(Self::Exec(command), |id| Self::Once(command, id));
-        }
-        if let Some((waiter, request)) = BlockingRequest::parse(args) {
-            let step = match request {
-                BlockingRequest::Attempt(number, command) => BlockingStep::Attempt { number, start: start_of(command) },
-                BlockingRequest::Join(command) => BlockingStep::Join { start: start_of(command) },
-                BlockingRequest::Await(hold) => BlockingStep::Await(hold),
-                BlockingRequest::Leave => BlockingStep::Leave,
-                BlockingRequest::Recall(number) => BlockingStep::Recall(number),
-            };
-            return Self::Blocking(waiter, step);
-        }
-        if let Some((read, is_first)) = aged_read(args) {
-            return Self::Aged { command: read.command, start: start_of(read.args), is_first };
+            return Self::Exec(command);
         }
         match args.0 {
-            [REQUEST_NAME, rest @ ..] => {
-                Self::Participant(rest.first().and_then(|payload| codec::decode(payload).ok()).map(Box::new))
-            }
             [b"WATCH", ..] => Self::Watch,
             [b"UNWATCH", ..] => Self::Unwatch,
-            [LIST_MOVING, cursor, count] => decimal(cursor)
-                .zip(decimal(count))
-                .map_or(Self::Unknown, |(cursor, count)| Self::Listing { cursor, count }),
-            [KEY_COUNT] => Self::KeyCount,
             all if *all == KILL => Self::Kill,
             [_, _, ..] if args.is(0, "mesh") && args.is(1, "stamps") => Self::Stamps,
             [_, _, _, ..] if args.is(0, "mesh") && args.is(1, "follow") => Self::Follow,
@@ -119,10 +95,6 @@ impl RequestKind {
     pub fn changes_watches(&self) -> bool {
         matches!(self, Self::Exec(_) | Self::Once(..) | Self::Watch | Self::Unwatch)
     }
-}
-
-fn decimal<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
-    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 impl Execution {
@@ -187,7 +159,7 @@ impl Execution {
             operation,
             writes: pending.request.write,
             request: Some(pending),
-            id: pending.id.as_ref(),
+            id: pending.request.id.as_ref(),
             // The router sends a read to a replica other than the head only if the client accepts that.
             replica_reads: true,
             reply_to: ReplyTo { ticket: pending.ticket, place: pending.place, since: pending.since },
@@ -201,8 +173,8 @@ impl Execution {
                 (self.execute_participant(replication, request.as_deref(), &invocation, reply, ctx), Handled::Done)
             }
             RequestKind::Once(_, id) => self.execute_once(replication, (pending.from, id), &invocation, reply, ctx),
-            RequestKind::Aged { command, start, is_first } => {
-                let read = Call { command, args: Args(&args.0[start..]) };
+            RequestKind::Aged { command, is_first } => {
+                let read = Call { command, args };
                 self.execute_aged(replication, (read, is_first), &invocation, reply, ctx)
             }
             RequestKind::Listing { cursor, count } => {

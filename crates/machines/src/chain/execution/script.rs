@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyval_acl::Users;
-use keyval_engine::commands::groups::relocated;
 use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting, Server};
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
@@ -20,6 +19,7 @@ use keyval_engine::commands::{
 };
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::{CommandArgs, Reply};
+use keyval_messages::response::Response;
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Now, RangeId};
 
@@ -64,7 +64,7 @@ pub struct ScriptState {
     /// Whether a deferred input waits for all scripts to return their keyspaces, so that no new long script may start.
     pub(crate) is_reclaiming: bool,
     /// The changes and reply of a script that has finished on its thread, while its request is executed again to commit them.
-    finished: Option<Box<(ChangeLog, Reply)>>,
+    finished: Option<Box<(ChangeLog, Response)>>,
 }
 
 impl ScriptState {
@@ -113,7 +113,7 @@ pub struct ScriptJob {
     limits: ScriptLimits,
     stop: Arc<AtomicBool>,
     /// The command's reply. None until the job has run, or if the script must run again.
-    reply: Option<Reply>,
+    reply: Option<Response>,
     was_stopped: bool,
 }
 
@@ -136,15 +136,15 @@ impl ScriptJob {
         txn.set_audience(self.audience.as_deref());
         if let Err(error) = call.run(&mut txn, &mut reply).and_then(|()| check_write_size(&self.log, &reply)) {
             self.log.roll_back(&mut self.keyspace);
-            reply.replace(if scripting.is_relocated() { relocated() } else { error.into() });
+            reply.respond(scripting.rejection().map_or_else(|| Reply::from(error).into(), Response::Rejected));
         }
-        self.reply = reply.take_value().filter(|_| scripting.retry().is_none());
+        self.reply = reply.take_response().filter(|_| scripting.retry().is_none());
         self.was_stopped = scripting.was_killed();
     }
 
     /// Gives the job up without running it, because no thread could be started.
     pub fn refuse(&mut self) {
-        self.reply = Some(busy());
+        self.reply = Some(busy().into());
     }
 }
 
@@ -170,7 +170,7 @@ impl StoreContext {
 
     /// If the current request's script has just finished on its own thread, moves its changes into the change log and returns its reply.
     #[inline]
-    pub(super) fn take_finished_script(&mut self) -> Option<Reply> {
+    pub(super) fn take_finished_script(&mut self) -> Option<Response> {
         let (log, reply) = *self.scripts.finished.take()?;
         self.change_log().join(log);
         Some(reply)

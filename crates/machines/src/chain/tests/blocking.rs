@@ -3,7 +3,7 @@
 mod resent;
 
 use keyval_engine::commands::blocking::{BlockingReply, WaiterId};
-use keyval_messages::client::CommandArgs;
+use keyval_messages::request::{BlockingStep, RangeOperation};
 
 use super::*;
 use crate::chain::RECEIPT_LIFETIME;
@@ -26,10 +26,10 @@ fn popped(key: &str, element: &str) -> BlockingReply {
 }
 
 impl TestMesh {
-    fn send(&mut self, at: NodeId, words: CommandArgs, write: bool) -> u64 {
+    fn send(&mut self, at: NodeId, request: RangeRequest) -> u64 {
         self.tickets += 1;
         let ticket = self.tickets - 1;
-        let requests = vec![Request { range: R, words, write, session: ticket }];
+        let requests = vec![RangeRequest { session: ticket, ..request }];
         self.step(at, Input::Batch { ticket, from: ORIGIN, requests });
         ticket
     }
@@ -43,8 +43,8 @@ impl TestMesh {
     }
 
     fn start_attempt(&mut self, at: NodeId, client: u64, number: u64, line: &str) -> u64 {
-        let Request { words, write, .. } = request(line);
-        self.send(at, waiter(client).attempt(Bytes::new(), number, &words), write)
+        let operation = RangeOperation::Blocking(waiter(client), BlockingStep::Attempt(number));
+        self.send(at, RangeRequest { operation, ..request(line) })
     }
 
     fn attempt(&mut self, at: NodeId, client: u64, number: u64, line: &str) -> BlockingReply {
@@ -53,14 +53,15 @@ impl TestMesh {
     }
 
     fn recall(&mut self, at: NodeId, client: u64, number: u64) -> BlockingReply {
-        let ticket = self.send(at, waiter(client).recall(number), true);
+        let ticket =
+            self.send(at, RangeRequest { write: true, ..waiter(client).request(R, BlockingStep::Recall(number)) });
         self.blocking_reply(ticket).expect("a reply")
     }
 
     /// Blocks a client at A. Returns the ticket of its `AWAIT`, the request that is answered when the client is woken.
     fn block(&mut self, client: u64, line: &str) -> u64 {
         assert!(matches!(self.attempt(A, client, 0, line), BlockingReply::Blocked(_)), "{line}");
-        self.send(A, waiter(client).wait(HOLD), false)
+        self.send(A, waiter(client).request(R, BlockingStep::Await(HOLD)))
     }
 
     fn is_woken(&mut self, ticket: u64) -> bool {
@@ -138,10 +139,10 @@ fn a_backlog_wakes_as_many_waiters_as_it_has_elements_for() {
 #[test]
 fn a_waiter_behind_a_coordinator_is_not_told_that_the_key_is_empty() {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
-    mesh.send(A, waiter(1).join(&request("BLPOP k 0").words), false);
+    mesh.send(A, waiter(1).join(R, request("BLPOP k 0").words));
     mesh.execute(A, "RPUSH k a");
     assert_eq!(mesh.attempt(A, 2, 0, "BLPOP k 0"), BlockingReply::Presumed);
-    mesh.send(A, waiter(1).leave(), false);
+    mesh.send(A, waiter(1).request(R, BlockingStep::Leave));
     assert_eq!(mesh.attempt(A, 2, 1, "BLPOP k 0"), popped("k", "a"));
 }
 
@@ -153,7 +154,7 @@ fn a_waiter_that_finds_its_element_gone_keeps_its_place() {
     mesh.execute(A, "LPOP k");
     assert_eq!(mesh.attempt(A, 1, 1, "BLPOP k 0"), BLOCKED);
     mesh.execute(A, "RPUSH k b");
-    let late = mesh.send(A, waiter(1).wait(HOLD), false);
+    let late = mesh.send(A, waiter(1).request(R, BlockingStep::Await(HOLD)));
     assert_eq!((mesh.is_woken(late), mesh.is_woken(second)), (true, false));
 }
 
@@ -200,7 +201,7 @@ fn a_claiming_reader_is_woken_when_a_pending_entry_grows_idle_or_is_released() {
     let read = "XREADGROUP GROUP g second BLOCK 0 CLAIM 2500 STREAMS s >";
     let block = |mesh: &mut TestMesh, client| {
         assert_eq!(mesh.attempt(A, client, 0, read), BLOCKED);
-        mesh.send(A, waiter(client).wait(Duration::from_secs(30)), false)
+        mesh.send(A, waiter(client).request(R, BlockingStep::Await(Duration::from_secs(30))))
     };
     let ticket = block(&mut mesh, 1);
     mesh.pass_time(Duration::from_millis(2_000));
@@ -219,7 +220,7 @@ fn a_claiming_reader_is_woken_when_a_pending_entry_grows_idle_or_is_released() {
 fn the_turn_passes_on_when_a_waiter_leaves_vanishes_or_loses_its_link() {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     let [first, second] = [1, 2].map(|client| mesh.block(client, "BLPOP k 0"));
-    mesh.send(A, waiter(1).leave(), false);
+    mesh.send(A, waiter(1).request(R, BlockingStep::Leave));
     assert!(mesh.outcome(first).is_some());
     mesh.execute(A, "RPUSH k a b");
     assert!(mesh.is_woken(second));
@@ -242,7 +243,7 @@ fn a_new_head_has_every_waiter_attempt_again() {
     mesh.hand_over(&[B]);
     assert!(matches!(mesh.outcome(ticket), Some(Outcome::NotApplied(NotApplied::NotHead(_)))));
     assert_eq!(mesh.waiter_bytes(), 0);
-    let ticket = mesh.send(B, waiter(1).wait(HOLD), false);
+    let ticket = mesh.send(B, waiter(1).request(R, BlockingStep::Await(HOLD)));
     assert!(mesh.is_woken(ticket));
 }
 

@@ -23,7 +23,7 @@ impl Follower {
         let words = follow_command(Slot(0), self.place.as_ref(), last);
         let ticket = mesh.tickets;
         mesh.tickets += 1;
-        let requests = vec![Request { range: R, words: words.into(), write: false, session: 0 }];
+        let requests = vec![RangeRequest::command(R, words.into(), false)];
         mesh.step(at, Input::Batch { ticket, from: at, requests });
         mesh.deliver();
         let Some(Outcome::Replied(Reply::Bulk(bytes))) = mesh.outcome(ticket) else { panic!("an answer") };

@@ -10,7 +10,7 @@ fn receive_together(mesh: &mut TestMesh) -> Vec<ChainMessage> {
     let sent = mesh.links.remove(&(A, B, false)).expect("A has sent frames").into_iter().map(|(_, frame)| frame);
     let store = &mut mesh.nodes.get_mut(&B).expect("a node").store;
     for frame in sent {
-        store.receive_frame(now, (A, Incarnation(1)), frame, &mut effects);
+        store.take_frame(now, (A, Incarnation(1)), frame, &mut effects);
     }
     store.step(now, Input::Timer, &mut effects);
     let message = |effect| if let Effect::Send { frame, .. } = effect { Some(frame.message) } else { None };

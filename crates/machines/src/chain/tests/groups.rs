@@ -1,11 +1,11 @@
 //! The guards of key groups at a head and its replicas. [`R`] is the source of a joining rule, and the destination of a leaving one.
 
-use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest, Step, is_escape};
-use keyval_engine::commands::groups::{
-    Group, GroupOrigin, Listing, Pattern, Rule, RuleState, group_range, relocated, stale, with_version,
-};
+use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest, Step};
+use keyval_engine::commands::groups::{Group, GroupOrigin, Listing, Pattern, Rule, RuleState, group_range};
 use keyval_engine::commands::transaction::{WatchToken, exec_request};
-use keyval_messages::cross_range::{AttemptId, LockToken, REQUEST_NAME};
+use keyval_messages::cross_range::{AttemptId, LockToken};
+use keyval_messages::request::RangeOperation;
+use keyval_messages::response::Rejection;
 use keyval_wire::codec;
 
 use super::direct::call_directly;
@@ -37,39 +37,44 @@ fn mesh() -> TestMesh {
 }
 
 /// Sends the head a request in a session of its own.
-fn send(mesh: &mut TestMesh, words: &[Bytes], write: bool) -> u64 {
+fn send(mesh: &mut TestMesh, request: RangeRequest) -> u64 {
     mesh.tickets += 1;
-    let request = Request { range: R, words: words.iter().cloned().collect(), write, session: mesh.tickets };
+    let request = RangeRequest { session: mesh.tickets, ..request };
     mesh.step(A, Input::Batch { ticket: mesh.tickets - 1, from: C, requests: vec![request] });
     mesh.deliver();
     mesh.tickets - 1
+}
+
+/// Stands for a rejection among replies, and is none that a head could send.
+fn rejected(rejection: Rejection) -> Reply {
+    Reply::Verbatim(format!("{rejection:?}"))
 }
 
 #[track_caller]
 fn reply(mesh: &TestMesh, ticket: u64) -> Reply {
     match mesh.outcome(ticket) {
         Some(Outcome::Replied(reply)) => reply.clone(),
+        Some(Outcome::Rejected(rejection)) => rejected(*rejection),
         other => panic!("no reply: {other:?}"),
     }
 }
 
 #[track_caller]
-fn ask(mesh: &mut TestMesh, words: &[Bytes], write: bool) -> Reply {
-    let ticket = send(mesh, words, write);
+fn ask(mesh: &mut TestMesh, request: RangeRequest) -> Reply {
+    let ticket = send(mesh, request);
     reply(mesh, ticket)
 }
 
 #[track_caller]
 fn run(mesh: &mut TestMesh, line: &str) -> Reply {
-    let Request { words, write, .. } = request(line);
-    ask(mesh, &words, write)
+    ask(mesh, request(line))
 }
 
 const ATTEMPT: AttemptId = AttemptId { node: C, incarnation: Incarnation(1), worker: 0, serial: 1 };
 
 fn coordinate(mesh: &mut TestMesh, message: &ParticipantRequest) -> u64 {
     let write = matches!(message, ParticipantRequest::Prepare { .. });
-    send(mesh, &[Bytes::from_static(REQUEST_NAME), codec::encode(message).into()], write)
+    send(mesh, RangeRequest::without_command(R, RangeOperation::Participant(codec::encode(message).into()), write))
 }
 
 fn participant_reply(mesh: &TestMesh, ticket: u64) -> ParticipantReply {
@@ -104,11 +109,19 @@ fn a_source_relocates_every_kind_of_request_for_a_moving_key() {
     run(&mut mesh, &format!("SET {moving} 1"));
     adopt_rule(&mut mesh, RuleState::Joining);
     let before = mesh.inspect(A).digest;
-    for line in ["GET KEY", "SET KEY 2", "WATCH KEY", "AGED first GET KEY", "EVAL return 1 KEY"] {
-        assert_eq!(run(&mut mesh, &line.replace("KEY", &moving)), relocated(), "{line}");
+    for line in ["GET KEY", "SET KEY 2", "WATCH KEY", "EVAL return 1 KEY"] {
+        assert_eq!(run(&mut mesh, &line.replace("KEY", &moving)), rejected(Rejection::Relocated), "{line}");
     }
+    let aged = RangeRequest { operation: RangeOperation::Aged { is_first: true }, ..request(&format!("GET {moving}")) };
+    assert_eq!(ask(&mut mesh, aged), rejected(Rejection::Relocated));
     let queued = [&other, &moving].map(|key| request(&format!("SET {key} 2")).words.iter().cloned().collect());
-    assert_eq!(ask(&mut mesh, &exec_request(other.clone().into(), Vec::new(), Vec::from(queued)), true), relocated());
+    assert_eq!(
+        ask(
+            &mut mesh,
+            RangeRequest::command(R, exec_request(other.clone().into(), Vec::new(), Vec::from(queued)), true)
+        ),
+        rejected(Rejection::Relocated)
+    );
     assert_eq!(mesh.inspect(A).digest, before);
     assert_eq!(run(&mut mesh, &format!("SET {other} 1")), Reply::ok());
 }
@@ -119,11 +132,12 @@ fn a_script_is_relocated_for_a_moving_key_and_escapes_for_a_foreign_one() {
     adopt_rule(&mut mesh, RuleState::Joining);
     let mut eval = |undeclared: &str| {
         let script = "redis.call('set', KEYS[1], 1) return redis.call('get', ARGV[1])";
-        ask(&mut mesh, &["EVAL", script, "1", &own, undeclared].map(|word| Bytes::from(word.to_owned())), true)
+        let words = ["EVAL", script, "1", &own, undeclared].map(|word| Bytes::from(word.to_owned()));
+        ask(&mut mesh, RangeRequest::command(R, words.into_iter().collect(), true))
     };
-    assert_eq!(eval(&key("q:", 0)), relocated());
+    assert_eq!(eval(&key("q:", 0)), rejected(Rejection::Relocated));
     let foreign = (0..).map(|number: u32| number.to_string()).find(|key| RangeId::of_key(key.as_bytes(), 16) != R);
-    assert!(is_escape(&eval(&foreign.expect("a key"))));
+    assert_eq!(eval(&foreign.expect("a key")), rejected(Rejection::Escaped));
     assert_eq!(mesh.inspect(A).len, 0);
 }
 
@@ -133,7 +147,7 @@ fn a_destination_serves_a_moving_key_only_if_it_has_a_record_or_is_cleared() {
     run(&mut mesh, &format!("SET {here} 1"));
     adopt_rule(&mut mesh, RuleState::Leaving);
     let get = format!("GET {absent}");
-    assert_eq!(run(&mut mesh, &get), relocated());
+    assert_eq!(run(&mut mesh, &get), rejected(Rejection::Relocated));
     assert_eq!(call_directly(&mut mesh, &get, 1_000).0, Execution::Declined);
     run_step(&mut mesh, 1, Step::Cleared(vec![absent.into()]));
     assert_eq!(run(&mut mesh, &get), Reply::Null);
@@ -141,7 +155,7 @@ fn a_destination_serves_a_moving_key_only_if_it_has_a_record_or_is_cleared() {
     assert_eq!(run(&mut mesh, &format!("GET {here}")), Reply::Null, "a deleted key stays cleared");
     adopt_rule(&mut mesh, RuleState::Joining);
     adopt_rule(&mut mesh, RuleState::Leaving);
-    assert_eq!(run(&mut mesh, &get), relocated());
+    assert_eq!(run(&mut mesh, &get), rejected(Rejection::Relocated));
 }
 
 #[test]
@@ -152,7 +166,10 @@ fn no_later_command_of_a_session_overtakes_a_relocated_one() {
     let first = mesh.submit_batch(A, &[&set, &format!("SET {moving} 1"), &format!("DEL {other}"), size]);
     mesh.deliver();
     let replies = [0, 1, 2, 3].map(|place| reply(&mesh, first + place));
-    assert_eq!(replies, [Reply::ok(), relocated(), relocated(), stale()]);
+    assert_eq!(
+        replies,
+        [Reply::ok(), rejected(Rejection::Relocated), rejected(Rejection::Relocated), rejected(Rejection::Stale)]
+    );
     assert_eq!(mesh.read(A, &other).as_deref(), Some("1"), "the cascade ends with the requests that had arrived");
 }
 
@@ -164,7 +181,10 @@ fn the_cascade_covers_the_requests_behind_a_lock_waiter() {
     let second = mesh.submit(A, &format!("SET {other} 2"));
     assert_eq!((mesh.outcome(first), mesh.outcome(second)), (None, None));
     adopt_rule(&mut mesh, RuleState::Joining);
-    assert_eq!([reply(&mesh, first), reply(&mesh, second)], [relocated(), relocated()]);
+    assert_eq!(
+        [reply(&mesh, first), reply(&mesh, second)],
+        [rejected(Rejection::Relocated), rejected(Rejection::Relocated)]
+    );
 }
 
 #[test]
@@ -176,9 +196,9 @@ fn a_head_works_only_under_the_senders_version_of_the_table() {
     assert_eq!(participant_reply(&mesh, prepared), ParticipantReply::Lost);
     for version in [0, 2] {
         assert_eq!(run_step(&mut mesh, version, command_step(&set)), ParticipantReply::Stale);
-        assert_eq!(ask(&mut mesh, &with_version(version, &["DBSIZE".into()]), false), stale());
+        assert_eq!(ask(&mut mesh, request("DBSIZE").planned_by(version)), rejected(Rejection::Stale));
     }
-    assert_eq!(ask(&mut mesh, &with_version(1, &["DBSIZE".into()]), false), Reply::Integer(0));
+    assert_eq!(ask(&mut mesh, request("DBSIZE").planned_by(1)), Reply::Integer(0));
 }
 
 #[test]
@@ -193,7 +213,9 @@ fn a_change_of_the_table_fails_only_the_watches_of_keys_that_change_their_range(
     run(&mut mesh, &format!("SET {} 1", key("other", 1)));
     // The key belongs here again, but another range may have written it meanwhile.
     adopt_rule(&mut mesh, RuleState::Leaving);
-    let replies = watches.map(|watch| ask(&mut mesh, &exec_request(watch.0.clone(), vec![watch], Vec::new()), true));
+    let replies = watches.map(|watch| {
+        ask(&mut mesh, RangeRequest::command(R, exec_request(watch.0.clone(), vec![watch], Vec::new()), true))
+    });
     assert_eq!(replies, [Reply::Array(Vec::new()), Reply::NullArray, Reply::NullArray]);
 }
 
@@ -205,8 +227,8 @@ fn a_listing_waits_for_an_intent_that_creates_a_key_and_deletes_expired_keys() {
     let token = lock(&mut mesh, 0, &format!("SET {created} 1"));
     prepare(&mut mesh, token);
     adopt_rule(&mut mesh, RuleState::Joining);
-    assert_eq!(ask(&mut mesh, &Listing::request(2, 0, 100), false), stale());
-    let listed = send(&mut mesh, &Listing::request(1, 0, 100), false);
+    assert_eq!(ask(&mut mesh, Listing::request(R, 2, 0, 100)), rejected(Rejection::Stale));
+    let listed = send(&mut mesh, Listing::request(R, 1, 0, 100));
     assert_eq!(mesh.outcome(listed), None);
     mesh.now.wall_ms += 200_000;
     coordinate(&mut mesh, &ParticipantRequest::Apply(ATTEMPT));
@@ -223,7 +245,7 @@ fn a_replica_serves_no_reads_while_its_table_is_older_than_the_heads() {
     commit_rule(&mut mesh, RuleState::Joining);
     mesh.adopt(A);
     assert!(!is_refused(&mut mesh, &other));
-    ask(&mut mesh, &Listing::request(1, 0, 100), false);
+    ask(&mut mesh, Listing::request(R, 1, 0, 100));
     assert!(is_refused(&mut mesh, &other), "even an empty listing tells the replica of the table");
     mesh.adopt(B);
     assert!(!is_refused(&mut mesh, &other) && is_refused(&mut mesh, &key("q:", 0)));
@@ -262,7 +284,7 @@ fn an_expired_record_does_not_show_that_a_key_has_moved() {
     adopt_rule(&mut mesh, RuleState::Leaving);
     assert_eq!(run(&mut mesh, &format!("EXISTS {here}")), Reply::Integer(1));
     mesh.now.wall_ms += 200_000;
-    assert_eq!(run(&mut mesh, &format!("EXISTS {here}")), relocated());
+    assert_eq!(run(&mut mesh, &format!("EXISTS {here}")), rejected(Rejection::Relocated));
 }
 
 #[test]
@@ -272,11 +294,11 @@ fn a_listing_ends_only_once_the_earlier_deletions_are_durable() {
     run(&mut mesh, &format!("SET {deleted} 1"));
     run(&mut mesh, &format!("DEL {deleted}"));
     adopt_rule(&mut mesh, RuleState::Joining);
-    let listed = send(&mut mesh, &Listing::request(1, 0, 100), false);
+    let listed = send(&mut mesh, Listing::request(R, 1, 0, 100));
     assert_eq!(mesh.outcome(listed), None);
     let last = mesh.nodes[&A].unsynced.last().map_or(0, |(number, _)| *number);
     mesh.step(A, Input::Archived(last));
     let end = Listing { cursor: 0, keys: Vec::new() }.into_reply();
     assert_eq!(reply(&mesh, listed), end);
-    assert_eq!(ask(&mut mesh, &Listing::request(1, 0, 100), false), end, "an archived range answers at once");
+    assert_eq!(ask(&mut mesh, Listing::request(R, 1, 0, 100)), end, "an archived range answers at once");
 }

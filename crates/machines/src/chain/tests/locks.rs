@@ -1,13 +1,14 @@
 //! The locks of cross-range transactions at the head: who waits, for how long, and at what cost. C coordinates the transactions.
 
 use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest, Step};
-use keyval_messages::cross_range::{AttemptId, LockToken, REQUEST_NAME};
+use keyval_messages::cross_range::{AttemptId, LockToken};
 use keyval_messages::ownership::MemberState;
+use keyval_messages::request::RangeOperation;
 use keyval_wire::codec;
 
 use super::*;
 
-const LOCKED: Outcome = Outcome::NotApplied(NotApplied::LOCKED);
+const LOCKED: Outcome = Outcome::NotApplied(NotApplied::Locked);
 const HALF_PARK_MS: u64 = PARK.as_millis() as u64 / 2;
 
 fn mesh() -> TestMesh {
@@ -30,10 +31,10 @@ fn attempt(age: u64) -> AttemptId {
 }
 
 impl TestMesh {
-    fn submit_as(&mut self, session: u64, requests: Vec<Request>) -> u64 {
+    fn submit_as(&mut self, session: u64, requests: Vec<RangeRequest>) -> u64 {
         let ticket = self.tickets;
         self.tickets += requests.len() as u64;
-        let requests = requests.into_iter().map(|request| Request { session, ..request }).collect();
+        let requests = requests.into_iter().map(|request| RangeRequest { session, ..request }).collect();
         let head = self.chain().head().expect("a head").node;
         self.step(head, Input::Batch { ticket, from: C, requests });
         self.deliver();
@@ -43,8 +44,8 @@ impl TestMesh {
     /// Sends a coordinator's request in a session of its own.
     fn coordinate(&mut self, message: ParticipantRequest) -> u64 {
         let write = matches!(message, ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. });
-        let words = vec![Bytes::from_static(REQUEST_NAME), codec::encode(&message).into()].into();
-        self.submit_as(1 << 32 | self.tickets, vec![Request { range: R, words, write, session: 0 }])
+        let operation = RangeOperation::Participant(codec::encode(&message).into());
+        self.submit_as(1 << 32 | self.tickets, vec![RangeRequest::without_command(R, operation, write)])
     }
 
     fn run_step(&mut self, age: u64, token: Option<LockToken>, line: &str) -> u64 {
@@ -237,7 +238,7 @@ fn a_waiter_without_room_is_not_refused_as_busy() {
     mesh.take_locks(1, &set("hot"));
     let pipeline = || vec![request(&set("hot")), request(&set("other"))];
     let tickets: Vec<u64> = (0..2_000).map(|session| mesh.submit_as(session, pipeline())).collect();
-    let no_room = Outcome::NotApplied(NotApplied::LOCKED_NO_ROOM);
+    let no_room = Outcome::NotApplied(NotApplied::LockedNoRoom);
     assert!(tickets[5..].iter().all(|it| [mesh.outcome(*it), mesh.outcome(it + 1)] == [Some(&no_room); 2]));
     let other = mesh.submit_as(2_000, vec![request(&set("other"))]);
     assert!(mesh.ok(other));

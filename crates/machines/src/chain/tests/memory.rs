@@ -201,7 +201,7 @@ fn a_head_evicts_for_a_replica_with_a_lower_limit() {
 fn set_anywhere(mesh: &mut TestMesh, key: &str) {
     let (ticket, range) = (mesh.tickets, RangeId::of_key(key.as_bytes(), 16));
     mesh.tickets += 1;
-    let set = Request { range, ..request(&format!("SET {key} {}", "v".repeat(1_000))) };
+    let set = RangeRequest { range, ..request(&format!("SET {key} {}", "v".repeat(1_000))) };
     mesh.step(A, Input::Batch { ticket, from: A, requests: vec![set] });
     mesh.deliver();
     assert!(mesh.ok(ticket), "{key}: {:?}", mesh.outcome(ticket));

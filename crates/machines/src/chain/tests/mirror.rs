@@ -10,7 +10,7 @@ fn submit_encoded(mesh: &mut TestMesh, at: NodeId, encoded: Vec<u8>) -> u64 {
     words.push(encoded.into());
     let ticket = mesh.tickets;
     mesh.tickets += 1;
-    let requests = vec![Request { range: R, words: words.into(), write: false, session: 0 }];
+    let requests = vec![RangeRequest::command(R, words.into(), false)];
     mesh.step(at, Input::Batch { ticket, from: at, requests });
     ticket
 }

@@ -41,11 +41,12 @@ use keyval_control::heartbeat::{Adoption, Lease, Leases};
 use keyval_engine::commands::{Args, arg_list, resolve};
 use keyval_messages::archive::Record;
 use keyval_messages::chain::{ChainFrame, ChangeRef, DataRef, ReplicaDigest};
-use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
+use keyval_messages::client::Reply;
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{
     Addresses, Applied, Cause, Chain, Command, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role, SetChain,
 };
+use keyval_messages::request::{NotApplied, Outcome, RangeRequest};
 use keyval_messages::writes::{WriteRef, Writes, put_write};
 use keyval_types::{
     Epoch, FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Sequence, Stamp, Term, Timing, Version,
@@ -522,10 +523,10 @@ pub(super) fn with_replica_reads(mut mesh: TestMesh) -> TestMesh {
     mesh.chained(&[A, B])
 }
 
-pub(super) fn request(words: &str) -> Request {
+pub(super) fn request(words: &str) -> RangeRequest {
     let words: Vec<Bytes> = words.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
     let write = resolve(Args(&arg_list(&words))).is_some_and(|command| command.writes());
-    Request { range: R, words: words.into(), write, session: 0 }
+    RangeRequest::command(R, words.into(), write)
 }
 
 /// One encoded write, whose epoch is `epochs` higher than that of the previous write.

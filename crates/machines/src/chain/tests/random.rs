@@ -249,6 +249,7 @@ impl Run {
                 *possible = Some(BTreeSet::from([Some(value)]));
                 self.acknowledged += 1;
             }
+            (_, Outcome::Rejected(rejection)) => panic!("{rejection:?}"),
             (Some(value), Outcome::Uncertain) => {
                 if let Some(possible) = possible {
                     possible.insert(Some(value));

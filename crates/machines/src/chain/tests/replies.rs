@@ -1,7 +1,8 @@
 //! Tests that a numbered command runs at most once. The sender is node C, which holds no replica unless a test says so.
 
-use keyval_engine::commands::signal::{Signal, error_text};
+use keyval_engine::commands::signal::error_text;
 use keyval_engine::commands::{Call, ReplyWriter};
+use keyval_messages::response::ErrorCode;
 use keyval_types::Generation;
 
 use super::membership::restart_from_dropped_replica;
@@ -28,12 +29,11 @@ fn in_doubt(mesh: &TestMesh, number: u64) -> WriteId {
     WriteId { attempt: Attempt::InDoubt(mesh.chain().generation), ..first(mesh, number) }
 }
 
-fn numbered(id: WriteId, line: &str) -> Request {
-    let plain = request(line);
-    Request { words: id.prefix(&plain.words), ..plain }
+fn numbered(id: WriteId, line: &str) -> RangeRequest {
+    RangeRequest { id: Some(id), ..request(line) }
 }
 
-fn start(mesh: &mut TestMesh, at: NodeId, requests: Vec<Request>) -> u64 {
+fn start(mesh: &mut TestMesh, at: NodeId, requests: Vec<RangeRequest>) -> u64 {
     let ticket = mesh.tickets;
     mesh.tickets += requests.len() as u64;
     mesh.step(at, Input::Batch { ticket, from: C, requests });
@@ -96,7 +96,7 @@ fn the_error_of_a_script_is_no_signal_when_it_comes_from_the_log() {
     send(&mut mesh, A, 1, line);
     fail_over(&mut mesh, &[B]);
     let Some(Outcome::Replied(reply)) = resend(&mut mesh, B, 1, line) else { panic!("the log has no reply") };
-    assert_eq!((Signal::of(&reply), error_text(&reply)), (None, Some("UNCERTAIN words")));
+    assert_eq!((ErrorCode::of(&reply), error_text(&reply)), (None, Some("UNCERTAIN words")));
     assert_eq!(mesh.read(B, &key).as_deref(), Some("1"));
 }
 

@@ -17,7 +17,8 @@ impl TestMesh {
 
     fn send_words(&mut self, words: impl IntoIterator<Item = Bytes>) -> u64 {
         self.tickets += 1;
-        let request = Request { range: R, words: words.into_iter().collect(), write: true, session: self.tickets };
+        let request =
+            RangeRequest { session: self.tickets, ..RangeRequest::command(R, words.into_iter().collect(), true) };
         self.step(A, Input::Batch { ticket: self.tickets - 1, from: A, requests: vec![request] });
         self.tickets - 1
     }

@@ -11,7 +11,7 @@ const ABORTED: Reply = Reply::NullArray;
 impl TestMesh {
     fn submit_request(&mut self, at: NodeId, words: CommandArgs, write: bool) -> u64 {
         self.tickets += 1;
-        let (ticket, requests) = (self.tickets - 1, vec![Request { range: R, words, write, session: 0 }]);
+        let (ticket, requests) = (self.tickets - 1, vec![RangeRequest::command(R, words, write)]);
         self.step(at, Input::Batch { ticket, from: at, requests });
         ticket
     }

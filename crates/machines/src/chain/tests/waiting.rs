@@ -281,7 +281,7 @@ fn ranges_take_turns_to_delete_expired_keys() {
     let mut mesh = TestMesh::with_limits(1, 1, limits).chained(&[A]);
     let ranges = || (0..16).map(RangeId);
     for range in ranges() {
-        let requests = (0..15).map(|n| Request { range, ..request(&format!("SET k{n} v PX 100")) }).collect();
+        let requests = (0..15).map(|n| RangeRequest { range, ..request(&format!("SET k{n} v PX 100")) }).collect();
         mesh.step(A, Input::Batch { ticket: 1000 + 100 * u64::from(range.0), from: A, requests });
     }
     let left = |mesh: &TestMesh| ranges().map(|range| mesh.nodes[&A].store.keys(range)).sum::<usize>();
@@ -433,7 +433,7 @@ fn a_large_range_is_digested_in_intervals() {
 fn submit_as(mesh: &mut TestMesh, session: u64, words: &str) -> u64 {
     let ticket = mesh.tickets;
     mesh.tickets += 1;
-    let requests = vec![Request { session, ..request(words) }];
+    let requests = vec![RangeRequest { session, ..request(words) }];
     mesh.step(A, Input::Batch { ticket, from: B, requests });
     ticket
 }

@@ -32,7 +32,7 @@ fn page(cursor: u64, keys: &[&'static str]) -> Reply {
 }
 
 /// Goes on to the next task, which must be the only one.
-fn next(sweeps: &mut Sweeps, now: &mut Instant) -> (TaskId, Request) {
+fn next(sweeps: &mut Sweeps, now: &mut Instant) -> (TaskId, RangeRequest) {
     let mut tasks = sweeps.advance(*now);
     while tasks.is_empty() {
         assert_eq!(sweeps.take_changes(), []);
@@ -72,12 +72,12 @@ fn a_rule_is_settled_only_after_its_keys_are_pulled_and_their_source_is_asked_ag
     sweeps.on_listed(now, id, page(0, &["a1", "other", "a2"]));
     for reply in [errors::try_again(), Reply::Integer(-1), Reply::Integer(1)] {
         let (id, request) = next(&mut sweeps, &mut now);
-        assert_eq!(request.words[..], ["PULL", "a1", "a2"].map(Bytes::from));
+        assert_eq!(request.operation, RangeOperation::Pull(vec!["a1".into(), "a2".into()]));
         sweeps.on_pulled(now, id, &reply);
     }
     for reply in [errors::try_again(), page(0, &[])] {
         let (id, request) = next(&mut sweeps, &mut now);
-        assert_eq!(request.words, Listing::request(1, 0, 0));
+        assert_eq!(request, Listing::request(request.range, 1, 0, 0));
         sweeps.on_listed(now, id, reply);
     }
     for _ in 0..2 {
@@ -98,10 +98,11 @@ fn a_cursor_survives_a_change_of_another_group_but_not_of_its_own() {
     sweeps.on_listed(now, id, page(7, &[]));
     adopt(&mut sweeps, 1, vec![group(0, "a", RuleState::Joining), group(1, "b", RuleState::Settled)]);
     let (id, request) = next(&mut sweeps, &mut now);
-    assert_eq!((request.words, now), (Listing::request(2, 7, PAGE_KEYS), NOW + PAGE_REST));
+    assert_eq!((&request, now), (&Listing::request(request.range, 2, 7, PAGE_KEYS), NOW + PAGE_REST));
     adopt(&mut sweeps, 1, vec![group(0, "a", RuleState::Leaving)]);
     sweeps.on_listed(now, id, page(0, &[]));
-    assert_eq!(next(&mut sweeps, &mut now).1.words, Listing::request(3, 0, PAGE_KEYS));
+    let (_, request) = next(&mut sweeps, &mut now);
+    assert_eq!(request, Listing::request(request.range, 3, 0, PAGE_KEYS));
 }
 
 #[test]
@@ -113,7 +114,8 @@ fn a_restarted_sweep_lists_from_the_start_and_ignores_earlier_replies() {
     sweeps.restart();
     adopt(&mut sweeps, 1, vec![group(0, "a", RuleState::Joining)]);
     sweeps.on_listed(now, id, page(0, &[]));
-    assert_eq!(next(&mut sweeps, &mut now).1.words, Listing::request(1, 0, PAGE_KEYS));
+    let (_, request) = next(&mut sweeps, &mut now);
+    assert_eq!(request, Listing::request(request.range, 1, 0, PAGE_KEYS));
 }
 
 #[test]

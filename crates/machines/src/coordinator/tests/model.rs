@@ -132,7 +132,7 @@ enum Phase {
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
     /// A transaction's request arrives at the head of a range.
-    Arrives(usize, usize, Request, Fate),
+    Arrives(usize, usize, RangeRequest, Fate),
     SendsCommit(usize),
     /// The coordinator gives up after a timeout or a refusal.
     GivesUp(usize),
@@ -146,7 +146,7 @@ pub enum Event {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Request {
+pub enum RangeRequest {
     Run,
     /// `Validate` for a read-only transaction, or else `Prepare`.
     Confirm,
@@ -168,7 +168,7 @@ pub enum Fate {
 /// The description of an invariant that a state violates.
 pub type Violation = &'static str;
 
-impl Request {
+impl RangeRequest {
     /// The outcomes worth exploring for a request. `Run` writes nothing that a dying head could lose, and no sender needs the reply
     /// to `Apply`, `Abort` or `Forget`.
     fn fates(self) -> &'static [Fate] {
@@ -190,7 +190,7 @@ impl Step {
 impl Model {
     /// All events, whether or not they are possible in some state.
     pub fn events(&self) -> Vec<Event> {
-        use Request::{Abort, Apply, Commit, Confirm, Forget, Run, Status};
+        use RangeRequest::{Abort, Apply, Commit, Confirm, Forget, Run, Status};
         let mut events = vec![Event::StrayCopyReturns];
         events.extend(
             (0..RANGES)
@@ -247,7 +247,7 @@ impl Model {
                 state.snapshot.read(range, value)?;
             }
         }
-        let is_apply = matches!(event, Event::Arrives(_, _, Request::Apply, _));
+        let is_apply = matches!(event, Event::Arrives(_, _, RangeRequest::Apply, _));
         let is_noticed = self.has(Guard::T16KeysAreUnchanged) && (!is_apply || self.has(Guard::T16ApplyIsAChange));
         state.snapshot.observe(&state.serial, |range| is_noticed && state.ranges[range].stored.value != before[range]);
         for attempt in state.attempts.iter_mut().filter(|attempt| attempt.phase != Phase::Running) {
@@ -282,12 +282,12 @@ impl Model {
         (0..2).for_each(|id| happen(Event::CoordinatorDies(id)));
         (0..RANGES).for_each(|range| happen(Event::LosesLock(range)));
         for (id, primary) in (0..2).filter_map(|id| Some((id, self.primary(id)?))) {
-            happen(Event::Arrives(id, primary, Request::Status, Fate::Answered));
+            happen(Event::Arrives(id, primary, RangeRequest::Status, Fate::Answered));
             for range in self.others(id) {
-                happen(Event::Arrives(id, range, Request::Apply, Fate::Answered));
-                happen(Event::Arrives(id, range, Request::Abort, Fate::Answered));
+                happen(Event::Arrives(id, range, RangeRequest::Apply, Fate::Answered));
+                happen(Event::Arrives(id, range, RangeRequest::Abort, Fate::Answered));
             }
-            happen(Event::Arrives(id, primary, Request::Forget, Fate::Answered));
+            happen(Event::Arrives(id, primary, RangeRequest::Forget, Fate::Answered));
         }
         state.ranges.iter().all(|range| range.stored.intent.is_none() && range.stored.decisions == [false; 2])
     }
@@ -380,16 +380,18 @@ impl Model {
         state.stray_copy.take_if(|(stray, _)| usize::from(*stray) == range);
     }
 
-    fn arrive(&self, state: &mut State, (id, range): (usize, usize), request: Request, fate: Fate) -> Option<()> {
+    fn arrive(&self, state: &mut State, (id, range): (usize, usize), request: RangeRequest, fate: Fate) -> Option<()> {
         let is_answered = fate == Fate::Answered;
         require(fate != Fate::HeadDies || !state.has_head_died)?;
         let written = match request {
-            Request::Run => self.run(state, (id, range), is_answered)?,
-            Request::Confirm => self.confirm(state, (id, range), is_answered)?,
-            Request::Commit => self.commit(state, (id, range), is_answered)?,
-            Request::Status => self.status(state, (id, range), is_answered)?,
-            Request::Apply | Request::Abort => self.resolve(state, (id, range), request == Request::Apply)?,
-            Request::Forget => self.forget(state, (id, range))?,
+            RangeRequest::Run => self.run(state, (id, range), is_answered)?,
+            RangeRequest::Confirm => self.confirm(state, (id, range), is_answered)?,
+            RangeRequest::Commit => self.commit(state, (id, range), is_answered)?,
+            RangeRequest::Status => self.status(state, (id, range), is_answered)?,
+            RangeRequest::Apply | RangeRequest::Abort => {
+                self.resolve(state, (id, range), request == RangeRequest::Apply)?
+            }
+            RangeRequest::Forget => self.forget(state, (id, range))?,
         };
         if fate == Fate::HeadDies {
             state.has_head_died = true;

@@ -12,11 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_engine::commands::blocking::{BlockingReply, Condition, Supply, WaiterId};
-use keyval_engine::commands::groups::is_relocated;
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::BlockingStep;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::{Rejection, Response};
 use keyval_types::{Instant, RangeId};
 
-use super::{Arrival, read_request};
+use super::Arrival;
 use crate::coordinator::lines::MAX_GROUP_MEMBERS;
 use crate::coordinator::links::{Links, Purpose};
 
@@ -49,7 +51,7 @@ pub(super) struct Subject {
 pub(super) enum Finding {
     Empty,
     WrongType,
-    Failed(Reply),
+    Failed(Response),
 }
 
 #[derive(Debug)]
@@ -149,7 +151,7 @@ impl KeyLine {
         if self.consumers.0.insert(consumer.clone())
             && let Some(command) = self.subject.condition.touch_consumer(&self.subject.key, consumer)
         {
-            let request = Request { write: true, ..read_request(self.range(links), command.into()) };
+            let request = RangeRequest::command(self.range(links), command.into(), true);
             links.submit(Purpose::Ignored, vec![request]);
         }
     }
@@ -191,17 +193,23 @@ impl KeyLine {
     }
 
     /// Takes the reply to a `JOIN`. Returns what it means for the unconfirmed clients, and which of them it concerns.
-    pub fn on_joined(&mut self, waiter: WaiterId, reply: Reply, links: &mut Links) -> Option<(Finding, Vec<Arrival>)> {
+    pub fn on_joined(
+        &mut self,
+        waiter: WaiterId,
+        reply: Response,
+        links: &mut Links,
+    ) -> Option<(Finding, Vec<Arrival>)> {
         let registration = self.registration.as_mut().filter(|it| it.waiter == waiter)?;
-        let (later, supply) = (registration.joining.take()?, Supply::of(&reply));
+        let later = registration.joining.take()?;
+        let supply = if let Response::Reply(reply) = &reply { Supply::of(reply) } else { None };
         registration.reports_supply = supply.is_some();
         let finding = match supply {
-            _ if is_relocated(&reply) => {
+            _ if reply.is(Rejection::Relocated) => {
                 self.fail(links);
                 self.grant(1);
                 None
             }
-            _ if matches!(reply, Reply::Error(_)) => {
+            _ if matches!(reply, Response::Reply(Reply::Error(_)) | Response::Rejected(_)) => {
                 self.fail(links);
                 Some(Finding::Failed(reply))
             }
@@ -251,7 +259,7 @@ impl KeyLine {
 
     fn leave(&mut self, links: &mut Links) {
         if let Some(Registration { waiter, range, .. }) = self.registration.take() {
-            links.submit(Purpose::Ignored, vec![read_request(range, waiter.leave())]);
+            links.submit(Purpose::Ignored, vec![waiter.request(range, BlockingStep::Leave)]);
         }
     }
 
@@ -278,7 +286,7 @@ impl KeyLine {
             && it.joining.is_none()
         {
             it.is_awaiting = true;
-            let request = read_request(it.range, it.waiter.wait(links.park().max(MIN_HOLD)));
+            let request = it.waiter.request(it.range, BlockingStep::Await(links.park().max(MIN_HOLD)));
             links.submit(Purpose::Await(it.waiter), vec![request]);
         }
     }
@@ -309,8 +317,11 @@ impl KeyLine {
             reports_supply: false,
         });
         (registration.joining, registration.needs_join, self.look_at) = (Some(next_arrival), false, None);
-        let words = registration.waiter.join(&self.subject.condition.command(&self.subject.key));
-        links.submit(Purpose::Join(registration.waiter), vec![read_request(registration.range, words)]);
+        let command = self.subject.condition.command(&self.subject.key);
+        links.submit(
+            Purpose::Join(registration.waiter),
+            vec![registration.waiter.join(registration.range, command.into())],
+        );
     }
 
     fn range(&self, links: &Links) -> RangeId {

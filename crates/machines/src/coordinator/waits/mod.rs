@@ -19,21 +19,21 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_engine::commands::blocking::{BlockingReply, BlockingRequest, Interest, WaiterId, Waiting};
+use keyval_engine::commands::blocking::{BlockingReply, Interest, WaiterId, Waiting};
 use keyval_engine::commands::cross_range::{JoinedKeys, with_first_keys};
 use keyval_engine::commands::signal::{is_unavailable, is_uncertain};
 use keyval_engine::commands::{Args, Call, arg_list, errors};
-use keyval_messages::client::{CommandArgs, Reply, Request};
-use keyval_types::{Database, FeatureLevel, Instant, RangeId};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::request::{BlockingStep, RangeOperation};
+use keyval_messages::response::Response;
+use keyval_types::{Database, FeatureLevel, Instant};
 
 use self::key_line::{Finding, Subject};
 use self::key_lines::KeyLines;
 use self::positions::{Positions, Resolution};
 use super::links::Links;
 use super::pipeline::Origin;
-
-/// How many arguments precede the blocking command in an `ATTEMPT` request: the name, a key, the client's id and the try's number.
-const ATTEMPT_HEADER: usize = 4;
 
 /// A client's keys are looked at after half of its timeout, and after this time at the latest.
 const MAX_LOOK_DELAY: Duration = Duration::from_millis(500);
@@ -44,9 +44,9 @@ type Arrival = u64;
 /// What the coordinator must do for the blocked clients.
 #[derive(Debug)]
 pub(super) enum Action {
-    Answer(Origin, Reply),
+    Answer(Origin, Response),
     /// Runs a command as a transaction, and passes its reply to [`Waits::on_tried`].
-    Try(Request, Origin, WaiterId),
+    Try(RangeRequest, Origin, WaiterId),
 }
 
 #[derive(Debug, Default)]
@@ -64,7 +64,7 @@ pub(super) struct Waits {
 #[derive(Debug)]
 struct Client {
     waiter: WaiterId,
-    command: Request,
+    command: RangeRequest,
     state: State,
     /// The client's lines in the order of its keys, each with the position of its key. Empty until the client enters them.
     lines: Vec<(u64, usize)>,
@@ -99,10 +99,6 @@ enum Told {
     Confirmed,
 }
 
-fn read_request(range: RangeId, words: CommandArgs) -> Request {
-    Request { range, words, write: false, session: 0 }
-}
-
 impl Waits {
     /// Advances the lines that have changed, and returns the next thing to do. Call it after each input until it returns None.
     pub fn next_action(&mut self, links: &mut Links) -> Option<Action> {
@@ -126,39 +122,37 @@ impl Waits {
         self.lines.reset_all(links);
     }
 
-    /// Takes a session's request. `whole` is the request that `blocking` was parsed from.
+    /// Takes a session's request.
     pub fn on_request(
         &mut self,
-        (waiter, blocking): (WaiterId, BlockingRequest<'_>),
+        (waiter, blocking): (WaiterId, BlockingStep),
         origin: Origin,
-        whole: Request,
+        whole: RangeRequest,
         links: &mut Links,
     ) {
         match (blocking, self.arrivals.get(&waiter).copied()) {
-            (BlockingRequest::Attempt(..), None) => {
-                let command = Request { words: whole.words[ATTEMPT_HEADER..].iter().cloned().collect(), ..whole };
+            (BlockingStep::Attempt(..), None) => {
+                let command = RangeRequest { operation: RangeOperation::Command, ..whole };
                 self.arrive(waiter, command, origin, links);
             }
-            (BlockingRequest::Attempt(..), Some(arrival)) => match self.clients[&arrival].state {
+            (BlockingStep::Attempt(..), Some(arrival)) => match self.clients[&arrival].state {
                 State::Woken(count) => self.start_try(arrival, count, origin),
                 State::Blocked(None) => self.wait(arrival, origin, links.now.instant),
                 _ => self.answer(origin, errors::try_again()),
             },
-            (BlockingRequest::Await(_), Some(arrival))
-                if matches!(self.clients[&arrival].state, State::Blocked(None)) =>
-            {
+            (BlockingStep::Await(_), Some(arrival)) if matches!(self.clients[&arrival].state, State::Blocked(None)) => {
                 self.client(arrival).state = State::Blocked(Some(origin));
                 self.tell_if_confirmed(arrival);
             }
-            (BlockingRequest::Await(_), _) => self.answer(origin, BlockingReply::Woken.into()),
-            (BlockingRequest::Leave, arrival) => {
+            (BlockingStep::Await(_), _) => self.answer(origin, Reply::from(BlockingReply::Woken)),
+            (BlockingStep::Leave, arrival) => {
                 arrival.into_iter().for_each(|it| self.remove(it, errors::try_again(), links.now.instant));
                 self.answer(origin, Reply::ok());
             }
             // The session asks for a lost result. None is stored here, and the transaction has already tried for as long as it
             // could to learn its outcome.
-            (BlockingRequest::Recall(_), _) => self.answer(origin, BlockingReply::Forgotten.into()),
-            (BlockingRequest::Join(_), _) => self.answer(origin, errors::syntax()),
+            (BlockingStep::Recall(_), _) => self.answer(origin, Reply::from(BlockingReply::Forgotten)),
+            (BlockingStep::Join, _) => self.answer(origin, errors::syntax()),
         }
     }
 
@@ -171,7 +165,7 @@ impl Waits {
         }
     }
 
-    fn arrive(&mut self, waiter: WaiterId, command: Request, origin: Origin, links: &mut Links) {
+    fn arrive(&mut self, waiter: WaiterId, command: RangeRequest, origin: Origin, links: &mut Links) {
         let arrival = self.next_arrival;
         self.next_arrival += 1;
         self.arrivals.insert(waiter, arrival);
@@ -287,7 +281,7 @@ impl Waits {
         let count = position.map_or(client.lines.len(), |position| position + 1);
         match std::mem::replace(&mut client.state, State::Woken(count)) {
             State::Asking(origin) => self.start_try(arrival, count, origin),
-            State::Blocked(Some(origin)) => self.answer(origin, BlockingReply::Woken.into()),
+            State::Blocked(Some(origin)) => self.answer(origin, Reply::from(BlockingReply::Woken)),
             State::Blocked(None) => {}
             State::Woken(_) | State::Trying(_) | State::Pulling => unreachable!("a woken client waits in no line"),
         }
@@ -306,7 +300,7 @@ impl Waits {
         self.actions.push_back(action);
     }
 
-    /// Pulls the keys of a client that is in no line yet. Unlike `PULL`, a command also tells the heads which keys do not exist.
+    /// Pulls the keys of a client that is in no line yet. Unlike a pull, a command also tells the heads which keys do not exist.
     fn start_pull(&mut self, arrival: Arrival, origin: Origin) {
         let client = self.client(arrival);
         client.state = State::Pulling;
@@ -315,7 +309,7 @@ impl Waits {
             let keys = Call::new(Args(&args)).expect("it was admitted").keys().map(Bytes::copy_from_slice);
             std::iter::once(Bytes::from_static(b"EXISTS")).chain(keys).collect()
         };
-        let action = Action::Try(Request { words, write: true, ..client.command.clone() }, origin, client.waiter);
+        let action = Action::Try(RangeRequest { words, write: true, ..client.command.clone() }, origin, client.waiter);
         self.actions.push_back(action);
     }
 
@@ -349,7 +343,7 @@ impl Waits {
                 }
                 self.wait(arrival, origin, now);
             }
-            Reply::Error(_) if is_transient(&reply) => self.on_refused(arrival, origin, reply, now),
+            Reply::Error(_) if is_unavailable(&reply) => self.on_refused(arrival, origin, reply, now),
             Reply::Error(_) => self.remove(arrival, reply, now),
             result => {
                 self.note_result(arrival, &tried, &result);
@@ -376,6 +370,7 @@ impl Waits {
     fn on_refused(&mut self, arrival: Arrival, origin: Origin, error: Reply, now: Instant) {
         let client = self.client(arrival);
         let (lines, is_withdrawn) = (client.lines.clone(), client.is_withdrawn);
+        let error = Response::Reply(error);
         if client.told == Told::Nothing {
             self.remove(arrival, error.clone(), now);
         } else {
@@ -391,7 +386,7 @@ impl Waits {
     }
 
     /// Tells an unconfirmed client why it cannot be confirmed.
-    fn refuse(&mut self, arrival: Arrival, error: &Reply, now: Instant) {
+    fn refuse(&mut self, arrival: Arrival, error: &Response, now: Instant) {
         let client = self.client(arrival);
         match client.state {
             State::Asking(_) => self.remove(arrival, error.clone(), now),
@@ -403,7 +398,7 @@ impl Waits {
         }
     }
 
-    pub fn on_joined(&mut self, waiter: WaiterId, reply: Reply, links: &mut Links) {
+    pub fn on_joined(&mut self, waiter: WaiterId, reply: Response, links: &mut Links) {
         let id = waiter.client;
         let Some((finding, arrivals)) = self.lines.find(id).and_then(|it| it.on_joined(waiter, reply, links)) else {
             return;
@@ -428,7 +423,7 @@ impl Waits {
     }
 
     /// Takes the reply to request `place` of a query for stream IDs.
-    pub fn on_positions(&mut self, query: u64, place: u32, reply: Reply, links: &mut Links) {
+    pub fn on_positions(&mut self, query: u64, place: u32, reply: Response, links: &mut Links) {
         let Some((resolution, arrivals)) = self.positions.on_reply((query, place), reply, links) else { return };
         for arrival in arrivals {
             let Some(client) = self.clients.get_mut(&arrival) else { continue };
@@ -466,7 +461,7 @@ impl Waits {
     }
 
     /// Forgets a client. Its unanswered request, if no try is running for it, gets `reply`.
-    fn remove(&mut self, arrival: Arrival, reply: Reply, now: Instant) {
+    fn remove(&mut self, arrival: Arrival, reply: impl Into<Response>, now: Instant) {
         let client = self.clients.remove(&arrival).expect("every arrival has its client");
         self.arrivals.remove(&client.waiter);
         if self.sessions.get(&client.command.session) == Some(&arrival) {
@@ -488,8 +483,8 @@ impl Waits {
         self.clients.get_mut(&arrival).expect("every arrival has its client")
     }
 
-    fn answer(&mut self, origin: Origin, reply: Reply) {
-        self.actions.push_back(Action::Answer(origin, reply));
+    fn answer(&mut self, origin: Origin, reply: impl Into<Response>) {
+        self.actions.push_back(Action::Answer(origin, reply.into()));
     }
 }
 
@@ -503,9 +498,4 @@ impl Client {
         (self.state, self.told) = (State::Blocked(None), told);
         reply.into()
     }
-}
-
-/// Whether the session repeats an `ATTEMPT` after this error.
-fn is_transient(error: &Reply) -> bool {
-    is_unavailable(error) && *error != errors::database_moved()
 }

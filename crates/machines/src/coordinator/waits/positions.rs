@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keyval_engine::commands::blocking::BlockingReply;
 use keyval_engine::commands::cross_range::{Part, blocking_parts};
-use keyval_engine::commands::groups::is_relocated;
 use keyval_engine::commands::{Args, Call, arg_list};
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::request::BlockingStep;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::{Rejection, Response};
 use keyval_types::RangeId;
 
-use super::{Arrival, read_request};
+use super::Arrival;
 use crate::coordinator::links::{Links, Purpose};
 
 /// The spanning range of a database, and the arguments of an `XREAD`.
@@ -27,7 +28,7 @@ pub(super) enum Resolution {
     Invalid,
     /// A key is moving, and must be pulled before its head can tell.
     Relocated,
-    Failed(Reply),
+    Failed(Response),
 }
 
 #[derive(Debug, Default)]
@@ -48,7 +49,7 @@ struct Query {
 }
 
 impl Positions {
-    pub fn resolve(&mut self, arrival: Arrival, request: &Request, links: &mut Links) {
+    pub fn resolve(&mut self, arrival: Arrival, request: &RangeRequest, links: &mut Links) {
         let command = (request.range, request.words.to_vec());
         match self.next.get_mut(&command) {
             Some(clients) => clients.push(arrival),
@@ -63,7 +64,9 @@ impl Positions {
         };
         let number = links.next_own_id();
         let waiter = links.own_waiter(number);
-        let pair = |part: &Part| [waiter.join(&part.arguments), waiter.leave()].map(|it| read_request(part.range, it));
+        let pair = |part: &Part| {
+            [waiter.join(part.range, part.arguments.clone().into()), waiter.request(part.range, BlockingStep::Leave)]
+        };
         links.submit(Purpose::Positions(number), parts.iter().flat_map(pair).collect());
         self.next.insert(command.clone(), Vec::new());
         let (outstanding, resolution) = (parts.len(), Resolution::Resolved(command.1.clone()));
@@ -74,12 +77,12 @@ impl Positions {
     pub fn on_reply(
         &mut self,
         (number, place): (u64, u32),
-        reply: Reply,
+        reply: Response,
         links: &mut Links,
     ) -> Option<(Resolution, Vec<Arrival>)> {
         let (part, is_join) = (place as usize / 2, place.is_multiple_of(2));
         let query = self.queries.get_mut(&number).filter(|_| is_join)?;
-        query.note(part, reply.into());
+        query.note(part, reply);
         if query.outstanding > 0 {
             return None;
         }
@@ -92,17 +95,21 @@ impl Positions {
 }
 
 impl Query {
-    fn note(&mut self, part: usize, reply: BlockingReply) {
+    fn note(&mut self, part: usize, reply: Response) {
         self.outstanding -= 1;
         let numbers = &self.parts[part].key_numbers;
         let Resolution::Resolved(arguments) = &mut self.resolution else { return };
-        match reply {
+        let reply = match reply {
+            Response::Reply(reply) => reply,
+            Response::Rejected(Rejection::Relocated) => return self.resolution = Resolution::Relocated,
+            rejected => return self.resolution = Resolution::Failed(rejected),
+        };
+        match reply.into() {
             BlockingReply::Blocked(ids) if ids.len() == numbers.len() => {
                 let first = arguments.len() - self.parts.iter().map(|it| it.key_numbers.len()).sum::<usize>();
                 numbers.iter().zip(ids).for_each(|(number, id)| arguments[first + number] = id);
             }
-            BlockingReply::Result(error) if is_relocated(&error) => self.resolution = Resolution::Relocated,
-            BlockingReply::Result(error) => self.resolution = Resolution::Failed(error),
+            BlockingReply::Result(error) => self.resolution = Resolution::Failed(error.into()),
             _ => self.resolution = Resolution::Invalid,
         }
     }

@@ -1,7 +1,5 @@
 //! Tests that diverted commands are handed to the coordinator, and keep their order.
 
-use keyval_engine::commands::cross_range::oversized;
-use keyval_engine::commands::groups::{relocated, stale, with_version};
 use keyval_types::Database;
 
 use super::*;
@@ -13,12 +11,12 @@ fn case() -> Case {
     case
 }
 
-fn set(key: &'static str) -> Request {
-    Request { words: vec!["SET".into(), key.into(), "1".into()].into(), ..request(key, true) }
+fn set(key: &'static str) -> RangeRequest {
+    RangeRequest { words: vec!["SET".into(), key.into(), "1".into()].into(), ..request(key, true) }
 }
 
 fn moved() -> Outcome {
-    Outcome::Replied(relocated())
+    Outcome::Rejected(Rejection::Relocated)
 }
 
 fn only_run(case: &mut Case) -> Run {
@@ -27,7 +25,8 @@ fn only_run(case: &mut Case) -> Run {
 }
 
 fn finish(case: &mut Case, run: &Run, reply: &Reply) -> Vec<Effect> {
-    let (mut effects, replies) = (Vec::new(), (0..run.requests.len() as u32).map(|at| (at, reply.clone())).collect());
+    let (mut effects, replies) =
+        (Vec::new(), (0..run.requests.len() as u32).map(|at| (at, reply.clone().into())).collect());
     case.router.finish_run(case.now, &run.id, replies, &mut effects);
     effects.extend(case.step(Input::Timer));
     effects
@@ -39,7 +38,7 @@ fn consecutive_diverted_commands_form_one_run_on_both_ports() {
         let mut case = case();
         case.step(adopt(dictionary(2, Some(ME))));
         case.submit_at(1, &[set("a"), set("b"), set("a")], passes_on);
-        let outcomes = vec![Outcome::Replied(oversized()), moved(), moved()];
+        let outcomes = vec![Outcome::Rejected(Rejection::Oversized), moved(), moved()];
         assert_eq!(case.step(Input::Outcomes { ticket: 1, from: 0, outcomes }), []);
         let run = only_run(&mut case);
         assert!(run.requests.iter().all(|request| request.range == Database::ZERO.spanning_range()));
@@ -93,17 +92,17 @@ fn a_diverted_command_that_was_overtaken_is_refused_whichever_reply_comes_first(
     }
 }
 
-fn flush() -> Request {
-    Request { words: with_version(3, &["FLUSHDB".into()]), ..set("a") }
+fn flush() -> RangeRequest {
+    RangeRequest { words: vec!["FLUSHDB".into()].into(), groups: 3, ..set("a") }
 }
 
 #[test]
 fn a_command_for_a_whole_range_is_stale_even_if_it_was_in_doubt() {
-    for reply in [stale(), relocated()] {
+    for reply in [Rejection::Stale, Rejection::Relocated] {
         let mut case = case();
         case.submit(1, &[lost(5, flush())]);
-        let effects = case.carried(TWO, 1, vec![Outcome::Replied(reply)]);
-        assert_eq!(effects, [Effect::Answer { ticket: 1, place: 0, reply: stale() }]);
+        let effects = case.carried(TWO, 1, vec![Outcome::Rejected(reply)]);
+        assert_eq!(effects, [Effect::Answer { ticket: 1, place: 0, reply: Rejection::Stale.into() }]);
     }
 }
 
@@ -123,8 +122,11 @@ fn a_request_that_cannot_be_a_transaction_is_resent_between_the_runs_around_it()
 #[test]
 fn an_internal_request_gets_the_reply_itself() {
     let mut case = case();
-    case.submit(1, &[Request { words: vec!["JOIN".into(), "x".into()].into(), ..request("a", false) }]);
-    assert_eq!(case.carried(TWO, 1, vec![moved()]), [Effect::Answer { ticket: 1, place: 0, reply: relocated() }]);
+    case.submit(1, &[RangeRequest { words: vec!["JOIN".into(), "x".into()].into(), ..request("a", false) }]);
+    assert_eq!(
+        case.carried(TWO, 1, vec![moved()]),
+        [Effect::Answer { ticket: 1, place: 0, reply: Rejection::Relocated.into() }]
+    );
 }
 
 #[test]

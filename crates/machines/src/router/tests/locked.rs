@@ -2,8 +2,8 @@
 
 use super::*;
 
-const LOCKED: Outcome = Outcome::NotApplied(NotApplied::LOCKED);
-const NO_ROOM: Outcome = Outcome::NotApplied(NotApplied::LOCKED_NO_ROOM);
+const LOCKED: Outcome = Outcome::NotApplied(NotApplied::Locked);
+const NO_ROOM: Outcome = Outcome::NotApplied(NotApplied::LockedNoRoom);
 
 /// The id and the number of commands of the only message in `effects`, which contain nothing else.
 fn only_message(effects: &[Effect]) -> (u64, usize) {
@@ -80,7 +80,7 @@ fn a_transaction_that_was_resent_with_once_gets_no_more_time() {
     pinned.chains.push(chain(Some(TWO), 2));
     case.step(adopt(pinned));
     let words = vec!["EXEC".into(), "k".into(), "0".into()].into();
-    let (id, _) = only_message(&case.submit(1, &[Request { range: RangeId(RANGES), words, write: true, session: 0 }]));
+    let (id, _) = only_message(&case.submit(1, &[RangeRequest::command(RangeId(RANGES), words, true)]));
     let (id, _) = only_message(&case.carried(TWO, id, vec![Outcome::Uncertain]));
     case.until(case.now + PARK / 2);
     let (id, _) = only_message(&case.carried(TWO, id, vec![LOCKED]));

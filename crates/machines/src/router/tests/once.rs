@@ -1,8 +1,7 @@
 //! Tests that a transaction on a pinned (single-range) database is resent when its outcome is unknown, in a mesh that does not
 //! number its writes.
 
-use keyval_engine::commands::transaction_id::TransactionId;
-use keyval_engine::commands::{Args, arg_list};
+use keyval_messages::request::TransactionId;
 
 use super::*;
 
@@ -20,15 +19,15 @@ fn case() -> Case {
     case
 }
 
-fn exec(range: RangeId) -> Request {
-    Request { range, words: vec!["EXEC".into(), "k".into(), "0".into()].into(), write: true, session: 0 }
+fn exec(range: RangeId) -> RangeRequest {
+    RangeRequest::command(range, vec!["EXEC".into(), "k".into(), "0".into()].into(), true)
 }
 
 /// The transaction id of the single request that `effects` forward to another node.
 fn carried_id(effects: &[Effect]) -> Option<TransactionId> {
     let [Effect::Carry { requests, .. }] = effects else { panic!("{effects:?}") };
     assert_eq!(requests.len(), 1);
-    TransactionId::of(Args(&arg_list(&requests[0].words)))
+    if let RangeOperation::Once(id) = requests[0].operation { Some(id) } else { None }
 }
 
 #[test]
@@ -38,13 +37,13 @@ fn a_transaction_is_resent_to_the_next_head_ahead_of_later_commands() {
     {
         let mut case = case();
         let id = carried_id(&case.submit(7, &[exec(PINNED)])).expect("an id");
-        assert_eq!(case.submit(7, &[Request { range: PINNED, ..request("a", true) }]), []);
+        assert_eq!(case.submit(7, &[RangeRequest { range: PINNED, ..request("a", true) }]), []);
         assert_eq!(case.step(pinned_at(3, THREE)), []);
         let mut effects = case.step(failure);
         effects.retain(|effect| *effect != Effect::Unreachable(TWO));
         assert_eq!(carried_id(&effects), Some(TransactionId { is_resent: true, ..id }));
         let effects = case.carried(THREE, 2, vec![Outcome::Replied(Reply::ok())]);
-        assert_eq!(effects[0], Effect::Answer { ticket: 1, place: 0, reply: Reply::ok() });
+        assert_eq!(effects[0], Effect::Answer { ticket: 1, place: 0, reply: Reply::ok().into() });
         assert_eq!(carried_id(&effects[1..]), None);
     }
 }
@@ -66,7 +65,7 @@ fn a_mesh_that_numbers_its_writes_does_not_use_once() {
     case.step(pinned_at(2, TWO));
     let effects = case.submit(7, &[exec(PINNED)]);
     let [Effect::Carry { requests, .. }] = &effects[..] else { panic!("{effects:?}") };
-    assert_eq!(WriteId::split(&requests[0].words).expect("an id").1, &exec(PINNED).words[..]);
+    assert_eq!((requests[0].id.is_some(), &requests[0].operation), (true, &RangeOperation::Command));
 }
 
 #[test]

@@ -2,8 +2,6 @@
 
 use super::*;
 use crate::coordinator::{self, Coordinator};
-use keyval_engine::commands::groups::relocated;
-use keyval_messages::cross_range::REQUEST_NAME;
 
 #[test]
 fn the_commands_behind_a_write_without_room_are_refused_in_its_range_only() {
@@ -11,7 +9,7 @@ fn the_commands_behind_a_write_without_room_are_refused_in_its_range_only() {
     case.submit(1, &[request("a", true)]);
     let effects = case.submit(2, &[set_of(MAX_PARKED_BYTES), request("a", true), request("b", true)]);
     assert_eq!(answers(&effects), [(2, 0, "TRYAGAIN".into()), (2, 1, "TRYAGAIN".into())]);
-    assert_eq!(first_reply(&effects[1..]), text(&errors::behind_refused()));
+    assert_eq!(first_reply(&effects[1..]), Rejection::BehindFailure.text());
 }
 
 #[test]
@@ -53,7 +51,7 @@ fn start_pipeline(head: Option<NodeId>, key: &'static str) -> (Coordinator, Vec<
     let mut coordinator = new_coordinator(head);
     let words = vec!["EVAL".into(), "return 1".into(), "1".into(), "a".into()].into();
     let requests =
-        vec![lost(5, Request { words, ..request("a", true) }), lost(6, request(key, true)), request(key, true)];
+        vec![lost(5, RangeRequest { words, ..request("a", true) }), lost(6, request(key, true)), request(key, true)];
     let submit = Input::Submit { ticket: 1, session: 1, requests, passes_on: true, reads_here: false };
     let effects = step(&mut coordinator, ms(0), submit);
     (coordinator, effects)
@@ -83,10 +81,10 @@ fn the_coordinator_runs_consecutive_relocated_commands_in_one_transaction() {
     let submit =
         Input::Submit { ticket: 1, session: 1, requests: vec![set_of(1); 3], passes_on: true, reads_here: false };
     step(&mut coordinator, ms(0), submit);
-    let outcomes = vec![Outcome::Replied(relocated()); 3];
+    let outcomes = vec![Outcome::Rejected(Rejection::Relocated); 3];
     let effects = step(&mut coordinator, ms(1), Input::Carried { peer: TWO, id: 1, from: 0, outcomes });
     let [Effect::Carry { requests, .. }] = &effects[..] else { panic!("{effects:?}") };
-    assert_eq!((requests.len(), &requests[0].words[0][..]), (1, REQUEST_NAME));
+    assert!(matches!(requests[..], [RangeRequest { operation: RangeOperation::Participant(_), .. }]), "{requests:?}");
 }
 
 #[test]

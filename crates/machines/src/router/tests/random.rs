@@ -13,7 +13,7 @@ enum Event {
         node: usize,
         link: u64,
         id: u64,
-        requests: Vec<Request>,
+        requests: Vec<RangeRequest>,
     },
     /// Outcomes reach the router.
     Outcomes {
@@ -241,7 +241,7 @@ impl Simulation {
         self.perform(effects);
     }
 
-    fn on_commands(&mut self, node: usize, link: u64, id: u64, requests: &[Request]) {
+    fn on_commands(&mut self, node: usize, link: u64, id: u64, requests: &[RangeRequest]) {
         if link != self.nodes[node].link {
             return;
         }
@@ -251,7 +251,7 @@ impl Simulation {
         let busy = self.rng.gen_bool(0.03);
         let mut refused = BTreeSet::new();
         for request in requests {
-            let write_id = WriteId::split(&request.words).map(|(id, _)| id);
+            let write_id = request.id;
             let is_head =
                 self.head_since(node, request.range).is_some_and(|since| write_id.is_none_or(|id| since <= id.version));
             if busy {
@@ -283,7 +283,7 @@ impl Simulation {
     }
 
     /// Answers a command from the reply log, or runs it. None if its number is below the low-water mark.
-    fn execute_once(&mut self, request: &Request, id: Option<WriteId>) -> Option<u64> {
+    fn execute_once(&mut self, request: &RangeRequest, id: Option<WriteId>) -> Option<u64> {
         let Some(id) = id else { return Some(self.execute(request)) };
         self.low_water = self.low_water.max(id.low_water);
         self.log = self.log.split_off(&self.low_water);
@@ -300,7 +300,7 @@ impl Simulation {
         Some(serial)
     }
 
-    fn execute(&mut self, request: &Request) -> u64 {
+    fn execute(&mut self, request: &RangeRequest) -> u64 {
         self.serial += 1;
         let submitted = &mut self.commands[number_of(request)];
         submitted.executions.push(self.serial);
@@ -356,7 +356,7 @@ impl Simulation {
             match effect {
                 Effect::Local { ticket, requests } => self.transmit(0, ticket, requests),
                 Effect::Carry { to, id, requests } => self.transmit(to.0 as usize - 1, id, requests),
-                Effect::Answer { ticket, place, reply } => self.on_answer(ticket, place, &reply),
+                Effect::Answer { ticket, place, reply } => self.on_answer(ticket, place, &reply.into_reply()),
                 Effect::Unreachable(_) => {}
                 Effect::Coordinated { .. } => panic!("only a coordinator reports"),
                 Effect::CreateRange(range) => panic!("range {range} exists"),
@@ -364,10 +364,10 @@ impl Simulation {
         }
     }
 
-    fn transmit(&mut self, node: usize, id: u64, requests: Vec<Request>) {
+    fn transmit(&mut self, node: usize, id: u64, requests: Vec<RangeRequest>) {
         for request in &requests {
             let number = number_of(request);
-            if let Some((write_id, _)) = WriteId::split(&request.words) {
+            if let Some(write_id) = request.id {
                 let earlier = self.commands[number].id_number.replace(write_id.number);
                 assert_eq!(earlier, (write_id.attempt != Attempt::First).then_some(write_id.number));
             } else if request.write {
@@ -404,7 +404,7 @@ impl Simulation {
                 submitted.serial = Some(*serial as u64);
                 submitted.reply_code = Some("OK".into());
             }
-            other => submitted.reply_code = text(other).split(' ').next().map(str::to_owned),
+            other => submitted.reply_code = text(&other.clone().into()).split(' ').next().map(str::to_owned),
         }
     }
 
@@ -447,7 +447,7 @@ impl Simulation {
     }
 }
 
-fn number_of(request: &Request) -> usize {
+fn number_of(request: &RangeRequest) -> usize {
     std::str::from_utf8(request.words.last().expect("a number")).expect("digits").parse().expect("a number")
 }
 

@@ -35,7 +35,7 @@ fn nothing_is_numbered_on_one_node_or_in_an_older_mesh() {
 #[test]
 fn internal_requests_are_not_numbered() {
     for name in ["TXN", "ATTEMPT", "RECALL"] {
-        let internal = Request { words: vec![name.into(), "x".into()].into(), ..request("a", true) };
+        let internal = RangeRequest { words: vec![name.into(), "x".into()].into(), ..request("a", true) };
         assert_eq!(ids(&Case::new(Some(TWO)).submit(1, &[internal])), [None]);
     }
 }

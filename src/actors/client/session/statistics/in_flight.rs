@@ -15,6 +15,7 @@ use keyval_commands::{Spec, Work};
 use keyval_machines::direct::DirectTransaction;
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::Report;
+use keyval_messages::response::code_of;
 use keyval_pipeline::{Batch, Known};
 use keyval_types::Instant;
 
@@ -265,7 +266,7 @@ impl Statistics {
                 self.record_queued(sizes, replies, (latency_ns, shared_ns), logged)
                     .or(command.report.as_ref().map(|_| blame_ns))
             }
-            (Some(_), Known::Value(Reply::Error(text))) if text.starts_with("EXECABORT ") => None,
+            (Some(_), Known::Value(reply)) if code_of(reply) == Some("EXECABORT") => None,
             _ => Some(blame_ns),
         };
         let reply = match reply {

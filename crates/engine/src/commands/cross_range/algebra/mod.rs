@@ -10,42 +10,23 @@
 //! `read` is what the heads run, `reader` asks them for pages, and `output` writes results. The other files have the commands.
 
 mod output;
-mod read;
+pub(super) mod read;
 mod reader;
 mod selections;
 mod sets;
 mod sort;
+mod stop;
 mod strings;
 
 use keyval_messages::client::Reply;
 use keyval_types::FeatureLevel;
 
-pub use self::read::Read;
 use self::reader::Reader;
-use super::Failure;
+use self::stop::Stop;
 use super::executor::{Command, Executor};
-use crate::commands::CommandError;
+use super::failure::Failure;
 use crate::commands::groups::Locator;
 use crate::commands::sorted_sets::algebra::{Operation, Output};
-
-/// Why a command ends early.
-enum Stop {
-    /// The command replies with this error, and its transaction goes on.
-    Error(Reply),
-    Failed(Failure),
-}
-
-impl From<CommandError> for Stop {
-    fn from(error: CommandError) -> Self {
-        Self::Error(error.into())
-    }
-}
-
-impl From<Failure> for Stop {
-    fn from(failure: Failure) -> Self {
-        Self::Failed(failure)
-    }
-}
 
 impl Executor<'_> {
     /// Runs a command page by page if it is one of this module's, and otherwise on whole values.

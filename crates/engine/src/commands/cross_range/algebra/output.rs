@@ -4,9 +4,9 @@ use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Publication;
 use keyval_types::KeyspaceEvents;
 
-use super::Stop;
 use super::read::Member;
 use super::reader::{Operands, Reader, bytes_of};
+use super::stop::Stop;
 use crate::commands::cross_range::gather::Scratch;
 use crate::commands::{CommandError, Txn};
 use crate::keyspace::Kind;

@@ -6,8 +6,7 @@ use bytes::Bytes;
 use keyval_messages::client::Reply;
 use serde::{Deserialize, Serialize};
 
-use crate::commands::cross_range::Failure;
-use crate::commands::cross_range::executor::malformed;
+use crate::commands::cross_range::failure::{Failure, malformed};
 use crate::commands::geo::search;
 use crate::commands::sorted_sets::ranges;
 use crate::commands::{Args, Call, CommandError, Txn, arg_list};

@@ -9,8 +9,8 @@ use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Publication;
 
 use super::read::{BYTES_PER_ELEMENT, Member, PAGE, Page, Read};
-use crate::commands::cross_range::Failure;
-use crate::commands::cross_range::executor::{Command, Executor, malformed};
+use crate::commands::cross_range::executor::{Command, Executor};
+use crate::commands::cross_range::failure::{Failure, malformed};
 use crate::commands::cross_range::protocol::Step;
 use crate::commands::groups::Locator;
 

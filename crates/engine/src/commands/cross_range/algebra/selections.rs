@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 
-use super::Stop;
 use super::output::Effects;
 use super::read::{Member, PAGE, Page, Read};
 use super::reader::{Operands, Reader, read};
-use crate::commands::cross_range::executor::malformed;
+use super::stop::Stop;
+use crate::commands::cross_range::failure::malformed;
 use crate::commands::cross_range::parts::owned;
 use crate::commands::cross_range::protocol::Step;
 use crate::commands::geo::search::{Keep, Storing};

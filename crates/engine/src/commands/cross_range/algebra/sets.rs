@@ -10,12 +10,11 @@ use bytes::Bytes;
 use keyval_messages::chain::DataRef;
 use keyval_messages::client::Reply;
 
-use super::Stop;
 use super::output::Effects;
 use super::read::{BYTES_PER_ELEMENT, Member, PAGE, Page};
 use super::reader::{Cursor, Operands, Reader, bytes_of};
-use crate::commands::cross_range::Failure;
-use crate::commands::cross_range::executor::malformed;
+use super::stop::Stop;
+use crate::commands::cross_range::failure::{Failure, malformed};
 use crate::commands::cross_range::parts::owned;
 use crate::commands::cross_range::protocol::Step;
 use crate::commands::sets::sort_if_integers;

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_types::KeyspaceEvents;
 
-use super::Stop;
 use super::output::Effects;
 use super::read::{Member, PAGE, Page};
 use super::reader::{Cursor, Reader};
+use super::stop::Stop;
 use crate::commands::CommandError;
-use crate::commands::cross_range::executor::malformed;
+use crate::commands::cross_range::failure::malformed;
 use crate::commands::cross_range::parts::owned;
 use crate::commands::cross_range::protocol::Step;
 use crate::commands::sort::{Lookups, Pattern, SORTED_KINDS, Sort, Weight, compare};

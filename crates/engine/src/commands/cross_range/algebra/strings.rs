@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 
-use super::Stop;
 use super::reader::Reader;
+use super::stop::Stop;
 use crate::commands::{Txn, bitmaps, hyperloglog};
 
 /// A pass over the registers of a HyperLogLog takes about as long as handling this many elements.

@@ -6,8 +6,8 @@ use keyval_messages::client::Reply;
 use keyval_types::Now;
 
 use super::log::{Digest, Entry, RangeLog};
-use crate::commands::cross_range::MAX_BYTES;
 use crate::commands::cross_range::draft::{Environment, run_step};
+use crate::commands::cross_range::failure::MAX_BYTES;
 use crate::commands::cross_range::pages::FIRST_PAGE_ELEMENTS;
 use crate::commands::cross_range::protocol::{Step, StepResult};
 use crate::commands::{ChangeLog, Options};

@@ -9,9 +9,9 @@ use keyval_messages::client::Reply;
 use keyval_types::RangeId;
 
 use super::log::{Digest, RangeLog};
-use crate::commands::cross_range::executor::malformed;
+use crate::commands::cross_range::failure::{Failure, malformed};
 use crate::commands::cross_range::protocol::{Plan, Step, StepResult};
-use crate::commands::cross_range::{Failure, Ranges, Results, Work};
+use crate::commands::cross_range::ranges::{Ranges, Results, Work};
 
 /// A wave ends once it has this many steps, or this many bytes of them.
 const WAVE_STEPS: usize = 4_096;

@@ -15,16 +15,19 @@ mod heads;
 mod log;
 mod stopwatch;
 
-use keyval_messages::client::{Reply, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::request::RangeRequest;
 use keyval_types::{FeatureLevel, Now, RangeId};
 
 use self::guesses::Guesses;
 use self::heads::{ByteLimits, Heads, Obstacle};
 use self::log::{Digest, Entry};
 use self::stopwatch::{ROUND_TIME, STEP_TIME, Stopwatch};
-use super::executor::{Finished, Job, malformed};
+use super::failure::{Failure, MAX_BYTES, malformed};
+use super::job::{Finished, Job};
 use super::protocol::{Step, StepResult};
-use super::{Failure, MAX_BYTES, Ranges, may_escape};
+use super::ranges::Ranges;
+use super::reach::may_escape;
 use crate::commands::scripting::{Clock, ScriptLimits};
 use crate::commands::transaction::MAX_TRANSACTION_BYTES;
 
@@ -86,15 +89,13 @@ struct Run {
 }
 
 impl<'a> Lookahead<'a> {
-    pub fn new(requests: &[Request], job: &Job<'_>, ranges: &'a dyn Ranges) -> Self {
+    pub fn new(requests: &[RangeRequest], job: &Job<'_>, ranges: &'a dyn Ranges) -> Self {
         // What the client has sent does not count toward the limit, because it is in memory already.
-        let sent: usize = requests.iter().flat_map(|request| request.words.iter()).map(|word| word.len() + 64).sum();
+        let sent: usize = requests.iter().flat_map(RangeRequest::contents).map(|word| word.len() + 64).sum();
         let has_script = requests.iter().any(|request| may_escape(&request.words));
         let (written, read) = match () {
             () if has_script => (job.limits.write_bytes(), job.limits.memory),
-            () if requests.iter().any(|request| request.words[0] == "EXEC") => {
-                (MAX_TRANSACTION_BYTES, MAX_TRANSACTION_BYTES)
-            }
+            () if requests.iter().any(RangeRequest::is_exec) => (MAX_TRANSACTION_BYTES, MAX_TRANSACTION_BYTES),
             // A single command may move the longest string.
             () => (MAX_BYTES, MAX_BYTES),
         };

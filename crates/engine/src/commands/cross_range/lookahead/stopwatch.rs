@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use keyval_messages::client::Reply;
 
-use crate::commands::cross_range::Failure;
+use crate::commands::cross_range::failure::Failure;
 use crate::commands::scripting::Clock;
 
 /// What a command counts for at its head.

@@ -93,7 +93,7 @@ impl Pair {
     /// Asserts that a command has the same reply, notifications and effect on its keys in both places.
     fn check(&mut self, line: &str) -> Traffic {
         let (arguments, range) = (arguments(line), Database::ZERO.spanning_range());
-        let request = Request { range, words: arguments.iter().cloned().collect(), write: true, session: 0 };
+        let request = RangeRequest::command(range, arguments.iter().cloned().collect(), true);
         let scripting = &|| Scripting::on_coordinator(Arc::default(), None, false);
         let layout = Layout { events: EVENTS, ..LAYOUT };
         let job = Job { layout, now: NOW, seed: 1, limits: ScriptLimits::default(), clock: None, scripting };

@@ -1,10 +1,9 @@
 //! Transactions while keys join a group or leave it.
 
 use super::*;
-use crate::commands::groups::{
-    Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, count_slots_request, group_range,
-};
+use crate::commands::groups::{Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, group_range};
 use crate::commands::transaction::WatchToken;
+use keyval_messages::request::RangeOperation;
 
 /// A table whose one group has the keys that begin with `a`, `b` or `c`.
 fn table(state: RuleState) -> GroupTable {
@@ -47,13 +46,26 @@ impl Ranges for Grouped {
 
 impl Grouped {
     fn transact(&self, state: RuleState, members: &[CommandArgs], write: bool) -> Vec<Finished> {
-        let (table, range) = (table(state), Database::ZERO.spanning_range());
-        let requests: Vec<_> =
-            members.iter().map(|it| Request { range, words: it.clone(), write, session: 0 }).collect();
+        let request =
+            |words: &CommandArgs| RangeRequest::command(Database::ZERO.spanning_range(), words.clone(), write);
+        self.commit(state, &members.iter().map(request).collect::<Vec<_>>())
+    }
+
+    fn operate(&self, operation: RangeOperation, write: bool) -> Reply {
+        let request = RangeRequest::without_command(Database::ZERO.spanning_range(), operation, write);
+        self.commit(RuleState::Joining, &[request]).remove(0).reply
+    }
+
+    fn pull(&self, keys: &str) -> Reply {
+        self.operate(RangeOperation::Pull(command(keys).to_vec()), true)
+    }
+
+    fn commit(&self, state: RuleState, requests: &[RangeRequest]) -> Vec<Finished> {
+        let (table, write) = (table(state), requests[0].write);
         let scripting = &|| Scripting::on_coordinator(Arc::default(), None, false);
         let layout = Layout { groups: Some(&table), total: usize::from(group().0) + 1, ..LAYOUT };
         let job = Job { layout, now: NOW, seed: 1, limits: ScriptLimits::default(), clock: None, scripting };
-        let Executed { transactions, unused } = execute(&requests, &job, self).expect("the attempt goes through");
+        let Executed { transactions, unused } = execute(requests, &job, self).expect("the attempt goes through");
         self.committed.borrow_mut().clear();
         for (range, draft) in self.mesh.drafts.take().into_iter().filter(|(range, _)| !unused.contains(range)) {
             assert!(write || !draft.writes(), "a transaction of reads has written");
@@ -126,7 +138,7 @@ fn sources_without_the_keys_take_no_part_in_the_commit() {
 fn reads_find_keys_on_both_sides_and_move_none() {
     let grouped = Grouped::default();
     grouped.mesh.exec(&["SADD a 1 2", "SADD b 2 3"]);
-    assert_eq!(grouped.write(RuleState::Joining, command("PULL a c d")), Reply::Integer(1));
+    assert_eq!(grouped.pull("a c d"), Reply::Integer(1));
     assert!(grouped.cleared.take().is_empty());
     let replies = grouped.transact(RuleState::Joining, &[command("SINTERCARD 2 a b"), command("EXISTS a b c")], false);
     assert_eq!(replies[1].unmoved, ["b"]);
@@ -141,7 +153,7 @@ fn a_pull_keeps_the_elements_the_expiry_and_the_idle_time() {
     grouped.mesh.exec(&[push("a"), push("b"), "SET c 1 PX 500".to_owned()]);
     let source = grouped.ranges_with("c")[0];
     grouped.mesh.keyspaces.borrow_mut().entry(source).or_default().set_usage(b"c", 0, Some(77));
-    assert_eq!(grouped.write(RuleState::Joining, command("PULL a b c")), Reply::Integer(3));
+    assert_eq!(grouped.pull("a b c"), Reply::Integer(3));
     assert_eq!(grouped.mesh.keyspaces.borrow()[&group()].usage(b"c").map(|it| it.frequency), Some(77));
     let found = grouped.write(RuleState::Settled, exec(&["LLEN a", "LLEN b", "PTTL c"]));
     assert_eq!(found, Reply::Array([40, 40, 500].map(Reply::Integer).into()));
@@ -152,7 +164,7 @@ fn a_pull_of_large_keys_moves_a_first_part() {
     let grouped = Grouped::default();
     let set = |key| format!("SET {key} {}", "x".repeat(3 << 20));
     grouped.mesh.exec(&[set("a"), set("b")]);
-    let counts = [(); 3].map(|()| grouped.write(RuleState::Joining, command("PULL a b")));
+    let counts = [(); 3].map(|()| grouped.pull("a b"));
     assert_eq!(counts, [-1, 1, 0].map(Reply::Integer));
 }
 
@@ -160,7 +172,7 @@ fn a_pull_of_large_keys_moves_a_first_part() {
 fn commands_on_the_whole_database_see_each_key_once() {
     let grouped = Grouped::default();
     grouped.mesh.exec(&["MSET a 1 b 2"]);
-    grouped.write(RuleState::Joining, command("PULL a"));
+    grouped.pull("a");
     let found = grouped.transact(RuleState::Joining, &[command("DBSIZE"), command("KEYS a*")], false);
     assert_eq!(found[0].reply, Reply::Integer(2));
     assert_eq!(found[1].reply, Reply::Array(vec![Reply::Bulk("a".into())]));
@@ -170,11 +182,11 @@ fn commands_on_the_whole_database_see_each_key_once() {
 fn a_count_of_slots_has_their_keys_on_both_sides_of_a_move() {
     let grouped = Grouped::default();
     grouped.mesh.exec(&["MSET a 1 b 2 c 3 d 4"]);
-    grouped.write(RuleState::Joining, command("PULL a c"));
+    grouped.pull("a c");
     for range in (0..RANGES as u16).map(RangeId) {
         let keys = ["a", "b", "c", "d"].iter().filter(|key| RangeId::of_key(key.as_bytes(), RANGES) == range).count();
-        let counted = grouped.transact(RuleState::Joining, &[count_slots_request(&[range])], false);
-        assert_eq!(counted[0].reply, Reply::Integer(keys as i64), "{range}");
+        let counted = grouped.operate(RangeOperation::CountSlots(vec![range]), false);
+        assert_eq!(counted, Reply::Integer(keys as i64), "{range}");
     }
 }
 

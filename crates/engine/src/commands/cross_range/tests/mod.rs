@@ -5,14 +5,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_messages::client::{CommandArgs, CommandArgsVec, Request};
+use keyval_messages::client::Reply;
+use keyval_messages::client::{CommandArgs, CommandArgsVec};
 use keyval_messages::cross_range::LockSet;
+use keyval_messages::request::RangeRequest;
+use keyval_messages::response::Rejection;
+use keyval_types::RangeId;
 use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now};
 use proptest::prelude::*;
 
 use super::*;
 use crate::commands::scripting::{ScriptLimits, Scripting};
-use crate::commands::signal::ESCAPE;
 use crate::commands::transaction::exec_call;
 use crate::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn, arg_list};
 use crate::keyspace::{Amount, Keyspace, Ledger};
@@ -103,8 +106,7 @@ impl Mesh {
     /// Runs transactions as one group, and commits it.
     fn transact(&self, group: &[CommandArgs], now: Now, limits: ScriptLimits) -> Vec<Reply> {
         let range = Database::ZERO.spanning_range();
-        let requests: Vec<_> =
-            group.iter().map(|it| Request { range, words: it.clone(), write: true, session: 0 }).collect();
+        let requests: Vec<_> = group.iter().map(|it| RangeRequest::command(range, it.clone(), true)).collect();
         let scripting = &|| Scripting::on_coordinator(Arc::default(), None, false);
         let job = Job { layout: LAYOUT, now, seed: 1, limits, clock: None, scripting };
         let Executed { transactions, unused } = execute(&requests, &job, self).expect("the attempt goes through");
@@ -330,12 +332,12 @@ fn a_script_is_confined_only_after_a_run_and_never_after_an_escape() {
     let (confinement, script) = (Confinement::default(), Args(&[b"EVALSHA", b"abc", b"1", b"{a}"]));
     let locator = crate::commands::KeyMap::Sharded(16).into();
     assert!(!confinement.is_confined(script, locator));
-    confinement.record(Args(&[b"EVALSHA", b"abc@7", b"1", b"{b}"]), locator, &Reply::ok());
+    confinement.record(Args(&[b"EVALSHA", b"abc@7", b"1", b"{b}"]), locator, &Reply::ok().into());
     assert!(confinement.is_confined(script, locator));
     assert!(!confinement.is_confined(Args(&[b"EVALSHA", b"abc", b"1", b"a"]), locator));
-    confinement.record(script, locator, &Reply::error(ESCAPE));
+    confinement.record(script, locator, &Rejection::Escaped.into());
     confinement.forget_escapes();
-    confinement.record(script, locator, &Reply::ok());
+    confinement.record(script, locator, &Reply::ok().into());
     assert!(!confinement.is_confined(script, locator));
 }
 
@@ -354,12 +356,12 @@ fn an_escape_from_a_group_counts_until_it_is_forgotten() {
     let table = GroupTable::default().with_groups(vec![group]);
     let locator = Locator::new(crate::commands::KeyMap::Sharded(16), &table);
     let (confinement, script) = (Confinement::default(), Args(&[b"EVALSHA", b"abc", b"1", b"q:1"]));
-    confinement.record(script, locator, &Reply::error(ESCAPE));
-    confinement.record(script, locator, &Reply::ok());
+    confinement.record(script, locator, &Rejection::Escaped.into());
+    confinement.record(script, locator, &Reply::ok().into());
     assert!(!confinement.is_confined(script, locator));
     confinement.forget_escapes();
     assert!(!confinement.is_confined(script, locator));
-    confinement.record(script, locator, &Reply::ok());
+    confinement.record(script, locator, &Reply::ok().into());
     confinement.forget_escapes();
     assert!(confinement.is_confined(script, locator));
     assert!(!confinement.is_confined(Args(&[b"EVALSHA", b"abc", b"1", b"{a}"]), locator));

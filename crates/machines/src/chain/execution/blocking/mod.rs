@@ -12,11 +12,14 @@ mod waiters;
 
 use std::time::Duration;
 
+use crate::chain::execution::execute::respond;
 use bytes::Bytes;
 use keyval_engine::commands::blocking::{BlockingReply, Condition, Supply, WaiterId, conditions};
-use keyval_engine::commands::groups::is_relocated;
 use keyval_engine::commands::{Args, Call, ReplyWriter, Txn, errors};
-use keyval_messages::client::{NotApplied, Outcome, Reply};
+use keyval_messages::client::Reply;
+use keyval_messages::request::BlockingStep;
+use keyval_messages::request::{NotApplied, Outcome};
+use keyval_messages::response::{Rejection, Response};
 use keyval_types::{FeatureLevel, Instant, NodeId};
 
 pub(super) use receipts::Purge;
@@ -30,8 +33,7 @@ pub(in crate::chain) use waiters::{BACKLOG, GRACE, MAX_IN_TURN};
 use self::waiters::Role;
 use crate::chain::context::Context;
 use crate::chain::execution::Execution;
-use crate::chain::execution::execute::{Handled, Invocation, Operation, ReplyTo, Status};
-use crate::chain::execution::request::BlockingStep;
+use crate::chain::execution::execute::{Invocation, Operation, ReplyTo, Status};
 use crate::chain::replication::{Dataset, Replication};
 
 /// The limit on the memory of one store's blocked clients. A client that is blocked on one short key takes about 400 bytes.
@@ -64,12 +66,8 @@ impl Execution {
         ctx: &mut Context,
     ) -> Status {
         match step {
-            BlockingStep::Attempt { number, start } => {
-                self.attempt(replication, invocation, (caller, number), Args(&args.0[start..]), reply, ctx)
-            }
-            BlockingStep::Join { start } => {
-                self.join(replication, invocation, caller, Args(&args.0[start..]), reply, ctx)
-            }
+            BlockingStep::Attempt(number) => self.attempt(replication, invocation, (caller, number), args, reply, ctx),
+            BlockingStep::Join => self.join(replication, invocation, caller, args, reply, ctx),
             BlockingStep::Await(hold) => {
                 let until = ctx.instant() + hold.min(MAX_HOLD);
                 if self.waiters.as_mut().is_some_and(|waiters| waiters.listen(caller, invocation.reply_to, until)) {
@@ -83,7 +81,7 @@ impl Execution {
             }
             BlockingStep::Recall(number) => {
                 self.execute_step(replication, invocation, reply, ctx, |execution, replication, ctx| {
-                    execution.receipts(replication).recall(caller, number, ctx).into()
+                    Ok(execution.receipts(replication).recall(caller, number, ctx).into())
                 })
             }
         }
@@ -96,14 +94,11 @@ impl Execution {
         invocation: &Invocation<'_>,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
-        run: impl FnOnce(&mut Self, &mut Replication, &mut Context) -> Reply,
+        run: impl FnOnce(&mut Self, &mut Replication, &mut Context) -> Result<Reply, Rejection>,
     ) -> Status {
         let (status, _) =
             self.execute_with(replication, invocation, reply, ctx, |execution, replication, reply, ctx| {
-                let value = run(execution, replication, ctx);
-                let handled = if is_relocated(&value) { Handled::Relocated } else { Handled::Done };
-                reply.replace(value);
-                handled
+                respond(reply, run(execution, replication, ctx).map_or_else(Response::Rejected, Response::Reply))
             });
         status
     }
@@ -121,7 +116,7 @@ impl Execution {
             reply.replace(value);
             return Status::Replied;
         }
-        self.execute_step(replication, invocation, reply, ctx, |_, _, _| value)
+        self.execute_step(replication, invocation, reply, ctx, |_, _, _| Ok(value))
     }
 
     fn attempt(
@@ -142,11 +137,14 @@ impl Execution {
                     (BlockingReply::NotApplied.into(), Update::None)
                 }
                 Some(call) => match execution.fence().objection(invocation, ctx) {
-                    Some(objection) => (objection, Update::Leave),
+                    Some(objection) => {
+                        update = Update::Leave;
+                        return Err(objection);
+                    }
                     None => execution.run_attempt(replication, invocation, (caller, number), call, ctx),
                 },
             };
-            result
+            Ok(result)
         });
         self.update_waiters(replication, status, caller, update, ctx)
     }
@@ -163,14 +161,14 @@ impl Execution {
     ) -> Status {
         let mut update = Update::None;
         let status = self.execute_step(replication, invocation, reply, ctx, |execution, _, ctx| {
-            if let Some(objection) = execution.fence().objection(invocation, ctx) {
+            let moved = ctx.shared.databases.is_unused(execution.range).then_some(Rejection::DatabaseMoved);
+            if let Some(objection) = execution.fence().objection(invocation, ctx).or(moved) {
                 update = Update::Leave;
-                return objection;
+                return Err(objection);
             }
             let result;
             (result, update) = match Call::new(command).map(|call| execution.conditions(call, ctx)) {
                 None => (errors::syntax(), Update::None),
-                Some(_) if ctx.shared.databases.is_unused(execution.range) => (errors::database_moved(), Update::Leave),
                 // The command will fail, so nobody is queued. An `AWAIT` then returns at once, and each client's try reports the error.
                 Some(conditions) if conditions.is_empty() => (Supply::Share(u32::MAX).reply(Vec::new()), Update::Leave),
                 Some(conditions) => match execution.enter_line((caller, Role::Proxy), conditions, ctx) {
@@ -184,7 +182,7 @@ impl Execution {
                     refused => refused,
                 },
             };
-            result
+            Ok(result)
         });
         self.update_waiters(replication, status, caller, update, ctx)
     }

@@ -1,17 +1,16 @@
 //! Tells how long keys have been unchanged, so that a coordinator can read several ranges atomically without locks (guard T16 in
 //! docs/internals/protocol.md).
 //!
-//! The request `AGED try command...` runs a read, and replies with an array of that *age* in nanoseconds and the read's reply. An age may
+//! `RangeOperation::Aged` runs a read, and replies with an array of that *age* in nanoseconds and the read's reply. An age may
 //! be too low, and never too high. Each range knows when it was last written. While such reads meet recent writes, the store also
 //! keeps the times of writes by the hash of their keys.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use keyval_engine::commands::{Args, Call, ReplyWriter};
-use keyval_messages::client::{Reply, Request};
+use keyval_engine::commands::{Call, ReplyWriter};
+use keyval_messages::client::Reply;
 use keyval_messages::writes::WriteRef;
-use keyval_types::{Instant, RangeId};
+use keyval_types::Instant;
 use twox_hash::XxHash3_64;
 
 use crate::chain::context::Context;
@@ -19,25 +18,12 @@ use crate::chain::execution::Execution;
 use crate::chain::execution::execute::{Handled, Invocation, Operation, Status};
 use crate::chain::replication::Replication;
 
-const REQUEST_NAME: &[u8] = b"AGED";
-
-/// Only the first try of a read counts in the statistics of hits and misses.
-const FIRST_TRY: &[u8] = b"first";
-const LATER_TRY: &[u8] = b"again";
-
 /// The number of times that the store keeps by key. Keys with the same index share one.
 const KEY_TIMES: usize = 16_384;
 
 /// Times are kept by key once a read has met a range that was written this recently, and for this long afterwards.
 const RECENT: Duration = Duration::from_millis(100);
 const KEPT_FOR: Duration = Duration::from_secs(10);
-
-/// The request that runs a read and reports the age of its keys. It needs feature level 9.
-pub(crate) fn aged_request(range: RangeId, read: Vec<Bytes>, is_first: bool) -> Request {
-    let header = [REQUEST_NAME, if is_first { FIRST_TRY } else { LATER_TRY }];
-    let words = header.into_iter().map(Bytes::from_static).chain(read).collect();
-    Request { range, words, write: false, session: 0 }
-}
 
 /// The age and the read's reply. An error of the router has no age.
 pub(crate) fn split_aged_reply(reply: Reply) -> (Option<Duration>, Reply) {
@@ -48,13 +34,6 @@ pub(crate) fn split_aged_reply(reply: Reply) -> (Option<Duration>, Reply) {
         },
         error => (None, error),
     }
-}
-
-/// The read of such a request, and whether this is its first try.
-pub(in crate::chain::execution) fn aged_read(args: Args<'_>) -> Option<(Call<'_>, bool)> {
-    let [REQUEST_NAME, which, read @ ..] = args.0 else { return None };
-    let call = Call::new(Args(read)).filter(|call| call.command.is_keyed() && !call.command.writes())?;
-    Some((call, *which == FIRST_TRY))
 }
 
 /// When a range last changed.
@@ -117,7 +96,7 @@ impl KeyTimes {
 }
 
 impl Execution {
-    /// Executes the read of an `AGED` request. `reply` is as for [`Execution::execute`].
+    /// Executes the read of such a request. `reply` is as for [`Execution::execute`].
     pub(in crate::chain::execution) fn execute_aged(
         &mut self,
         replication: &mut Replication,

@@ -22,8 +22,8 @@ use keyval_messages::cross_range::{AttemptId, Decision, Intent, LockSet, LockTok
 use keyval_types::{Now, RangeId};
 use keyval_wire::codec;
 
-pub(crate) use ages::{KeyTimes, aged_request, split_aged_reply};
-pub(super) use ages::{RangeTimes, aged_read};
+pub(super) use ages::RangeTimes;
+pub(crate) use ages::{KeyTimes, split_aged_reply};
 pub(super) use locks::Locks;
 pub(crate) use locks::TransactionCounters;
 use locks::{Access, Claim, LockHolder, Rank, lock_names};

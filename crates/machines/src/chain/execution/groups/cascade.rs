@@ -5,16 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use keyval_engine::commands::cross_range::{is_escape, is_oversized_reply};
-use keyval_engine::commands::groups::is_relocated;
-use keyval_messages::client::Reply;
+use keyval_messages::request::BlockingStep;
+use keyval_messages::response::{Rejection, Response};
 use keyval_types::RangeId;
 
 use crate::chain::context::StoreContext;
 use crate::chain::execution::Execution;
 use crate::chain::execution::execute::Invocation;
 use crate::chain::execution::queue::{PendingRequest, Session};
-use crate::chain::execution::request::{BlockingStep, RequestKind};
+use crate::chain::execution::request::RequestKind;
 use crate::coordinator::OWN_SESSION;
 
 /// The sessions that have had a command handed to a coordinator in this step of the store, each with the range.
@@ -47,7 +46,7 @@ impl PendingRequest {
                 | RequestKind::Exec(_)
                 | RequestKind::Once(..)
                 | RequestKind::Watch
-                | RequestKind::Blocking(_, BlockingStep::Attempt { .. })
+                | RequestKind::Blocking(_, BlockingStep::Attempt(_))
         );
     }
 }
@@ -74,11 +73,11 @@ impl Execution {
     pub(in crate::chain::execution) fn repeat_cascade(
         &mut self,
         invocation: &Invocation<'_>,
-        recorded: &Reply,
+        recorded: &Response,
         shared: &mut StoreContext,
     ) {
         if let Some(pending) = invocation.request
-            && (is_relocated(recorded) || is_escape(recorded) || is_oversized_reply(recorded))
+            && recorded.rejection().is_some_and(Rejection::needs_coordinator)
         {
             self.start_cascade(pending, shared);
         }

@@ -3,18 +3,19 @@
 //! By then a numbered command has been looked up in the reply log, and no intent is left on the command's keys. So a key that
 //! lives here is not about to move.
 
-use keyval_engine::commands::groups::{Fence, is_relocated, relocated, stale};
-use keyval_engine::commands::{Args, Call, ReplyWriter, Route, arg_list, errors};
+use keyval_engine::commands::groups::Fence;
+use keyval_engine::commands::{Args, Call, ReplyWriter, Route, arg_list};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::ChangeRef;
-use keyval_messages::client::Reply;
+use keyval_messages::request::BlockingStep;
+use keyval_messages::response::Rejection;
 use keyval_types::RangeId;
 
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::Execution;
-use crate::chain::execution::execute::{Handled, Invocation, Operation};
+use crate::chain::execution::execute::{Handled, Invocation, Operation, respond};
 use crate::chain::execution::queue::PendingRequest;
-use crate::chain::execution::request::{BlockingStep, RequestKind};
+use crate::chain::execution::request::RequestKind;
 use crate::chain::replication::Replication;
 
 /// Decides whether a command belongs in a range, given the keys that the range has.
@@ -61,15 +62,19 @@ impl Execution {
 }
 
 impl GroupFence<'_> {
-    /// The reply to a command that this range must not run because of where keys are. None if it may run.
+    /// Why this range must not run a command, given where its keys are. None if it may run.
     #[inline(always)]
-    pub(in crate::chain::execution) fn objection(&self, invocation: &Invocation<'_>, ctx: &Context) -> Option<Reply> {
-        let is_marked = invocation.request.is_some_and(|pending| pending.is_cascaded || pending.groups > 0);
+    pub(in crate::chain::execution) fn objection(
+        &self,
+        invocation: &Invocation<'_>,
+        ctx: &Context,
+    ) -> Option<Rejection> {
+        let is_marked = invocation.request.is_some_and(|pending| pending.is_cascaded || pending.request.groups > 0);
         if ctx.shared.groups.is_active() || is_marked { self.find_objection(invocation, ctx) } else { None }
     }
 
     #[inline(never)]
-    fn find_objection(&self, invocation: &Invocation<'_>, ctx: &Context) -> Option<Reply> {
+    fn find_objection(&self, invocation: &Invocation<'_>, ctx: &Context) -> Option<Rejection> {
         let shared = &*ctx.shared;
         if !shared.groups.relocates() && !invocation.is_cascaded() {
             return self.legacy_objection(invocation, shared);
@@ -80,26 +85,26 @@ impl GroupFence<'_> {
                 debug_assert!(self.passes_fence(invocation, ctx), "{}: located by another table", self.range);
                 None
             }
-            Some(pending) if self.is_stale(pending, shared) => Some(stale()),
-            _ => (invocation.is_cascaded() || !self.passes_fence(invocation, ctx)).then(relocated),
+            Some(pending) if self.is_stale(pending, shared) => Some(Rejection::Stale),
+            _ => (invocation.is_cascaded() || !self.passes_fence(invocation, ctx)).then_some(Rejection::Relocated),
         }
     }
 
     /// Below feature level 9, database 0 changes its ranges only while it is empty, and a sender that has missed that gets an error.
-    fn legacy_objection(&self, invocation: &Invocation<'_>, shared: &StoreContext) -> Option<Reply> {
+    fn legacy_objection(&self, invocation: &Invocation<'_>, shared: &StoreContext) -> Option<Rejection> {
         // This node has yet to learn of the level that the sender's table needs.
-        if invocation.request.is_some_and(|pending| pending.groups > 0 && self.is_stale(pending, shared)) {
-            return Some(stale());
+        if invocation.request.is_some_and(|pending| pending.request.groups > 0 && self.is_stale(pending, shared)) {
+            return Some(Rejection::Stale);
         }
         let Operation::Data(call, _) = invocation.operation else { return None };
         let is_refused = shared.databases.is_unused(self.range) && !matches!(call.command.work.route, Route::Every(_));
-        is_refused.then(errors::database_moved)
+        is_refused.then_some(Rejection::DatabaseMoved)
     }
 
     /// Whether a request for all keys of the range must be planned again (guard K3). That includes one behind a relocated command,
     /// because a coordinator would run it on the whole database.
     pub(in crate::chain::execution) fn is_stale(&self, pending: &PendingRequest, shared: &StoreContext) -> bool {
-        let differs = shared.groups.differs_from(pending.groups, self.range);
+        let differs = shared.groups.differs_from(pending.request.groups, self.range);
         match pending.kind {
             RequestKind::Data(command) if !command.is_keyed() => {
                 let needs_keys = !matches!(command.work.route, Route::Every(_));
@@ -107,7 +112,7 @@ impl GroupFence<'_> {
             }
             RequestKind::Listing { .. } => differs,
             RequestKind::Data(_) | RequestKind::Exec(_) | RequestKind::Once(..) => {
-                pending.groups > 0 && (differs || pending.is_cascaded)
+                pending.request.groups > 0 && (differs || pending.is_cascaded)
             }
             _ => false,
         }
@@ -126,7 +131,7 @@ impl GroupFence<'_> {
     /// Whether a request will be relocated. That promises nothing about any key, so it needs no lease.
     #[cold]
     pub(in crate::chain::execution) fn will_relocate(&self, invocation: &Invocation<'_>, ctx: &Context) -> bool {
-        self.objection(invocation, ctx).is_some_and(|objection| is_relocated(&objection))
+        self.objection(invocation, ctx) == Some(Rejection::Relocated)
     }
 }
 
@@ -134,17 +139,12 @@ impl GroupFence<'_> {
 #[cold]
 pub(in crate::chain::execution) fn object(
     replication: &Replication,
-    objection: Reply,
+    objection: Rejection,
     invocation: &Invocation<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Handled {
-    let handled = match is_relocated(&objection) {
-        true if invocation.is_direct() || !replication.is_head() => return Handled::MustWait,
-        true => Handled::Relocated,
-        false => Handled::Done,
-    };
-    reply.replace(objection);
-    handled
+    let must_wait = objection == Rejection::Relocated && (invocation.is_direct() || !replication.is_head());
+    if must_wait { Handled::MustWait } else { respond(reply, objection.into()) }
 }
 
 /// Whether the fence admits the keys of a request that is no data command. A blocked client may always leave, wait or ask for a result.
@@ -152,8 +152,8 @@ fn admits_request(fence: Fence<'_>, pending: &PendingRequest, keyspace: &Keyspac
     let arguments = &pending.request.words;
     match pending.kind {
         RequestKind::Watch => arguments[1..].iter().all(|key| fence.admits_key(key, keyspace)),
-        RequestKind::Blocking(_, BlockingStep::Attempt { start, .. } | BlockingStep::Join { start }) => {
-            let command = arg_list(&arguments[start..]);
+        RequestKind::Blocking(_, BlockingStep::Attempt(_) | BlockingStep::Join) => {
+            let command = arg_list(arguments);
             Call::new(Args(&command)).is_none_or(|call| fence.admits(call, keyspace))
         }
         _ => true,

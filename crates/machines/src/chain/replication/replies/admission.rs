@@ -2,6 +2,7 @@
 //! command waits.
 
 use keyval_messages::client::Reply;
+use keyval_messages::response::Response;
 
 use super::{SharedReplies, restore};
 use crate::chain::replication::Replication;
@@ -13,7 +14,7 @@ use crate::forwarding::overtaken;
 pub(crate) enum Verdict {
     Run,
     /// The command has run, may have run, or has been given up. This is its reply.
-    Answer(Reply),
+    Answer(Response),
 }
 
 impl Replication {
@@ -27,7 +28,7 @@ impl Replication {
     #[inline]
     pub fn verdict(&mut self, id: &WriteId, writes: bool, shared: &mut SharedReplies) -> Verdict {
         match shared.senders.note_id(id).filter(|sender| id.number >= sender.low_water) {
-            None => Verdict::Answer(given_up()),
+            None => Verdict::Answer(given_up().into()),
             // Only a resend can have run ahead of the first attempt.
             Some(sender) if id.number >= sender.resent_below => Verdict::Run,
             Some(sender) => self.look_up(id, id.number < sender.in_doubt_below, writes),
@@ -37,7 +38,7 @@ impl Replication {
     /// `may_be_overtaken` is whether this store may have seen the command in doubt.
     #[cold]
     fn look_up(&mut self, id: &WriteId, may_be_overtaken: bool, writes: bool) -> Verdict {
-        let lost = || if writes { reply_lost() } else { overtaken() };
+        let lost = || Response::Reply(if writes { reply_lost() } else { overtaken() });
         if let Some(stored) = self.replies.find(&id.sender, id.number) {
             return Verdict::Answer(restore(stored).unwrap_or_else(lost));
         }

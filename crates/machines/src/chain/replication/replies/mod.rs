@@ -22,7 +22,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_messages::replies::{ReplyEntry, StoredReply};
-use keyval_wire::codec;
+use keyval_messages::response::Response;
+use keyval_wire::{codec, legacy};
 
 pub(crate) use admission::Verdict;
 use budget::Budget;
@@ -101,10 +102,19 @@ impl SharedReplies {
 impl Replication {
     /// Records the reply of a command that has run and is not committed yet. Returns the entry's length.
     #[inline]
-    pub fn record_reply(&mut self, id: &WriteId, reply: &Reply, shared: &mut SharedReplies) -> usize {
+    pub fn record_reply(&mut self, id: &WriteId, response: &Response, shared: &mut SharedReplies) -> usize {
         let SharedReplies { senders, budget, scratch, last_entry_bytes, .. } = shared;
         let Sender { node, incarnation, source } = id.sender;
         let (sequence, number, low_water) = (self.applied.sequence.next(), id.number, id.low_water);
+        // An entry has the format of level 9, in which a rejection is an error.
+        let error;
+        let reply = match response {
+            Response::Reply(reply) if !matches!(reply, Reply::Error(_)) => reply,
+            _ => {
+                error = legacy::requests::encode_response(response.clone());
+                &error
+            }
+        };
         let reply = stored_form(reply, budget, scratch);
         let entry = ReplyEntry { sequence, node, incarnation, source, number, low_water, reply, is_for_tail: false };
         let (before, in_flight) = (self.replies.bytes(), self.writes_in_flight());
@@ -158,13 +168,13 @@ fn stored_form<'a>(reply: &'a Reply, budget: &mut Budget, scratch: &'a mut Vec<u
 }
 
 /// None if the reply was not kept.
-fn restore(stored: StoredReply<'_>) -> Option<Reply> {
-    match stored {
-        StoredReply::Ok => Some(Reply::ok()),
-        StoredReply::Null => Some(Reply::Null),
-        StoredReply::Integer(integer) => Some(Reply::Integer(integer)),
-        StoredReply::Bulk(bytes) => Some(Reply::Bulk(Bytes::copy_from_slice(bytes))),
-        StoredReply::Cbor(bytes) => codec::decode(bytes).ok(),
-        StoredReply::TooLarge | StoredReply::Floor => None,
-    }
+fn restore(stored: StoredReply<'_>) -> Option<Response> {
+    Some(match stored {
+        StoredReply::Ok => Reply::ok().into(),
+        StoredReply::Null => Reply::Null.into(),
+        StoredReply::Integer(integer) => Reply::Integer(integer).into(),
+        StoredReply::Bulk(bytes) => Reply::Bulk(Bytes::copy_from_slice(bytes)).into(),
+        StoredReply::Cbor(bytes) => legacy::requests::decode_response(codec::decode(bytes).ok()?),
+        StoredReply::TooLarge | StoredReply::Floor => return None,
+    })
 }

@@ -11,6 +11,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, Replica};
 use keyval_messages::replies::entries;
+use keyval_messages::response::Response;
 use keyval_messages::writes::Writes;
 use keyval_types::{RangeId, Sequence, Stamp};
 
@@ -65,7 +66,7 @@ impl Replication {
         for (entry, _) in entries(writes.replies()) {
             let is_own = (entry.node, entry.incarnation) == (ctx.shared.me, ctx.shared.incarnation);
             if entry.is_for_tail && is_own && of_this_epoch.contains(&entry.sequence) {
-                let reply = restore(entry.reply).filter(|_| entry.sequence <= acknowledged);
+                let reply = restore(entry.reply).map(Response::into_reply).filter(|_| entry.sequence <= acknowledged);
                 let (range, worker, number) = (self.range, sender_of(&entry).worker(), entry.number);
                 ctx.shared.replies.from_tails.push_back(TailReply { range, worker, number, reply });
             }

@@ -1,7 +1,7 @@
 //! Tests that a resent transaction is applied at most once. The key `3560` is in slot 0, and so in the range under test.
 
 use keyval_engine::commands::transaction::exec_request;
-use keyval_engine::commands::transaction_id::TransactionId;
+use keyval_messages::request::TransactionId;
 
 use super::*;
 
@@ -24,7 +24,10 @@ fn is_uncertain(reply: Reply) -> bool {
 impl TestMesh {
     fn start_once(&mut self, at: NodeId, id: TransactionId, line: &str) -> u64 {
         let command = request(line).words.iter().cloned().collect();
-        self.send(at, id.prefix(&exec_request("n".into(), Vec::new(), vec![command])), true)
+        self.send(
+            at,
+            RangeRequest::new(R, RangeOperation::Once(id), exec_request("n".into(), Vec::new(), vec![command]), true),
+        )
     }
 
     fn once(&mut self, at: NodeId, id: TransactionId, line: &str) -> Reply {

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyval_messages::client::{Outcome, Reply, Request};
+use keyval_messages::client::Reply;
 use keyval_messages::election::Membership;
 use keyval_messages::forwarding::MemoryMessage;
 use keyval_messages::ownership::{Cause, Chain, Replica, ReplicaState};
+use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_types::{Eviction, Incarnation, Instant, NodeId, Now, RangeId, Term};
 
 use crate::Machine;
@@ -153,7 +154,8 @@ impl Cluster {
     /// Runs a command at the head of a range, and lets time pass until it is answered.
     pub fn run_in(&mut self, range: RangeId, command: &str) -> Reply {
         let head = self.head_of(range);
-        let input = Input::Batch { ticket: 0, from: head.0, requests: vec![Request { range, ..request(command) }] };
+        let input =
+            Input::Batch { ticket: 0, from: head.0, requests: vec![RangeRequest { range, ..request(command) }] };
         self.mail.push_back((head, Delivery::Input(input)));
         self.deliver();
         for _ in 0..5_000 {

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_engine::commands::blocking::{BlockingReply, WaiterId};
-use keyval_messages::client::{CommandArgs, Reply, Request};
+use keyval_messages::client::Reply;
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
+use keyval_messages::request::RangeRequest;
+use keyval_messages::request::{BlockingStep, RangeOperation};
 use keyval_types::{Database, FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
 
 use crate::Machine;
@@ -159,13 +161,17 @@ impl Node {
 
     pub fn leave(&mut self, client: u64) {
         let Client { worker, range, .. } = self.clients.remove(&client).expect("it is blocked");
-        self.submit(worker, (PLAIN + client, client), range, waiter(client).leave(), false);
+        self.submit(worker, (PLAIN + client, client), waiter(client).request(range, BlockingStep::Leave));
     }
 
     /// Runs a command on the key in its argument `key`.
     pub fn run_on(&mut self, key: usize, line: &str) -> String {
         let words = words(line);
-        self.submit(1, (PLAIN, PLAIN), RangeId::of_key(&words[key], RANGES.into()), words.into(), true);
+        self.submit(
+            1,
+            (PLAIN, PLAIN),
+            RangeRequest::command(RangeId::of_key(&words[key], RANGES.into()), words.into(), true),
+        );
         self.deliver();
         show(&self.plain_reply.take().expect("the command is answered"))
     }
@@ -227,13 +233,19 @@ impl Node {
         match effect {
             Effect::Local { ticket, requests } => {
                 for request in &requests {
-                    *self.requests.entry(String::from_utf8_lossy(&request.words[0]).into_owned()).or_default() += 1;
+                    let name = match request.operation {
+                        RangeOperation::Participant(_) => "TXN",
+                        RangeOperation::Blocking(_, BlockingStep::Join) => "JOIN",
+                        RangeOperation::Blocking(_, BlockingStep::Leave) => "LEAVE",
+                        _ => "other",
+                    };
+                    *self.requests.entry(name.to_owned()).or_default() += 1;
                 }
                 let ticket = ticket * 2 + worker as u64;
                 self.queue.push_back(Delivery::Store(store::Input::Batch { ticket, from: ME, requests }));
             }
-            Effect::Answer { ticket: PLAIN, reply, .. } => self.plain_reply = Some(reply),
-            Effect::Answer { ticket, reply, .. } => self.on_reply(ticket, reply.into()),
+            Effect::Answer { ticket: PLAIN, reply, .. } => self.plain_reply = Some(reply.into_reply()),
+            Effect::Answer { ticket, reply, .. } => self.on_reply(ticket, reply.into_reply().into()),
             _ => {}
         }
     }
@@ -250,26 +262,20 @@ impl Node {
             reply => {
                 client.is_confirmed |= matches!(reply, BlockingReply::Blocked(_));
                 let (worker, range) = (client.worker, client.range);
-                self.submit(worker, (id, !id), range, waiter(id).wait(PARK), false);
+                self.submit(worker, (id, !id), waiter(id).request(range, BlockingStep::Await(PARK)));
             }
         }
     }
 
     fn attempt(&mut self, id: u64) {
         let Client { worker, range, command, .. } = &self.clients[&id];
-        let (words, write) = (waiter(id).attempt(Bytes::new(), 0, command), command[0] != "XREAD");
-        self.submit(*worker, (id, id), *range, words, write);
+        let attempt = RangeOperation::Blocking(waiter(id), BlockingStep::Attempt(0));
+        let words = command.iter().cloned().collect();
+        self.submit(*worker, (id, id), RangeRequest::new(*range, attempt, words, command[0] != "XREAD"));
     }
 
-    fn submit(
-        &mut self,
-        worker: usize,
-        (ticket, session): (u64, u64),
-        range: RangeId,
-        words: CommandArgs,
-        write: bool,
-    ) {
-        let requests = vec![Request { range, words, write, session }];
+    fn submit(&mut self, worker: usize, (ticket, session): (u64, u64), request: RangeRequest) {
+        let requests = vec![RangeRequest { session, ..request }];
         let input = Input::Submit { ticket, session, requests, passes_on: true, reads_here: false };
         self.queue.push_back(Delivery::Coordinator(worker, input));
     }

@@ -4,10 +4,11 @@
 //! reply unless that is too large. The receipt named `t` alone records that a transaction got none because the range had too many.
 
 use keyval_engine::commands::ReplyWriter;
-use keyval_engine::commands::transaction_id::TransactionId;
 use keyval_messages::client::Reply;
+use keyval_messages::request::TransactionId;
 use keyval_types::NodeId;
 use keyval_wire::codec;
+use keyval_wire::legacy::requests::{decode_response, encode_response};
 
 use super::{MAX_RECEIPT_BYTES, MAX_RECEIPTS, Receipt, Receipts};
 use crate::chain::context::Context;
@@ -34,15 +35,15 @@ impl Execution {
         let name = [[from.0, id.incarnation.0, id.client].map(u64::to_be_bytes).as_flattened(), SUFFIX].concat();
         self.execute_with(replication, invocation, reply, ctx, |execution, replication, reply, ctx| {
             if let Some(earlier) = execution.receipts(replication).earlier_reply(&name, id) {
-                reply.replace(earlier);
+                reply.respond(decode_response(earlier));
                 return Handled::Done;
             }
             let handled = execution.run(replication, invocation, reply, ctx);
             // If a script of the transaction must run again, everything is rolled back, so there is no reply to store.
             if handled.has_reply() {
-                let result = reply.take_value().expect("a queued command's reply is built as a value");
-                execution.receipts(replication).keep_reply(&name, id, &result, ctx);
-                reply.replace(result);
+                let result = reply.take_response().expect("a queued command's reply is built as a value");
+                execution.receipts(replication).keep_reply(&name, id, &encode_response(result.clone()), ctx);
+                reply.respond(result);
             }
             handled
         })

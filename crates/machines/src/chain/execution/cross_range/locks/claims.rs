@@ -5,12 +5,13 @@ use std::cmp::Reverse;
 use bytes::Bytes;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::cross_range::{AttemptId, LockSet};
+use keyval_messages::request::BlockingStep;
 use keyval_types::NodeId;
 
 use super::TransactionCounters;
 use crate::chain::context::Context;
 use crate::chain::execution::queue::PendingRequest;
-use crate::chain::execution::request::{BlockingStep, RequestKind};
+use crate::chain::execution::request::RequestKind;
 
 /// The locks, intents and reservations that a request can wait for. If they block a request, they also block every younger one with
 /// the same kind of [`Access`].
@@ -82,8 +83,8 @@ impl Claim {
     /// The keys that a request other than a plain data command needs. None if it does not depend on any key's value.
     pub(super) fn of_request(PendingRequest { request, kind, .. }: &PendingRequest, ctx: &Context) -> Option<Self> {
         match kind {
-            RequestKind::Blocking(_, BlockingStep::Attempt { start, .. } | BlockingStep::Join { start }) => {
-                let command = arg_list(&request.words[*start..]);
+            RequestKind::Blocking(_, BlockingStep::Attempt(_) | BlockingStep::Join) => {
+                let command = arg_list(&request.words);
                 Call::new(Args(&command)).map(|call| Self::of_call(call, request.write))
             }
             RequestKind::Watch => {

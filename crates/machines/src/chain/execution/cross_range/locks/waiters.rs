@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use keyval_messages::client::Request;
 use keyval_types::Instant;
 
 use super::claims::Rank;
@@ -124,25 +123,20 @@ pub(super) struct KeptRanks {
     ends: BTreeSet<(Instant, Session)>,
 }
 
-fn client_of((node, session): Session) -> Session {
-    (node, session & !Request::NO_TOUCH)
-}
-
 impl KeptRanks {
     pub fn get(&self, session: Session) -> Option<Rank> {
-        self.ranks.get(&client_of(session)).map(|(rank, _)| *rank)
+        self.ranks.get(&session).map(|(rank, _)| *rank)
     }
 
     pub fn keep(&mut self, session: Session, rank: Rank, ctx: &Context) {
         self.remove(session);
         let until = ctx.instant() + ctx.shared.park;
-        self.ranks.insert(client_of(session), (rank, until));
-        self.ends.insert((until, client_of(session)));
+        self.ranks.insert(session, (rank, until));
+        self.ends.insert((until, session));
     }
 
     /// Returns whether the session had a rank.
     pub fn remove(&mut self, session: Session) -> bool {
-        let session = client_of(session);
         self.ranks.remove(&session).is_some_and(|(_, until)| self.ends.remove(&(until, session)))
     }
 

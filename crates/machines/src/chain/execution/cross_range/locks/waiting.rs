@@ -1,12 +1,13 @@
 //! How a request waits for locks: apart from the range's other queued commands, so that commands on other keys go on as usual.
 //!
 //! A request waits for a live transaction as long as that takes. A router gives up on a head that stays silent, so after half of
-//! `client.park` the head returns the session's requests as [`NotApplied::LOCKED`], and the router sends them again with a new
+//! `client.park` the head returns the session's requests as [`NotApplied::Locked`], and the router sends them again with a new
 //! deadline. A request behind a stuck intent is refused after `client.park`, like any held command.
 
 use keyval_engine::commands::cross_range::ParticipantReply;
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::client::{NotApplied, Reply};
+use keyval_messages::client::Reply;
+use keyval_messages::request::NotApplied;
 use keyval_types::Epoch;
 use keyval_wire::codec;
 
@@ -82,7 +83,7 @@ impl LockTable {
         if let Some(blocked) = refused.filter(|blocked| blocked.claim.access.attempt().is_none()) {
             self.kept_ranks.keep(pending.session(), blocked.rank, ctx);
         }
-        pending.refuse_with_session(NotApplied::LOCKED_NO_ROOM, ctx);
+        pending.refuse_with_session(NotApplied::LockedNoRoom, ctx);
     }
 
     /// Removes the requests of a session, which will come back. A command among them keeps its age.
@@ -185,7 +186,7 @@ impl Execution {
         if waits_for_live {
             // The session's later requests in the main queue go back too, because they must not overtake these.
             let requests = in_order(table.take_session(session, ctx)).chain(self.queue.take_session(session, ctx));
-            requests.for_each(|pending| pending.refuse(NotApplied::LOCKED, ctx));
+            requests.for_each(|pending| pending.refuse(NotApplied::Locked, ctx));
         } else if ctx.instant() < refused_at {
             table.waiters.set_deadline(number, refused_at);
         } else {
@@ -195,7 +196,7 @@ impl Execution {
 
     /// Runs a waiting request again, with its original age. Returns its session's requests if something other than a lock blocks it.
     fn retry_waiter(&mut self, replication: &mut Replication, number: WaiterNumber, ctx: &mut Context) -> Numbered {
-        let id = self.locks.table().waiters.get(number).id;
+        let id = self.locks.table().waiters.get(number).request.id;
         let is_stale = replication.predates_tenure(id.as_ref());
         let table = self.locks.table();
         if is_stale {

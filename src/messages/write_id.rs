@@ -1,15 +1,11 @@
-//! The id of a numbered command, and the prefix in which a request carries it.
+//! The id of a numbered command (guard G28 in docs/internals/protocol.md).
 //!
-//! ```text
-//! NUMBERED id command ...
-//! ```
-//!
-//! The id is seven big-endian 64-bit numbers: node, incarnation, source, number, low-water mark, dictionary version and attempt. The
+//! It is sent as seven big-endian 64-bit numbers: node, incarnation, source, number, low-water mark, dictionary version and attempt. The
 //! attempt is 0 for the first, 1 for a repeat, and otherwise 2 plus the generation of [`Attempt::InDoubt`].
 
 use bytes::Bytes;
-use keyval_messages::client::CommandArgs;
 use keyval_types::{Generation, Incarnation, NodeId, Version};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// One sequence of numbers: that of a worker's router, or that of its sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -66,9 +62,6 @@ pub struct WriteId {
 }
 
 impl WriteId {
-    /// The first argument of a request that has an id.
-    pub const NAME: &'static [u8] = b"NUMBERED";
-
     /// The id as it is sent.
     pub fn to_bytes(self) -> [u8; 56] {
         let attempt = match self.attempt {
@@ -96,28 +89,17 @@ impl WriteId {
         let is_valid = low_water <= number && number < u64::MAX / 2;
         is_valid.then_some(Self { sender, number, low_water, version: Version(version), attempt })
     }
+}
 
-    /// A command's arguments with this id in front.
-    pub fn prefix(self, command: &[Bytes]) -> CommandArgs {
-        let prefix = [Bytes::from_static(Self::NAME), Bytes::copy_from_slice(&self.to_bytes())];
-        prefix.into_iter().chain(command.iter().cloned()).collect()
+impl Serialize for WriteId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.to_bytes())
     }
+}
 
-    /// The id in front of a request's arguments, and the command behind it. None if there is no valid id.
-    #[inline]
-    pub fn split(arguments: &[Bytes]) -> Option<(Self, &[Bytes])> {
-        match arguments {
-            [name, id, command @ ..] if name == Self::NAME => Some((Self::from_bytes(id)?, command)),
-            _ => None,
-        }
-    }
-
-    /// Removes the id from a request's arguments, if they have one.
-    #[inline]
-    pub fn strip(arguments: &mut CommandArgs) -> Option<Self> {
-        let (id, command) = Self::split(arguments)?;
-        *arguments = command.iter().cloned().collect();
-        Some(id)
+impl<'de> Deserialize<'de> for WriteId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Self::from_bytes(&Bytes::deserialize(deserializer)?).ok_or_else(|| de::Error::custom("an invalid write id"))
     }
 }
 
@@ -130,10 +112,7 @@ mod tests {
         let (sender, attempt) = (Sender::sessions(NodeId(1), Incarnation(2), 1), Attempt::InDoubt(Generation(5)));
         let id = WriteId { sender, number: 9, low_water: 4, version: Version(6), attempt };
         assert_eq!(id.to_bytes(), [1_u64, 2, 3, 9, 4, 6, 7].map(u64::to_be_bytes).as_flattened());
-        let command = [Bytes::from("INCR"), Bytes::from("a")];
-        let mut arguments = id.prefix(&command);
-        assert_eq!((WriteId::strip(&mut arguments), &arguments[..]), (Some(id), &command[..]));
-        assert_eq!(WriteId::strip(&mut arguments), None);
+        assert_eq!(WriteId::from_bytes(&id.to_bytes()), Some(id));
         assert_eq!(WriteId::from_bytes(&WriteId { low_water: 10, ..id }.to_bytes()), None);
         assert_eq!(WriteId::from_bytes(&id.to_bytes()[1..]), None);
     }

@@ -1,8 +1,10 @@
-//! Items and former names that releases 0.1.0 and 0.2.0 exported. keyval itself uses none of them.
+//! Items and former names that releases exported. keyval itself uses none of them.
 //!
 //! Each submodule is named after the module that exported its items.
 
 #![allow(deprecated, missing_docs)]
+
+pub mod requests;
 
 use bytes::Bytes;
 use keyval_engine::commands::{self, Executed, Txn};
@@ -106,5 +108,3 @@ pub mod view {
         headed_ranges(published, node)
     }
 }
-
-keyval_control::released_machine!(crate::blocking::BlockingCommand, crate::blocking::Input, crate::blocking::Effect);

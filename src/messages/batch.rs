@@ -1,0 +1,77 @@
+//! Batches of client commands that a node forwards as the client sent them. They need `FeatureLevel::BATCHED_FORWARDING`.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::forwarding::{BatchReplies, MAX_BATCH_COMMANDS, MemoryMessage};
+use crate::request::is_default;
+use crate::write_id::WriteId;
+
+/// A batch of commands or of replies, sent between the node that a client is connected to and the head of the commands' keys.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum BatchMessage {
+    /// Client commands, forwarded to the node that heads their ranges.
+    Commands(CommandBatch),
+    /// The head's replies, sent on the connection that brought the commands.
+    Replies(BatchReplies),
+    /// Coordinates eviction between the stores of two nodes. Needs `FeatureLevel::KEY_GROUPS`, and may be lost.
+    Memory(MemoryMessage),
+}
+
+/// Commands of one client, to be run in order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommandBatch {
+    /// Matches replies to this batch. The sender never reuses an id.
+    pub id: u64,
+    /// The database that the client has chosen with `SELECT`.
+    pub database: u8,
+    /// Whether the replies are encoded in RESP3 rather than RESP2.
+    pub is_resp3: bool,
+    /// Whether keyspace hits and misses are counted by the forwarding node instead of the head. The forwarding node may discard
+    /// replies and repeat the reads, which the head would count twice.
+    pub counts_lookups: bool,
+    /// The commands as the client sent them: complete RESP arrays, concatenated.
+    pub commands: Bytes,
+    /// For a batch with writes: the version of the key groups by which the sender has found the ranges. Otherwise zero.
+    pub groups: u64,
+    /// Present if the batch has writes, and the mesh numbers them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub numbering: Option<Numbering>,
+}
+
+/// The numbers of a batch's commands. Each position has the next number, and every write uses its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Numbering {
+    /// The id of the first command.
+    pub first: WriteId,
+    /// The batch is a single write, whose sender can take the reply from its own replica (guard G33 in docs/internals/protocol.md).
+    pub is_from_tail: bool,
+    /// The reads that a write to their range follows. Repeated, they could see that write.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub reads: Positions,
+}
+
+impl Numbering {
+    /// The id of the command at a position, if it is numbered.
+    #[inline]
+    pub fn id_at(&self, position: u8, writes: bool) -> Option<WriteId> {
+        let number = self.first.number + u64::from(position);
+        (writes || self.reads.contains(position)).then_some(WriteId { number, ..self.first })
+    }
+}
+
+/// A set of positions in a batch, as a bitmap with the lowest bit first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Positions(pub [u8; MAX_BATCH_COMMANDS / 8]);
+
+impl Positions {
+    /// Adds a position.
+    pub fn insert(&mut self, position: u8) {
+        self.0[usize::from(position / 8)] |= 1 << (position % 8);
+    }
+
+    #[inline]
+    fn contains(&self, position: u8) -> bool {
+        self.0[usize::from(position / 8)] & 1 << (position % 8) != 0
+    }
+}

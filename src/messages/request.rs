@@ -1,0 +1,231 @@
+//! What a router asks of the head of a range, and what comes of it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_types::{Epoch, Incarnation, RangeId};
+use serde::{Deserialize, Serialize};
+
+use crate::client::{CommandArgs, Reply, Request};
+use crate::response::{Rejection, Response};
+use crate::write_id::WriteId;
+
+/// One request for one range. A request for a database's spanning range is for the coordinator instead.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RangeRequest {
+    /// The range of the request's keys.
+    pub range: RangeId,
+    /// A command's name and arguments. Empty if the operation runs no command.
+    pub words: CommandArgs,
+    /// Whether the request may change a key. If so, it is sent again after an unknown outcome only if that cannot apply it twice.
+    pub write: bool,
+    /// Identifies the client's session on its node. The router fills it in. A head keeps the order of each session's requests.
+    pub session: u64,
+    /// Present if the request is numbered, so that a head runs it at most once.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub id: Option<WriteId>,
+    /// For a request on all keys of its range: the version of the key groups by which it was planned. Otherwise zero.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub groups: u64,
+    /// Whether the client has `CLIENT NO-TOUCH` on, so that its reads leave the LRU and LFU data alone.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_no_touch: bool,
+    /// What the receiver is to do.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub operation: RangeOperation,
+}
+
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl RangeRequest {
+    /// A request that runs a command.
+    pub fn command(range: RangeId, words: CommandArgs, write: bool) -> Self {
+        Self::new(range, RangeOperation::Command, words, write)
+    }
+
+    /// A request that belongs to no session yet.
+    pub fn new(range: RangeId, operation: RangeOperation, words: CommandArgs, write: bool) -> Self {
+        Self { range, words, write, session: 0, id: None, groups: 0, is_no_touch: false, operation }
+    }
+
+    /// A request whose operation runs no command.
+    pub fn without_command(range: RangeId, operation: RangeOperation, write: bool) -> Self {
+        Self::new(range, operation, CommandArgs::default(), write)
+    }
+
+    /// The byte strings that make up the request's size.
+    #[inline]
+    pub fn contents(&self) -> &[Bytes] {
+        match &self.operation {
+            RangeOperation::Participant(payload) => std::slice::from_ref(payload),
+            RangeOperation::Pull(keys) => keys,
+            _ => &self.words,
+        }
+    }
+
+    /// Whether the request runs a transaction.
+    #[inline]
+    pub fn is_exec(&self) -> bool {
+        self.words.first().is_some_and(|name| name == "EXEC")
+    }
+
+    /// The same request, as planned by this version of the key groups.
+    pub fn planned_by(self, groups: u64) -> Self {
+        Self { groups, ..self }
+    }
+}
+
+/// The requests that run these commands.
+pub fn requests_of(commands: Vec<Request>) -> Vec<RangeRequest> {
+    commands.into_iter().map(RangeRequest::from).collect()
+}
+
+impl From<Request> for RangeRequest {
+    fn from(Request { range, words, write, session }: Request) -> Self {
+        Self { session, ..Self::command(range, words, write) }
+    }
+}
+
+/// The kinds of [`RangeRequest`]. Only the first comes from a client.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RangeOperation {
+    /// Runs the command.
+    #[default]
+    Command,
+    /// Runs an `EXEC` and keeps a receipt with its reply, so that it may be sent again. For meshes without numbered requests.
+    Once(TransactionId),
+    /// One step of a blocking command.
+    Blocking(WaiterId, BlockingStep),
+    /// A request of a cross-range transaction's coordinator. Holds the engine's `ParticipantRequest` in CBOR.
+    Participant(Bytes),
+    /// Runs a read, and also reports for how long its keys have been unchanged.
+    Aged {
+        /// Only the first try of a read counts in the statistics of hits and misses.
+        is_first: bool,
+    },
+    /// Lists the keys that must leave the range for another. It waits for the intents on such keys.
+    ListMoving {
+        /// Zero, or where the previous listing has ended.
+        cursor: u64,
+        /// The most keys to look at.
+        count: usize,
+    },
+    /// Replies with the number of keys, and the number of those with an expiry. Needs feature level 7.
+    KeyCount,
+    /// For a coordinator: moves these keys to their destinations, and replies with the number that it has moved.
+    Pull(Vec<Bytes>),
+    /// For a coordinator: counts the keys of these sharded ranges' slots, in groups or not.
+    CountSlots(Vec<RangeId>),
+}
+
+/// Names one transaction among those that a node forwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransactionId {
+    /// The incarnation of the client's node.
+    pub incarnation: Incarnation,
+    /// The client id.
+    pub client: u64,
+    /// Rises with each transaction of the client.
+    pub number: u64,
+    /// Whether the transaction was sent before, with an unknown outcome.
+    pub is_resent: bool,
+}
+
+/// Names one blocking command among those of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct WaiterId {
+    /// The incarnation of the client's node.
+    pub incarnation: Incarnation,
+    /// The client id.
+    pub client: u64,
+    /// The number of the command's first attempt. The numbers of a client's attempts rise.
+    pub first_attempt: u64,
+}
+
+impl WaiterId {
+    /// The request for a step that has no command, and is no write.
+    pub fn request(self, range: RangeId, step: BlockingStep) -> RangeRequest {
+        RangeRequest::without_command(range, RangeOperation::Blocking(self, step), false)
+    }
+
+    /// The request for [`BlockingStep::Join`].
+    pub fn join(self, range: RangeId, command: CommandArgs) -> RangeRequest {
+        RangeRequest::new(range, RangeOperation::Blocking(self, BlockingStep::Join), command, false)
+    }
+}
+
+/// What a session or a coordinator asks of the head for a waiter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BlockingStep {
+    /// Runs the request's command, or puts the waiter in line. Holds the attempt's number.
+    Attempt(u64),
+    /// Puts the waiter in line without running the request's command, which a coordinator does instead. Needs feature level 8.
+    Join,
+    /// Replies when it is the waiter's turn, or after this time.
+    Await(#[serde(with = "keyval_types::span")] Duration),
+    /// Takes the waiter out of line.
+    Leave,
+    /// Returns the result of the attempt with this number, and ensures that it does not run later.
+    Recall(u64),
+}
+
+/// Forwards requests from the node that a client is connected to, to the head of their range.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum RelayMessage {
+    /// A batch of requests to execute in order. Every request gets an outcome.
+    Carry {
+        /// Identifies the batch on this link. The sender never reuses it.
+        id: u64,
+        /// The forwarded requests, in the order in which to execute them.
+        requests: Vec<RangeRequest>,
+    },
+    /// The outcomes of a batch, in the order of its requests. They may be split over several messages.
+    Carried {
+        /// The id of the batch.
+        id: u64,
+        /// The index, within the batch, of the request that `outcomes[0]` belongs to.
+        from: u32,
+        /// One outcome per request.
+        outcomes: Vec<Outcome>,
+    },
+}
+
+/// The outcome of a request at the node that it was routed to.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// The request was executed, or failed with an error that is meant for the client.
+    Replied(Reply),
+    /// The request was certainly not applied, and may be resent.
+    NotApplied(NotApplied),
+    /// The head ordered the write, but was removed from the chain before all replicas had it. It may or may not take effect.
+    Uncertain,
+    /// The request was not applied, and must not be resent as it is.
+    Rejected(Rejection),
+}
+
+impl From<Response> for Outcome {
+    #[inline]
+    fn from(response: Response) -> Self {
+        match response {
+            Response::Reply(reply) => Self::Replied(reply),
+            Response::Rejected(rejection) => Self::Rejected(rejection),
+        }
+    }
+}
+
+/// Why a node did not execute a request. In every case the request had no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NotApplied {
+    /// The node is not the range's head. Carries the newest epoch of the range that the node knows.
+    NotHead(Epoch),
+    /// The node is the head, but could not serve the request within the waiting time that the setting `client.park` allows.
+    Held,
+    /// The node's queues are full.
+    Busy,
+    /// The request waits for a transaction that is advancing. The router gives it more time, and sends it again at once.
+    Locked,
+    /// Like `Locked`, but the head has no room for the request, so the router holds it for a while first.
+    LockedNoRoom,
+}
