@@ -8,6 +8,7 @@ use keyval_engine::commands::groups::{
 };
 use keyval_messages::ownership::{Command, Replica, ReplicaState};
 use keyval_types::{Database, Eviction, FeatureLevel, NodeId, RangeId};
+use keyval_wire::legacy;
 
 use crate::golden::{Golden, case, wrap};
 use crate::raft::{apply, dictionary};
@@ -15,6 +16,11 @@ use crate::samples::*;
 
 fn patterns() -> Vec<Pattern> {
     vec![Pattern::Prefix("q:".into()), Pattern::Key("jobs".into())]
+}
+
+/// The change as releases store it.
+fn command(change: &GroupChange) -> Command {
+    legacy::control::encode_proposal(change.to_proposal())
 }
 
 fn add(name: &str, patterns: Vec<Pattern>) -> GroupChange {
@@ -45,7 +51,7 @@ fn key_groups_keep_their_bytes() {
         GroupChange::Forbid(vec![Pattern::Prefix("cache:".into())]),
         GroupChange::Pin(true),
     ] {
-        apply(&mut grouped, &change.to_command());
+        apply(&mut grouped, &command(&change));
     }
     assert_eq!(grouped.groups().named("mail").map(|group| group.range), Some(RangeId(33)));
     let table: GroupTable = grouped.groups().as_ref().clone();
@@ -56,9 +62,9 @@ fn key_groups_keep_their_bytes() {
     let holder = Replica { node: B, incarnation: LIFE, state: ReplicaState::Serving };
     apply(&mut followed, &Command::CreateRanges { first: RangeId(16), chains: vec![vec![holder]; 17] });
     let affinity = Affinity { node: B, percent: 90, commands: 5_000, changes: 2 };
-    apply(&mut followed, &GroupChange::Follow(RangeId(32), affinity).to_command());
+    apply(&mut followed, &command(&GroupChange::Follow(RangeId(32), affinity)));
     let mut golden = Golden::open("groups.txt")
-        .cbor(wrap(changes, |change| change.to_command()))
+        .cbor(wrap(changes, |change| command(&change)))
         .cbor(variants!(Pattern: Prefix(KEY), Key(KEY), All))
         .cbor(variants!(RuleState: Joining, Settled, Leaving))
         .cbor(variants!(GroupOrigin: Operator, Learned, Kept, Absorbed))

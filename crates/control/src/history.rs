@@ -1,6 +1,6 @@
 //! The event history that all nodes share, from feature level 7.
 //!
-//! It is replicated state like the dictionary: only committed [`Command::Timed`] entries change it, and snapshots include it. It is
+//! It is replicated state like the dictionary: only committed entries with a time change it, and snapshots include it. It is
 //! kept beside the dictionary, so recording an event raises no version and wakes no store. No decision depends on it.
 //!
 //! - Every node gives an event the same number, time and text.
@@ -18,6 +18,7 @@ use crate::dictionary::Dictionary;
 use crate::event_log::RecordedEvent;
 use crate::incidents::Incidents;
 use keyval_messages::events::{Event, EventKind, Observations};
+use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Cause, Chain, Command, Replica};
 use keyval_types::{FeatureLevel, Incarnation, NodeId, Term};
 
@@ -174,12 +175,21 @@ impl History {
         }
     }
 
-    /// As [`History::record_applied`], and updates the incidents. `dictionary` is the result of the command.
-    pub(crate) fn track_applied(&mut self, wall_ms: u64, command: &Command, events: &[Event], dictionary: &Dictionary) {
+    /// As [`History::record_applied`], and updates the incidents. `dictionary` is the result of the proposal.
+    pub(crate) fn track_applied(
+        &mut self,
+        wall_ms: u64,
+        proposal: &Proposal,
+        events: &[Event],
+        dictionary: &Dictionary,
+    ) {
         let first = self.last + 1;
-        self.record_applied(wall_ms, command, events);
+        match proposal.command() {
+            Some(command) => self.record_applied(wall_ms, command, events),
+            None => events.iter().for_each(|event| self.push(wall_ms, Topic::of(event.kind), event.clone())),
+        }
         if dictionary.feature_level() >= FeatureLevel::KEY_GROUPS {
-            self.incidents.on_applied(wall_ms, command, first, events, dictionary);
+            self.incidents.on_applied(wall_ms, proposal, first, events, dictionary);
         }
     }
 

@@ -23,13 +23,13 @@ pub mod history;
 pub mod incidents;
 pub mod joining;
 pub mod links;
+pub mod log_entry;
 #[cfg(feature = "actix")]
 mod mailbox;
 pub mod memory_rules;
 pub mod ownership;
 pub mod placement;
 pub mod preview;
-mod setting_value;
 
 /// A state machine without I/O, clock or threads: it turns each input into effects, which its actor performs.
 pub trait Machine {

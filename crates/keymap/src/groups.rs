@@ -1,8 +1,7 @@
 //! The table of key groups, and the search for the rule that matches a key.
 
-use std::fmt;
-
 use bytes::Bytes;
+use keyval_messages::node::group_change::{GroupOrigin, Pattern};
 use keyval_types::{Database, RangeId};
 use serde::{Deserialize, Serialize};
 
@@ -15,56 +14,6 @@ pub const PIN_GROUP: &str = "database-0";
 /// The range with this index among those for groups. They follow the ranges of the pinned databases.
 pub fn group_range(sharded: usize, index: usize) -> RangeId {
     RangeId((sharded + Database::COUNT + index) as u16)
-}
-
-/// The keys of a rule.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Pattern {
-    /// The keys without a hash tag that begin with these bytes, of which there is at least one.
-    Prefix(Bytes),
-    /// This key, which has no hash tag.
-    Key(Bytes),
-    /// All keys, with or without a hash tag. Only [`PIN_GROUP`] has this pattern, and no other group exists beside it.
-    All,
-}
-
-impl Pattern {
-    /// The bytes with which all matching keys begin.
-    pub fn start(&self) -> &[u8] {
-        match self {
-            Self::Prefix(bytes) | Self::Key(bytes) => bytes,
-            Self::All => &[],
-        }
-    }
-
-    /// Whether a key belongs to the pattern.
-    #[inline]
-    pub fn matches(&self, key: &[u8]) -> bool {
-        match self {
-            Self::Prefix(prefix) => key.starts_with(prefix) && !has_hash_tag(key),
-            Self::Key(only) => only == key,
-            Self::All => true,
-        }
-    }
-
-    /// Whether some key could belong to both patterns.
-    pub fn overlaps(&self, other: &Self) -> bool {
-        let covers = |one: &Self, other: &Self| !matches!(one, Self::Key(_)) && other.start().starts_with(one.start());
-        self == other || covers(self, other) || covers(other, self)
-    }
-}
-
-/// Shows a prefix with a `*` behind it. Bytes that are not printable ASCII are escaped.
-impl fmt::Display for Pattern {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}{}", self.start().escape_ascii(), if matches!(self, Self::Key(_)) { "" } else { "*" })
-    }
-}
-
-/// Whether only a part of the key decides its slot.
-fn has_hash_tag(key: &[u8]) -> bool {
-    let after_brace = key.iter().position(|byte| *byte == b'{').map(|open| &key[open + 1..]);
-    after_brace.and_then(|rest| rest.iter().position(|byte| *byte == b'}')).is_some_and(|length| length > 0)
 }
 
 /// Where the keys of a rule are.
@@ -87,20 +36,6 @@ pub struct Rule {
     pub state: RuleState,
     /// The version of the table with which this state began.
     pub since: u64,
-}
-
-/// Who has made a group, and so who may dissolve it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum GroupOrigin {
-    /// An operator.
-    Operator,
-    /// The commander, which may also extend and dissolve it.
-    Learned,
-    /// The commander, and an operator has chosen to keep it.
-    Kept,
-    /// The commander, and an operator's group has claimed some of its keys. All its rules are leaving, and never turn back. They
-    /// take precedence over the rules that they overlap, which cannot settle before they are gone. Needs feature level 10.
-    Absorbed,
 }
 
 /// Keys that live in one range. A group is deleted with its last rule.

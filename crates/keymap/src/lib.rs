@@ -10,5 +10,6 @@ mod groups;
 mod locator;
 
 pub use databases::{KeyMap, cross_slot};
-pub use groups::{Group, GroupOrigin, GroupTable, MAX_GROUPS, PIN_GROUP, Pattern, Rule, RuleState, group_range};
+pub use groups::{Group, GroupTable, MAX_GROUPS, PIN_GROUP, Rule, RuleState, group_range};
+pub use keyval_messages::node::group_change::{GroupOrigin, Pattern};
 pub use locator::{Locator, Place};

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use bytes::Bytes;
-use keyval_commands::mesh;
+use keyval_commands::mesh::{self, Action};
 use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::Reply;
-use keyval_messages::ownership::Order;
+use keyval_messages::node::MeshOrder;
 use keyval_messages::status::ArchiveCheck;
 use keyval_types::RangeId;
 use tokio::sync::oneshot;
@@ -43,9 +43,13 @@ pub fn mesh(node: &Arc<Node>, arguments: &[Bytes]) -> Answer {
         let node = node.clone();
         return Answer::Later(Box::pin(async move { mesh::memory_reply(groups::memory_report(&node).await) }));
     }
-    match with_view(node, |view| mesh::answer(view, arguments)) {
+    let answer = match with_view(node, |view| mesh::dispatch(view, arguments)) {
+        Action::Answer(answer) => answer,
+        Action::ChangeGroups(change) => return Answer::Later(Box::pin(send_order(node.clone(), change.to_order()))),
+    };
+    match answer {
         mesh::Answer::Reply(reply) => Answer::Now(reply),
-        mesh::Answer::Order(order) => Answer::Later(Box::pin(send_order(node.clone(), order))),
+        mesh::Answer::Order(order) => Answer::Later(Box::pin(send_order(node.clone(), order.into()))),
         mesh::Answer::Verify(range) => Answer::Later(Box::pin(verify(node.clone(), range))),
         mesh::Answer::Check => Answer::Later(Box::pin(check(node.clone()))),
         mesh::Answer::Collect(request) => Answer::Later(Box::pin(reports::collect(node.clone(), request))),
@@ -89,7 +93,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
     })
 }
 
-async fn send_order(node: Arc<Node>, order: Order) -> Reply {
+async fn send_order(node: Arc<Node>, order: MeshOrder) -> Reply {
     let change = group_orders::change_of(&node, &order);
     let checked = match &change {
         Some(change) => group_orders::check(&node, change).await,
@@ -109,7 +113,7 @@ async fn send_order(node: Arc<Node>, order: Order) -> Reply {
                 setting_orders::finish(&node, &order).await;
                 Ok(lines)
             }
-            (refusal, _) => refusal,
+            (Err(why), _) => Err(why.to_string()),
         }),
         Ok(Err(_)) => mesh::order_reply(Err("this node cannot send the order to a commander".into())),
         Err(_) => Reply::error(format!(

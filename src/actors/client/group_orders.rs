@@ -7,6 +7,7 @@ use actix_rt::time::{sleep, timeout};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::GroupChange;
 use keyval_engine::commands::groups::{Pattern, RuleState};
+use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
 use keyval_messages::tasks::Task;
 
@@ -21,9 +22,14 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The change of the key groups that an order asks for, if any.
-pub(super) fn change_of(node: &Node, order: &Order) -> Option<GroupChange> {
-    let Order::Configure { key, value } = order else { return None };
-    node.published()?.dictionary.group_change(key, value)?.ok()
+pub(super) fn change_of(node: &Node, order: &MeshOrder) -> Option<GroupChange> {
+    match order {
+        MeshOrder::Groups(change) => Some(change.clone()),
+        MeshOrder::Admin(Order::Configure { key, value }) => {
+            node.published()?.dictionary.group_change(key, value)?.ok()
+        }
+        _ => None,
+    }
 }
 
 /// Refuses a change that would gather more keys than any node has room for. The commander refuses everything else, because this

@@ -1,7 +1,6 @@
 //! Guards `databases.pin_zero` in a mesh whose feature level has no key groups. Such a mesh cannot move keys, so database 0 must
 //! have none.
 
-use keyval_messages::ownership::Order;
 use keyval_types::Database;
 use tokio::sync::oneshot;
 
@@ -12,8 +11,7 @@ use crate::actors::state::node::Node;
 const KEY: &str = "databases.pin_zero";
 
 /// Refuses an order that would change the setting while database 0 has keys, or while they cannot be counted.
-pub(super) async fn check(node: &Node, order: &Order) -> Result<(), String> {
-    let Order::Configure { key, value } = order else { return Ok(()) };
+pub(super) async fn check(node: &Node, key: &str, value: &str) -> Result<(), String> {
     if key != KEY {
         return Ok(());
     }

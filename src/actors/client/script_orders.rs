@@ -6,6 +6,7 @@ use std::time::Duration;
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_control::dictionary::scripts::is_loaded;
+use keyval_control::ownership::OrderError;
 use keyval_engine::commands::scripting::Sha;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Order;
@@ -104,12 +105,12 @@ async fn order(node: &Node, change: Option<ScriptChange>) -> Result<(), Reply> {
 /// Asks the commander for a change, and returns the revision or dictionary version that it replies with.
 pub(super) async fn send_order(node: &Node, order: Order) -> Result<u64, Reply> {
     let (_permit, (answer, result)) = (node.scripts.orders.acquire().await, oneshot::channel());
-    if !offer(&node.actors().orders, OrderRequest { order, answer }) {
+    if !offer(&node.actors().orders, OrderRequest { order: order.into(), answer }) {
         return Err(Reply::error("TRYAGAIN this node is overloaded"));
     }
-    let lines = result.await.map_err(|_| uncertain("this node is shutting down"))?.map_err(|why| {
-        // A text with an error code is the commander's refusal. Any other text says why no reply came, so the outcome is unknown.
-        if why.starts_with("ERR ") || why.starts_with("TRYAGAIN ") { Reply::error(why) } else { uncertain(&why) }
+    let lines = result.await.map_err(|_| uncertain("this node is shutting down"))?.map_err(|error| match error {
+        OrderError::Refused(why) => Reply::error(why),
+        OrderError::Unanswered(why) => uncertain(&why),
     })?;
     Ok(lines.first().and_then(|line| line.parse().ok()).unwrap_or_default())
 }

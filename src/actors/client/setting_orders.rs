@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actix_rt::time::timeout;
+use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
 
 use super::pin_zero;
@@ -14,9 +15,10 @@ const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// Refuses what only a look at the nodes' data can rule out. The commander refuses everything else, because this node's dictionary
 /// may be behind.
-pub(super) async fn check(node: &Node, order: &Order) -> Result<(), String> {
-    pin_zero::check(node, order).await?;
-    let (Order::Configure { key, value }, Some(published)) = (order, node.published()) else { return Ok(()) };
+pub(super) async fn check(node: &Node, order: &MeshOrder) -> Result<(), String> {
+    let MeshOrder::Admin(Order::Configure { key, value }) = order else { return Ok(()) };
+    pin_zero::check(node, key, value).await?;
+    let Some(published) = node.published() else { return Ok(()) };
     let dictionary = &*published.dictionary;
     let is_higher = |factor: &u8| key == "replication.factor" && *factor > dictionary.settings.factor;
     match value.parse::<u8>().ok().filter(is_higher) {
@@ -28,8 +30,8 @@ pub(super) async fn check(node: &Node, order: &Order) -> Result<(), String> {
 }
 
 /// Waits briefly until this node has adopted a committed change, so that the client's next command sees it.
-pub(super) async fn finish(node: &Node, order: &Order) {
-    let Order::Configure { key, value } = order else { return };
+pub(super) async fn finish(node: &Node, order: &MeshOrder) {
+    let MeshOrder::Admin(Order::Configure { key, value }) = order else { return };
     let has_change =
         |node: &Node| node.observed().is_some_and(|known| known.dictionary.would_configure(key, value) == Ok(false));
     let _ = timeout(MAX_WAIT, node.wait_until(has_change)).await;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::{AsyncContext, Context, Handler};
-use keyval_control::ownership::{self, Effect, Input};
+use keyval_control::ownership::{self, Effect, Input, OrderError};
 use keyval_control::{election, heartbeat};
 use keyval_machines::store;
 use keyval_messages::joining::JoinAnswer;
@@ -35,7 +35,7 @@ pub struct Ownership {
     inputs: Vec<Input>,
     last_id: u64,
     joins: BTreeMap<u64, oneshot::Sender<JoinAnswer>>,
-    orders: BTreeMap<u64, oneshot::Sender<Result<Vec<String>, String>>>,
+    orders: BTreeMap<u64, oneshot::Sender<Result<Vec<String>, OrderError>>>,
     verifications: BTreeMap<u64, oneshot::Sender<Result<Verification, String>>>,
     /// For each `Vouch` query (which of these ranges does this node serve?), by id: how many stores have replied, and the ranges
     /// that they confirmed.
@@ -159,9 +159,12 @@ impl MachineActor for Ownership {
             Effect::Send { to, message } => {
                 let _ = self.node.send(to, ControlMessage::Ownership(message));
             }
-            Effect::Propose { request, command } => {
+            Effect::SendToCommander { to, message } => {
+                let _ = self.node.send(to, ControlMessage::Commander(message));
+            }
+            Effect::Propose { request, proposal } => {
                 if let Some(election) = self.node.election() {
-                    deliver(election, election::Input::Propose { request, command });
+                    deliver(election, election::Input::Propose { request, proposal });
                 }
             }
             Effect::TakeOver(version) => {

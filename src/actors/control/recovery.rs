@@ -1,6 +1,7 @@
 //! Reads the last committed dictionary from the journal, without starting the Raft state machine.
 
 use keyval_control::dictionary::Dictionary;
+use keyval_control::log_entry;
 use keyval_messages::election::{Payload, Recovered};
 use keyval_messages::ownership::Command;
 use keyval_messages::peer::PeerKey;
@@ -14,7 +15,7 @@ pub fn committed_dictionary(recovered: &Recovered) -> Result<Option<Dictionary>,
     let mut dictionary: Dictionary = codec::decode(&snapshot.data).map_err(unreadable)?;
     for entry in recovered.entries.iter().filter(|entry| entry.index <= recovered.hard.commit) {
         if let Payload::Command(data) = &entry.payload {
-            dictionary.apply(&codec::decode(data).map_err(unreadable)?);
+            log_entry::replay(data, &mut dictionary).map_err(unreadable)?;
         }
     }
     Ok(Some(dictionary))
@@ -35,7 +36,7 @@ pub fn peer_key(recovered: &Recovered) -> Option<PeerKey> {
     let in_snapshot = codec::decode::<Dictionary>(&recovered.snapshot.as_ref()?.data).ok()?.peer_key;
     in_snapshot.or_else(|| {
         recovered.entries.iter().find_map(|entry| match &entry.payload {
-            Payload::Command(data) => match codec::decode::<Command>(data).ok()?.untimed()? {
+            Payload::Command(data) => match log_entry::decode(data).ok()?.proposal?.command()? {
                 Command::SetPeerKey(key) => Some(*key),
                 _ => None,
             },

@@ -7,6 +7,7 @@ use actix::Addr;
 use actix_rt::time::sleep;
 use keyval_control::backups::{BackupChange, Effect, Input, Plan, Scheduler};
 use keyval_machines::Machine;
+use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Role;
 use keyval_types::Instant;
 use tokio::sync::mpsc::{self, UnboundedSender};
@@ -97,7 +98,7 @@ impl Runner {
         if let BackupChange::Fail { failure, .. } = change {
             tracing::warn!("the scheduled backup failed on {}: {}", failure.node, failure.error);
         }
-        if let Err(why) = order(&self.node, change.to_order()).await {
+        if let Err(why) = order(&self.node, MeshOrder::Backups(change.clone())).await {
             tracing::debug!("the state of the scheduled backups is not committed yet: {why}");
         }
     }

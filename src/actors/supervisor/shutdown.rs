@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
 use keyval_control::election;
+use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
 use keyval_messages::peer::Lane;
 use keyval_settings::OnTerm;
@@ -213,8 +214,8 @@ async fn drop_from_roster(node: &Node) -> bool {
 }
 
 /// Sends a request, such as draining this node, to the commander and waits for the result.
-pub(super) async fn order(node: &Node, order: Order) -> Result<(), String> {
+pub(super) async fn order(node: &Node, order: impl Into<MeshOrder>) -> Result<(), String> {
     let (answer, result) = oneshot::channel();
-    deliver(&node.actors().orders, OrderRequest { order, answer });
-    result.await.map_err(|_| "this node is shutting down".to_owned())?.map(drop)
+    deliver(&node.actors().orders, OrderRequest { order: order.into(), answer });
+    result.await.map_err(|_| "this node is shutting down".to_owned())?.map(drop).map_err(|why| why.to_string())
 }

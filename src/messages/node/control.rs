@@ -1,11 +1,21 @@
 //! The messages of the control plane's state machines. Any of them may be lost.
 
+pub mod backup_change;
+pub mod footprints;
+pub mod group_change;
+mod log;
+pub mod rule_edit;
+
+use keyval_types::Version;
 use serde::{Deserialize, Serialize};
 
+use self::backup_change::BackupChange;
+use self::group_change::GroupChange;
+pub use self::log::{LogEntry, Proposal};
 use crate::election::ElectionMessage;
 use crate::events::Observations;
 use crate::heartbeat::HeartbeatMessage;
-use crate::ownership::OwnershipMessage;
+use crate::ownership::{Order, OwnershipMessage};
 
 /// A message for one of the control plane's state machines.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -14,15 +24,49 @@ pub enum ControlMessage {
     Election(ElectionMessage),
     /// Heartbeats, leases and probes.
     Heartbeat(HeartbeatMessage),
-    /// Orders to the commander and their answers.
+    /// The roster, the moves of ranges, and the answers to orders.
     Ownership(OwnershipMessage),
     /// To the commander: add these events to the history. Repeated until the history has them.
     Observed(Observations),
+    /// A request or report for the commander. Any other node ignores it.
+    Commander(CommanderMessage),
 }
 
 impl ControlMessage {
     /// Whether the message is too large for the control connection.
     pub fn is_bulk(&self) -> bool {
         matches!(self, Self::Election(message) if message.is_bulk())
+    }
+}
+
+/// What any node sends to the commander's `Ownership` state machine.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum CommanderMessage {
+    /// Repeated until [`OwnershipMessage::Ordered`] answers it.
+    Order {
+        /// Identifies the order at the sender.
+        id: u64,
+        /// What the commander should do.
+        order: MeshOrder,
+    },
+    /// The sender has adopted the change of the lease terms that began in this version. Repeated
+    /// until that change has ended, and not answered.
+    AdoptedTransition(Version),
+}
+
+/// What an operator or a node asks of the commander.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MeshOrder {
+    /// An order about nodes, settings, scripts or users.
+    Admin(Order),
+    /// Changes the key groups or memory rules. Needs feature level 9.
+    Groups(GroupChange),
+    /// Changes the state of the scheduled backups. Needs feature level 9.
+    Backups(BackupChange),
+}
+
+impl From<Order> for MeshOrder {
+    fn from(order: Order) -> Self {
+        Self::Admin(order)
     }
 }

@@ -5,12 +5,12 @@ use keyval_control::groups::{GroupChange, GroupsReport};
 use keyval_engine::commands::groups::{GroupOrigin, Pattern};
 use keyval_messages::client::Reply;
 
-use super::{Answer, json_reply, order_reply, refusal, text};
+use super::{json_reply, order_reply, text};
 
 const PATTERN_SYNTAX: &str = "ERR syntax error: expected PREFIX <prefix> or KEY <key>, once or more";
 
 /// Whether a `MESH` command is `MESH GROUP LIST`. Its figures come from other nodes, so the caller collects them instead of calling
-/// [`answer`](super::answer), and replies with [`groups_reply`].
+/// [`dispatch`](super::dispatch), and replies with [`groups_reply`].
 #[doc(hidden)]
 pub fn lists_groups(arguments: &[Bytes]) -> bool {
     matches!(arguments, [_, group, list] if group.eq_ignore_ascii_case(b"group") && list.eq_ignore_ascii_case(b"list"))
@@ -23,11 +23,7 @@ pub fn groups_reply(result: Result<GroupsReport, String>) -> Reply {
 }
 
 /// Handles the arguments behind `MESH GROUP`.
-pub(super) fn answer(action: &[u8], arguments: &[Bytes]) -> Answer {
-    change(action, arguments).map_or_else(|why| refusal(&why), |change| Answer::Order(change.to_order()))
-}
-
-fn change(action: &[u8], arguments: &[Bytes]) -> Result<GroupChange, String> {
+pub(super) fn change(action: &[u8], arguments: &[Bytes]) -> Result<GroupChange, String> {
     let origin = GroupOrigin::Operator;
     Ok(match (&action.to_ascii_uppercase()[..], arguments) {
         (b"ADD", [name, rest @ ..]) => GroupChange::Add {

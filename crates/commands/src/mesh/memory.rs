@@ -6,7 +6,7 @@ use keyval_control::memory_rules::{MemoryReport, RuleEdit, Scope, Target, Update
 use keyval_messages::client::Reply;
 use keyval_types::{Database, Eviction, FeatureLevel};
 
-use super::{Answer, View, json_reply, order_reply, refusal, text};
+use super::{View, json_reply, order_reply, text};
 use crate::configuration::values;
 
 /// A scope with a lower limit would be full with a few keys, and such a number more likely lacks its unit.
@@ -16,7 +16,7 @@ const SYNTAX: &str = "ERR syntax error: expected DATABASE <number> or GROUP <nam
                       LIMIT <bytes|none> or both";
 
 /// Whether a `MESH` command is `MESH MEMORY LIST`. Its figures come from other nodes, so the caller collects them instead of calling
-/// [`answer`](super::answer), and replies with [`memory_reply`].
+/// [`dispatch`](super::dispatch), and replies with [`memory_reply`].
 #[doc(hidden)]
 pub fn lists_memory(arguments: &[Bytes]) -> bool {
     matches!(arguments, [_, memory, list] if memory.eq_ignore_ascii_case(b"memory") && list.eq_ignore_ascii_case(b"list"))
@@ -29,13 +29,12 @@ pub fn memory_reply(result: Result<MemoryReport, String>) -> Reply {
 }
 
 /// Handles the arguments behind `MESH MEMORY`.
-pub(super) fn answer(view: &View<'_>, action: &[u8], arguments: &[Bytes]) -> Answer {
-    let order = match (&action.to_ascii_uppercase()[..], arguments) {
+pub(super) fn change(view: &View<'_>, action: &[u8], arguments: &[Bytes]) -> Result<GroupChange, String> {
+    match (&action.to_ascii_uppercase()[..], arguments) {
         (b"SET", _) => edit(arguments).and_then(|edit| check_level(view).map(|()| GroupChange::Memory(edit))),
         (b"LIST", []) => Err("ERR MESH MEMORY LIST needs a running node".into()),
         _ => Err("ERR unknown subcommand or wrong number of arguments for 'MESH MEMORY'. Try MESH HELP.".into()),
-    };
-    order.map_or_else(|why: String| refusal(&why), |change| Answer::Order(change.to_order()))
+    }
 }
 
 /// The commander checks the level too, but one of an older release could not name the reason.

@@ -5,6 +5,7 @@
 //! forwards them to the commander. Everything here is a pure function of a [`View`]. The calling actor assembles the view, and
 //! does the waiting for `MESH WATCH`.
 
+pub mod deprecated;
 mod describe;
 mod dropping;
 mod explain;
@@ -23,7 +24,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use keyval_control::backups::{BackupChange, BackupStatus, FullStatus};
+use keyval_control::backups::{BackupStatus, FullStatus};
+use keyval_control::deprecated::reserved_setting;
 use keyval_control::election::Published;
 use keyval_control::event_log::EventLog;
 use keyval_control::groups::GroupChange;
@@ -183,7 +185,28 @@ const HELP: &[&str] = &[
     "Specify a node by name or id. Replies are JSON.",
 ];
 
+/// What the caller must do for a `MESH` command, including what an [`Answer`] cannot express.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Action {
+    /// Do what the answer says.
+    Answer(Answer),
+    /// Order this change, and reply with [`order_reply`] of the result.
+    ChangeGroups(GroupChange),
+}
+
 /// Handles a `MESH` command. The arguments start with `MESH` itself.
+pub fn dispatch(view: &View<'_>, words: &[Bytes]) -> Action {
+    let name = words.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
+    let arguments = words.get(2..).unwrap_or_default();
+    let change = match (&name[..], arguments) {
+        (b"GROUP", [action, rest @ ..]) => groups::change(action, rest),
+        (b"MEMORY", [action, rest @ ..]) => memory::change(view, action, rest),
+        _ => return Action::Answer(answer(view, words)),
+    };
+    change.map_or_else(|why| Action::Answer(refusal(&why)), Action::ChangeGroups)
+}
+
+/// As [`dispatch`], for any subcommand but `GROUP` and `MEMORY`.
 pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
     let name = words.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let arguments = words.get(2..).unwrap_or_default();
@@ -221,14 +244,7 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
             Ok(zone) => order(view, node, |node| Order::Zone { node, zone }),
             Err(why) => refusal(&why),
         },
-        (b"GROUP", [action, rest @ ..]) => groups::answer(action, rest),
-        (b"MEMORY", [action, rest @ ..]) => memory::answer(view, action, rest),
-        (b"CONFIGURE", [key, value]) => match (text(key), text(value)) {
-            (Ok(GroupChange::KEY), _) => refusal("REFUSED that is no setting; MESH GROUP changes the key groups"),
-            (Ok(BackupChange::KEY), _) => refusal("REFUSED that is no setting"),
-            (Ok(key), Ok(value)) => Answer::Order(Order::Configure { key: key.into(), value: value.into() }),
-            (Err(why), _) | (_, Err(why)) => refusal(&why),
-        },
+        (b"CONFIGURE", [key, value]) => configure(key, value).map_or_else(|why| refusal(&why), Answer::Order),
         (b"SETTINGS", []) => or_refusal(settings::report(view)),
         (b"DEMOTE", [node]) => order(view, node, |node| Order::Demote { node }),
         (b"REBALANCE", []) => Answer::Order(Order::Rebalance),
@@ -308,6 +324,14 @@ pub fn check_reply(result: Result<ArchiveCheck, String>) -> Reply {
     match result {
         Ok(checked) => json_reply(&checked),
         Err(why) => Reply::error(format!("REFUSED {why}")),
+    }
+}
+
+fn configure(key: &[u8], value: &[u8]) -> Result<Order, String> {
+    let key = text(key)?;
+    match reserved_setting(key) {
+        Some(why) => Err(format!("REFUSED {why}")),
+        None => Ok(Order::Configure { key: key.into(), value: text(value)?.into() }),
     }
 }
 

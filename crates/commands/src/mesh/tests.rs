@@ -138,8 +138,13 @@ impl World {
     }
 
     fn ask(&self, line: &str) -> Answer {
+        let Action::Answer(answer) = self.dispatch(line) else { panic!("{line} changes the key groups") };
+        answer
+    }
+
+    fn dispatch(&self, line: &str) -> Action {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-        answer(&self.view(), &words)
+        dispatch(&self.view(), &words)
     }
 
     fn json<T: DeserializeOwned>(&self, line: &str) -> T {
@@ -472,14 +477,15 @@ fn unknown_subcommands_are_answered_with_help() {
 #[test]
 fn key_groups_change_only_through_their_own_subcommand() {
     let world = World::healthy();
-    assert_eq!(world.ask("MESH GROUP KEEP jobs"), Answer::Order(GroupChange::Keep("jobs".into()).to_order()));
+    assert_eq!(world.dispatch("MESH GROUP KEEP jobs"), Action::ChangeGroups(GroupChange::Keep("jobs".into())));
+    assert!(world.refusal("MESH CONFIGURE backup.change 00").contains("no setting"));
     assert!(world.refusal("MESH CONFIGURE groups.change 00").contains("no setting"));
 }
 
 #[test]
 fn a_memory_rule_is_an_order_from_feature_level_9_on() {
     let mut world = World::healthy();
-    assert!(matches!(world.ask("MESH MEMORY SET DATABASE 1 POLICY allkeys-lru"), Answer::Order(_)));
+    assert!(matches!(world.dispatch("MESH MEMORY SET DATABASE 1 POLICY allkeys-lru"), Action::ChangeGroups(_)));
     assert!(world.refusal("MESH MEMORY UNSET DATABASE 1").starts_with("ERR unknown subcommand"));
     let level = keyval_types::FeatureLevel::TRANSACTIONS;
     *world.dictionary() = Dictionary::bootstrap_at(level, MeshId(1), MeshSettings::default(), candidate(1));

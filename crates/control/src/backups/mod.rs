@@ -17,7 +17,8 @@ mod state;
 #[cfg(test)]
 mod tests;
 
+pub use keyval_messages::node::backup_change::{Attempt, BackupChange, Completed, Failure, Plan};
 pub use report::{BackupStatus, FullStatus, describe_span, describe_time};
 pub use schedule::Schedule;
 pub use scheduler::{Effect, Input, Scheduler};
-pub use state::{Attempt, BackupChange, Backups, Completed, Failure, Plan};
+pub use state::Backups;

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyval_messages::ownership::{Applied, Cause, Command, MemberState, MeshSettings, Order};
+use keyval_messages::node::Proposal;
+use keyval_messages::ownership::{Applied, Cause, Command, MemberState, MeshSettings};
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, Term};
 
 use super::*;
@@ -38,11 +39,6 @@ struct TestMesh {
 
 fn plan(schedule: &str) -> Option<Plan> {
     Some(Plan { schedule: schedule.into(), target: "/backups".into(), keep: 3 })
-}
-
-fn command(change: &BackupChange) -> Command {
-    let Order::Configure { key, value } = change.to_order() else { panic!("a change travels as a setting") };
-    Command::Configure { key, value }
 }
 
 impl TestMesh {
@@ -91,7 +87,13 @@ impl TestMesh {
         for effect in effects {
             match effect {
                 Effect::Propose(change) => {
-                    self.events.extend(self.dictionary.apply(&command(&change)).1.into_iter().map(|event| event.text));
+                    self.events.extend(
+                        self.dictionary
+                            .apply_proposal(&Proposal::Backups(change))
+                            .1
+                            .into_iter()
+                            .map(|event| event.text),
+                    );
                 }
                 Effect::Take { number, scheduled_ms } => self.taken.push(Taken { node, number, scheduled_ms }),
                 Effect::Cancel => self.cancelled.push(node),
@@ -211,7 +213,7 @@ fn a_suspect_runner_keeps_its_attempt_briefly_and_stops_when_it_has_lost_it() {
     mesh.pass(SECOND);
     assert_eq!((mesh.runners(), mesh.cancelled.clone()), (vec![2, 1], vec![2]));
     let late = BackupChange::Complete { number: 1, backup: Completed::default() };
-    assert!(matches!(mesh.dictionary.apply(&command(&late)).0, Applied::Nothing(_)));
+    assert!(matches!(mesh.dictionary.apply_proposal(&Proposal::Backups(late)).0, Applied::Nothing(_)));
 }
 
 #[test]
@@ -294,7 +296,7 @@ fn nothing_is_stored_below_the_feature_level() {
     let mut mesh = TestMesh::at_level(FeatureLevel::SECURITY, [plan("1h"), plan("1h"), plan("1h")]);
     mesh.pass(DAY);
     let register = BackupChange::Register { process: (NodeId(1), Incarnation(1)), plan: plan("1h"), wall_ms: 1 };
-    mesh.dictionary.apply(&command(&register));
+    mesh.dictionary.apply_proposal(&Proposal::Backups(register));
     assert!(mesh.taken.is_empty() && mesh.dictionary.backups().is_unused());
 }
 

@@ -7,7 +7,6 @@ use keyval_types::{FeatureLevel, Incarnation, NodeId};
 
 use crate::backups::{BackupChange, Backups, Completed, Failure, Plan, describe_span, describe_time};
 use crate::dictionary::Dictionary;
-use crate::setting_value;
 
 impl Dictionary {
     /// The plans and outcomes of the scheduled backups.
@@ -16,17 +15,11 @@ impl Dictionary {
         &self.backups
     }
 
-    /// Whether the change in the value of [`BackupChange::KEY`] has an effect.
-    pub(super) fn would_change_backups(&self, value: &str) -> Result<bool, String> {
-        Ok(self.is_current_backup_change(&self.backup_change(value)?))
-    }
-
-    pub(super) fn change_backups(&mut self, value: &str) -> Result<Vec<Event>, String> {
-        let change = self.backup_change(value)?;
-        if !self.is_current_backup_change(&change) {
+    pub(super) fn change_backups(&mut self, change: &BackupChange) -> Result<Vec<Event>, String> {
+        if !self.would_change_backups(change)? {
             return Err("the change to the scheduled backups is outdated".into());
         }
-        Ok(match change {
+        Ok(match change.clone() {
             BackupChange::Register { process: (node, _), plan, wall_ms } => {
                 vec![self.register_backup_plan(node, plan, wall_ms)]
             }
@@ -40,15 +33,12 @@ impl Dictionary {
         })
     }
 
-    fn backup_change(&self, value: &str) -> Result<BackupChange, String> {
+    /// Whether a change has an effect, which a late or repeated one has not.
+    pub(crate) fn would_change_backups(&self, change: &BackupChange) -> Result<bool, String> {
         self.require_feature_level(FeatureLevel::KEY_GROUPS).map_err(|why| format!("a scheduled backup {why}"))?;
-        setting_value::decode(value).ok_or_else(|| "the change to the scheduled backups is malformed".to_owned())
-    }
-
-    fn is_current_backup_change(&self, change: &BackupChange) -> bool {
         let is_alive = |(node, incarnation): (NodeId, Incarnation)| !self.is_dead(node, incarnation);
         let backups = self.backups();
-        match change {
+        Ok(match change {
             BackupChange::Register { process, plan, .. } => {
                 is_alive(*process) && backups.plans.get(&process.0) != plan.as_ref()
             }
@@ -58,7 +48,7 @@ impl Dictionary {
             BackupChange::Complete { number, .. } | BackupChange::Fail { number, .. } => {
                 backups.running.is_some() && *number == backups.attempts
             }
-        }
+        })
     }
 
     fn register_backup_plan(&mut self, node: NodeId, plan: Option<Plan>, wall_ms: u64) -> Event {

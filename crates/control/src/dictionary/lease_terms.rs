@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use crate::dictionary::Dictionary;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::ownership::{Command, GiveUp, Member, MemberState, MeshSettings};
+use keyval_messages::node::Proposal;
+use keyval_messages::ownership::{GiveUp, Member, MemberState, MeshSettings};
 use keyval_types::{FeatureLevel, Timing, Version};
 
 /// What the dictionary keeps about changes of the lease terms. It has its default until the first one.
@@ -56,17 +57,14 @@ pub(crate) struct Transition {
 }
 
 impl Transition {
-    /// The key of the `Configure` command that ends a transition, and of a node's report that it has adopted one. It is no setting.
-    pub const KEY: &'static str = "lease_terms.transition";
-
     /// How long a lease on the old terms may last after its holder has adopted the transition, by another node's clock.
     pub fn longest_old_lease(&self, timing: Timing) -> Duration {
         timing.for_grantor(Timing { failure_timeout: self.before, ..timing }.sole_lease())
     }
 
-    /// The command that ends this transition, and no later one.
-    pub fn end(&self) -> Command {
-        Command::Configure { key: Self::KEY.into(), value: self.began.0.to_string() }
+    /// The proposal that ends this transition, and no later one.
+    pub fn end(&self) -> Proposal {
+        Proposal::EndTransition(self.began)
     }
 }
 
@@ -159,9 +157,9 @@ impl Dictionary {
         }
     }
 
-    /// Applies the command of [`Transition::end`].
-    pub(super) fn end_transition(&mut self, began: &str) -> Result<Vec<Event>, String> {
-        let transition = self.transition().filter(|transition| began.parse() == Ok(transition.began.0));
+    /// Applies the proposal of [`Transition::end`].
+    pub(super) fn end_transition(&mut self, began: Version) -> Result<Vec<Event>, String> {
+        let transition = self.transition().filter(|transition| transition.began == began);
         let transition = transition.ok_or("that change of the settings is no longer in progress")?;
         self.complete(transition);
         let text = format!(
@@ -190,6 +188,7 @@ mod tests {
 
     use super::*;
     use crate::dictionary::tests::{candidate, changed, refused};
+    use keyval_messages::ownership::Command;
     use keyval_types::MeshId;
     use keyval_wire::codec;
 
@@ -197,11 +196,11 @@ mod tests {
         Dictionary::bootstrap(MeshId(7), MeshSettings { ranges: 16, ..MeshSettings::default() }, candidate(1, 1))
     }
 
-    fn set(key: &str, value: &str) -> Command {
-        Command::Configure { key: key.into(), value: value.into() }
+    fn set(key: &str, value: &str) -> Proposal {
+        Command::Configure { key: key.into(), value: value.into() }.into()
     }
 
-    fn end(dictionary: &Dictionary) -> Command {
+    fn end(dictionary: &Dictionary) -> Proposal {
         dictionary.transition().expect("a transition").end()
     }
 
@@ -254,7 +253,7 @@ mod tests {
                     Some(transition) if step < 2 => transition.end(),
                     _ => set("failure_timeout", &format!("{}ms", 100 << step)),
                 };
-                dictionary.apply(&command);
+                dictionary.apply_proposal(&command);
                 versions.push(dictionary);
             }
             for (index, holder) in versions.iter().enumerate() {

@@ -1,6 +1,6 @@
 //! The dictionary: the Raft state machine that records the roster and the replicas of each range.
 //!
-//! Every node applies the same committed commands in the same order ([`Dictionary::apply`]), and so has the same dictionary at each
+//! Every node applies the same committed commands in the same order (`Dictionary::apply_proposal`), and so has the same dictionary at each
 //! version. Applying never fails: a command whose preconditions do not hold has no effect and returns the reason
 //! ([`Applied::Nothing`]). A proposal from a deposed commander, or one computed from an outdated chain, is therefore harmless. The
 //! design follows the configuration manager of PacificA (Microsoft, 2008).
@@ -46,6 +46,7 @@ use keyval_acl::Users;
 use keyval_keymap::GroupTable;
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::events::{Event, EventKind};
+use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{
     Applied, Cause, Chain, Command, Member, MemberState, MeshSettings, NodeDescriptor, Pause, Replica, ReplicaState,
     Role,
@@ -56,7 +57,6 @@ use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId,
 
 use crate::backups::Backups;
 use crate::compatibility::Compatibility;
-pub use crate::deprecated::dictionary::*;
 use crate::groups::{Affinities, Footprints};
 use crate::memory_rules::MemoryRules;
 use lease_terms::LeaseTerms;
@@ -256,11 +256,28 @@ impl Dictionary {
         }
     }
 
-    /// Applies a committed command, and raises the version by one if anything changed. The returned events describe the change for
+    /// Applies a committed proposal, and raises the version by one if anything changed. The returned events describe the change for
     /// operators. The `election` state machine fills in their Raft term.
-    pub fn apply(&mut self, command: &Command) -> (Applied, Vec<Event>) {
+    pub(crate) fn apply_proposal(&mut self, proposal: &Proposal) -> (Applied, Vec<Event>) {
         let version = self.version;
-        let outcome = match command {
+        let outcome = match proposal {
+            Proposal::Command(command) => self.execute(command),
+            Proposal::Groups(change) => self.change_groups(change),
+            Proposal::Backups(change) => self.change_backups(change),
+            Proposal::EndTransition(began) => self.end_transition(*began),
+        };
+        assert!(self.version == version, "only apply raises the version");
+        match outcome {
+            Ok(events) => {
+                self.version = version.next();
+                (Applied::Changed(self.version), events)
+            }
+            Err(reason) => (Applied::Nothing(reason), Vec::new()),
+        }
+    }
+
+    fn execute(&mut self, command: &Command) -> Result<Vec<Event>, String> {
+        match command {
             Command::Admit(candidate) => self.admit(candidate),
             Command::Stand { node, incarnation, standing, evidence } => {
                 self.set_standing(*node, *incarnation, *standing, evidence)
@@ -279,16 +296,8 @@ impl Dictionary {
             Command::ChangeConfig(changes) => self.change_config(changes),
             Command::SetPeerKey(key) => self.set_peer_key(*key),
             Command::ChangeUsers(change) => self.change_users(change),
-            Command::Timed { command: Some(command), .. } => return self.apply(command),
+            Command::Timed { command: Some(command), .. } => self.execute(command),
             Command::Timed { command: None, .. } => Err("the entry only records observations".into()),
-        };
-        assert!(self.version == version, "only apply raises the version");
-        match outcome {
-            Ok(events) => {
-                self.version = version.next();
-                (Applied::Changed(self.version), events)
-            }
-            Err(reason) => (Applied::Nothing(reason), Vec::new()),
         }
     }
 

@@ -6,9 +6,8 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::backups::BackupChange;
 use crate::compatibility::Compatibility;
-use crate::dictionary::{Dictionary, Transition};
+use crate::dictionary::Dictionary;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Chain, GiveUp, Member, MeshSettings, OnTotalLoss, Pause, Replica, ReplicationMode};
 use keyval_types::{FeatureLevel, Timing, Version};
@@ -33,17 +32,11 @@ const LEVEL_9_SETTINGS: [&str; 4] =
 
 impl Dictionary {
     pub(super) fn configure(&mut self, key: &str, value: &str) -> Result<Vec<Event>, String> {
-        if key == BackupChange::KEY {
-            return self.change_backups(value);
-        }
         if let Some(change) = self.group_change(key, value) {
             return self.change_groups(&change?);
         }
         if key == Compatibility::KEY {
             return self.change_compatibility(value);
-        }
-        if key == Transition::KEY {
-            return self.end_transition(value);
         }
         let changed = self.changed_settings(key, value)?;
         if changed == self.wanted_settings() {
@@ -97,9 +90,6 @@ impl Dictionary {
     /// # Errors
     /// The reason for the operator, if the key or value is invalid.
     pub fn would_configure(&self, key: &str, value: &str) -> Result<bool, String> {
-        if key == BackupChange::KEY {
-            return self.would_change_backups(value);
-        }
         if let Some(change) = self.group_change(key, value) {
             return self.would_change_groups(&change?);
         }

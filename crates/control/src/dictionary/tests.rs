@@ -35,23 +35,25 @@ fn mesh(nodes: u64, factor: u8) -> Dictionary {
     dictionary
 }
 
-pub(super) fn changed(dictionary: &mut Dictionary, command: Command) -> Vec<Event> {
+pub(super) fn changed(dictionary: &mut Dictionary, proposal: impl Into<Proposal>) -> Vec<Event> {
+    let proposal = proposal.into();
     let before = dictionary.version;
-    let (applied, events) = dictionary.apply(&command);
-    assert_eq!(applied, Applied::Changed(before.next()), "{command:?}");
+    let (applied, events) = dictionary.apply_proposal(&proposal);
+    assert_eq!(applied, Applied::Changed(before.next()), "{proposal:?}");
     assert!(!events.is_empty(), "every change emits an event");
     events
 }
 
-pub(super) fn refused(dictionary: &mut Dictionary, command: Command) -> String {
+pub(super) fn refused(dictionary: &mut Dictionary, proposal: impl Into<Proposal>) -> String {
+    let proposal = proposal.into();
     let before = dictionary.clone();
-    match dictionary.apply(&command) {
+    match dictionary.apply_proposal(&proposal) {
         (Applied::Nothing(reason), events) => {
             assert_eq!(*dictionary, before);
             assert!(events.is_empty());
             reason
         }
-        (changed, _) => panic!("{changed:?} of {command:?}"),
+        (changed, _) => panic!("{changed:?} of {proposal:?}"),
     }
 }
 

@@ -14,9 +14,9 @@ use super::{Effect, Election, Proposed, convert};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::election::MembershipChange;
 use keyval_messages::events::EventKind;
+use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Command, MemberState, Role, VoterPreference};
 use keyval_types::{Instant, NodeId, Term, Timing};
-use keyval_wire::codec;
 
 /// A follower whose log is at most this many entries behind the leader's counts as caught up.
 const MAX_CAUGHT_UP_LAG: u64 = 16;
@@ -52,7 +52,7 @@ pub(super) struct LeaderState {
 struct Removal {
     request: u64,
     node: NodeId,
-    command: Command,
+    proposal: Proposal,
 }
 
 impl LeaderState {
@@ -391,12 +391,12 @@ impl Election {
         effects.push(Effect::Confirmed { ask, term: Term(self.node.raft.term), version: self.version() });
     }
 
-    pub(super) fn on_propose(&mut self, now: Instant, request: u64, command: Command, effects: &mut Vec<Effect>) {
+    pub(super) fn on_propose(&mut self, now: Instant, request: u64, proposal: Proposal, effects: &mut Vec<Effect>) {
         if !self.is_commanding() || !self.writes.term_is_durable() {
             return effects.push(Effect::Proposed { request, outcome: Proposed::NotCommander });
         }
-        match self.voter_removed_by(&command) {
-            None => self.propose(request, &command, effects),
+        match self.voter_removed_by(&proposal) {
+            None => self.propose(request, proposal, effects),
             Some(node) if node == self.me() => {
                 // A commander cannot remove itself. Its successor will propose the removal again.
                 self.on_step_down(now, None, effects);
@@ -407,15 +407,15 @@ impl Election {
                     // Replace any pending removal of the same node: the caller has retried, so it no longer waits for the earlier
                     // request.
                     leader_state.removals.retain(|removal| removal.node != node);
-                    leader_state.removals.push(Removal { request, node, command });
+                    leader_state.removals.push(Removal { request, node, proposal });
                     leader_state.replan = true;
                 }
             }
         }
     }
 
-    fn propose(&mut self, request: u64, command: &Command, effects: &mut Vec<Effect>) {
-        let data = if self.has_history() { codec::encode(&self.timed(Some(command))) } else { codec::encode(command) };
+    fn propose(&mut self, request: u64, proposal: Proposal, effects: &mut Vec<Effect>) {
+        let data = self.encode_entry(Some(proposal));
         match self.node.propose(Vec::new(), data) {
             Ok(()) => {
                 let index = self.node.raft.raft_log.last_index();
@@ -427,15 +427,15 @@ impl Election {
         }
     }
 
-    /// The voter that a command would remove from the roster, if any. It must be demoted first: if one of two voters exited on its
+    /// The voter that a proposal would remove from the roster, if any. It must be demoted first: if one of two voters exited on its
     /// removal, the other could never commit the membership change.
-    fn voter_removed_by(&self, command: &Command) -> Option<NodeId> {
-        let Command::Remove { node, .. } = command else { return None };
+    fn voter_removed_by(&self, proposal: &Proposal) -> Option<NodeId> {
+        let Command::Remove { node, .. } = proposal.command()? else { return None };
         let votes = self.storage().seats().is_voter(*node);
         let has_effect = || {
             let mut tried = self.dictionary().map(|dictionary| (**dictionary).clone())?;
             let before = tried.version;
-            tried.apply(command);
+            tried.apply_proposal(proposal);
             Some(tried.version > before)
         };
         (votes && has_effect() == Some(true)).then_some(*node)
@@ -448,7 +448,7 @@ impl Election {
             std::mem::take(&mut leader_state.removals).into_iter().partition(|removal| seats.is_voter(removal.node));
         leader_state.removals = waiting;
         for removal in free {
-            self.propose(removal.request, &removal.command, effects);
+            self.propose(removal.request, removal.proposal, effects);
         }
     }
 }

@@ -53,7 +53,8 @@ use keyval_messages::election::{
     ElectionMessage, HardState, JournalWrite, Membership, MessageKind, Recovered, Snapshot,
 };
 use keyval_messages::events::{Event, EventKind, Observations};
-use keyval_messages::ownership::{Applied, Command, Role};
+use keyval_messages::node::Proposal;
+use keyval_messages::ownership::{Applied, Role};
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 use keyval_wire::codec;
 
@@ -63,8 +64,6 @@ use ready::PendingWrites;
 use storage::RaftStorage;
 use timer::{ElectionTimer, TICKS};
 use validate::{LocalState, Rejection};
-
-pub use crate::deprecated::election::*;
 
 /// The consensus state of this node. It is published whole on every change, so that the data plane can read it without a request.
 #[derive(Clone, Debug, PartialEq)]
@@ -97,12 +96,12 @@ pub enum Input {
     Persisted(u64),
     /// A journal write failed with this error.
     DiskFailed(String),
-    /// Append a command to the log. Answered by `Effect::Proposed`.
+    /// Append a proposal to the log. Answered by `Effect::Proposed`.
     Propose {
         /// The caller's request id, unique within this incarnation.
         request: u64,
-        /// The command to replicate.
-        command: Command,
+        /// The change to replicate.
+        proposal: Proposal,
     },
     /// Confirm that this node is still the commander, with a quorum heartbeat (ReadIndex) sent after this request. Answered by
     /// `Confirmed` or `Again`.
@@ -458,7 +457,7 @@ impl Election {
                 "a write to the journal failed, and nothing that depends on it has left this node: {reason}. Check \
                  the disk of the data directory, then restart"
             )),
-            Input::Propose { request, command } => self.on_propose(now, request, command, effects),
+            Input::Propose { request, proposal } => self.on_propose(now, request, proposal, effects),
             Input::Confirm { ask } => self.on_confirm(ask, effects),
             Input::StepDown { to } => self.on_step_down(now, to, effects),
             Input::TakeOver(version) => self.take_over(now, version, effects),

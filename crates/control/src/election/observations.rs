@@ -1,6 +1,6 @@
 //! How events get into the [`History`], from feature level 7.
 //!
-//! The commander wraps each proposal in [`Command::Timed`], so the events of a command need no entry of their own. Other events are
+//! The commander adds its time to each [`LogEntry`], so the events of a command need no entry of their own. Other events are
 //! *observations*. A node keeps them, and sends them to the commander once per failure timeout until they are in its history. The
 //! commander attaches them to its next proposal, or proposes them alone at a heartbeat at which no proposal is in flight. A failover
 //! therefore takes no additional Raft round.
@@ -11,10 +11,10 @@ use std::sync::Arc;
 use super::{Effect, Election};
 use crate::event_log::{RecordedEvent, UnrecordedEvent};
 use crate::history::{self, History};
+use crate::log_entry;
 use keyval_messages::events::{Event, Observation, Observations};
-use keyval_messages::ownership::Command;
+use keyval_messages::node::{LogEntry, Proposal};
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, Term};
-use keyval_wire::codec;
 
 /// The most events that a node queues while no commander adds them to the history. Beyond that, a new event replaces the newest,
 /// since the first ones explain an outage.
@@ -143,10 +143,15 @@ impl Election {
         self.observer.unrecorded.retain(|observation| !history.has_observation(me, incarnation, observation.sequence));
     }
 
-    /// Wraps a command for the Raft log, adding the wall-clock time and the observed events that wait to enter the history.
-    pub(super) fn timed(&mut self, command: Option<&Command>) -> Command {
-        let observations = std::iter::from_fn(|| self.observer.take_batch()).take(MAX_OBSERVERS_PER_ENTRY).collect();
-        Command::Timed { wall_ms: self.observer.now.wall_ms, observations, command: command.cloned().map(Box::new) }
+    /// Encodes an entry for the Raft log, at the committed feature level. If the mesh has a history,
+    /// the entry gets the wall-clock time and the observed events that wait to enter it.
+    pub(super) fn encode_entry(&mut self, proposal: Option<Proposal>) -> Vec<u8> {
+        let mut entry = LogEntry { wall_ms: None, observations: Vec::new(), proposal };
+        if self.has_history() {
+            entry.wall_ms = Some(self.observer.now.wall_ms);
+            entry.observations.extend(std::iter::from_fn(|| self.observer.take_batch()).take(MAX_OBSERVERS_PER_ENTRY));
+        }
+        log_entry::encode(entry, self.dictionary().map_or(FeatureLevel::BASE, |it| it.feature_level()))
     }
 
     /// Proposes the queued events in a log entry of their own. Runs at each heartbeat of the commander, but only once the whole log
@@ -156,14 +161,14 @@ impl Election {
         if self.observer.inbox.is_empty() || !is_idle || !self.is_commanding() || self.is_witness() {
             return;
         }
-        let data = codec::encode(&self.timed(None));
+        let data = self.encode_entry(None);
         // A failed proposal loses nothing: nodes resend their events until they appear in the history.
         let _ = self.node.propose(Vec::new(), data);
     }
 
     /// Adds to the history the events that nodes observed and that a committed log entry carries.
-    pub(super) fn record_observations(&mut self, term: u64, command: &Command) {
-        if let Command::Timed { wall_ms, observations, .. } = command
+    pub(super) fn record_observations(&mut self, term: u64, entry: &LogEntry) {
+        if let LogEntry { wall_ms: Some(wall_ms), observations, .. } = entry
             && !observations.is_empty()
             && let Some(dictionary) = self.dictionary().cloned()
         {
@@ -173,12 +178,12 @@ impl Election {
 
     /// Adds to the history the events that applying a committed entry produced. An entry proposed before feature level 7 has no
     /// timestamp, so the commander that proposed it queues those events as its own observations instead.
-    pub(super) fn record_applied(&mut self, term: u64, command: &Command, events: &[Event]) {
-        match command {
+    pub(super) fn record_applied(&mut self, term: u64, wall_ms: Option<u64>, proposal: &Proposal, events: &[Event]) {
+        match wall_ms {
             _ if events.is_empty() => {}
-            Command::Timed { wall_ms, .. } => {
+            Some(wall_ms) => {
                 let Some(dictionary) = self.dictionary().cloned() else { return };
-                self.node.mut_store().history_mut().track_applied(*wall_ms, command, events, &dictionary);
+                self.node.mut_store().history_mut().track_applied(wall_ms, proposal, events, &dictionary);
             }
             _ if self.leads_in(term) => events.iter().for_each(|event| self.observe(event)),
             _ => {}

@@ -16,13 +16,14 @@ use std::mem;
 use raft::eraftpb as lib;
 
 use super::{Effect, Election, Proposed, convert};
+use crate::log_entry;
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::election::{JournalWrite, MembershipChange, MessageKind, Snapshot};
 use keyval_messages::events::EventKind;
+use keyval_messages::node::Proposal;
 use keyval_messages::ownership::Command;
 use keyval_types::{Instant, NodeId, Term, Timing};
-use keyval_wire::codec;
 
 /// Once this many messages wait for one disk write, the heartbeat responses among them are dropped.
 const MAX_HELD_MESSAGES: usize = 64;
@@ -256,33 +257,31 @@ impl Election {
     }
 
     fn apply_command(&mut self, entry: &lib::Entry, effects: &mut Vec<Effect>) {
-        let command: Command = match codec::decode(&entry.data) {
-            Ok(command) => command,
+        let decoded = match log_entry::decode(&entry.data) {
+            Ok(decoded) => decoded,
             Err(error) => {
                 return self
                     .exit(format!("record {} of the log cannot be read: {error}; upgrade this node", entry.index));
             }
         };
-        if let Some(Command::RaiseFeatureLevel(level)) = command.untimed() {
+        if let Some(Proposal::Command(Command::RaiseFeatureLevel(level))) = &decoded.proposal {
             self.end_unless_supported(*level);
         }
         // Stop if the node is exiting, as after a feature level that this build lacks: it would misread this entry and later ones.
         if self.exit_reason.is_some() {
             return;
         }
-        self.record_observations(entry.term, &command);
+        self.record_observations(entry.term, &decoded);
         // The entry carries only events. Return before `dictionary_mut`, which would copy the dictionary and send the copy to all
         // stores.
-        if command.untimed().is_none() {
-            return;
-        }
+        let Some(proposal) = &decoded.proposal else { return };
         let Some(dictionary) = self.node.mut_store().dictionary_mut() else {
             return self
                 .exit(format!("record {} of the log changes a dictionary that this node does not have", entry.index));
         };
-        let (applied, mut events) = dictionary.apply(&command);
+        let (applied, mut events) = dictionary.apply_proposal(proposal);
         events.iter_mut().for_each(|event| event.term = Term(entry.term));
-        self.record_applied(entry.term, &command, &events);
+        self.record_applied(entry.term, decoded.wall_ms, proposal, &events);
         effects.extend(events.into_iter().map(Effect::Note));
         // The entry is this node's proposal only if both its index and its term match.
         let ours = self.leader_state.as_mut().filter(|leader_state| leader_state.term == entry.term);

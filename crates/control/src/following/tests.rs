@@ -1,6 +1,7 @@
 //! The follower's decisions, carried out by the commander of a test mesh with three nodes and two replicas of each range.
 
 use keyval_keymap::group_range;
+use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -65,7 +66,7 @@ impl Run {
         self.mesh.dictionary.affinities().len()
     }
 
-    fn order(&mut self, order: Order) {
+    fn order(&mut self, order: impl Into<MeshOrder>) {
         self.mesh.order(1, order);
         self.mesh.settle();
     }

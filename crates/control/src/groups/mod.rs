@@ -7,11 +7,8 @@
 //! dissolves a group that exceeds the bounds of the [`Policy`]. The [`Weigher`] derives from the same loads the [`Footprints`] by which
 //! ranges are placed.
 
-mod affinity;
-mod change;
 mod evidence;
 mod family;
-mod footprints;
 mod learner;
 mod load;
 mod loads;
@@ -25,10 +22,9 @@ mod tests;
 mod trends;
 mod weigher;
 
-pub use affinity::{Affinities, Affinity};
-pub use change::GroupChange;
 pub use evidence::Evidence;
-pub use footprints::{Footprint, Footprints};
+pub use keyval_messages::node::footprints::{Footprint, Footprints};
+pub use keyval_messages::node::group_change::{Affinities, Affinity, GroupChange};
 pub use learner::{Candidate, Learner};
 pub use load::RangeLoad;
 pub(crate) use loads::COMMANDS_PER_CORE;

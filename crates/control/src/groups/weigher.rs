@@ -193,7 +193,7 @@ mod tests {
                 }
                 self.loads.expire(self.now);
                 if let Some(change) = self.weigher.review(self.now, &self.dictionary, &self.loads) {
-                    assert!(matches!(self.dictionary.apply(&change.to_command()).0, Applied::Changed(_)));
+                    assert!(matches!(self.dictionary.apply_proposal(&change.to_proposal()).0, Applied::Changed(_)));
                     changes += 1;
                 }
             }

@@ -30,6 +30,7 @@ use crate::event_log::RecordedEvent;
 use coverage::Coverage;
 use incident::{Incident, SIMULTANEOUS_MS, Subject};
 use keyval_messages::events::{Event, EventKind};
+use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Cause, Command, MemberState, SetChain};
 use keyval_types::{NodeId, Term};
 
@@ -82,11 +83,11 @@ impl Incidents {
         self.all.is_empty()
     }
 
-    /// Takes the events that applying `command` produced, numbered from `first`. `dictionary` is the result of the command.
+    /// Takes the events that applying `proposal` produced, numbered from `first`. `dictionary` is the result.
     pub(crate) fn on_applied(
         &mut self,
         now_ms: u64,
-        command: &Command,
+        proposal: &Proposal,
         first: u64,
         events: &[Event],
         dictionary: &Dictionary,
@@ -94,7 +95,7 @@ impl Incidents {
         let (mut coverage, was_exposed) = (None, self.exposed().is_some());
         for (number, event) in (first..).zip(events) {
             let step = Step { number, event, now_ms, at_ms: now_ms, was_exposed, dictionary };
-            match self.on_command(step, command) {
+            match proposal.command().and_then(|command| self.on_command(step, command)) {
                 Some(index) => self.advance(index, step, *coverage.get_or_insert_with(|| Coverage::of(dictionary))),
                 None => self.on_remark(step),
             }
@@ -134,7 +135,7 @@ impl Incidents {
     /// Returns the index of the incident that the event advances, as do the other handlers.
     fn on_command(&mut self, step: Step<'_>, command: &Command) -> Option<usize> {
         let text = step.event.text.as_str();
-        let index = match command.untimed()? {
+        let index = match command {
             Command::Admit(node) if text.contains(" has restarted;") => {
                 self.restarted.insert(node.id);
                 let index = self.on_absence(step, node.id, Trigger::Restarted, "");
@@ -177,7 +178,7 @@ impl Incidents {
                 Some(self.on_chains(step, change))
             }
             Command::Assign { .. } => Some(self.begin_rebalance(step, text)),
-            _ if text.starts_with("replication.factor") => Some(self.begin_rebalance(step, text)),
+            Command::Configure { key, .. } if key == "replication.factor" => Some(self.begin_rebalance(step, text)),
             _ => None,
         };
         // An exposure may end with the return or removal of a node that its incident had no room to name.

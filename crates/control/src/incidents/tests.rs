@@ -58,7 +58,7 @@ impl Mesh {
     fn apply(&mut self, command: Command) {
         let (applied, events) = self.dictionary.apply(&command);
         assert!(matches!(applied, Applied::Changed(_)), "{applied:?}");
-        self.history.track_applied(self.now_ms, &command, &events, &self.dictionary);
+        self.history.track_applied(self.now_ms, &command.into(), &events, &self.dictionary);
     }
 
     fn incarnation(&self, node: u64) -> Incarnation {

@@ -7,27 +7,17 @@
 //! - A database's rule belongs to its number: neither pinning nor `SWAPDB` moves it.
 //! - A group's rule ends when the group is gone. The commander's learner never changes a group that has a rule.
 
-mod change;
 mod report;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use keyval_types::{Database, Eviction, RangeId};
+use keyval_types::{Database, Eviction};
 use serde::{Deserialize, Serialize};
 
-use crate::groups::show_bytes;
-pub use change::{RuleChange, RuleEdit, Target, Update};
+use crate::groups::{GroupChange, show_bytes};
+pub use keyval_messages::node::rule_edit::{RuleEdit, Scope, Target, Update};
 pub use report::{MemoryReport, ScopeReport};
-
-/// The keys to which a rule applies.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Scope {
-    /// A database, without the groups that have a rule.
-    Database(#[serde(with = "database_number")] Database),
-    /// The key group that has this range.
-    Group(RangeId),
-}
 
 /// What an operator has set for a scope. The default is no rule.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +26,12 @@ pub struct MemoryRule {
     pub policy: Option<Eviction>,
     /// In bytes. None if only `memory.max` applies.
     pub limit: Option<u64>,
+}
+
+impl MemoryRule {
+    pub(crate) fn edited(self, edit: &RuleEdit) -> Self {
+        Self { policy: edit.policy.applied_to(self.policy), limit: edit.limit.applied_to(self.limit) }
+    }
 }
 
 impl fmt::Display for MemoryRule {
@@ -51,6 +47,25 @@ impl fmt::Display for MemoryRule {
             Some(limit) => write!(f, " and a limit of {} on each node", show_bytes(limit)),
             None => f.write_str(" and no limit of its own"),
         }
+    }
+}
+
+/// Replaces a scope's whole rule. The default rule removes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RuleChange {
+    /// Whose rule changes.
+    pub scope: Scope,
+    /// The new rule.
+    pub rule: MemoryRule,
+}
+
+impl From<RuleChange> for GroupChange {
+    fn from(RuleChange { scope, rule }: RuleChange) -> Self {
+        Self::Memory(RuleEdit {
+            target: Target::Scope(scope),
+            policy: rule.policy.map_or(Update::Clear, Update::Set),
+            limit: rule.limit.map_or(Update::Clear, Update::Set),
+        })
     }
 }
 
@@ -115,23 +130,10 @@ pub struct ScopeUsage {
     pub evicted_keys: u64,
 }
 
-mod database_number {
-    use keyval_types::Database;
-    use serde::de::Error;
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub fn serialize<S: Serializer>(database: &Database, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_u8(database.number() as u8)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Database, D::Error> {
-        let number = u8::deserialize(deserializer)?;
-        Database::new(number.into()).ok_or_else(|| D::Error::custom(format!("there is no database {number}")))
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use keyval_types::RangeId;
+
     use super::*;
 
     fn policy(policy: Eviction) -> MemoryRule {

@@ -1,5 +1,6 @@
 //! The inputs and effects of the `Ownership` state machine, which manages the roster and the replicas of each range.
 
+use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use crate::heartbeat::Adoption;
 use keyval_messages::chain::ReplicaDigest;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::ownership::{Command, NodeDescriptor, Order, OwnershipMessage};
+use keyval_messages::node::{CommanderMessage, MeshOrder, Proposal};
+use keyval_messages::ownership::{NodeDescriptor, OwnershipMessage};
 use keyval_messages::status::Verification;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp, Version};
 
@@ -26,6 +28,15 @@ pub enum Input {
         incarnation: Incarnation,
         /// The message that the peer's `Ownership` state machine sent.
         message: OwnershipMessage,
+    },
+    /// A message from a node that takes this one for the commander.
+    ForCommander {
+        /// The node that sent the message.
+        from: NodeId,
+        /// The sender's incarnation.
+        incarnation: Incarnation,
+        /// The order or report.
+        message: CommanderMessage,
     },
     /// The latest committed dictionary, term and commander, from the `heartbeat` state machine.
     Adopt(Arc<Adoption>),
@@ -90,7 +101,7 @@ pub enum Input {
         /// The request id, which `Effect::Ordered` repeats.
         id: u64,
         /// The administrative request for the commander to carry out.
-        order: Order,
+        order: MeshOrder,
     },
     /// A local store reports that a joining replica has received the whole range (guard G15).
     CaughtUp {
@@ -164,12 +175,19 @@ pub enum Effect {
         /// The message for the peer's `Ownership` state machine.
         message: OwnershipMessage,
     },
-    /// Ask the `election` state machine to append a command to the Raft log.
+    /// Send an order or report to the commander. The message may be lost.
+    SendToCommander {
+        /// The commander, which is another node.
+        to: NodeId,
+        /// The order or report.
+        message: CommanderMessage,
+    },
+    /// Ask the `election` state machine to append a proposal to the Raft log.
     Propose {
         /// The id that `Input::Proposed` returns with the outcome.
         request: u64,
-        /// The command to append.
-        command: Command,
+        /// The change to append.
+        proposal: Proposal,
     },
     /// Ask the `election` state machine to transfer leadership.
     StepDown {
@@ -191,7 +209,7 @@ pub enum Effect {
         /// The id from `Input::Order`.
         id: u64,
         /// The output lines for the operator, or the reason for the failure.
-        result: Result<Vec<String>, String>,
+        result: Result<Vec<String>, OrderError>,
     },
     /// Ask the local store that heads a range to park it: to stop executing requests and finish pending writes, so that another
     /// replica can become head (guard G20).
@@ -248,4 +266,20 @@ pub enum Effect {
     /// The mesh has declared this incarnation dead (guard G24), so it cannot hold ranges any more. The process must restart with
     /// the same data directory, the next incarnation and empty memory. The text is the reason.
     BeginAgain(String),
+}
+
+/// Why an order has failed, with the explanation for the operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OrderError {
+    /// The order was examined and refused.
+    Refused(String),
+    /// No commander has answered.
+    Unanswered(String),
+}
+
+impl fmt::Display for OrderError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Refused(why) | Self::Unanswered(why)) = self;
+        formatter.write_str(why)
+    }
 }

@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
-use keyval_messages::ownership::{Order, OwnershipMessage};
+use keyval_messages::node::{CommanderMessage, MeshOrder};
+use keyval_messages::ownership::Order;
 use keyval_types::{Instant, NodeId, Term};
 
-use super::Effect;
+use super::{Effect, OrderError};
 
 /// How long an operator's request is resent to the commander before it fails.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,7 +30,7 @@ struct PendingOrder {
     id: u64,
     /// The id under which the request is sent to the commander.
     number: u64,
-    order: Order,
+    order: MeshOrder,
     since: Instant,
     /// To which commander, in which term and when the request was last sent.
     sent: Option<(NodeId, Term, Instant)>,
@@ -40,7 +41,7 @@ struct PendingOrder {
 /// An operator's request that this node must execute itself, because it is the commander.
 pub(super) struct LocalOrder {
     pub number: u64,
-    pub order: Order,
+    pub order: MeshOrder,
 }
 
 impl OrderForwarder {
@@ -55,9 +56,10 @@ impl OrderForwarder {
     }
 
     /// Queues an operator's request for forwarding to the commander, or refuses it if too many are pending.
-    pub fn begin(&mut self, now: Instant, id: u64, number: u64, order: Order, effects: &mut Vec<Effect>) {
+    pub fn begin(&mut self, now: Instant, id: u64, number: u64, order: MeshOrder, effects: &mut Vec<Effect>) {
         if self.orders.len() >= MAX_PENDING {
-            let result = Err(format!("{MAX_PENDING} requests are already in progress; try again"));
+            let result =
+                Err(OrderError::Unanswered(format!("{MAX_PENDING} requests are already in progress; try again")));
             return effects.push(Effect::Ordered { id, result });
         }
         self.orders.push(PendingOrder { id, number, order, since: now, sent: None, checked_at: None });
@@ -66,6 +68,7 @@ impl OrderForwarder {
     /// Completes an operator's request with the commander's answer.
     pub fn finish(&mut self, number: u64, result: Result<Vec<String>, String>, effects: &mut Vec<Effect>) {
         if let Some(index) = self.orders.iter().position(|pending| pending.number == number) {
+            let result = result.map_err(OrderError::Refused);
             effects.push(Effect::Ordered { id: self.orders.remove(index).id, result });
         }
     }
@@ -97,7 +100,8 @@ impl OrderForwarder {
             if commander == me {
                 own.push(LocalOrder { number, order });
             } else {
-                effects.push(Effect::Send { to: commander, message: OwnershipMessage::Order { id: number, order } });
+                let message = CommanderMessage::Order { id: number, order };
+                effects.push(Effect::SendToCommander { to: commander, message });
             }
         }
         own
@@ -108,7 +112,7 @@ impl OrderForwarder {
         let Some((commander, term)) = leadership else { return };
         let passed = |pending: &PendingOrder| {
             let before = pending.sent.is_some_and(|(to, sent_term, _)| sent_term < term && to != commander);
-            matches!(pending.order, Order::StepDown { .. }) && before
+            matches!(pending.order, MeshOrder::Admin(Order::StepDown { .. })) && before
         };
         for pending in self.orders.extract_if(.., |pending| passed(pending)) {
             let line = format!("node {commander} is now the commander, in term {term}");
@@ -124,7 +128,7 @@ impl OrderForwarder {
                     "commander {to} has not answered for {ORDER_TIMEOUT:?}; the request may still be executed, and it is safe to repeat"
                 ),
             };
-            effects.push(Effect::Ordered { id: pending.id, result: Err(reason) });
+            effects.push(Effect::Ordered { id: pending.id, result: Err(OrderError::Unanswered(reason)) });
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::dictionary::Dictionary;
 use crate::election::{Proposed, Published};
 use crate::placement::Drone;
 use keyval_messages::events::{Event, EventKind};
+use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Cause, Chain, Command, OwnershipMessage, SetChain};
 use keyval_types::{Epoch, Instant, NodeId, RangeId, Term};
 
@@ -273,9 +274,9 @@ impl LeaderState {
         if !self.nodes.is_free(now, dictionary.version) {
             return;
         }
-        let command = self.requests.next(now, dictionary, &self.liveness).or_else(|| self.adoptions.next(now));
-        if let Some(command) = command.or_else(|| self.create_ranges(now, dictionary)) {
-            self.nodes.propose(now, last_id, command, effects);
+        let proposal = self.requests.next(now, dictionary, &self.liveness).or_else(|| self.adoptions.next(now));
+        if let Some(proposal) = proposal.or_else(|| self.create_ranges(now, dictionary).map(Proposal::from)) {
+            self.nodes.propose(now, last_id, proposal, effects);
         }
     }
 
@@ -322,7 +323,7 @@ impl LeaderState {
         if proposes {
             let changes = self.choose(now, dictionary, steps);
             if !changes.is_empty() {
-                self.chains.propose(now, last_id, Command::SetChains(changes), effects);
+                self.chains.propose(now, last_id, Command::SetChains(changes).into(), effects);
                 has_acted = true;
             }
         }

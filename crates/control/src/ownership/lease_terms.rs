@@ -10,11 +10,9 @@ use std::collections::BTreeMap;
 
 use super::reports::NodeIncarnation;
 use crate::dictionary::{Dictionary, Transition};
-use keyval_messages::ownership::{Command, Member, Order, OwnershipMessage};
+use keyval_messages::node::{CommanderMessage, Proposal};
+use keyval_messages::ownership::Member;
 use keyval_types::{Incarnation, Instant, NodeId, Version};
-
-/// The order id of a report. No operator's request has it, and it gets no reply.
-pub(super) const REPORT_ID: u64 = 0;
 
 /// Repeats this node's report that it has adopted the transition.
 #[derive(Debug, Default)]
@@ -25,7 +23,7 @@ pub(super) struct AdoptionReporter {
 
 impl AdoptionReporter {
     /// The report to send to the commander now, if one is due.
-    pub fn run(&mut self, now: Instant, dictionary: &Dictionary) -> Option<OwnershipMessage> {
+    pub fn run(&mut self, now: Instant, dictionary: &Dictionary) -> Option<CommanderMessage> {
         let Some(Transition { began, .. }) = dictionary.transition() else {
             self.repeat = None;
             return None;
@@ -34,8 +32,7 @@ impl AdoptionReporter {
             return None;
         }
         self.repeat = Some((began, now + dictionary.holder_timing().failure_timeout));
-        let order = Order::Configure { key: Transition::KEY.into(), value: began.0.to_string() };
-        Some(OwnershipMessage::Order { id: REPORT_ID, order })
+        Some(CommanderMessage::AdoptedTransition(began))
     }
 
     pub fn deadline(&self) -> Option<Instant> {
@@ -54,9 +51,8 @@ pub(super) struct Adoptions {
 
 impl Adoptions {
     /// Records a report. Returns whether it is new.
-    pub fn on_report(&mut self, from: NodeIncarnation, value: &str) -> bool {
-        let Ok(began) = value.parse() else { return false };
-        let report = (from.incarnation, Version(began));
+    pub fn on_report(&mut self, from: NodeIncarnation, began: Version) -> bool {
+        let report = (from.incarnation, began);
         let is_new = self.reported.get(&from.node).is_none_or(|known| *known < report);
         if is_new {
             self.reported.insert(from.node, report);
@@ -75,8 +71,8 @@ impl Adoptions {
         self.ends.map(|(_, at)| at)
     }
 
-    /// The command that ends the transition, if the wait is over.
-    pub fn next(&self, now: Instant) -> Option<Command> {
+    /// The proposal that ends the transition, if the wait is over.
+    pub fn next(&self, now: Instant) -> Option<Proposal> {
         self.ends.filter(|(_, at)| now >= *at).map(|(transition, _)| transition.end())
     }
 

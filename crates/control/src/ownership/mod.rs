@@ -65,21 +65,21 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::Machine;
-use crate::dictionary::Transition;
 use crate::election::Published;
 use crate::heartbeat::Adoption;
 use keyval_messages::chain::ReplicaDigest;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::joining::JoinAnswer;
+use keyval_messages::node::{CommanderMessage, MeshOrder};
 use keyval_messages::ownership::{NodeDescriptor, Order, OwnershipMessage};
 use keyval_messages::peer::PeerKey;
 use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, Stamp, Term};
 
-pub use contract::{Effect, Input};
+pub use contract::{Effect, Input, OrderError};
 pub(crate) use drain::describe_moves;
 use forwarding::OrderForwarder;
 use leader::LeaderState;
-use lease_terms::{AdoptionReporter, REPORT_ID};
+use lease_terms::AdoptionReporter;
 use liveness::FailureReport;
 pub(crate) use orders::may_step_down;
 use pacing::Pacer;
@@ -279,17 +279,7 @@ impl Ownership {
     fn on_peer(&mut self, now: Instant, from: NodeIncarnation, message: OwnershipMessage, effects: &mut Vec<Effect>) {
         match message {
             OwnershipMessage::Present(candidate) => self.on_announcement(now, from, candidate),
-            OwnershipMessage::Order { id: REPORT_ID, order: Order::Configure { key, value } }
-                if key == Transition::KEY =>
-            {
-                let review_delay = self.review_delay();
-                if let Some(leader) = &mut self.leader
-                    && leader.adoptions.on_report(from, &value)
-                {
-                    leader.schedule_review(now, review_delay);
-                }
-            }
-            OwnershipMessage::Order { id, order } => self.on_order(now, (from.node, id), order, effects),
+            OwnershipMessage::Order { id, order } => self.on_order(now, (from.node, id), order.into(), effects),
             OwnershipMessage::Ordered { id, result } => self.forwarder.finish(id, result, effects),
             OwnershipMessage::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
                 let joiner = NodeIncarnation { node: joiner, incarnation };
@@ -313,8 +303,28 @@ impl Ownership {
             }
             OwnershipMessage::Counted { id, counted } => self.on_counted(from, id, &counted),
             OwnershipMessage::CreateRange(range) => self.on_create_range(now, range, false, effects),
-            // Tasks (such as syncing the archive for `SAVE`) are pure I/O, so the actor handles them instead of this state machine.
+            // Tasks (such as syncing the archive for `SAVE`) are pure I/O, so they never reach this state machine.
             OwnershipMessage::Task { .. } | OwnershipMessage::TaskDone { .. } => {}
+        }
+    }
+
+    fn on_commander_message(
+        &mut self,
+        now: Instant,
+        from: NodeIncarnation,
+        message: CommanderMessage,
+        effects: &mut Vec<Effect>,
+    ) {
+        match message {
+            CommanderMessage::Order { id, order } => self.on_order(now, (from.node, id), order, effects),
+            CommanderMessage::AdoptedTransition(began) => {
+                let review_delay = self.review_delay();
+                if let Some(leader) = &mut self.leader
+                    && leader.adoptions.on_report(from, began)
+                {
+                    leader.schedule_review(now, review_delay);
+                }
+            }
         }
     }
 
@@ -368,10 +378,12 @@ impl Ownership {
 
     /// Sends a message to the commander, or drops it if none is known. That is safe because callers repeat their messages.
     fn send_to_commander(&self, message: OwnershipMessage, effects: &mut Vec<Effect>) {
-        let commander = self.published.as_ref().and_then(|published| published.commander);
-        if let Some(to) = commander.filter(|commander| *commander != self.me.id) {
-            effects.push(Effect::Send { to, message });
-        }
+        effects.extend(self.other_commander().map(|to| Effect::Send { to, message }));
+    }
+
+    /// The commander, if it is known and is another node.
+    fn other_commander(&self) -> Option<NodeId> {
+        self.published.as_ref()?.commander.filter(|commander| *commander != self.me.id)
     }
 
     fn on_vouch(&mut self, from: NodeId, id: u64, ranges: Vec<(RangeId, Epoch)>, effects: &mut Vec<Effect>) {
@@ -474,8 +486,8 @@ impl Ownership {
     fn advance(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone() else { return };
         self.forward_orders(now, &published, effects);
-        if let Some(report) = self.adoption_reporter.run(now, &published.dictionary) {
-            self.send_to_commander(report, effects);
+        if let Some(message) = self.adoption_reporter.run(now, &published.dictionary) {
+            effects.extend(self.other_commander().map(|to| Effect::SendToCommander { to, message }));
         }
         if !self.verifications.is_empty() {
             self.verifications.run(now, self.me.id, &published.dictionary, &mut self.last_id, effects);
@@ -557,6 +569,9 @@ impl Machine for Ownership {
             Input::Peer { from, incarnation, message } => {
                 self.on_peer(now, NodeIncarnation { node: from, incarnation }, message, effects);
             }
+            Input::ForCommander { from, incarnation, message } => {
+                self.on_commander_message(now, NodeIncarnation { node: from, incarnation }, message, effects);
+            }
             Input::Adopt(adoption) => self.on_adopt(now, &adoption, effects),
             Input::Joining { connection, candidate } => self.on_joining(now, connection, candidate, effects),
             Input::Suspect { node, incarnation, evidence, gone, heard } => {
@@ -587,8 +602,8 @@ impl Machine for Ownership {
                 let beat = self.beat();
                 self.on_step_done(now, self.review_delay(), |leader| leader.on_proposed(now, request, &outcome, beat));
             }
-            Input::Order { id, order: Order::TakeOver { version } } => {
-                let result = self.may_take_over(version);
+            Input::Order { id, order: MeshOrder::Admin(Order::TakeOver { version }) } => {
+                let result = self.may_take_over(version).map_err(OrderError::Refused);
                 effects.extend(result.is_ok().then_some(Effect::TakeOver(version)));
                 effects.push(Effect::Ordered { id, result });
             }

@@ -2,8 +2,10 @@
 
 use super::node_changes::NodeChange;
 use super::reports::NodeIncarnation;
+use super::settings::Change;
 use super::{Effect, Ownership};
 use crate::election::Published;
+use keyval_messages::node::MeshOrder::{self, Admin, Backups, Groups};
 use keyval_messages::ownership::{Order, Pause, Role, VoterPreference};
 use keyval_types::{Instant, NodeId, Version};
 
@@ -25,37 +27,45 @@ impl Ownership {
     }
 
     /// Handles an operator's request that was forwarded by another node or submitted at this one.
-    pub(super) fn on_order(&mut self, now: Instant, requester: (NodeId, u64), order: Order, effects: &mut Vec<Effect>) {
+    pub(super) fn on_order(
+        &mut self,
+        now: Instant,
+        requester: (NodeId, u64),
+        order: MeshOrder,
+        effects: &mut Vec<Effect>,
+    ) {
         let review_delay = self.review_delay();
         let (Some(leader), Some(published)) = (&mut self.leader, &self.published) else {
             // This node is not the commander. The sender will learn which node is, and resend the request there.
             return;
         };
         match order {
-            Order::StepDown { to } => {
+            Admin(Order::StepDown { to }) => {
                 let result = may_step_down(published, self.me.id, to);
                 if result.is_ok() && to != Some(self.me.id) && leader.requests.is_new_order(requester) {
                     effects.push(Effect::StepDown { to });
                 }
                 leader.requests.reply(requester, result);
             }
-            Order::Drop { node } => {
+            Admin(Order::Drop { node }) => {
                 leader.requests.drop_node(requester, node, &published.dictionary, &leader.liveness, self.me.id);
             }
-            Order::Pause { since_ms, for_ms } => {
+            Admin(Order::Pause { since_ms, for_ms }) => {
                 leader.requests.set_pause(requester, Some(Pause { by: requester.0, since_ms, for_ms }));
             }
-            Order::Resume => leader.requests.set_pause(requester, None),
-            Order::GoOn => leader.requests.end_timed_pause(requester, &published.dictionary),
-            Order::Configure { key, value } => {
-                leader.requests.configure(requester, (key, value), &published.dictionary)
+            Admin(Order::Resume) => leader.requests.set_pause(requester, None),
+            Admin(Order::GoOn) => leader.requests.end_timed_pause(requester, &published.dictionary),
+            Admin(Order::Configure { key, value }) => {
+                leader.requests.configure(requester, Change::Setting { key, value }, &published.dictionary)
             }
-            Order::Scripts(change) => leader.requests.change_scripts(requester, change, &published.dictionary),
-            Order::Config(changes) => leader.requests.change_config(requester, changes),
-            Order::Users(change) => leader.requests.change_users(requester, change, &published.dictionary),
-            Order::Drain { node } => leader.change_node(requester, node, NodeChange::Drain(true), published),
-            Order::Abort { node } => leader.change_node(requester, node, NodeChange::Drain(false), published),
-            Order::Rest { node, incarnation } => {
+            Groups(change) => leader.requests.configure(requester, Change::Groups(change), &published.dictionary),
+            Backups(change) => leader.requests.configure(requester, Change::Backups(change), &published.dictionary),
+            Admin(Order::Scripts(change)) => leader.requests.change_scripts(requester, change, &published.dictionary),
+            Admin(Order::Config(changes)) => leader.requests.change_config(requester, changes),
+            Admin(Order::Users(change)) => leader.requests.change_users(requester, change, &published.dictionary),
+            Admin(Order::Drain { node }) => leader.change_node(requester, node, NodeChange::Drain(true), published),
+            Admin(Order::Abort { node }) => leader.change_node(requester, node, NodeChange::Drain(false), published),
+            Admin(Order::Rest { node, incarnation }) => {
                 let reply = leader.restarting.begin(
                     now,
                     requester,
@@ -66,22 +76,24 @@ impl Ownership {
                     leader.requests.reply(requester, result);
                 }
             }
-            Order::Promote { node } => {
+            Admin(Order::Promote { node }) => {
                 leader.change_node(requester, node, NodeChange::Vote(VoterPreference::Votes), published)
             }
-            Order::Demote { node } => {
+            Admin(Order::Demote { node }) => {
                 leader.change_node(requester, node, NodeChange::Vote(VoterPreference::Learns), published)
             }
-            Order::Weigh { node, weight } => leader.change_node(requester, node, NodeChange::Weight(weight), published),
-            Order::Zone { node, zone } => leader.change_node(requester, node, NodeChange::Zone(zone), published),
-            Order::Preview { drain } => {
+            Admin(Order::Weigh { node, weight }) => {
+                leader.change_node(requester, node, NodeChange::Weight(weight), published)
+            }
+            Admin(Order::Zone { node, zone }) => leader.change_node(requester, node, NodeChange::Zone(zone), published),
+            Admin(Order::Preview { drain }) => {
                 let result = leader.preview(now, &published.dictionary, drain);
                 leader.requests.reply(requester, result);
             }
-            Order::TakeOver { .. } => {
+            Admin(Order::TakeOver { .. }) => {
                 leader.requests.reply(requester, Err(HAS_COMMANDER.into()));
             }
-            Order::Rebalance => {
+            Admin(Order::Rebalance) => {
                 if leader.requests.is_new_order(requester) {
                     leader.reports.forget_park_timeouts();
                     leader.liveness.forget_partitions();

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::election::Proposed;
-use keyval_messages::ownership::{Applied, Command};
+use keyval_messages::node::Proposal;
+use keyval_messages::ownership::Applied;
 use keyval_types::{Instant, Version};
 
 use super::Effect;
@@ -28,10 +29,10 @@ impl ProposalSlot {
         self.is_idle() && adopted >= self.wait_for && now >= self.not_before
     }
 
-    pub fn propose(&mut self, now: Instant, last_id: &mut u64, command: Command, effects: &mut Vec<Effect>) {
+    pub fn propose(&mut self, now: Instant, last_id: &mut u64, proposal: Proposal, effects: &mut Vec<Effect>) {
         *last_id += 1;
         self.in_flight = Some((*last_id, now));
-        effects.push(Effect::Propose { request: *last_id, command });
+        effects.push(Effect::Propose { request: *last_id, proposal });
     }
 
     /// Handles the outcome of a proposal. Ignores proposals that this slot did not make.

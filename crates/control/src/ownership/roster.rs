@@ -12,6 +12,7 @@ use crate::election::Published;
 use keyval_acl::UserChange;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::joining::JoinAnswer;
+use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Cause, Chain, Command, Member, MemberState, NodeDescriptor, Pause, Replica};
 use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::ScriptChange;
@@ -23,7 +24,7 @@ use super::drain::{self, Drained};
 use super::liveness::Liveness;
 use super::node_changes::{NodeChange, NodeChanges};
 use super::scripts::ScriptOrders;
-use super::settings::SettingOrders;
+use super::settings::{Change, SettingOrders};
 use super::users::UserOrders;
 
 /// The minimum time that a join request waits before the node is told to retry.
@@ -188,9 +189,9 @@ impl PendingRequests {
     }
 
     /// Queues an operator's change to a mesh-wide setting. Answered by [`PendingRequests::take_replies`].
-    pub fn configure(&mut self, requester: Requester, what: (String, String), dictionary: &Dictionary) {
+    pub fn configure(&mut self, requester: Requester, change: Change, dictionary: &Dictionary) {
         let is_first = self.is_new_order(requester);
-        let reply = self.settings.receive(requester, is_first, what, dictionary);
+        let reply = self.settings.receive(requester, is_first, change, dictionary);
         self.replies.extend(reply);
     }
 
@@ -330,7 +331,14 @@ impl PendingRequests {
 
     /// The next Raft command to propose about nodes or settings, if any. Declaring a node dead comes first, because ranges wait for
     /// it.
-    pub fn next(&self, now: Instant, dictionary: &Dictionary, liveness: &Liveness) -> Option<Command> {
+    pub fn next(&self, now: Instant, dictionary: &Dictionary, liveness: &Liveness) -> Option<Proposal> {
+        self.next_urgent(now, dictionary, liveness)
+            .map(Proposal::from)
+            .or_else(|| self.settings.next(dictionary))
+            .or_else(|| self.next_routine(now, dictionary, liveness).map(Proposal::from))
+    }
+
+    fn next_urgent(&self, now: Instant, dictionary: &Dictionary, liveness: &Liveness) -> Option<Command> {
         declare_expired_dead(dictionary, liveness)
             .or_else(|| self.next_drop(now, dictionary, liveness))
             .or_else(|| next_status_change(dictionary, liveness, MemberState::Suspect))
@@ -338,8 +346,10 @@ impl PendingRequests {
             .or_else(|| self.requested_pause.map(Command::Pause))
             .or_else(|| self.timed_pause.filter(|(_, end)| now >= *end).map(|_| Command::Pause(None)))
             .or_else(|| self.node_changes.next(dictionary))
-            .or_else(|| self.settings.next(dictionary))
-            .or_else(|| self.admit(now, dictionary, liveness))
+    }
+
+    fn next_routine(&self, now: Instant, dictionary: &Dictionary, liveness: &Liveness) -> Option<Command> {
+        self.admit(now, dictionary, liveness)
             .or_else(|| next_status_change(dictionary, liveness, MemberState::Up))
             .or_else(|| next_status_change(dictionary, liveness, MemberState::Draining))
             .or_else(|| remove_absent(now, dictionary, liveness))

@@ -1,10 +1,12 @@
-//! Commits operators' changes to mesh-wide settings, and all changes of the key groups and memory rules, one at a time, and answers each once it is applied.
+//! Commits the changes to mesh-wide settings, key groups, memory rules and scheduled backups, one at a
+//! time, and answers each once it is applied.
 
 use std::collections::VecDeque;
 
 use crate::backups::BackupChange;
 use crate::dictionary::Dictionary;
 use crate::groups::GroupChange;
+use keyval_messages::node::Proposal;
 use keyval_messages::ownership::Command;
 
 use super::roster::{Reply, Requester};
@@ -25,58 +27,76 @@ pub const CHANGEABLE: &[&str] = &[
 
 /// The changes that are not committed yet, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct SettingOrders(VecDeque<Change>);
+pub(super) struct SettingOrders(VecDeque<(Requester, Change)>);
 
 #[derive(Debug)]
-struct Change {
-    requester: Requester,
-    key: String,
-    value: String,
+pub(super) enum Change {
+    Setting { key: String, value: String },
+    Groups(GroupChange),
+    Backups(BackupChange),
 }
 
 impl Change {
-    /// The answer to the operator's request. None while the change still has to be committed.
+    /// The answer to the request. None while the change still has to be committed.
     fn outcome(&self, dictionary: &Dictionary) -> Option<Result<Vec<String>, String>> {
-        let Self { key, value, .. } = self;
-        if key != GroupChange::KEY && key != BackupChange::KEY && !CHANGEABLE.contains(&key.as_str()) {
-            return Some(Err(format!("{key} cannot be changed at runtime; only {} can", CHANGEABLE.join(", "))));
+        let is_pending = match self {
+            Self::Setting { key, .. } if !CHANGEABLE.contains(&key.as_str()) => {
+                Err(format!("{key} cannot be changed at runtime; only {} can", CHANGEABLE.join(", ")))
+            }
+            Self::Setting { key, value } => dictionary.would_configure(key, value),
+            Self::Groups(change) => dictionary.would_change_groups(change),
+            Self::Backups(change) => dictionary.would_change_backups(change),
+        };
+        let describe = || match self {
+            Self::Setting { key, value } => dictionary.describe_setting(key, value),
+            Self::Groups(change) => dictionary.describe_group_change(change),
+            Self::Backups(_) => Vec::new(),
+        };
+        is_pending.map(|is_pending| (!is_pending).then(describe)).transpose()
+    }
+
+    fn subject(&self) -> &str {
+        match self {
+            Self::Setting { key, .. } => key,
+            Self::Groups(_) => "a key group or memory rule",
+            Self::Backups(_) => "the state of the scheduled backups",
         }
-        let changes = dictionary.would_configure(key, value);
-        changes.map(|changes| (!changes).then(|| dictionary.describe_setting(key, value))).transpose()
     }
 }
 
 impl SettingOrders {
-    /// Queues a change of a setting. A resent request is answered but not queued again, because it could undo a later change.
+    /// Queues a change. A resent request is answered but not queued again, because it could undo a later change.
     pub fn receive(
         &mut self,
         requester: Requester,
         is_first: bool,
-        (key, value): (String, String),
+        change: Change,
         dictionary: &Dictionary,
     ) -> Option<Reply> {
-        let change = Change { requester, key, value };
         if is_first {
-            self.0.push_back(change);
-        } else if self.0.iter().all(|waiting| waiting.requester != requester) {
-            let subject = if change.key == GroupChange::KEY { "a key group or memory rule" } else { &change.key };
-            let overruled = || Err(format!("{subject} was changed again since"));
+            self.0.push_back((requester, change));
+        } else if self.0.iter().all(|(waiting, _)| *waiting != requester) {
+            let overruled = || Err(format!("{} was changed again since", change.subject()));
             return Some((requester, change.outcome(dictionary).unwrap_or_else(overruled)));
         }
         None
     }
 
-    /// Answers the setting changes that are applied or refused. Call this only while no Raft proposal is in flight.
+    /// Answers the changes that are applied or refused. Call this only while no Raft proposal is in flight.
     pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
-        let over = |change: &Change| Some((change.requester, change.outcome(dictionary)?));
+        let over = |(requester, change): &(Requester, Change)| Some((*requester, change.outcome(dictionary)?));
         let replies: Vec<Reply> = self.0.iter().map_while(over).collect();
         self.0.drain(..replies.len());
         replies
     }
 
-    /// The Raft command for the oldest waiting change of a setting, if it is still needed and valid.
-    pub fn next(&self, dictionary: &Dictionary) -> Option<Command> {
-        let Change { key, value, .. } = self.0.front().filter(|change| change.outcome(dictionary).is_none())?;
-        Some(Command::Configure { key: key.clone(), value: value.clone() })
+    /// The proposal for the oldest waiting change, if it is still needed and valid.
+    pub fn next(&self, dictionary: &Dictionary) -> Option<Proposal> {
+        let (_, change) = self.0.front().filter(|(_, change)| change.outcome(dictionary).is_none())?;
+        Some(match change {
+            Change::Setting { key, value } => Command::Configure { key: key.clone(), value: value.clone() }.into(),
+            Change::Groups(change) => change.to_proposal(),
+            Change::Backups(change) => Proposal::Backups(change.clone()),
+        })
     }
 }

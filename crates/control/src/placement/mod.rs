@@ -24,8 +24,6 @@ pub(crate) use by_load::{plan_by_load, plan_small};
 use quotas::{Quotas, Weights, Zones};
 use ring::Ring;
 
-pub use crate::deprecated::placement::*;
-
 /// A drone that is eligible to hold ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Drone {

@@ -9,8 +9,7 @@ use keyval_types::{Incarnation, NodeId};
 
 use super::{Node, NodeInput, Output};
 
-/// What a commander proposes for the Raft log.
-pub(crate) type Proposal = keyval_messages::ownership::Command;
+pub(crate) use keyval_messages::node::Proposal;
 
 /// The input that delivers a message from a node.
 pub(super) fn input_of((from, incarnation): (NodeId, Incarnation), message: ControlMessage) -> NodeInput {
@@ -21,6 +20,9 @@ pub(super) fn input_of((from, incarnation): (NodeId, Incarnation), message: Cont
         }
         ControlMessage::Ownership(message) => {
             NodeInput::Ownership(ownership::Input::Peer { from, incarnation, message })
+        }
+        ControlMessage::Commander(message) => {
+            NodeInput::Ownership(ownership::Input::ForCommander { from, incarnation, message })
         }
         ControlMessage::Observed(observations) => NodeInput::Election(election::Input::Observed { from, observations }),
     }
@@ -102,16 +104,21 @@ impl Node {
     pub(super) fn route_ownership(&mut self, effect: ownership::Effect, out: &mut Vec<Output>) {
         match effect {
             ownership::Effect::Send { to, message } => self.send(to, ControlMessage::Ownership(message), out),
-            ownership::Effect::Propose { request, command } => {
-                out.push(Output::Proposed(command.clone()));
-                self.post(NodeInput::Election(election::Input::Propose { request, command }));
+            ownership::Effect::SendToCommander { to, message } => {
+                self.send(to, ControlMessage::Commander(message), out)
+            }
+            ownership::Effect::Propose { request, proposal } => {
+                out.push(Output::Proposed(proposal.clone()));
+                self.post(NodeInput::Election(election::Input::Propose { request, proposal }));
             }
             ownership::Effect::TakeOver(version) => {
                 self.post(NodeInput::Election(election::Input::TakeOver(version)));
             }
             ownership::Effect::StepDown { to } => self.post(NodeInput::Election(election::Input::StepDown { to })),
             ownership::Effect::Answer { connection, answer } => out.push(Output::JoinAnswer(connection, answer)),
-            ownership::Effect::Ordered { id, result } => out.push(Output::Ordered(id, result)),
+            ownership::Effect::Ordered { id, result } => {
+                out.push(Output::Ordered(id, result.map_err(|why| why.to_string())))
+            }
             ownership::Effect::Park { range, epoch } => {
                 self.post(NodeInput::Store(self.worker(range), store::Input::Park { range, epoch }));
             }

@@ -18,6 +18,7 @@ use keyval_engine::commands::groups::GroupOrigin;
 use keyval_machines::store::{Archiving, Limits};
 use keyval_messages::chain::{Change, Value};
 use keyval_messages::heartbeat::{FailureReason, HeartbeatMessage};
+use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::{GiveUp, MeshSettings, Order, ReplicationMode, Role};
 use keyval_messages::peer::Lane;
 use keyval_types::{Database, Eviction, FeatureLevel, NodeId, SLOTS, Timing, Version};
@@ -523,12 +524,12 @@ fn node(world: &World, name: &str) -> Result<NodeId, Box<dyn Error>> {
     identity.map(|identity| identity.node).ok_or_else(|| format!("{name} was never started").into())
 }
 
-fn order(world: &mut World, order: Order, arguments: &mut Arguments) -> CommandResult {
+fn order(world: &mut World, order: impl Into<MeshOrder>, arguments: &mut Arguments) -> CommandResult {
     let at = match arguments.key("at") {
         Some(name) => find_host(world, &name)?,
         None => world.commander().ok_or("there is no commander: specify at=")?.host,
     };
-    let request = world.order(at, order, DEFAULT_TIMEOUT);
+    let request = world.submit_order(at, order.into(), DEFAULT_TIMEOUT);
     Ok(await_outcome(world, request))
 }
 

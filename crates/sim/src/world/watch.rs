@@ -97,13 +97,14 @@ impl World {
         }
     }
 
-    pub(super) fn on_proposed(&mut self, host: Host, command: &Proposal) {
+    pub(super) fn on_proposed(&mut self, host: Host, proposal: &Proposal) {
         let Some(watch) = self.watched_by(host, WatchAction::Proposes) else { return };
-        let is_meant = match command {
-            Command::SetChains(changes) => {
+        let is_meant = match proposal {
+            Proposal::Command(Command::SetChains(changes)) => {
                 changes.iter().any(|change| watch.is_about(&variant_name(&change.cause), Some(change.range)))
             }
-            command => watch.is_about(&variant_name(command), None),
+            Proposal::Command(command) => watch.is_about(&variant_name(command), None),
+            proposal => watch.is_about(&variant_name(proposal), None),
         };
         if is_meant {
             self.see(WatchHit {
@@ -140,6 +141,7 @@ fn name_and_range(message: &NodeMessage) -> (String, Option<RangeId>) {
             };
             (variant_name(message), range)
         }
+        NodeMessage::Control(ControlMessage::Commander(message)) => (variant_name(message), None),
         NodeMessage::Control(message) => (variant_name(message), None),
         NodeMessage::Chain(frame) => match &frame.message {
             // A `Forward` without writes gets its own name, so that a scenario that waits for `forward` stops only at real writes.

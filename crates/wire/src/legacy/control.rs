@@ -1,14 +1,20 @@
-//! The messages of the control plane.
+//! The messages and Raft entries of the control plane.
+
+mod settings;
 
 use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::node::ControlMessage;
+use keyval_messages::ownership::OwnershipMessage;
 use keyval_messages::peer::PeerMessage;
+
+pub use self::settings::*;
 
 pub(super) fn encode(message: ControlMessage) -> PeerMessage {
     match message {
         ControlMessage::Election(message) => PeerMessage::Election(message),
         ControlMessage::Heartbeat(message) => PeerMessage::Heartbeat(message),
         ControlMessage::Ownership(message) => PeerMessage::Ownership(message),
+        ControlMessage::Commander(message) => PeerMessage::Ownership(encode_for_commander(message)),
         ControlMessage::Observed(observations) => PeerMessage::Monitoring(MonitoringMessage::Observed(observations)),
     }
 }
@@ -17,6 +23,9 @@ pub(super) fn decode(message: PeerMessage) -> Option<ControlMessage> {
     Some(match message {
         PeerMessage::Election(message) => ControlMessage::Election(message),
         PeerMessage::Heartbeat(message) => ControlMessage::Heartbeat(message),
+        PeerMessage::Ownership(OwnershipMessage::Order { id, order }) => {
+            ControlMessage::Commander(decode_for_commander(id, order))
+        }
         PeerMessage::Ownership(message) => ControlMessage::Ownership(message),
         PeerMessage::Monitoring(MonitoringMessage::Observed(observations)) => ControlMessage::Observed(observations),
         _ => return None,

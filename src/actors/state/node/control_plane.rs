@@ -28,6 +28,9 @@ impl Node {
             ControlMessage::Ownership(message) => {
                 offer(&self.actors().ownership, ownership::Input::Peer { from, incarnation, message })
             }
+            ControlMessage::Commander(message) => {
+                offer(&self.actors().ownership, ownership::Input::ForCommander { from, incarnation, message })
+            }
             ControlMessage::Observed(observations) => self
                 .election()
                 .is_some_and(|election| offer(election, election::Input::Observed { from, observations })),

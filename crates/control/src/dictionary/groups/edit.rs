@@ -183,7 +183,7 @@ impl Edit {
 
     fn change_memory_rule(&mut self, change: &RuleEdit) -> Result<(), String> {
         let (scope, group) = self.resolve(&change.target)?;
-        let rule = change.applied_to(self.memory_rules.get(scope).unwrap_or_default());
+        let rule = self.memory_rules.get(scope).unwrap_or_default().edited(change);
         if rule.limit == Some(0) {
             return Err("a memory limit must not be zero".into());
         }

@@ -70,19 +70,12 @@ impl Dictionary {
         self.groups.wants_pin() || self.groups.named(PIN_GROUP).is_some()
     }
 
-    /// The change of the key groups that a `Configure` order or command stands for. None for an ordinary setting, which
-    /// `databases.pin_zero` is until the mesh can move keys.
+    /// The change of the key groups that setting `databases.pin_zero` asks for. None for any other
+    /// setting, and for that one until the mesh can move keys.
     #[doc(hidden)]
     pub fn group_change(&self, key: &str, value: &str) -> Option<Result<GroupChange, String>> {
-        match key {
-            GroupChange::KEY => {
-                Some(GroupChange::from_value(value).ok_or_else(|| "the change of the key groups is malformed".into()))
-            }
-            PIN_ZERO if self.feature_level >= FeatureLevel::KEY_GROUPS => Some(
-                value.parse().map(GroupChange::Pin).map_err(|_| format!("{key} must be true or false, not {value}")),
-            ),
-            _ => None,
-        }
+        let pin = || value.parse().map_err(|_| format!("{key} must be true or false, not {value}"));
+        (key == PIN_ZERO && self.feature_level >= FeatureLevel::KEY_GROUPS).then(|| pin().map(GroupChange::Pin))
     }
 
     /// Whether a change of the key groups would have any effect.

@@ -28,12 +28,14 @@ fn after_at(level: FeatureLevel, changes: &[GroupChange]) -> Dictionary {
 
 /// Applies a change that must have an effect, and returns the text of its events.
 fn apply(dictionary: &mut Dictionary, change: &GroupChange) -> String {
-    changed(dictionary, change.to_command()).into_iter().map(|event| event.text).collect::<Vec<_>>().join("\n")
+    changed(dictionary, change.to_proposal()).into_iter().map(|event| event.text).collect::<Vec<_>>().join("\n")
 }
 
 fn refusal(dictionary: &Dictionary, change: &GroupChange) -> String {
     let mut copy = dictionary.clone();
-    let (Applied::Nothing(why), _) = copy.apply(&change.to_command()) else { panic!("{change:?} was applied") };
+    let (Applied::Nothing(why), _) = copy.apply_proposal(&change.to_proposal()) else {
+        panic!("{change:?} was applied")
+    };
     assert_eq!(&copy, dictionary);
     why
 }
@@ -266,7 +268,7 @@ fn random_changes_are_idempotent_keep_the_table_valid_and_lose_track_of_no_key()
             founded_at(if seed < 40 { FeatureLevel::KEY_GROUPS } else { FeatureLevel::ABSORBED_GROUPS });
         for _ in 0..300 {
             let (before, change) = (dictionary.clone(), random_change(&mut rng, dictionary.groups().version()));
-            if let (Applied::Nothing(_), _) = dictionary.apply(&change.to_command()) {
+            if let (Applied::Nothing(_), _) = dictionary.apply_proposal(&change.to_proposal()) {
                 assert_eq!(dictionary, before, "seed {seed}: {change:?}");
                 continue;
             }

@@ -28,14 +28,16 @@ fn after(changes: &[GroupChange]) -> Dictionary {
 
 /// Applies a change that must have an effect, and returns the text of its events. The result must survive a snapshot.
 fn apply(dictionary: &mut Dictionary, change: &GroupChange) -> String {
-    let events = changed(dictionary, change.to_command());
+    let events = changed(dictionary, change.to_proposal());
     assert_eq!(codec::decode::<Dictionary>(&codec::encode(&*dictionary)).as_ref(), Ok(&*dictionary));
     events.into_iter().map(|event| event.text).collect::<Vec<_>>().join("\n")
 }
 
 fn refusal(dictionary: &Dictionary, change: &GroupChange) -> String {
     let mut copy = dictionary.clone();
-    let (Applied::Nothing(why), _) = copy.apply(&change.to_command()) else { panic!("{change:?} was applied") };
+    let (Applied::Nothing(why), _) = copy.apply_proposal(&change.to_proposal()) else {
+        panic!("{change:?} was applied")
+    };
     assert_eq!(&copy, dictionary);
     why
 }

@@ -531,7 +531,7 @@ impl Cluster {
     pub fn propose(&mut self, node: u64, command: Command) -> u64 {
         self.next_request += 1;
         let request = self.next_request;
-        self.step(id(node), Input::Propose { request, command });
+        self.step(id(node), Input::Propose { request, proposal: command.into() });
         request
     }
 

@@ -1,6 +1,7 @@
 //! Leases while the failure timeout or the replication factor changes (guard G32 in docs/internals/protocol.md).
 
 use super::*;
+use keyval_messages::node::Proposal;
 use keyval_messages::ownership::Command;
 
 /// Version 1 of a mesh with two replicas of each range and the default timeout, as `me` sees it. Node 1 is the commander.
@@ -10,15 +11,15 @@ fn founded(holders: &[NodeId], me: NodeId) -> Published {
     published
 }
 
-fn after(published: &Published, command: &Command) -> Published {
+fn after(published: &Published, proposal: &Proposal) -> Published {
     let mut next = published.clone();
-    Arc::make_mut(&mut next.dictionary).apply(command);
+    Arc::make_mut(&mut next.dictionary).apply_proposal(proposal);
     next
 }
 
 /// The versions that begin and end a change.
 fn change(published: &Published, key: &str, value: &str) -> [Published; 2] {
-    let begun = after(published, &Command::Configure { key: key.into(), value: value.into() });
+    let begun = after(published, &Command::Configure { key: key.into(), value: value.into() }.into());
     let ended = after(&begun, &begun.dictionary.transition().expect("a transition").end());
     [begun, ended]
 }

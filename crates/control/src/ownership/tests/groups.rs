@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use keyval_keymap::{GroupOrigin, Pattern, group_range};
+use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
 use keyval_types::{Database, NodeId, RangeId};
 
@@ -11,7 +12,7 @@ use crate::dictionary::{decode_snapshot, encode_snapshot};
 use crate::groups::{Affinity, Footprint, Footprints, GroupChange};
 use crate::preview;
 
-fn add(name: &str) -> Order {
+fn add(name: &str) -> MeshOrder {
     let patterns = vec![Pattern::Prefix(format!("{name}:").into())];
     GroupChange::Add { name: name.into(), patterns, origin: GroupOrigin::Operator, reason: String::new() }.to_order()
 }
@@ -71,7 +72,7 @@ fn pinning_creates_the_range_of_database_zero() {
     assert!(mesh.dictionary.head_of(Database::ZERO.pinned_range(RANGES.into())).is_some());
 }
 
-fn follow(range: RangeId, node: u64) -> Order {
+fn follow(range: RangeId, node: u64) -> MeshOrder {
     GroupChange::Follow(range, Affinity { node: NodeId(node), percent: 90, commands: 5_000, changes: 0 }).to_order()
 }
 

@@ -14,8 +14,9 @@ use crate::ownership::{Effect, Input, Ownership};
 use keyval_messages::election::Membership;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
+use keyval_messages::node::{MeshOrder, Proposal};
 use keyval_messages::ownership::{
-    Addresses, Applied, Chain, Command, MeshSettings, NodeDescriptor, Order, ReplicaState, Role,
+    Addresses, Applied, Chain, Command, MeshSettings, NodeDescriptor, ReplicaState, Role,
 };
 use keyval_types::{Epoch, Generation, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
 use keyval_wire::codec;
@@ -238,10 +239,10 @@ impl TestMesh {
         self.drain();
     }
 
-    pub fn order(&mut self, at: u64, order: Order) -> u64 {
+    pub fn order(&mut self, at: u64, order: impl Into<MeshOrder>) -> u64 {
         self.orders += 1;
         let id = self.orders;
-        self.queue.push_back((NodeId(at), Input::Order { id, order }));
+        self.queue.push_back((NodeId(at), Input::Order { id, order: order.into() }));
         self.drain();
         id
     }
@@ -398,17 +399,20 @@ impl TestMesh {
             Effect::Send { to, message } => {
                 self.queue.push_back((to, Input::Peer { from: node, incarnation, message }));
             }
-            Effect::Propose { request, command } => {
+            Effect::SendToCommander { to, message } => {
+                self.queue.push_back((to, Input::ForCommander { from: node, incarnation, message }));
+            }
+            Effect::Propose { request, proposal } => {
                 let outcome = if node != self.commander {
                     Proposed::NotCommander
                 } else if self.unknown > 0 {
                     self.unknown -= 1;
                     if self.unknown.is_multiple_of(2) {
-                        self.apply(&command);
+                        self.commit(&proposal);
                     }
                     Proposed::Unknown
                 } else {
-                    Proposed::Applied(self.apply(&command))
+                    Proposed::Applied(self.commit(&proposal))
                 };
                 self.queue.push_back((node, Input::Proposed { request, outcome }));
             }
@@ -421,7 +425,7 @@ impl TestMesh {
                 self.answers.insert(connection, answer);
             }
             Effect::Ordered { id, result } => {
-                self.ordered.insert(id, result);
+                self.ordered.insert(id, result.map_err(|why| why.to_string()));
             }
             Effect::Park { range, epoch } => self.park(node, range, epoch),
             Effect::Vouch { id, ranges } => self.vouch(node, id, &ranges),
@@ -461,17 +465,21 @@ impl TestMesh {
     }
 
     pub fn apply(&mut self, command: &Command) -> Applied {
+        self.commit(&command.clone().into())
+    }
+
+    fn commit(&mut self, proposal: &Proposal) -> Applied {
         let mut dictionary = (*self.dictionary).clone();
         let before = Arc::clone(&self.dictionary);
-        let (applied, events) = dictionary.apply(command);
+        let (applied, events) = dictionary.apply_proposal(proposal);
         if matches!(applied, Applied::Changed(_)) {
             self.applied += 1;
-            self.bytes += codec::encode(command).len();
+            self.bytes += codec::encode(proposal).len();
             self.events.extend(events);
             self.dictionary = Arc::new(dictionary);
             self.begin_generations(&before);
             self.check();
-            if matches!(command, Command::SetChains(_)) {
+            if matches!(proposal.command(), Some(Command::SetChains(_))) {
                 let waits = |(range, epoch): &(&RangeId, &Epoch)| {
                     before.chain(**range).epoch == **epoch && self.dictionary.chain(**range).epoch == **epoch
                 };

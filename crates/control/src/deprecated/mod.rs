@@ -1,10 +1,29 @@
-//! Former names that releases 0.1.0 and 0.2.0 exported. Each forwards to the current name, and keyval itself uses none of them.
+//! Former names and types that releases have exported. Each forwards or converts to the current one.
 //!
 //! Each submodule is named after the module that exported its items.
 
 #![allow(deprecated, missing_docs)]
 
+/// Implements `From` between two enums. The variants before the `;` have the same fields in both,
+/// and match arms for the others follow.
+macro_rules! convert {
+    ($from:ident => $to:ident: $($variant:ident $fields:tt),+; $($pattern:pat => $converted:expr,)*) => {
+        impl From<$from> for $to {
+            fn from(value: $from) -> Self {
+                match value {
+                    $($from::$variant $fields => $to::$variant $fields,)+
+                    $($pattern => $converted,)*
+                }
+            }
+        }
+    };
+}
+
+pub mod election;
+pub mod ownership;
+
 use keyval_types::{Instant, Now};
+pub use keyval_wire::legacy::control::{encode_order as released_order, reserved_setting};
 
 /// A state machine without I/O, clock or threads: it turns each input into effects, which its actor performs.
 ///
@@ -43,20 +62,17 @@ macro_rules! released_machine {
     };
 }
 
-released_machine!(crate::election::Election, machine_io::ElectionInput, crate::election::Effect);
+released_machine!(crate::election::Election, election::Input, crate::election::Effect);
 released_machine!(crate::heartbeat::Heartbeat, machine_io::HeartbeatInput, crate::heartbeat::Effect);
 released_machine!(crate::joining::Joining, crate::joining::Input, crate::joining::Effect);
-released_machine!(crate::ownership::Ownership, machine_io::OwnershipInput, crate::ownership::Effect);
+released_machine!(crate::ownership::Ownership, ownership::Input, ownership::Effect);
 
 /// The released inputs of the state machines, for the simulator's adapters.
 pub mod machine_io {
-    pub use crate::election::Input as ElectionInput;
+    pub use super::election::Input as ElectionInput;
+    pub use super::ownership::Input as OwnershipInput;
     pub use crate::heartbeat::Input as HeartbeatInput;
-    pub use crate::ownership::Input as OwnershipInput;
-
-    pub fn released_command(command: keyval_messages::ownership::Command) -> keyval_messages::ownership::Command {
-        command
-    }
+    pub use keyval_wire::legacy::control::encode_proposal as released_command;
 }
 
 #[deprecated(note = "use `event_log`")]
@@ -79,8 +95,12 @@ pub mod chronicle {
 pub mod dictionary {
     use std::sync::Arc;
 
-    use keyval_messages::ownership::{Cause, Chain, Member, MeshSettings, NodeDescriptor, PlacementOverrides};
+    use keyval_messages::events::Event;
+    use keyval_messages::ownership::{
+        Applied, Cause, Chain, Command, Member, MeshSettings, NodeDescriptor, PlacementOverrides,
+    };
     use keyval_types::{Epoch, FeatureLevel, Incarnation, MeshId, NodeId, RangeId};
+    use keyval_wire::legacy;
 
     use crate::dictionary::{
         Dictionary, RemovedNode, ReplicaCounts, TAKE_OVER_JUMP, check_placement_overrides, describe_weight_and_zone,
@@ -112,6 +132,12 @@ pub mod dictionary {
     }
 
     impl Dictionary {
+        /// Applies a committed command, and raises the version by one if anything changed. The returned events describe the change
+        /// for operators.
+        pub fn apply(&mut self, command: &Command) -> (Applied, Vec<Event>) {
+            self.apply_proposal(&legacy::control::decode_proposal(command.untimed().unwrap_or(command).clone()))
+        }
+
         #[deprecated(note = "use `bootstrap`")]
         pub fn found(mesh: MeshId, settings: MeshSettings, founder: NodeDescriptor) -> Self {
             Self::bootstrap(mesh, settings, founder)
@@ -204,18 +230,6 @@ pub mod dictionary {
     }
 }
 
-pub mod election {
-    use keyval_messages::election::JournalWrite;
-
-    use crate::dictionary::Dictionary;
-    use crate::election::founding_save;
-
-    #[deprecated(note = "use `founding_save`")]
-    pub fn founding(dictionary: &Dictionary) -> JournalWrite {
-        founding_save(dictionary)
-    }
-}
-
 mod heartbeat {
     use std::collections::BTreeMap;
 
@@ -227,29 +241,6 @@ mod heartbeat {
         #[deprecated(note = "use `peer_health_problems`")]
         pub fn others_ailing(&self, now: Instant) -> BTreeMap<NodeId, Vec<String>> {
             self.peer_health_problems(now)
-        }
-    }
-}
-
-mod ownership {
-    use keyval_types::MeshId;
-
-    use crate::ownership::Ownership;
-
-    impl Ownership {
-        #[deprecated(note = "use `with_mesh`")]
-        pub fn of_mesh(self, mesh: MeshId) -> Self {
-            self.with_mesh(mesh)
-        }
-
-        #[deprecated(note = "use `with_move_budget`")]
-        pub fn within(self, budget: Option<u64>) -> Self {
-            self.with_move_budget(budget)
-        }
-
-        #[deprecated(note = "use `activity`")]
-        pub fn doing(&self) -> Vec<String> {
-            self.activity()
         }
     }
 }

@@ -22,7 +22,7 @@ impl Footprint {
     pub const LARGE: Self = Self { bytes: 64 << 20, commands: 4_000 };
 
     /// The largest figure, so that no sum overflows.
-    pub(super) const MAX_FIGURE: u64 = 1 << 50;
+    pub const MAX_FIGURE: u64 = 1 << 50;
 }
 
 /// The footprints of a mesh's ranges. Empty while the ranges are placed by count.
@@ -48,7 +48,10 @@ impl Footprints {
     }
 
     /// Refuses figures that no commander computes. `unsharded` has the numbers of the pinned and group ranges.
-    pub(crate) fn check(&self, unsharded: Range<usize>) -> Result<(), String> {
+    ///
+    /// # Errors
+    /// The reason for the refusal.
+    pub fn check(&self, unsharded: Range<usize>) -> Result<(), String> {
         if let Some(range) = self.ranges.keys().find(|range| !unsharded.contains(&usize::from(range.0))) {
             return Err(format!("range {} has a footprint, but is no pinned or group range", range.0));
         }

@@ -1,10 +1,7 @@
-//! The changes to the memory rules. They travel to the commander and through the Raft log as a [`GroupChange`].
+//! The changes to the memory rules. Each travels as a `GroupChange`, because it depends on the groups.
 
-use keyval_types::Eviction;
+use keyval_types::{Database, Eviction, RangeId};
 use serde::{Deserialize, Serialize};
-
-use super::{MemoryRule, Scope};
-use crate::groups::GroupChange;
 
 /// A change to one scope's rule. It is resolved when it is applied, because the node that an operator asks may be behind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,13 +12,6 @@ pub struct RuleEdit {
     pub policy: Update<Eviction>,
     /// The change to the limit.
     pub limit: Update<u64>,
-}
-
-impl RuleEdit {
-    /// The rule that results from `old`.
-    pub fn applied_to(&self, old: MemoryRule) -> MemoryRule {
-        MemoryRule { policy: self.policy.applied_to(old.policy), limit: self.limit.applied_to(old.limit) }
-    }
 }
 
 /// How a change names its scope.
@@ -45,7 +35,8 @@ pub enum Update<T> {
 }
 
 impl<T> Update<T> {
-    fn applied_to(self, old: Option<T>) -> Option<T> {
+    /// The value that results from `old`.
+    pub fn applied_to(self, old: Option<T>) -> Option<T> {
         match self {
             Self::Keep => old,
             Self::Clear => None,
@@ -54,21 +45,26 @@ impl<T> Update<T> {
     }
 }
 
-/// Replaces a scope's whole rule. The default rule removes it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RuleChange {
-    /// Whose rule changes.
-    pub scope: Scope,
-    /// The new rule.
-    pub rule: MemoryRule,
+/// The keys to which a rule applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Scope {
+    /// A database, without the groups that have a rule.
+    Database(#[serde(with = "database_number")] Database),
+    /// The key group that has this range.
+    Group(RangeId),
 }
 
-impl From<RuleChange> for GroupChange {
-    fn from(RuleChange { scope, rule }: RuleChange) -> Self {
-        Self::Memory(RuleEdit {
-            target: Target::Scope(scope),
-            policy: rule.policy.map_or(Update::Clear, Update::Set),
-            limit: rule.limit.map_or(Update::Clear, Update::Set),
-        })
+mod database_number {
+    use keyval_types::Database;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(database: &Database, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u8(database.number() as u8)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Database, D::Error> {
+        let number = u8::deserialize(deserializer)?;
+        Database::new(number.into()).ok_or_else(|| D::Error::custom(format!("there is no database {number}")))
     }
 }

@@ -1,0 +1,46 @@
+//! The contents of the Raft log.
+
+use keyval_types::Version;
+use serde::{Deserialize, Serialize};
+
+use super::backup_change::BackupChange;
+use super::group_change::GroupChange;
+use crate::events::Observations;
+use crate::ownership::Command;
+
+/// A change of the dictionary.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Proposal {
+    /// Changes the roster, chains, settings, scripts or users.
+    Command(Command),
+    /// Changes the key groups or memory rules. Needs feature level 9.
+    Groups(GroupChange),
+    /// Changes the state of the scheduled backups. Needs feature level 9.
+    Backups(BackupChange),
+    /// Ends the change of the lease terms that began in this version, and no later one.
+    EndTransition(Version),
+}
+
+impl Proposal {
+    /// The command, if the proposal is one.
+    pub fn command(&self) -> Option<&Command> {
+        if let Self::Command(command) = self { Some(command) } else { None }
+    }
+}
+
+impl From<Command> for Proposal {
+    fn from(command: Command) -> Self {
+        Self::Command(command)
+    }
+}
+
+/// An entry of the Raft log that is neither empty nor a change of the voters.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogEntry {
+    /// The commander's time at the proposal, in Unix milliseconds. None below feature level 7.
+    pub wall_ms: Option<u64>,
+    /// Events that nodes have observed. They enter the history before those of the proposal.
+    pub observations: Vec<Observations>,
+    /// None if the entry only carries observations.
+    pub proposal: Option<Proposal>,
+}
