@@ -22,7 +22,6 @@ pub mod heartbeat;
 pub mod history;
 pub mod incidents;
 pub mod joining;
-pub mod links;
 pub mod log_entry;
 #[cfg(feature = "actix")]
 mod mailbox;

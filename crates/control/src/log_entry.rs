@@ -10,6 +10,8 @@ use keyval_messages::ownership::Command;
 use keyval_types::FeatureLevel;
 use keyval_wire::codec::{self, CodecError};
 use keyval_wire::legacy;
+/// Decodes the texts in entries from which incidents take their causes.
+pub(crate) use keyval_wire::legacy::control::evidence;
 
 use crate::dictionary::Dictionary;
 

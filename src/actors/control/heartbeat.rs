@@ -11,8 +11,7 @@ use actix::{AsyncContext, Context, Handler};
 use keyval_control::heartbeat::{self, Effect, Input};
 use keyval_control::{election, ownership};
 use keyval_machines::{router, store};
-use keyval_messages::heartbeat::ARCHIVE_FAILED;
-use keyval_messages::node::ControlMessage;
+use keyval_messages::node::{ControlMessage, HealthProblem};
 use keyval_types::Instant;
 
 use super::archive_outage::ArchiveOutage;
@@ -83,26 +82,18 @@ impl Heartbeat {
         // Give up ranges only for a failing local archive. Moving them does not help if all nodes share the same database.
         let is_disk_failing = archive_problem.is_some() && !self.node.me.shares;
         let has_failed = self.archive_outage.update(now, is_disk_failing, timing.voter_timeout());
-        let problems: Vec<String> = self
+        let problems: Vec<HealthProblem> = self
             .last_reply
             .iter()
             .enumerate()
             .filter(|(_, at)| now.since(**at) > timeout)
             .map(|(worker, at)| format!("worker {worker} has not responded for {:.1} s", now.since(*at).as_secs_f32()))
             .chain(archive_problem)
-            .chain(has_failed.then(|| {
-                format!(
-                    "{ARCHIVE_FAILED}: healthy drones take over this node's ranges until its archive works reliably"
-                )
-            }))
-            .chain(self.node.health.journal_error.get())
+            .map(HealthProblem::Other)
+            .chain(has_failed.then_some(HealthProblem::ArchiveFailed))
+            .chain(self.node.health.journal_error.get().map(HealthProblem::Other))
             .collect();
-        let mut all = self.driver.machine().peer_health_problems(now);
-        all.insert(
-            self.node.me.id,
-            [problems.clone(), keyval_control::links::own_problems(self.driver.machine(), now)].concat(),
-        );
-        self.node.health.problems.set(all);
+        self.node.health.problems.set(heartbeat::all_problems(self.driver.machine(), &problems, now));
         // The problem descriptions contain durations that change at every check, so compare only how many there are.
         if self.reported != (problems.len(), has_failed) {
             self.reported = (problems.len(), has_failed);

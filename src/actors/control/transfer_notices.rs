@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::sleep;
-use keyval_messages::heartbeat::HeartbeatMessage;
-use keyval_messages::node::ControlMessage;
+use keyval_messages::node::{ControlMessage, LivenessMessage};
 use keyval_messages::peer::Lane;
 use keyval_types::FeatureLevel;
 
@@ -31,7 +30,7 @@ fn notify_peers(node: &Node, left: Duration) {
     if node.published().is_none_or(|published| published.dictionary.feature_level() < FeatureLevel::REJOINING) {
         return;
     }
-    let notice = HeartbeatMessage::Transferring { for_ms: left.as_millis() as u32 };
+    let notice = LivenessMessage::Transferring { for_ms: left.as_millis() as u32 };
     for peer in node.connections.connected_peers(Lane::Control) {
         let _ = node.send(peer, ControlMessage::Heartbeat(notice.clone()));
     }

@@ -31,7 +31,8 @@ pub mod event_log {
 
 /// Heartbeats, leases and failure detection.
 pub mod heartbeat {
-    pub use keyval_control::heartbeat::{Adoption, Clocks, Effect, Heartbeat, Input, Lease, Leases, describe_skew};
+    pub use keyval_control::deprecated::heartbeat::{Effect, Input};
+    pub use keyval_control::heartbeat::{Adoption, Clocks, Heartbeat, Lease, Leases, describe_skew};
 }
 
 /// How a node finds or founds a mesh.

@@ -3,18 +3,21 @@
 pub mod backup_change;
 pub mod footprints;
 pub mod group_change;
+mod liveness;
 mod log;
 pub mod rule_edit;
+mod trigger;
 
 use keyval_types::Version;
 use serde::{Deserialize, Serialize};
 
 use self::backup_change::BackupChange;
 use self::group_change::GroupChange;
+pub use self::liveness::{HealthProblem, HeartbeatBody, LivenessMessage};
 pub use self::log::{LogEntry, Proposal};
+pub use self::trigger::Trigger;
 use crate::election::ElectionMessage;
 use crate::events::Observations;
-use crate::heartbeat::HeartbeatMessage;
 use crate::ownership::{Order, OwnershipMessage};
 
 /// A message for one of the control plane's state machines.
@@ -23,7 +26,7 @@ pub enum ControlMessage {
     /// Raft messages.
     Election(ElectionMessage),
     /// Heartbeats, leases and probes.
-    Heartbeat(HeartbeatMessage),
+    Heartbeat(LivenessMessage),
     /// The roster, the moves of ranges, and the answers to orders.
     Ownership(OwnershipMessage),
     /// To the commander: add these events to the history. Repeated until the history has them.

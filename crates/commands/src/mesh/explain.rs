@@ -12,6 +12,7 @@ use keyval_control::election::Published;
 use keyval_control::history::Topic;
 use keyval_engine::commands::KeyMap;
 use keyval_messages::events::{Event, EventKind};
+use keyval_messages::node::HealthProblem;
 use keyval_messages::status::{EventStatus, Explanation, Location};
 use keyval_types::{Database, NodeId, RangeId, SLOTS, Slot};
 use serde::Serialize;
@@ -190,7 +191,7 @@ fn explain_node(view: &View<'_>, published: &Published, node: NodeId) -> Explana
         }
     }
     if let Some(faults) = view.ailing.get(&node).filter(|faults| !faults.is_empty()) {
-        now.push(format!("reports that it is unhealthy: {}", faults.join("; ")));
+        now.push(format!("reports that it is unhealthy: {}", HealthProblem::join(faults)));
     }
     let events = newest_events(view, |event| event.node == Some(node));
     Explanation { what, now, events }

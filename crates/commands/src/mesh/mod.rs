@@ -33,6 +33,7 @@ use keyval_control::heartbeat::Leases;
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::{FullNodes, Progress};
 use keyval_messages::monitoring::ReportRequest;
+use keyval_messages::node::HealthProblem;
 use keyval_messages::ownership::{NodeDescriptor, Order};
 use keyval_messages::status::{ArchiveCheck, Problem, Status, TlsStatus, Verification};
 use keyval_types::{MeshId, NodeId, Now, RangeId, Version};
@@ -68,7 +69,7 @@ pub struct View<'a> {
     /// The leases that this node holds, if it tracks any.
     pub leases: Option<&'a Leases>,
     /// The faults that each node has reported, as far as this node knows.
-    pub ailing: &'a BTreeMap<NodeId, Vec<String>>,
+    pub ailing: &'a BTreeMap<NodeId, Vec<HealthProblem>>,
     /// The last reported progress of range moves.
     pub progress: Option<Progress>,
     /// The nodes that have reported reaching their memory limit, and their usage in thousandths.

@@ -21,7 +21,7 @@ struct World {
     me: NodeDescriptor,
     published: Option<Published>,
     leases: Leases,
-    ailing: BTreeMap<NodeId, Vec<String>>,
+    ailing: BTreeMap<NodeId, Vec<HealthProblem>>,
     progress: Option<Progress>,
     full: FullNodes,
     skewed_clocks: BTreeMap<NodeId, i64>,
@@ -307,7 +307,7 @@ fn missing_replicas_lost_majorities_and_node_faults_are_reported() {
     world.dictionary().settings.min_copies = 2;
     assert_eq!(world.codes(), "too-few-copies | ");
     let mut world = World::healthy();
-    world.ailing.insert(id(2), vec!["the disk is slow".into()]);
+    world.ailing.insert(id(2), vec![HealthProblem::Other("the disk is slow".into())]);
     world.leases.silent_after = Some(Instant(999));
     assert_eq!(world.codes(), "silenced node-ailing | ");
     let mut world = World::healthy();

@@ -20,10 +20,11 @@ macro_rules! convert {
 }
 
 pub mod election;
+pub mod heartbeat;
 pub mod ownership;
 
 use keyval_types::{Instant, Now};
-pub use keyval_wire::legacy::control::{encode_order as released_order, reserved_setting};
+pub use keyval_wire::legacy::control::{decode_problems, encode_order as released_order, reserved_setting};
 
 /// A state machine without I/O, clock or threads: it turns each input into effects, which its actor performs.
 ///
@@ -63,15 +64,15 @@ macro_rules! released_machine {
 }
 
 released_machine!(crate::election::Election, election::Input, crate::election::Effect);
-released_machine!(crate::heartbeat::Heartbeat, machine_io::HeartbeatInput, crate::heartbeat::Effect);
+released_machine!(crate::heartbeat::Heartbeat, heartbeat::Input, heartbeat::Effect);
 released_machine!(crate::joining::Joining, crate::joining::Input, crate::joining::Effect);
 released_machine!(crate::ownership::Ownership, ownership::Input, ownership::Effect);
 
 /// The released inputs of the state machines, for the simulator's adapters.
 pub mod machine_io {
     pub use super::election::Input as ElectionInput;
+    pub use super::heartbeat::Input as HeartbeatInput;
     pub use super::ownership::Input as OwnershipInput;
-    pub use crate::heartbeat::Input as HeartbeatInput;
     pub use keyval_wire::legacy::control::encode_proposal as released_command;
 }
 
@@ -226,21 +227,6 @@ pub mod dictionary {
         #[deprecated(note = "use `describe_pause`")]
         pub fn pause_words(&self) -> &'static str {
             self.describe_pause()
-        }
-    }
-}
-
-mod heartbeat {
-    use std::collections::BTreeMap;
-
-    use keyval_types::{Instant, NodeId};
-
-    use crate::heartbeat::Heartbeat;
-
-    impl Heartbeat {
-        #[deprecated(note = "use `peer_health_problems`")]
-        pub fn others_ailing(&self, now: Instant) -> BTreeMap<NodeId, Vec<String>> {
-            self.peer_health_problems(now)
         }
     }
 }

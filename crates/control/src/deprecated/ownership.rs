@@ -8,7 +8,9 @@ use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Command, NodeDescriptor, Order, OwnershipMessage};
 use keyval_messages::status::Verification;
 use keyval_types::{Epoch, Incarnation, MeshId, NodeId, RangeId, Stamp, Version};
-use keyval_wire::legacy::control::{decode_for_commander, decode_order, encode_for_commander, encode_proposal};
+use keyval_wire::legacy::control::{
+    decode_for_commander, decode_order, decode_problems, encode_for_commander, encode_proposal,
+};
 
 use crate::election::Proposed;
 use crate::heartbeat::Adoption;
@@ -39,7 +41,7 @@ pub enum Input {
 
 convert! { Input => CurrentInput:
     Timer {}, Adopt(value), Joining { connection, candidate }, Suspect { node, incarnation, evidence, gone, heard },
-    Alive { node, incarnation, ailing }, Expired { node, incarnation, silent_for }, Apart { by, about, lasting },
+    Expired { node, incarnation, silent_for }, Apart { by, about, lasting },
     Proposed { request, outcome }, CaughtUp { range, epoch, joiner, incarnation, bytes }, Parked { range, epoch },
     Verify { id, range }, Counted { asker, id, counted }, Recollected { id, copies }, Vouched { id, ranges },
     VerifyRanges { id, ranges }, CreateRange(value);
@@ -47,6 +49,7 @@ convert! { Input => CurrentInput:
         Self::ForCommander { from, incarnation, message: decode_for_commander(id, order) }
     },
     Input::Peer { from, incarnation, message } => Self::Peer { from, incarnation, message },
+    Input::Alive { node, incarnation, ailing } => Self::Alive { node, incarnation, ailing: decode_problems(ailing) },
     Input::Order { id, order } => Self::Order { id, order: decode_order(order) },
 }
 

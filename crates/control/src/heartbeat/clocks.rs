@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::{Effect, Heartbeat};
 use keyval_messages::events::EventKind;
-use keyval_messages::heartbeat::HeartbeatPayload;
+use keyval_messages::node::HeartbeatBody;
 use keyval_types::{FeatureLevel, Instant, NodeId, Timing};
 
 /// A clock counts as skewed beyond this offset from the commander's, or beyond two failure timeouts if that is more. The warning
@@ -106,7 +106,7 @@ impl Heartbeat {
         &mut self,
         now: Instant,
         from: NodeId,
-        heartbeat: &HeartbeatPayload,
+        heartbeat: &HeartbeatBody,
         effects: &mut Vec<Effect>,
     ) {
         let (Some(wall_ms), Some(timing)) = (heartbeat.wall_ms, self.timing()) else { return };

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use super::topology::NodeIncarnation;
 use super::{Effect, Heartbeat, Published, send};
-use keyval_messages::heartbeat::{FailureReason, HeartbeatMessage};
+use keyval_messages::heartbeat::FailureReason;
+use keyval_messages::node::{HealthProblem, LivenessMessage};
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
 
 /// The most failure reports that are kept about one node.
@@ -54,7 +55,7 @@ pub(super) struct Suspicion {
     /// On the commander: the peer is suspected because its process appears to have exited, not merely because it is silent.
     exited: bool,
     /// On the commander: the incarnation and health problems in the last `Effect::Alive` for the peer.
-    announced: Option<(Incarnation, Vec<String>)>,
+    announced: Option<(Incarnation, Vec<HealthProblem>)>,
     /// The failure reports about the peer since its last message. Followers keep them too, in case they are about to become
     /// commander.
     reports: Vec<FailureReport>,
@@ -282,19 +283,19 @@ impl Heartbeat {
         &mut self,
         now: Instant,
         from: NodeIncarnation,
-        message: &HeartbeatMessage,
+        message: &LivenessMessage,
     ) -> Option<FailureReason> {
         let dictionary = &self.published.as_ref().filter(|_| self.commander_since.is_some())?.dictionary;
         let suspicion = &mut self.peers.get_mut(&from.0)?.suspicion;
         let known = suspicion.announced.as_ref().is_some_and(|(incarnation, _)| *incarnation == from.1);
         match message {
-            HeartbeatMessage::Beacon(heartbeat) => {
+            LivenessMessage::Beacon(heartbeat) => {
                 suspicion.deaf = known && heartbeat.hears <= 1;
                 let max_lag = dictionary.settings.timing.failure_timeout * MAX_LAG_TIMEOUTS;
                 suspicion.track_lag(now, heartbeat.version, dictionary.version, max_lag);
             }
             // A node that receives nothing can still send failure reports, so a report does not clear `deaf`.
-            HeartbeatMessage::Report { .. } => {}
+            LivenessMessage::Report { .. } => {}
             _ => suspicion.deaf = false,
         }
         suspicion.impairment()
@@ -376,7 +377,7 @@ impl Heartbeat {
             return;
         }
         peer.suspicion.last_reported = Some(now);
-        let report = HeartbeatMessage::Report { about, incarnation: peer.incarnation, why };
+        let report = LivenessMessage::Report { about, incarnation: peer.incarnation, why };
         effects.push(send(commander, report));
     }
 
@@ -454,7 +455,7 @@ impl Heartbeat {
         self.last_probe_id += 1;
         peer.suspicion.probe = Some(Probe { id: self.last_probe_id, sent: now });
         peer.suspicion.last_probed = Some(now);
-        effects.push(send(node, HeartbeatMessage::Probe(self.last_probe_id)));
+        effects.push(send(node, LivenessMessage::Probe(self.last_probe_id)));
     }
 
     fn evidence(&self, now: Instant, node: NodeId) -> String {

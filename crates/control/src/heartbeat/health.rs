@@ -1,20 +1,32 @@
 //! Spreads health problems, so that an operator sees a full disk whichever node is asked.
 //!
 //! Each node lists its own problems in its heartbeats. The commander receives heartbeats from all nodes, and relays their problems in
-//! its own. Only `ARCHIVE_FAILED` causes ranges to move (see `ownership`).
+//! its own. Only a failed archive or a broken link causes ranges to move (see `ownership`).
 
 use std::collections::BTreeMap;
 
 use super::Heartbeat;
 use super::peers::Peer;
+use keyval_messages::node::HealthProblem;
 use keyval_types::{Instant, NodeId};
 
 /// The commander relays the problems of at most this many nodes. If a shared database fails, every node has a problem.
 const MAX_RELAYED: usize = 8;
 
+/// The current health problems of all nodes. Those of this node are `own`, and its broken links.
+pub fn all_problems(
+    heartbeat: &Heartbeat,
+    own: &[HealthProblem],
+    now: Instant,
+) -> BTreeMap<NodeId, Vec<HealthProblem>> {
+    let mut all = heartbeat.peer_problems(now);
+    all.insert(heartbeat.me, [own, &heartbeat.link_problems(now)].concat());
+    all
+}
+
 impl Heartbeat {
     /// The current health problems of other nodes. A node's own report takes precedence over the commander's relayed one.
-    pub fn peer_health_problems(&self, now: Instant) -> BTreeMap<NodeId, Vec<String>> {
+    pub(crate) fn peer_problems(&self, now: Instant) -> BTreeMap<NodeId, Vec<HealthProblem>> {
         let relayed = self.recent_peers(now).flat_map(|(_, peer)| peer.relayed_problems.iter().cloned());
         let mut all: BTreeMap<_, _> = relayed.collect();
         all.extend(self.recent_peers(now).map(|(node, peer)| (node, peer.health_problems.clone())));
@@ -24,7 +36,7 @@ impl Heartbeat {
 
     /// The other nodes' health problems, which the commander repeats in its heartbeats. Only a node's own report qualifies, or a
     /// relayed one could circulate after its cause is gone.
-    pub(super) fn problems_to_relay(&self, now: Instant) -> Vec<(NodeId, Vec<String>)> {
+    pub(super) fn problems_to_relay(&self, now: Instant) -> Vec<(NodeId, Vec<HealthProblem>)> {
         if self.commander_since.is_none() {
             return Vec::new();
         }

@@ -4,14 +4,13 @@
 //! Such nodes probe each other. A node lists each broken link among the health problems in its heartbeats. From those, the commander
 //! moves heads away from the link (`ownership::broken_links`), and the status of every node names it.
 
-use keyval_messages::heartbeat::HeartbeatMessage;
+use keyval_messages::node::{HealthProblem, LivenessMessage};
 use keyval_messages::ownership::MemberState;
 use keyval_types::{Instant, NodeId, Timing};
 
 use super::contact::Contact;
 use super::failure_detector::reconnect_time;
 use super::{Effect, Heartbeat, SMALL_MESH, send};
-use crate::links;
 
 /// A peer is probed once it has been silent for this many heartbeat intervals, which leaves time for more probes before the timeout.
 const PROBE_AFTER_INTERVALS: u32 = 2;
@@ -19,13 +18,13 @@ const PROBE_AFTER_INTERVALS: u32 = 2;
 impl Heartbeat {
     /// The health problems that name this node's broken links. A link counts as broken only once it has had time to reconnect. By then
     /// the commander has also marked a peer that is really down as suspect.
-    pub(crate) fn link_problems(&self, now: Instant) -> Vec<String> {
+    pub(super) fn link_problems(&self, now: Instant) -> Vec<HealthProblem> {
         let Some(published) = &self.published else { return Vec::new() };
         let limit = reconnect_time(&published.dictionary.settings.timing);
         let broken = self.peers.iter().filter(|(_, peer)| {
             peer.contact == Contact::Lost && peer.link_down_since.is_some_and(|since| now.since(since) >= limit)
         });
-        broken.map(|(node, _)| links::describe(&published.dictionary.name_of(*node))).collect()
+        broken.map(|(node, _)| HealthProblem::BrokenLink(published.dictionary.name_of(*node))).collect()
     }
 
     /// Whether this node watches the link to `node` with probes, because no heartbeats cross it.
@@ -45,7 +44,7 @@ impl Heartbeat {
             let peer = self.peers.get_mut(&node).expect("the peer was just listed");
             peer.link_down_since = is_down.then(|| peer.link_down_since.unwrap_or(now));
             if is_probed && now.since(peer.silent_since()) >= timing.heartbeat_interval() * PROBE_AFTER_INTERVALS {
-                effects.push(send(node, HeartbeatMessage::Probe(0)));
+                effects.push(send(node, LivenessMessage::Probe(0)));
             }
         }
     }

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use super::{Effect, Heartbeat};
-use keyval_messages::heartbeat::{FULL_LEVEL, FullNodes, HeartbeatPayload, MemoryLevels};
+use keyval_messages::heartbeat::{FULL_LEVEL, FullNodes, MemoryLevels};
+use keyval_messages::node::HeartbeatBody;
 use keyval_types::{Instant, NodeId};
 
 /// The memory usage of this node's stores, and which nodes are known to be out of memory.
@@ -74,7 +75,7 @@ impl Heartbeat {
     }
 
     /// Records the memory levels in a peer's heartbeat.
-    pub(super) fn on_peer_memory(&mut self, node: NodeId, heartbeat: &HeartbeatPayload, effects: &mut Vec<Effect>) {
+    pub(super) fn on_peer_memory(&mut self, node: NodeId, heartbeat: &HeartbeatBody, effects: &mut Vec<Effect>) {
         let levels = || if heartbeat.stores.is_empty() { heartbeat.filled.into() } else { heartbeat.stores.clone() };
         self.update_full_nodes(node, (heartbeat.filled >= FULL_LEVEL).then(levels), effects);
     }

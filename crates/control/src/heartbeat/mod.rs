@@ -31,9 +31,8 @@ use crate::Machine;
 use crate::election::Published;
 use keyval_faults::sites::{self, Site};
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::heartbeat::{
-    FailureReason, FullNodes, Grant, HeartbeatMessage, HeartbeatPayload, LeaseRequestId, Progress,
-};
+use keyval_messages::heartbeat::{FailureReason, FullNodes, Grant, LeaseRequestId, Progress};
+use keyval_messages::node::{HealthProblem, HeartbeatBody, LivenessMessage};
 use keyval_messages::ownership::MeshSettings;
 use keyval_types::{Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 
@@ -52,6 +51,7 @@ mod tests;
 mod topology;
 
 pub use clocks::{Clocks, describe_skew};
+pub use health::all_problems;
 
 /// In a mesh of up to this many nodes, all nodes send heartbeats to each other while no commander is known, and each node announces
 /// a new commander to all others once per term.
@@ -105,7 +105,7 @@ pub enum Input {
         /// The sender's incarnation.
         incarnation: Incarnation,
         /// The heartbeat, lease grant, probe or failure report that was received.
-        message: HeartbeatMessage,
+        message: LivenessMessage,
     },
     /// New committed state (dictionary, term and commander), from the `election` state machine.
     Published(Arc<Published>),
@@ -131,7 +131,7 @@ pub enum Input {
         ask: u64,
     },
     /// The health problems of this process. Empty if it is healthy.
-    Ailing(Vec<String>),
+    Ailing(Vec<HealthProblem>),
     /// The total bytes that this process has streamed to joining replicas.
     Streamed(u64),
     /// The memory usage of one worker thread's store.
@@ -160,7 +160,7 @@ pub enum Effect {
         /// The node to send the message to.
         to: NodeId,
         /// The heartbeat, lease grant, probe or failure report to send.
-        message: HeartbeatMessage,
+        message: LivenessMessage,
     },
     /// Ask the `election` state machine to confirm with a quorum that this node is still commander.
     Confirm {
@@ -196,7 +196,7 @@ pub enum Effect {
         /// The incarnation of the live node.
         incarnation: Incarnation,
         /// The health problems that the node reports. Empty if it is healthy.
-        ailing: Vec<String>,
+        ailing: Vec<HealthProblem>,
     },
     /// Tell the `ownership` state machine that a live node's heartbeats have not reached another node for a failure timeout, so the
     /// two may be partitioned from each other. Sent for each report; only a repeated one is significant.
@@ -254,7 +254,7 @@ pub struct Heartbeat {
     /// A newer commander that peers have reported in heartbeats and that this node's Raft state does not know yet.
     commander_hint: Option<CommanderHint>,
     /// What is wrong with this process. Empty if it is healthy.
-    health_problems: Vec<String>,
+    health_problems: Vec<HealthProblem>,
     /// Bytes that this node has streamed to joining replicas.
     streamed: u64,
     /// Bytes that all nodes have streamed, each counted from its first heartbeat to this node.
@@ -402,7 +402,7 @@ impl Heartbeat {
     /// Sends a heartbeat to each node in `to`. All carry the same lease request, which each receiver grants independently.
     fn send_heartbeats(&mut self, now: Instant, to: &BTreeSet<NodeId>, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone().filter(|_| !to.is_empty()) else { return };
-        let heartbeat = HeartbeatPayload {
+        let heartbeat = HeartbeatBody {
             term: published.term,
             commander: published.commander,
             version: published.dictionary.version,
@@ -417,29 +417,29 @@ impl Heartbeat {
             wall_ms: self.wall_ms_to_send(),
             skewed_clocks: self.skewed_clocks(now),
         };
-        effects.extend(to.iter().map(|to| send(*to, HeartbeatMessage::Beacon(heartbeat.clone()))));
+        effects.extend(to.iter().map(|to| send(*to, LivenessMessage::Beacon(heartbeat.clone()))));
     }
 
     fn on_peer(
         &mut self,
         now: Instant,
         from: (NodeId, Incarnation),
-        message: HeartbeatMessage,
+        message: LivenessMessage,
         effects: &mut Vec<Effect>,
     ) {
         // Probes are always answered: a node that still waits for its first dictionary is alive.
-        if let HeartbeatMessage::Probe(id) = message {
-            effects.push(send(from.0, HeartbeatMessage::Probed(id)));
+        if let LivenessMessage::Probe(id) = message {
+            effects.push(send(from.0, LivenessMessage::Probed(id)));
         }
         if !self.record_contact(now, from) {
             return;
         }
         let impairment = self.detect_impairment(now, from, &message);
         match message {
-            HeartbeatMessage::Beacon(heartbeat) => self.on_heartbeat(now, from, heartbeat, effects),
-            HeartbeatMessage::Grant(grant) => self.on_grant(now, from, &grant, effects),
-            HeartbeatMessage::Probe(_) | HeartbeatMessage::Probed(_) | HeartbeatMessage::Transferring { .. } => {}
-            HeartbeatMessage::Report { about, incarnation, why } => {
+            LivenessMessage::Beacon(heartbeat) => self.on_heartbeat(now, from, heartbeat, effects),
+            LivenessMessage::Grant(grant) => self.on_grant(now, from, &grant, effects),
+            LivenessMessage::Probe(_) | LivenessMessage::Probed(_) | LivenessMessage::Transferring { .. } => {}
+            LivenessMessage::Report { about, incarnation, why } => {
                 self.on_report(now, from.0, (about, incarnation), why, effects);
             }
         }
@@ -456,7 +456,7 @@ impl Heartbeat {
         &mut self,
         now: Instant,
         from: (NodeId, Incarnation),
-        heartbeat: HeartbeatPayload,
+        heartbeat: HeartbeatBody,
         effects: &mut Vec<Effect>,
     ) {
         if heartbeat.ask.life != from.1 {
@@ -502,7 +502,7 @@ impl Heartbeat {
         }
         self.grantor.promise(to.0, now + promise_length(&published.dictionary));
         let grant = Grant { ask, version: published.dictionary.version, commanding: None, as_member: true };
-        effects.push(send(to.0, HeartbeatMessage::Grant(grant)));
+        effects.push(send(to.0, LivenessMessage::Grant(grant)));
     }
 
     fn on_confirmed(&mut self, now: Instant, round: u64, term: Term, version: Version, effects: &mut Vec<Effect>) {
@@ -516,7 +516,7 @@ impl Heartbeat {
             if node == self.me {
                 self.on_grant(now, (node, request.incarnation), &grant, effects);
             } else {
-                effects.push(send(node, HeartbeatMessage::Grant(grant)));
+                effects.push(send(node, LivenessMessage::Grant(grant)));
             }
         }
     }
@@ -538,7 +538,7 @@ impl Heartbeat {
         }
     }
 
-    fn on_health_problems(&mut self, ailing: Vec<String>, effects: &mut Vec<Effect>) {
+    fn on_health_problems(&mut self, ailing: Vec<HealthProblem>, effects: &mut Vec<Effect>) {
         if self.health_problems == ailing {
             return;
         }
@@ -670,6 +670,6 @@ impl Heartbeat {
     }
 }
 
-fn send(to: NodeId, message: HeartbeatMessage) -> Effect {
+fn send(to: NodeId, message: LivenessMessage) -> Effect {
     Effect::Send { to, message }
 }

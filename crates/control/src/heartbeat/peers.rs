@@ -9,7 +9,8 @@ use super::failure_detector::Suspicion;
 use super::topology::CountedSet;
 use super::{Effect, Heartbeat, SMALL_MESH};
 use crate::election::Published;
-use keyval_messages::heartbeat::{HeartbeatPayload, LeaseRequestId};
+use keyval_messages::heartbeat::LeaseRequestId;
+use keyval_messages::node::{HealthProblem, HeartbeatBody};
 use keyval_types::{Incarnation, Instant, NodeId, Term, Version};
 
 /// What this node knows about another node on the roster.
@@ -29,9 +30,9 @@ pub(super) struct Peer {
     /// The dictionary version in the peer's last heartbeat.
     pub version: Version,
     /// The peer's own health problems.
-    pub health_problems: Vec<String>,
+    pub health_problems: Vec<HealthProblem>,
     /// The health problems of other nodes that the peer has relayed.
-    pub relayed_problems: Vec<(NodeId, Vec<String>)>,
+    pub relayed_problems: Vec<(NodeId, Vec<HealthProblem>)>,
     /// The peer's last reported total of bytes streamed to joining replicas.
     pub streamed: Option<u64>,
     /// When the peer was last sent an extra heartbeat because its term or commander was out of date.
@@ -205,7 +206,7 @@ impl Heartbeat {
         &mut self,
         now: Instant,
         from: NodeId,
-        heartbeat: &HeartbeatPayload,
+        heartbeat: &HeartbeatBody,
         effects: &mut Vec<Effect>,
     ) {
         let Some(published) = self.published.clone() else { return };

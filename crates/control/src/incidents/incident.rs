@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Trigger;
 use super::coverage::Coverage;
-use super::trigger::Trigger;
 use keyval_types::NodeId;
 
 /// The most nodes that an incident names.
@@ -24,6 +24,16 @@ pub enum Kind {
     Failure,
     /// A join, a drain, an orderly restart or a rebalance.
     Change,
+}
+
+impl Kind {
+    pub(super) fn of(trigger: Trigger) -> Self {
+        match trigger {
+            Trigger::Exited | Trigger::Silent | Trigger::Link | Trigger::Archive | Trigger::Disk => Self::Failure,
+            Trigger::Restarted | Trigger::Dropped | Trigger::Commander => Self::Failure,
+            Trigger::Join | Trigger::Drain | Trigger::Shutdown | Trigger::Handover | Trigger::Rebalance => Self::Change,
+        }
+    }
 }
 
 /// How a node's absence, join or drain ended.

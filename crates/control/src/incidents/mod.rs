@@ -17,7 +17,6 @@ mod incident;
 mod report;
 #[cfg(test)]
 mod tests;
-mod trigger;
 mod wording;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -27,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::dictionary::Dictionary;
 use crate::event_log::RecordedEvent;
+use crate::log_entry::evidence;
 use coverage::Coverage;
 use incident::{Incident, SIMULTANEOUS_MS, Subject};
 use keyval_messages::events::{Event, EventKind};
@@ -35,8 +35,8 @@ use keyval_messages::ownership::{Cause, Command, MemberState, SetChain};
 use keyval_types::{NodeId, Term};
 
 pub use incident::{Kind, Losses, Outcome};
+pub use keyval_messages::node::Trigger;
 pub use report::{Data, IncidentDetails, IncidentList, IncidentStatus, NodePart, RangeTime, Reporter, State};
-pub use trigger::Trigger;
 pub use wording::span;
 
 /// A node that fails again within this time is flapping.
@@ -119,7 +119,7 @@ impl Incidents {
                 Step { number: recorded.number, event, now_ms, at_ms: recorded.wall_ms, was_exposed, dictionary };
             let index = match event.kind {
                 EventKind::CommanderLost => self.on_commander_lost(step, term, history),
-                EventKind::Noticed => Trigger::of_problem(&event.text)
+                EventKind::Noticed => evidence::of_problem(&event.text)
                     .filter(|_| event.node.is_some())
                     .map(|trigger| self.begin(step, trigger, &event.text, |_| {})),
                 _ => None,
@@ -136,7 +136,7 @@ impl Incidents {
     fn on_command(&mut self, step: Step<'_>, command: &Command) -> Option<usize> {
         let text = step.event.text.as_str();
         let index = match command {
-            Command::Admit(node) if text.contains(" has restarted;") => {
+            Command::Admit(node) if evidence::of_admission(text) == Some(Trigger::Restarted) => {
                 self.restarted.insert(node.id);
                 let index = self.on_absence(step, node.id, Trigger::Restarted, "");
                 let subjects = self.edit(index).subjects.iter_mut();
@@ -145,10 +145,10 @@ impl Incidents {
                 }
                 Some(index)
             }
-            Command::Admit(_) if text.contains(" admitted as ") => Some(self.begin_pending(step, Trigger::Join)),
+            Command::Admit(_) => evidence::of_admission(text).map(|trigger| self.begin_pending(step, trigger)),
             Command::Stand { node, standing: MemberState::Suspect, evidence, .. } => {
-                let step = Step { at_ms: step.now_ms.saturating_sub(trigger::silence_ms(evidence)), ..step };
-                Some(self.on_absence(step, *node, Trigger::of_suspicion(evidence), evidence))
+                let step = Step { at_ms: step.now_ms.saturating_sub(evidence::silence_ms(evidence)), ..step };
+                Some(self.on_absence(step, *node, evidence::of_suspicion(evidence), evidence))
             }
             Command::Stand { node, standing: MemberState::Up | MemberState::Draining, .. } => {
                 self.resolve(*node, Outcome::Up, |it| it.trigger != Trigger::Drain)
@@ -205,7 +205,7 @@ impl Incidents {
     fn on_chains(&mut self, step: Step<'_>, change: &SetChain) -> usize {
         let ranges = step.event.ranges.len();
         match &change.cause {
-            Cause::Lost { evidence, .. } => match Trigger::of_problem(evidence) {
+            Cause::Lost { evidence, .. } => match evidence::of_problem(evidence) {
                 Some(trigger) => self.begin(step, trigger, evidence, |_| {}),
                 None => self.on_move(step),
             },
@@ -264,12 +264,13 @@ impl Incidents {
         history: &VecDeque<Arc<RecordedEvent>>,
     ) -> Option<usize> {
         let event = step.event;
-        if event.text.contains("): handed over to ") {
+        let own_report = evidence::of_lost_leadership(&event.text);
+        if own_report == Some(Trigger::Handover) {
             return Some(self.begin(step, Trigger::Handover, "", |_| {}));
         }
         // A follower's report in the commander's own term shows only that this follower missed it.
         let was_replaced = event.term < term;
-        if !was_replaced && !event.text.starts_with("this node") {
+        if !was_replaced && own_report.is_none() {
             return None;
         }
         let index = self.begin(step, Trigger::Commander, &event.text, |_| {});
@@ -316,7 +317,7 @@ impl Incidents {
         evidence: &str,
         then: impl FnOnce(&mut Subject),
     ) -> usize {
-        let kind = trigger.kind();
+        let kind = Kind::of(trigger);
         let joined = match kind {
             Kind::Failure => self.failure_to_join(node, step.now_ms),
             Kind::Change => self.continued(CONTINUES_MS, step.now_ms).filter(|index| !self.all[*index].is_failure()),

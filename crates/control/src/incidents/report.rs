@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::Trigger;
 use super::incident::{Exposure, Incident, Kind, Losses, Outcome, Subject};
-use super::trigger::Trigger;
 use super::wording;
 use crate::election::Published;
 use crate::event_log::{EventLog, RecordedEvent};
 use keyval_messages::events::EventKind;
+use keyval_messages::node::HealthProblem;
 use keyval_messages::status::EventStatus;
 use keyval_types::{FeatureLevel, NodeId, Now};
 
@@ -139,7 +140,7 @@ pub struct Reporter<'a> {
     /// The mesh, as the node observes it.
     pub published: &'a Published,
     /// The health problems that each node reports. The end of a problem is no event, so only this tells that one lasts.
-    pub problems: &'a BTreeMap<NodeId, Vec<String>>,
+    pub problems: &'a BTreeMap<NodeId, Vec<HealthProblem>>,
 }
 
 impl<'a> Reporter<'a> {
@@ -229,8 +230,11 @@ impl<'a> Reporter<'a> {
     fn still_reports(&self, incident: &Incident, subject: &Subject) -> bool {
         let Some(node) = subject.node.filter(|_| !subject.is_pending) else { return false };
         let mut problems = self.problems.get(&node).into_iter().flatten();
-        problems.any(|problem| Trigger::of_problem(problem) == Some(subject.trigger))
-            && !self.recorded().any(|later| later.id > incident.id && later.is_failure() && later.names(node))
+        problems.any(|problem| match problem {
+            HealthProblem::BrokenLink(_) => subject.trigger == Trigger::Link,
+            HealthProblem::ArchiveFailed => subject.trigger == Trigger::Archive,
+            HealthProblem::Other(_) => false,
+        }) && !self.recorded().any(|later| later.id > incident.id && later.is_failure() && later.names(node))
     }
 }
 

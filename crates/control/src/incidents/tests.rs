@@ -9,6 +9,7 @@ use crate::election::Published;
 use crate::event_log::{EventLog, UnrecordedEvent};
 use crate::history::History;
 use keyval_messages::events::{Observation, Observations};
+use keyval_messages::node::HealthProblem;
 use keyval_messages::ownership::ReplicaState::{Loading, Serving};
 use keyval_messages::ownership::{Applied, MeshSettings, Replica, ReplicaState};
 use keyval_messages::status::EventStatus;
@@ -26,7 +27,7 @@ struct Mesh {
     now_ms: u64,
     term: Term,
     sequence: u64,
-    problems: BTreeMap<NodeId, Vec<String>>,
+    problems: BTreeMap<NodeId, Vec<HealthProblem>>,
     unrecorded: Vec<UnrecordedEvent>,
 }
 
@@ -332,12 +333,12 @@ fn dropping_a_node_closes_its_incident_even_if_too_few_drones_remain() {
 #[test]
 fn the_fault_of_a_running_node_is_open_while_the_node_reports_it() {
     let faults = [
-        ("ArchiveFailed: healthy drones take over", "its archive has failed", Trigger::Archive),
-        ("LinkBroken: no messages arrive from n1", "n1 and n2 cannot reach each other", Trigger::Link),
+        (HealthProblem::ArchiveFailed, "its archive has failed", Trigger::Archive),
+        (HealthProblem::BrokenLink("n1".into()), "n1 and n2 cannot reach each other", Trigger::Link),
     ];
     for (problem, evidence, trigger) in faults {
         let mut mesh = Mesh::new();
-        mesh.problems.insert(NodeId(2), vec![problem.into()]);
+        mesh.problems.insert(NodeId(2), vec![problem.clone()]);
         mesh.observe(1, 0, mesh.event(EventKind::Noticed, 2, 2, &format!("n2 is reachable but unhealthy: {problem}")));
         mesh.lose(2, 1, evidence);
         mesh.copy(1, 3);

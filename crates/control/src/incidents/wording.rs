@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::Trigger;
 use super::incident::{Exposure, Incident, Losses, MAX_SUBJECTS, Outcome, Subject};
 use super::report::Data;
-use super::trigger::Trigger;
 
 /// A duration such as `120ms`, `3.5s` or `2h 5m`.
 pub fn span(ms: u64) -> String {

@@ -10,7 +10,7 @@ use crate::heartbeat::Adoption;
 use keyval_messages::chain::ReplicaDigest;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::node::{CommanderMessage, MeshOrder, Proposal};
+use keyval_messages::node::{CommanderMessage, HealthProblem, MeshOrder, Proposal};
 use keyval_messages::ownership::{NodeDescriptor, OwnershipMessage};
 use keyval_messages::status::Verification;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp, Version};
@@ -67,7 +67,7 @@ pub enum Input {
         /// The node's incarnation.
         incarnation: Incarnation,
         /// The problems that the node reports. Empty if it is healthy.
-        ailing: Vec<String>,
+        ailing: Vec<HealthProblem>,
     },
     /// An incarnation has been silent for so long that it has stopped serving by its own clock, and may be declared dead (guard G24
     /// in docs/internals/protocol.md).

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::dictionary::Dictionary;
-use crate::links;
-use keyval_messages::heartbeat::ARCHIVE_FAILED;
+use keyval_messages::node::HealthProblem;
 use keyval_messages::ownership::{Member, MemberState, Replica, Role};
 use keyval_types::{Incarnation, Instant, NodeId, Timing};
 
@@ -98,14 +97,15 @@ impl Liveness {
     }
 
     /// Records the problems that a node reports in its heartbeats. A broken link is no fault of the node itself.
-    pub fn on_problems(&mut self, node: NodeId, incarnation: Incarnation, problems: &[String]) {
-        let unreached: Vec<String> = problems.iter().filter_map(|it| links::peer_of(it)).map(str::to_owned).collect();
+    pub fn on_problems(&mut self, node: NodeId, incarnation: Incarnation, problems: &[HealthProblem]) {
+        let unreached: Vec<String> =
+            problems.iter().filter_map(HealthProblem::unreached_peer).map(str::to_owned).collect();
         let has_own_fault = problems.len() > unreached.len();
         self.unreached.insert(node, unreached);
         if !has_own_fault {
             self.unhealthy.remove(&node);
         } else {
-            let archive_failed = problems.iter().any(|problem| problem.starts_with(ARCHIVE_FAILED));
+            let archive_failed = problems.contains(&HealthProblem::ArchiveFailed);
             self.unhealthy.insert(node, Unhealthy { incarnation, archive_failed });
         }
     }

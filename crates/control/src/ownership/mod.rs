@@ -70,7 +70,7 @@ use crate::heartbeat::Adoption;
 use keyval_messages::chain::ReplicaDigest;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::node::{CommanderMessage, MeshOrder};
+use keyval_messages::node::{CommanderMessage, HealthProblem, MeshOrder};
 use keyval_messages::ownership::{NodeDescriptor, Order, OwnershipMessage};
 use keyval_messages::peer::PeerKey;
 use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, Stamp, Term};
@@ -236,10 +236,13 @@ impl Ownership {
     }
 
     /// On the commander, emits an event for a reachable node that reports problems.
-    fn report_unhealthy(&self, node: NodeId, ailing: &[String], effects: &mut Vec<Effect>) {
+    fn report_unhealthy(&self, node: NodeId, ailing: &[HealthProblem], effects: &mut Vec<Effect>) {
         if let (Some(published), Some(_), false) = (&self.published, &self.leader, ailing.is_empty()) {
-            let text =
-                format!("{} is reachable but unhealthy: {}", published.dictionary.name_of(node), ailing.join("; "));
+            let text = format!(
+                "{} is reachable but unhealthy: {}",
+                published.dictionary.name_of(node),
+                HealthProblem::join(ailing)
+            );
             effects.push(Effect::Note(self.event(published, node, text)));
         }
     }

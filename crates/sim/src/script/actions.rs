@@ -17,8 +17,8 @@ use keyval_control::heartbeat;
 use keyval_engine::commands::groups::GroupOrigin;
 use keyval_machines::store::{Archiving, Limits};
 use keyval_messages::chain::{Change, Value};
-use keyval_messages::heartbeat::{FailureReason, HeartbeatMessage};
-use keyval_messages::node::MeshOrder;
+use keyval_messages::heartbeat::FailureReason;
+use keyval_messages::node::{LivenessMessage, MeshOrder};
 use keyval_messages::ownership::{GiveUp, MeshSettings, Order, ReplicationMode, Role};
 use keyval_messages::peer::Lane;
 use keyval_types::{Database, Eviction, FeatureLevel, NodeId, SLOTS, Timing, Version};
@@ -479,7 +479,7 @@ fn report_failure(world: &mut World, arguments: &mut Arguments) -> Result<(), Bo
     let identity = |host: Host| world.places[host.0].disk.identity().map(|it| (it.node, it.incarnation));
     let ((from, incarnation), (about, its)) = (identity(from).ok_or("no node")?, identity(about).ok_or("no node")?);
     for _ in 0..arguments.number("times", 1)? {
-        let message = HeartbeatMessage::Report { about, incarnation: its, why: FailureReason::Unreachable };
+        let message = LivenessMessage::Report { about, incarnation: its, why: FailureReason::Unreachable };
         world.deliver_input(commander, NodeInput::Heartbeat(heartbeat::Input::Peer { from, incarnation, message }));
     }
     Ok(())

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use keyval_control::{election, heartbeat, ownership};
-use keyval_messages::heartbeat::HeartbeatMessage;
-use keyval_messages::node::ControlMessage;
+use keyval_messages::node::{ControlMessage, LivenessMessage};
 use keyval_types::{Incarnation, NodeId};
 
 use super::Node;
@@ -18,7 +17,7 @@ impl Node {
             ControlMessage::Election(message) => {
                 self.election().is_some_and(|election| offer(election, election::Input::Peer { from, message }))
             }
-            ControlMessage::Heartbeat(HeartbeatMessage::Transferring { for_ms }) => {
+            ControlMessage::Heartbeat(LivenessMessage::Transferring { for_ms }) => {
                 self.transfers.extend(self.now().instant, from, Duration::from_millis(for_ms.into()));
                 true
             }

@@ -11,8 +11,8 @@ use keyval_control::availability::Availability;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
 use keyval_control::heartbeat::describe_skew;
-use keyval_control::links;
 use keyval_messages::heartbeat::Progress;
+use keyval_messages::node::HealthProblem;
 use keyval_messages::ownership::{Chain, Member, MemberState, ReplicaState, Role};
 use keyval_messages::status::Problem;
 use keyval_types::{MeshId, NodeId, RangeId};
@@ -366,7 +366,7 @@ fn full(view: &View<'_>, found: &mut Vec<Problem>) {
 
 fn unhealthy_nodes(view: &View<'_>, found: &mut Vec<Problem>) {
     for (node, faults) in view.ailing {
-        let faults: Vec<&str> = faults.iter().map(String::as_str).filter(|it| links::peer_of(it).is_none()).collect();
+        let faults = HealthProblem::join(faults.iter().filter(|it| it.unreached_peer().is_none()));
         if faults.is_empty() {
             continue;
         }
@@ -374,7 +374,7 @@ fn unhealthy_nodes(view: &View<'_>, found: &mut Vec<Problem>) {
             Some(published) => published.dictionary.name_of(*node),
             None => node.to_string(),
         };
-        found.push(problem(true, "node-ailing", format!("{name}: {}", faults.join("; ")), "see its log for details"));
+        found.push(problem(true, "node-ailing", format!("{name}: {faults}"), "see its log for details"));
     }
 }
 

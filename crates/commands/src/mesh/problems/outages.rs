@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyval_control::availability::Availability;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
-use keyval_control::links;
+use keyval_messages::node::HealthProblem;
 use keyval_messages::ownership::{Chain, MemberState, OnTotalLoss};
 use keyval_messages::status::Problem;
 use keyval_types::{NodeId, RangeId};
@@ -106,7 +106,7 @@ pub(super) fn too_few_drones(dictionary: &Dictionary) -> Option<Problem> {
 
 /// Whether this node reports that its link to the named peer is broken.
 pub(super) fn has_broken_link_to(view: &View<'_>, peer: &str) -> bool {
-    view.ailing.get(&view.me.id).into_iter().flatten().any(|problem| links::peer_of(problem) == Some(peer))
+    view.ailing.get(&view.me.id).into_iter().flatten().any(|problem| problem.unreached_peer() == Some(peer))
 }
 
 /// One problem for each link that either of its ends reports as broken.
@@ -114,7 +114,7 @@ pub(super) fn broken_links(view: &View<'_>) -> Vec<Problem> {
     let Some(published) = view.published else { return Vec::new() };
     let mut pairs = BTreeSet::new();
     for (node, problems) in view.ailing {
-        for peer in problems.iter().filter_map(|problem| links::peer_of(problem)) {
+        for peer in problems.iter().filter_map(HealthProblem::unreached_peer) {
             let mut ends = [published.dictionary.name_of(*node), peer.to_owned()];
             ends.sort();
             pairs.insert(ends);

@@ -24,7 +24,7 @@ fn a_lease_expires_before_its_promise_under_any_delay_and_allowed_drift() {
             let granted = grants(&other.receive(ONE, heartbeat_of(INCARNATION, ask.number)));
             head.now = one.at(back).max(head.now);
             for (_, grant) in granted {
-                let effects = head.receive(TWO, HeartbeatMessage::Grant(grant));
+                let effects = head.receive(TWO, LivenessMessage::Grant(grant));
                 for lease in leases(&effects).iter().flat_map(|leases| leases.members.get(&TWO)).flatten() {
                     held = held.max(one.true_time(lease.until));
                 }
@@ -100,7 +100,7 @@ fn an_incarnation_fences_itself_before_it_is_given_up_under_any_allowed_drift() 
                 holder.until(clocks[1].at(confirmed_at + rng.gen_range(0.0..500e6)).max(holder.now));
                 true_time = true_time.max(clocks[1].true_time(holder.now));
                 for (_, grant) in given.into_iter().filter(|(to, _)| *to == TWO) {
-                    let effects = holder.receive(ONE, HeartbeatMessage::Grant(grant));
+                    let effects = holder.receive(ONE, LivenessMessage::Grant(grant));
                     let after = leases(&effects).and_then(|leases| leases.silent_after);
                     ends = after.map_or(ends, |after| ends.max(clocks[1].true_time(after)));
                 }

@@ -29,9 +29,9 @@ fn run_without_shared_chain(beats: u64, is_linked: bool) -> Node {
     node.publish(published(1, &[chain(&[ONE, TWO], 1)], Some(ONE), TWO));
     for beat in 1..=beats {
         node.receive(ONE, heartbeat(beat));
-        let probe = Effect::Send { to: THREE, message: HeartbeatMessage::Probe(0) };
+        let probe = Effect::Send { to: THREE, message: LivenessMessage::Probe(0) };
         if without_times(node.until(ms(10_000 + beat * 100))).contains(&probe) && is_linked {
-            node.receive(THREE, HeartbeatMessage::Probed(0));
+            node.receive(THREE, LivenessMessage::Probed(0));
         }
     }
     node
@@ -54,8 +54,11 @@ fn a_link_to_a_running_node_is_broken_once_it_has_had_time_to_reconnect() {
     assert!(node.machine.link_problems(node.now).is_empty());
 
     let mut node = run_without_shared_chain(40, false);
-    assert_eq!(node.machine.link_problems(node.now), [crate::links::describe(&observed(&node, THREE).node.name)]);
-    node.receive(THREE, HeartbeatMessage::Probed(0));
+    assert_eq!(
+        node.machine.link_problems(node.now),
+        [HealthProblem::BrokenLink(observed(&node, THREE).node.name.clone())]
+    );
+    node.receive(THREE, LivenessMessage::Probed(0));
     assert!(node.machine.link_problems(node.now).is_empty());
 }
 

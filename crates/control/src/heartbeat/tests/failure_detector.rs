@@ -95,7 +95,7 @@ fn a_silent_node_is_probed_after_a_failure_timeout_and_suspected_one_interval_la
     let at = |wanted: fn(&Effect) -> bool| {
         seen.iter().filter(|(_, effect)| wanted(effect)).map(|(at, _)| *at).collect::<Vec<_>>()
     };
-    let probe = |effect: &Effect| matches!(effect, Effect::Send { to: TWO, message: HeartbeatMessage::Probe(_) });
+    let probe = |effect: &Effect| matches!(effect, Effect::Send { to: TWO, message: LivenessMessage::Probe(_) });
     let suspect = |effect: &Effect| matches!(effect, Effect::Suspect { node: TWO, .. });
     assert_eq!(at(probe), [ms(10_700)]);
     assert_eq!(at(suspect), [ms(10_800)]);
@@ -131,7 +131,7 @@ fn ten_thousand_reports_about_a_live_node_change_nothing() {
         assert!(!effects.iter().any(|effect| matches!(effect, Effect::Suspect { .. })));
         for probe in probes(&effects, TWO) {
             asked += 1;
-            node.receive(TWO, HeartbeatMessage::Probed(probe));
+            node.receive(TWO, LivenessMessage::Probed(probe));
         }
     }
     assert!(asked <= 11, "{asked} probes in a second");
@@ -140,15 +140,15 @@ fn ten_thousand_reports_about_a_live_node_change_nothing() {
 #[test]
 fn a_node_that_sends_but_receives_nothing_is_probed_like_a_silent_one() {
     let with_contacts = |number, hears| {
-        let HeartbeatMessage::Beacon(heartbeat) = heartbeat(number) else { unreachable!() };
-        HeartbeatMessage::Beacon(HeartbeatPayload { hears, ..heartbeat })
+        let LivenessMessage::Beacon(heartbeat) = heartbeat(number) else { unreachable!() };
+        LivenessMessage::Beacon(HeartbeatBody { hears, ..heartbeat })
     };
     let alive = Effect::Alive { node: TWO, incarnation: INCARNATION, ailing: Vec::new() };
     let mut node = Node::commander(&[chain(&[ONE, TWO], 1)]);
     // A node that has just started has no contacts yet, so it must not be suspected of being unable to receive.
     assert!(node.receive(TWO, with_contacts(1, 1)).contains(&alive));
     let probe = probes(&node.receive(TWO, with_contacts(2, 1)), TWO)[0];
-    node.receive(TWO, HeartbeatMessage::Probed(probe));
+    node.receive(TWO, LivenessMessage::Probed(probe));
     // Node 2 keeps reporting no contacts, and stops answering probes.
     node.now = ms(10_100);
     assert_eq!(probes(&node.receive(TWO, with_contacts(3, 1)), TWO).len(), 1);
@@ -164,7 +164,7 @@ fn a_node_that_sends_but_receives_nothing_is_probed_like_a_silent_one() {
 #[test]
 fn a_live_node_that_another_cannot_reach_is_reported_as_partitioned() {
     let mut node = Node::commander(&[chain(&[TWO, THREE], 1)]);
-    let missed = HeartbeatMessage::Report { about: TWO, incarnation: INCARNATION, why: FailureReason::NoBeacon };
+    let missed = LivenessMessage::Report { about: TWO, incarnation: INCARNATION, why: FailureReason::NoBeacon };
     let apart = |lasting| Effect::Apart { by: THREE, about: TWO, lasting };
     let mut number = 0;
     let mut live_for = |node: &mut Node, beats: u64| {
@@ -199,7 +199,7 @@ fn a_live_node_that_another_cannot_reach_is_reported_as_partitioned() {
 fn a_death_right_after_an_answered_probe_is_not_overlooked() {
     let mut node = Node::commander(&[chain(&[ONE, TWO], 1)]);
     let probe = probes(&node.report(THREE, TWO), TWO)[0];
-    node.receive(TWO, HeartbeatMessage::Probed(probe));
+    node.receive(TWO, LivenessMessage::Probed(probe));
     node.now = ms(10_010);
     assert_eq!(probes(&node.step(Input::LinkBroken(TWO)), TWO), [0u64; 0], "at most one probe per T/5");
     let seen = node.until(ms(10_200));
@@ -264,7 +264,7 @@ fn a_drone_reports_a_silent_neighbour_once_per_failure_timeout_and_decides_nothi
     node.receive(THREE, heartbeat_of(INCARNATION, 1));
     let reports = |seen: &[(Instant, Effect)]| -> Vec<_> {
         let report = |effect: &Effect| {
-            matches!(effect, Effect::Send { to: ONE, message: HeartbeatMessage::Report { about: THREE, .. } })
+            matches!(effect, Effect::Send { to: ONE, message: LivenessMessage::Report { about: THREE, .. } })
         };
         seen.iter().filter(|(_, effect)| report(effect)).map(|(at, _)| *at).collect()
     };

@@ -24,12 +24,12 @@ fn change(published: &Published, key: &str, value: &str) -> [Published; 2] {
     [begun, ended]
 }
 
-fn member_grant(ask: LeaseRequestId, version: u64) -> HeartbeatMessage {
-    HeartbeatMessage::Grant(Grant { ask, version: Version(version), commanding: None, as_member: true })
+fn member_grant(ask: LeaseRequestId, version: u64) -> LivenessMessage {
+    LivenessMessage::Grant(Grant { ask, version: Version(version), commanding: None, as_member: true })
 }
 
-fn commander_grant(ask: LeaseRequestId, version: u64) -> HeartbeatMessage {
-    HeartbeatMessage::Grant(Grant { ask, version: Version(version), commanding: Some(Term(5)), as_member: false })
+fn commander_grant(ask: LeaseRequestId, version: u64) -> LivenessMessage {
+    LivenessMessage::Grant(Grant { ask, version: Version(version), commanding: Some(Term(5)), as_member: false })
 }
 
 #[test]

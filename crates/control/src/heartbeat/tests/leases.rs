@@ -120,7 +120,7 @@ fn a_lease_starts_when_its_heartbeat_was_sent() {
     let ask = sent[0].1;
     node.until(ms(10_040));
     let grant = Grant { ask, version: Version(1), commanding: Some(Term(5)), as_member: true };
-    let held = leases(&node.receive(TWO, HeartbeatMessage::Grant(grant.clone()))).expect("leases");
+    let held = leases(&node.receive(TWO, LivenessMessage::Grant(grant.clone()))).expect("leases");
     let lease = |until| Lease { giver: INCARNATION, version: Version(1), until };
     assert_eq!(held.members[&TWO], [lease(ms(10_000) + Duration::from_micros(427_500))]);
     assert_eq!(held.commander, Some(lease(ms(11_900))));
@@ -128,7 +128,7 @@ fn a_lease_starts_when_its_heartbeat_was_sent() {
 
     let unknown = Grant { ask: LeaseRequestId { life: Incarnation(0), number: ask.number }, ..grant };
     assert_eq!(
-        leases(&node.receive(THREE, HeartbeatMessage::Grant(unknown))),
+        leases(&node.receive(THREE, LivenessMessage::Grant(unknown))),
         None,
         "the request is another incarnation's"
     );
@@ -140,7 +140,7 @@ fn a_lease_of_a_version_not_yet_adopted_does_not_replace_the_usable_one() {
     let first = lease_requests(&node.publish(published(1, &[chain(&[ONE, TWO], 1)], None, ONE)))[0].1;
     let grant = |ask, version| {
         let version = Version(version);
-        HeartbeatMessage::Grant(Grant { ask, version, commanding: Some(Term(5)), as_member: true })
+        LivenessMessage::Grant(Grant { ask, version, commanding: Some(Term(5)), as_member: true })
     };
     node.receive(TWO, grant(first, 1));
     let second = lease_requests(&without_times(node.until(ms(10_100))))[0].1;
@@ -184,7 +184,7 @@ fn a_node_fences_itself_when_the_commander_stops_renewing_its_lease() {
 
     let ask = lease_requests(&effects)[0].1;
     let grant = Grant { ask, version: Version(1), commanding: Some(Term(5)), as_member: false };
-    let effects = node.receive(ONE, HeartbeatMessage::Grant(grant));
+    let effects = node.receive(ONE, LivenessMessage::Grant(grant));
     assert_eq!(leases(&effects).expect("leases are published").silent_after, Some(ms(11_900)));
     assert_eq!(grants(&node.receive(ONE, heartbeat(2))).len(), 1);
 

@@ -101,7 +101,7 @@ impl Node {
         self.step(Input::Published(Arc::new(published)))
     }
 
-    fn receive(&mut self, from: NodeId, message: HeartbeatMessage) -> Vec<Effect> {
+    fn receive(&mut self, from: NodeId, message: LivenessMessage) -> Vec<Effect> {
         self.receive_from_incarnation(from, INCARNATION, message)
     }
 
@@ -109,16 +109,13 @@ impl Node {
         &mut self,
         from: NodeId,
         incarnation: Incarnation,
-        message: HeartbeatMessage,
+        message: LivenessMessage,
     ) -> Vec<Effect> {
         self.step(Input::Peer { from, incarnation, message })
     }
 
     fn report(&mut self, from: NodeId, about: NodeId) -> Vec<Effect> {
-        self.receive(
-            from,
-            HeartbeatMessage::Report { about, incarnation: INCARNATION, why: FailureReason::Unreachable },
-        )
+        self.receive(from, LivenessMessage::Report { about, incarnation: INCARNATION, why: FailureReason::Unreachable })
     }
 
     /// Advances time to `end`, firing the timer exactly at each deadline.
@@ -138,12 +135,12 @@ impl Node {
     }
 }
 
-fn heartbeat(number: u64) -> HeartbeatMessage {
+fn heartbeat(number: u64) -> LivenessMessage {
     heartbeat_of(INCARNATION, number)
 }
 
-fn heartbeat_of(life: Incarnation, number: u64) -> HeartbeatMessage {
-    HeartbeatMessage::Beacon(HeartbeatPayload {
+fn heartbeat_of(life: Incarnation, number: u64) -> LivenessMessage {
+    LivenessMessage::Beacon(HeartbeatBody {
         term: Term(5),
         commander: Some(ONE),
         version: Version(1),
@@ -162,7 +159,7 @@ fn heartbeat_of(life: Incarnation, number: u64) -> HeartbeatMessage {
 
 fn grants(effects: &[Effect]) -> Vec<(NodeId, Grant)> {
     let grant = |effect: &Effect| match effect {
-        Effect::Send { to, message: HeartbeatMessage::Grant(grant) } => Some((*to, grant.clone())),
+        Effect::Send { to, message: LivenessMessage::Grant(grant) } => Some((*to, grant.clone())),
         _ => None,
     };
     effects.iter().filter_map(grant).collect()
@@ -170,7 +167,7 @@ fn grants(effects: &[Effect]) -> Vec<(NodeId, Grant)> {
 
 fn lease_requests(effects: &[Effect]) -> Vec<(NodeId, LeaseRequestId)> {
     let ask = |effect: &Effect| match effect {
-        Effect::Send { to, message: HeartbeatMessage::Beacon(heartbeat) } => Some((*to, heartbeat.ask)),
+        Effect::Send { to, message: LivenessMessage::Beacon(heartbeat) } => Some((*to, heartbeat.ask)),
         _ => None,
     };
     effects.iter().filter_map(ask).collect()
@@ -201,7 +198,7 @@ fn adoption(effects: &[Effect]) -> Arc<Adoption> {
 
 fn probes(effects: &[Effect], whom: NodeId) -> Vec<u64> {
     let probe = |effect: &Effect| match effect {
-        Effect::Send { to, message: HeartbeatMessage::Probe(id) } if *to == whom => Some(*id),
+        Effect::Send { to, message: LivenessMessage::Probe(id) } if *to == whom => Some(*id),
         _ => None,
     };
     effects.iter().filter_map(probe).collect()

@@ -3,8 +3,8 @@
 use super::*;
 
 fn report_streamed(from: NodeId, node: &mut Node, streamed: u64, progress: Option<Progress>) -> Vec<Effect> {
-    let HeartbeatMessage::Beacon(heartbeat) = heartbeat(node.now.0) else { unreachable!("the fixture is a heartbeat") };
-    node.receive(from, HeartbeatMessage::Beacon(HeartbeatPayload { streamed, progress, ..heartbeat }))
+    let LivenessMessage::Beacon(heartbeat) = heartbeat(node.now.0) else { unreachable!("the fixture is a heartbeat") };
+    node.receive(from, LivenessMessage::Beacon(HeartbeatBody { streamed, progress, ..heartbeat }))
 }
 
 fn shown(effects: &[Effect]) -> Vec<Option<Progress>> {
@@ -49,7 +49,7 @@ fn the_commander_computes_bytes_rate_and_remaining_time() {
     assert!((900_000..=1_100_000).contains(&last.rate), "{last:?}");
     assert!((12..=14).contains(&last.remaining_s.expect("some ranges have moved")), "{last:?}");
     let mut heartbeats = effects.iter().filter_map(|effect| match effect {
-        Effect::Send { message: HeartbeatMessage::Beacon(heartbeat), .. } => Some(heartbeat.progress),
+        Effect::Send { message: LivenessMessage::Beacon(heartbeat), .. } => Some(heartbeat.progress),
         _ => None,
     });
     assert_eq!(heartbeats.next_back(), Some(Some(last)), "heartbeats carry the progress");
@@ -96,14 +96,14 @@ fn a_restarted_node_s_streamed_bytes_count_from_zero() {
     let mut node = Node::commander(&[chain(&[ONE, TWO], 1)]);
     report_streamed(TWO, &mut node, 9_000_000, None);
     node.step(Input::Moves { done: 0, left: 1 });
-    let HeartbeatMessage::Beacon(restarted) = heartbeat_of(Incarnation(2), 1) else {
+    let LivenessMessage::Beacon(restarted) = heartbeat_of(Incarnation(2), 1) else {
         unreachable!("the fixture is a heartbeat")
     };
     for streamed in [0, 500] {
         node.receive_from_incarnation(
             TWO,
             Incarnation(2),
-            HeartbeatMessage::Beacon(HeartbeatPayload { streamed, ..restarted.clone() }),
+            LivenessMessage::Beacon(HeartbeatBody { streamed, ..restarted.clone() }),
         );
     }
     let effects = without_times(node.until(node.now + Duration::from_millis(200)));

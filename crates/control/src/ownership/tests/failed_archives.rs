@@ -1,7 +1,7 @@
 //! Drones that report a failed archive.
 
 use super::test_mesh::{RANGES, TestMesh};
-use keyval_messages::heartbeat::ARCHIVE_FAILED;
+use keyval_messages::node::HealthProblem::{ArchiveFailed, Other};
 
 #[test]
 fn healthy_drones_take_over_until_the_archive_recovers() {
@@ -10,7 +10,7 @@ fn healthy_drones_take_over_until_the_archive_recovers() {
         let mut mesh = TestMesh::grown(3, factor);
         // Simulate that a head with writes that it cannot archive never becomes ready for a hand-over.
         mesh.never_park = true;
-        mesh.report(failed, &[ARCHIVE_FAILED]);
+        mesh.report(failed, &[ArchiveFailed]);
         mesh.settle();
         let replicas: usize = (1..=3).map(|id| mesh.held(id)).sum();
         assert_eq!((mesh.held(failed), replicas), (0, usize::from(RANGES) * usize::from(factor.min(2))));
@@ -28,7 +28,8 @@ fn healthy_drones_take_over_until_the_archive_recovers() {
 fn nothing_moves_when_all_disks_fill_up_together() {
     let mut mesh = TestMesh::grown(3, 2);
     let before = mesh.dictionary.version;
-    for problems in [&["the disk is full"][..], &["the disk is full", ARCHIVE_FAILED]] {
+    let full = || Other("the disk is full".into());
+    for problems in [&[full()][..], &[full(), ArchiveFailed]] {
         for id in 1..=3 {
             mesh.report(id, problems);
             mesh.settle();

@@ -14,7 +14,7 @@ use crate::ownership::{Effect, Input, Ownership};
 use keyval_messages::election::Membership;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::node::{MeshOrder, Proposal};
+use keyval_messages::node::{HealthProblem, MeshOrder, Proposal};
 use keyval_messages::ownership::{
     Addresses, Applied, Chain, Command, MeshSettings, NodeDescriptor, ReplicaState, Role,
 };
@@ -214,9 +214,9 @@ impl TestMesh {
     }
 
     /// Tells the commander that node `id` is alive and reports these health problems.
-    pub fn report(&mut self, id: u64, problems: &[&str]) {
+    pub fn report(&mut self, id: u64, problems: &[HealthProblem]) {
         let (node, incarnation) = (NodeId(id), self.fake(id).incarnation);
-        let ailing = problems.iter().map(ToString::to_string).collect();
+        let ailing = problems.to_vec();
         self.queue.push_back((self.commander, Input::Alive { node, incarnation, ailing }));
         self.drain();
     }

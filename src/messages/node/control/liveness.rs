@@ -1,0 +1,112 @@
+//! Heartbeats, lease grants, probes and failure reports, and the health problems in heartbeats.
+
+use std::fmt;
+
+use keyval_types::{Incarnation, NodeId, Term, Version};
+use serde::{Deserialize, Serialize};
+
+use crate::heartbeat::{ARCHIVE_FAILED, FailureReason, Grant, LeaseRequestId, MemoryLevels, Progress};
+
+/// The messages for failure detection and leases. They use the control connection between two nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LivenessMessage {
+    /// A heartbeat. One per interval covers all ranges that the two nodes share.
+    Beacon(HeartbeatBody),
+    /// Grants the lease that the receiver requested in a heartbeat.
+    Grant(Grant),
+    /// The commander's liveness check before it declares a node suspect. Carries an id.
+    Probe(u64),
+    /// The reply to the probe with this id.
+    Probed(u64),
+    /// To the commander: the sender cannot reach a node. The report only triggers a probe; the commander decides.
+    Report {
+        /// The unreachable node.
+        about: NodeId,
+        /// The unreachable node's newest incarnation that the sender knows.
+        incarnation: Incarnation,
+        /// The symptom that makes the sender think that the node has failed.
+        why: FailureReason,
+    },
+    /// The sender is making progress with a large value, so commands that depend on it must not time out. Needs feature level 3.
+    Transferring {
+        /// For how many milliseconds the receiver should keep waiting, unless the sender repeats this message.
+        for_ms: u32,
+    },
+}
+
+/// A heartbeat, which also requests leases and carries the sender's health.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeartbeatBody {
+    /// The newest Raft term that the sender has learnt through Raft itself. A term learnt from heartbeats is never relayed, or stale
+    /// information could circulate forever.
+    pub term: Term,
+    /// The commander (Raft leader) of `term`, if the sender has learnt of it through Raft.
+    pub commander: Option<NodeId>,
+    /// The dictionary version the sender has adopted.
+    pub version: Version,
+    /// Asks the receiver to grant leases to the sender: for all ranges that the sender heads and the receiver replicates, and, if the
+    /// receiver is the commander, also for those of which the sender is the only serving replica.
+    pub ask: LeaseRequestId,
+    /// How many nodes the sender is in contact with, including itself. Elections prefer the better connected candidate.
+    pub hears: u16,
+    /// The sender's health problems. Empty if all its actors are healthy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ailing: Vec<HealthProblem>,
+    /// Bytes of keys and values that this incarnation has streamed to joining replicas.
+    pub streamed: u64,
+    /// From the commander: the progress of rebalancing, while ranges are moving.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Progress>,
+    /// The memory use of the sender's fullest store (one per worker thread), in thousandths of its limit. 0 if there is no limit.
+    pub filled: u16,
+    /// From the commander: the health problems that some other nodes have reported.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub others_ailing: Vec<(NodeId, Vec<HealthProblem>)>,
+    /// The memory use of each of the sender's stores (one per worker thread), if it has several and one is full. If empty, `filled`
+    /// applies to all the sender's ranges.
+    #[serde(default, skip_serializing_if = "MemoryLevels::is_empty")]
+    pub stores: MemoryLevels,
+    /// The sender's wall clock, in milliseconds since the Unix epoch. Sent from feature level 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wall_ms: Option<u64>,
+    /// From the commander: nodes whose wall clock is far from its own, and by how many milliseconds each is ahead.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skewed_clocks: Vec<(NodeId, i64)>,
+}
+
+/// A problem that a node reports about itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HealthProblem {
+    /// Nothing arrives from the peer with this name, although both nodes are up.
+    BrokenLink(String),
+    /// The node's own archive takes no writes, so the commander should move its ranges away.
+    ArchiveFailed,
+    /// Any other fault, described for operators.
+    Other(String),
+}
+
+impl HealthProblem {
+    /// The name of the peer, if the problem is a broken link.
+    pub fn unreached_peer(&self) -> Option<&str> {
+        if let Self::BrokenLink(peer) = self { Some(peer) } else { None }
+    }
+
+    /// Describes several problems in one line.
+    pub fn join<'a>(problems: impl IntoIterator<Item = &'a Self>) -> String {
+        problems.into_iter().map(Self::to_string).collect::<Vec<_>>().join("; ")
+    }
+}
+
+/// Nodes of feature level 9 are sent this text, and recognize a problem by how it begins.
+impl fmt::Display for HealthProblem {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::BrokenLink(peer) => write!(formatter, "LinkBroken: no messages arrive from {peer}"),
+            Self::ArchiveFailed => write!(
+                formatter,
+                "{ARCHIVE_FAILED}: healthy drones take over this node's ranges until its archive works reliably"
+            ),
+            Self::Other(text) => formatter.write_str(text),
+        }
+    }
+}
