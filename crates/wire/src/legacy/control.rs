@@ -34,3 +34,6 @@ pub(super) fn decode(message: PeerMessage) -> Option<ControlMessage> {
         _ => return None,
     })
 }
+
+#[cfg(test)]
+mod tests;
