@@ -9,12 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::{AsyncContext, Context, Handler};
-use keyval_control::ownership::{self, Effect, Input};
+use keyval_control::ownership::{self, Effect, Input, OrderError};
 use keyval_control::{election, heartbeat};
 use keyval_machines::store;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::node::ControlMessage;
-use keyval_messages::ownership::OwnershipMessage;
 use keyval_messages::peer::PeerKey;
 use keyval_messages::status::Verification;
 use keyval_types::RangeId;
@@ -25,7 +24,7 @@ use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
 use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine_accessors};
 use crate::actors::runtime::mailbox::deliver;
-use crate::actors::state::messages::{JoinRequest, OrderRequest, ReportWanted, VerifyRequest};
+use crate::actors::state::messages::{JoinRequest, OrderRequest, ReportWanted, TaskWanted, VerifyRequest};
 use crate::actors::state::node::Node;
 
 pub struct Ownership {
@@ -35,7 +34,7 @@ pub struct Ownership {
     inputs: Vec<Input>,
     last_id: u64,
     joins: BTreeMap<u64, oneshot::Sender<JoinAnswer>>,
-    orders: BTreeMap<u64, oneshot::Sender<Result<Vec<String>, String>>>,
+    orders: BTreeMap<u64, oneshot::Sender<Result<Vec<String>, OrderError>>>,
     verifications: BTreeMap<u64, oneshot::Sender<Result<Verification, String>>>,
     /// For each `Vouch` query (which of these ranges does this node serve?), by id: how many stores have replied, and the ranges
     /// that they confirmed.
@@ -91,12 +90,6 @@ impl Handler<Input> for Ownership {
     fn handle(&mut self, input: Input, _context: &mut Context<Self>) {
         match input {
             Input::Vouched { id, ranges } => self.on_vouched(id, ranges),
-            Input::Peer { from, message: OwnershipMessage::Task { id, task }, .. } => {
-                tasks::on_task(&self.node, from, id, task);
-            }
-            Input::Peer { message: OwnershipMessage::TaskDone { id, result }, .. } => {
-                tasks::on_task_done(&self.node, id, result);
-            }
             input => self.inputs.push(input),
         }
     }
@@ -133,6 +126,14 @@ impl Handler<ReportWanted> for Ownership {
     }
 }
 
+impl Handler<TaskWanted> for Ownership {
+    type Result = ();
+
+    fn handle(&mut self, wanted: TaskWanted, _context: &mut Context<Self>) {
+        actix_rt::spawn(tasks::run_for_peer(self.node.clone(), wanted));
+    }
+}
+
 impl Handler<VerifyRequest> for Ownership {
     type Result = ();
 
@@ -159,9 +160,12 @@ impl MachineActor for Ownership {
             Effect::Send { to, message } => {
                 let _ = self.node.send(to, ControlMessage::Ownership(message));
             }
-            Effect::Propose { request, command } => {
+            Effect::SendToCommander { to, message } => {
+                let _ = self.node.send(to, ControlMessage::Commander(message));
+            }
+            Effect::Propose { request, proposal } => {
                 if let Some(election) = self.node.election() {
-                    deliver(election, election::Input::Propose { request, command });
+                    deliver(election, election::Input::Propose { request, proposal });
                 }
             }
             Effect::TakeOver(version) => {

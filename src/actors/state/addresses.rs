@@ -10,7 +10,7 @@ use keyval_machines::{router, store};
 use crate::actors::runtime::environment::Thread;
 use crate::actors::state::messages::{
     Close, Evict, HealthCheck, Healthy, JoinRequest, OrderRequest, Query, ReportWanted, RosterChanged, SampleGroups,
-    Unblock, UsersChanged, VerifyRequest,
+    TaskWanted, Unblock, UsersChanged, VerifyRequest,
 };
 
 /// The actors that run for the whole life of the process.
@@ -27,6 +27,8 @@ pub struct Actors {
     pub verifications: Recipient<VerifyRequest>,
     /// The ownership actor, for other nodes that ask for a report.
     pub reports: Recipient<ReportWanted>,
+    /// The ownership actor, for other nodes that ask to run a task.
+    pub tasks: Recipient<TaskWanted>,
     pub link_manager: Recipient<RosterChanged>,
     /// The first worker's router, for the node's own requests.
     pub queries: Recipient<Query>,

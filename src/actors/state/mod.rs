@@ -17,6 +17,7 @@ pub mod clients;
 pub mod connections;
 pub mod groups;
 pub mod health;
+pub mod inbox;
 pub mod info;
 pub mod large_keys;
 pub mod large_transfers;

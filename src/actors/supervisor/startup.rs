@@ -56,6 +56,7 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
         orders: ownership.clone().recipient(),
         verifications: ownership.clone().recipient(),
         reports: ownership.clone().recipient(),
+        tasks: ownership.clone().recipient(),
         link_manager: link_manager.clone().recipient(),
         queries: routers[0].clone().recipient(),
         stores: recipients(&store_addresses),

@@ -5,9 +5,7 @@
 
 use bytes::Bytes;
 use keyval_keymap::Pattern;
-
-/// The longest family, and the longest key that is kept as an example.
-pub(super) const MAX_FAMILY_BYTES: usize = 96;
+use keyval_messages::node::evidence::MAX_FAMILY_BYTES;
 
 const MAX_PARTS: usize = 2;
 

@@ -4,67 +4,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyval_types::{Instant, NodeId, RangeId};
-use serde::{Deserialize, Serialize};
 
-use super::{MoveProgress, RangeLoad};
-use crate::memory_rules::{Scope, ScopeUsage};
+use super::{MoveProgress, NodeLoad, RangeLoad};
 
 /// Older figures are forgotten. Nodes report once a second.
 const MAX_AGE: Duration = Duration::from_secs(5);
 
 /// About how many simple commands one core runs in a second.
 pub(crate) const COMMANDS_PER_CORE: f64 = 100_000.0;
-
-/// What a node reports of itself, and of the ranges that it heads.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct NodeLoad {
-    /// When it was measured, by the node's own clock.
-    pub at: Instant,
-    /// Its `memory.max`. Zero if it has no limit, or holds no data.
-    pub memory_limit: u64,
-    /// The bytes that count toward that limit, those of all replicas included.
-    pub memory_used: u64,
-    /// What each scope takes of those bytes. A scope is listed once for each store that has it.
-    pub scopes: Vec<(Scope, ScopeUsage)>,
-    /// The sum over the sharded ranges.
-    pub sharded: ShardedLoad,
-    /// The pinned and group ranges.
-    pub ranges: Vec<RangeLoad>,
-    /// For those ranges, the running total of the commands that each other node has forwarded. They are part of the range's commands.
-    pub forwarded: Vec<(RangeId, NodeId, u64)>,
-    /// The number of its workers.
-    pub workers: usize,
-    /// The sweeps that it runs.
-    pub moves: Vec<(RangeId, MoveProgress)>,
-}
-
-/// The sum of the [`RangeLoad`]s of the sharded ranges that a node heads.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct ShardedLoad {
-    /// The number of ranges.
-    pub ranges: u64,
-    /// Their keys.
-    pub keys: u64,
-    /// The memory of those keys.
-    pub bytes: u64,
-    /// A running total, which jumps when the node gains or loses a range.
-    pub commands: u64,
-}
-
-impl NodeLoad {
-    /// Adds a range that the node heads, in a mesh with this many sharded ranges.
-    pub fn add(&mut self, load: RangeLoad, sharded_ranges: usize) {
-        if usize::from(load.range.0) >= sharded_ranges {
-            self.ranges.push(load);
-            return;
-        }
-        self.sharded.ranges += 1;
-        self.sharded.keys += load.keys;
-        self.sharded.bytes += load.bytes;
-        self.sharded.commands += load.commands;
-    }
-}
 
 /// The size and traffic of a pinned or group range. The rates are None until its head has reported twice.
 #[derive(Clone, Copy, Debug, PartialEq)]

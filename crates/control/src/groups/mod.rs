@@ -7,13 +7,9 @@
 //! dissolves a group that exceeds the bounds of the [`Policy`]. The [`Weigher`] derives from the same loads the [`Footprints`] by which
 //! ranges are placed.
 
-mod affinity;
-mod change;
 mod evidence;
 mod family;
-mod footprints;
 mod learner;
-mod load;
 mod loads;
 mod overview;
 mod plan;
@@ -25,14 +21,13 @@ mod tests;
 mod trends;
 mod weigher;
 
-pub use affinity::{Affinities, Affinity};
-pub use change::GroupChange;
 pub use evidence::Evidence;
-pub use footprints::{Footprint, Footprints};
+pub use keyval_messages::node::footprints::{Footprint, Footprints};
+pub use keyval_messages::node::group_change::{Affinities, Affinity, GroupChange};
+pub use keyval_messages::node::load::{MoveProgress, NodeLoad, RangeLoad, ShardedLoad};
 pub use learner::{Candidate, Learner};
-pub use load::RangeLoad;
 pub(crate) use loads::COMMANDS_PER_CORE;
-pub use loads::{Loads, NodeLoad, RangeFigures, ShardedLoad};
+pub use loads::{Loads, RangeFigures};
 pub use policy::{MAX_LEARNED, Policy, Situation, show_bytes};
-pub use report::{GroupReport, GroupsReport, KeyLayout, MoveProgress, NodeShare, UngroupedWork};
+pub use report::{GroupReport, GroupsReport, KeyLayout, NodeShare, UngroupedWork};
 pub use weigher::Weigher;

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::MoveProgress;
+
 /// The key groups of a mesh.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct GroupsReport {
@@ -70,15 +72,6 @@ pub struct GroupReport {
     pub saved_per_second: Option<f64>,
     /// Present while its keys move.
     pub progress: Option<MoveProgress>,
-}
-
-/// How far the sweep of a group has come.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MoveProgress {
-    /// The part of the sources that was searched, in thousandths.
-    pub permille: u16,
-    /// The keys that the sweep has moved since it began on this node.
-    pub keys_moved: u64,
 }
 
 /// Key families that are used together across ranges.

@@ -17,7 +17,8 @@ use keyval_control::heartbeat;
 use keyval_engine::commands::groups::GroupOrigin;
 use keyval_machines::store::{Archiving, Limits};
 use keyval_messages::chain::{Change, Value};
-use keyval_messages::heartbeat::{FailureReason, HeartbeatMessage};
+use keyval_messages::heartbeat::FailureReason;
+use keyval_messages::node::{LivenessMessage, MeshOrder};
 use keyval_messages::ownership::{GiveUp, MeshSettings, Order, ReplicationMode, Role};
 use keyval_messages::peer::Lane;
 use keyval_types::{Database, Eviction, FeatureLevel, NodeId, SLOTS, Timing, Version};
@@ -478,7 +479,7 @@ fn report_failure(world: &mut World, arguments: &mut Arguments) -> Result<(), Bo
     let identity = |host: Host| world.places[host.0].disk.identity().map(|it| (it.node, it.incarnation));
     let ((from, incarnation), (about, its)) = (identity(from).ok_or("no node")?, identity(about).ok_or("no node")?);
     for _ in 0..arguments.number("times", 1)? {
-        let message = HeartbeatMessage::Report { about, incarnation: its, why: FailureReason::Unreachable };
+        let message = LivenessMessage::Report { about, incarnation: its, why: FailureReason::Unreachable };
         world.deliver_input(commander, NodeInput::Heartbeat(heartbeat::Input::Peer { from, incarnation, message }));
     }
     Ok(())
@@ -523,12 +524,12 @@ fn node(world: &World, name: &str) -> Result<NodeId, Box<dyn Error>> {
     identity.map(|identity| identity.node).ok_or_else(|| format!("{name} was never started").into())
 }
 
-fn order(world: &mut World, order: Order, arguments: &mut Arguments) -> CommandResult {
+fn order(world: &mut World, order: impl Into<MeshOrder>, arguments: &mut Arguments) -> CommandResult {
     let at = match arguments.key("at") {
         Some(name) => find_host(world, &name)?,
         None => world.commander().ok_or("there is no commander: specify at=")?.host,
     };
-    let request = world.order(at, order, DEFAULT_TIMEOUT);
+    let request = world.submit_order(at, order.into(), DEFAULT_TIMEOUT);
     Ok(await_outcome(world, request))
 }
 
