@@ -15,8 +15,8 @@ use keyval_control::compatibility::effective_config;
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::Audience;
 use keyval_machines::broker::{Broker, Effect, Flush, Mesh};
-use keyval_messages::node::NodeMessage;
-use keyval_messages::pubsub::{Announcement, PubSubMessage, Topic};
+use keyval_messages::node::{BrokerMessage, NodeMessage};
+use keyval_messages::pubsub::{Announcement, Topic};
 use keyval_types::{Incarnation, Instant, NodeId};
 use tokio::sync::Notify;
 use tokio::task::yield_now;
@@ -176,9 +176,13 @@ impl PubSub {
         self.peers_changed.notify_waiters();
     }
 
-    pub fn on_peer(&self, now: Instant, from: (NodeId, Incarnation), message: PubSubMessage, replies: &Arc<Outbox>) {
-        let may_end_waits =
-            matches!(message, PubSubMessage::Confirmed { .. } | PubSubMessage::Interests { is_complete: true, .. });
+    pub fn on_peer(&self, now: Instant, from: (NodeId, Incarnation), message: BrokerMessage, replies: &Arc<Outbox>) {
+        let may_end_waits = matches!(
+            message,
+            BrokerMessage::Confirmed { .. }
+                | BrokerMessage::Flush(_)
+                | BrokerMessage::Interests { is_complete: true, .. }
+        );
         self.change(|state| {
             if state.broker.on_peer(now, from, message, &mut state.effects) {
                 state.listeners.insert(from.0, replies.clone());
@@ -191,7 +195,7 @@ impl PubSub {
 }
 
 /// Sends a pub/sub message to a peer. Errors are ignored: they close the connection, and both nodes' brokers are told of that.
-fn send(outbox: Option<&Arc<Outbox>>, message: PubSubMessage) {
+fn send(outbox: Option<&Arc<Outbox>>, message: BrokerMessage) {
     if let Some(outbox) = outbox {
         let _ = connections::push(outbox, &NodeMessage::Broker(message));
     }

@@ -1,4 +1,48 @@
 //! The messages between the brokers of two nodes.
+//!
+//! A node sends its clients' subscriptions over the data connection that it has dialled, and receives
+//! the matching messages over the same connection.
+
+use serde::{Deserialize, Serialize};
+
+use crate::pubsub::{Announcement, Interest};
 
 /// A message between two brokers.
-pub type BrokerMessage = crate::pubsub::PubSubMessage;
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BrokerMessage {
+    /// The subscriptions of the sender's clients.
+    Interests {
+        /// Rises with each update that the sending process makes.
+        version: u64,
+        /// True in the first message on a connection, which lists all subscriptions. Later messages
+        /// list only those that changed.
+        is_complete: bool,
+        /// The channels, patterns and key prefixes.
+        interests: Vec<Interest>,
+    },
+    /// The receiver's subscriptions are in effect on the sending node.
+    Confirmed {
+        /// The version of the newest [`BrokerMessage::Interests`] that has been applied.
+        version: u64,
+    },
+    /// The published messages and invalidations that match the receiver's subscriptions, in order.
+    Announce(Vec<Announcement>),
+    /// Needs feature level 9.
+    Flush(FlushStep),
+}
+
+/// A step of a flush, which waits until the messages that have left a node, the source, have reached
+/// the nodes of their subscribers.
+///
+/// The number is that of a flush on the node that has sent the request or the marker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FlushStep {
+    /// Asks the source to flush its messages.
+    Request(u64),
+    /// The source's answer to a request, once it has all receipts.
+    Report(u64),
+    /// Follows the source's messages to a subscriber's node.
+    Marker(u64),
+    /// The answer of the subscriber's node to a marker.
+    Receipt(u64),
+}

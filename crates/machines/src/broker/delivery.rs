@@ -5,7 +5,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use keyval_engine::commands::glob;
-use keyval_messages::pubsub::{Announcement, PubSubMessage, Publication, Topic};
+use keyval_messages::node::BrokerMessage;
+use keyval_messages::pubsub::{Announcement, Publication, Topic};
 use keyval_types::NodeId;
 
 use super::slot_events::Origin;
@@ -45,7 +46,7 @@ impl Broker {
             push_message(&publication, pattern, listeners, excluded, effects);
         }
         self.flushes.note_message(&nodes);
-        let message = || PubSubMessage::Announce(vec![Announcement::Published(publication.clone())]);
+        let message = || BrokerMessage::Announce(vec![Announcement::Published(publication.clone())]);
         effects.extend(nodes.into_iter().map(|node| Effect::Respond(node, message())));
         count
     }
@@ -94,14 +95,14 @@ impl Broker {
                 let (bytes, frame) = frames.entry(node).or_default();
                 *bytes += announcement.bytes();
                 if *bytes > MAX_FRAME_BYTES && !frame.is_empty() {
-                    effects.push(Effect::Respond(node, PubSubMessage::Announce(std::mem::take(frame))));
+                    effects.push(Effect::Respond(node, BrokerMessage::Announce(std::mem::take(frame))));
                     *bytes = announcement.bytes();
                 }
                 frame.push(announcement.clone());
             }
         }
         effects
-            .extend(frames.into_iter().map(|(node, (_, frame))| Effect::Respond(node, PubSubMessage::Announce(frame))));
+            .extend(frames.into_iter().map(|(node, (_, frame))| Effect::Respond(node, BrokerMessage::Announce(frame))));
     }
 
     /// Records the keys that a `CLIENT TRACKING` client is about to read. Other keys are invalidated if the table is full.

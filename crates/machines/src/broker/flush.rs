@@ -15,50 +15,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use keyval_messages::pubsub::{PubSubMessage, Topic};
+use keyval_messages::node::{BrokerMessage, FlushStep};
+use keyval_messages::pubsub::Topic;
 use keyval_types::{Instant, NodeId};
 
 use super::{Broker, Effect};
-
-/// The bits of a `Confirmed` version from this one up hold the kind of a [`Signal`].
-const KIND_SHIFT: u32 = 61;
 
 /// A silent peer is asked again at most this often per patience. A source has no timer, so only a new request makes it notice that
 /// a subscriber's node has been silent for too long.
 const REPEATS_PER_PATIENCE: u32 = 16;
 
-/// A step of a flush. It travels as a [`PubSubMessage::Confirmed`] with a version that no subscription update reaches, and needs
-/// feature level 9. Its number is that of a flush on the node that has sent the request or the marker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Signal {
-    Request(u64),
-    Report(u64),
-    Marker(u64),
-    Receipt(u64),
-}
-
-impl Signal {
-    /// None for the confirmation of a subscription update.
-    pub fn decode(version: u64) -> Option<Self> {
-        let number = version & ((1 << KIND_SHIFT) - 1);
-        match version >> KIND_SHIFT {
-            1 => Some(Self::Request(number)),
-            2 => Some(Self::Report(number)),
-            3 => Some(Self::Marker(number)),
-            4 => Some(Self::Receipt(number)),
-            _ => None,
-        }
-    }
-
-    /// Reports and markers follow the published messages, on the connection that the peer has dialled.
-    fn send(self, peer: NodeId) -> Effect {
-        let message = |kind: u64, number: u64| PubSubMessage::Confirmed { version: (kind << KIND_SHIFT) | number };
-        match self {
-            Self::Request(number) => Effect::Request(peer, message(1, number)),
-            Self::Report(number) => Effect::Respond(peer, message(2, number)),
-            Self::Marker(number) => Effect::Respond(peer, message(3, number)),
-            Self::Receipt(number) => Effect::Request(peer, message(4, number)),
-        }
+/// Reports and markers follow the published messages, on the connection that the peer has dialled.
+fn send(peer: NodeId, step: FlushStep) -> Effect {
+    match step {
+        FlushStep::Request(_) | FlushStep::Receipt(_) => Effect::Request(peer, BrokerMessage::Flush(step)),
+        FlushStep::Report(_) | FlushStep::Marker(_) => Effect::Respond(peer, BrokerMessage::Flush(step)),
     }
 }
 
@@ -182,22 +153,22 @@ impl Broker {
     }
 
     /// Takes a peer's step of a flush. A request proves that the mesh has the feature level, even if this node has yet to learn that.
-    pub(super) fn on_signal(&mut self, now: Instant, peer: NodeId, signal: Signal, effects: &mut Vec<Effect>) {
+    pub(super) fn on_flush_step(&mut self, now: Instant, peer: NodeId, step: FlushStep, effects: &mut Vec<Effect>) {
         let flushes = &mut self.flushes;
         let answer = |exchanges: &mut BTreeMap<NodeId, Exchange>, number: u64| {
             if let Some(exchange) = exchanges.get_mut(&peer) {
                 exchange.on_answer(now, number);
             }
         };
-        match signal {
-            Signal::Request(requested) => {
+        match step {
+            FlushStep::Request(requested) => {
                 flushes.latest += 1;
                 flushes.mark();
                 flushes.reports.insert(peer, PendingReport { requested, number: flushes.latest });
             }
-            Signal::Report(number) => answer(&mut flushes.requests, number),
-            Signal::Marker(number) => effects.push(Signal::Receipt(number).send(peer)),
-            Signal::Receipt(number) => answer(&mut flushes.markers, number),
+            FlushStep::Report(number) => answer(&mut flushes.requests, number),
+            FlushStep::Marker(number) => effects.push(send(peer, FlushStep::Receipt(number))),
+            FlushStep::Receipt(number) => answer(&mut flushes.markers, number),
         }
         self.advance_flushes(now, effects);
     }
@@ -206,17 +177,17 @@ impl Broker {
     pub(super) fn advance_flushes(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let patience = self.peers.mesh().patience;
         for (peer, exchange) in &mut self.flushes.requests {
-            effects.extend(exchange.take_due(now, patience).map(|number| Signal::Request(number).send(*peer)));
+            effects.extend(exchange.take_due(now, patience).map(|number| send(*peer, FlushStep::Request(number))));
         }
         for (peer, exchange) in &mut self.flushes.markers {
-            effects.extend(exchange.take_due(now, patience).map(|number| Signal::Marker(number).send(*peer)));
+            effects.extend(exchange.take_due(now, patience).map(|number| send(*peer, FlushStep::Marker(number))));
         }
         let mut reports = std::mem::take(&mut self.flushes.reports);
         reports.retain(|requester, report| {
             // The requester needs no marker, because the report itself follows its messages.
             let others = self.flushes.markers.iter().filter(|(peer, _)| *peer != requester);
             let is_due = self.unanswered_for(now, report.number, others).is_none();
-            effects.extend(is_due.then(|| Signal::Report(report.requested).send(*requester)));
+            effects.extend(is_due.then(|| send(*requester, FlushStep::Report(report.requested))));
             !is_due
         });
         self.flushes.reports = reports;

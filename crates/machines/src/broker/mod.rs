@@ -26,7 +26,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use keyval_engine::commands::glob;
 use keyval_messages::client::Reply;
-use keyval_messages::pubsub::{Interest, PubSubMessage, Publication, Topic};
+use keyval_messages::node::BrokerMessage;
+use keyval_messages::pubsub::{Interest, Publication, Topic};
 use keyval_types::{Instant, NodeId};
 
 pub use flush::Flush;
@@ -78,9 +79,9 @@ pub enum Effect {
     /// Queues a push for the client with this id.
     Push(u64, Push),
     /// Sends a message over the connection that this node has dialled.
-    Request(NodeId, PubSubMessage),
+    Request(NodeId, BrokerMessage),
     /// Sends a message over the connection on which the peer sent its subscriptions.
-    Respond(NodeId, PubSubMessage),
+    Respond(NodeId, BrokerMessage),
 }
 
 /// Whose subscriptions a query covers.

@@ -1,7 +1,8 @@
 //! Delivers the lines of `MONITOR`.
 
 use bytes::Bytes;
-use keyval_messages::pubsub::{Announcement, PubSubMessage, Topic};
+use keyval_messages::node::BrokerMessage;
+use keyval_messages::pubsub::{Announcement, Topic};
 use keyval_types::Instant;
 
 use super::{Broker, Effect, Listeners, Push, Scope};
@@ -25,7 +26,7 @@ impl Broker {
     pub fn show_command(&self, line: &Bytes, effects: &mut Vec<Effect>) {
         effects.extend(self.node_monitors.iter().map(|client| Effect::Push(*client, Push::Monitor(line.clone()))));
         self.push_to_mesh_monitors(line, effects);
-        let message = || PubSubMessage::Announce(vec![Announcement::Command(line.clone())]);
+        let message = || BrokerMessage::Announce(vec![Announcement::Command(line.clone())]);
         let nodes = self.mesh_monitors().into_iter().flat_map(|monitors| monitors.nodes.keys());
         effects.extend(nodes.map(|node| Effect::Respond(*node, message())));
     }

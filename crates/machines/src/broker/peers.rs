@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use keyval_messages::node::BrokerMessage;
 use keyval_messages::ownership::MemberState;
-use keyval_messages::pubsub::{Interest, PubSubMessage, Topic};
+use keyval_messages::pubsub::{Interest, Topic};
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId};
 
-use super::flush::Signal;
 use super::{Broker, Effect, Scope};
 use keyval_control::dictionary::Dictionary;
 
@@ -80,7 +80,7 @@ impl Peers {
             }
             link.sent = self.version;
             let message =
-                PubSubMessage::Interests { version: self.version, is_complete: false, interests: interests.clone() };
+                BrokerMessage::Interests { version: self.version, is_complete: false, interests: interests.clone() };
             effects.push(Effect::Request(*peer, message));
         }
     }
@@ -132,11 +132,11 @@ impl Broker {
         &mut self,
         now: Instant,
         (peer, incarnation): (NodeId, Incarnation),
-        message: PubSubMessage,
+        message: BrokerMessage,
         effects: &mut Vec<Effect>,
     ) -> bool {
         match message {
-            PubSubMessage::Interests { version, is_complete, interests } => {
+            BrokerMessage::Interests { version, is_complete, interests } => {
                 // An abandoned connection may deliver its last messages after the next one has begun.
                 if !self.peers.known.get(&peer).map_or(is_complete, |known| *known < (incarnation, version)) {
                     return false;
@@ -144,21 +144,20 @@ impl Broker {
                 self.peers.known.insert(peer, (incarnation, version));
                 self.peers.unknown.remove(&peer);
                 self.set_interests(peer, is_complete, interests);
-                effects.push(Effect::Respond(peer, PubSubMessage::Confirmed { version }));
+                effects.push(Effect::Respond(peer, BrokerMessage::Confirmed { version }));
                 if is_complete {
                     self.flushes.forget_listener(peer);
                     self.advance_flushes(now, effects);
                 }
                 return is_complete;
             }
-            PubSubMessage::Confirmed { version } => {
-                if let Some(signal) = Signal::decode(version) {
-                    self.on_signal(now, peer, signal, effects);
-                } else if let Some(link) = self.peers.links.get_mut(&peer) {
+            BrokerMessage::Confirmed { version } => {
+                if let Some(link) = self.peers.links.get_mut(&peer) {
                     (link.confirmed, link.silent_since) = (version, now);
                 }
             }
-            PubSubMessage::Announce(all) => all.iter().for_each(|it| self.deliver_from_peer(it, effects)),
+            BrokerMessage::Flush(step) => self.on_flush_step(now, peer, step, effects),
+            BrokerMessage::Announce(all) => all.iter().for_each(|it| self.deliver_from_peer(it, effects)),
         }
         false
     }
@@ -195,7 +194,7 @@ impl Broker {
         let version = self.peers.version;
         for (peer, link) in self.peers.links.iter_mut().filter(|(_, link)| link.sent == 0) {
             (link.sent, link.silent_since) = (version, now);
-            let message = PubSubMessage::Interests { version, is_complete: true, interests: interests.clone() };
+            let message = BrokerMessage::Interests { version, is_complete: true, interests: interests.clone() };
             effects.push(Effect::Request(*peer, message));
         }
     }

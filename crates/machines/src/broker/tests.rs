@@ -63,7 +63,7 @@ impl Network {
                 Effect::Push(client, push) => self.pushes.push((client, push)),
                 Effect::Request(to, message) | Effect::Respond(to, message) => {
                     let to = to.0 as usize;
-                    self.announced_to.extend(matches!(message, PubSubMessage::Announce(_)).then_some(to));
+                    self.announced_to.extend(matches!(message, BrokerMessage::Announce(_)).then_some(to));
                     self.at(to, |broker, effects| broker.on_peer(NOW, (id(node), Incarnation(1)), message, effects));
                 }
             }
@@ -129,7 +129,7 @@ fn nothing_is_sent_below_the_feature_level() {
     broker.link_up(NOW, id(1), &mut effects);
     assert_eq!(effects, []);
     broker.set_mesh(NOW, mesh(2), &mut effects);
-    assert!(matches!(effects[..], [Effect::Request(_, PubSubMessage::Interests { is_complete: true, .. })]));
+    assert!(matches!(effects[..], [Effect::Request(_, BrokerMessage::Interests { is_complete: true, .. })]));
 }
 
 #[test]

@@ -17,10 +17,10 @@ struct Network {
     now: Instant,
     brokers: [Broker; 3],
     /// The messages on their way, each with its sender and its receiver.
-    in_transit: Vec<(NodeId, NodeId, PubSubMessage)>,
+    in_transit: Vec<(NodeId, NodeId, BrokerMessage)>,
     /// The sender and the receiver between which nothing is delivered.
     stalled: Option<(NodeId, NodeId)>,
-    signals: Vec<Signal>,
+    steps: Vec<FlushStep>,
     /// How many published messages the subscribers have received.
     received: usize,
 }
@@ -35,8 +35,8 @@ fn publication() -> Publication {
 
 impl Network {
     fn new(subscribers: &[NodeId]) -> Self {
-        let (brokers, in_transit, signals) = (ALL.map(Broker::new), Vec::new(), Vec::new());
-        let mut network = Self { now: Instant(1), brokers, in_transit, stalled: None, signals, received: 0 };
+        let (brokers, in_transit, steps) = (ALL.map(Broker::new), Vec::new(), Vec::new());
+        let mut network = Self { now: Instant(1), brokers, in_transit, stalled: None, steps, received: 0 };
         for node in ALL {
             network.at(node, |broker, now, effects| broker.set_mesh(now, mesh(&ALL), effects));
             for peer in ALL.into_iter().filter(|peer| *peer != node) {
@@ -66,8 +66,8 @@ impl Network {
             match effect {
                 Effect::Push(_, push) => self.received += usize::from(matches!(push, Push::Message(..))),
                 Effect::Request(to, message) | Effect::Respond(to, message) => {
-                    if let PubSubMessage::Confirmed { version } = &message {
-                        self.signals.extend(Signal::decode(*version));
+                    if let BrokerMessage::Flush(step) = &message {
+                        self.steps.push(*step);
                     }
                     self.in_transit.push((node, to, message));
                 }
@@ -120,7 +120,7 @@ fn a_flush_of_the_own_node_asks_only_the_nodes_with_new_messages() {
     let flush = network.flush(Some(CLIENT)).unwrap();
     assert_eq!((network.wait_for(flush), network.received), (None, 1));
     assert!(network.flush(Some(CLIENT)).is_none());
-    assert_eq!(network.signals, [Signal::Marker(1), Signal::Receipt(1)]);
+    assert_eq!(network.steps, [FlushStep::Marker(1), FlushStep::Receipt(1)]);
 }
 
 #[test]
@@ -131,14 +131,14 @@ fn a_flush_does_not_wait_for_other_sources() {
 }
 
 #[test]
-fn concurrent_flushes_share_their_signals() {
+fn concurrent_flushes_share_their_steps() {
     let mut network = Network::stalled();
     let flushes: Vec<Flush> = (0..1000).map(|_| network.flush(Some(HEAD)).unwrap()).collect();
     network.heal();
     assert!(flushes.into_iter().all(|flush| network.wait_for(flush).is_none()));
-    let first = [Signal::Request(1), Signal::Marker(1), Signal::Receipt(1), Signal::Report(1)];
-    assert_eq!(network.signals[..4], first);
-    assert_eq!(network.signals[4..], [Signal::Request(1000), Signal::Report(1000)]);
+    let first = [FlushStep::Request(1), FlushStep::Marker(1), FlushStep::Receipt(1), FlushStep::Report(1)];
+    assert_eq!(network.steps[..4], first);
+    assert_eq!(network.steps[4..], [FlushStep::Request(1000), FlushStep::Report(1000)]);
 }
 
 #[test]
@@ -192,17 +192,17 @@ fn nothing_is_flushed_without_subscribers_or_below_the_feature_level() {
     let mut old = Network::stalled();
     old.at(CLIENT, |broker, now, effects| broker.set_mesh(now, Mesh { can_flush: false, ..mesh(&ALL) }, effects));
     for mut network in [old, Network::new(&[])] {
-        assert!(network.flush(None).is_none() && network.signals.is_empty());
+        assert!(network.flush(None).is_none() && network.steps.is_empty());
     }
 }
 
 #[test]
-fn a_signal_confirms_no_subscription() {
+fn a_flush_step_confirms_no_subscription() {
     let mut network = Network::new(&[]);
     let (broker, effects) = (&mut network.brokers[0], &mut Vec::new());
     broker.subscribe(network.now, 7, (Topic::Channel, &[Bytes::from("news")]), effects).unwrap();
     for peer in [HEAD, THIRD] {
-        let Effect::Respond(_, marker) = Signal::Marker(100).send(CLIENT) else { panic!("a marker follows messages") };
+        let marker = BrokerMessage::Flush(FlushStep::Marker(100));
         broker.on_peer(network.now, (peer, Incarnation(1)), marker, effects);
     }
     assert_eq!(broker.unconfirmed_for(network.now, broker.version()), Some(PATIENCE));
