@@ -8,7 +8,6 @@
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
@@ -18,19 +17,14 @@ use keyval_commands::client_control::Action;
 use keyval_commands::view::{ConnectionState, PortKind, View};
 use keyval_commands::{Spec, resolve};
 use keyval_messages::client::Reply;
-use keyval_messages::monitoring::MonitoringMessage;
-use keyval_messages::node::ServiceMessage;
+use keyval_messages::node::clients::{ActOnClients, ClientEffect, ClientPage, ClientsRequest, SelectClients};
+use keyval_messages::node::{Call, ServiceResponse};
 use keyval_messages::ownership::Member;
 use keyval_resp as resp;
 use keyval_types::{FeatureLevel, NodeId};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
 use tokio::task::yield_now;
 
-use crate::actors::runtime::sync::lock;
 use crate::actors::state::client_ids::is_of_node;
-use crate::actors::state::client_requests::CLIENTS_MESSAGE_ID;
 use crate::actors::state::messages::Unblock;
 use crate::actors::state::node::Node;
 
@@ -51,29 +45,6 @@ const PAGE_BYTES: usize = 128 << 10;
 /// The most that an id takes in a page.
 const ID_BYTES: usize = 17;
 
-#[derive(Debug, Serialize, Deserialize)]
-enum Request {
-    /// Answered with a [`Page`] of the clients from the id `first` on.
-    Select { arguments: Vec<Bytes>, caller: u64, first: u64 },
-    /// Answered with the number of these clients that the effect applied to.
-    Act { effect: Effect, ids: Vec<u64> },
-}
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-enum Effect {
-    Kill,
-    Unblock { with_error: bool },
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Page {
-    lines: String,
-    ids: Vec<u64>,
-    effect: Option<Effect>,
-    /// The id from which the next page starts, if there is one.
-    next: Option<u64>,
-}
-
 /// What a command selects on the other nodes.
 #[derive(Debug, Default)]
 pub struct Selection {
@@ -86,7 +57,7 @@ pub struct Selection {
 
 /// The clients of other nodes that are to be killed or unblocked.
 #[derive(Debug, Default)]
-pub struct Targets(Vec<(NodeId, Effect, Vec<u64>)>);
+pub struct Targets(Vec<(NodeId, ClientEffect, Vec<u64>)>);
 
 /// Whether a command can cover other nodes.
 pub fn is_mesh_wide(spec: &Spec) -> bool {
@@ -114,7 +85,7 @@ pub async fn select(node: &Arc<Node>, peers: &[NodeId], caller: u64, arguments: 
             selection.silent.push(peer);
             continue;
         };
-        for Page { lines, ids, effect, .. } in pages {
+        for ClientPage { lines, ids, effect, .. } in pages {
             selection.lines += &lines;
             if let Some(effect) = effect.filter(|_| !ids.is_empty()) {
                 selection.targets.0.push((peer, effect, ids));
@@ -131,9 +102,9 @@ impl Targets {
 
     /// Kills or unblocks the clients. Returns for how many their nodes have confirmed that.
     pub async fn act(self, node: Arc<Node>) -> u64 {
-        let start = |(peer, effect, ids): (NodeId, Effect, Vec<u64>)| {
+        let start = |(peer, effect, ids): (NodeId, ClientEffect, Vec<u64>)| {
             let node = node.clone();
-            actix_rt::spawn(async move { ask::<u64>(&node, peer, Request::Act { effect, ids }).await })
+            actix_rt::spawn(async move { call_in_turn(&node, peer, ActOnClients { effect, ids }).await })
         };
         let running: Vec<_> = self.0.into_iter().map(start).collect();
         let mut count = 0;
@@ -174,71 +145,63 @@ fn is_member(node: &Node, peer: NodeId, condition: impl FnOnce(&Member) -> bool)
     node.observed().is_some_and(|observed| observed.dictionary.roster.get(&peer).is_some_and(condition))
 }
 
-async fn pages_of(node: Arc<Node>, peer: NodeId, caller: u64, arguments: Vec<Bytes>) -> Option<Vec<Page>> {
+async fn pages_of(node: Arc<Node>, peer: NodeId, caller: u64, arguments: Vec<Bytes>) -> Option<Vec<ClientPage>> {
     let (mut pages, mut next) = (Vec::new(), Some(0));
     while let Some(first) = next {
-        let page: Page = ask(&node, peer, Request::Select { arguments: arguments.clone(), caller, first }).await?;
+        let page = call_in_turn(&node, peer, SelectClients { arguments: arguments.clone(), caller, first }).await?;
         next = page.next.filter(|next| *next > first);
         pages.push(page);
     }
     Some(pages)
 }
 
-/// Sends a request once. Returns `None` if the peer does not answer.
-async fn ask<T: DeserializeOwned>(node: &Node, peer: NodeId, request: Request) -> Option<T> {
-    let (id, window) = (node.server.last_task_id.fetch_add(1, Ordering::Relaxed), node.clients.requests.window(peer));
+/// Calls a peer once its window has room. Returns `None` if the peer does not answer.
+async fn call_in_turn<C: Call>(node: &Node, peer: NodeId, call: C) -> Option<C::Response> {
+    let window = node.clients.requests.window(peer);
     let answered = async {
         let _permit = window.acquire().await.ok()?;
-        let (reply, answer) = oneshot::channel();
-        lock(&node.server.reports).insert((peer, id), reply);
-        send(node, peer, CLIENTS_MESSAGE_ID, &(id, request)).then_some(())?;
-        timeout(ANSWER_TIMEOUT, answer).await.ok()?.ok()
+        node.call(peer, call, ANSWER_TIMEOUT).await.ok()
     };
     let suspected = async {
         while is_member(node, peer, Member::serves) {
             sleep(SUSPECT_CHECK_INTERVAL).await; // polling interval
         }
     };
-    let json: Option<String> = tokio::select! {
+    tokio::select! {
         biased;
-        json = timeout(QUEUE_TIMEOUT, answered) => json.ok().flatten(),
+        response = timeout(QUEUE_TIMEOUT, answered) => response.ok().flatten(),
         () = suspected => None,
-    };
-    lock(&node.server.reports).remove(&(peer, id));
-    serde_json::from_str(&json?).ok()
-}
-
-fn send(node: &Node, to: NodeId, id: u64, message: &impl Serialize) -> bool {
-    let json = serde_json::to_string(message).expect("plain data always has an encoding");
-    node.send(to, ServiceMessage::Monitoring(MonitoringMessage::Report { id, json })).is_ok()
+    }
 }
 
 /// Answers the requests of other nodes, in order.
 pub async fn serve(node: Arc<Node>) {
     loop {
-        for (from, json) in node.clients.requests.take().await {
-            let Ok((id, request)) = serde_json::from_str::<(u64, Request)>(&json) else { continue };
-            match request {
-                Request::Select { arguments, caller, first } => {
-                    let page = own_page(&node, &arguments, caller, first).await;
-                    send(&node, from, id, &page);
-                }
-                Request::Act { effect, ids } => {
-                    let count = ids.into_iter().filter(|client| apply(&node, effect, *client)).count();
-                    send(&node, from, id, &count);
-                }
-            }
+        for (caller, request) in node.clients.requests.take().await {
+            node.respond(caller, answer(&node, request).await);
         }
     }
 }
 
-async fn own_page(node: &Node, arguments: &[Bytes], caller: u64, first: u64) -> Page {
+async fn answer(node: &Node, request: ClientsRequest) -> ServiceResponse {
+    match request {
+        ClientsRequest::Select(SelectClients { arguments, caller, first }) => {
+            ServiceResponse::ClientPage(own_page(node, &arguments, caller, first).await)
+        }
+        ClientsRequest::Act(ActOnClients { effect, ids }) => {
+            let count = ids.into_iter().filter(|client| apply(node, effect, *client)).count();
+            ServiceResponse::ClientCount(count as u64)
+        }
+    }
+}
+
+async fn own_page(node: &Node, arguments: &[Bytes], caller: u64, first: u64) -> ClientPage {
     let is_client = arguments.len() >= 2 && arguments[0].eq_ignore_ascii_case(b"CLIENT");
     let Some(spec) = is_client.then(|| resolve(arguments).ok()).flatten().filter(|spec| is_mesh_wide(spec)) else {
-        return Page::default();
+        return ClientPage::default();
     };
     let (first, last) = unblocked_id(arguments).map_or((first, u64::MAX), |id| (id, id));
-    let mut page = Page { next: Some(first), ..Page::default() };
+    let mut page = ClientPage { next: Some(first), ..ClientPage::default() };
     while let Some(first) = page.next.filter(|_| page.lines.len() + page.ids.len() * ID_BYTES < PAGE_BYTES) {
         let view = view_of(node, first..=last);
         page.next = view.clients.get(CLIENTS_PER_STEP - 1).map(|client| client.state.id + 1);
@@ -246,11 +209,11 @@ async fn own_page(node: &Node, arguments: &[Bytes], caller: u64, first: u64) -> 
         match (outcome.reply, outcome.action) {
             (Reply::Verbatim(lines), _) => page.lines += &lines,
             (_, Some(Action::Kill(ids))) => {
-                page.effect = Some(Effect::Kill);
+                page.effect = Some(ClientEffect::Kill);
                 page.ids.extend(ids);
             }
             (_, Some(Action::Unblock(id, interruption))) => {
-                page.effect = Some(Effect::Unblock { with_error: interruption == Interruption::Error });
+                page.effect = Some(ClientEffect::Unblock { with_error: interruption == Interruption::Error });
                 page.ids.push(id);
             }
             _ => {}
@@ -275,12 +238,12 @@ fn view_of(node: &Node, ids: RangeInclusive<u64>) -> View {
 }
 
 /// Returns false if the client has gone, or is no longer blocked.
-fn apply(node: &Node, effect: Effect, id: u64) -> bool {
+fn apply(node: &Node, effect: ClientEffect, id: u64) -> bool {
     let Some(client) = node.clients.find(id).filter(|client| !client.is_killed()) else { return false };
     match effect {
-        Effect::Kill => node.kill_client(id),
-        Effect::Unblock { .. } if !client.waits_for_keys() => return false,
-        Effect::Unblock { with_error } => {
+        ClientEffect::Kill => node.kill_client(id),
+        ClientEffect::Unblock { .. } if !client.waits_for_keys() => return false,
+        ClientEffect::Unblock { with_error } => {
             let interruption = if with_error { Interruption::Error } else { Interruption::Timeout };
             node.unblock_client(Unblock { client: id, interruption });
         }

@@ -1,20 +1,16 @@
 //! Collects a report from every node, for `MESH TOP`, `MESH SLOWLOG` and `MESH HOTKEYS`. A request is sent once.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use actix_rt::time::timeout;
 use keyval_commands::mesh::{self, MAX_REPORT_ENTRIES};
 use keyval_messages::activity::{KeyReport, SlowCommand};
 use keyval_messages::client::Reply;
-use keyval_messages::monitoring::{MonitoringMessage, ReportRequest};
-use keyval_messages::node::ServiceMessage;
+use keyval_messages::monitoring::ReportRequest;
+use keyval_messages::node::ServiceResponse;
 use keyval_messages::status::NodeName;
 use keyval_types::{FeatureLevel, NodeId};
-use tokio::sync::oneshot;
 
-use crate::actors::runtime::sync::lock;
 use crate::actors::state::activity;
 use crate::actors::state::messages::ReportWanted;
 use crate::actors::state::node::Node;
@@ -43,9 +39,9 @@ pub async fn collect(node: Arc<Node>, request: ReportRequest) -> Reply {
 }
 
 /// Sends this node's report (activity, slow log or keys) to the node that asked for it.
-pub async fn send_report(node: Arc<Node>, ReportWanted { from, id, request }: ReportWanted) {
+pub async fn send_report(node: Arc<Node>, ReportWanted { caller, request }: ReportWanted) {
     let json = own_report(&node, request).await;
-    let _ = node.send(from, ServiceMessage::Monitoring(MonitoringMessage::Report { id, json }));
+    node.respond(caller, ServiceResponse::Report(json));
 }
 
 async fn report_of(node: Arc<Node>, target: NodeId, request: ReportRequest) -> Result<String, String> {
@@ -56,14 +52,7 @@ async fn report_of(node: Arc<Node>, target: NodeId, request: ReportRequest) -> R
         let level = published.dictionary.require_feature_level(FeatureLevel::OBSERVABILITY);
         level.map_err(|too_low| format!("a report from another node {too_low}"))?;
     }
-    let (id, (reply, report)) = (node.server.last_task_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
-    lock(&node.server.reports).insert((target, id), reply);
-    let result = match node.send(target, ServiceMessage::Monitoring(MonitoringMessage::Request { id, request })) {
-        Ok(()) => timeout(TIMEOUT, report).await.ok().and_then(Result::ok).ok_or("the node did not answer in time"),
-        Err(_) => Err("the node is unreachable"),
-    };
-    lock(&node.server.reports).remove(&(target, id));
-    result.map_err(String::from)
+    node.call(target, request, TIMEOUT).await.map_err(|error| error.to_string())
 }
 
 async fn own_report(node: &Arc<Node>, request: ReportRequest) -> String {

@@ -6,15 +6,14 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use keyval_machines::store;
-use keyval_messages::node::ControlMessage;
-use keyval_messages::ownership::{Member, OwnershipMessage};
+use keyval_messages::node::ServiceResponse;
+use keyval_messages::ownership::Member;
 use keyval_messages::tasks::Task;
 use keyval_types::{NodeId, Version};
-use tokio::sync::oneshot;
 
 use crate::actors::archive::writer;
-use crate::actors::runtime::sync::lock;
-use crate::actors::state::node::Node;
+use crate::actors::state::messages::TaskWanted;
+use crate::actors::state::node::{CallError, Node};
 
 const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -30,21 +29,12 @@ pub async fn run_on(node: &Arc<Node>, targets: Vec<NodeId>, task: Task) -> Resul
 }
 
 /// Runs a task for another node, and sends it the outcome.
-pub fn on_task(node: &Arc<Node>, from: NodeId, id: u64, task: Task) {
-    let node = node.clone();
-    actix_rt::spawn(async move {
-        let result = limited(&node, task, run(&node, task)).await;
-        if task == Task::Save && result.is_ok() {
-            record_save(&node);
-        }
-        let _ = node.send(from, ControlMessage::Ownership(OwnershipMessage::TaskDone { id, result }));
-    });
-}
-
-pub fn on_task_done(node: &Node, id: u64, result: Result<(), String>) {
-    if let Some(reply) = lock(&node.server.tasks).remove(&id) {
-        let _ = reply.send(result);
+pub async fn run_for_peer(node: Arc<Node>, TaskWanted { caller, task }: TaskWanted) {
+    let result = run_here(&node, task).await;
+    if task == Task::Save && result.is_ok() {
+        record_save(&node);
     }
+    node.respond(caller, ServiceResponse::TaskDone(result));
 }
 
 /// Sets the time that `LASTSAVE` reports.
@@ -54,31 +44,34 @@ pub fn record_save(node: &Node) {
 
 async fn run_on_one(node: Arc<Node>, target: NodeId, task: Task) -> Result<(), String> {
     if target == node.me.id {
-        return limited(&node, task, run(&node, task)).await;
+        return run_here(&node, task).await;
     }
-    let id = node.server.last_task_id.fetch_add(1, Ordering::Relaxed);
-    let result = limited(&node, task, ask(&node, target, id, task)).await;
-    lock(&node.server.tasks).remove(&id);
-    result
-}
-
-async fn ask(node: &Node, target: NodeId, id: u64, task: Task) -> Result<(), String> {
-    const UNREACHABLE: &str = "the node is unreachable";
-    let (reply, result) = oneshot::channel();
-    lock(&node.server.tasks).insert(id, reply);
-    node.send(target, ControlMessage::Ownership(OwnershipMessage::Task { id, task })).map_err(|_| UNREACHABLE)?;
+    let limit = time_limit(&node, task);
     let has_failed =
         |node: &Node| !node.adopted().is_some_and(|it| it.dictionary.member(target).is_some_and(Member::serves));
-    tokio::select! {
+    let response = tokio::select! {
         biased;
-        result = result => result.unwrap_or_else(|_| Err(UNREACHABLE.into())),
-        () = node.wait_until(has_failed) => Err(UNREACHABLE.into()),
+        response = node.call(target, task, limit) => response,
+        () = node.wait_until(has_failed) => Err(CallError::Unreachable),
+    };
+    match response {
+        Ok(result) => result,
+        Err(CallError::TimedOut) => Err(not_finished(limit)),
+        Err(error) => Err(error.to_string()),
     }
 }
 
-async fn limited(node: &Node, task: Task, work: impl Future<Output = Result<(), String>>) -> Result<(), String> {
-    let limit = if task == Task::Save { SAVE_TIMEOUT } else { node.timing().failure_timeout * 2 };
-    timeout(limit, work).await.unwrap_or_else(|_| Err(format!("not finished within {limit:?}")))
+async fn run_here(node: &Node, task: Task) -> Result<(), String> {
+    let limit = time_limit(node, task);
+    timeout(limit, run(node, task)).await.unwrap_or_else(|_| Err(not_finished(limit)))
+}
+
+fn time_limit(node: &Node, task: Task) -> Duration {
+    if task == Task::Save { SAVE_TIMEOUT } else { node.timing().failure_timeout * 2 }
+}
+
+fn not_finished(limit: Duration) -> String {
+    format!("not finished within {limit:?}")
 }
 
 async fn run(node: &Node, task: Task) -> Result<(), String> {

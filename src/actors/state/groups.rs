@@ -4,13 +4,12 @@ use std::sync::{Arc, Mutex};
 
 use keyval_control::groups::{GroupsReport, Learner};
 use keyval_control::memory_rules::{Scope, ScopeUsage};
+use keyval_messages::node::load::{GroupsRequest, GroupsStatus};
 use keyval_types::NodeId;
-use tokio::sync::Notify;
+use keyval_wire::codec;
 
-use crate::actors::runtime::sync::lock;
-
-/// The id of a `MonitoringMessage::Report` that answers no request, and holds a message about key groups. Ids count up from zero.
-pub const GROUPS_MESSAGE_ID: u64 = u64::MAX;
+use crate::actors::state::inbox::Inbox;
+use crate::actors::state::messages::Caller;
 
 /// The most bytes of messages that wait. Each may be lost, and the next comes in a second.
 const MAX_INBOX_BYTES: usize = 8 << 20;
@@ -23,33 +22,22 @@ pub struct NodeGroups {
     pub report: Mutex<Option<Arc<GroupsReport>>>,
     /// What each scope took on each of this node's stores at the last measurement.
     pub scope_usage: Mutex<Vec<(Scope, ScopeUsage)>>,
-    /// Notified when the inbox has a message.
-    pub arrived: Notify,
-    inbox: Mutex<Inbox>,
+    pub inbox: Inbox<GroupsInput, MAX_INBOX_BYTES>,
 }
 
-#[derive(Default)]
-struct Inbox {
-    /// Each message in JSON, with its sender. They are parsed off the control thread.
-    messages: Vec<(NodeId, String)>,
-    bytes: usize,
+/// What a node, which may be this one, has sent about key groups.
+pub enum GroupsInput {
+    Status(NodeId, GroupsStatus),
+    Request(Caller, GroupsRequest),
 }
 
 impl NodeGroups {
     /// Queues a message. Returns false if the inbox is full.
-    pub fn offer(&self, from: NodeId, json: String) -> bool {
-        let mut inbox = lock(&self.inbox);
-        if inbox.bytes + json.len() > MAX_INBOX_BYTES {
-            return false;
-        }
-        inbox.bytes += json.len();
-        inbox.messages.push((from, json));
-        self.arrived.notify_one();
-        true
-    }
-
-    /// Empties the inbox.
-    pub fn take_messages(&self) -> Vec<(NodeId, String)> {
-        std::mem::take(&mut *lock(&self.inbox)).messages
+    pub fn offer(&self, input: GroupsInput) -> bool {
+        let contents = match &input {
+            GroupsInput::Status(_, status) => codec::encode(status).len(),
+            GroupsInput::Request(..) => 0,
+        };
+        self.inbox.offer(input, size_of::<GroupsInput>() + contents)
     }
 }

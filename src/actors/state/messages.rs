@@ -13,6 +13,7 @@ use keyval_messages::joining::JoinAnswer;
 use keyval_messages::monitoring::ReportRequest;
 use keyval_messages::ownership::{NodeDescriptor, Order};
 use keyval_messages::status::Verification;
+use keyval_messages::tasks::Task;
 use keyval_types::{NodeId, RangeId};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
@@ -69,12 +70,27 @@ pub struct VerifyRequest {
     pub answer: oneshot::Sender<Result<Verification, String>>,
 }
 
+/// Where the response to a node's request goes.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    pub node: NodeId,
+    /// Identifies the call at that node.
+    pub id: u64,
+}
+
+/// Another node asks this one to run a task.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct TaskWanted {
+    pub caller: Caller,
+    pub task: Task,
+}
+
 /// Another node asks for this node's activity, slow log or hot keys.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct ReportWanted {
-    pub from: NodeId,
-    pub id: u64,
+    pub caller: Caller,
     pub request: ReportRequest,
 }
 

@@ -1,6 +1,5 @@
 //! What a node keeps for `CONFIG`, `SAVE`, `BGREWRITEAOF` and `SHUTDOWN`.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -8,8 +7,8 @@ use std::time::Duration;
 use keyval_commands::view::NodeStats;
 use keyval_messages::config::RuntimeConfig;
 use keyval_settings::Settings;
-use keyval_types::{Instant, NodeId, Now};
-use tokio::sync::{Notify, oneshot};
+use keyval_types::{Instant, Now};
+use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::lock;
 use crate::io::sockets;
@@ -19,9 +18,6 @@ const MIN_RESERVED_FILES: u64 = 256;
 
 /// The file descriptors that are reserved for each worker's async runtime.
 const FILES_PER_WORKER: u64 = 4;
-
-/// Receives the outcome of a task on another node.
-pub type TaskReply = oneshot::Sender<Result<(), String>>;
 
 #[derive(Debug, Default)]
 pub struct ServerState {
@@ -41,11 +37,6 @@ pub struct ServerState {
     /// Whether this node is still passing a `BGREWRITEAOF` on to the nodes that should compact their archives.
     pub is_requesting_compaction: AtomicBool,
     pub shutdown_requested: Notify,
-    pub last_task_id: AtomicU64,
-    /// The reply channels of the tasks, such as `SAVE`, that this node has sent to other nodes and that are unanswered, by task id.
-    pub tasks: Mutex<BTreeMap<u64, TaskReply>>,
-    /// The reply channels of unanswered requests for other nodes' reports (`MESH TOP` and the like), by node and request id.
-    pub reports: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<String>>>,
 }
 
 impl ServerState {
@@ -53,8 +44,6 @@ impl ServerState {
         let state = Self {
             client_capacity: client_capacity(sockets::allow_many(), settings),
             last_save_s: AtomicU64::new(now.wall_ms / 1000),
-            // Start the ids from the clock, so that a late answer to this node's previous process matches no task of this one.
-            last_task_id: AtomicU64::new(now.wall_ms << 16),
             ..Self::default()
         };
         state.apply_client_limits(settings, &RuntimeConfig::default());

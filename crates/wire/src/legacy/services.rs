@@ -1,18 +1,168 @@
 //! The messages of a node's services.
+//!
+//! Tasks and the requests for reports have released messages of their own. Any other request or
+//! notice is the JSON of a `Report` whose id is reserved for its service. Its response is the JSON of
+//! a `Report` with the id of the call, and only the request tells its type.
+//!
+//! The JSON has the field names of the payload types, which the tests pin.
 
 use keyval_messages::monitoring::MonitoringMessage;
-use keyval_messages::node::ServiceMessage;
+use keyval_messages::node::clients::ClientsRequest;
+use keyval_messages::node::load::{GroupsRequest, GroupsStatus};
+use keyval_messages::node::timeseries::{Batch, TimeseriesRequest};
+use keyval_messages::node::{Notice, ServiceMessage, ServiceRequest, ServiceResponse};
+use keyval_messages::ownership::OwnershipMessage;
 use keyval_messages::peer::PeerMessage;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+// The ids of calls start from the clock, and stay far below these.
+const GROUPS_ID: u64 = u64::MAX;
+const CLIENTS_ID: u64 = u64::MAX - 16;
+const SECRETS_ID: u64 = u64::MAX - 53;
+const TIMESERIES_ID: u64 = u64::MAX - 600;
+
+#[derive(Serialize, Deserialize)]
+enum GroupsJson {
+    Status(GroupsStatus),
+    Ask { id: u64, question: GroupsQuestion },
+}
+
+#[derive(Serialize, Deserialize)]
+enum GroupsQuestion {
+    Groups,
+    Load,
+}
+
+#[derive(Serialize, Deserialize)]
+enum TimeseriesJson {
+    Sampled(Batch),
+    Ask { id: u64, question: TimeseriesRequest },
+}
 
 pub(super) fn encode(message: ServiceMessage) -> PeerMessage {
-    let ServiceMessage::Monitoring(message) = message;
-    PeerMessage::Monitoring(message)
+    match message {
+        ServiceMessage::Request { id, request } => encode_request(id, request),
+        ServiceMessage::Response { id, response } => encode_response(id, response),
+        ServiceMessage::Notice(Notice::GroupsStatus(status)) => report_of(GROUPS_ID, &GroupsJson::Status(status)),
+        ServiceMessage::Notice(Notice::Secrets(proofs)) => report_of(SECRETS_ID, &proofs),
+        ServiceMessage::Notice(Notice::Samples(batch)) => report_of(TIMESERIES_ID, &TimeseriesJson::Sampled(batch)),
+    }
+}
+
+fn encode_request(id: u64, request: ServiceRequest) -> PeerMessage {
+    match request {
+        ServiceRequest::Report(request) => PeerMessage::Monitoring(MonitoringMessage::Request { id, request }),
+        ServiceRequest::Task(task) => PeerMessage::Ownership(OwnershipMessage::Task { id, task }),
+        ServiceRequest::Groups(request) => {
+            let question = match request {
+                GroupsRequest::Report => GroupsQuestion::Groups,
+                GroupsRequest::Load => GroupsQuestion::Load,
+            };
+            report_of(GROUPS_ID, &GroupsJson::Ask { id, question })
+        }
+        ServiceRequest::Clients(request) => report_of(CLIENTS_ID, &(id, request)),
+        ServiceRequest::Timeseries(question) => report_of(TIMESERIES_ID, &TimeseriesJson::Ask { id, question }),
+    }
+}
+
+fn encode_response(id: u64, response: ServiceResponse) -> PeerMessage {
+    match response {
+        ServiceResponse::TaskDone(result) => PeerMessage::Ownership(OwnershipMessage::TaskDone { id, result }),
+        ServiceResponse::Report(json)
+        | ServiceResponse::GroupsReport(Some(json))
+        | ServiceResponse::Details(json)
+        | ServiceResponse::Undecoded(json) => report(id, json),
+        ServiceResponse::GroupsReport(None) => report(id, "null".into()),
+        ServiceResponse::Load(load) => report_of(id, &load),
+        ServiceResponse::ClientPage(page) => report_of(id, &page),
+        ServiceResponse::ClientCount(count) => report_of(id, &count),
+        ServiceResponse::Digests(digests) => report_of(id, &digests),
+        ServiceResponse::Blocks(batch) => report_of(id, &batch),
+    }
+}
+
+fn report_of(id: u64, value: &impl Serialize) -> PeerMessage {
+    report(id, serde_json::to_string(value).expect("plain data always has an encoding"))
+}
+
+fn report(id: u64, json: String) -> PeerMessage {
+    PeerMessage::Monitoring(MonitoringMessage::Report { id, json })
 }
 
 pub(super) fn is_service(message: &PeerMessage) -> bool {
-    matches!(message, PeerMessage::Monitoring(MonitoringMessage::Request { .. } | MonitoringMessage::Report { .. }))
+    matches!(
+        message,
+        PeerMessage::Monitoring(MonitoringMessage::Request { .. } | MonitoringMessage::Report { .. })
+            | PeerMessage::Ownership(OwnershipMessage::Task { .. } | OwnershipMessage::TaskDone { .. })
+    )
 }
 
 pub(super) fn decode(message: PeerMessage) -> Option<ServiceMessage> {
-    if let PeerMessage::Monitoring(message) = message { Some(ServiceMessage::Monitoring(message)) } else { None }
+    match message {
+        PeerMessage::Monitoring(MonitoringMessage::Request { id, request }) => {
+            Some(ServiceMessage::Request { id, request: ServiceRequest::Report(request) })
+        }
+        PeerMessage::Monitoring(MonitoringMessage::Report { id, json }) => decode_report(id, json),
+        PeerMessage::Ownership(OwnershipMessage::Task { id, task }) => {
+            Some(ServiceMessage::Request { id, request: ServiceRequest::Task(task) })
+        }
+        PeerMessage::Ownership(OwnershipMessage::TaskDone { id, result }) => {
+            Some(ServiceMessage::Response { id, response: ServiceResponse::TaskDone(result) })
+        }
+        _ => None,
+    }
 }
+
+fn decode_report(id: u64, json: String) -> Option<ServiceMessage> {
+    Some(match id {
+        GROUPS_ID => match parse(&json)? {
+            GroupsJson::Status(status) => ServiceMessage::Notice(Notice::GroupsStatus(status)),
+            GroupsJson::Ask { id, question } => {
+                let request = match question {
+                    GroupsQuestion::Groups => GroupsRequest::Report,
+                    GroupsQuestion::Load => GroupsRequest::Load,
+                };
+                ServiceMessage::Request { id, request: ServiceRequest::Groups(request) }
+            }
+        },
+        CLIENTS_ID => {
+            let (id, request) = parse(&json)?;
+            ServiceMessage::Request { id, request: ServiceRequest::Clients(request) }
+        }
+        SECRETS_ID => ServiceMessage::Notice(Notice::Secrets(parse(&json)?)),
+        TIMESERIES_ID => match parse(&json)? {
+            TimeseriesJson::Sampled(batch) => ServiceMessage::Notice(Notice::Samples(batch)),
+            TimeseriesJson::Ask { id, question } => {
+                ServiceMessage::Request { id, request: ServiceRequest::Timeseries(question) }
+            }
+        },
+        id => ServiceMessage::Response { id, response: ServiceResponse::Undecoded(json) },
+    })
+}
+
+/// The function that decodes a [`ServiceResponse::Undecoded`] to this request. It returns None if the
+/// response is malformed.
+pub fn response_decoder(request: &ServiceRequest) -> fn(String) -> Option<ServiceResponse> {
+    match request {
+        ServiceRequest::Report(_) => |json| Some(ServiceResponse::Report(json)),
+        // The outcome of a task has a message of its own.
+        ServiceRequest::Task(_) => |_| None,
+        ServiceRequest::Groups(GroupsRequest::Report) => {
+            |json| Some(ServiceResponse::GroupsReport((json != "null").then_some(json)))
+        }
+        ServiceRequest::Groups(GroupsRequest::Load) => |json| parse(&json).map(ServiceResponse::Load),
+        ServiceRequest::Clients(ClientsRequest::Select(_)) => |json| parse(&json).map(ServiceResponse::ClientPage),
+        ServiceRequest::Clients(ClientsRequest::Act(_)) => |json| parse(&json).map(ServiceResponse::ClientCount),
+        ServiceRequest::Timeseries(TimeseriesRequest::Digests(_)) => |json| parse(&json).map(ServiceResponse::Digests),
+        ServiceRequest::Timeseries(TimeseriesRequest::Blocks(_)) => |json| parse(&json).map(ServiceResponse::Blocks),
+        ServiceRequest::Timeseries(TimeseriesRequest::Details) => |json| Some(ServiceResponse::Details(json)),
+    }
+}
+
+fn parse<T: DeserializeOwned>(json: &str) -> Option<T> {
+    serde_json::from_str(json).ok()
+}
+
+#[cfg(test)]
+mod tests;

@@ -8,14 +8,16 @@ use std::time::Duration;
 use actix_rt::time::{sleep, timeout};
 use keyval_control::following::Follower;
 use keyval_control::groups::{Candidate, GroupChange, GroupsReport, Situation, Weigher};
-use keyval_types::{Instant, NodeId};
+use keyval_messages::node::ServiceResponse;
+use keyval_messages::node::load::{GroupsRequest, GroupsStatus};
+use keyval_types::Instant;
 use tokio::sync::oneshot;
 
-use super::exchange::{self, GroupsMessage, Question};
 use super::{INTERVAL, following, last_report, policy, reporting, size};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
-use crate::actors::state::messages::OrderRequest;
+use crate::actors::state::groups::GroupsInput;
+use crate::actors::state::messages::{Caller, OrderRequest};
 use crate::actors::state::node::Node;
 
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,35 +32,36 @@ pub async fn watch(node: Arc<Node>) {
     let (mut weigher, mut follower) = (Weigher::default(), Follower::default());
     loop {
         let changed = node.changed();
-        node.groups.take_messages().into_iter().for_each(|(from, json)| on_message(&node, from, &json));
+        node.groups.inbox.take().into_iter().for_each(|input| on_input(&node, input));
         review(&node, &mut reported, &mut weigher, &mut follower);
         tokio::select! {
             biased;
             () = changed => {}
-            _ = timeout(INTERVAL, node.groups.arrived.notified()) => {}
+            _ = timeout(INTERVAL, node.groups.inbox.arrival()) => {}
         }
     }
 }
 
-fn on_message(node: &Arc<Node>, from: NodeId, json: &str) {
-    match serde_json::from_str(json) {
-        Ok(GroupsMessage::Status { load, evidence }) => {
-            lock(&node.groups.learner).record(node.now().instant, from, load, evidence);
+fn on_input(node: &Arc<Node>, input: GroupsInput) {
+    match input {
+        GroupsInput::Status(from, GroupsStatus { load, evidence }) => {
+            lock(&node.groups.learner).record(node.now().instant, from, load, evidence.into());
         }
-        Ok(GroupsMessage::Ask { id, question: Question::Groups }) => {
-            exchange::send_json(node, from, id, &last_report(node));
+        GroupsInput::Request(caller, GroupsRequest::Report) => {
+            let json = last_report(node).map(|report| serde_json::to_string(&report));
+            let json = json.transpose().expect("plain data always has an encoding");
+            node.respond(caller, ServiceResponse::GroupsReport(json));
         }
-        Ok(GroupsMessage::Ask { id, question: Question::Load }) => {
-            actix_rt::spawn(send_load(node.clone(), from, id));
+        GroupsInput::Request(caller, GroupsRequest::Load) => {
+            actix_rt::spawn(send_load(node.clone(), caller));
         }
-        Err(error) => tracing::debug!(%from, "ignored a message about key groups: {error}"),
     }
 }
 
-async fn send_load(node: Arc<Node>, to: NodeId, id: u64) {
+async fn send_load(node: Arc<Node>, caller: Caller) {
     let Some(published) = node.published() else { return };
     let (load, _) = reporting::measure(&node, &published.dictionary, false).await;
-    exchange::send_json(&node, to, id, &load);
+    node.respond(caller, ServiceResponse::Load(load));
 }
 
 /// `reported` has the time and the table version of the last report.

@@ -3,15 +3,16 @@
 use futures_util::future::join_all;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::{NodeLoad, show_bytes};
+use keyval_messages::node::load::GetLoad;
 use keyval_messages::ownership::Member;
 
-use super::exchange::{self, Question};
+use super::exchange;
 use crate::actors::state::node::Node;
 
 /// Refuses a replication factor under which some drone's share would exceed its memory limit. What cannot be measured is allowed.
 pub async fn check_room(node: &Node, dictionary: &Dictionary, factor: u8) -> Result<(), String> {
     let drones: Vec<&Member> = dictionary.drones().filter(|drone| drone.serves()).collect();
-    let asked = drones.iter().map(|drone| exchange::ask::<NodeLoad>(node, dictionary, drone.node.id, Question::Load));
+    let asked = drones.iter().map(|drone| exchange::call(node, dictionary, drone.node.id, GetLoad));
     let Some(loads) = join_all(asked).await.into_iter().collect::<Option<Vec<NodeLoad>>>() else { return Ok(()) };
     let bytes = bytes_of_one_copy(&loads, dictionary.settings.factor);
     let weights: Vec<u32> = drones.iter().map(|drone| if drone.drains { 0 } else { drone.weight() }).collect();

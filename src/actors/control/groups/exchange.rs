@@ -1,64 +1,32 @@
-//! The messages about key groups. They travel as the JSON of a `MonitoringMessage::Report`, from feature level 9 on.
+//! Sends the messages about key groups. Other nodes understand them from feature level 9 on.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use actix_rt::time::timeout;
 use keyval_control::dictionary::Dictionary;
-use keyval_control::groups::{Evidence, NodeLoad};
-use keyval_messages::monitoring::MonitoringMessage;
-use keyval_messages::node::ServiceMessage;
+use keyval_messages::node::load::GroupsStatus;
+use keyval_messages::node::{Call, Notice};
 use keyval_types::{FeatureLevel, NodeId};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
 
-use crate::actors::runtime::sync::lock;
-use crate::actors::state::groups::GROUPS_MESSAGE_ID;
 use crate::actors::state::node::Node;
 
 /// How long to wait for an answer, in case the other node is frozen or unreachable.
 const TIMEOUT: Duration = Duration::from_millis(900);
 
-#[derive(Debug, Serialize, Deserialize)]
-pub enum GroupsMessage {
-    /// To the commander, once a second.
-    Status { load: NodeLoad, evidence: Evidence },
-    /// The answer is an ordinary report with this id.
-    Ask { id: u64, question: Question },
+/// Sends this node's status to the commander, which may be this node.
+pub fn send_status(node: &Node, dictionary: &Dictionary, commander: NodeId, status: GroupsStatus) {
+    if understands(node, dictionary, commander) {
+        let _ = node.send(commander, Notice::GroupsStatus(status));
+    }
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum Question {
-    /// For the commander's `GroupsReport`. Another node answers null.
-    Groups,
-    /// For the node's `NodeLoad`.
-    Load,
+/// The response of a node, which may be this one, if it arrives in time.
+pub async fn call<C: Call>(node: &Node, dictionary: &Dictionary, to: NodeId, call: C) -> Option<C::Response> {
+    if !understands(node, dictionary, to) {
+        return None;
+    }
+    node.call(to, call, TIMEOUT).await.ok()
 }
 
-/// Sends a message to a node, which may be this one. Returns whether it was queued.
-pub fn send(node: &Node, dictionary: &Dictionary, to: NodeId, message: &GroupsMessage) -> bool {
-    let is_understood = to == node.me.id || dictionary.feature_level() >= FeatureLevel::KEY_GROUPS;
-    is_understood && send_json(node, to, GROUPS_MESSAGE_ID, message)
-}
-
-/// Sends a value as the report with this id. Returns whether it was queued.
-pub fn send_json(node: &Node, to: NodeId, id: u64, value: &impl Serialize) -> bool {
-    let json = serde_json::to_string(value).expect("plain data always has an encoding");
-    node.send(to, ServiceMessage::Monitoring(MonitoringMessage::Report { id, json })).is_ok()
-}
-
-/// A node's answer, if it arrives in time.
-pub async fn ask<T: DeserializeOwned>(
-    node: &Node,
-    dictionary: &Dictionary,
-    to: NodeId,
-    question: Question,
-) -> Option<T> {
-    let (id, (reply, answer)) = (node.server.last_task_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
-    lock(&node.server.reports).insert((to, id), reply);
-    let is_sent = send(node, dictionary, to, &GroupsMessage::Ask { id, question });
-    let json = if is_sent { timeout(TIMEOUT, answer).await.ok().and_then(Result::ok) } else { None };
-    lock(&node.server.reports).remove(&(to, id));
-    serde_json::from_str(&json?).ok()
+fn understands(node: &Node, dictionary: &Dictionary, receiver: NodeId) -> bool {
+    receiver == node.me.id || dictionary.feature_level() >= FeatureLevel::KEY_GROUPS
 }

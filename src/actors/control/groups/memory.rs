@@ -1,10 +1,10 @@
 //! Reports the memory rules, with what each database and key group takes.
 
 use futures_util::future::join_all;
-use keyval_control::groups::NodeLoad;
 use keyval_control::memory_rules::MemoryReport;
+use keyval_messages::node::load::GetLoad;
 
-use super::exchange::{self, Question};
+use super::exchange;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 
@@ -12,7 +12,7 @@ use crate::actors::state::node::Node;
 pub async fn memory_report(node: &Node) -> Result<MemoryReport, String> {
     let published = node.published().ok_or("this node belongs to no mesh yet")?;
     let dictionary = &*published.dictionary;
-    let asked = dictionary.drones().map(|it| exchange::ask::<NodeLoad>(node, dictionary, it.node.id, Question::Load));
+    let asked = dictionary.drones().map(|it| exchange::call(node, dictionary, it.node.id, GetLoad));
     let loads = join_all(asked).await;
     let names = dictionary.drones().map(|drone| drone.node.name.as_str());
     let usage = loads.iter().map(|load| load.as_ref().map(|load| &load.scopes[..]));

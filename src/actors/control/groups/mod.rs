@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyval_control::groups::{GroupsReport, Policy};
+use keyval_messages::node::load::GetGroupsReport;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 pub use copies::check_room;
-use exchange::Question;
 pub use memory::{memory_report, own_memory_report};
 pub use size::check_fit;
 
@@ -37,10 +37,11 @@ pub fn start(node: &Arc<Node>) {
 /// The groups in this node's dictionary, with the commander's figures if it answers.
 pub async fn report(node: &Node) -> Result<GroupsReport, String> {
     let published = node.adopted().ok_or("this node belongs to no mesh yet")?;
-    let figures: Option<GroupsReport> = match published.commander {
-        Some(commander) => exchange::ask(node, &published.dictionary, commander, Question::Groups).await,
+    let json = match published.commander {
+        Some(commander) => exchange::call(node, &published.dictionary, commander, GetGroupsReport).await.flatten(),
         None => None,
     };
+    let figures: Option<GroupsReport> = json.and_then(|json| serde_json::from_str(&json).ok());
     let published = node.published().unwrap_or(published);
     let report = GroupsReport::of_table(&published.dictionary, node.settings.groups.auto);
     Ok(match figures {

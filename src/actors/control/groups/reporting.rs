@@ -5,11 +5,11 @@ use std::sync::Arc;
 use actix_rt::time::{Instant, sleep_until};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::{Evidence, NodeLoad};
+use keyval_messages::node::load::GroupsStatus;
 use keyval_messages::ownership::Role;
 use tokio::sync::oneshot;
 
-use super::INTERVAL;
-use super::exchange::{self, GroupsMessage};
+use super::{INTERVAL, exchange};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::SampleGroups;
@@ -25,7 +25,7 @@ pub async fn run(node: Arc<Node>) {
         let dictionary = &*published.dictionary;
         let (load, evidence) = measure(&node, dictionary, true).await;
         if let Some(commander) = published.commander {
-            exchange::send(&node, dictionary, commander, &GroupsMessage::Status { load, evidence });
+            exchange::send_status(&node, dictionary, commander, GroupsStatus { load, evidence: evidence.into() });
         }
     }
 }

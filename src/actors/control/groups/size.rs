@@ -10,10 +10,11 @@ use keyval_control::groups::{NodeLoad, show_bytes};
 use keyval_engine::commands::groups::Pattern;
 use keyval_machines::group_size::SizeEstimate;
 use keyval_messages::client::{Reply, Request};
+use keyval_messages::node::load::GetLoad;
 use keyval_types::Database;
 use tokio::sync::mpsc::unbounded_channel;
 
-use super::exchange::{self, Question};
+use super::exchange;
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::state::messages::Query;
 use crate::actors::state::node::Node;
@@ -32,7 +33,7 @@ pub async fn check_fit(node: &Node, patterns: &[Pattern]) -> Result<(), String> 
         return Ok(());
     }
     let drones = dictionary.drones().filter(|drone| drone.serves());
-    let asked = drones.map(|drone| exchange::ask::<NodeLoad>(node, dictionary, drone.node.id, Question::Load));
+    let asked = drones.map(|drone| exchange::call(node, dictionary, drone.node.id, GetLoad));
     let Some(loads) = join_all(asked).await.into_iter().collect::<Option<Vec<NodeLoad>>>() else { return Ok(()) };
     let limits = loads.iter().map(|load| if load.memory_limit == 0 { u64::MAX } else { load.memory_limit });
     let Some(limit) = limits.max().filter(|limit| *limit < u64::MAX) else { return Ok(()) };

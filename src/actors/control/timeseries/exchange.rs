@@ -1,25 +1,23 @@
-//! The messages about time series. They travel as the JSON of a `MonitoringMessage::Report`, from feature level 9 on.
+//! Shares time series with the other nodes, from feature level 9 on.
 //!
-//! They share a connection with heartbeats, so an answer has about 50 KiB at most, and a node fetches one at a time.
+//! The messages share a connection with heartbeats, so an answer has about 50 KiB at most, and a node
+//! fetches one at a time.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use actix_rt::time::{sleep, timeout};
-use keyval_messages::monitoring::MonitoringMessage;
-use keyval_messages::node::ServiceMessage;
+use actix_rt::time::sleep;
+use keyval_messages::node::timeseries::{GetBlocks, GetDetails, GetDigests, TimeseriesRequest};
+use keyval_messages::node::{Notice, ServiceResponse};
 use keyval_messages::ownership::MemberState;
 use keyval_types::{FeatureLevel, NodeId};
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use super::{details, now_ms};
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
-use crate::actors::state::timeseries::{Batch, BlockKey, TIMESERIES_MESSAGE_ID};
+use crate::actors::state::timeseries::{Batch, BlockKey, TimeseriesInput};
 
 /// How long to wait for an answer, in case the other node is frozen or unreachable.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,24 +29,6 @@ const MAX_PAUSE: Duration = Duration::from_secs(30);
 const INBOX_CAPACITY: usize = 1024;
 const DIGESTS_PER_ANSWER: usize = 500;
 const BLOCKS_PER_ANSWER: usize = 4;
-
-#[derive(Serialize, Deserialize)]
-enum Message {
-    /// The sender's newest points.
-    Sampled(Batch),
-    /// The answer is an ordinary report with this id.
-    Ask { id: u64, question: Question },
-}
-
-#[derive(Serialize, Deserialize)]
-enum Question {
-    /// For the next keys and digests of the node's blocks.
-    Digests { after: Option<BlockKey> },
-    /// For a `Batch` with the points of these blocks.
-    Blocks(Vec<BlockKey>),
-    /// For the node's current figures.
-    Details,
-}
 
 pub fn start(node: &Arc<Node>) {
     let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
@@ -63,9 +43,8 @@ pub fn is_shared(node: &Node) -> bool {
 }
 
 pub fn broadcast(node: &Node, batch: Batch) {
-    let json = encode(&Message::Sampled(batch));
     for peer in peers(node) {
-        send(node, peer, TIMESERIES_MESSAGE_ID, json.clone());
+        let _ = node.send(peer, Notice::Samples(batch.clone()));
     }
 }
 
@@ -77,7 +56,8 @@ pub async fn details_of(node: &Node, target: NodeId) -> Result<Value, &'static s
     if !is_shared(node) {
         return Err("the figures of another node are available once all nodes are upgraded");
     }
-    ask(node, target, Question::Details).await.ok_or("the node does not answer")
+    let json = node.call(target, GetDetails, TIMEOUT).await.ok();
+    json.and_then(|json| serde_json::from_str(&json).ok()).ok_or("the node does not answer")
 }
 
 /// The other nodes that answer, and that understand these messages.
@@ -87,22 +67,25 @@ fn peers(node: &Node) -> Vec<NodeId> {
     members.map(|member| member.node.id).filter(|id| *id != node.me.id).collect()
 }
 
-async fn serve(node: Arc<Node>, mut inbox: mpsc::Receiver<(NodeId, String)>) {
-    while let Some((from, json)) = inbox.recv().await {
-        match serde_json::from_str::<Message>(&json) {
-            Ok(Message::Sampled(batch)) => merge(&node, batch),
-            Ok(Message::Ask { id, question }) => _ = send(&node, from, id, answer(&node, question)),
-            Err(error) => tracing::debug!(%from, %error, "ignored a message about time series"),
+async fn serve(node: Arc<Node>, mut inbox: mpsc::Receiver<TimeseriesInput>) {
+    while let Some(input) = inbox.recv().await {
+        match input {
+            TimeseriesInput::Samples(batch) => merge(&node, batch),
+            TimeseriesInput::Request(caller, request) => node.respond(caller, answer(&node, request)),
         }
     }
 }
 
-fn answer(node: &Node, question: Question) -> String {
+fn answer(node: &Node, request: TimeseriesRequest) -> ServiceResponse {
     let store = &node.timeseries.store;
-    match question {
-        Question::Digests { after } => encode(&Vec::from_iter(lock(store).digests(after).take(DIGESTS_PER_ANSWER))),
-        Question::Blocks(keys) => encode(&lock(store).export(&keys[..keys.len().min(BLOCKS_PER_ANSWER)])),
-        Question::Details => encode(&details::own(node)),
+    match request {
+        TimeseriesRequest::Digests(GetDigests { after }) => {
+            ServiceResponse::Digests(lock(store).digests(after).take(DIGESTS_PER_ANSWER).collect())
+        }
+        TimeseriesRequest::Blocks(GetBlocks(keys)) => {
+            ServiceResponse::Blocks(lock(store).export(&keys[..keys.len().min(BLOCKS_PER_ANSWER)]))
+        }
+        TimeseriesRequest::Details => ServiceResponse::Details(details::own(node).to_string()),
     }
 }
 
@@ -122,10 +105,10 @@ async fn repair(node: Arc<Node>) {
 async fn pull(node: &Node, peer: NodeId) -> Option<()> {
     let mut after = None;
     loop {
-        let digests: Vec<(BlockKey, u64)> = ask(node, peer, Question::Digests { after }).await?;
+        let digests = node.call(peer, GetDigests { after }, TIMEOUT).await.ok()?;
         let keys = wanted(node, &digests);
         for keys in keys.chunks(BLOCKS_PER_ANSWER) {
-            merge(node, ask(node, peer, Question::Blocks(keys.to_vec())).await?);
+            merge(node, node.call(peer, GetBlocks(keys.to_vec()), TIMEOUT).await.ok()?);
         }
         if digests.len() < DIGESTS_PER_ANSWER {
             return Some(());
@@ -142,37 +125,4 @@ fn wanted(node: &Node, digests: &[(BlockKey, u64)]) -> Vec<BlockKey> {
 fn merge(node: &Node, batch: Batch) {
     let now_ms = now_ms(node);
     lock(&node.timeseries.store).merge(now_ms, batch);
-}
-
-/// A node's answer, if it arrives in time.
-async fn ask<T: DeserializeOwned>(node: &Node, to: NodeId, question: Question) -> Option<T> {
-    let (id, (reply, answer)) = (node.server.last_task_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
-    lock(&node.server.reports).insert((to, id), reply);
-    let _pending = Pending { node, key: (to, id) };
-    if !send(node, to, TIMESERIES_MESSAGE_ID, encode(&Message::Ask { id, question })) {
-        return None;
-    }
-    let json: String = timeout(TIMEOUT, answer).await.ok()?.ok()?;
-    serde_json::from_str(&json).ok()
-}
-
-/// Forgets a question when it is dropped, because a console request may be cancelled while it waits.
-struct Pending<'a> {
-    node: &'a Node,
-    key: (NodeId, u64),
-}
-
-impl Drop for Pending<'_> {
-    fn drop(&mut self) {
-        lock(&self.node.server.reports).remove(&self.key);
-    }
-}
-
-/// Returns whether the message was queued.
-fn send(node: &Node, to: NodeId, id: u64, json: String) -> bool {
-    node.send(to, ServiceMessage::Monitoring(MonitoringMessage::Report { id, json })).is_ok()
-}
-
-fn encode(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("plain data always has an encoding")
 }

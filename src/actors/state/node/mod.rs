@@ -2,6 +2,7 @@
 //!
 //! Nothing here makes protocol decisions.
 
+mod calls;
 mod config;
 mod control_plane;
 mod events;
@@ -51,6 +52,8 @@ use crate::actors::state::timeseries::NodeTimeseries;
 use crate::actors::state::tls::Tls;
 use crate::actors::state::users::NodeUsers;
 
+pub use calls::CallError;
+use calls::Calls;
 use events::MeshCounters;
 pub use exit::CLIENT_DRAIN_TIME;
 use exit::Lifecycle;
@@ -93,6 +96,7 @@ pub struct Node {
     pub groups: NodeGroups,
     #[cfg(test)]
     pub faults: Faults,
+    calls: Calls,
     view: MeshView,
     peer_keys: PeerKeys,
     lifecycle: Lifecycle,
@@ -117,6 +121,7 @@ impl Node {
             pubsub: Arc::new(PubSub::new(me.id, settings.client.output_limit)),
             sentinel: SentinelQueries::default(),
             server: ServerState::new(&settings, environment.now()),
+            calls: Calls::new(environment.now()),
             started: environment.now().instant,
             transfers: TransferTracker::new(me.id),
             steps: (0..workers).map(|_| StepCounter::default()).collect(),

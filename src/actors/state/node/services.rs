@@ -1,33 +1,41 @@
 //! Passes messages from nodes to the services that answer them.
 
-use keyval_messages::monitoring::MonitoringMessage;
-use keyval_messages::node::ServiceMessage;
+use keyval_messages::node::{Notice, ServiceMessage, ServiceRequest};
 use keyval_types::NodeId;
 
 use super::Node;
 use crate::actors::runtime::mailbox::offer;
-use crate::actors::runtime::sync::lock;
-use crate::actors::state::client_requests::CLIENTS_MESSAGE_ID;
-use crate::actors::state::groups::GROUPS_MESSAGE_ID;
-use crate::actors::state::messages::ReportWanted;
-use crate::actors::state::secrets::SECRETS_MESSAGE_ID;
-use crate::actors::state::timeseries::TIMESERIES_MESSAGE_ID;
+use crate::actors::state::groups::GroupsInput;
+use crate::actors::state::messages::{Caller, ReportWanted, TaskWanted};
+use crate::actors::state::timeseries::TimeseriesInput;
 
 impl Node {
-    /// Returns false if the service has no room for the message.
+    /// Returns false if the message was dropped, because its service has no room or its call has ended.
     pub fn offer_to_service(&self, from: NodeId, message: ServiceMessage) -> bool {
-        let ServiceMessage::Monitoring(message) = message;
         match message {
-            MonitoringMessage::Observed(_) => false,
-            MonitoringMessage::Request { id, request } => {
-                offer(&self.actors().reports, ReportWanted { from, id, request })
-            }
-            MonitoringMessage::Report { id: SECRETS_MESSAGE_ID, json } => self.on_secrets_announced(from, &json),
-            MonitoringMessage::Report { id: TIMESERIES_MESSAGE_ID, json } => self.timeseries.offer(from, json),
-            MonitoringMessage::Report { id: GROUPS_MESSAGE_ID, json } => self.groups.offer(from, json),
-            MonitoringMessage::Report { id: CLIENTS_MESSAGE_ID, json } => self.clients.requests.offer(from, json),
-            MonitoringMessage::Report { id, json } => {
-                lock(&self.server.reports).remove(&(from, id)).is_some_and(|reply| reply.send(json).is_ok())
+            ServiceMessage::Request { id, request } => self.offer_request(Caller { node: from, id }, request),
+            ServiceMessage::Response { id, response } => self.calls.complete(from, id, response),
+            ServiceMessage::Notice(notice) => self.offer_notice(from, notice),
+        }
+    }
+
+    fn offer_request(&self, caller: Caller, request: ServiceRequest) -> bool {
+        match request {
+            ServiceRequest::Report(request) => offer(&self.actors().reports, ReportWanted { caller, request }),
+            ServiceRequest::Task(task) => offer(&self.actors().tasks, TaskWanted { caller, task }),
+            ServiceRequest::Groups(request) => self.groups.offer(GroupsInput::Request(caller, request)),
+            ServiceRequest::Clients(request) => self.clients.requests.offer(caller, request),
+            ServiceRequest::Timeseries(request) => self.timeseries.offer(TimeseriesInput::Request(caller, request)),
+        }
+    }
+
+    fn offer_notice(&self, from: NodeId, notice: Notice) -> bool {
+        match notice {
+            Notice::GroupsStatus(status) => self.groups.offer(GroupsInput::Status(from, status)),
+            Notice::Samples(batch) => self.timeseries.offer(TimeseriesInput::Samples(batch)),
+            Notice::Secrets(proofs) => {
+                self.on_secrets_announced(from, &proofs);
+                true
             }
         }
     }

@@ -5,31 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use keyval_messages::node::secrets::{LinkId, LinkProofs, SecretProofs};
 use keyval_settings::Secret;
 use keyval_types::NodeId;
 use keyval_wire::handshake::Binding;
-use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-
-type LinkId = [u8; 32];
 
 /// What a handshake has established about the secret.
 pub struct Authentication {
     pub binding: Binding,
     pub secret: Secret,
-}
-
-/// A node's proofs of its secrets, for each of its connections with the receiver.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Announcement {
-    links: Vec<LinkProofs>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct LinkProofs {
-    id: LinkId,
-    /// One for each accepted secret, beginning with the one in use.
-    proofs: Vec<[u8; 32]>,
 }
 
 /// The secrets that a peer accepts, beginning with the one that it uses. None stands for one that this node does not have.
@@ -89,12 +74,12 @@ impl Links {
         });
     }
 
-    pub(super) fn prove(&self, peer: NodeId, accepted: &[Secret]) -> Announcement {
+    pub(super) fn prove(&self, peer: NodeId, accepted: &[Secret]) -> SecretProofs {
         let links = self.0.range((peer, [0; 32])..=(peer, [u8::MAX; 32])).map(|(_, link)| LinkProofs {
             id: link.binding.id(),
             proofs: accepted.iter().map(|secret| link.binding.prove(secret.bytes())).collect(),
         });
-        Announcement { links: links.collect() }
+        SecretProofs { links: links.collect() }
     }
 
     /// Records a peer's proofs, and returns its secrets. None if the announcement names no open connection.
@@ -102,7 +87,7 @@ impl Links {
         &mut self,
         peer: NodeId,
         accepted: &[Secret],
-        announcement: &Announcement,
+        announcement: &SecretProofs,
     ) -> Option<PeerSecrets> {
         let mut theirs = None;
         for LinkProofs { id, proofs } in &announcement.links {

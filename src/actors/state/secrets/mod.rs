@@ -4,7 +4,7 @@
 //! (`mesh.next_secret`), use it (`mesh.secret`, with the old one in `mesh.previous_secret`), and drop the old one. A node proves only
 //! `mesh.secret` to a caller. As a caller, it answers with whichever accepted secret the other side has proved.
 //!
-//! While a node accepts several secrets, it proves them all for each of its connections in an [`Announcement`]. That tells the peers
+//! While a node accepts several secrets, it proves them all for each of its connections in an announcement. That tells the peers
 //! how far the rotation is, and lets a connection outlast the secret of its handshake.
 //!
 //! Invariants:
@@ -22,18 +22,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use keyval_messages::node::secrets::SecretProofs;
 use keyval_settings::{AllSettings, Secret};
 use keyval_types::{Instant, NodeId};
 use tokio::sync::{Notify, oneshot};
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::health::Latest;
-pub use links::{Announcement, Authentication};
+pub use links::Authentication;
 use links::{Links, PeerSecrets};
 pub use progress::Progress;
-
-/// The id of a `MonitoringMessage::Report` that answers no request, and holds an [`Announcement`].
-pub const SECRETS_MESSAGE_ID: u64 = u64::MAX - 53;
 
 /// How often a node that accepts several secrets announces them.
 pub const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
@@ -132,13 +130,13 @@ impl MeshSecrets {
         closed
     }
 
-    pub fn announcement_for(&self, peer: NodeId) -> Announcement {
+    pub fn announcement_for(&self, peer: NodeId) -> SecretProofs {
         let state = lock(&self.state);
         state.links.prove(peer, &state.secrets.accepted())
     }
 
     /// Records a peer's announcement. Returns whether it needs an answer: a node with one secret announces it only when asked.
-    pub fn receive(&self, now: Instant, peer: NodeId, announcement: &Announcement) -> bool {
+    pub fn receive(&self, now: Instant, peer: NodeId, announcement: &SecretProofs) -> bool {
         let mut state = lock(&self.state);
         let accepted = state.secrets.accepted();
         let Some(theirs) = state.links.verify(peer, &accepted, announcement) else { return false };

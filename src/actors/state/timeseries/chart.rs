@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use keyval_messages::node::timeseries::Tier;
 use keyval_types::NodeId;
 use serde::Serialize;
 
-use super::store::{MESH, Tier};
+use super::store::MESH;
 use super::{Gauge, Point, Rate, SAMPLE_INTERVAL_MS, Store};
 
 const MAX_COLUMNS: u64 = 480;

@@ -4,26 +4,24 @@
 //! is open, so two copies merge by taking the larger of each number. Copies therefore agree whatever the order or repetition of messages.
 
 mod chart;
-mod point;
 mod store;
 #[cfg(test)]
 mod tests;
 
 use std::sync::{Mutex, OnceLock};
 
-use keyval_types::NodeId;
+use keyval_messages::node::timeseries::TimeseriesRequest;
+use keyval_wire::codec;
 use tokio::sync::mpsc::Sender;
 
 use crate::actors::state::health::Latest;
+use crate::actors::state::messages::Caller;
 
 pub use chart::{Chart, Window};
-pub use point::{Gauge, Point, Rate};
-pub use store::{Batch, BlockKey, DAY_MS, SAMPLE_INTERVAL_MS, Store};
+pub use keyval_messages::node::timeseries::{Batch, BlockKey, DAY_MS, Gauge, Point, Rate, SAMPLE_INTERVAL_MS};
+pub use store::Store;
 
-/// The id of a `MonitoringMessage::Report` that answers no request, and holds a message about time series.
-pub const TIMESERIES_MESSAGE_ID: u64 = u64::MAX - 600;
-
-/// A node's samples and questions take a tenth of this.
+/// A node's samples and requests take a tenth of this.
 const MAX_MESSAGE_BYTES: usize = 16 << 10;
 
 #[derive(Default)]
@@ -31,8 +29,14 @@ pub struct NodeTimeseries {
     /// The control thread must not wait for this lock.
     pub store: Mutex<Store>,
     pub disk: Latest<DiskUsage>,
-    /// Takes each message in JSON, with its sender, once the node belongs to a mesh. They are parsed off the control thread.
-    pub inbox: OnceLock<Sender<(NodeId, String)>>,
+    /// Set once the node belongs to a mesh.
+    pub inbox: OnceLock<Sender<TimeseriesInput>>,
+}
+
+/// What a peer has sent about time series.
+pub enum TimeseriesInput {
+    Samples(Batch),
+    Request(Caller, TimeseriesRequest),
 }
 
 /// The file system that holds the archive, or else the data directory. All zero until it is measured.
@@ -46,7 +50,11 @@ pub struct DiskUsage {
 
 impl NodeTimeseries {
     /// Queues a peer's message. Returns false if it was dropped.
-    pub fn offer(&self, from: NodeId, json: String) -> bool {
-        json.len() <= MAX_MESSAGE_BYTES && self.inbox.get().is_some_and(|inbox| inbox.try_send((from, json)).is_ok())
+    pub fn offer(&self, input: TimeseriesInput) -> bool {
+        let encoded = match &input {
+            TimeseriesInput::Samples(batch) => codec::encode(batch),
+            TimeseriesInput::Request(_, request) => codec::encode(request),
+        };
+        encoded.len() <= MAX_MESSAGE_BYTES && self.inbox.get().is_some_and(|inbox| inbox.try_send(input).is_ok())
     }
 }

@@ -1,15 +1,12 @@
 //! The points of all nodes at three resolutions, in blocks that nodes can compare by their digests.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::Hasher;
 use std::ops::{Bound, Range};
 
+use keyval_messages::node::timeseries::{Batch, BlockKey, Entry, Point, SAMPLE_INTERVAL_MS, Tier};
 use keyval_types::NodeId;
-use serde::{Deserialize, Serialize};
-
-use super::Point;
-
-pub const SAMPLE_INTERVAL_MS: u64 = 2_000;
-pub const DAY_MS: u64 = 24 * 60 * 60_000;
+use rustc_hash::FxHasher;
 
 /// The series with the peaks of the whole mesh. They cannot be derived from the nodes' peaks later, because those need not coincide.
 /// No node has this id.
@@ -23,59 +20,29 @@ const CLOCK_SLACK_MS: u64 = 60_000;
 /// The most blocks of all series together, which take 64 MiB. Beyond that the oldest are dropped.
 const MAX_BLOCKS: usize = (64 << 20) / size_of::<Block>();
 
-/// A resolution, and how long it is kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Tier {
-    Fine,
-    Medium,
-    Coarse,
+fn block_of(series: NodeId, tier: Tier, slot: u64) -> BlockKey {
+    BlockKey { tier, index: slot / BLOCK_SLOTS, series }
 }
 
-impl Tier {
-    pub const ALL: [Self; 3] = [Self::Fine, Self::Medium, Self::Coarse];
-
-    pub fn step_ms(self) -> u64 {
-        match self {
-            Self::Fine => SAMPLE_INTERVAL_MS,
-            Self::Medium => 10_000,
-            Self::Coarse => 60_000,
-        }
-    }
-
-    pub fn span_ms(self) -> u64 {
-        match self {
-            Self::Fine => 15 * 60_000,
-            Self::Medium => 60 * 60_000,
-            Self::Coarse => DAY_MS,
-        }
-    }
+fn start_ms(block: BlockKey) -> u64 {
+    block.index.saturating_mul(BLOCK_SLOTS * block.tier.step_ms())
 }
 
-/// Identifies consecutive slots of one series. A slot is the Unix time divided by the tier's step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct BlockKey {
-    tier: Tier,
-    index: u64,
-    series: NodeId,
+fn end_ms(block: BlockKey) -> u64 {
+    start_ms(block).saturating_add(BLOCK_SLOTS * block.tier.step_ms())
 }
 
-impl BlockKey {
-    fn of(series: NodeId, tier: Tier, slot: u64) -> Self {
-        Self { tier, index: slot / BLOCK_SLOTS, series }
-    }
+fn is_kept_at(block: BlockKey, now_ms: u64) -> bool {
+    let oldest_ms = now_ms.saturating_sub(block.tier.span_ms() + CLOCK_SLACK_MS);
+    end_ms(block) > oldest_ms && start_ms(block) <= now_ms + CLOCK_SLACK_MS
+}
 
-    fn start_ms(self) -> u64 {
-        self.index.saturating_mul(BLOCK_SLOTS * self.tier.step_ms())
-    }
-
-    fn end_ms(self) -> u64 {
-        self.start_ms().saturating_add(BLOCK_SLOTS * self.tier.step_ms())
-    }
-
-    fn is_kept_at(self, now_ms: u64) -> bool {
-        let oldest_ms = now_ms.saturating_sub(self.tier.span_ms() + CLOCK_SLACK_MS);
-        self.end_ms() > oldest_ms && self.start_ms() <= now_ms + CLOCK_SLACK_MS
-    }
+/// A hash of a point and its slot. Nodes compare these, so it must never change.
+fn digest(point: &Point, slot: u64) -> u64 {
+    let mut hasher = FxHasher::default();
+    hasher.write_u64(slot);
+    point.bits().for_each(|bits| hasher.write_u32(bits));
+    hasher.finish()
 }
 
 struct Block {
@@ -94,23 +61,6 @@ impl Block {
         let points = (0..BLOCK_SLOTS).zip(&self.points);
         let chosen = points.filter(move |(offset, point)| mask & (1 << *offset) != 0 && !point.is_empty());
         chosen.map(move |(offset, point)| Entry(key.series, key.tier, key.index * BLOCK_SLOTS + offset, *point))
-    }
-}
-
-/// A point with its series, tier and slot.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Entry(NodeId, Tier, u64, Point);
-
-/// Points on their way to another node or to the disk, with the names of their nodes.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Batch {
-    names: Vec<(NodeId, String)>,
-    entries: Vec<Entry>,
-}
-
-impl Batch {
-    pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
     }
 }
 
@@ -136,7 +86,7 @@ impl Store {
     pub fn merge(&mut self, now_ms: u64, batch: Batch) {
         let mut fine_slots = BTreeSet::new();
         for Entry(series, tier, slot, other) in batch.entries {
-            if BlockKey::of(series, tier, slot).is_kept_at(now_ms) {
+            if is_kept_at(block_of(series, tier, slot), now_ms) {
                 self.update(series, tier, slot, |point| point.join(&other));
                 fine_slots.extend((tier == Tier::Fine).then_some(slot));
             }
@@ -160,7 +110,7 @@ impl Store {
     /// Drops the blocks that are too old, and the names of nodes without any.
     pub fn expire(&mut self, now_ms: u64) {
         let before = self.blocks.len();
-        self.blocks.retain(|key, _| key.is_kept_at(now_ms));
+        self.blocks.retain(|key, _| is_kept_at(*key, now_ms));
         if self.blocks.len() < before {
             let series: BTreeSet<NodeId> = self.blocks.keys().map(|key| key.series).collect();
             self.names.retain(|node, _| series.contains(node));
@@ -181,7 +131,7 @@ impl Store {
     /// Whether another node's block with this digest may have something that this store lacks and would keep.
     pub fn wants(&self, now_ms: u64, key: BlockKey, digest: u64) -> bool {
         let has_room = self.blocks.len() < MAX_BLOCKS;
-        key.is_kept_at(now_ms) && self.blocks.get(&key).map_or(has_room, |block| block.digest != digest)
+        is_kept_at(key, now_ms) && self.blocks.get(&key).map_or(has_room, |block| block.digest != digest)
     }
 
     /// All points of these blocks.
@@ -209,8 +159,8 @@ impl Store {
 
     /// The series, slot and point of everything that is known about these slots.
     pub(super) fn points(&self, tier: Tier, slots: Range<u64>) -> impl Iterator<Item = (NodeId, u64, &Point)> {
-        let last = BlockKey::of(NodeId(u64::MAX), tier, slots.end.saturating_sub(1).max(slots.start));
-        self.blocks.range(BlockKey::of(MESH, tier, slots.start)..=last).flat_map(move |(key, block)| {
+        let last = block_of(NodeId(u64::MAX), tier, slots.end.saturating_sub(1).max(slots.start));
+        self.blocks.range(block_of(MESH, tier, slots.start)..=last).flat_map(move |(key, block)| {
             let (series, first) = (key.series, key.index * BLOCK_SLOTS);
             let wanted = slots.start.max(first)..slots.end.min(first + BLOCK_SLOTS);
             let points = wanted.map(move |slot| (series, slot, &block.points[(slot - first) as usize]));
@@ -231,10 +181,10 @@ impl Store {
 
     /// Changes a point, and returns its new value.
     fn update(&mut self, series: NodeId, tier: Tier, slot: u64, change: impl FnOnce(&mut Point)) -> Point {
-        let (key, offset) = (BlockKey::of(series, tier, slot), (slot % BLOCK_SLOTS) as usize);
+        let (key, offset) = (block_of(series, tier, slot), (slot % BLOCK_SLOTS) as usize);
         if self.blocks.len() >= MAX_BLOCKS
             && !self.blocks.contains_key(&key)
-            && let Some(oldest) = self.blocks.keys().copied().min_by_key(|key| key.end_ms())
+            && let Some(oldest) = self.blocks.keys().copied().min_by_key(|key| end_ms(*key))
         {
             self.blocks.remove(&oldest);
         }
@@ -243,7 +193,7 @@ impl Store {
         change(&mut block.points[offset]);
         let after = block.points[offset];
         if after != before {
-            block.digest ^= before.digest(slot) ^ after.digest(slot);
+            block.digest ^= digest(&before, slot) ^ digest(&after, slot);
             block.unsaved |= 1 << offset;
         }
         after

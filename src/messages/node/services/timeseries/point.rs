@@ -1,14 +1,12 @@
 //! What one node did during one slot of time.
 
-use std::hash::Hasher;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rustc_hash::FxHasher;
 use serde::{Deserialize, Serialize};
 
 /// An amount per second, of which a point keeps the mean and the peak.
 #[derive(Clone, Copy, Debug)]
+#[expect(missing_docs, reason = "the names say it all")]
 pub enum Rate {
     Commands,
     Errors,
@@ -24,6 +22,7 @@ pub enum Rate {
 
 /// A level, of which a point keeps the highest sample.
 #[derive(Clone, Copy, Debug)]
+#[expect(missing_docs, reason = "the names say it all")]
 pub enum Gauge {
     MedianLatency,
     P99Latency,
@@ -97,6 +96,7 @@ const FIELDS: usize = GAUGES + Gauge::ALL.len();
 pub struct Point([f32; FIELDS]);
 
 impl Point {
+    /// A point without samples.
     pub const EMPTY: Self = Self([0.0; FIELDS]);
 
     /// A point of one sample.
@@ -114,18 +114,22 @@ impl Point {
         point
     }
 
+    /// Whether the point has no samples.
     pub fn is_empty(&self) -> bool {
         self.0[SAMPLES] == 0.0
     }
 
+    /// The mean of a rate. None if the point is empty.
     pub fn mean(&self, rate: Rate) -> Option<f32> {
         (!self.is_empty()).then(|| self.0[SUMS + rate as usize] / self.0[SAMPLES])
     }
 
+    /// The highest sample of a rate. None if the point is empty.
     pub fn peak(&self, rate: Rate) -> Option<f32> {
         self.mean(rate).map(|mean| mean.max(self.0[PEAKS + rate as usize]))
     }
 
+    /// The highest sample of a gauge. None if nothing was measured.
     pub fn gauge(&self, gauge: Gauge) -> Option<f32> {
         let value = self.0[GAUGES + gauge as usize];
         let is_unknown = self.is_empty() || (value == 0.0 && gauge.is_unknown_at_zero());
@@ -164,12 +168,9 @@ impl Point {
         self
     }
 
-    /// A hash of the point and its slot.
-    pub fn digest(&self, slot: u64) -> u64 {
-        let mut hasher = FxHasher::default();
-        hasher.write_u64(slot);
-        self.0.iter().for_each(|value| hasher.write_u32(value.to_bits()));
-        hasher.finish()
+    /// The exact bits of all figures, in the order in which they are stored.
+    pub fn bits(&self) -> impl Iterator<Item = u32> {
+        self.0.iter().map(|value| value.to_bits())
     }
 }
 

@@ -1,0 +1,69 @@
+//! The calls that extend `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK` to another node's clients.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// A request about the receiver's clients.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClientsRequest {
+    /// Has no effect on the clients.
+    Select(SelectClients),
+    /// Kills or unblocks clients that were selected before.
+    Act(ActOnClients),
+}
+
+impl ClientsRequest {
+    /// The memory that the request takes.
+    pub fn bytes(&self) -> usize {
+        let contents = match self {
+            Self::Select(select) => select.arguments.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum(),
+            Self::Act(act) => size_of_val(act.ids.as_slice()),
+        };
+        size_of::<Self>() + contents
+    }
+}
+
+/// Asks for a [`ClientPage`] of the clients that a command selects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SelectClients {
+    /// The whole command.
+    pub arguments: Vec<Bytes>,
+    /// The id of the client that sent the command.
+    pub caller: u64,
+    /// The lowest client id of the page.
+    pub first: u64,
+}
+
+/// Asks to kill or unblock clients. The response is the number of those that the effect applied to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ActOnClients {
+    /// What to do.
+    pub effect: ClientEffect,
+    /// The ids of the clients.
+    pub ids: Vec<u64>,
+}
+
+/// What a command does to the clients that it selects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClientEffect {
+    /// Closes their connections.
+    Kill,
+    /// Ends their blocking commands.
+    Unblock {
+        /// Whether those fail, and do not time out.
+        with_error: bool,
+    },
+}
+
+/// Some of the clients that a command selects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientPage {
+    /// For `CLIENT LIST`.
+    pub lines: String,
+    /// The clients to kill or unblock.
+    pub ids: Vec<u64>,
+    /// What the command does to those.
+    pub effect: Option<ClientEffect>,
+    /// The id from which the next page starts, if there is one.
+    pub next: Option<u64>,
+}

@@ -1,0 +1,118 @@
+//! The sizes and traffic that nodes report, from which the commander learns key groups and places
+//! ranges.
+
+use keyval_types::{Instant, NodeId, RangeId};
+use serde::{Deserialize, Serialize};
+
+use super::evidence::EvidenceReport;
+use crate::node::rule_edit::Scope;
+
+/// What each node sends the commander once a second.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupsStatus {
+    /// The sender's load.
+    pub load: NodeLoad,
+    /// The sender's cross-range work since its previous status.
+    pub evidence: EvidenceReport,
+}
+
+/// A request to the service for key groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum GroupsRequest {
+    /// See [`GetGroupsReport`].
+    Report,
+    /// See [`GetLoad`].
+    Load,
+}
+
+/// Asks the commander for its report on key groups.
+#[derive(Clone, Copy, Debug)]
+pub struct GetGroupsReport;
+
+/// Asks a node for its [`NodeLoad`].
+#[derive(Clone, Copy, Debug)]
+pub struct GetLoad;
+
+/// What a node reports of itself, and of the ranges that it heads.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeLoad {
+    /// When it was measured, by the node's own clock.
+    pub at: Instant,
+    /// Its `memory.max`. Zero if it has no limit, or holds no data.
+    pub memory_limit: u64,
+    /// The bytes that count toward that limit, those of all replicas included.
+    pub memory_used: u64,
+    /// What each scope takes of those bytes. A scope is listed once for each store that has it.
+    pub scopes: Vec<(Scope, ScopeUsage)>,
+    /// The sum over the sharded ranges.
+    pub sharded: ShardedLoad,
+    /// The pinned and group ranges.
+    pub ranges: Vec<RangeLoad>,
+    /// For those ranges, the running total of the commands that each other node has forwarded. They are part of the range's commands.
+    pub forwarded: Vec<(RangeId, NodeId, u64)>,
+    /// The number of its workers.
+    pub workers: usize,
+    /// The sweeps that it runs.
+    pub moves: Vec<(RangeId, MoveProgress)>,
+}
+
+/// The sum of the [`RangeLoad`]s of the sharded ranges that a node heads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardedLoad {
+    /// The number of ranges.
+    pub ranges: u64,
+    /// Their keys.
+    pub keys: u64,
+    /// The memory of those keys.
+    pub bytes: u64,
+    /// A running total, which jumps when the node gains or loses a range.
+    pub commands: u64,
+}
+
+impl NodeLoad {
+    /// Adds a range that the node heads, in a mesh with this many sharded ranges.
+    pub fn add(&mut self, load: RangeLoad, sharded_ranges: usize) {
+        if usize::from(load.range.0) >= sharded_ranges {
+            self.ranges.push(load);
+            return;
+        }
+        self.sharded.ranges += 1;
+        self.sharded.keys += load.keys;
+        self.sharded.bytes += load.bytes;
+        self.sharded.commands += load.commands;
+    }
+}
+
+/// The size and traffic of a range. The totals are those of one node, so they may fall when the head changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RangeLoad {
+    /// The range.
+    pub range: RangeId,
+    /// The number of its keys.
+    pub keys: u64,
+    /// The memory of its keys and values.
+    pub bytes: u64,
+    /// The data commands that it has run so far.
+    pub commands: u64,
+    /// The transactions, scripts and commands with several keys among them. They are counted only in a mesh that has had groups.
+    pub multi_key: u64,
+}
+
+/// How far the sweep of a group has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveProgress {
+    /// The part of the sources that was searched, in thousandths.
+    pub permille: u16,
+    /// The keys that the sweep has moved since it began on this node.
+    pub keys_moved: u64,
+}
+
+/// What a scope takes on a store or node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScopeUsage {
+    /// The memory of its keys, in heads and other replicas.
+    pub bytes: u64,
+    /// The keys that were evicted from it so far.
+    pub evicted_keys: u64,
+}
