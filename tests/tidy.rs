@@ -96,7 +96,7 @@ fn only_the_edges_use_the_legacy_encodings() {
         "src/messages",
         "src/exports",
         // The Raft log, the reply log and the receipts keep entries in those forms.
-        "crates/control/src/dictionary/log_entry.rs",
+        "crates/control/src/log_entry.rs",
         "crates/machines/src/chain/replication/replies/mod.rs",
         "crates/machines/src/chain/execution/blocking/receipts/transactions.rs",
         // The response of an older node does not say its type.

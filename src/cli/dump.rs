@@ -8,14 +8,15 @@ use std::process::ExitCode;
 
 use clap::Args;
 use keyval_control::compatibility::Compatibility;
+use keyval_control::log_entry;
 use keyval_messages::election::{Entry, Payload};
-use keyval_messages::ownership::{Command, Member};
+use keyval_messages::node::{LogEntry, Proposal};
+use keyval_messages::ownership::Member;
 use keyval_os::output::{complain, say, table};
 use keyval_storage::archive::{Archive, Embedded};
 use keyval_storage::journal::{self, JournalContents};
 use keyval_tools::backup::{ExportFormat, ExportOptions, ExportWriter, intents};
 use keyval_types::{Instant, RangeId};
-use keyval_wire::codec;
 use serde::Serialize;
 
 use crate::actors::archive::directory::ARCHIVE_DIR;
@@ -210,8 +211,10 @@ impl Record {
         let says = match &entry.payload {
             Payload::Empty => "empty entry (new term)".to_owned(),
             Payload::Seats(change) => format!("{change:?}"),
-            Payload::Command(data) => match codec::decode::<Command>(data) {
-                Ok(command) => format!("{:?}", command.untimed().unwrap_or(&command)),
+            Payload::Command(data) => match log_entry::decode(data) {
+                Ok(LogEntry { proposal: Some(Proposal::Command(command)), .. }) => format!("{command:?}"),
+                Ok(LogEntry { proposal: Some(proposal), .. }) => format!("{proposal:?}"),
+                Ok(entry) => format!("{entry:?}"),
                 Err(error) => format!("{} bytes: {error}", data.len()),
             },
         };

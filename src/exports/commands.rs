@@ -64,10 +64,12 @@ pub mod keyspace_census {
 
 /// `MESH`: the queries and orders of operators, which any node accepts on its client port.
 pub mod mesh {
+    pub use keyval_commands::mesh::deprecated::{
+        View, answer, explain, has_new_events, locate, map, nodes, status, watch_reply,
+    };
     pub use keyval_commands::mesh::{
-        Answer, MAX_REPORT_ENTRIES, View, WATCH_PATIENCE, WATCH_TIMEOUT, answer, check_reply, checked, explain,
-        has_new_events, has_news, locate, map, nodes, order_reply, ordered, reported, reports_reply, status, verified,
-        verify_reply, watch_reply, watched,
+        Answer, MAX_REPORT_ENTRIES, WATCH_PATIENCE, WATCH_TIMEOUT, check_reply, checked, has_news, order_reply,
+        ordered, reported, reports_reply, verified, verify_reply, watched,
     };
     #[doc(hidden)]
     pub use keyval_commands::mesh::{

@@ -8,8 +8,8 @@ use keyval_messages::ownership::{Command, Replica, ReplicaState};
 use keyval_messages::request::{RangeOperation, RangeRequest};
 use keyval_messages::response::Rejection;
 use keyval_types::{Database, Eviction, FeatureLevel, NodeId, RangeId};
-use keyval_wire::legacy::requests::{encode_request, encode_response};
 use keyval_wire::legacy;
+use keyval_wire::legacy::requests::{encode_request, encode_response};
 
 use crate::golden::{Golden, case, wrap};
 use crate::raft::{apply, dictionary};

@@ -4,7 +4,6 @@
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::web::Data;
-use keyval_control::links;
 
 use super::api::Backend;
 use crate::actors::state::node::Node;
@@ -37,6 +36,6 @@ fn problems(node: &Node) -> Vec<String> {
             .any(|peer| peer.node.name == name && dictionary.replica_counts(peer.node.id).headed > 0)
     };
     let own = node.health.problems.get().remove(&node.me.id).unwrap_or_default();
-    problems.extend(own.into_iter().filter(|problem| links::peer_of(problem).is_none_or(heads_ranges)));
+    problems.extend(own.iter().filter(|it| it.unreached_peer().is_none_or(heads_ranges)).map(ToString::to_string));
     problems
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use keyval_control::heartbeat::{Clocks, Leases};
 use keyval_messages::heartbeat::{FullNodes, Progress};
+use keyval_messages::node::HealthProblem;
 use keyval_types::{Instant, MeshId, NodeId};
 
 use crate::actors::runtime::sync::lock;
@@ -28,7 +29,7 @@ impl<T: Clone> Latest<T> {
 #[derive(Default)]
 pub struct Health {
     /// The problems of each node, including this one.
-    pub problems: Latest<BTreeMap<NodeId, Vec<String>>>,
+    pub problems: Latest<BTreeMap<NodeId, Vec<HealthProblem>>>,
     /// The leases that this node holds.
     pub leases: Latest<Arc<Leases>>,
     /// The progress of range moves, if any are known to be under way.

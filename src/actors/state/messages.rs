@@ -8,12 +8,15 @@ use keyval_commands::blocking::Interruption;
 use keyval_control::election::Published;
 use keyval_control::groups::{Evidence, MoveProgress, RangeLoad};
 use keyval_control::memory_rules::{Scope, ScopeUsage};
+use keyval_control::ownership::OrderError;
 use keyval_messages::client::Reply;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::monitoring::ReportRequest;
-use keyval_messages::ownership::{NodeDescriptor, Order};
+use keyval_messages::node::MeshOrder;
+use keyval_messages::ownership::NodeDescriptor;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::status::Verification;
+use keyval_messages::tasks::Task;
 use keyval_types::{NodeId, RangeId};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
@@ -57,9 +60,9 @@ pub struct JoinRequest {
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct OrderRequest {
-    pub order: Order,
+    pub order: MeshOrder,
     /// Receives the lines to show to the operator, or the reason for a refusal.
-    pub answer: oneshot::Sender<Result<Vec<String>, String>>,
+    pub answer: oneshot::Sender<Result<Vec<String>, OrderError>>,
 }
 
 /// Asks to compare the replicas of some ranges, or of all.
@@ -70,12 +73,27 @@ pub struct VerifyRequest {
     pub answer: oneshot::Sender<Result<Verification, String>>,
 }
 
+/// Where the response to a node's request goes.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    pub node: NodeId,
+    /// Identifies the call at that node.
+    pub id: u64,
+}
+
+/// Another node asks this one to run a task.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct TaskWanted {
+    pub caller: Caller,
+    pub task: Task,
+}
+
 /// Another node asks for this node's activity, slow log or hot keys.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct ReportWanted {
-    pub from: NodeId,
-    pub id: u64,
+    pub caller: Caller,
     pub request: ReportRequest,
 }
 

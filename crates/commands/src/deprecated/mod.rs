@@ -53,9 +53,8 @@ pub mod mesh {
     use keyval_messages::monitoring::ReportRequest;
     use keyval_messages::status::{ArchiveCheck, NodeName, Verification};
 
-    use crate::mesh::{
-        View, WATCH_TIMEOUT, check_reply, has_new_events, order_reply, reports_reply, verify_reply, watch_reply,
-    };
+    use crate::mesh::deprecated::{View, has_new_events, watch_reply};
+    use crate::mesh::{WATCH_TIMEOUT, check_reply, order_reply, reports_reply, verify_reply};
 
     #[deprecated(note = "use `WATCH_TIMEOUT`")]
     pub const WATCH_PATIENCE: Duration = WATCH_TIMEOUT;

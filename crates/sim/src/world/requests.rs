@@ -17,6 +17,7 @@ use keyval_commands::view::PortKind;
 use keyval_control::ownership;
 use keyval_machines::router;
 use keyval_messages::client::Reply;
+use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::status::Verification;
@@ -68,7 +69,7 @@ pub(super) enum Payload {
     Requests(Vec<RangeRequest>),
     /// One ready-made request of a blocking command, submitted to the router under the session id that the request carries.
     InSession(RangeRequest),
-    Order(Order),
+    Order(MeshOrder),
     Verify(Option<RangeId>),
 }
 
@@ -109,6 +110,10 @@ impl World {
 
     /// Sends an operator command to a host. Returns the id of the request.
     pub fn order(&mut self, host: Host, order: Order, timeout: Duration) -> u64 {
+        self.submit_order(host, order.into(), timeout)
+    }
+
+    pub(crate) fn submit_order(&mut self, host: Host, order: MeshOrder, timeout: Duration) -> u64 {
         self.submit(host, Payload::Order(order), Requester::Story, timeout)
     }
 

@@ -91,11 +91,11 @@ impl World {
                 (Payload::Commands(commands, PortKind::Plain), count)
             }
             Action::Pause => {
-                (Payload::Order(Order::Pause { since_ms: self.clock(at).wall_ms, for_ms: Some(PAUSE_MS) }), 1)
+                (Payload::Order(Order::Pause { since_ms: self.clock(at).wall_ms, for_ms: Some(PAUSE_MS) }.into()), 1)
             }
             Action::Resume => {
                 running.round = self.intact_round();
-                (Payload::Order(Order::GoOn), 1)
+                (Payload::Order(Order::GoOn.into()), 1)
             }
             Action::Wait(pause) => {
                 self.groups.backups.running = Some(running);
