@@ -10,16 +10,16 @@ use crate::Machine;
 use crate::dictionary::Dictionary;
 use crate::election::{Proposed, Published};
 use crate::heartbeat::Adoption;
+use crate::log_entry;
 use crate::ownership::{Effect, Input, Ownership};
 use keyval_messages::election::Membership;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::node::{HealthProblem, MeshOrder, Proposal};
+use keyval_messages::node::{HealthProblem, LogEntry, MeshOrder, Proposal};
 use keyval_messages::ownership::{
     Addresses, Applied, Chain, Command, MeshSettings, NodeDescriptor, ReplicaState, Role,
 };
 use keyval_types::{Epoch, Generation, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
-use keyval_wire::codec;
 
 pub const RANGES: u16 = 64;
 
@@ -474,7 +474,8 @@ impl TestMesh {
         let (applied, events) = dictionary.apply_proposal(proposal);
         if matches!(applied, Applied::Changed(_)) {
             self.applied += 1;
-            self.bytes += codec::encode(proposal).len();
+            let entry = LogEntry { wall_ms: None, observations: Vec::new(), proposal: Some(proposal.clone()) };
+            self.bytes += log_entry::encode(entry, before.feature_level()).len();
             self.events.extend(events);
             self.dictionary = Arc::new(dictionary);
             self.begin_generations(&before);
