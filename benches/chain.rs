@@ -62,7 +62,7 @@ fn request(write: bool, number: u32) -> RangeRequest {
     let range = RangeId::of_key(&key, usize::from(RANGES));
     let mut words = vec![Bytes::from_static(if write { b"SET" } else { b"GET" }), key];
     words.extend(write.then(|| Bytes::from(vec![b'x'; 64])));
-    RangeRequest { range, words: words.into(), write, session: 1 }
+    RangeRequest { session: 1, ..RangeRequest::command(range, words.into(), write) }
 }
 
 fn chain(criterion: &mut Criterion) {

@@ -65,6 +65,12 @@ impl RangeRequest {
         }
     }
 
+    /// Whether the request is for the coordinator.
+    #[inline]
+    pub fn is_spanning(&self) -> bool {
+        self.range.spanned_database().is_some()
+    }
+
     /// Whether the request runs a transaction.
     #[inline]
     pub fn is_exec(&self) -> bool {

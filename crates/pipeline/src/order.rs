@@ -3,6 +3,11 @@
 //! Each unfinished command has a *stage*, and a stage starts when all earlier ones are answered. A command is never in an earlier
 //! stage than one before it for the same range. Within one stage, the routes keep the order of each range.
 //!
+//! This is the only place that orders commands across ranges. A router, a head and a coordinator keep the order of one range each.
+//!
+//! A transaction for a spanning range may touch any key. So it starts after all earlier commands, in a stage that only such transactions
+//! share. The batch accepts no other command behind it.
+//!
 //! A script may escape, and then runs later and on any range. Its head hands back the commands behind it (guard K2), but other heads
 //! cannot. So behind a script for a key group or a pinned database, only the commands for that range share its stage (guard K7).
 
@@ -49,6 +54,8 @@ pub(crate) struct Stages {
     late: Vec<(RangeId, u16)>,
     /// The range and the stage of the last script that the commands for other ranges wait for.
     script: Option<(RangeId, u16)>,
+    /// The spanning range and the stage of the last cross-range transaction.
+    spanning: Option<(RangeId, u16)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -96,7 +103,12 @@ impl Stages {
             Ordering::Causal if last == 0 && access.precedence == Precedence::Value => 0,
             Ordering::Causal => self.causal_stage(access),
         };
-        stage.max(self.behind_script(access.range))
+        let stage = stage.max(self.behind_script(access.range));
+        match access.range.spanned_database() {
+            None => stage,
+            Some(_) if self.spanning == Some((access.range, last)) => stage.max(last),
+            Some(_) => last.saturating_add(1),
+        }
     }
 
     /// The earliest stage in which a command for this range cannot overtake a script.
@@ -131,6 +143,9 @@ impl Stages {
     #[inline]
     pub fn add(&mut self, Access { precedence, range, writes }: Access, stage: u16) {
         self.last = self.last.max(Some(stage));
+        if range.spanned_database().is_some() {
+            self.spanning = Some((range, stage));
+        }
         if writes && let Some(last) = self.writes.get_mut(precedence as usize) {
             match last {
                 Some(last) if last.stage > stage => {}
@@ -227,6 +242,16 @@ mod tests {
     fn commands_of_one_kind_or_for_one_range_take_one_stage() {
         assert_eq!(stages(Ordering::Causal, &[write("lpush", 1), write("sadd", 2), write("xadd", 3)]), [0; 3]);
         assert_eq!(stages(Ordering::Causal, &[write("set", 1), write("lpush", 1), write("exec", 1)]), [0; 3]);
+    }
+
+    #[test]
+    fn cross_range_transactions_follow_all_commands_and_share_a_stage_only_with_each_other() {
+        let spanning = Access { range: keyval_types::Database::ZERO.spanning_range(), ..write("mset", 0) };
+        for ordering in [Ordering::Causal, Ordering::Slot] {
+            let commands = [write("set", 1), write("set", 2), spanning, spanning];
+            assert_eq!(stages(ordering, &commands), [0, 0, 1, 1]);
+            assert_eq!(stages(ordering, &commands[2..]), [0, 0]);
+        }
     }
 
     proptest! {

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use keyval_commands::blocking::WaiterId;
 use keyval_control::groups::Evidence;
 use keyval_control::{heartbeat, ownership};
+use keyval_machines::coordinator::batches_of;
 use keyval_machines::coordinator::{self, Coordinator};
 use keyval_machines::router::{self, Effect, Input};
 use keyval_messages::client::Reply;
@@ -248,10 +249,12 @@ impl Handler<Notify> for Router {
     type Result = ();
 
     fn handle(&mut self, Notify { client, requests }: Notify, context: &mut Context<Self>) {
-        self.last_ticket += 1;
-        // Use the bitwise complement of the client id as the session id, so that these requests are not ordered with any client's.
-        let (ticket, session) = (self.last_ticket, !client);
-        self.step(Input::Submit { ticket, session, requests, passes_on: true, reads_here: false }, context);
+        for requests in batches_of(requests) {
+            self.last_ticket += 1;
+            // Use the bitwise complement of the client id as the session id, so that these requests are not ordered with any client's.
+            let (ticket, session) = (self.last_ticket, !client);
+            self.step(Input::Submit { ticket, session, requests, passes_on: true, reads_here: false }, context);
+        }
     }
 }
 

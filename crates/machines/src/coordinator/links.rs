@@ -34,11 +34,6 @@ const WORKER_SHIFT: u32 = 48;
 /// Why the coordinator submitted a batch of requests to the router, which decides what handles the replies.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose {
-    /// Consecutive ordinary commands of a client's pipeline, from the position `first` on.
-    Segment {
-        pipeline: u64,
-        first: u32,
-    },
     Attempt {
         transaction: u64,
         id: AttemptId,
@@ -181,31 +176,20 @@ impl Links {
     /// Submits requests in a router session of their own, so that they queue behind no others.
     pub fn submit(&mut self, purpose: Purpose, requests: Vec<RangeRequest>) {
         let session = self.next_own_id();
-        self.submit_as(session, (true, false), purpose, requests);
+        self.submit_as(session, purpose, requests);
     }
 
-    pub fn submit_as(
-        &mut self,
-        session: u64,
-        (passes_on, reads_here): (bool, bool),
-        purpose: Purpose,
-        requests: Vec<RangeRequest>,
-    ) {
+    pub fn submit_as(&mut self, session: u64, purpose: Purpose, requests: Vec<RangeRequest>) {
         if requests.is_empty() {
             return;
         }
         let (ticket, ranges) = (OWN_TICKET | self.next_number(), requests.iter().map(|it| it.range).collect());
         self.submissions.insert(ticket, Submission { purpose, ranges, unanswered: requests.len() });
-        self.unsubmitted.push(Input::Submit { ticket, session, requests, passes_on, reads_here });
+        self.unsubmitted.push(Input::Submit { ticket, session, requests, passes_on: true, reads_here: false });
     }
 
     pub fn take_submissions(&mut self) -> Vec<Input> {
         std::mem::take(&mut self.unsubmitted)
-    }
-
-    /// Why the batch `ticket` was sent, if it is one of the coordinator's own and has unanswered requests.
-    pub fn purpose_of(&self, ticket: u64) -> Option<Purpose> {
-        self.submissions.get(&ticket).map(|submission| submission.purpose)
     }
 
     /// Counts request `place` of the batch `ticket` as answered. Returns why it was sent, and to which range.

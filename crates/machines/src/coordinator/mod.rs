@@ -3,7 +3,9 @@
 //! The coordinator wraps the worker's router, and has the same inputs and effects. Ordinary requests pass straight through. Its own
 //! requests to the heads go through that router too, so they follow moves and failovers like any command.
 //!
-//! `pipeline` keeps a session's commands in order around a transaction. `lines` gathers transactions on the same keys into groups.
+//! A batch has only requests for spanning ranges, or none.
+//!
+//! `pipeline` runs the transactions of a batch in order. `lines` gathers transactions on the same keys into groups.
 //! `transaction` takes a group from its first step to its replies, and `program` suspends its commands while they wait for a head.
 //! `cleanup` finishes committed transactions, also those of coordinators that have died. `snapshots` reads without locks. `waits` does
 //! for a blocking command over several ranges what a head does for one range. `sweep` moves the keys of key groups, and
@@ -30,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use keyval_engine::commands::blocking::WaiterId;
-use keyval_engine::commands::cross_range::{Confinement, ParticipantReply, ParticipantRequest, may_escape};
+use keyval_engine::commands::cross_range::{Confinement, ParticipantReply, ParticipantRequest};
 use keyval_engine::commands::errors;
 use keyval_engine::commands::scripting::{Clock, MAX_RUNNING_SCRIPTS, ScriptLimits};
 use keyval_messages::client::Reply;
@@ -116,6 +118,12 @@ fn has_restarted_source(old: &Dictionary, new: &Dictionary) -> bool {
         })
 }
 
+/// Divides requests whose order does not matter into the batches that a coordinator takes: those for spanning ranges, and the others.
+pub fn batches_of(requests: Vec<RangeRequest>) -> impl Iterator<Item = Vec<RangeRequest>> {
+    let (spanning, others) = requests.into_iter().partition(RangeRequest::is_spanning);
+    [others, spanning].into_iter().filter(|batch: &Vec<RangeRequest>| !batch.is_empty())
+}
+
 impl Machine for Coordinator {
     type Input = Input;
     type Effect = Effect;
@@ -124,12 +132,10 @@ impl Machine for Coordinator {
         self.links.now = now;
         let start = effects.len();
         match input {
-            Input::Submit { ticket, session, requests, passes_on, reads_here }
-                if requests
-                    .iter()
-                    .any(|it| it.range.spanned_database().is_some() || passes_on && may_escape(&it.words)) =>
+            Input::Submit { ticket, session, requests, .. }
+                if requests.first().is_some_and(RangeRequest::is_spanning) =>
             {
-                self.on_pipeline(Pipeline::new((Owner::Session(ticket), session), requests, (passes_on, reads_here)));
+                self.on_pipeline(Pipeline::new((Owner::Session(ticket), session), requests));
             }
             Input::Overdue(overdue) => self.cleanup.on_overdue(overdue, &mut self.links),
             input => {
@@ -236,7 +242,7 @@ impl Coordinator {
                 Task::List(id, request) => self.links.submit(Purpose::Listing(id), vec![request]),
                 Task::Pull(id, request) => {
                     let session = self.links.next_own_id();
-                    self.on_pipeline(Pipeline::new((Owner::Sweep(id), session), vec![request], (true, false)));
+                    self.on_pipeline(Pipeline::new((Owner::Sweep(id), session), vec![request]));
                 }
             }
         }
@@ -246,7 +252,7 @@ impl Coordinator {
         let may_write = self.links.dictionary.as_ref().is_some_and(|known| known.paused.is_none());
         if may_write && let Some(request) = self.links.fetches.start() {
             let session = self.links.next_own_id();
-            self.on_pipeline(Pipeline::new((Owner::Fetch, session), vec![request], (true, false)));
+            self.on_pipeline(Pipeline::new((Owner::Fetch, session), vec![request]));
         }
     }
 
@@ -282,7 +288,7 @@ impl Coordinator {
                 self.on_answer(ticket, place, reply);
             }
             for Run { id, session, requests } in self.router.take_runs() {
-                self.on_pipeline(Pipeline::new((Owner::Router(id), session), requests, (true, false)));
+                self.on_pipeline(Pipeline::new((Owner::Router(id), session), requests));
             }
             self.advance_sweeps();
             self.start_fetch();
@@ -303,7 +309,6 @@ impl Coordinator {
     fn on_answer(&mut self, ticket: u64, place: u32, reply: Response) {
         let Some((purpose, range)) = self.links.take_answer(ticket, place) else { return };
         match purpose {
-            Purpose::Segment { pipeline, first } => self.complete((pipeline, first + place), reply),
             Purpose::Attempt { transaction, id, phase } => {
                 let reply = reply.into_reply();
                 let bytes = reply.bulk_bytes();

@@ -79,7 +79,7 @@ impl Coordinator {
             number,
             Snapshot { reads, splits, replies, outstanding, sent, youngest: None, is_relocated: false, history },
         );
-        self.links.submit_as(session, (true, false), Purpose::Snapshot(number), requests);
+        self.links.submit_as(session, Purpose::Snapshot(number), requests);
     }
 
     fn has_moving_key(&self, read: &RangeRequest) -> bool {

@@ -218,8 +218,11 @@ impl Batch {
         self.failure = Failure::after(self.failure, (place, precedence), ordering);
         let Some(failure) = self.failure else { return };
         // A command in a later stage may have a lower precedence, but then follows another one for its range.
-        let relies =
-            |unsent: &Unsent| unsent.stage > 0 || failure.refuses(access_of(&unsent.request).precedence, ordering);
+        // A cross-range transaction is in a later stage anyway.
+        let relies = |unsent: &Unsent| {
+            unsent.stage > u16::from(unsent.request.is_spanning())
+                || failure.refuses(access_of(&unsent.request).precedence, ordering)
+        };
         self.requests.refuse(|unsent| unsent.part.0 > place && relies(unsent));
     }
 

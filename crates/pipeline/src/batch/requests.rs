@@ -97,10 +97,13 @@ impl Requests {
     pub fn take(&mut self) -> Option<Vec<RangeRequest>> {
         let stage = self.unsent.iter().map(|unsent| unsent.stage).min().filter(|_| self.in_flight == 0)?;
         let (mut arguments, mut requests) = (0, Vec::with_capacity(self.unsent.len().min(MAX_SUBMITTED_ARGUMENTS)));
+        // A write that is resent may join the stage of a cross-range transaction, but not its submission.
+        let is_spanning = self.unsent.iter().find(|unsent| unsent.stage == stage)?.request.is_spanning();
         let is_next = |unsent: &mut Unsent| {
+            let is_due = unsent.stage == stage && unsent.request.is_spanning() == is_spanning;
             let is_first = arguments == 0;
-            arguments += if unsent.stage == stage { unsent.request.words.len().max(1) } else { 0 };
-            unsent.stage == stage && (is_first || arguments <= MAX_SUBMITTED_ARGUMENTS)
+            arguments += if is_due { unsent.request.words.len().max(1) } else { 0 };
+            is_due && (is_first || arguments <= MAX_SUBMITTED_ARGUMENTS)
         };
         self.submitted.clear();
         for Unsent { request, part, .. } in self.unsent.extract_if(.., is_next) {

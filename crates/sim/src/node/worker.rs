@@ -8,6 +8,7 @@ use keyval_commands::view::{Identity, PortKind, View};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::heartbeat;
 use keyval_engine::commands::Call;
+use keyval_machines::coordinator::batches_of;
 use keyval_machines::direct::{DirectCall, Execution};
 use keyval_machines::forwarding::TailReply;
 use keyval_machines::{router, store};
@@ -240,8 +241,7 @@ impl Node {
 
     /// Submits a transaction's releases under another session id, so that they are not ordered with the client's commands.
     fn send_releases(&mut self, id: u64, session: &mut Session) {
-        let requests = session.take_releases();
-        if !requests.is_empty() {
+        for requests in batches_of(session.take_releases()) {
             let ticket = RELEASE_TICKET | self.next_ticket();
             let input = router::Input::Submit { ticket, session: !id, requests, passes_on: true, reads_here: false };
             self.post(NodeInput::Router(input));

@@ -46,6 +46,7 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFuture, Addr, AsyncContext, Context, Handler, Message};
 use bytes::{Buf, BytesMut};
+use keyval_commands::errors;
 use keyval_commands::transaction::Transaction;
 use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::{CommandArgsVec, Reply};

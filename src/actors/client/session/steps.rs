@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler};
 use keyval_messages::request::RangeRequest;
+use keyval_messages::response::Response;
 use keyval_pipeline::{Bundle, Destination, MAX_UNREAD_BYTES, Replies, Step, Unpacked};
 use keyval_types::Now;
 
@@ -127,7 +128,9 @@ impl Handler<Answers> for Session {
 
     fn handle(&mut self, Answers(answers): Answers, context: &mut Context<Self>) {
         for (place, mut reply) in answers {
-            self.track_script_reads(&mut reply);
+            if let Response::Reply(reply) = &mut reply {
+                self.track_script_reads(reply);
+            }
             self.pipeline.batch.answer(place, reply);
         }
         if self.draining {

@@ -46,35 +46,6 @@ fn new_coordinator(head: Option<NodeId>) -> Coordinator {
     coordinator
 }
 
-/// Submits a lost script, which ends its segment, and then a lost write and a new write for `key`.
-fn start_pipeline(head: Option<NodeId>, key: &'static str) -> (Coordinator, Vec<Effect>) {
-    let mut coordinator = new_coordinator(head);
-    let words = vec!["EVAL".into(), "return 1".into(), "1".into(), "a".into()].into();
-    let requests =
-        vec![lost(5, RangeRequest { words, ..request("a", true) }), lost(6, request(key, true)), request(key, true)];
-    let submit = Input::Submit { ticket: 1, session: 1, requests, passes_on: true, reads_here: false };
-    let effects = step(&mut coordinator, ms(0), submit);
-    (coordinator, effects)
-}
-
-#[test]
-fn the_coordinator_sees_a_script_behind_its_id_and_passes_the_ids_on() {
-    let (mut coordinator, effects) = start_pipeline(Some(TWO), "b");
-    let resent = |number| WriteId { version: Version(1), ..lost_id(number) };
-    assert_eq!(ids(&effects), [Some(resent(5))]);
-    let effects = step(&mut coordinator, ms(1), Input::Carried { peer: TWO, id: 1, from: 0, outcomes: vec![ok()] });
-    let [Some(lost), Some(new)] = ids(&effects)[..] else { panic!("{effects:?}") };
-    assert_eq!((lost, new.sender), (resent(6), Sender::router(ME, INCARNATION, 1)));
-}
-
-#[test]
-fn the_coordinator_refuses_the_queued_commands_behind_a_failed_write_to_their_range() {
-    let (mut coordinator, _) = start_pipeline(None, "a");
-    let effects = step(&mut coordinator, ms(0) + PARK, Input::Timer);
-    assert_eq!(error_codes(&effects), ["UNCERTAIN", "UNCERTAIN", "TRYAGAIN"]);
-    assert_eq!(coordinator.deadline(), None);
-}
-
 #[test]
 fn the_coordinator_runs_consecutive_relocated_commands_in_one_transaction() {
     let mut coordinator = new_coordinator(Some(TWO));
@@ -88,8 +59,24 @@ fn the_coordinator_runs_consecutive_relocated_commands_in_one_transaction() {
 }
 
 #[test]
-fn the_coordinator_goes_on_with_the_commands_for_other_ranges() {
-    let (mut coordinator, _) = start_pipeline(None, "b");
-    assert_eq!(error_codes(&step(&mut coordinator, ms(0) + PARK, Input::Timer)), ["UNCERTAIN"]);
-    assert!(coordinator.deadline().is_some());
+fn the_coordinator_refuses_the_transactions_behind_a_write_that_finds_no_head() {
+    let mut coordinator = new_coordinator(None);
+    let spanning = |line: &'static str, write| {
+        RangeRequest::command(
+            keyval_types::Database::ZERO.spanning_range(),
+            line.split(' ').map(Into::into).collect(),
+            write,
+        )
+    };
+    let requests = vec![spanning("MSET a 1 b 2", true), spanning("MGET a b", false)];
+    let mut effects = step(
+        &mut coordinator,
+        ms(0),
+        Input::Submit { ticket: 1, session: 1, requests, passes_on: true, reads_here: false },
+    );
+    while answers(&effects).len() < 2 {
+        let deadline = coordinator.deadline().expect("the write times out");
+        effects.extend(step(&mut coordinator, deadline, Input::Timer));
+    }
+    assert_eq!(effects.last(), Some(&Effect::Answer { ticket: 1, place: 1, reply: Rejection::BehindFailure.into() }));
 }
