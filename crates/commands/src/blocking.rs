@@ -2,9 +2,9 @@
 //!
 //! ```text
 //!            BLOCKED            WOKEN
-//! ATTEMPT ────────────> AWAIT ─────────> ATTEMPT ...
+//! Attempt ────────────> Await ─────────> Attempt ...
 //!    │ UNCERTAIN        NOTAPPLIED
-//!    └────────> RECALL ────────────> ATTEMPT ...
+//!    └────────> Recall ────────────> Attempt ...
 //! ```
 //!
 //! - One request is outstanding at a time. The router takes it to the current head, so the command outlasts moves and failovers.
@@ -41,7 +41,7 @@ const _: () = assert!(RECALL_WINDOW.as_secs() * 3 / 2 <= RECEIPT_LIFETIME.as_sec
 /// The pause after a refusal.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The shortest time for which a head is asked to hold an `AWAIT`.
+/// The shortest time for which a head is asked to hold an `Await`.
 const MIN_HOLD: Duration = Duration::from_millis(500);
 
 /// How long a cross-range attempt may go on after the timeout. Withdrawing it restarts the other pops of its group.
@@ -321,7 +321,7 @@ impl BlockingCommand {
         effects.push(Effect::Send { request, may_redirect });
     }
 
-    /// How long the next `AWAIT` is held. A command that is not confirmed makes another attempt when its timeout has passed.
+    /// How long the next `Await` is held. A command that is not confirmed makes another attempt when its timeout has passed.
     fn hold(&self, now: Instant) -> Duration {
         match (self.is_confirmed, self.interruption, self.timeout_at) {
             (false, Some(_), _) => RETRY_PAUSE,

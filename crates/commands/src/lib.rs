@@ -1,7 +1,7 @@
 //! Every command that a client can send: the full table, the commands that need no data, and the routing of those that do.
 //!
 //! A session calls [`admit`] to identify a command. It runs a connection command itself ([`connection::run`], on a [`view::View`]).
-//! For a data command, [`plan()`] yields one [`Request`](keyval_messages::client::Request) per range, and the head of each range runs
+//! For a data command, [`plan()`] yields one [`RangeRequest`](keyval_messages::request::RangeRequest) per range, and the head of each range runs
 //! the handler from [`keyval_engine::commands`].
 //!
 //! Imports point down the layers: plain data (`state`, `measurements`, `view`, `action`, `work`, `spec`), then the command families,

@@ -26,7 +26,7 @@ impl Router {
         self.config.park = park;
     }
 
-    /// From when a command that would have to wait is refused instead. A transaction that was resent with `ONCE` gets no
+    /// From when a command that would have to wait is refused instead. A transaction that was resent with `Once` gets no
     /// extension: a later resend could arrive after the head has deleted the stored reply that prevents a second execution.
     pub(super) fn command_deadline(&self, command: CommandId) -> Instant {
         let batch = &self.batches[&command.batch];
@@ -98,7 +98,7 @@ impl Router {
         }
         let request = self.request(command);
         let is_queued = match self.entry(command).park_reason {
-            // A transaction that was resent with `ONCE` must not wait longer: a later resend could arrive after the head has
+            // A transaction that was resent with `Once` must not wait longer: a later resend could arrive after the head has
             // deleted the stored reply that prevents a second execution.
             _ if self.once_loss(command).is_some() => false,
             ParkReason::Order => true,

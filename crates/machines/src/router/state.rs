@@ -59,7 +59,7 @@ pub(super) struct Batch {
     pub hold: Option<u64>,
     /// For each range, the index of the first write that the router has given up on.
     pub failed: BTreeMap<RangeId, u32>,
-    /// Set if the only command is a transaction that may be resent with `ONCE`.
+    /// Set if the only command is a transaction that may be resent with `Once`.
     pub resendable: Option<Box<Resendable>>,
 }
 

@@ -71,7 +71,7 @@ struct Connection {
 struct Pop {
     command: BlockingCommand,
     start: (Instant, Generation),
-    /// The id of the request in flight, and whether it is a `RECALL`, which asks for the result of a pop whose reply was lost.
+    /// The id of the request in flight, and whether it is a `Recall`, which asks for the result of a pop whose reply was lost.
     request: Option<(u64, bool)>,
 }
 

@@ -151,7 +151,7 @@ impl Session {
     }
 
     fn perform_blocking(&mut self, id: WaiterId, effect: Effect, context: &mut Context<Self>) {
-        // `deliver` ignores the mailbox capacity, but a client queues at most one request, plus the `LEAVE` of its previous command.
+        // `deliver` ignores the mailbox capacity, but a client queues at most one request, plus the `Leave` of its previous command.
         match effect {
             Effect::Send { request, may_redirect } => {
                 let (forwards, reply_to) = (self.connection.forwards() || !may_redirect, Some((context.address(), id)));

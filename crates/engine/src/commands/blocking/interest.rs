@@ -86,7 +86,7 @@ impl Call<'_> {
 }
 
 impl Condition {
-    /// A command that waits for this condition on one key, to be sent in a `JOIN`.
+    /// A command that waits for this condition on one key, to be sent in a `Join`.
     pub fn command(&self, key: &Bytes) -> Vec<Bytes> {
         let key = key.clone();
         match self {

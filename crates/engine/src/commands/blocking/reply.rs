@@ -22,7 +22,7 @@ pub enum BlockingReply {
     Presumed,
     /// The waiter is to make another attempt.
     Woken,
-    /// The waiter keeps its place if it sends another `AWAIT`.
+    /// The waiter keeps its place if it sends another `Await`.
     Idle,
     /// The attempt took nothing and never will.
     NotApplied,
@@ -30,7 +30,7 @@ pub enum BlockingReply {
     Forgotten,
 }
 
-/// What the key of a `JOIN` holds. It is an integer at the end of `BLOCKED`, which a node of version 0.2.0 skips.
+/// What the key of a `Join` holds. It is an integer at the end of `BLOCKED`, which a node of version 0.2.0 skips.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Supply {
     /// Nothing to take.
@@ -42,7 +42,7 @@ pub enum Supply {
 }
 
 impl Supply {
-    /// The reply to a `JOIN`.
+    /// The reply to a `Join`.
     pub fn reply(self, ids: Vec<Bytes>) -> Reply {
         let mut reply = Reply::from(BlockingReply::Blocked(ids));
         if let Reply::Array(items) = &mut reply {
@@ -55,7 +55,7 @@ impl Supply {
         reply
     }
 
-    /// None if the reply to a `JOIN` does not tell.
+    /// None if the reply to a `Join` does not tell.
     pub fn of(reply: &Reply) -> Option<Self> {
         let Reply::Array(items) = reply else { return None };
         match items.last()? {

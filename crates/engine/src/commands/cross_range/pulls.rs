@@ -25,7 +25,7 @@ use super::usage::{self, Presence, Usage};
 use super::whereabouts::Finding;
 use crate::commands::groups::{Locator, Place};
 
-/// The most memory of the keys that are exported in one round, and that one `PULL` moves, unless a single key has more. The
+/// The most memory of the keys that are exported in one round, and that one `Pull` moves, unless a single key has more. The
 /// other writes of both ranges wait behind a batch until it is replicated and archived.
 const BATCH_BYTES: usize = 1 << 20;
 

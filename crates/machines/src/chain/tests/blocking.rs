@@ -58,7 +58,7 @@ impl TestMesh {
         self.blocking_reply(ticket).expect("a reply")
     }
 
-    /// Blocks a client at A. Returns the ticket of its `AWAIT`, the request that is answered when the client is woken.
+    /// Blocks a client at A. Returns the ticket of its `Await`, the request that is answered when the client is woken.
     fn block(&mut self, client: u64, line: &str) -> u64 {
         assert!(matches!(self.attempt(A, client, 0, line), BlockingReply::Blocked(_)), "{line}");
         self.send(A, waiter(client).request(R, BlockingStep::Await(HOLD)))

@@ -2,7 +2,7 @@
 //!
 //! One key lives at the head of its slot or at the head of its group. Each head adopts the versions of the table at its own pace, and
 //! may skip some. A client sends commands to either head. A transaction, planned by any version, pulls the key and then may change it.
-//! The sweep's `PULL` is such a transaction. Every command must see the key exactly if it exists.
+//! The sweep's `Pull` is such a transaction. Every command must see the key exactly if it exists.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,9 @@
 //! This coordinator's clients that wait for one key, and their one *registration* in the line at the key's head.
 //!
-//! The reply to a `JOIN` (a *look*) grants the line a *supply* of elements. Each client that is woken *claims* a part of the supply.
+//! The reply to a `Join` (a *look*) grants the line a *supply* of elements. Each client that is woken *claims* a part of the supply.
 //! The registration keeps its place at the head until the first clients that it woke are done (its *turn*), and then leaves.
 //!
-//! - A line with clients and without supply has a `JOIN` or an `AWAIT` under way, or a timer that leads to one. So no write is missed.
+//! - A line with clients and without supply has a `Join` or an `Await` under way, or a timer that leads to one. So no write is missed.
 //! - The supply is a hint. Too much costs tries that find nothing, and too little costs a look.
 //! - The head cannot look at a key that may still be at its source. The line then assumes an element, and the try finds the key.
 
@@ -22,7 +22,7 @@ use super::Arrival;
 use crate::coordinator::lines::MAX_GROUP_MEMBERS;
 use crate::coordinator::links::{Links, Purpose};
 
-/// The shortest time for which a head is asked to hold an `AWAIT`.
+/// The shortest time for which a head is asked to hold an `Await`.
 const MIN_HOLD: Duration = Duration::from_millis(500);
 
 /// The pause after a request has failed.
@@ -99,10 +99,10 @@ struct Turn {
 struct Registration {
     waiter: WaiterId,
     range: RangeId,
-    /// While a `JOIN` is under way: the first arrival after it was sent.
+    /// While a `Join` is under way: the first arrival after it was sent.
     joining: Option<Arrival>,
     is_awaiting: bool,
-    /// Whether the key may be ready, so that a `JOIN` must precede the next `AWAIT`.
+    /// Whether the key may be ready, so that a `Join` must precede the next `Await`.
     needs_join: bool,
     /// A head of version 0.2.0 reports no supply, so its `WOKEN` stands for one element.
     reports_supply: bool,
@@ -192,7 +192,7 @@ impl KeyLine {
         self.supply = 0;
     }
 
-    /// Takes the reply to a `JOIN`. Returns what it means for the unconfirmed clients, and which of them it concerns.
+    /// Takes the reply to a `Join`. Returns what it means for the unconfirmed clients, and which of them it concerns.
     pub fn on_joined(
         &mut self,
         waiter: WaiterId,
@@ -235,7 +235,7 @@ impl KeyLine {
             BlockingReply::Idle => {}
             BlockingReply::Woken if !registration.reports_supply && registration.joining.is_none() => self.grant(1),
             BlockingReply::Woken => registration.needs_join = true,
-            // A `JOIN` that is under way ends in the same failure, which its clients must learn of, or else it succeeds.
+            // A `Join` that is under way ends in the same failure, which its clients must learn of, or else it succeeds.
             _ if registration.joining.is_some() => registration.needs_join = true,
             _ => self.fail(links),
         }
@@ -297,7 +297,7 @@ impl KeyLine {
         [look_at, self.retry_at, self.claims.void_at, ends_at].into_iter().flatten().min()
     }
 
-    /// A line is not dropped meanwhile, since its `LEAVE` could overtake the `JOIN`.
+    /// A line is not dropped meanwhile, since its `Leave` could overtake the `Join`.
     pub fn is_joining(&self) -> bool {
         self.registration.as_ref().is_some_and(|it| it.joining.is_some())
     }

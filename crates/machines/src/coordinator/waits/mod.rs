@@ -80,18 +80,18 @@ struct Client {
 
 #[derive(Clone, Copy, Debug)]
 enum State {
-    /// The session's `ATTEMPT` is unanswered, and no try is running.
+    /// The session's `Attempt` is unanswered, and no try is running.
     Asking(Origin),
-    /// Holds the session's `AWAIT`, once it has arrived.
+    /// Holds the session's `Await`, once it has arrived.
     Blocked(Option<Origin>),
-    /// The session's next `ATTEMPT` tries this many of the client's lines.
+    /// The session's next `Attempt` tries this many of the client's lines.
     Woken(usize),
     Trying(usize),
     /// A transaction brings the keys of an `XREAD` to their ranges, so that the heads can resolve its `$`.
     Pulling,
 }
 
-/// What the session knows. From `Presumed` on it sends a `LEAVE` if it stops waiting.
+/// What the session knows. From `Presumed` on it sends a `Leave` if it stops waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Told {
     Nothing,
@@ -156,7 +156,7 @@ impl Waits {
         }
     }
 
-    /// Refuses the `ATTEMPT` of a session, unless a try is running for it.
+    /// Refuses the `Attempt` of a session, unless a try is running for it.
     pub fn on_withdraw(&mut self, session: u64, now: Instant) {
         let Some(&arrival) = self.sessions.get(&session) else { return };
         self.client(arrival).is_withdrawn = true;
@@ -247,7 +247,7 @@ impl Waits {
         is_known
     }
 
-    /// Answers a client's `ATTEMPT` with a try if there is an element for it, and otherwise blocks it.
+    /// Answers a client's `Attempt` with a try if there is an element for it, and otherwise blocks it.
     fn wait(&mut self, arrival: Arrival, origin: Origin, now: Instant) {
         self.client(arrival).state = State::Asking(origin);
         self.enqueue(arrival, now);
@@ -489,7 +489,7 @@ impl Waits {
 }
 
 impl Client {
-    /// Returns the reply that makes the session send an `AWAIT`.
+    /// Returns the reply that makes the session send an `Await`.
     fn block(&mut self) -> Reply {
         let (told, reply) = match self.unconfirmed {
             0 => (Told::Confirmed, BlockingReply::Blocked(Vec::new())),

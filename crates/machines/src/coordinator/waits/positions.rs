@@ -42,7 +42,7 @@ pub(super) struct Positions {
 struct Query {
     command: Command,
     clients: Vec<Arrival>,
-    /// Each part is sent as a `JOIN`, which reports the IDs, and a `LEAVE`.
+    /// Each part is sent as a `Join`, which reports the IDs, and a `Leave`.
     parts: Vec<Part>,
     outstanding: usize,
     resolution: Resolution,

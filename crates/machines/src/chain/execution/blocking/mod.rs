@@ -39,7 +39,7 @@ use crate::chain::replication::{Dataset, Replication};
 /// The limit on the memory of one store's blocked clients. A client that is blocked on one short key takes about 400 bytes.
 pub(in crate::chain) const MAX_WAITER_BYTES: usize = 64 << 20;
 
-/// The longest that the head holds an `AWAIT`, the long-poll request with which a blocked client waits to be woken.
+/// The longest that the head holds an `Await`, the long-poll request with which a blocked client waits to be woken.
 const MAX_HOLD: Duration = Duration::from_secs(60);
 
 /// Identifies a blocked client: the node that it is connected to, and its id there.
@@ -169,7 +169,7 @@ impl Execution {
             let result;
             (result, update) = match Call::new(command).map(|call| execution.conditions(call, ctx)) {
                 None => (errors::syntax(), Update::None),
-                // The command will fail, so nobody is queued. An `AWAIT` then returns at once, and each client's try reports the error.
+                // The command will fail, so nobody is queued. An `Await` then returns at once, and each client's try reports the error.
                 Some(conditions) if conditions.is_empty() => (Supply::Share(u32::MAX).reply(Vec::new()), Update::Leave),
                 Some(conditions) => match execution.enter_line((caller, Role::Proxy), conditions, ctx) {
                     (blocked, Update::Join(conditions, role)) => {
@@ -187,7 +187,7 @@ impl Execution {
         self.update_waiters(replication, status, caller, update, ctx)
     }
 
-    /// What the key of a `JOIN` holds for the caller. None if there are several keys.
+    /// What the key of a `Join` holds for the caller. None if there are several keys.
     fn supply(&self, caller: Caller, conditions: &Conditions<'_>, wall_ms: u64) -> Option<Supply> {
         let [(key, condition)] = conditions.as_slice() else { return None };
         let elements = condition.elements(&self.keyspace, key, wall_ms);
@@ -301,7 +301,7 @@ impl Execution {
         self.waiters = Some(waiters).filter(|waiters| !waiters.is_empty());
     }
 
-    /// Answers the `AWAIT` requests of blocked clients. A head without leases may not reply (guard G11 in docs/internals/protocol.md), so it
+    /// Answers the `Await` requests of blocked clients. A head without leases may not reply (guard G11 in docs/internals/protocol.md), so it
     /// has the router resend them.
     fn answer_listeners(
         &mut self,

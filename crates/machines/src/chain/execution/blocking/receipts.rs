@@ -6,7 +6,7 @@
 //! | part | bytes |
 //! |---|---|
 //! | name | node id, incarnation and client id, each in eight big-endian bytes |
-//! | value | sequence of the write and number of the attempt, likewise; then the reply to `RECALL` in CBOR |
+//! | value | sequence of the write and number of the attempt, likewise; then the reply to `Recall` in CBOR |
 //!
 //! The receipt with an empty name records that a pop got no receipt because the range had too many.
 

@@ -87,7 +87,7 @@ struct Waiter {
     conditions: Vec<(Bytes, Condition)>,
     role: Role,
     is_woken: bool,
-    /// Where to answer the client's pending `AWAIT`, the long-poll request with which it waits to be woken.
+    /// Where to answer the client's pending `Await`, the long-poll request with which it waits to be woken.
     listener: Option<ReplyTo>,
     deadline: Instant,
 }
@@ -233,7 +233,7 @@ impl Waiters {
         arrival
     }
 
-    /// Holds a blocked client's `AWAIT` request until the client is woken, or until `until`. Returns false if the client must retry
+    /// Holds a blocked client's `Await` request until the client is woken, or until `until`. Returns false if the client must retry
     /// its command at once instead.
     pub(super) fn listen(&mut self, caller: Caller, listener: ReplyTo, until: Instant) -> bool {
         let Some(&arrival) = self.arrivals.get(&caller) else { return false };
@@ -246,7 +246,7 @@ impl Waiters {
         true
     }
 
-    /// Removes a blocked client. Returns its pending `AWAIT` request, which the caller must answer.
+    /// Removes a blocked client. Returns its pending `Await` request, which the caller must answer.
     pub(super) fn remove(&mut self, caller: Caller, ctx: &mut Context) -> Option<ReplyTo> {
         let arrival = self.arrivals.remove(&caller)?;
         let waiter = self.waiters.remove(&arrival).expect("every arrival has its waiter");
@@ -273,7 +273,7 @@ impl Waiters {
         callers.into_iter().filter_map(|caller| self.remove(caller, ctx)).collect()
     }
 
-    /// Drops the blocked clients whose next request is overdue, and notes the keys whose alarms are due. Returns the `AWAIT` requests
+    /// Drops the blocked clients whose next request is overdue, and notes the keys whose alarms are due. Returns the `Await` requests
     /// whose hold time is over.
     pub(super) fn expire(&mut self, ctx: &mut Context) -> Vec<ReplyTo> {
         while let Some(key) = self.alarms.take_due(ctx.instant()) {
@@ -296,7 +296,7 @@ impl Waiters {
         listeners
     }
 
-    /// Wakes the blocked clients that are entitled to a ready key. Returns their pending `AWAIT` requests.
+    /// Wakes the blocked clients that are entitled to a ready key. Returns their pending `Await` requests.
     pub(super) fn wake(&mut self, keyspace: &Keyspace, now: Now) -> Vec<ReplyTo> {
         let (mut listeners, mut behind) = (Vec::new(), BTreeSet::new());
         for key in std::mem::take(&mut self.changed) {

@@ -20,7 +20,7 @@ const MAX_COUNT: usize = 10_000;
 const MAX_LISTED_BYTES: usize = 1 << 20;
 
 impl Execution {
-    /// Executes a `MOVING` request. `reply` is as for [`Execution::execute`].
+    /// Executes a `ListMoving` request. `reply` is as for [`Execution::execute`].
     pub(in crate::chain::execution) fn execute_listing(
         &mut self,
         replication: &mut Replication,

@@ -1,4 +1,4 @@
-//! What blocked clients get, and how many requests reach the heads for it. Only `TXN` requests take locks.
+//! What blocked clients get, and how many requests reach the heads for it. Only `Participant` requests take locks.
 
 mod node;
 
