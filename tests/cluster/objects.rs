@@ -1,11 +1,12 @@
 //! Backups to an object store. The test starts moto, an S3-compatible server written in Python.
 
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::{self, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use std::{env, fs};
+use std::{env, fs, thread};
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -35,7 +36,7 @@ impl Store {
                 let is_needed = env::var_os(PROGRAM).is_some() || env::var("CI").is_ok_and(|value| value == "true");
                 assert!(!is_needed, "cannot start moto_server, which CI or {PROGRAM} requires: {error}");
                 // Unlike `eprintln!`, this is not captured by the test harness.
-                let _ = std::io::stderr().write_all(b"skipped: needs moto_server (pip install 'moto[server]')\n");
+                let _ = io::stderr().write_all(b"skipped: needs moto_server (pip install 'moto[server]')\n");
                 return None;
             }
         };
@@ -44,7 +45,22 @@ impl Store {
         Some(store)
     }
 
-    fn make_bucket(&self) -> std::io::Result<String> {
+    /// Lets the store take one request at a time. S3 checks the condition of a write and stores the object in one step, whereas
+    /// moto's threads may run another write in between.
+    pub fn with_atomic_writes(mut self) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let server = std::mem::replace(&mut self.address, listener.local_addr().expect("an address").to_string());
+        let server = Arc::new(Mutex::new(server));
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let server = Arc::clone(&server);
+                thread::spawn(move || relay_request(client, &server));
+            }
+        });
+        self
+    }
+
+    fn make_bucket(&self) -> io::Result<String> {
         let mut stream = TcpStream::connect(&self.address)?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         write!(
@@ -76,6 +92,19 @@ impl Store {
     fn signal(&self, which: Signal) {
         kill_process(Pid::from_child(&self.process), which).expect("it is ours");
     }
+}
+
+/// Holds the lock from a request's first byte until the server closes the connection, which it does after each response.
+fn relay_request(mut client: TcpStream, server: &Mutex<String>) -> io::Result<u64> {
+    if client.peek(&mut [0])? == 0 {
+        return Ok(0);
+    }
+    let address = server.lock().expect("no relay panics");
+    let mut upstream = TcpStream::connect(&*address)?;
+    let (mut from, mut to) = (client.try_clone()?, upstream.try_clone()?);
+    thread::spawn(move || io::copy(&mut from, &mut to).and_then(|_| to.shutdown(Shutdown::Write)));
+    let copied = io::copy(&mut upstream, &mut client);
+    client.shutdown(Shutdown::Both).and(copied)
 }
 
 impl Drop for Store {

@@ -192,7 +192,7 @@ fn two_nodes_that_take_one_backup_into_an_object_store_leave_a_good_one() {
     if env::var_os(IN_CHILD).is_some() {
         return race_and_prune("s3://backups/nightly");
     }
-    let Some(store) = Store::start() else { return };
+    let Some(store) = Store::start().map(Store::with_atomic_writes) else { return };
     let (_, module) = module_path!().split_once("::").expect("a module");
     let name = format!("{module}::two_nodes_that_take_one_backup_into_an_object_store_leave_a_good_one");
     let mut child = Command::new(env::current_exe().expect("this program"));
