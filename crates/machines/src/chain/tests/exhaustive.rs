@@ -6,6 +6,8 @@
 //! with six digits: writes, reads, faults, chain changes, lease rounds, and waits in which all leases expire. `KEYVAL_STATES` limits the
 //! number of states. `KEYVAL_PLANT` names a bug from `planted` that the search should find. The results are in docs/internals/proof.md.
 
+mod shards;
+
 use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;
 use std::fmt::{self, Write as _};
