@@ -277,6 +277,16 @@ const _: fn() = || {
     let _ = cli::chaos::siege::Siege::lift;
     let _ = cli::chaos::siege::Siege::longest_since;
     let _ = cli::chaos::verdict::Rule::named;
+    let _ = |id: keyval::commands::blocking::WaiterId| {
+        (
+            id.attempt("k".into(), 0, &[]),
+            id.join(&[]),
+            id.wait(Default::default()),
+            id.leave(),
+            id.recall(0),
+            id.to_string(),
+        )
+    };
     let _ = io::journal::Journal::open_again;
     let _ = io::streams::Parcel::unpack;
     let _ = io::streams::Stream::pack;

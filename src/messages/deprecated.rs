@@ -380,6 +380,53 @@ mod pool {
     }
 }
 
+/// The arguments of a blocking command's requests, as feature level 9 has them.
+mod request {
+    use std::fmt;
+    use std::time::Duration;
+
+    use bytes::Bytes;
+
+    use crate::client::CommandArgs;
+    use crate::request::WaiterId;
+
+    fn arguments<const N: usize>(header: [Bytes; N], command: &[Bytes]) -> CommandArgs {
+        header.into_iter().chain(command.iter().cloned()).collect()
+    }
+
+    fn text(value: impl ToString) -> Bytes {
+        value.to_string().into()
+    }
+
+    impl WaiterId {
+        pub fn attempt(self, routing_key: Bytes, number: u64, command: &[Bytes]) -> CommandArgs {
+            arguments(["ATTEMPT".into(), routing_key, text(self), text(number)], command)
+        }
+
+        pub fn join(self, command: &[Bytes]) -> CommandArgs {
+            arguments(["JOIN".into(), text(self)], command)
+        }
+
+        pub fn wait(self, hold: Duration) -> CommandArgs {
+            arguments(["AWAIT".into(), text(self), text(hold.as_millis())], &[])
+        }
+
+        pub fn leave(self) -> CommandArgs {
+            arguments(["LEAVE".into(), text(self)], &[])
+        }
+
+        pub fn recall(self, number: u64) -> CommandArgs {
+            arguments(["RECALL".into(), text(self), text(number)], &[])
+        }
+    }
+
+    impl fmt::Display for WaiterId {
+        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            write!(f, "{}-{}-{}", self.incarnation, self.client, self.first_attempt)
+        }
+    }
+}
+
 pub mod status {
     use crate::status::{ArchiveCheck, RangeComparison, ReplicaComparison, ReplicaStatus, WatchReply};
 

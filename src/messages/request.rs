@@ -55,6 +55,16 @@ impl RangeRequest {
         Self::new(range, operation, CommandArgs::default(), write)
     }
 
+    /// The request for a step of a blocking command, without that command.
+    pub fn blocking(range: RangeId, waiter: WaiterId, step: BlockingStep) -> Self {
+        Self::without_command(range, RangeOperation::Blocking(waiter, step), false)
+    }
+
+    /// The request for [`BlockingStep::Join`].
+    pub fn join(range: RangeId, waiter: WaiterId, command: CommandArgs) -> Self {
+        Self { words: command, ..Self::blocking(range, waiter, BlockingStep::Join) }
+    }
+
     /// The byte strings that make up the request's size.
     #[inline]
     pub fn contents(&self) -> &[Bytes] {
@@ -148,18 +158,6 @@ pub struct WaiterId {
     pub client: u64,
     /// The number of the command's first attempt. The numbers of a client's attempts rise.
     pub first_attempt: u64,
-}
-
-impl WaiterId {
-    /// The request for a step that has no command, and is no write.
-    pub fn request(self, range: RangeId, step: BlockingStep) -> RangeRequest {
-        RangeRequest::without_command(range, RangeOperation::Blocking(self, step), false)
-    }
-
-    /// The request for [`BlockingStep::Join`].
-    pub fn join(self, range: RangeId, command: CommandArgs) -> RangeRequest {
-        RangeRequest::new(range, RangeOperation::Blocking(self, BlockingStep::Join), command, false)
-    }
 }
 
 /// What a session or a coordinator asks of the head for a waiter.

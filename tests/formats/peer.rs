@@ -379,7 +379,7 @@ fn transaction_requests_keep_their_bytes() {
 #[test]
 fn blocking_requests_and_replies_keep_their_bytes() {
     let waiter = WaiterId { incarnation: Incarnation(2), client: 17, first_attempt: 3 };
-    let step = |step| encode_request(waiter.request(RANGE, step)).words;
+    let step = |step| encode_request(RangeRequest::blocking(RANGE, waiter, step)).words;
     let command = vec!["BLPOP".into(), KEY, "0".into()].into();
     let attempt = RangeRequest::new(RANGE, RangeOperation::Blocking(waiter, BlockingStep::Attempt(4)), command, true);
     let requests = [

@@ -47,13 +47,13 @@ mod tests {
     #[test]
     fn one_bounded_fetch_runs_at_a_time() {
         let keys: Vec<Bytes> = (0..2 * MAX_KEYS).map(|number| number.to_string().into()).collect();
-        let (mut fetches, length) = (Fetches::default(), |request: RangeRequest| request.words.len());
+        let (mut fetches, length) = (Fetches::default(), |request: RangeRequest| request.contents().len());
         fetches.want(&keys);
-        assert_eq!(fetches.start().map(length), Some(1 + MAX_KEYS));
+        assert_eq!(fetches.start().map(length), Some(MAX_KEYS));
         fetches.want(&keys[..1]);
         fetches.want(&keys[..1]);
         assert!(fetches.start().is_none());
         fetches.on_end();
-        assert_eq!(fetches.start().map(length), Some(2));
+        assert_eq!(fetches.start().map(length), Some(1));
     }
 }

@@ -8,9 +8,8 @@ use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Destination, LinkState, Route};
 use super::{Effect, MAX_PARKED, MAX_PARKED_BYTES, Router};
 use keyval_control::heartbeat::Adoption;
-use keyval_engine::commands::errors;
 use keyval_messages::ownership::MemberState;
-use keyval_messages::response::Response;
+use keyval_messages::response::{Rejection, Response};
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
 /// The bounds of the exponential backoff for a range whose head refused a command, and for an unreachable node.
@@ -46,7 +45,7 @@ impl Router {
             return self.refuse(command, self.refusal(command), effects);
         }
         if self.is_behind_failure(command) {
-            return self.refuse(command, errors::behind_refused(), effects);
+            return self.refuse(command, Rejection::BehindFailure, effects);
         }
         self.check_parked_at(command, deadline);
         self.parked_bytes += bytes;

@@ -65,9 +65,15 @@ impl Requests {
         self.unsent.rotate_right(1);
     }
 
-    /// Marks some unsent requests as refused. A resent one is spared, because only a head can tell its outcome.
+    /// Marks some unsent requests as refused. A resent one is spared, because only a head can tell its outcome. The cross-range
+    /// transactions behind a refused one are refused too, since they may have the same keys.
     pub fn refuse(&mut self, is_affected: impl Fn(&Unsent) -> bool) {
-        self.unsent.iter_mut().for_each(|unsent| unsent.is_refused |= !unsent.is_resent && is_affected(unsent));
+        let mut has_refused_transaction = false;
+        for unsent in &mut self.unsent {
+            let is_spanning = unsent.request.is_spanning();
+            unsent.is_refused |= !unsent.is_resent && (is_affected(unsent) || is_spanning && has_refused_transaction);
+            has_refused_transaction |= is_spanning && unsent.is_refused;
+        }
     }
 
     /// The stage of the requests that were sent last.

@@ -223,6 +223,19 @@ fn a_failed_reference_refuses_its_signal_although_a_later_value_has_failed_first
 }
 
 #[test]
+fn a_cross_range_transaction_follows_a_failed_write_unless_it_or_one_before_it_relies_on_that() {
+    let spanning = |name| RangeRequest { range: keyval_types::Database::ZERO.spanning_range(), ..write(name, 0) };
+    for (names, sent) in [(["MSET", "DEL"], Some(vec![spanning("MSET")])), (["DEL", "MSET"], None)] {
+        let mut batch = Batch::new(Ordering::Causal);
+        batch.add_single_range(Protocol::Resp2, write("SET", 1));
+        names.into_iter().for_each(|name| batch.add_to_series(Protocol::Resp2, spanning(name)));
+        assert_eq!(batch.take_requests(), Some(vec![write("SET", 1)]));
+        batch.answer(0, errors::uncertain());
+        assert_eq!(batch.take_requests(), sent);
+    }
+}
+
+#[test]
 fn a_value_that_is_refused_behind_a_timeout_refuses_its_reference() {
     let mut batch = Batch::new(Ordering::Causal);
     let large_read = RangeRequest { words: vec!["word".into(); MAX_SUBMITTED_ARGUMENTS].into(), ..request(false) };

@@ -97,8 +97,8 @@ fn header_of(operation: RangeOperation, command: &[Bytes]) -> Vec<Bytes> {
             let numbers = [id.incarnation.0, id.client, id.number].map(u64::to_be_bytes);
             vec!["ONCE".into(), [numbers.as_flattened(), &[u8::from(id.is_resent)]].concat().into()]
         }
-        RangeOperation::Blocking(WaiterId { incarnation, client, first_attempt }, step) => {
-            let waiter = Bytes::from(format!("{incarnation}-{client}-{first_attempt}"));
+        RangeOperation::Blocking(waiter, step) => {
+            let waiter = Bytes::from(waiter.to_string());
             match step {
                 // A head ignores the key.
                 BlockingStep::Attempt(number) => {

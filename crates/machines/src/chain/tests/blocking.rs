@@ -61,7 +61,7 @@ impl TestMesh {
     /// Blocks a client at A. Returns the ticket of its `Await`, the request that is answered when the client is woken.
     fn block(&mut self, client: u64, line: &str) -> u64 {
         assert!(matches!(self.attempt(A, client, 0, line), BlockingReply::Blocked(_)), "{line}");
-        self.send(A, waiter(client).request(R, BlockingStep::Await(HOLD)))
+        self.send(A, RangeRequest::blocking(R, waiter(client), BlockingStep::Await(HOLD)))
     }
 
     fn is_woken(&mut self, ticket: u64) -> bool {
@@ -139,10 +139,10 @@ fn a_backlog_wakes_as_many_waiters_as_it_has_elements_for() {
 #[test]
 fn a_waiter_behind_a_coordinator_is_not_told_that_the_key_is_empty() {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
-    mesh.send(A, waiter(1).join(R, request("BLPOP k 0").words));
+    mesh.send(A, RangeRequest::join(R, waiter(1), request("BLPOP k 0").words));
     mesh.execute(A, "RPUSH k a");
     assert_eq!(mesh.attempt(A, 2, 0, "BLPOP k 0"), BlockingReply::Presumed);
-    mesh.send(A, waiter(1).request(R, BlockingStep::Leave));
+    mesh.send(A, RangeRequest::blocking(R, waiter(1), BlockingStep::Leave));
     assert_eq!(mesh.attempt(A, 2, 1, "BLPOP k 0"), popped("k", "a"));
 }
 
@@ -154,7 +154,7 @@ fn a_waiter_that_finds_its_element_gone_keeps_its_place() {
     mesh.execute(A, "LPOP k");
     assert_eq!(mesh.attempt(A, 1, 1, "BLPOP k 0"), BLOCKED);
     mesh.execute(A, "RPUSH k b");
-    let late = mesh.send(A, waiter(1).request(R, BlockingStep::Await(HOLD)));
+    let late = mesh.send(A, RangeRequest::blocking(R, waiter(1), BlockingStep::Await(HOLD)));
     assert_eq!((mesh.is_woken(late), mesh.is_woken(second)), (true, false));
 }
 
@@ -201,7 +201,7 @@ fn a_claiming_reader_is_woken_when_a_pending_entry_grows_idle_or_is_released() {
     let read = "XREADGROUP GROUP g second BLOCK 0 CLAIM 2500 STREAMS s >";
     let block = |mesh: &mut TestMesh, client| {
         assert_eq!(mesh.attempt(A, client, 0, read), BLOCKED);
-        mesh.send(A, waiter(client).request(R, BlockingStep::Await(Duration::from_secs(30))))
+        mesh.send(A, RangeRequest::blocking(R, waiter(client), BlockingStep::Await(Duration::from_secs(30))))
     };
     let ticket = block(&mut mesh, 1);
     mesh.pass_time(Duration::from_millis(2_000));
@@ -220,7 +220,7 @@ fn a_claiming_reader_is_woken_when_a_pending_entry_grows_idle_or_is_released() {
 fn the_turn_passes_on_when_a_waiter_leaves_vanishes_or_loses_its_link() {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     let [first, second] = [1, 2].map(|client| mesh.block(client, "BLPOP k 0"));
-    mesh.send(A, waiter(1).request(R, BlockingStep::Leave));
+    mesh.send(A, RangeRequest::blocking(R, waiter(1), BlockingStep::Leave));
     assert!(mesh.outcome(first).is_some());
     mesh.execute(A, "RPUSH k a b");
     assert!(mesh.is_woken(second));
@@ -243,7 +243,7 @@ fn a_new_head_has_every_waiter_attempt_again() {
     mesh.hand_over(&[B]);
     assert!(matches!(mesh.outcome(ticket), Some(Outcome::NotApplied(NotApplied::NotHead(_)))));
     assert_eq!(mesh.waiter_bytes(), 0);
-    let ticket = mesh.send(B, waiter(1).request(R, BlockingStep::Await(HOLD)));
+    let ticket = mesh.send(B, RangeRequest::blocking(R, waiter(1), BlockingStep::Await(HOLD)));
     assert!(mesh.is_woken(ticket));
 }
 

@@ -259,7 +259,7 @@ impl KeyLine {
 
     fn leave(&mut self, links: &mut Links) {
         if let Some(Registration { waiter, range, .. }) = self.registration.take() {
-            links.submit(Purpose::Ignored, vec![waiter.request(range, BlockingStep::Leave)]);
+            links.submit(Purpose::Ignored, vec![RangeRequest::blocking(range, waiter, BlockingStep::Leave)]);
         }
     }
 
@@ -286,7 +286,7 @@ impl KeyLine {
             && it.joining.is_none()
         {
             it.is_awaiting = true;
-            let request = it.waiter.request(it.range, BlockingStep::Await(links.park().max(MIN_HOLD)));
+            let request = RangeRequest::blocking(it.range, it.waiter, BlockingStep::Await(links.park().max(MIN_HOLD)));
             links.submit(Purpose::Await(it.waiter), vec![request]);
         }
     }
@@ -320,7 +320,7 @@ impl KeyLine {
         let command = self.subject.condition.command(&self.subject.key);
         links.submit(
             Purpose::Join(registration.waiter),
-            vec![registration.waiter.join(registration.range, command.into())],
+            vec![RangeRequest::join(registration.range, registration.waiter, command.into())],
         );
     }
 

@@ -65,7 +65,10 @@ impl Positions {
         let number = links.next_own_id();
         let waiter = links.own_waiter(number);
         let pair = |part: &Part| {
-            [waiter.join(part.range, part.arguments.clone().into()), waiter.request(part.range, BlockingStep::Leave)]
+            [
+                RangeRequest::join(part.range, waiter, part.arguments.clone().into()),
+                RangeRequest::blocking(part.range, waiter, BlockingStep::Leave),
+            ]
         };
         links.submit(Purpose::Positions(number), parts.iter().flat_map(pair).collect());
         self.next.insert(command.clone(), Vec::new());

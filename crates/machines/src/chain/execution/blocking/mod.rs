@@ -130,20 +130,16 @@ impl Execution {
     ) -> Status {
         let mut update = Update::None;
         let status = self.execute_step(replication, invocation, reply, ctx, |execution, replication, ctx| {
+            let Some(call) = Call::new(command).filter(|call| call.may_block()) else { return Ok(errors::syntax()) };
+            if execution.receipts(replication).is_fenced(caller, number) {
+                return Ok(BlockingReply::NotApplied.into());
+            }
+            update = Update::Leave;
+            if let Some(objection) = execution.fence().objection(invocation, ctx) {
+                return Err(objection);
+            }
             let result;
-            (result, update) = match Call::new(command).filter(|call| call.may_block()) {
-                None => (errors::syntax(), Update::None),
-                Some(_) if execution.receipts(replication).is_fenced(caller, number) => {
-                    (BlockingReply::NotApplied.into(), Update::None)
-                }
-                Some(call) => match execution.fence().objection(invocation, ctx) {
-                    Some(objection) => {
-                        update = Update::Leave;
-                        return Err(objection);
-                    }
-                    None => execution.run_attempt(replication, invocation, (caller, number), call, ctx),
-                },
-            };
+            (result, update) = execution.run_attempt(replication, invocation, (caller, number), call, ctx)?;
             Ok(result)
         });
         self.update_waiters(replication, status, caller, update, ctx)
@@ -235,7 +231,7 @@ impl Execution {
         (caller, number): (Caller, u64),
         call: Call<'a>,
         ctx: &mut Context,
-    ) -> (Reply, Update<'a>) {
+    ) -> Result<(Reply, Update<'a>), Rejection> {
         let (now, conditions) = (ctx.now, self.conditions(call, ctx));
         let waiters = self.waiters.as_ref();
         if !waiters.is_some_and(|waiters| waiters.must_yield(caller, &conditions, &self.keyspace, now.wall_ms)) {
@@ -246,23 +242,27 @@ impl Execution {
                 &mut reply,
                 ctx,
             );
-            match reply.take_value().expect("every handler replies") {
+            let result = match reply.take_response().expect("every handler replies") {
+                Response::Reply(result) => result,
+                Response::Rejected(rejection) => return Err(rejection),
+            };
+            match result {
                 Reply::Null | Reply::NullArray if !conditions.is_empty() => {}
-                result @ Reply::Error(_) => return (result, Update::Leave),
+                result @ Reply::Error(_) => return Ok((result, Update::Leave)),
                 result if call.command.writes() => {
-                    return (self.receipts(replication).keep_result(caller, number, result, ctx), Update::Leave);
+                    return Ok((self.receipts(replication).keep_result(caller, number, result, ctx), Update::Leave));
                 }
-                result => return (result, Update::Leave),
+                result => return Ok((result, Update::Leave)),
             }
         }
         let may_presume =
             ctx.shared.mesh.dictionary().is_some_and(|known| known.feature_level() >= FeatureLevel::LARGE_TRANSACTIONS);
         let is_offered = |waiters: &_| Waiters::is_offered_to_proxy(waiters, &conditions, &self.keyspace, now.wall_ms);
         let is_presumed = may_presume && self.waiters.as_deref().is_some_and(is_offered);
-        match self.enter_line((caller, Role::Client(call.demand())), conditions, ctx) {
+        Ok(match self.enter_line((caller, Role::Client(call.demand())), conditions, ctx) {
             (_, update @ Update::Join(..)) if is_presumed => (BlockingReply::Presumed.into(), update),
             entered => entered,
-        }
+        })
     }
 
     fn enter_line<'a>(

@@ -161,7 +161,11 @@ impl Node {
 
     pub fn leave(&mut self, client: u64) {
         let Client { worker, range, .. } = self.clients.remove(&client).expect("it is blocked");
-        self.submit(worker, (PLAIN + client, client), waiter(client).request(range, BlockingStep::Leave));
+        self.submit(
+            worker,
+            (PLAIN + client, client),
+            RangeRequest::blocking(range, waiter(client), BlockingStep::Leave),
+        );
     }
 
     /// Runs a command on the key in its argument `key`.
@@ -262,7 +266,7 @@ impl Node {
             reply => {
                 client.is_confirmed |= matches!(reply, BlockingReply::Blocked(_));
                 let (worker, range) = (client.worker, client.range);
-                self.submit(worker, (id, !id), waiter(id).request(range, BlockingStep::Await(PARK)));
+                self.submit(worker, (id, !id), RangeRequest::blocking(range, waiter(id), BlockingStep::Await(PARK)));
             }
         }
     }
