@@ -335,6 +335,6 @@ impl BlockingCommand {
     }
 
     fn request(&self, step: BlockingStep, write: bool) -> RangeRequest {
-        RangeRequest { write, session: self.id.client, ..self.id.request(self.range, step) }
+        RangeRequest { write, session: self.id.client, ..RangeRequest::blocking(self.range, self.id, step) }
     }
 }

@@ -6,8 +6,13 @@ use keyval_types::NodeId;
 use keyval_wire::legacy::requests::{decode_response, encode_request, encode_requests};
 
 use crate::blocking::{self, BlockingCommand, Interruption};
+use crate::database::{self, Layout, Planner};
+use crate::fan_out::Reach;
 use crate::key_walk::{self, KeyWalk};
-use crate::{Layout, Merge, Planner, Reach, Spec, keyspace_census};
+use crate::keyspace_census;
+use crate::merge::Merge;
+use crate::plan::{self, Plan as CurrentPlan};
+use crate::spec::Spec;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Plan {
@@ -18,14 +23,14 @@ pub enum Plan {
     Walk(Box<KeyWalk>),
 }
 
-impl From<crate::Plan> for Plan {
-    fn from(plan: crate::Plan) -> Self {
+impl From<CurrentPlan> for Plan {
+    fn from(plan: CurrentPlan) -> Self {
         match plan {
-            crate::Plan::Connection => Self::Connection,
-            crate::Plan::Mesh => Self::Mesh,
-            crate::Plan::One(request) => Self::One(encode_request(request)),
-            crate::Plan::Many(requests, merge) => Self::Many(encode_requests(requests), merge),
-            crate::Plan::Walk(walk) => Self::Walk(walk),
+            CurrentPlan::Connection => Self::Connection,
+            CurrentPlan::Mesh => Self::Mesh,
+            CurrentPlan::One(request) => Self::One(encode_request(request)),
+            CurrentPlan::Many(requests, merge) => Self::Many(encode_requests(requests), merge),
+            CurrentPlan::Walk(walk) => Self::Walk(walk),
         }
     }
 }
@@ -33,13 +38,13 @@ impl From<crate::Plan> for Plan {
 /// # Errors
 /// The error reply, if the command cannot be run.
 pub fn plan(spec: &Spec, arguments: CommandArgsVec, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
-    crate::plan(spec, arguments, ranges, reach).map(Plan::from)
+    plan::plan(spec, arguments, ranges, reach).map(Plan::from)
 }
 
 /// # Errors
 /// The error reply, if the command cannot be run.
 pub fn plan_in(spec: &Spec, arguments: CommandArgsVec, layout: Layout, reach: Reach<'_>) -> Result<Plan, Reply> {
-    crate::plan_in(spec, arguments, layout, reach).map(Plan::from)
+    database::plan_in(spec, arguments, layout, reach).map(Plan::from)
 }
 
 impl Planner<'_> {

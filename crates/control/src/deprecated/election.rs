@@ -1,3 +1,5 @@
+//! The released names, inputs and effects of the election.
+
 use std::collections::BTreeSet;
 
 use keyval_messages::election::{ElectionMessage, JournalWrite};

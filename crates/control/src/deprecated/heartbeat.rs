@@ -1,3 +1,5 @@
+//! The released names, inputs and effects of the heartbeat.
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

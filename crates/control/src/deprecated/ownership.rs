@@ -1,3 +1,5 @@
+//! The released names, inputs and effects of ownership.
+
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;

@@ -100,7 +100,7 @@ fn header_of(operation: RangeOperation, command: &[Bytes]) -> Vec<Bytes> {
         RangeOperation::Blocking(waiter, step) => {
             let waiter = Bytes::from(waiter.to_string());
             match step {
-                // A head ignores the key.
+                // No head reads the key, so the command's first argument stands in for it.
                 BlockingStep::Attempt(number) => {
                     vec!["ATTEMPT".into(), command.get(1).cloned().unwrap_or_default(), waiter, decimal(number)]
                 }

@@ -53,8 +53,10 @@ impl TestMesh {
     }
 
     fn recall(&mut self, at: NodeId, client: u64, number: u64) -> BlockingReply {
-        let ticket =
-            self.send(at, RangeRequest { write: true, ..waiter(client).request(R, BlockingStep::Recall(number)) });
+        let ticket = self.send(
+            at,
+            RangeRequest { write: true, ..RangeRequest::blocking(R, waiter(client), BlockingStep::Recall(number)) },
+        );
         self.blocking_reply(ticket).expect("a reply")
     }
 
