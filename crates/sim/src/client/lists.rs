@@ -147,6 +147,12 @@ impl ListTask {
         Self { commands: [format!("MGET {}", keys.join(" "))].into(), ..Self::audit(name, start) }
     }
 
+    /// The same transaction, with a `MULTI` in place of an `MGET`.
+    pub(crate) fn without_mget(self) -> Self {
+        let ListTransaction { round, id, start, .. } = self.transaction;
+        if self.command().starts_with("MGET ") { Self::audit((round, id), start) } else { self }
+    }
+
     fn in_multi((round, id): (u64, u64), start: Time, accesses: Vec<ListAccess>) -> Self {
         let encoding = Encoding::of(round);
         let commands = multi(accesses.iter().map(|access| match arguments(round, access) {
@@ -190,9 +196,11 @@ impl ListTask {
         &self.commands[0]
     }
 
-    /// Skips to the last command, and returns those that the connection has queued for it, if it is `EXEC`.
-    pub(crate) fn take_queued(&mut self) -> Vec<String> {
-        self.commands.drain(..self.commands.len() - 1).skip(1).collect()
+    /// Returns all commands, and from then on expects only the reply to the last.
+    pub(crate) fn take_commands(&mut self) -> Vec<String> {
+        let commands = self.commands.iter().cloned().collect();
+        self.commands.drain(..self.commands.len() - 1);
+        commands
     }
 
     /// Handles the reply to the command in flight. Returns whether the transaction has ended.

@@ -65,7 +65,8 @@ pub(super) enum Payload {
     Pipeline(Vec<Vec<Bytes>>, Ordering),
     /// One command on the client port, in another database than [`World::database`].
     InDatabase(Database, Vec<Bytes>),
-    /// Commands that the sender has already turned into per-range requests for the router. The replies to several become one array.
+    /// Commands that the sender has already turned into requests for the router, which does not order them across ranges. The replies
+    /// to several become one array.
     Requests(Vec<RangeRequest>),
     /// One ready-made request of a blocking command, submitted to the router under the session id that the request carries.
     InSession(RangeRequest),
@@ -94,7 +95,10 @@ struct PendingCommand {
 
 /// A response as the reply of a [`RequestOutcome`], which is a released type.
 pub(super) fn reply_of(response: Response) -> Reply {
-    legacy::requests::encode_response(response)
+    match response {
+        Response::Reply(reply) => reply,
+        rejection => legacy::requests::encode_response(rejection),
+    }
 }
 
 /// The inverse of [`reply_of`].
@@ -239,7 +243,7 @@ impl World {
                 let told = (self.queue.now(), outcome);
                 self.told.extend(news.into_iter().map(|position| (first + position as u64, told.clone())));
             }
-            Requester::Teller(teller) => self.on_teller_outcome(teller, &outcome),
+            Requester::Teller(teller) => self.on_teller_outcome(teller, &news, &outcome),
             Requester::Nobody => {
                 self.on_pipeline_outcome(first, &news, &outcome);
                 self.on_untouched_outcome(first, &outcome);

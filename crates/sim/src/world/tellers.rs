@@ -8,10 +8,11 @@ use keyval_commands as commands;
 use keyval_commands::Layout;
 use keyval_commands::transaction::note_relocated;
 use keyval_commands::transaction::{Continuation, Routing, Step, Transaction};
-use keyval_engine::commands::cross_range::exec_request;
+use keyval_engine::commands::cross_range::may_escape;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Rejection;
+use keyval_pipeline::Ordering;
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
@@ -80,7 +81,7 @@ impl Work {
             Self::Bank(task) => return task.receive(reply),
             Self::Lists(task) => task.receive(reply, now),
             Self::Pipeline(tasks) => {
-                tasks.iter_mut().zip(each_reply(reply).cycle()).all(|(task, reply)| task.receive(reply, now))
+                tasks.iter_mut().zip(each_reply(reply)).all(|(task, reply)| task.receive(reply, now))
             }
             Self::Mirrors(_) => true,
             Self::Relocation(task) => task.receive(reply),
@@ -99,7 +100,7 @@ impl Work {
     }
 }
 
-/// The replies to the commands of a pipeline, or the one error that has ended all of them.
+/// The replies to the transactions of a pipeline.
 fn each_reply(reply: &Reply) -> std::slice::Iter<'_, Reply> {
     if let Reply::Array(replies) = reply { replies.iter() } else { std::slice::from_ref(reply).iter() }
 }
@@ -123,6 +124,24 @@ pub struct Teller {
     read_back: Option<usize>,
     transaction: Transaction,
     continuation: Option<Continuation>,
+    pipeline: Option<PipelineReplies>,
+}
+
+/// Collects the replies to a pipeline of transactions.
+#[derive(Debug)]
+struct PipelineReplies {
+    /// The number of commands in each transaction.
+    lengths: Vec<usize>,
+    replies: Vec<Option<Reply>>,
+}
+
+impl PipelineReplies {
+    /// Records the reply to some commands. Once all are answered, returns the reply to the last command of each transaction.
+    fn receive(&mut self, positions: &[usize], reply: &Reply) -> Option<Vec<Reply>> {
+        positions.iter().for_each(|position| self.replies[*position] = Some(reply.clone()));
+        let mut replies = self.replies.iter().cloned().collect::<Option<Vec<Reply>>>()?.into_iter();
+        self.lengths.iter().map(|length| replies.nth(length - 1)).collect()
+    }
 }
 
 impl Teller {
@@ -159,6 +178,7 @@ impl World {
             read_back: None,
             transaction,
             continuation: None,
+            pipeline: None,
         });
     }
 
@@ -175,15 +195,14 @@ impl World {
             Some(Work::Mirrors(task)) => task.command(),
             Some(Work::Relocation(task)) => task.command(),
             Some(Work::Pipeline(tasks)) => {
-                let commands: Vec<_> = tasks.iter_mut().map(|it| (it.take_queued(), split(it.command()))).collect();
-                let requests =
-                    commands.into_iter().map(|(queued, last)| self.request_for(index, last, &queued)).collect();
-                return self.teller_sends(index, requests, None);
+                let transactions = tasks.iter_mut().map(ListTask::take_commands).collect();
+                return self.teller_sends_pipeline(index, transactions);
             }
         });
         let spec = commands::resolve(&arguments).expect("a teller sends valid commands");
         if matches!(spec.name, "mget" | "mset") {
-            return self.teller_sends(index, vec![self.request_for(index, arguments, &[])], None);
+            let (range, words) = (self.database.spanning_range(), arguments.into_iter().collect());
+            return self.teller_sends(index, vec![RangeRequest::command(range, words, spec.writes())], None);
         }
         if !teller.transaction.queues(spec) && !matches!(spec.work, commands::Work::Transaction(_)) {
             let (at, timeout) = (teller.at, teller.timeout());
@@ -206,21 +225,18 @@ impl World {
         }
     }
 
-    /// The request for a command, or for an `EXEC` of the `queued` commands. All but single-key commands go to the coordinator.
-    fn request_for(&self, index: usize, arguments: CommandArgsVec, queued: &[String]) -> RangeRequest {
-        let resolve = |arguments: &CommandArgsVec| commands::resolve(arguments).expect("a teller sends valid commands");
-        let (spec, spanning) = (resolve(&arguments), self.database.spanning_range());
-        let queued: Vec<_> = queued.iter().map(|command| split(command)).collect();
-        let (range, write, words) = match spec.name {
-            "exec" => (spanning, queued.iter().any(|it| resolve(it).writes()), exec_request(Vec::new(), queued)),
-            "eval" | "mget" | "mset" => (spanning, spec.name != "mget", arguments.into_iter().collect()),
-            _ => (
-                self.range_known_at(self.tellers[index].at, &arguments[1]),
-                spec.writes(),
-                arguments.into_iter().collect(),
-            ),
-        };
-        RangeRequest::command(range, words, write)
+    /// Sends the commands of several transactions at once on one connection, which orders them.
+    fn teller_sends_pipeline(&mut self, index: usize, transactions: Vec<Vec<String>>) {
+        let commands: Vec<Vec<Bytes>> =
+            transactions.iter().flatten().map(|command| split(command).into_vec()).collect();
+        // In the default ordering, a command for another range may overtake a script that has never escaped before.
+        let has_script = commands.iter().any(|command| may_escape(command));
+        let ordering = if has_script { Ordering::Strict } else { Ordering::Causal };
+        let teller = &mut self.tellers[index];
+        let lengths = transactions.iter().map(Vec::len).collect();
+        teller.pipeline = Some(PipelineReplies { lengths, replies: vec![None; commands.len()] });
+        let (at, timeout) = (teller.at, teller.timeout());
+        self.submit(at, Payload::Pipeline(commands, ordering), Requester::Teller(index), timeout);
     }
 
     fn start_task(&mut self, index: usize) {
@@ -264,10 +280,15 @@ impl World {
         self.submit(at, Payload::Requests(requests), Requester::Teller(index), timeout);
     }
 
-    pub(super) fn on_teller_outcome(&mut self, index: usize, outcome: &RequestOutcome) {
+    /// Handles the outcome of the commands at these positions of a transfer client's request.
+    pub(super) fn on_teller_outcome(&mut self, index: usize, positions: &[usize], outcome: &RequestOutcome) {
         let teller = &mut self.tellers[index];
         let mut reply =
             if let RequestOutcome::Reply(reply) = outcome { reply.clone() } else { Reply::error("UNCERTAIN no reply") };
+        if let Some(pipeline) = &mut teller.pipeline {
+            let Some(replies) = pipeline.receive(positions, &reply) else { return };
+            (teller.pipeline, reply) = (None, Reply::Array(replies));
+        }
         if let Some(mut continuation) = teller.continuation.take() {
             let parts = if let Reply::Array(parts) = &reply { parts } else { std::slice::from_ref(&reply) };
             let relocated = (0..).zip(parts).filter(|(_, part)| response_of((*part).clone()).is(Rejection::Relocated));

@@ -144,10 +144,10 @@ fn pull_sizes(keys: usize, fitting: usize) -> Vec<usize> {
                     sweeps.on_listed(now, id, Listing { cursor: 0, keys: left.iter().cloned().collect() }.into_reply());
                 }
                 Task::Pull(id, request) => {
-                    let present: Vec<&Bytes> = request.words[1..].iter().filter(|key| left.contains(*key)).collect();
+                    let present: Vec<&Bytes> = request.contents().iter().filter(|key| left.contains(*key)).collect();
                     let moved = present.iter().take(fitting).filter(|key| left.remove(**key)).count() as i64;
                     sweeps.on_pulled(now, id, &Reply::Integer(if present.len() > fitting { -moved } else { moved }));
-                    sizes.push(request.words.len() - 1);
+                    sizes.push(request.contents().len());
                 }
             }
         }

@@ -1,5 +1,7 @@
 //! Tests that numbered commands are resent when their outcome is unknown.
 
+use keyval_messages::request::{BlockingStep, RangeOperation, WaiterId};
+
 use super::*;
 use crate::forwarding::is_head_lost;
 
@@ -34,8 +36,12 @@ fn nothing_is_numbered_on_one_node_or_in_an_older_mesh() {
 
 #[test]
 fn internal_requests_are_not_numbered() {
-    for name in ["TXN", "ATTEMPT", "RECALL"] {
-        let internal = RangeRequest { words: vec![name.into(), "x".into()].into(), ..request("a", true) };
+    let waiter = WaiterId { incarnation: INCARNATION, client: 1, first_attempt: 0 };
+    let blocking = |step| RangeOperation::Blocking(waiter, step);
+    for operation in
+        [RangeOperation::Participant("x".into()), blocking(BlockingStep::Attempt(0)), blocking(BlockingStep::Recall(0))]
+    {
+        let internal = RangeRequest { operation, ..request("a", true) };
         assert_eq!(ids(&Case::new(Some(TWO)).submit(1, &[internal])), [None]);
     }
 }

@@ -392,7 +392,7 @@ fn no_split_or_merge_loses_or_tears_a_write() {
 #[ignore = "model: make test-long"]
 fn no_split_or_merge_loses_or_tears_one_of_two_writes() {
     for budget in [[2, 4, 1], [1, 4, 2]] {
-        println!("{budget:?}: {} states", search(None, budget).expect("no violation"));
+        eprintln!("{budget:?}: {} states", search(None, budget).expect("no violation"));
     }
 }
 
