@@ -224,9 +224,18 @@ fn a_data_directory_of_0_3_0_keeps_all_its_state() {
     assert_has_memory_rules(&assert_keeps_all_its_state("0.3.0-state"));
 }
 
-#[test]
-fn a_data_directory_of_feature_level_10_keeps_its_compatibility_too() {
-    let mesh = assert_keeps_all_its_state("state-10");
+fn assert_keeps_the_state_of_level_10(fixture: &str) {
+    let mesh = assert_keeps_all_its_state(fixture);
     assert_has_memory_rules(&mesh);
     expect(&mut connect(&mesh.nodes[0].client, 0), &[("CONFIG GET compatibility", "[compatibility 0.3]")]);
+}
+
+#[test]
+fn a_data_directory_of_feature_level_10_keeps_its_compatibility_too() {
+    assert_keeps_the_state_of_level_10("state-10");
+}
+
+#[test]
+fn a_data_directory_with_typed_log_entries_keeps_all_its_state() {
+    assert_keeps_the_state_of_level_10("state-10-typed");
 }
