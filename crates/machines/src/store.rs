@@ -117,6 +117,7 @@ impl Machine for Store {
                     replica.replication.park();
                 }
             }),
+            Input::Seal { .. } => {}
             Input::Full(full) => self.shared.memory.on_full(full, self.config.me),
             Input::PinnedBytes { .. } => {}
             Input::LargeTransfers(transfers) => self.shared.large_transfers = transfers,

@@ -78,6 +78,10 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const TYPED_MESSAGES: Self = Self::COMPATIBILITY;
 
+    /// Lets several ranges share one log, and such shards split and merge. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const SHARDS: Self = Self::COMPATIBILITY;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::COMPATIBILITY;

@@ -359,7 +359,7 @@ impl Worker {
                 let (worker, workers) = (self.number, self.node.workers);
                 deliver(&self.node.actors().heartbeat, heartbeat::Input::Filled { worker, workers, level });
             }
-            Effect::PinnedBytes(_) => {}
+            Effect::PinnedBytes(_) | Effect::Sealed { .. } => {}
             Effect::Parked { range, epoch } => {
                 deliver(&self.node.actors().ownership, ownership::Input::Parked { range, epoch });
             }

@@ -5,6 +5,7 @@ pub mod footprints;
 pub mod group_change;
 mod liveness;
 mod log;
+mod regroup;
 pub mod rule_edit;
 mod trigger;
 
@@ -15,6 +16,7 @@ use self::backup_change::BackupChange;
 use self::group_change::GroupChange;
 pub use self::liveness::{HealthProblem, HeartbeatBody, LivenessMessage};
 pub use self::log::{LogEntry, Proposal};
+pub use self::regroup::Regroup;
 pub use self::trigger::Trigger;
 use crate::election::ElectionMessage;
 use crate::events::Observations;

@@ -54,7 +54,7 @@ impl Dictionary {
                 Ok(step) => {
                     let chain = self.next_chain(change, step, version);
                     self.put_chain(change.range, chain);
-                    done.push((change.range, &change.cause));
+                    done.extend(self.shard(change.range).ranges().iter().map(|range| (*range, &change.cause)));
                 }
                 Err(reason) => refusal = refusal.or(Some(format!("range {}: {reason}", change.range))),
             }
@@ -68,6 +68,9 @@ impl Dictionary {
     /// Classifies a change as a legal step, or explains why it is not one.
     fn classify(&self, change: &SetChain) -> Result<Step, String> {
         let chain = self.chains.get(change.range.0 as usize).ok_or("there is no such range")?;
+        if self.shard_id(change.range) != change.range {
+            return Err(format!("it is part of shard {}", self.shard_id(change.range)));
+        }
         // The change names the epoch that it was computed from, and has no effect on any other epoch (guard G2).
         if chain.epoch != change.expected {
             return Err(format!("computed from epoch {}, but it is {} now", change.expected, chain.epoch));

@@ -23,6 +23,7 @@ mod peer_key;
 mod roster;
 pub mod scripts;
 mod settings;
+mod shards;
 mod snapshot;
 mod successor;
 #[cfg(any(test, feature = "test-util"))]
@@ -35,6 +36,7 @@ pub use feature_level::FeatureLevelTooLow;
 pub(crate) use feature_level::{ReportedLevels, check_supported};
 pub(crate) use lease_terms::Transition;
 pub use roster::{check_placement_overrides, describe_weight_and_zone};
+pub use shards::Shard;
 pub use snapshot::{decode_snapshot, encode_snapshot};
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +62,7 @@ use crate::compatibility::Compatibility;
 use crate::groups::{Affinities, Footprints};
 use crate::memory_rules::MemoryRules;
 use lease_terms::LeaseTerms;
+use shards::Shards;
 
 /// The mesh's replicated metadata. It is identical on all nodes at the same version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,6 +93,8 @@ pub struct Dictionary {
     /// The nodes that were removed automatically and may rejoin as new nodes ([`Dictionary::expired`]). Applying a command must not
     /// depend on this set, because nodes of release 0.1.0 do not keep it.
     expired: BTreeSet<NodeId>,
+    /// Which ranges share a log.
+    shards: Arc<Shards>,
     /// The key groups of database 0.
     groups: Arc<GroupTable>,
     /// The coarse sizes and traffic by which ranges are placed.
@@ -206,6 +211,7 @@ impl Dictionary {
             peer_key: None,
             users: Arc::default(),
             expired: BTreeSet::new(),
+            shards: Arc::default(),
             groups: Arc::default(),
             footprints: Arc::default(),
             affinities: Affinities::new(),
@@ -244,6 +250,7 @@ impl Dictionary {
             peer_key: None,
             users: Arc::default(),
             expired,
+            shards: Arc::default(),
             groups: Arc::default(),
             footprints: Arc::default(),
             affinities: Affinities::new(),
@@ -265,6 +272,7 @@ impl Dictionary {
             Proposal::Groups(change) => self.change_groups(change),
             Proposal::Backups(change) => self.change_backups(change),
             Proposal::EndTransition(began) => self.end_transition(*began),
+            Proposal::Regroup(change) => self.regroup(change),
         };
         assert!(self.version == version, "only apply raises the version");
         match outcome {
@@ -430,16 +438,22 @@ impl Dictionary {
         self.counts.copies.range(..self.settings.factor as usize).map(|(_, ranges)| ranges).sum()
     }
 
+    /// Replaces a shard's chain.
+    fn put_chain(&mut self, shard: RangeId, chain: Chain) {
+        let chain = Arc::new(chain);
+        self.shard(shard).ranges().iter().for_each(|range| self.put_range_chain(*range, &chain));
+    }
+
     /// Replaces a range's chain and updates the counts.
-    fn put_chain(&mut self, range: RangeId, chain: Chain) {
+    fn put_range_chain(&mut self, range: RangeId, chain: &Arc<Chain>) {
         let slot = &mut self.chains[range.0 as usize];
         assert!(
             chain.epoch > slot.epoch && chain.generation >= slot.generation,
             "the chain went backwards: {slot:?} -> {chain:?}"
         );
         self.counts.subtract(slot);
-        self.counts.add(&chain);
-        *slot = Arc::new(chain);
+        self.counts.add(chain);
+        *slot = Arc::clone(chain);
     }
 
     fn event(&self, kind: EventKind, node: Option<NodeId>, ranges: Vec<RangeId>, text: String) -> Event {

@@ -14,6 +14,7 @@ use crate::dictionary::chains::well_formed;
 use crate::dictionary::groups::check_table;
 use crate::dictionary::lease_terms::LeaseTerms;
 use crate::dictionary::memory_rules::check_rules;
+use crate::dictionary::shards::{ShardRecord, Shards};
 use crate::dictionary::{Counts, Dictionary, RemovedNode, ReportedLevels, check_supported};
 use crate::groups::{Affinities, Footprints};
 use crate::history::History;
@@ -87,6 +88,9 @@ pub(super) struct Snapshot {
     /// Present from feature level 10 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     compatibility: Option<Compatibility>,
+    /// Present once ranges have shared a log, which needs feature level 10.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    shards: Vec<ShardRecord>,
 }
 
 /// Encodes the dictionary and the event history as the data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the
@@ -169,6 +173,7 @@ impl From<Dictionary> for Snapshot {
             lease_terms: dictionary.lease_terms,
             backups: dictionary.backups,
             compatibility: (level >= FeatureLevel::COMPATIBILITY).then_some(dictionary.compatibility),
+            shards: dictionary.shards.records(),
             history: None,
             incarnations: incarnations.list,
             causes,
@@ -224,8 +229,13 @@ impl TryFrom<Snapshot> for Dictionary {
                 .ok_or("a range that does not exist is marked as recreated empty")?;
             Arc::make_mut(chain).begun = *epoch;
         }
+        if feature_level < FeatureLevel::SHARDS && !snapshot.shards.is_empty() {
+            return Err("the shards contradict the feature level".into());
+        }
+        let shards = Arc::new(Shards::restore(snapshot.shards, &mut chains)?);
         Ok(Self {
             mesh,
+            shards,
             feature_level,
             compatibility: snapshot.compatibility.unwrap_or(Compatibility::of_level(feature_level)),
             reported: ReportedLevels::default(),

@@ -121,6 +121,7 @@ impl From<store::Effect> for Effect {
             }
             store::Effect::Filled(first) => Self::Filled(first),
             store::Effect::Parked { range, epoch } => Self::Parked { range, epoch },
+            store::Effect::Sealed { .. } => unreachable!("no released input asks for a seal"),
             store::Effect::Vouched { id, ranges } => Self::Vouched { id, ranges },
             store::Effect::Recollected { id, copies } => Self::Recollected { id, copies },
             store::Effect::Archive { number, records, is_awaited } => Self::Archive { number, records, is_awaited },

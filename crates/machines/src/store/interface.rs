@@ -74,6 +74,13 @@ pub enum Input {
         /// The epoch for which the request is valid.
         epoch: Epoch,
     },
+    /// Asks the head to end the shard's log, so that the shard can be split or merged (guard S1).
+    Seal {
+        /// The id of the shard.
+        shard: RangeId,
+        /// The epoch for which the request is valid.
+        epoch: Epoch,
+    },
     /// The nodes at their memory limit, with their usage in thousandths of it, from the heartbeat state machine.
     Full(Arc<FullNodes>),
     /// Asks this store to confirm that it serves these ranges, before the commander removes another replica of them (guard G19).
@@ -181,6 +188,14 @@ pub enum Effect {
         range: RangeId,
         /// The epoch for which the report is valid.
         epoch: Epoch,
+    },
+    /// Tells the commander that the head accepts no more writes in this epoch, and that every replica has all writes in its memory
+    /// and its archive (guards S1 and S2). Repeated every heartbeat until the epoch changes.
+    Sealed {
+        /// The id of the shard.
+        shard: RangeId,
+        /// The stamp of the last write, which is of the current epoch.
+        seal: Stamp,
     },
     /// The response to `Input::Vouch`: which of the requested ranges this store serves.
     Vouched {

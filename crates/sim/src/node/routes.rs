@@ -44,7 +44,7 @@ impl Node {
                 let workers = self.stores.len();
                 self.post(NodeInput::Heartbeat(heartbeat::Input::Filled { worker, workers, level }));
             }
-            store::Effect::PinnedBytes(_) => {}
+            store::Effect::PinnedBytes(_) | store::Effect::Sealed { .. } => {}
             store::Effect::Parked { range, epoch } => {
                 self.post(NodeInput::Ownership(ownership::Input::Parked { range, epoch }));
             }

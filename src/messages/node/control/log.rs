@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup_change::BackupChange;
 use super::group_change::GroupChange;
+use super::regroup::Regroup;
 use crate::events::Observations;
 use crate::ownership::Command;
 
@@ -19,6 +20,8 @@ pub enum Proposal {
     Backups(BackupChange),
     /// Ends the change of the lease terms that began in this version, and no later one.
     EndTransition(Version),
+    /// Splits or merges shards. Needs feature level 10.
+    Regroup(Regroup),
 }
 
 impl Proposal {

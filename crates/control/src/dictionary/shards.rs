@@ -1,0 +1,218 @@
+//! Which ranges share a log. A *shard* is a set of ranges with one chain, which one worker of each
+//! replica replicates as one log. Its id is its lowest range. Below feature level 10, every range
+//! is a shard of its own.
+//!
+//! Shards split and merge by a [`Regroup`], under the guards S1 to S6 of
+//! docs/internals/protocol.md.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use keyval_messages::events::{Event, EventKind};
+use keyval_messages::node::Regroup;
+use keyval_messages::ownership::{Cause, Chain};
+use keyval_types::{FeatureLevel, RangeId, Stamp};
+use serde::{Deserialize, Serialize};
+
+use super::Dictionary;
+
+/// The ranges of a shard, and where its log begins. Cloning is cheap.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shard {
+    id: RangeId,
+    /// None for a range that has always had a log of its own.
+    record: Option<Arc<ShardRecord>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ShardRecord {
+    /// In ascending order, and not empty.
+    ranges: Vec<RangeId>,
+    /// See [`Shard::base`].
+    base: Stamp,
+    /// For each range, the seal of the shard that it came from.
+    seals: Vec<Stamp>,
+}
+
+impl Shard {
+    /// The shard of a range that has always had a log of its own.
+    pub fn single(range: RangeId) -> Self {
+        Self { id: range, record: None }
+    }
+
+    /// The lowest range.
+    #[inline]
+    pub fn id(&self) -> RangeId {
+        self.id
+    }
+
+    /// The ranges, in ascending order.
+    #[inline]
+    pub fn ranges(&self) -> &[RangeId] {
+        self.record.as_ref().map_or(std::slice::from_ref(&self.id), |record| &record.ranges)
+    }
+
+    /// The stamp at which the log begins: the shard's first epoch, and the sequence number after
+    /// the highest seal of its parents. It also tells the shard from earlier ones with this id.
+    /// Zero for a shard without parents.
+    pub fn base(&self) -> Stamp {
+        self.record.as_ref().map_or(Stamp::default(), |record| record.base)
+    }
+
+    /// The last write of the shard from which a range of this one came.
+    pub fn seal_of(&self, range: RangeId) -> Option<Stamp> {
+        let record = self.record.as_ref()?;
+        record.seals.get(record.ranges.binary_search(&range).ok()?).copied()
+    }
+}
+
+/// The shards that have come from a split or merge, or have had several ranges from the start.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Shards {
+    /// Indexed by range. The ranges beyond the end are shards of their own.
+    by_range: Vec<Option<Arc<ShardRecord>>>,
+    /// The shard of each of those ranges, for routing.
+    ids: Vec<RangeId>,
+}
+
+impl Shards {
+    fn insert(&mut self, record: ShardRecord) {
+        let length = record.ranges.last().map_or(0, |last| usize::from(last.0) + 1).max(self.ids.len());
+        self.by_range.resize(length, None);
+        self.ids.extend((self.ids.len()..length).map(|range| RangeId(range as u16)));
+        let record = Arc::new(record);
+        for range in &record.ranges {
+            self.by_range[usize::from(range.0)] = Some(Arc::clone(&record));
+            self.ids[usize::from(range.0)] = record.ranges[0];
+        }
+    }
+
+    /// Each record once, for a snapshot.
+    pub fn records(&self) -> Vec<ShardRecord> {
+        let ranges = (0..).map(RangeId).zip(&self.by_range);
+        let firsts = ranges.filter_map(|(range, record)| record.as_deref().filter(|it| it.ranges[0] == range));
+        firsts.cloned().collect()
+    }
+
+    /// Reads the records of a snapshot, and lets the ranges of each shard share their chain.
+    pub fn restore(records: Vec<ShardRecord>, chains: &mut [Arc<Chain>]) -> Result<Self, String> {
+        let mut shards = Self::default();
+        let mut seen = BTreeSet::new();
+        for record in records {
+            let first = record.ranges.first().ok_or("a shard has no range")?;
+            let chain = chains.get(usize::from(first.0)).cloned().ok_or("a shard has an unknown range")?;
+            if !record.ranges.is_sorted() || !record.seals.is_empty() && record.seals.len() != record.ranges.len() {
+                return Err("a shard is malformed".into());
+            }
+            for range in &record.ranges {
+                let slot = chains.get_mut(usize::from(range.0)).ok_or("a shard has an unknown range")?;
+                if !seen.insert(*range) || *slot != chain {
+                    return Err(format!("range {range} contradicts its shard"));
+                }
+                *slot = Arc::clone(&chain);
+            }
+            shards.insert(record);
+        }
+        Ok(shards)
+    }
+}
+
+impl Dictionary {
+    /// The id of the shard that has this range.
+    #[doc(hidden)]
+    #[inline]
+    pub fn shard_id(&self, range: RangeId) -> RangeId {
+        self.shards.ids.get(usize::from(range.0)).copied().unwrap_or(range)
+    }
+
+    /// The shard that has this range.
+    #[doc(hidden)]
+    pub fn shard(&self, range: RangeId) -> Shard {
+        let record = self.shards.by_range.get(usize::from(range.0)).cloned().flatten();
+        Shard { id: self.shard_id(range), record }
+    }
+
+    /// The id of every shard, with its chain. All ranges of a shard have that chain.
+    #[doc(hidden)]
+    pub fn shards(&self) -> impl Iterator<Item = (RangeId, &Arc<Chain>)> {
+        self.ranges().filter(|(range, _)| self.shard_id(*range) == *range)
+    }
+
+    /// The index of the worker that has this range's shard, on a node with this many workers.
+    #[doc(hidden)]
+    #[inline]
+    pub fn worker_of(&self, range: RangeId, workers: usize) -> usize {
+        self.shard_id(range).worker(workers)
+    }
+
+    pub(super) fn regroup(&mut self, change: &Regroup) -> Result<Vec<Event>, String> {
+        self.check_regroup(change)?;
+        let chain = Arc::new(self.chain_after_regroup(change));
+        let highest = change.parents.iter().map(|(_, seal)| seal.sequence).max().unwrap_or_default();
+        let base = Stamp { epoch: chain.epoch, sequence: highest.next() };
+        let seals: BTreeMap<RangeId, Stamp> = change.parents.iter().copied().collect();
+        let record = |ranges: &Vec<RangeId>| ShardRecord {
+            ranges: ranges.clone(),
+            base,
+            seals: ranges.iter().map(|range| seals[&self.shard_id(*range)]).collect(),
+        };
+        let records: Vec<ShardRecord> = change.children.iter().map(record).collect();
+        for record in records {
+            record.ranges.iter().for_each(|range| self.put_range_chain(*range, &chain));
+            Arc::make_mut(&mut self.shards).insert(record);
+        }
+        let text = match (change.parents.len(), change.children.len()) {
+            (1, children) => format!("a shard was split into {children}"),
+            (parents, 1) => format!("{parents} shards were merged"),
+            (parents, children) => format!("{parents} shards were regrouped into {children}"),
+        };
+        let mut ranges = change.children.concat();
+        ranges.sort_unstable();
+        Ok(vec![self.event(EventKind::ChainsChanged, None, ranges, text)])
+    }
+
+    fn check_regroup(&self, change: &Regroup) -> Result<(), String> {
+        if self.feature_level < FeatureLevel::SHARDS {
+            return Err(format!("shards need feature level {}", FeatureLevel::SHARDS));
+        }
+        let (first, _) = change.parents.first().ok_or("no shard was named")?;
+        let mut before = Vec::new();
+        for (id, seal) in &change.parents {
+            let chain = self.chains.get(usize::from(id.0)).filter(|_| self.shard_id(*id) == *id);
+            let chain = chain.ok_or_else(|| format!("there is no shard {id}"))?;
+            // The head accepts no write after its seal, but only for the rest of that epoch (guard S1).
+            if chain.epoch != seal.epoch {
+                return Err(format!("shard {id} was sealed in epoch {}, but it is {} now", seal.epoch, chain.epoch));
+            }
+            // Guard S3.
+            if chain.holders != self.chain(*first).holders {
+                return Err(format!("shards {first} and {id} have different chains"));
+            }
+            if chain.holders.iter().any(|it| !it.state.serves() || self.is_dead(it.node, it.incarnation)) {
+                return Err(format!("shard {id} has a replica that does not serve"));
+            }
+            before.extend_from_slice(self.shard(*id).ranges());
+        }
+        let mut after = change.children.concat();
+        before.sort_unstable();
+        after.sort_unstable();
+        let is_well_formed = change.children.iter().all(|ranges| !ranges.is_empty() && ranges.is_sorted());
+        if before != after || !is_well_formed || after.windows(2).any(|pair| pair[0] == pair[1]) {
+            return Err("the new shards must have each range of the old ones once".into());
+        }
+        Ok(())
+    }
+
+    /// The first chain of the new shards. Its epoch exceeds those of all parents (guard S4).
+    fn chain_after_regroup(&self, change: &Regroup) -> Chain {
+        let mut chain = Chain::clone(self.chain(change.parents[0].0));
+        for parent in change.parents.iter().map(|(id, _)| self.chain(*id)) {
+            chain.epoch = chain.epoch.max(parent.epoch);
+            chain.generation = chain.generation.max(parent.generation);
+            chain.begun = chain.begun.max(parent.begun);
+            // A former replica counts only if it has a copy of every range.
+            chain.former.retain(|former| parent.former.iter().any(|it| it.node == former.node));
+        }
+        Chain { epoch: chain.epoch.next(), changed: self.version.next(), cause: Cause::Placement, ..chain }
+    }
+}
