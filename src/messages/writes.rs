@@ -1,4 +1,4 @@
-//! A compact encoding for consecutive writes of a range, as sent down a chain.
+//! A compact encoding for consecutive writes of a shard, as sent down a chain.
 //!
 //! Most writes make one small change. These are packed into one buffer, in the encoding of [`crate::changes`], so that neither
 //! sender nor receiver allocates for each. A write that is large, or has a [`ReplicatedCommand`], is stored *out of line* in a
@@ -8,7 +8,7 @@
 //! number of changes, and then the changes. A count of zero stands for the next out-of-line write.
 //!
 //! The entries of the reply log that belong to the writes travel with them, in a buffer of their own. So does the head's version
-//! of the table of key groups.
+//! of the table of key groups, and the [`Target`] of each write.
 
 use std::slice::Iter;
 
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::chain::{Change, ChangeRef, ReplicatedCommand, Write};
 use crate::changes::{LARGE_CHANGE_BYTES, Reader, max_encoded_len, put_change, put_number};
 use crate::replies;
-use keyval_types::{Epoch, Sequence, Stamp};
+use keyval_types::{Epoch, RangeId, Sequence, Stamp};
 
 /// Consecutive writes of one range, encoded. The epoch and sequence number of the write before the first are sent separately.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -33,6 +33,54 @@ pub struct Writes {
     /// The version of the head's table of key groups. Any but zero needs feature level 9.
     #[serde(skip_serializing_if = "is_zero")]
     groups: u64,
+    /// The encoded [`Target`] of each write, which needs feature level 10. Empty if each is a
+    /// whole write to the shard's first range.
+    #[serde(skip_serializing_if = "Bytes::is_empty")]
+    targets: Bytes,
+}
+
+/// The range that an entry of a shard's log changes, and what follows the entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Target {
+    /// A range of the shard.
+    pub range: RangeId,
+    /// Whether the entry is the last of its write.
+    pub ending: Ending,
+}
+
+/// A write to several ranges is one log entry for each. No message ends between them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// The entry is the last or only one of its write.
+    Complete = 0,
+    /// The next entry belongs to the same write.
+    Continued = 1,
+    /// The entry has no changes, and is the last of its epoch: the shard is about to be split or
+    /// merged.
+    Seal = 2,
+}
+
+impl Target {
+    const BYTES: usize = 3;
+
+    /// A whole write to one range.
+    #[inline]
+    pub fn whole(range: RangeId) -> Self {
+        Self { range, ending: Ending::Complete }
+    }
+
+    /// The range in two big-endian bytes, and the ending in one.
+    #[inline]
+    pub fn to_bytes(self) -> [u8; Self::BYTES] {
+        let [high, low] = self.range.0.to_be_bytes();
+        [high, low, self.ending as u8]
+    }
+
+    #[inline]
+    fn from_bytes([high, low, ending]: [u8; Self::BYTES]) -> Option<Self> {
+        let ending = *[Ending::Complete, Ending::Continued, Ending::Seal].get(usize::from(ending))?;
+        Some(Self { range: RangeId(u16::from_be_bytes([high, low])), ending })
+    }
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -49,6 +97,8 @@ struct UncheckedWrites {
     replies: Bytes,
     #[serde(default)]
     groups: u64,
+    #[serde(default)]
+    targets: Bytes,
 }
 
 /// A borrowed write, in any of its representations.
@@ -65,7 +115,40 @@ pub enum WriteRef<'a> {
 impl Writes {
     /// Combines a buffer that [`put_write`] has filled with the writes that it left out of the buffer, such as large ones.
     pub fn new(text: Bytes, apart: Vec<Write>) -> Self {
-        Self { text, apart, replies: Bytes::new(), groups: 0 }
+        Self { text, apart, replies: Bytes::new(), groups: 0, targets: Bytes::new() }
+    }
+
+    /// Adds the encoded [`Target`] of each write.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_targets(self, targets: Bytes) -> Self {
+        Self { targets, ..self }
+    }
+
+    /// The encoded [`Target`] of each write, or nothing.
+    #[doc(hidden)]
+    #[inline]
+    pub fn targets(&self) -> &[u8] {
+        &self.targets
+    }
+
+    /// The range of each write, if they have targets.
+    #[doc(hidden)]
+    #[inline]
+    pub fn ranges(&self) -> impl Iterator<Item = RangeId> {
+        self.targets.as_chunks().0.iter().copied().filter_map(Target::from_bytes).map(|target| target.range)
+    }
+
+    /// Like [`Writes::iter_after`], with the target of each write in the shard with this id.
+    #[doc(hidden)]
+    pub fn entries_after(
+        &self,
+        previous: Stamp,
+        shard: RangeId,
+    ) -> impl Iterator<Item = (Stamp, Target, WriteRef<'_>)> {
+        let mut targets = self.targets.as_chunks().0.iter().copied().filter_map(Target::from_bytes);
+        self.iter_after(previous)
+            .map(move |(stamp, write)| (stamp, targets.next().unwrap_or(Target::whole(shard)), write))
     }
 
     /// Adds encoded entries of the reply log.
@@ -106,7 +189,13 @@ impl Writes {
     /// Like [`Writes::read`], with entries of the reply log.
     #[doc(hidden)]
     pub fn read_with_replies(text: Bytes, replies: Bytes) -> Option<Self> {
-        Self::try_from(UncheckedWrites { text, apart: Vec::new(), replies, groups: 0 }).ok()
+        Self::read_with_targets(text, replies, Bytes::new())
+    }
+
+    /// Like [`Writes::read_with_replies`], with the targets of the writes.
+    #[doc(hidden)]
+    pub fn read_with_targets(text: Bytes, replies: Bytes, targets: Bytes) -> Option<Self> {
+        Self::try_from(UncheckedWrites { text, apart: Vec::new(), replies, groups: 0, targets }).ok()
     }
 
     /// The encoded buffer, if it contains all the writes. None if some are stored separately, such as large ones.
@@ -140,7 +229,8 @@ impl Writes {
 impl TryFrom<UncheckedWrites> for Writes {
     type Error = &'static str;
 
-    fn try_from(UncheckedWrites { text, apart, replies, groups }: UncheckedWrites) -> Result<Self, Self::Error> {
+    fn try_from(unchecked: UncheckedWrites) -> Result<Self, Self::Error> {
+        let UncheckedWrites { text, apart, replies, groups, targets } = unchecked;
         let mut decoder = Decoder { reader: Reader::new(&text), apart: apart.iter(), last: Stamp::default() };
         while !decoder.is_at_end() {
             decoder.next().ok_or("malformed writes")?;
@@ -151,8 +241,19 @@ impl TryFrom<UncheckedWrites> for Writes {
         if !replies::is_valid(&replies) {
             return Err("malformed replies");
         }
-        Ok(Self { text, apart, replies, groups })
+        if !targets.is_empty() && !are_targets(&targets, decoder.last.sequence.0) {
+            return Err("malformed targets");
+        }
+        Ok(Self { text, apart, replies, groups, targets })
     }
+}
+
+/// Whether these are the targets of `count` entries, of which the last ends a write.
+fn are_targets(encoded: &[u8], count: u64) -> bool {
+    let mut targets = encoded.as_chunks().0.iter().copied().map(Target::from_bytes);
+    encoded.len() as u64 == count * Target::BYTES as u64
+        && targets.next_back().flatten().is_some_and(|last| last.ending != Ending::Continued)
+        && targets.all(|target| target.is_some())
 }
 
 /// Decodes writes one by one, and computes the epoch and sequence number of each.

@@ -99,6 +99,11 @@ bugs! {
     ScanNotRestarted "scan-not-restarted" "K6: a SCAN goes on although keys have moved behind its cursor",
     EvictsProtected "evicts-protected" "memory rules: the noeviction policy of a database or group is ignored",
     ScopeUnlimited "scope-unlimited" "memory rules: the limit of a database or group is ignored",
+    SealNotClean "seal-not-clean" "S1: a head reports its seal before the other replicas have it",
+    SealNotDurable "seal-not-durable" "S2: a replica acknowledges a seal before its archive has it",
+    OldCopyAtBase "old-copy-at-base" "S5: a copy from before a split or merge is taken for one at the new shard's base",
+    WriteTorn "write-torn" "S7: a message ends between the entries of a write to several ranges",
+    RepliesNotInherited "replies-not-inherited" "S9: a new shard starts with an empty reply log",
 }
 
 impl std::str::FromStr for Bug {

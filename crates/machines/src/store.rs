@@ -1,4 +1,4 @@
-//! A worker's set of range replicas. The store hands each input to the ranges that it concerns, then *settles* each of them once.
+//! A worker's set of shard replicas. The store hands each input to the shards that it concerns, then *settles* each of them once.
 //!
 //! Settling does the work that the input has unblocked, and sends the forwards, acknowledgements and replies of the whole step together. So
 //! batches form without a timer. An idle store has no deadline.
@@ -7,7 +7,7 @@
 //! value at that instant, and leases that are valid at `now` cover it however long the reply takes (guard G11 in docs/internals/protocol.md).
 //!
 //! `direct` executes commands between steps, and `frames` takes replication frames there. `prefetch` warms the CPU cache, `eviction` frees
-//! memory, and `recovery` loads the archive.
+//! memory, `recovery` loads the archive, and `shards` follows splits and merges.
 
 mod config;
 mod databases;
@@ -18,17 +18,19 @@ mod interface;
 mod listeners;
 mod prefetch;
 mod recovery;
+mod replicas;
 mod scripts;
+mod shards;
 mod statistics;
 mod tail_replies;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fixedbitset::FixedBitSet;
 
 use crate::Machine;
-use crate::chain::{Context, PendingRequest, RangeReplica, ReplyTo, StoreContext, position_in};
+use crate::chain::{Context, PendingRequest, RangeMut, RangeRef, ReplyTo, ShardReplica, StoreContext};
 use eviction::Evictor;
 pub use interface::{Config, Effect, Input, Outcomes};
 use keyval_control::heartbeat::{Adoption, Leases};
@@ -43,6 +45,9 @@ use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, Version};
 pub use prefetch::{KeyLocation, PREFETCH_GROUP};
 pub use recovery::Lookup;
 use recovery::{PendingLoads, SharedLookup};
+use replicas::Replicas;
+use shards::Custody;
+pub use shards::Handoff;
 
 pub use crate::chain::{
     Archiving, FULL_LEVEL, Limits, Progress, RECEIPT_LIFETIME, RemovedKeys, ReplicaSnapshot, ScriptJob,
@@ -57,12 +62,14 @@ const BACKLOG_BYTES: usize = 256 << 20;
 /// The smallest buffer for archive records, in bytes.
 const ARCHIVE_BUFFER_BYTES: usize = 64 << 10;
 
-/// The state machine that holds one worker's range replicas.
+/// The state machine that holds one worker's shard replicas.
 #[derive(Clone, Debug)]
 pub struct Store {
     pub(crate) config: Config,
-    /// Indexed by range. None where this node neither is a member nor keeps a copy, and for the ranges of other workers.
-    replicas: Vec<Option<Box<RangeReplica>>>,
+    /// This worker's shards of which the node is a member or keeps a copy.
+    replicas: Replicas,
+    /// Which ranges this worker has received from others or handed over.
+    custody: Custody,
     /// The newest dictionary adopted, with the leases that this node had granted by then.
     adoption: Option<Arc<Adoption>>,
     /// The number of sharded ranges, cached because every key needs it.
@@ -73,15 +80,13 @@ pub struct Store {
     limits: Limits,
     /// This store's part in keeping nodes within their memory limits.
     evictor: Evictor,
-    /// The ranges that the current input has affected. Each gets one call of `settle` at the end of the step.
+    /// The ranges that the current input has affected. Their shards are settled at the end of the step.
     touched: Vec<RangeId>,
-    /// The ranges that new leases or freed memory may unblock. A bit set, because every replicated write adds its range and removes it again.
+    /// The shards that new leases or freed memory may unblock. A bit set, because every replicated write adds its shard and removes it again.
     stalled: FixedBitSet,
-    /// The ranges' timers, earliest first.
-    alarms: BTreeSet<(Instant, RangeId)>,
     /// The ranges that are still to be loaded from the archive.
     pending_loads: PendingLoads,
-    /// The lookups in a shared archive, for ranges that have lost all their replicas.
+    /// The lookups in a shared archive, for shards that have lost all their replicas.
     shared_lookups: BTreeMap<RangeId, SharedLookup>,
     /// Buffers for the next batch of archive records.
     archive_buffers: Pool,
@@ -106,18 +111,23 @@ impl Machine for Store {
                 let range = frame.range;
                 self.with(now, range, effects, |replica, ctx| replica.on_frame(from, incarnation, frame, ctx));
             }
-            Input::LinkUp(node) => self.at_neighbours(now, node, effects, RangeReplica::link_up),
+            Input::LinkUp(node) => self.at_neighbours(now, node, effects, ShardReplica::link_up),
             Input::LinkDown(node) => {
-                self.at_neighbours(now, node, effects, RangeReplica::link_down);
+                self.at_neighbours(now, node, effects, ShardReplica::link_down);
                 self.drop_waiters_of(now, node, effects);
             }
             Input::Park { range, epoch } => self.with(now, range, effects, |replica, _| {
                 // A handover request for another epoch is stale, and is ignored (guard G20).
-                if replica.chain().epoch == epoch {
+                if replica.replication.epoch() == epoch {
                     replica.replication.park();
                 }
             }),
-            Input::Seal { .. } => {}
+            Input::Seal { shard, epoch } => self.with(now, shard, effects, |replica, _| {
+                if replica.replication.epoch() == epoch {
+                    replica.replication.request_seal();
+                }
+            }),
+            Input::Handoff(handoff) => self.on_handoff(now, *handoff, effects),
             Input::Full(full) => self.shared.memory.on_full(full, self.config.me),
             Input::PinnedBytes { .. } => {}
             Input::LargeTransfers(transfers) => self.shared.large_transfers = transfers,
@@ -126,7 +136,8 @@ impl Machine for Store {
             Input::ScriptFinished(job) => self.on_script_finished(now, *job, effects),
             Input::KeepNow => self.prepare_shutdown(now),
             Input::FlushArchive => self.shared.archive.flush_now(now.instant),
-            Input::KeepAnew(range) => self.with(now, range, effects, RangeReplica::rearchive),
+            Input::KeepAnew(range) => self
+                .with(now, range, effects, |replica, ctx| replica.replication.rearchive(&replica.ranges, range, ctx)),
             Input::Recollect { id, ranges } => self.report_copies(now, id, &ranges, effects),
             Input::Recalled { range, copy } => self.on_loaded(now, range, copy.map(|copy| *copy), effects),
             Input::Salvaged { range, epoch, copy } => {
@@ -134,7 +145,7 @@ impl Machine for Store {
             }
             Input::Count { asker, id, range, epoch, from } => {
                 self.with(now, range, effects, |replica, ctx| {
-                    replica.replication.start_verification(&replica.execution, asker, id, epoch, from, ctx)
+                    replica.replication.start_verification(&replica.ranges, range, (asker, id), epoch, from, ctx)
                 });
             }
         }
@@ -143,7 +154,7 @@ impl Machine for Store {
         self.drop_obsolete_copies(now, effects);
         self.settle_within_limits(now, effects);
         if self.shared.replies.is_sweep_due() {
-            let mut logs: Vec<_> = self.replicas.iter_mut().flatten().map(|replica| &mut replica.replication).collect();
+            let mut logs: Vec<_> = self.replicas.shards_mut().map(|replica| &mut replica.replication).collect();
             self.shared.replies.sweep(&mut logs);
         }
         self.flush_archive(now, effects);
@@ -153,7 +164,7 @@ impl Machine for Store {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let alarm = self.alarms.first().map(|(alarm, _)| *alarm);
+        let alarm = self.shared.alarms.first();
         let StoreContext { garbage, budget, archive, retain_until, .. } = &self.shared;
         let evictor = self.evictor.deadline();
         let others =
@@ -173,7 +184,8 @@ impl Store {
         assert!(config.worker < config.workers, "{config:?}");
         Self {
             config,
-            replicas: Vec::new(),
+            replicas: Replicas::default(),
+            custody: Custody::default(),
             adoption: None,
             ranges: None,
             shared: StoreContext::new(&config, limits),
@@ -181,7 +193,6 @@ impl Store {
             evictor: Evictor::new(&config),
             touched: Vec::new(),
             stalled: FixedBitSet::new(),
-            alarms: BTreeSet::new(),
             pending_loads: PendingLoads::default(),
             shared_lookups: BTreeMap::new(),
             archive_buffers: Pool::new(ARCHIVE_BUFFER_BYTES),
@@ -191,7 +202,7 @@ impl Store {
 
     /// The internal state of a range, for tests that compare states.
     #[cfg(test)]
-    pub(crate) fn internals(&self, range: RangeId) -> (&StoreContext, Option<&RangeReplica>) {
+    pub(crate) fn internals(&self, range: RangeId) -> (&StoreContext, Option<RangeRef<'_>>) {
         (&self.shared, self.replica(range))
     }
 
@@ -202,17 +213,17 @@ impl Store {
 
     /// The chain of a range as this store knows it. None if this node neither is a member nor keeps a copy.
     pub fn chain(&self, range: RangeId) -> Option<&Arc<Chain>> {
-        self.replica(range).map(RangeReplica::chain)
+        self.replica(range).map(|replica| replica.replication.chain())
     }
 
-    /// A replica's replication progress. None if this node neither is a member nor keeps a copy.
+    /// The replication progress of a range's shard. None if this node neither is a member nor keeps a copy.
     pub fn progress(&self, range: RangeId) -> Option<Progress> {
         self.replica(range).map(|replica| replica.replication.progress())
     }
 
-    /// The size of the largest backlog among the ranges, in bytes.
+    /// The size of the largest backlog among the shards, in bytes.
     pub fn largest_backlog(&self) -> usize {
-        self.replicas.iter().flatten().map(|replica| replica.replication.progress().backlog).max().unwrap_or(0)
+        self.replicas.shards().map(|replica| replica.replication.progress().backlog).max().unwrap_or(0)
     }
 
     /// Whether this node may reply as the head of a range at this instant. That holds for at most one node of the mesh.
@@ -238,21 +249,17 @@ impl Store {
 
     /// The ranges of which this store has a replica or a leftover copy.
     pub fn ranges(&self) -> impl Iterator<Item = RangeId> {
-        self.replicas
-            .iter()
-            .enumerate()
-            .filter(|(_, replica)| replica.is_some())
-            .map(|(range, _)| RangeId(range as u16))
+        self.replicas.ranges().map(|replica| replica.execution.range())
     }
 
     /// The keys and values of a replica, for checkers.
     pub fn keyspace(&self, range: RangeId) -> Option<&Keyspace> {
-        self.replica(range).map(RangeReplica::keyspace)
+        self.replica(range).map(RangeRef::keyspace)
     }
 
     /// Corrupts a copy without replicating the change, as a flipped bit or a bug would. For scenarios that test the detection of that.
     pub fn tamper(&mut self, range: RangeId, change: &Change) {
-        self.replica_mut(range).into_iter().for_each(|replica| replica.tamper(change));
+        self.replicas.range_mut(range).into_iter().for_each(|replica| replica.execution.keyspace_mut().apply(change));
     }
 
     /// Counters of what was sent to other replicas.
@@ -283,7 +290,7 @@ impl Store {
 
     /// How many cross-range transactions hold in-memory locks here, counted once for each range. Prepared ones do not count.
     pub fn lock_holders(&self) -> usize {
-        self.replicas.iter().flatten().map(|replica| replica.execution.lock_holders()).sum()
+        self.replicas.ranges().map(|replica| replica.execution.lock_holders()).sum()
     }
 
     /// How many commands have waited for the locks of a cross-range transaction, without being part of one.
@@ -313,20 +320,14 @@ impl Store {
 
     /// The approximate memory of keys and values, including those still to be freed but excluding the backlogs.
     pub fn dataset(&self) -> usize {
-        let held = self
-            .replicas
-            .iter()
-            .flatten()
-            .map(|replica| replica.keyspace())
-            .map(|keyspace| keyspace.bytes() + keyspace.orphan_bytes())
-            .sum::<usize>();
+        let keyspaces = self.replicas.ranges().map(RangeRef::keyspace);
+        let held = keyspaces.map(|keyspace| keyspace.bytes() + keyspace.orphan_bytes()).sum::<usize>();
         held + self.shared.garbage.bytes()
     }
 
     /// The approximate memory of all ranges, including the backlogs and what is still to be freed.
     pub fn memory(&self) -> usize {
-        let held = self.replicas.iter().flatten().map(|replica| replica.bytes()).sum::<usize>();
-        held + self.shared.garbage.bytes()
+        self.dataset() + self.replicas.shards().map(|replica| replica.replication.backlog_bytes()).sum::<usize>()
     }
 
     /// The version of the newest dictionary that this store has processed.
@@ -340,27 +341,19 @@ impl Store {
     }
 
     #[inline]
-    fn replica(&self, range: RangeId) -> Option<&RangeReplica> {
-        self.replicas.get(usize::from(range.0))?.as_deref()
+    fn replica(&self, range: RangeId) -> Option<RangeRef<'_>> {
+        self.replicas.range(range)
     }
 
-    fn replica_mut(&mut self, range: RangeId) -> Option<&mut RangeReplica> {
-        replica_in(&mut self.replicas, range)
-    }
-
-    /// Whether a range is this worker's.
-    fn owns(&self, range: RangeId) -> bool {
-        range.worker(self.config.workers) == self.config.worker
-    }
-
+    /// Acts on the replica of the shard that has this range.
     fn with(
         &mut self,
         now: Now,
         range: RangeId,
         effects: &mut Vec<Effect>,
-        act: impl FnOnce(&mut RangeReplica, &mut Context),
+        act: impl FnOnce(&mut ShardReplica, &mut Context),
     ) {
-        let Some(replica) = replica_in(&mut self.replicas, range) else { return };
+        let Some(replica) = self.replicas.shard_mut(range) else { return };
         act(replica, &mut Context { now, shared: &mut self.shared, effects, expected: 1 });
         self.touched.push(range);
     }
@@ -370,24 +363,21 @@ impl Store {
         now: Now,
         node: NodeId,
         effects: &mut Vec<Effect>,
-        act: impl Fn(&mut RangeReplica, NodeId, &mut Context),
+        act: impl Fn(&mut ShardReplica, NodeId, &mut Context),
     ) {
-        for replica in self.replicas.iter_mut().flatten().filter(|replica| replica.replication.is_neighbour(node)) {
+        for replica in self.replicas.shards_mut().filter(|replica| replica.replication.is_neighbour(node)) {
             act(replica, node, &mut Context { now, shared: &mut self.shared, effects, expected: 1 });
-            self.touched.push(replica.range());
+            self.touched.push(replica.id());
         }
     }
 
     fn drop_waiters_of(&mut self, now: Now, node: NodeId, effects: &mut Vec<Effect>) {
-        for replica in self.replicas.iter_mut().flatten() {
-            if replica.execution.drop_waiters_of(
-                &mut replica.replication,
-                node,
-                &mut Context { now, shared: &mut self.shared, effects, expected: 1 },
-            ) {
-                self.touched.push(replica.range());
+        let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
+        self.replicas.for_each_range(|RangeMut { replication, execution }| {
+            if execution.drop_waiters_of(replication, node, &mut ctx) {
+                self.touched.push(execution.range());
             }
-        }
+        });
     }
 
     fn on_batch(
@@ -414,13 +404,13 @@ impl Store {
                 pending.refuse_busy(&mut ctx);
                 continue;
             }
-            let Some(replica) = replica_in(&mut self.replicas, range) else {
+            let replica = self.replicas.range_mut(range).filter(|replica| !replica.replication.is_fragment());
+            let Some(RangeMut { replication, execution }) = replica else {
                 let epoch =
                     self.adoption.as_ref().and_then(|adoption| chain_of(adoption, range)).map(|chain| chain.epoch);
                 pending.refuse_not_head(epoch.unwrap_or_default(), &mut ctx);
                 continue;
             };
-            let RangeReplica { replication, execution } = replica;
             if !replication.is_head() {
                 let session = (pending.request.session, range);
                 let is_refused = refused.contains(&session);
@@ -445,70 +435,26 @@ impl Store {
             return;
         }
         let before = self.adoption.replace(Arc::clone(&adoption));
-        if before.is_none() && self.replicas.iter().any(Option::is_some) {
-            self.extend_retention(now, &dictionary);
+        let before = before.as_ref().map(|before| &*before.published.dictionary);
+        if before.is_none() && self.replicas.shards().next().is_some() {
+            self.extend_retention(now);
         }
-        if let Some(before) = &before {
-            self.drop_forgotten_ranges(now, (&before.published.dictionary, &dictionary), effects);
+        if let Some(before) = before {
+            self.drop_forgotten_ranges(now, (before, &dictionary), effects);
         }
         self.adopt_config(&dictionary.config);
         self.adopt_databases(&dictionary);
-        let ranges = dictionary.chains.len();
-        let owned = (self.config.worker..ranges).step_by(self.config.workers);
-        self.replicas.resize_with(ranges.max(self.replicas.len()), || None);
         let groups_before = self.shared.groups.version();
         self.shared.adopt(now.instant, &dictionary);
         self.adopt_memory_rules(now, &dictionary);
-        for range in owned.map(|range| RangeId(range as u16)) {
-            let chain = dictionary.chain(range);
-            let known = before.as_ref().and_then(|before| chain_of(before, range));
-            if known.is_none_or(|known| !Arc::ptr_eq(known, chain)) {
-                self.adopt_chain(now, range, chain, &adoption.promises, effects);
-            }
-        }
+        let mut ranges = self.accept_handoffs(now, effects);
+        ranges.extend(dictionary.changed_ranges(before).map(|(range, _)| range));
+        ranges.extend((dictionary.chains.len()..before.map_or(0, |it| it.chains.len())).map(|it| RangeId(it as u16)));
+        self.adopt_ranges(now, &ranges, effects);
         if self.shared.groups.version() != groups_before {
             self.on_groups_changed(now, effects);
         }
         self.touch_stalled();
-    }
-
-    fn adopt_chain(
-        &mut self,
-        now: Now,
-        range: RangeId,
-        chain: &Arc<Chain>,
-        promises: &BTreeMap<NodeId, Instant>,
-        effects: &mut Vec<Effect>,
-    ) {
-        // The chain is adopted once the range has been loaded from the archive.
-        if self.pending_loads.contains(range) {
-            return;
-        }
-        let slot = &mut self.replicas[usize::from(range.0)];
-        if slot.is_none() && position_in(chain, self.config.me, self.config.incarnation).is_none() {
-            return;
-        }
-        let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
-        let replica = slot.get_or_insert_with(|| {
-            let mut replica = Box::new(RangeReplica::new(range));
-            replica.replication.start_archiving(&mut ctx);
-            replica
-        });
-        if replica.adopt(chain, promises, &mut ctx) {
-            self.touched.push(range);
-        } else {
-            self.free(now, range, effects);
-        }
-    }
-
-    /// Drops this node's replica of a range.
-    fn free(&mut self, now: Now, range: RangeId, effects: &mut Vec<Effect>) {
-        let Some(replica) = self.replicas[usize::from(range.0)].take() else { return };
-        if let Some(alarm) = replica.execution.alarm() {
-            self.alarms.remove(&(alarm, range));
-        }
-        mark(&mut self.stalled, range, false);
-        replica.free(&mut Context { now, shared: &mut self.shared, effects, expected: 1 });
     }
 
     fn on_leases(&mut self, leases: Arc<Leases>) {
@@ -516,16 +462,17 @@ impl Store {
         self.touch_stalled();
     }
 
-    /// Schedules `settle` for the ranges in which something waits, because the leases, the settings or the free memory have changed.
+    /// Schedules `settle` for the shards in which something waits, because the leases, the settings or the free memory have changed.
     fn touch_stalled(&mut self) {
         self.touched.extend(self.stalled.ones().map(|range| RangeId(range as u16)));
     }
 
-    /// Reports which of these ranges this incarnation serves in exactly the given epoch, before the commander removes another
+    /// Reports which of these shards this incarnation serves in exactly the given epoch, before the commander removes another
     /// replica (guard G19).
     fn confirm_serving(&mut self, id: u64, ranges: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
         let serves = |(range, epoch): &&(RangeId, Epoch)| {
-            self.replica(*range).is_some_and(|replica| replica.replication.serves() && replica.chain().epoch == *epoch)
+            self.replica(*range)
+                .is_some_and(|replica| replica.replication.serves() && replica.replication.epoch() == *epoch)
         };
         let ranges = ranges.iter().filter(serves).map(|(range, _)| *range).collect();
         effects.push(Effect::Vouched { id, ranges });
@@ -545,15 +492,19 @@ impl Store {
         for (turn, (range, place)) in settled.iter().copied().enumerate() {
             let ahead = settled.get(turn + 4).and_then(|(range, _)| self.replica(*range));
             ahead.into_iter().for_each(|replica| replica.replication.prefetch_durable());
-            let Some(replica) = self.replica_mut(range) else { continue };
+            let Some(replica) = self.replicas.shard_mut(range) else { continue };
             if replica.replication.on_archived(place, limits) {
                 self.touched.push(range);
             }
         }
         if was_full && !self.shared.archive.is_full(&self.limits) {
-            let held: Vec<RangeId> = self.ranges().collect();
-            self.touched.extend(held);
+            self.touched.extend(self.replicas.shards().map(ShardReplica::id));
         }
+    }
+
+    fn flush_archive_now(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        self.shared.archive.flush_now(now.instant);
+        self.flush_archive(now, effects);
     }
 
     /// Hands the unflushed changes to the archive, if a flush is due.
@@ -565,17 +516,16 @@ impl Store {
         self.archive_buffers.reserve(self.shared.archive.unflushed_bytes());
         records.reserve(changed.len());
         for (place, range) in changed.iter().copied().enumerate() {
-            let ahead = |by| changed.get(place + by).and_then(|range| self.replica(*range));
+            let ahead = |by| changed.get(place + by).and_then(|range| self.replicas.shard(*range));
             ahead(3).into_iter().for_each(keyval_types::prefetch::value);
             ahead(2).into_iter().for_each(|replica| replica.replication.prefetch_backlog());
             ahead(1).into_iter().for_each(|replica| replica.replication.prefetch_unflushed());
             // A replica that was dropped since it changed already has a deletion record.
-            let Some(replica) = replica_in(&mut self.replicas, range) else { continue };
-            let (record, place, more) =
-                replica.replication.take_archive_record(&replica.execution, &self.limits, &mut self.archive_buffers);
+            let Some(ShardReplica { replication, ranges }) = self.replicas.shard_mut(range) else { continue };
+            let taken = replication.take_archive_records(ranges, &self.limits, &mut self.archive_buffers, &mut records);
+            let Some((position, more)) = taken else { continue };
             snapshot_bytes += more;
-            copies.push((range, place));
-            records.push(record);
+            copies.push((range, position));
         }
         let number = self.shared.archive.record_batch(copies, snapshot_bytes);
         let is_awaited = self.shared.archive.take_awaited() || self.limits.archiving == Archiving::Through;
@@ -584,9 +534,8 @@ impl Store {
 
     /// Schedules `settle` for the ranges whose timers have fired.
     fn fire_timers(&mut self, now: Now) {
-        while let Some((alarm, range)) = self.alarms.first().copied().filter(|(alarm, _)| *alarm <= now.instant) {
-            self.alarms.remove(&(alarm, range));
-            if let Some(replica) = self.replica_mut(range) {
+        while let Some(range) = self.shared.alarms.pop_due(now.instant) {
+            if let Some(replica) = self.replicas.range_mut(range) {
                 replica.execution.set_alarm(None);
             }
             self.touched.push(range);
@@ -608,29 +557,22 @@ impl Store {
 
     fn settle_touched(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let mut touched = std::mem::take(&mut self.touched);
+        touched.retain_mut(|range| {
+            let Some(replica) = self.replicas.shard_mut(*range) else { return false };
+            replica.ranges.touch(*range);
+            *range = replica.id();
+            true
+        });
+        touched.dedup();
         touched.sort_unstable();
         touched.dedup();
-        for range in touched.drain(..) {
-            let Some(replica) = replica_in(&mut self.replicas, range) else { continue };
-            let next = replica.settle(&mut Context { now, shared: &mut self.shared, effects, expected: 1 });
-            mark(&mut self.stalled, range, replica.waits_for_leases());
-            // An earlier timer is left in place. Firing once for nothing is cheaper than moving it in every step.
-            let alarm = replica.execution.alarm();
-            let Some(next) = next.filter(|next| alarm.is_none_or(|alarm| *next < alarm)) else { continue };
-            replica.execution.set_alarm(Some(next));
-            if let Some(alarm) = alarm {
-                self.alarms.remove(&(alarm, range));
-            }
-            self.alarms.insert((next, range));
+        for id in touched.drain(..) {
+            let Some(replica) = self.replicas.shard_mut(id) else { continue };
+            replica.settle(&mut Context { now, shared: &mut self.shared, effects, expected: 1 });
+            mark(&mut self.stalled, id, replica.waits_for_leases());
         }
         self.touched = touched;
     }
-}
-
-/// Looks up a replica without borrowing the rest of the store.
-#[inline]
-fn replica_in(replicas: &mut [Option<Box<RangeReplica>>], range: RangeId) -> Option<&mut RangeReplica> {
-    replicas.get_mut(usize::from(range.0))?.as_deref_mut()
 }
 
 fn mark(ranges: &mut FixedBitSet, range: RangeId, is_member: bool) {

@@ -474,7 +474,8 @@ impl Node {
     }
 
     fn worker(&self, range: RangeId) -> usize {
-        usize::from(range.0) % self.stores.len()
+        let workers = self.stores.len();
+        self.adopted.as_ref().map_or(range.worker(workers), |it| it.published.dictionary.worker_of(range, workers))
     }
 
     fn deliver(&mut self, now: Now, out: &mut Vec<Output>) {
@@ -537,6 +538,9 @@ impl Node {
                 self.buffers.store = effects;
                 self.route_tail_replies(worker);
                 self.route_memory_messages(worker, out);
+                while let Some((to, handoff)) = self.stores[worker].take_handoff() {
+                    self.post(NodeInput::Store(to, store::Input::Handoff(Box::new(handoff))));
+                }
                 self.check_bundles(worker, now, out);
             }
             NodeInput::Router(input) => self.step_routers(input, now, out),

@@ -114,8 +114,10 @@ pub(super) fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buf
             let Some(text) = writes.inline_bytes() else { return false };
             begin(buffer, FORWARD, 2);
             put_stamp(buffer, *previous);
-            let (has_replies, groups) = (!writes.replies().is_empty(), writes.groups_version());
-            buffer.put_slice(&[1, MAP + 1 + u8::from(has_replies) + u8::from(groups > 0), 0]);
+            let has_replies = !writes.replies().is_empty();
+            let has_targets = !writes.targets().is_empty();
+            let groups = writes.groups_version();
+            buffer.put_slice(&[1, MAP + 1 + u8::from(has_replies) + u8::from(groups > 0) + u8::from(has_targets), 0]);
             put_bytes(buffer, text);
             if has_replies {
                 buffer.put_u8(2);
@@ -124,6 +126,10 @@ pub(super) fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buf
             if groups > 0 {
                 buffer.put_u8(3);
                 put_number(buffer, 0, groups);
+            }
+            if has_targets {
+                buffer.put_u8(4);
+                put_bytes(buffer, writes.targets());
             }
         }
         ChainMessage::Ack { sequence, unkept } => {
@@ -223,24 +229,20 @@ impl Reader<'_> {
         Some((streaming, u32::try_from(self.number(0)?).ok()?))
     }
 
-    /// Reads writes that are all inline, with or without entries of the reply log and the version of the key groups.
+    /// Reads writes that are all inline, with any of the optional fields.
     fn writes(&mut self) -> Option<Writes> {
-        if self.consume(&[MAP + 1, 0]) {
-            return Writes::read(self.slice()?);
-        }
-        let has_both = self.consume(&[MAP + 3, 0]);
-        if !has_both {
-            self.expect(&[MAP + 2, 0])?;
-        }
+        let mut optional = (0..=3).find(|optional| self.consume(&[MAP + 1 + optional, 0]))?;
         let text = self.slice()?;
-        let has_replies = self.consume(&[2]);
-        let replies = if has_replies { self.slice()? } else { Bytes::new() };
-        let writes = Writes::read_with_replies(text, replies)?;
-        if has_both != has_replies {
-            return has_replies.then_some(writes);
-        }
-        self.expect(&[3])?;
-        Some(writes.with_groups_version(self.number(0)?))
+        let mut has_field = |reader: &mut Self, index: u8| {
+            let has = optional > 0 && reader.consume(&[index]);
+            optional -= u8::from(has);
+            has
+        };
+        let replies = if has_field(self, 2) { self.slice()? } else { Bytes::new() };
+        let groups = if has_field(self, 3) { self.number(0)? } else { 0 };
+        let targets = if has_field(self, 4) { self.slice()? } else { Bytes::new() };
+        let writes = Writes::read_with_targets(text, replies, targets).filter(|_| optional == 0)?;
+        Some(writes.with_groups_version(groups))
     }
 
     fn chunk(&mut self) -> Option<ChainMessage> {

@@ -103,7 +103,8 @@ async fn hand_over_and_sync(node: &Node, input: fn() -> store::Input) {
 
 /// Asks the store to archive a damaged range again in full.
 pub(super) fn rewrite_range(node: &Node, range: RangeId) {
-    deliver(&node.actors().stores[range.worker(node.workers)], store::Input::KeepAnew(range));
+    // The range may be changing its worker. The other stores ignore the request.
+    node.actors().stores.iter().for_each(|store| deliver(store, store::Input::KeepAnew(range)));
 }
 
 struct Writer {

@@ -212,7 +212,7 @@ impl Router {
 
     fn send_to_stores(&self, ticket: u64, requests: Vec<RangeRequest>) {
         let requester = Requester::Router { router: self.reply_to.clone(), ticket };
-        for (store, batch) in split(requests, self.node.workers, &requester) {
+        for (store, batch) in split(requests, &self.node, &requester) {
             // A store with an older dictionary might deny being the head. Run the batch inline only if the store is up to date;
             // otherwise it goes through the mailbox, behind the dictionary update.
             let is_up_to_date = |worker: &Rc<Worker>| worker.store().version() >= self.version;

@@ -109,7 +109,7 @@ impl Dispatcher {
             worker.process_frames(peer, incarnation, frames);
             return true;
         }
-        for (store, mut frames) in by_store(frames, self.node.workers) {
+        for (store, mut frames) in by_store(frames, &self.node) {
             if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
                 worker.process_frames(peer, incarnation, &mut frames);
                 continue;
@@ -181,7 +181,7 @@ impl Dispatcher {
                     return true;
                 }
                 let requester = Requester::Peer { node: from.node, outbox: replies.clone(), id };
-                for (store, batch) in split(requests, workers, &requester) {
+                for (store, batch) in split(requests, &self.node, &requester) {
                     if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
                         worker.execute_batch(batch);
                         continue;
@@ -202,10 +202,11 @@ impl Dispatcher {
     }
 }
 
-fn by_store(frames: &mut Vec<ChainFrame>, workers: usize) -> Vec<(usize, Vec<ChainFrame>)> {
-    let mut parts: Vec<(usize, Vec<ChainFrame>)> = (0..workers).map(|store| (store, Vec::new())).collect();
+fn by_store(frames: &mut Vec<ChainFrame>, node: &Node) -> Vec<(usize, Vec<ChainFrame>)> {
+    let worker_of = node.range_workers();
+    let mut parts: Vec<(usize, Vec<ChainFrame>)> = (0..node.workers).map(|store| (store, Vec::new())).collect();
     for frame in frames.drain(..) {
-        parts[frame.range.worker(workers)].1.push(frame);
+        parts[worker_of(frame.range)].1.push(frame);
     }
     parts.retain(|(_, frames)| !frames.is_empty());
     parts

@@ -3,6 +3,7 @@
 use actix::Message;
 use keyval_messages::request::RangeRequest;
 
+use crate::actors::state::node::Node;
 use crate::actors::store::actor::Batch;
 use crate::actors::store::waiting::{Requester, Run};
 
@@ -17,13 +18,15 @@ pub struct Runs {
 }
 
 /// Returns one batch for each worker that owns any of the requests' ranges.
-pub fn split(requests: Vec<RangeRequest>, workers: usize, requester: &Requester) -> Vec<(usize, Batch)> {
+pub fn split(requests: Vec<RangeRequest>, node: &Node, requester: &Requester) -> Vec<(usize, Batch)> {
+    let workers = node.workers;
     if workers == 1 {
         return vec![(0, Batch { requester: requester.clone(), requests, places: None })];
     }
+    let worker_of = node.range_workers();
     let mut parts: Vec<(Vec<RangeRequest>, Vec<u32>)> = (0..workers).map(|_| (Vec::new(), Vec::new())).collect();
     for (place, request) in requests.into_iter().enumerate() {
-        let (requests, places) = &mut parts[request.range.worker(workers)];
+        let (requests, places) = &mut parts[worker_of(request.range)];
         requests.push(request);
         places.push(place as u32);
     }

@@ -303,6 +303,7 @@ impl Worker {
         self.send_frames();
         self.deliver_tail_replies();
         self.send_memory_messages();
+        self.hand_off_ranges();
         self.start_script_jobs();
     }
 
@@ -323,6 +324,13 @@ impl Worker {
                 worker if worker == self.number => self.on_batch_event(BatchEvent::FromTail(from_tail)),
                 worker => deliver(&self.stores[worker], BatchEvent::FromTail(from_tail)),
             }
+        }
+    }
+
+    fn hand_off_ranges(&self) {
+        loop {
+            let Some((worker, handoff)) = self.store.borrow_mut().take_handoff() else { return };
+            deliver(&self.stores[worker], Input::Handoff(Box::new(handoff)));
         }
     }
 

@@ -1,13 +1,17 @@
-//! A node's replica of one range, which has two parts:
+//! A node's replica of one shard, which has two parts:
 //!
-//! - `replication` owns the log: stamps, the backlog, leases, neighbours, transfers and the archive. It knows no command.
-//! - `execution` owns the keys, and runs commands on them. It asks the log whether it may, appends its writes, and replies once they are clean.
+//! - `replication` owns the shard's log: stamps, the backlog, leases, neighbours, transfers and the archive. It knows no command.
+//! - Each range has an `execution`, which owns its keys and runs commands on them. It asks the log whether it may, appends its writes,
+//!   and replies once they are clean.
 //!
-//! Each opens with its protocol. `RangeReplica` holds both, and decides in which order they work during a step. `context` is the state
-//! that the ranges of a store share.
+//! Each opens with its protocol. `ShardReplica` holds both, and decides in which order they work during a step. `context` is the state
+//! that the shards of a store share.
 
+mod alarms;
 mod context;
 mod execution;
+mod range_map;
+mod ranges;
 pub(crate) mod replication;
 
 #[cfg(test)]
@@ -16,11 +20,12 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use keyval_control::dictionary::Shard;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::ArchivedCopy;
-use keyval_messages::chain::{ChainFrame, Change};
+use keyval_messages::chain::ChainFrame;
 use keyval_messages::ownership::Chain;
-use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId, Sequence};
+use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
 pub(super) use context::{Context, StoreContext};
 pub use context::{Limits, TransferCounters};
@@ -30,93 +35,209 @@ pub(super) use execution::{
     DECISION_LIFETIME, Invocation, Operation, PendingRequest, ReplyTo, Status, split_aged_reply,
 };
 pub use execution::{FULL_LEVEL, RECEIPT_LIFETIME, RemovedKeys, ScriptJob, kill_request};
+use range_map::RangeMap;
+use ranges::Ranges;
 pub(super) use replication::AccessKind;
+use replication::Replication;
 pub use replication::{Archiving, Progress, ReplicaSnapshot, position_in};
-use replication::{Dataset, Replication};
 
 pub use crate::deprecated::chain::*;
 use crate::exactly_once::WriteId;
 
-/// This node's replica of one range.
+/// This node's replica of one shard, or a fragment of one (`replication::regroup`).
 #[derive(Clone, Debug)]
-pub(super) struct RangeReplica {
+pub(super) struct ShardReplica {
     pub replication: Replication,
-    pub execution: Execution,
+    pub ranges: Ranges,
 }
 
-impl RangeReplica {
-    /// An empty replica that has adopted no chain yet.
-    pub fn new(range: RangeId) -> Self {
-        Self { replication: Replication::new(range), execution: Execution::new(range, Keyspace::new()) }
-    }
+/// One range of a replica, with its shard's log.
+pub(super) struct RangeMut<'a> {
+    pub replication: &'a mut Replication,
+    pub execution: &'a mut Execution,
+}
 
-    /// A replica loaded from the archive at startup. It serves nothing until its chain lists it.
+/// Like [`RangeMut`], for reading.
+#[derive(Clone, Copy)]
+pub(super) struct RangeRef<'a> {
+    pub replication: &'a Replication,
+    pub execution: &'a Execution,
+}
+
+impl ShardReplica {
+    /// One range that was loaded from the archive. It serves nothing until its chain lists it.
     pub fn from_archive(range: RangeId, archived: ArchivedCopy, keyspace: Keyspace) -> Self {
-        Self { replication: Replication::from_archive(range, archived), execution: Execution::new(range, keyspace) }
+        let executions = RangeMap::new([(range, Execution::new(range, keyspace))]);
+        Self { replication: Replication::from_archive(range, archived), ranges: Ranges::new(executions) }
     }
 
+    /// Builds a shard's replica from all that this node has of its ranges, which may be nothing.
+    /// The caller adopts the shard's chain next.
+    pub fn assemble(shard: &Shard, fragments: Vec<Self>, ctx: &mut Context) -> Self {
+        let mut logs = Vec::new();
+        let mut executions = BTreeMap::new();
+        for Self { replication, ranges } in fragments {
+            for (range, mut execution) in ranges.executions.into_entries() {
+                if replication.has_copy_of(range) {
+                    executions.insert(range, execution);
+                } else {
+                    execution.abandon(&replication, ctx);
+                    ctx.shared.alarms.cancel(&mut execution);
+                    execution.free(ctx);
+                }
+            }
+            logs.push(replication);
+        }
+        let (replication, keeps_role) = Replication::assemble(shard, logs, ctx);
+        if !keeps_role {
+            executions.values_mut().for_each(|execution| execution.abandon(&replication, ctx));
+        }
+        let execution = |range: &RangeId| {
+            (*range, executions.remove(range).unwrap_or_else(|| Execution::new(*range, Keyspace::new())))
+        };
+        Self { replication, ranges: Ranges::new(RangeMap::new(shard.ranges().iter().map(execution))) }
+    }
+
+    /// Cuts the replica into one fragment for each shard that has some of its ranges.
+    pub fn into_fragments(self, shard_of: impl Fn(RangeId) -> RangeId, ctx: &mut Context) -> Vec<Self> {
+        let logs = self.replication.into_fragments(&shard_of, ctx);
+        let parts = logs.into_iter().zip(self.ranges.executions.split_by(shard_of));
+        parts.map(|(replication, executions)| Self { replication, ranges: Ranges::new(executions) }).collect()
+    }
+
+    /// Sends a fragment's clients to the next worker, and takes it out of this store's accounts.
+    pub fn leave_store(&mut self, ctx: &mut Context) {
+        for execution in self.ranges.executions.values_mut() {
+            ctx.shared.alarms.cancel(execution);
+            execution.leave_store(&self.replication, ctx);
+        }
+        self.replication.leave_store(ctx);
+    }
+
+    /// Adds a fragment that has come from another worker to this store's accounts.
+    pub fn enter_store(&mut self, ctx: &mut Context) {
+        self.replication.enter_store(ctx);
+        self.for_each_range(|range| range.execution.update_memory_use(range.replication, ctx.shared));
+    }
+
+    /// The id of the shard, or the first range of a fragment.
     #[inline]
-    pub fn range(&self) -> RangeId {
-        self.replication.range()
+    pub fn id(&self) -> RangeId {
+        self.replication.id()
     }
 
-    /// The range's list of replicas, from the newest dictionary that this replica has processed.
-    pub fn chain(&self) -> &Arc<Chain> {
-        self.replication.chain()
+    #[inline(always)]
+    pub fn range(&self, range: RangeId) -> Option<RangeRef<'_>> {
+        Some(RangeRef { replication: &self.replication, execution: self.ranges.executions.get(range)? })
     }
 
-    #[inline]
-    pub fn keyspace(&self) -> &Keyspace {
-        self.execution.keyspace()
+    #[inline(always)]
+    pub fn range_mut(&mut self, range: RangeId) -> Option<RangeMut<'_>> {
+        Some(RangeMut { replication: &mut self.replication, execution: self.ranges.executions.get_mut(range)? })
     }
 
-    /// The approximate memory of the replica, including its backlog.
-    pub fn bytes(&self) -> usize {
-        self.keyspace().bytes() + self.keyspace().orphan_bytes() + self.replication.backlog_bytes()
-    }
-
-    /// A snapshot of the replica's state.
-    pub fn inspect(&self, now: Now, shared: &StoreContext) -> ReplicaSnapshot {
-        ReplicaSnapshot {
-            len: self.keyspace().len(),
-            digest: self.keyspace().digest(),
-            held: self.execution.held_commands(),
-            waiting: self.execution.waiting_replies(),
-            ..self.replication.inspect(now.instant, shared)
+    pub fn for_each_range(&mut self, mut visit: impl FnMut(RangeMut<'_>)) {
+        for execution in self.ranges.executions.values_mut() {
+            visit(RangeMut { replication: &mut self.replication, execution });
         }
     }
 
     /// Adopts a newer committed chain. Returns whether the copy is still needed.
     pub fn adopt(&mut self, chain: &Arc<Chain>, promises: &BTreeMap<NodeId, Instant>, ctx: &mut Context) -> bool {
-        let Some(tenure) = self.replication.adopt(&mut self.execution, chain, promises, ctx) else { return true };
-        self.execution.begin_epoch(&self.replication, tenure, ctx);
+        let Some(tenure) = self.replication.adopt(&mut self.ranges, chain, promises, ctx) else { return true };
+        self.for_each_range(|range| range.execution.begin_epoch(range.replication, tenure, ctx));
+        self.ranges.touch_all();
         self.replication.is_needed(ctx)
     }
 
     /// Handles a replication message from another node.
+    #[inline]
     pub fn on_frame(&mut self, from: NodeId, incarnation: Incarnation, frame: ChainFrame, ctx: &mut Context) {
-        self.replication.on_frame(&mut self.execution, from, incarnation, frame, ctx);
+        self.replication.on_frame(&mut self.ranges, from, incarnation, frame, ctx);
     }
 
     /// Resynchronises with a neighbour after a new link.
     pub fn link_up(&mut self, node: NodeId, ctx: &mut Context) {
-        self.replication.link_up(&mut self.execution, node, ctx);
+        self.replication.link_up(&mut self.ranges, node, ctx);
     }
 
     pub fn link_down(&mut self, node: NodeId, ctx: &mut Context) {
-        self.replication.link_down(&mut self.execution, node, ctx);
+        self.replication.link_down(&mut self.ranges, node, ctx);
     }
 
-    /// Corrupts this copy, for tests: the change is neither replicated nor archived.
-    pub fn tamper(&mut self, change: &Change) {
-        self.execution.keyspace_mut().apply(change);
+    /// Whether new leases, or the expiry of an earlier head's, could unblock anything.
+    pub fn waits_for_leases(&self) -> bool {
+        self.ranges.has_waiting() || self.replication.commit_waits_for_leases()
     }
 
-    /// Archives the whole copy again, because the archive has lost it.
-    pub fn rearchive(&mut self, ctx: &mut Context) {
-        self.replication.rearchive(&self.execution, ctx);
+    /// Does all work that the store's latest input has unblocked, sends the resulting messages in batches, and sets the timers.
+    pub fn settle(&mut self, ctx: &mut Context) {
+        // A fragment's clients wait until the shard is assembled, which touches all ranges.
+        if self.replication.is_fragment() {
+            return;
+        }
+        let mut due = std::mem::take(&mut ctx.shared.settling);
+        loop {
+            self.ranges.take_due(&mut due);
+            self.settle_ranges(&due, ctx);
+            due.clear();
+            if !self.ranges.has_touched() {
+                break;
+            }
+        }
+        ctx.shared.settling = due;
     }
 
+    fn settle_ranges(&mut self, due: &[RangeId], ctx: &mut Context) {
+        let Self { replication, ranges } = self;
+        due.iter().for_each(|range| ranges.executions[*range].update_memory_use(replication, ctx.shared));
+        replication.advance(ranges, ctx);
+        ranges.send_replies(replication, ctx);
+        let before = replication.applied();
+        for range in due {
+            let execution = &mut ranges.executions[*range];
+            execution.reply_and_clean_up(replication, ctx);
+            let locks_deadline = execution.run_waiting(replication, ctx);
+            ctx.shared.alarms.wake_by(execution, locks_deadline);
+        }
+        replication.seal_if_requested(ctx);
+        if replication.applied() != before {
+            // The new writes must also go to a joining replica that is receiving a full copy, and may exceed the buffer for it.
+            replication.send_parts(ranges, ctx);
+        }
+        replication.forward(ranges, ctx);
+        // Timeouts come before `report_parked`: an overdue reply may be all that keeps the head from being ready for a handover.
+        for range in due {
+            let execution = &mut ranges.executions[*range];
+            execution.announce_and_time_out(replication, ctx);
+            let deadline = execution.next_deadline(replication, ctx);
+            ctx.shared.alarms.wake_by(execution, deadline);
+            ranges.note_waiting(*range);
+        }
+        let has_waiting_replies = ranges.has_waiting_replies();
+        replication.report_parked(has_waiting_replies, ctx);
+        replication.finish_step(ranges, ctx);
+        let deadline = replication.next_deadline(ranges.has_waiting(), has_waiting_replies, ctx);
+        ctx.shared.alarms.wake_by(&mut ranges.executions[replication.id()], deadline);
+    }
+
+    /// Leaves a chain that no longer exists, and fails its queued commands and unsent replies.
+    pub fn abandon(&mut self, ctx: &mut Context) {
+        self.replication.abandon(ctx);
+        self.for_each_range(|range| range.execution.abandon(range.replication, ctx));
+    }
+
+    /// Destroys the replica, once the node is not a member and the copy is no longer needed.
+    pub fn free(self, ctx: &mut Context) {
+        for (_, mut execution) in self.ranges.executions.into_entries() {
+            ctx.shared.alarms.cancel(&mut execution);
+            execution.free(ctx);
+        }
+        self.replication.free(ctx);
+    }
+}
+
+impl RangeMut<'_> {
     /// Leaves the reply to the tail, if that is safe. The write must be the last command that ran, and its reply must be waiting.
     pub fn leave_reply_to_tail(&mut self, id: &WriteId, ctx: &mut Context) -> bool {
         let is_left = !self.execution.has_announcements() && self.replication.leave_reply_to_tail(id, ctx);
@@ -130,68 +251,42 @@ impl RangeReplica {
     pub fn may_evict(&mut self, ctx: &Context) -> bool {
         self.replication.is_head() && self.replication.accepts_writes(ctx)
     }
+}
 
-    /// Whether this head waits for a write to reach all replicas.
-    pub fn is_replicating(&self, sequence: Sequence) -> bool {
-        self.replication.is_head() && self.replication.clean() < sequence
+impl<'a> RangeRef<'a> {
+    #[inline]
+    pub fn keyspace(self) -> &'a Keyspace {
+        self.execution.keyspace()
     }
 
-    /// Whether new leases, or the expiry of an earlier head's, could unblock anything.
-    pub fn waits_for_leases(&self) -> bool {
-        self.execution.has_waiting() || self.replication.commit_waits_for_leases()
-    }
-
-    /// Does all work that the store's latest input has unblocked, and sends the resulting messages in batches. Returns the next deadline.
-    pub fn settle(&mut self, ctx: &mut Context) -> Option<Instant> {
-        let Self { replication, execution } = self;
-        execution.update_memory_use(replication, ctx.shared);
-        replication.advance(execution, ctx);
-        execution.reply_and_clean_up(replication, ctx);
-        let before = replication.applied();
-        let locks_deadline = execution.run_waiting(replication, ctx);
-        if replication.applied() != before {
-            // The new writes must also go to a joining replica that is receiving a full copy, and may exceed the buffer for it.
-            replication.send_parts(execution, ctx);
+    /// A snapshot of the range's state.
+    pub fn inspect(self, now: Now, shared: &StoreContext) -> ReplicaSnapshot {
+        ReplicaSnapshot {
+            len: self.keyspace().len(),
+            digest: self.keyspace().digest(),
+            held: self.execution.held_commands(),
+            waiting: self.execution.waiting_replies(),
+            ..self.replication.inspect(now.instant, shared)
         }
-        replication.forward(execution, ctx);
-        // Timeouts come before `report_parked`: an overdue reply may be all that keeps the head from being ready for a handover.
-        execution.announce_and_time_out(replication, ctx);
-        let has_waiting_replies = execution.waiting_replies() > 0;
-        replication.report_parked(has_waiting_replies, ctx);
-        replication.finish_step(execution, ctx);
-        let log_deadline = replication.next_deadline(execution.has_waiting(), has_waiting_replies, ctx);
-        [log_deadline, execution.next_deadline(replication, ctx), locks_deadline].into_iter().flatten().min()
-    }
-
-    /// Leaves a chain that no longer exists, and fails its queued commands and unsent replies.
-    pub fn abandon(&mut self, ctx: &mut Context) {
-        self.replication.abandon(ctx);
-        self.execution.abandon(&self.replication, ctx);
-    }
-
-    /// Destroys the replica, once the node is not a member and the copy is no longer needed.
-    pub fn free(self, ctx: &mut Context) {
-        self.execution.free(ctx);
-        self.replication.free(ctx);
     }
 
     /// Prefetches the fields that this kind of access needs into the CPU cache, without reading any.
     #[inline(always)]
-    pub fn prefetch(&self, access: AccessKind) {
+    pub fn prefetch(self, access: AccessKind) {
         self.replication.prefetch(access);
         self.execution.prefetch(access);
     }
 
     /// Prefetches the backlog, the reply log and the lists of unacknowledged writes. For a replicated or archived write, call it after `prefetch`.
     #[inline]
-    pub fn prefetch_lists(&self) {
+    pub fn prefetch_lists(self) {
         self.replication.prefetch_logs();
         self.prefetch_dirty();
     }
 
     /// Prefetches the dirty keys and waiting replies, which an acknowledgement updates.
     #[inline]
-    pub fn prefetch_dirty(&self) {
+    pub fn prefetch_dirty(self) {
         self.replication.prefetch_dirty();
         if self.replication.is_head() {
             self.execution.prefetch_replies();

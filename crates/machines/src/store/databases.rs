@@ -5,7 +5,7 @@ use keyval_engine::commands::groups::Locator;
 use keyval_types::{Database, Now, RangeId};
 
 use super::{BACKLOG_BYTES, Effect, Store};
-use crate::chain::{Context, RangeReplica};
+use crate::chain::{Context, RangeMut, ShardReplica};
 use keyval_control::dictionary::Dictionary;
 
 impl Store {
@@ -28,14 +28,12 @@ impl Store {
     }
 
     pub(super) fn on_groups_changed(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        for replica in self.replicas.iter_mut().flatten() {
-            if replica.execution.on_groups_changed(
-                &mut replica.replication,
-                &mut Context { now, shared: &mut self.shared, effects, expected: 1 },
-            ) {
-                self.touched.push(replica.range());
+        let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
+        self.replicas.for_each_range(|RangeMut { replication, execution }| {
+            if execution.on_groups_changed(replication, &mut ctx) {
+                self.touched.push(execution.range());
             }
-        }
+        });
     }
 
     pub(super) fn adopt_databases(&mut self, dictionary: &Dictionary) {
@@ -46,9 +44,10 @@ impl Store {
     /// Divides the backlog memory among the ranges. Those with a whole (pinned) database or a key group get half, because each may
     /// take all writes of the mesh.
     fn share_backlog(&mut self, dictionary: &Dictionary) {
-        let sharded = dictionary.sharded().filter(|(range, _)| self.owns(*range)).count();
+        let owns = |range| dictionary.worker_of(range, self.config.workers) == self.config.worker;
+        let sharded = dictionary.sharded().filter(|(range, _)| owns(*range)).count();
         let pinned = dictionary.ranges().skip(dictionary.sharded_ranges());
-        let pinned = pinned.filter(|(range, _)| self.owns(*range) && self.is_in_use(*range, dictionary)).count();
+        let pinned = pinned.filter(|(range, _)| owns(*range) && self.is_in_use(*range, dictionary)).count();
         let bytes = BACKLOG_BYTES.min(self.shared.limits.memory / 8) / if pinned > 0 { 2 } else { 1 };
         self.shared.limits.backlog_bytes = self.limits.backlog_bytes.min(bytes / sharded.max(1));
         self.shared.pinned_backlog_bytes = self.limits.backlog_bytes.min(bytes / pinned.max(1));
@@ -70,7 +69,10 @@ impl Store {
         effects: &mut Vec<Effect>,
     ) {
         for range in (dictionary.chains.len()..before.chains.len()).map(|range| RangeId(range as u16)) {
-            self.with(now, range, effects, RangeReplica::abandon);
+            if let Some(id) = self.replicas.shard(range).map(ShardReplica::id) {
+                self.cut_replica(now, id, dictionary, effects);
+            }
+            self.with(now, range, effects, ShardReplica::abandon);
             self.free(now, range, effects);
         }
     }

@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 
 use crate::chain::{Context, Invocation, Operation, ReplyTo, Status};
 use crate::exactly_once::WriteId;
-use crate::store::{KeyLocation, PREFETCH_GROUP, Store, replica_in};
+use crate::store::{KeyLocation, PREFETCH_GROUP, Store};
 use keyval_control::dictionary::Dictionary;
 
 mod transactions;
@@ -84,7 +84,7 @@ impl DirectCall<'_> {
         reply: &mut ReplyWriter<'_>,
     ) -> Execution {
         let range = self.way.range;
-        let Some(replica) = replica_in(&mut store.replicas, range) else { return Execution::Declined };
+        let Some(replica) = store.replicas.range_mut(range) else { return Execution::Declined };
         let invocation = Invocation {
             operation: Operation::Data(self.call, Some(self.way.hint)),
             writes,
@@ -95,7 +95,7 @@ impl DirectCall<'_> {
         };
         let mut effects = Vec::new();
         let mut ctx = Context { now, shared: &mut store.shared, effects: &mut effects, expected: 1 };
-        let (status, _) = replica.execution.execute(&mut replica.replication, &invocation, reply, &mut ctx);
+        let (status, _) = replica.execution.execute(replica.replication, &invocation, reply, &mut ctx);
         assert!(effects.is_empty(), "{range}: a direct call has effects: {effects:?}");
         if matches!(status, Status::RepliedWithExpiry | Status::Waiting) {
             store.touched.push(range);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::recovery::Lookup;
+use super::shards::Handoff;
 use crate::chain::ScriptJob;
 use crate::large_transfers::LargeTransfers;
 use keyval_control::heartbeat::{Adoption, Leases};
@@ -30,7 +31,7 @@ pub struct Config {
     pub incarnation: Incarnation,
     /// The index of this store's worker, from 0.
     pub worker: usize,
-    /// The number of workers. This store owns the ranges that are `worker` modulo `workers`.
+    /// The number of workers. This store has the shards whose id is `worker` modulo `workers`.
     pub workers: usize,
     /// How long a command may wait in a queue before it is refused as not applied (`client.park`).
     pub park: Duration,
@@ -81,6 +82,8 @@ pub enum Input {
         /// The epoch for which the request is valid.
         epoch: Epoch,
     },
+    /// Ranges from the store of another worker, from its [`Store::take_handoff`](super::Store::take_handoff).
+    Handoff(Box<Handoff>),
     /// The nodes at their memory limit, with their usage in thousandths of it, from the heartbeat state machine.
     Full(Arc<FullNodes>),
     /// Asks this store to confirm that it serves these ranges, before the commander removes another replica of them (guard G19).

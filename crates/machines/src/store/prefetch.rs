@@ -4,7 +4,7 @@
 //! processor overlaps misses that are issued close together. So each stage of the lookup runs for all keys before the next stage starts
 //! (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
 
-use crate::chain::{AccessKind, Archiving, RangeReplica};
+use crate::chain::{AccessKind, Archiving, RangeRef};
 use crate::store::Store;
 use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::groups::Locator;
@@ -70,7 +70,7 @@ impl Store {
         }
         let shared =
             ways.iter().filter(|way| way.touch == AccessKind::SharedWrite).filter_map(|way| self.replica(way.range));
-        shared.clone().for_each(RangeReplica::prefetch_lists);
+        shared.clone().for_each(RangeRef::prefetch_lists);
         KeyPrefetch::run(keys);
         shared.for_each(|replica| replica.replication.prefetch_end());
         for (way, key) in ways.iter_mut().zip(keys) {
@@ -95,19 +95,19 @@ impl Store {
         let ways = &mut [KeyLocation::default(); PREFETCH_GROUP][..frames.len().min(PREFETCH_GROUP)];
         for (way, ChainFrame { range, message, .. }) in ways.iter_mut().zip(frames) {
             self.replica(*range).into_iter().for_each(|replica| replica.prefetch(AccessKind::SharedWrite));
-            if let Some(key) = first_key(message) {
-                *way = KeyLocation { range: *range, hint: Hint::of(key), touch: AccessKind::SharedWrite };
+            if let Some((range, key)) = first_key(*range, message) {
+                *way = KeyLocation { range, hint: Hint::of(key), touch: AccessKind::SharedWrite };
             }
         }
         let acks = frames.iter().take(PREFETCH_GROUP).filter(|frame| matches!(frame.message, ChainMessage::Ack { .. }));
-        acks.filter_map(|ack| self.replica(ack.range)).for_each(RangeReplica::prefetch_dirty);
+        acks.filter_map(|ack| self.replica(ack.range)).for_each(RangeRef::prefetch_dirty);
         self.prefetch(ways);
     }
 }
 
-/// The first key that a replication message writes.
-fn first_key(message: &ChainMessage) -> Option<&[u8]> {
+/// The first key that a replication message for this shard writes, with its range.
+fn first_key(shard: RangeId, message: &ChainMessage) -> Option<(RangeId, &[u8])> {
     let ChainMessage::Forward { previous, writes } = message else { return None };
-    let (_, first) = writes.iter_after(*previous).next()?;
-    first.changes().next()?.key()
+    let (_, target, first) = writes.entries_after(*previous, shard).next()?;
+    Some((target.range, first.changes().next()?.key()?))
 }

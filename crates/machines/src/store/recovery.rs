@@ -1,11 +1,11 @@
-//! Recovery from archives: loads this node's own copies at startup, and other nodes' copies from a shared archive when a range has lost all
+//! Recovery from archives: loads this node's own copies at startup, and other nodes' copies from a shared archive when a shard has lost all
 //! its replicas. A loaded copy serves nothing until a chain lists it, and is dropped if none does.
 
 use std::collections::BTreeSet;
 
-use super::{Effect, Store, chain_of, replica_in};
-use crate::chain::{Context, RangeReplica};
-use keyval_control::dictionary::Dictionary;
+use super::{Effect, Store, chain_of};
+use crate::chain::{Context, ShardReplica};
+use keyval_control::dictionary::Shard;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_types::{Epoch, Instant, Now, RangeId, Stamp};
@@ -25,11 +25,14 @@ pub struct Lookup {
     pub after: Option<Stamp>,
 }
 
-/// The state of a lookup in the shared archive, for a range that lost all its replicas in `epoch`.
-#[derive(Clone, Copy, Debug)]
+/// The lookups in the shared archive for a shard that lost all its replicas in `epoch`.
+#[derive(Clone, Debug)]
 pub(super) struct SharedLookup {
     epoch: Epoch,
-    is_done: bool,
+    /// The ranges whose lookup has not ended.
+    awaited: BTreeSet<RangeId>,
+    /// The copies so far. They are installed together.
+    found: Vec<(RangeId, ArchivedCopy, Keyspace)>,
 }
 
 /// The ranges that the archive had at startup, and that are not loaded yet.
@@ -55,8 +58,13 @@ impl Store {
     /// Declares the ranges that the archive has. They are loaded while the node already takes part in the mesh. The store adopts the chain
     /// of such a range only once it is loaded, and until then acts like a node with an outdated dictionary.
     pub fn expect_archived(&mut self, ranges: impl Iterator<Item = RangeId>) {
-        let ranges: Vec<RangeId> = ranges.filter(|range| self.owns(*range)).collect();
+        let ranges: Vec<RangeId> = ranges.filter(|range| self.loads(*range)).collect();
         self.pending_loads.ranges.extend(ranges);
+    }
+
+    /// Whether this store loads a range from the archive, whichever worker has its shard.
+    pub(super) fn loads(&self, range: RangeId) -> bool {
+        range.worker(self.config.workers) == self.config.worker
     }
 
     /// Asks the archive to load its ranges. All nodes load in range order, so the replicas of a range become ready at about the
@@ -84,28 +92,22 @@ impl Store {
             // The copy is unusable. Delete it, so that the next restart does not find it either.
             None => self.shared.archive.forget(range, now.instant, &self.limits),
         }
-        let Some(adoption) = self.adoption.clone() else { return };
-        self.extend_retention(now, &adoption.published.dictionary);
-        let Some(chain) = chain_of(&adoption, range) else { return };
-        self.adopt_chain(now, range, chain, &adoption.promises, effects);
+        self.extend_retention(now);
+        self.adopt_ranges(now, &[range], effects);
     }
 
     /// Installs a copy from the archive, before the range's chain is adopted. It serves nothing until the chain lists it.
     pub fn install_archived(&mut self, range: RangeId, archived: ArchivedCopy, keyspace: Keyspace) {
-        if !archived.whole || !self.owns(range) {
-            return;
+        if archived.whole && self.has_custody(range) {
+            self.replicas.remove(range);
+            self.replicas.insert(ShardReplica::from_archive(range, archived, keyspace));
         }
-        let place = usize::from(range.0);
-        if self.replicas.len() <= place {
-            self.replicas.resize_with(place + 1, || None);
-        }
-        let replica = RangeReplica::from_archive(range, archived, keyspace);
-        self.replicas[place] = Some(Box::new(replica));
     }
 
     /// Extends the time for which copies loaded from the archive are kept even though no chain lists them.
-    pub(super) fn extend_retention(&mut self, now: Now, dictionary: &Dictionary) {
-        let until = now.instant + dictionary.settings.repair_after * RETENTION_FACTOR;
+    pub(super) fn extend_retention(&mut self, now: Now) {
+        let Some(adoption) = &self.adoption else { return };
+        let until = now.instant + adoption.published.dictionary.settings.repair_after * RETENTION_FACTOR;
         self.shared.retain_until = self.shared.retain_until.max(Some(until));
     }
 
@@ -115,37 +117,37 @@ impl Store {
             return;
         }
         self.shared.retain_until = None;
-        for range in self.ranges().collect::<Vec<_>>() {
-            let ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
-            if replica_in(&mut self.replicas, range).is_some_and(|replica| replica.replication.is_obsolete(&ctx)) {
-                self.free(now, range, effects);
-            }
+        let ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
+        let obsolete = self.replicas.shards().filter(|replica| replica.replication.is_obsolete(&ctx));
+        for id in obsolete.map(ShardReplica::id).collect::<Vec<_>>() {
+            self.free(now, id, effects);
         }
     }
 
-    /// Reports the last write of each copy to a commander that is looking for the newest one. A range is left out if its epoch differs
+    /// Reports the last write of each copy to a commander that is looking for the newest one. A shard is left out if its epoch differs
     /// here, because the chain may have discarded the copy. It is also left out until this node's archive is loaded, and until the shared
     /// archive has been searched, where another node may have stored a newer copy.
-    pub(super) fn report_copies(&mut self, now: Now, id: u64, ranges: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
+    pub(super) fn report_copies(&mut self, now: Now, id: u64, shards: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
         let Some(adoption) = self.adoption.clone() else {
             return effects.push(Effect::Recollected { id, copies: Vec::new() });
         };
         if self.shared.retain_until.is_some() {
-            self.extend_retention(now, &adoption.published.dictionary);
+            self.extend_retention(now);
         }
-        let (mut copies, mut lookups) = (Vec::new(), Vec::new());
-        for (range, epoch) in ranges.iter().copied() {
+        let mut copies = Vec::new();
+        let mut lookups = Vec::new();
+        for (range, epoch) in shards.iter().copied() {
+            let shard = adoption.published.dictionary.shard(range);
             let is_known = chain_of(&adoption, range).is_some_and(|chain| chain.epoch == epoch);
-            if !is_known || !self.owns(range) || self.pending_loads.contains(range) {
+            if !is_known || !self.has_adopted(&shard) {
                 continue;
             }
-            let until = self.replica_mut(range).and_then(|replica| replica.replication.offer_copy());
-            let known = self.shared_lookups.get(&range).filter(|lookup| lookup.epoch == epoch);
-            if !self.limits.shared || known.is_some_and(|lookup| lookup.is_done) {
+            let until = self.replicas.shard_mut(range).and_then(|replica| replica.replication.offer_copy());
+            let known = self.shared_lookups.get(&shard.id()).filter(|lookup| lookup.epoch == epoch);
+            if !self.limits.shared || known.is_some_and(|lookup| lookup.awaited.is_empty()) {
                 copies.push((range, until));
             } else if known.is_none() {
-                self.shared_lookups.insert(range, SharedLookup { epoch, is_done: false });
-                lookups.push(Lookup { range, epoch, after: until });
+                lookups.extend(self.start_lookup(&shard, epoch, until.is_some()));
             }
         }
         if !lookups.is_empty() {
@@ -154,7 +156,17 @@ impl Store {
         effects.push(Effect::Recollected { id, copies });
     }
 
-    /// Installs a copy found in the shared archive, as if it came from this node's own archive.
+    fn start_lookup(&mut self, shard: &Shard, epoch: Epoch, has_copy: bool) -> impl Iterator<Item = Lookup> {
+        let awaited = shard.ranges().iter().copied().collect();
+        self.shared_lookups.insert(shard.id(), SharedLookup { epoch, awaited, found: Vec::new() });
+        let log = self.replicas.shard(shard.id()).map(|replica| &replica.replication).filter(|_| has_copy);
+        shard.ranges().iter().map(move |&range| {
+            let after = log.filter(|log| log.has_copy_of(range)).map(|log| log.stamp_of(range));
+            Lookup { range, epoch, after }
+        })
+    }
+
+    /// Collects the copies found in the shared archive. Once a shard has all, installs them as if they came from this node's own archive.
     pub(super) fn on_shared_copy(
         &mut self,
         now: Now,
@@ -162,30 +174,42 @@ impl Store {
         copy: Option<(ArchivedCopy, Keyspace)>,
         effects: &mut Vec<Effect>,
     ) {
-        // A lookup from an earlier epoch may miss the writes since then.
-        let requested = self.shared_lookups.get_mut(&range).filter(|lookup| lookup.epoch == epoch);
-        let Some(lookup) = requested else { return };
-        lookup.is_done = true;
-        let (Some((archived, keyspace)), Some(adoption)) = (copy, self.adoption.clone()) else { return };
-        let dictionary = &adoption.published.dictionary;
-        // Ignore the copy if the range has moved to a later epoch, even one not known here, because its replicas then have newer
-        // data. Also ignore it if the range has since restarted empty.
-        let Some(chain) = chain_of(&adoption, range) else { return };
-        if chain.epoch != epoch || archived.epoch > epoch || chain.predates_reset(archived.applied) {
+        let Some(adoption) = self.adoption.clone() else { return };
+        let shard = adoption.published.dictionary.shard(range);
+        // A lookup from an earlier epoch may miss the writes since then. If the shard has moved to a later epoch, its replicas have
+        // newer data.
+        let Some(chain) = chain_of(&adoption, range).filter(|chain| chain.epoch == epoch) else {
+            return self.shared_lookups.retain(|_, lookup| lookup.epoch != epoch || !lookup.awaited.contains(&range));
+        };
+        let Some(lookup) = self.shared_lookups.get_mut(&shard.id()).filter(|it| it.epoch == epoch) else { return };
+        lookup.awaited.remove(&range);
+        // A copy from before the shard last restarted empty does not count.
+        let copy = copy.filter(|(archived, _)| archived.whole && !chain.predates_reset(archived.applied));
+        lookup.found.extend(copy.map(|(archived, keyspace)| (range, archived, keyspace)));
+        if !lookup.awaited.is_empty() {
             return;
         }
-        self.extend_retention(now, dictionary);
-        if self.replica(range).is_some() {
-            // This node already has a replica, because it was joining the chain when the serving replicas failed.
+        let found = std::mem::take(&mut lookup.found);
+        // The later epoch may also be one that is not known here.
+        if found.is_empty() || found.iter().any(|(_, archived, _)| archived.epoch > epoch) {
+            return;
+        }
+        self.extend_retention(now);
+        if self.replicas.shard(range).is_some() {
+            // This node has an older copy, or was joining the chain when the serving replicas failed.
             return self.with(now, range, effects, |replica, ctx| {
-                replica.replication.install_shared_copy(&mut replica.execution, archived, keyspace, ctx)
+                replica.replication.install_shared_copies(&mut replica.ranges, found, ctx)
             });
         }
-        self.install_archived(range, archived, keyspace);
-        // Retain the copy, because the shared archive is searched only once per epoch.
-        self.replica_mut(range).into_iter().for_each(|replica| replica.replication.retain_in(epoch));
-        self.adopt_chain(now, range, dictionary.chain(range), &adoption.promises, effects);
-        // The archive has the copy under another node's name, so store it as this node's too.
-        self.with(now, range, effects, RangeReplica::rearchive);
+        for (range, archived, keyspace) in found {
+            self.install_archived(range, archived, keyspace);
+        }
+        self.adopt_shard(now, &shard, &adoption, effects);
+        self.with(now, range, effects, |replica, ctx| {
+            // Retain the copy, because the shared archive is searched only once per epoch.
+            replica.replication.retain_in(epoch);
+            // The archive has the copy under another node's name, so store it as this node's too.
+            shard.ranges().iter().for_each(|range| replica.replication.rearchive(&replica.ranges, *range, ctx));
+        });
     }
 }

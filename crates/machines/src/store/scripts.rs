@@ -33,7 +33,12 @@ impl Store {
         let needs_keyspace = self.shared.scripts.lent.iter().any(|range| self.needs_keyspace(&input, *range));
         let keeps_order = matches!(
             input,
-            Input::Adopt(_) | Input::Leases(_) | Input::Park { .. } | Input::Vouch { .. } | Input::Recollect { .. }
+            Input::Adopt(_)
+                | Input::Leases(_)
+                | Input::Park { .. }
+                | Input::Seal { .. }
+                | Input::Vouch { .. }
+                | Input::Recollect { .. }
         );
         if !needs_keyspace && (self.deferred.is_empty() || !keeps_order) {
             return input;
@@ -61,7 +66,7 @@ impl Store {
     pub(super) fn on_script_finished(&mut self, now: Now, job: ScriptJob, effects: &mut Vec<Effect>) {
         let range = job.range;
         self.with(now, range, effects, |replica, ctx| {
-            replica.execution.finish_script(&mut replica.replication, job, ctx)
+            replica.ranges.executions[range].finish_script(&mut replica.replication, job, ctx)
         });
         if self.shared.scripts.lent.is_empty() {
             self.shared.scripts.is_reclaiming = false;

@@ -3,7 +3,7 @@
 use keyval_engine::commands::tally::Tally;
 use keyval_types::{NodeId, RangeId};
 
-use crate::store::{Store, replica_in};
+use crate::store::Store;
 use keyval_control::groups::RangeLoad;
 
 impl Store {
@@ -21,18 +21,14 @@ impl Store {
     /// The size and traffic of the ranges that this store heads, except those in which a long script is running.
     #[doc(hidden)]
     pub fn range_loads(&self) -> Vec<RangeLoad> {
-        self.replicas
-            .iter()
-            .flatten()
-            .filter_map(|replica| replica.execution.load(&replica.replication, &self.shared))
-            .collect()
+        self.replicas.ranges().filter_map(|replica| replica.execution.load(replica.replication, &self.shared)).collect()
     }
 
     /// Counts a direct command that another node has forwarded. Requests are counted as they run.
     #[doc(hidden)]
     #[inline]
     pub fn count_forwarded(&mut self, range: RangeId, from: NodeId) {
-        if let Some(replica) = replica_in(&mut self.replicas, range) {
+        if let Some(replica) = self.replicas.range_mut(range) {
             replica.execution.count_forwarded(from, &self.shared);
         }
     }
@@ -40,6 +36,6 @@ impl Store {
     /// For each pinned and group range, how many commands each other node has forwarded since its chain last changed.
     #[doc(hidden)]
     pub fn forwarded_commands(&self) -> Vec<(RangeId, NodeId, u64)> {
-        self.replicas.iter().flatten().flat_map(|replica| replica.execution.forwarded_commands()).collect()
+        self.replicas.ranges().flat_map(|replica| replica.execution.forwarded_commands()).collect()
     }
 }

@@ -2,7 +2,7 @@
 
 use keyval_types::{Now, RangeId};
 
-use super::{Store, replica_in};
+use super::Store;
 use crate::chain::Context;
 use crate::chain::replication::replies::tail::TailReply;
 use crate::exactly_once::WriteId;
@@ -14,7 +14,7 @@ impl Store {
     pub fn leave_reply_to_tail(&mut self, now: Now, range: RangeId, id: &WriteId) -> bool {
         let mut effects = Vec::new();
         let mut ctx = Context { now, shared: &mut self.shared, effects: &mut effects, expected: 1 };
-        replica_in(&mut self.replicas, range).is_some_and(|replica| replica.leave_reply_to_tail(id, &mut ctx))
+        self.replicas.range_mut(range).is_some_and(|mut replica| replica.leave_reply_to_tail(id, &mut ctx))
     }
 
     /// The next reply that the caller must pass to a worker of this node. It should do so after the step's effects, so that the

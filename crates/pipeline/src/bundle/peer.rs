@@ -3,6 +3,7 @@
 //! Each worker replies for its own part. Whatever is not a data command for a range that this node heads is declined.
 
 use bytes::{Bytes, BytesMut};
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::signal::error_text;
 use keyval_machines::store::Store;
@@ -69,17 +70,25 @@ pub fn divide(
     }
     let commands = &batch.commands;
     let locator = store.and_then(|store| store.locator(database)).filter(|_| !commands.is_empty());
-    let parts = locator.and_then(|locator| sort_by_worker(commands, locator, workers));
+    let dictionary = store.and_then(|store| store.dictionary());
+    let parts = locator
+        .zip(dictionary)
+        .and_then(|(locator, dictionary)| sort_by_worker(commands, locator, dictionary, workers));
     let parts = parts.ok_or_else(declined)?.into_iter().enumerate().filter(|(_, (commands, _))| !commands.is_empty());
     Ok(parts.map(|(worker, (commands, positions))| (worker, bundle(commands.freeze(), positions.into()))).collect())
 }
 
 /// Each worker's commands, with their positions in `input`. `None` if there are too many, or if any of them needs the router.
-fn sort_by_worker(mut input: &[u8], locator: Locator<'_>, workers: usize) -> Option<Vec<(BytesMut, Vec<u8>)>> {
+fn sort_by_worker(
+    mut input: &[u8],
+    locator: Locator<'_>,
+    dictionary: &Dictionary,
+    workers: usize,
+) -> Option<Vec<(BytesMut, Vec<u8>)>> {
     let (mut parts, mut positions) = (vec![(BytesMut::new(), Vec::new()); workers], 0..MAX_BATCH_COMMANDS);
     while !input.is_empty() {
         let (range, length) = first_command(input, locator)?;
-        let (commands, part_positions) = &mut parts[range.worker(workers)];
+        let (commands, part_positions) = &mut parts[dictionary.worker_of(range, workers)];
         part_positions.push(u8::try_from(positions.next()?).ok()?);
         commands.extend_from_slice(&input[..length]);
         input = &input[length..];

@@ -41,9 +41,10 @@ impl Node {
         self.stores[worker].tamper(range, change);
     }
 
-    /// The store that owns a range.
+    /// The store that has the node's copy of a range, or else would get one.
     pub fn store_of(&self, range: RangeId) -> &Store {
-        &self.stores[self.worker(range)]
+        let holder = self.stores.iter().find(|store| store.keyspace(range).is_some());
+        holder.unwrap_or(&self.stores[self.worker(range)])
     }
 
     /// The name, size and limit of everything that must stay bounded. `max_workers` is the most that any node of the mesh has.

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, RwLock};
 
 use keyval_control::election::Published;
 use keyval_control::heartbeat::Adoption;
-use keyval_types::{MeshId, NodeId, Timing};
+use keyval_types::{MeshId, NodeId, RangeId, Timing};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -96,6 +96,14 @@ impl Node {
     pub fn adopted(&self) -> Option<Arc<Published>> {
         let adopted = read(&self.view.adopted).clone();
         adopted.or_else(|| self.published())
+    }
+
+    /// Finds the worker that has a range's shard. While shards change, a store refuses or drops
+    /// what is not for it.
+    pub fn range_workers(&self) -> impl Fn(RangeId) -> usize + use<> {
+        let workers = self.workers;
+        let adopted = (workers > 1).then(|| self.adopted()).flatten();
+        move |range| adopted.as_ref().map_or(range.worker(workers), |it| it.dictionary.worker_of(range, workers))
     }
 
     /// Completes the next time that this node's view of the mesh (`published` or `adopted`) changes.

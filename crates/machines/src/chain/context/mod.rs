@@ -9,6 +9,7 @@ mod mesh;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::alarms::Alarms;
 use super::execution::{
     Cascades, Cleared, ExpiryScheduler, GroupView, KeyTimes, Listeners, Memory, ScriptState, TransactionCounters,
     Watches,
@@ -117,6 +118,10 @@ pub struct StoreContext {
     pub(crate) listeners: Listeners,
     /// The state of running scripts.
     pub scripts: ScriptState,
+    /// The ranges' timers.
+    pub(crate) alarms: Alarms,
+    /// A buffer for the ranges that a shard is settling.
+    pub(crate) settling: Vec<RangeId>,
     /// The changes that are not yet durable in the archive.
     pub archive: ArchiveQueue,
     /// Until this instant, copies loaded from the archive are retained even if other nodes now hold their ranges.
@@ -158,6 +163,8 @@ impl StoreContext {
             replies: SharedReplies::default(),
             listeners: Listeners::default(),
             scripts: ScriptState::default(),
+            alarms: Alarms::default(),
+            settling: Vec::new(),
             archive: ArchiveQueue::default(),
             retain_until: None,
         }
@@ -190,13 +197,14 @@ impl StoreContext {
         self.commands_by_range[index] += 1;
     }
 
-    /// How many bytes and how many writes the backlog of a range may keep.
+    /// How many bytes and how many writes the backlog of a shard with these ranges may keep.
     #[inline]
-    pub fn backlog_limits(&self, range: RangeId) -> (usize, usize) {
-        match self.databases.is_pinned(range) {
-            true => (self.pinned_backlog_bytes, self.limits.backlog_writes.saturating_mul(PINNED_BACKLOG_FACTOR)),
-            false => (self.limits.backlog_bytes, self.limits.backlog_writes),
-        }
+    pub fn backlog_limits(&self, ranges: &[RangeId]) -> (usize, usize) {
+        let sharded = ranges.partition_point(|range| !self.databases.is_pinned(*range));
+        let pinned = usize::from(sharded < ranges.len());
+        let bytes =
+            self.limits.backlog_bytes.saturating_mul(sharded).saturating_add(pinned * self.pinned_backlog_bytes);
+        (bytes, self.limits.backlog_writes.saturating_mul(sharded + pinned * PINNED_BACKLOG_FACTOR))
     }
 
     /// The engine options, such as the feature level and keyspace notifications, for a command that runs in `range`.

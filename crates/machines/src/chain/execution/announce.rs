@@ -80,7 +80,7 @@ impl Announcements {
 
     /// Sends the queued messages and invalidations whose writes are on all replicas. A replica other than the head queues only
     /// notifications from reads of fully replicated keys, so it sends them all.
-    pub fn send(&mut self, replication: &mut Replication, ctx: &mut Context) {
+    pub fn send(&mut self, range: RangeId, replication: &mut Replication, ctx: &mut Context) {
         let Some(held) = &mut self.0 else { return };
         if replication.is_head() && !replication.may_reply(ctx) {
             return;
@@ -88,7 +88,7 @@ impl Announcements {
         let clean = if replication.is_head() { replication.clean() } else { Sequence(u64::MAX) };
         let count = held.partition_point(|(sequence, _)| *sequence <= clean);
         if count > 0 {
-            ctx.effects.push(Effect::Announce(replication.range(), held.drain(..count).map(|(_, it)| it).collect()));
+            ctx.effects.push(Effect::Announce(range, held.drain(..count).map(|(_, it)| it).collect()));
         }
         if held.is_empty() {
             self.0 = None;

@@ -4,7 +4,7 @@
 use keyval_engine::commands::Outbox;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::{Change, ChangeRef, ReplicatedCommand, Write};
-use keyval_messages::writes::WriteRef;
+use keyval_messages::writes::{Target, WriteRef};
 use keyval_types::{KeyspaceEvents, RangeId};
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use crate::chain::context::Context;
 use crate::chain::execution::Execution;
 use crate::chain::execution::command_replay::replay;
 use crate::chain::execution::queue::Session;
-use crate::chain::replication::{Dataset, Replication, apply_changes};
+use crate::chain::replication::{Replication, apply_changes};
 
 impl Execution {
     /// Applies the log's next write. `change` applies it to the keyspace. A `NOLOOP` client is spared the invalidations of a write if it
@@ -59,7 +59,7 @@ impl Execution {
         let write = Write { changes, recipe: None };
         let write = WriteRef::Apart(&write);
         self.apply_write(replication, write, None, ctx, |keyspace, ctx| apply_changes(keyspace, write, ctx));
-        replication.append(write, ctx);
+        replication.append(Target::whole(self.range), write, ctx);
         replication.advance_clean(ctx);
     }
 
@@ -95,26 +95,31 @@ fn new_outbox(range: RangeId, ctx: &Context) -> Outbox {
     outbox
 }
 
-impl Dataset for Execution {
+impl Execution {
+    /// The keys and values. Empty while they are lent.
     #[inline]
-    fn keyspace(&self) -> &Keyspace {
+    pub fn keyspace(&self) -> &Keyspace {
         &self.keyspace
     }
 
-    fn keyspace_mut(&mut self) -> &mut Keyspace {
+    /// The keys and values, to load or discard a copy. No client is told of such a change.
+    pub fn keyspace_mut(&mut self) -> &mut Keyspace {
         &mut self.keyspace
     }
 
+    /// Whether a long script has the keyspace on its own thread.
     #[inline]
-    fn is_lent(&self) -> bool {
+    pub fn is_lent(&self) -> bool {
         self.loan.is_some()
     }
 
-    fn apply(&mut self, replication: &Replication, write: WriteRef<'_>, ctx: &mut Context) {
+    /// Applies a write that another replica has made.
+    pub fn apply_forwarded(&mut self, replication: &Replication, write: WriteRef<'_>, ctx: &mut Context) {
         self.apply_write(replication, write, None, ctx, |keyspace, ctx| apply_changes(keyspace, write, ctx));
     }
 
-    fn replay(&mut self, command: &ReplicatedCommand, ctx: &Context) -> Option<Write> {
+    /// The write that a replicated command makes here. None if it differs from the head's.
+    pub fn replay(&mut self, command: &ReplicatedCommand, ctx: &Context) -> Option<Write> {
         replay(&mut self.keyspace, command, ctx)
     }
 }

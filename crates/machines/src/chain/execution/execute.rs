@@ -20,7 +20,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::Write;
 use keyval_messages::client::Reply;
 use keyval_messages::response::{Rejection, Response};
-use keyval_messages::writes::WriteRef;
+use keyval_messages::writes::{Target, WriteRef};
 use keyval_types::{FeatureLevel, Instant};
 
 use crate::chain::context::Context;
@@ -29,8 +29,8 @@ use crate::chain::execution::command_replay::recipe;
 use crate::chain::execution::groups::object;
 use crate::chain::execution::memory::{refuse_growth, waits_for_memory};
 use crate::chain::execution::queue::{PendingRequest, ReplyKind, Session};
+use crate::chain::replication::Replication;
 use crate::chain::replication::replies::Verdict;
-use crate::chain::replication::{Dataset, Replication};
 use crate::exactly_once::{Attempt, WriteId};
 
 /// Identifies the command that a reply belongs to, for a reply that is sent later.
@@ -324,7 +324,7 @@ impl Execution {
         }
         // A script that has finished on its own thread was admitted when it began.
         if invocation.writes
-            && waits_for_memory(replication, invocation.is_direct(), || invocation.may_grow(), ctx)
+            && waits_for_memory(replication, self.range, invocation.is_direct(), || invocation.may_grow(), ctx)
             && !ctx.shared.scripts.has_finished()
         {
             return None;
@@ -376,7 +376,7 @@ impl Execution {
         }
         let (now, evicts, options) = (ctx.now, ctx.shared.memory.evicts(), ctx.shared.options(self.range));
         let is_compound = call.command.work.is_compound;
-        let out_of_memory = if is_compound { refuse_growth(replication, ctx) } else { None };
+        let out_of_memory = if is_compound { refuse_growth(replication, self.range, ctx) } else { None };
         // A direct transaction has no scripts.
         let may_run_script = is_compound && !(invocation.is_direct() && exec_routing_key(call).is_some());
         let scripting = may_run_script.then(|| ctx.shared.scripting(invocation.is_direct()));
@@ -418,7 +418,7 @@ impl Execution {
         {
             return Some(refusal);
         }
-        if call.command.flags.has(Flags::DENYOOM) { refuse_growth(replication, ctx) } else { None }
+        if call.command.flags.has(Flags::DENYOOM) { refuse_growth(replication, self.range, ctx) } else { None }
     }
 
     /// Finishes a command that changed nothing. If it read a key whose last write is not on all replicas yet, its reply waits for that.
@@ -552,7 +552,7 @@ impl Execution {
         self.apply_write(replication, write, requester, ctx, |keyspace, ctx| {
             log.apply(keyspace, |cleared| ctx.shared.garbage.add_keyspace(cleared));
         });
-        replication.append(write, ctx);
+        replication.append(Target::whole(self.range), write, ctx);
         self.charge_sweep(&log);
         log.finish(|cleared| ctx.shared.garbage.add_keyspace(cleared));
         ctx.shared.change_log = Some(log);

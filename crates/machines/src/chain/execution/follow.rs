@@ -17,19 +17,22 @@ use keyval_messages::chain::ChangeRef;
 use keyval_messages::client::Reply;
 use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition};
 use keyval_resp::integer;
-use keyval_types::{Epoch, Sequence, Stamp};
+use keyval_types::{Epoch, RangeId, Sequence, Stamp};
 use keyval_wire::codec;
 
+/// The approximate size of a change in a reply, on top of its key and value.
+const CHANGE_BYTES: usize = 10;
+
 /// The reply to `MESH STAMPS`.
-pub(super) fn stamps_reply(replication: &Replication, ctx: &Context) -> Reply {
+pub(super) fn stamps_reply(replication: &Replication, range: RangeId, ctx: &Context) -> Reply {
     let paused = ctx.shared.mesh.paused().map(|pause| (pause.since_ms, pause.by.0));
-    Reply::bulk(codec::encode(&HeadPosition { applied: replication.applied(), paused }))
+    Reply::bulk(codec::encode(&HeadPosition { applied: replication.last_write_to(range), paused }))
 }
 
 /// The reply to `MESH FOLLOW slot options...`.
 pub(super) fn follow_reply(
     replication: &mut Replication,
-    keyspace: &Keyspace,
+    (range, keyspace): (RangeId, &Keyspace),
     words: &[Bytes],
     ctx: &Context,
 ) -> Reply {
@@ -37,30 +40,43 @@ pub(super) fn follow_reply(
         |refusal| refusal,
         |(place, last)| {
             replication.keep_for_follower(ctx);
-            Reply::bulk(codec::encode(&followed(replication, keyspace, place, last, ctx.shared.limits.chunk_bytes)))
+            Reply::bulk(codec::encode(&followed(
+                replication,
+                (range, keyspace),
+                place,
+                last,
+                ctx.shared.limits.chunk_bytes,
+            )))
         },
     )
 }
 
 fn followed(
     replication: &Replication,
-    keyspace: &Keyspace,
+    (range, keyspace): (RangeId, &Keyspace),
     place: Option<FollowPosition>,
     last: Sequence,
     limit: usize,
 ) -> FollowReply {
-    let Some(place) = place.filter(|place| replication.has_writes_after(place.applied)) else {
-        let place = FollowPosition { applied: replication.applied(), after: None, in_elements: false };
+    let newest = replication.last_write_to(range);
+    let Some(place) = place.filter(|place| replication.has_writes_after(range, place.applied)) else {
+        let place = FollowPosition { applied: newest, after: None, in_elements: false };
         return with_keys(keyspace, FollowReply { anew: true, changes: Vec::new(), place, behind: 0 }, limit);
     };
-    let writes = replication.writes_after(place.applied, limit);
+    let mut writes = replication.writes_after(range, place.applied).peekable();
     let mut applied = place.applied;
     let mut changes = Vec::new();
-    for (stamp, write) in writes.iter_after(place.applied).take_while(|(stamp, _)| stamp.sequence <= last) {
+    let mut bytes = 0;
+    while let Some((stamp, write)) = writes.next_if(|(stamp, _)| stamp.sequence <= last && bytes < limit) {
         applied = stamp;
+        bytes += write.changes().map(|change| CHANGE_BYTES + change.data_bytes()).sum::<usize>();
         changes.extend(write.changes().map(ChangeRef::to_change));
     }
-    let behind = replication.applied().sequence.0 - applied.sequence.0;
+    // Two heads may know the same state of a range by different stamps, if one of them has loaded it.
+    if writes.peek().is_none() && newest.sequence <= last {
+        applied = newest;
+    }
+    let behind = newest.sequence.0.saturating_sub(applied.sequence.0);
     let sends_keys = place.after.is_some() && behind == 0;
     let reply = FollowReply { anew: false, changes, place: FollowPosition { applied, ..place }, behind };
     // Keys are read as of the last write, so all earlier writes must be sent first.

@@ -8,6 +8,7 @@ use keyval_engine::commands::errors;
 use keyval_engine::keyspace::updates::{self, Changed, Cursor, Position, Reader, Request, Response};
 use keyval_engine::keyspace::{Keyspace, Ledger};
 use keyval_messages::client::Reply;
+use keyval_types::RangeId;
 use keyval_wire::codec;
 
 use crate::chain::context::Context;
@@ -21,42 +22,42 @@ pub(super) fn is_mirror_request(arguments: &[Bytes]) -> bool {
 /// The reply to a request for which [`is_mirror_request`] holds.
 pub(super) fn mirror_reply(
     replication: &mut Replication,
-    keyspace: &mut Keyspace,
+    (range, keyspace): (RangeId, &mut Keyspace),
     arguments: &[Bytes],
     ctx: &mut Context,
 ) -> Reply {
     let Ok(request) = codec::decode::<Request>(&arguments[4]) else { return errors::syntax() };
     let begun = replication.chain().begun;
-    let known = request.position.as_ref().filter(|it| it.begun == begun && replication.has_writes_after(it.applied));
+    let known =
+        request.position.as_ref().filter(|it| it.begun == begun && replication.has_writes_after(range, it.applied));
     // The writes of this reply stay too, because a mirror that restarts may ask for them again.
-    let read = known.map_or(replication.applied(), |position| position.applied).sequence;
+    let read = known.map_or(replication.last_write_to(range), |position| position.applied).sequence;
     replication.keep_for_mirror(read, ctx);
     // A keyspace that was loaded and not written since does not know yet how old its collections are.
-    keyspace.note_write(replication.applied().sequence);
-    Reply::bulk(codec::encode(&mirror_response(replication, keyspace, &request, known, ctx)))
+    keyspace.note_write(replication.last_write_to(range).sequence);
+    Reply::bulk(codec::encode(&mirror_response(replication, (range, keyspace), &request, known, ctx)))
 }
 
 fn mirror_response(
     replication: &Replication,
-    keyspace: &Keyspace,
+    (range, keyspace): (RangeId, &Keyspace),
     request: &Request,
     known: Option<&Position>,
     ctx: &Context,
 ) -> Response {
-    let since = known.map_or(replication.applied(), |position| position.applied);
-    let writes = known.map(|_| replication.writes_after(since, usize::MAX));
+    let since = known.map_or(replication.last_write_to(range), |position| position.applied);
     let mut changed = Changed::new(keyspace, since.sequence);
-    for (_, write) in writes.iter().flat_map(|writes| writes.iter_after(since)) {
+    for (_, write) in replication.writes_after(range, since) {
         changed.add_write(write.changes());
     }
     let wall_ms = ctx.now.wall_ms;
-    let fence = ctx.shared.groups.fence(replication.range(), ctx.shared.cleared.of(replication.range()), wall_ms);
+    let fence = ctx.shared.groups.fence(range, ctx.shared.cleared.of(range), wall_ms);
     let is_home = |key: &[u8]| fence.is_none_or(|fence| fence.admits_key(key, keyspace));
     let known = known.filter(|_| !changed.is_flushed());
     let (updates, cursor) = match known {
         Some(position) => Reader::new(&changed, request, wall_ms, &is_home).read(&position.cursor),
         None => {
-            let unchanged = Changed::new(keyspace, replication.applied().sequence);
+            let unchanged = Changed::new(keyspace, replication.last_write_to(range).sequence);
             let request = Request { takes_page: request.takes_page, ..Request::default() };
             Reader::new(&unchanged, &request, wall_ms, &is_home).read(&Cursor::Start)
         }
@@ -64,7 +65,7 @@ fn mirror_response(
     Response {
         starts_over: known.is_none(),
         updates,
-        position: Position { begun: replication.chain().begun, applied: replication.applied(), cursor },
+        position: Position { begun: replication.chain().begun, applied: replication.last_write_to(range), cursor },
         client_writes: changed.client_writes(),
         has_intents: keyspace.has_ledger(Ledger::Intents),
     }

@@ -1,4 +1,4 @@
-//! Executes the commands of one replica. It owns the keys, and everything that clients wait for or hold: queues, locks, watches and scripts.
+//! Executes the commands of one range of a replica. It owns the keys, and everything that clients wait for or hold: queues, locks, watches and scripts.
 //!
 //! It sends nothing to other replicas, and knows neither their progress nor the leases. It asks [`Replication`] whether it may reply or write,
 //! hands it each write, and learns from it which writes are clean. Comments cite the guards of docs/internals/protocol.md.
@@ -149,6 +149,11 @@ impl Execution {
         }
     }
 
+    #[inline]
+    pub fn range(&self) -> RangeId {
+        self.range
+    }
+
     /// When the store's timer for this range fires.
     pub fn alarm(&self) -> Option<Instant> {
         self.alarm
@@ -176,7 +181,13 @@ impl Execution {
 
     /// Whether a command, a reply, or a pub/sub message or invalidation is waiting in this range.
     pub fn has_waiting(&self) -> bool {
-        !self.queue.is_empty() || self.has_announcements() || self.locks.has_waiters()
+        self.queue.waiting() > 0 || self.is_stalled()
+    }
+
+    /// Whether anything but replies is waiting, which any progress of the log may unblock.
+    #[inline]
+    pub fn is_stalled(&self) -> bool {
+        self.queue.held() > 0 || self.has_announcements() || self.locks.has_waiters()
     }
 
     /// Executes or queues a request at the head. Returns whether the caller must call `settle`.
@@ -225,7 +236,7 @@ impl Execution {
 
     /// Sends the announcements of clean writes, and ends the requests that have waited too long.
     pub fn announce_and_time_out(&mut self, replication: &mut Replication, ctx: &mut Context) {
-        self.announcements.send(replication, ctx);
+        self.announcements.send(self.range, replication, ctx);
         if self.deadlines_suspended_until(replication, ctx).is_none() {
             self.queue.expire_overdue(ctx);
         }
@@ -260,7 +271,7 @@ impl Execution {
         }
     }
 
-    /// Fails the queued commands and unsent replies of a range that no longer exists.
+    /// Fails the queued commands and unsent replies of a range that no longer exists, or that this worker no longer heads.
     pub fn abandon(&mut self, replication: &Replication, ctx: &mut Context) {
         self.forget_promises(ctx);
         self.locks.dismiss_waiters(replication.epoch(), ctx);
@@ -274,6 +285,14 @@ impl Execution {
         ctx.shared.watches.forget(self.range);
         ctx.shared.cleared.forget(self.range);
         self.locks.release_all();
+    }
+
+    /// Takes the range out of this store's accounts, before it moves to another worker.
+    pub fn leave_store(&mut self, replication: &Replication, ctx: &mut Context) {
+        self.abandon(replication, ctx);
+        self.release_memory(ctx.shared);
+        self.expiry_turn = None;
+        self.sweep = Sweep::default();
     }
 
     /// Destroys the keys. Their memory is freed incrementally.

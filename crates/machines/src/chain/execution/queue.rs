@@ -17,7 +17,7 @@ use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::Execution;
 use crate::chain::execution::execute::ReplyTo;
 use crate::chain::execution::request::RequestKind;
-use crate::chain::replication::{Dataset, Replication};
+use crate::chain::replication::Replication;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::request::{NotApplied, Outcome, RangeRequest};
 use keyval_messages::response::Response;
@@ -361,7 +361,7 @@ impl Execution {
     }
 
     /// Sends the waiting replies whose writes are on all replicas, if the leases are valid.
-    pub(super) fn send_replies(&mut self, replication: &mut Replication, ctx: &mut Context) {
+    pub fn send_replies(&mut self, replication: &mut Replication, ctx: &mut Context) {
         // The leases must be valid now, for writes as for reads (guard G11).
         if self.queue.waiting() > 0 && (replication.may_reply(ctx) || planted::is(Bug::WaitingUnleased)) {
             self.queue.send_replies(replication.clean(), replication.has_min_replicas(ctx), ctx);

@@ -202,11 +202,11 @@ impl Execution {
     ) -> Reply {
         let words = &pending.request.words;
         let reply = match pending.kind {
-            RequestKind::Stamps => Some(stamps_reply(replication, ctx)),
+            RequestKind::Stamps => Some(stamps_reply(replication, self.range, ctx)),
             RequestKind::Follow if is_mirror_request(words) => {
-                Some(mirror_reply(replication, &mut self.keyspace, words, ctx))
+                Some(mirror_reply(replication, (self.range, &mut self.keyspace), words, ctx))
             }
-            RequestKind::Follow => Some(follow_reply(replication, &self.keyspace, words, ctx)),
+            RequestKind::Follow => Some(follow_reply(replication, (self.range, &self.keyspace), words, ctx)),
             RequestKind::Watch | RequestKind::Unwatch => self.watch_reply(replication, Args(&arg_list(words)), ctx),
             RequestKind::Kill => Some(nothing_to_kill()),
             RequestKind::KeyCount => Some(key_count_reply(&self.keyspace)),

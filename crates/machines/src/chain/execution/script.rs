@@ -28,7 +28,7 @@ use crate::chain::execution::Execution;
 use crate::chain::execution::groups::{ClearedKeys, GroupView};
 use crate::chain::execution::memory::refuse_growth;
 use crate::chain::execution::queue::PendingRequest;
-use crate::chain::replication::{Dataset, Replication};
+use crate::chain::replication::Replication;
 use crate::scripts::LongScripts;
 
 /// How many long scripts the ranges of one store run at a time. Each has a thread and its own memory limit. Further ones wait.
@@ -193,7 +193,7 @@ impl Execution {
             is_no_touch: pending.is_no_touch(),
             groups: ctx.shared.groups.clone(),
             cleared: ctx.shared.cleared.of(self.range).cloned(),
-            out_of_memory: refuse_growth(replication, ctx),
+            out_of_memory: refuse_growth(replication, self.range, ctx),
             scripts: ctx.shared.stored_scripts(),
             users: ctx.shared.users(),
             server: ctx.shared.scripts.server.clone(),

@@ -67,8 +67,11 @@ impl Replication {
         self.serving = chain.serving().count();
         self.sole = self.is_sole();
         self.begin_generation(dataset, &before, ctx);
+        self.resolve_inexact_copy(dataset, ctx);
         let tenure = self.tenure_since(&before);
-        if self.is_head() && tenure != Tenure::Continues {
+        // Another worker knows other low-water marks, so for numbered commands it is another head.
+        let has_moved = std::mem::take(&mut self.has_moved);
+        if self.is_head() && (tenure != Tenure::Continues || has_moved) {
             self.head_since = chain.changed;
         }
         self.start_lease_wait(&before, promises, ctx);
@@ -109,7 +112,7 @@ impl Replication {
     /// except the one that it restarted from (guard G23).
     fn begin_generation(&mut self, dataset: &mut impl Dataset, before: &Before, ctx: &mut Context) {
         let has_leapt = spans_take_over(before.chain.epoch, self.epoch);
-        assert!(has_leapt || self.chain.generation >= before.chain.generation, "{}: {}", self.range, self.describe());
+        assert!(has_leapt || self.chain.generation >= before.chain.generation, "{}: {}", self.id, self.describe());
         if self.chain.generation == before.chain.generation || planted::is(Bug::OldCopyKept) && self.whole {
             return;
         }
@@ -120,7 +123,7 @@ impl Replication {
         let revived = self.chain.revived == Some(ctx.shared.me) && self.serves();
         // The commander chose this node's copy to restart the range from, so starting empty would lose data. Crashing is safe: the
         // commander then searches for a copy again.
-        assert!(self.whole || !revived, "{}: restarts from a copy that is not here; {}", self.range, self.describe());
+        assert!(self.whole || !revived, "{}: restarts from a copy that is not here; {}", self.id, self.describe());
         // A copy loaded from the archive is kept, because its last write is compared with the predecessor's log before it is used
         // (guard G6).
         if revived || counts || self.is_from_archive && !self.serves() && self.has_valid_writes() {
@@ -129,14 +132,14 @@ impl Replication {
             // After `MESH TAKEOVER`, the chain may list this replica as serving although it has dropped its copy. It must not serve
             // an empty range. Crashing is safe: the commander then asks other nodes for their copies.
             let begins = !self.serves() || !spans_take_over(self.chain.begun, self.epoch);
-            assert!(begins, "{}: is listed as serving, but has no copy; {}", self.range, self.describe());
+            assert!(begins, "{}: is listed as serving, but has no copy; {}", self.id, self.describe());
             self.drop_copy(dataset, ctx);
             self.whole = self.serves();
         }
     }
 
     /// Marks all keys as not yet replicated, because no other replica has this copy yet.
-    fn mark_all_dirty(&mut self) {
+    pub(super) fn mark_all_dirty(&mut self) {
         self.clean = Sequence(0);
         self.dirty.clear();
         self.dirty.note_all(self.applied.sequence);
@@ -192,7 +195,7 @@ impl Replication {
         self.successor = self.neighbour(place.map(|place| place + 1)).map(Successor::new);
         // A partly transferred copy is dropped in every new epoch, even if the same predecessor sends the next one (guard G18).
         if !self.whole {
-            assert!(!self.serves(), "{}: promoted without a complete copy: {}", self.range, self.describe());
+            assert!(!self.serves(), "{}: promoted without a complete copy: {}", self.id, self.describe());
             self.drop_partial_copy(dataset, ctx);
         }
         self.send_hello(ctx);

@@ -8,11 +8,11 @@ use twox_hash::XxHash3_64;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChangeRef, Write};
 use keyval_messages::pool::Pool;
-use keyval_messages::writes::{WriteRef, Writes, changes_of, put_write};
-use keyval_types::{Epoch, Sequence, Stamp, prefetch};
+use keyval_messages::writes::{Ending, Target, WriteRef, Writes, changes_of, put_write};
+use keyval_types::{Epoch, RangeId, Sequence, Stamp, prefetch};
 
 /// The overhead of a write in the backlog, on top of its encoded bytes.
-const WRITE_BYTES: usize = size_of::<u32>();
+const WRITE_BYTES: usize = size_of::<Entry>();
 
 /// The smallest and largest capacity of a segment, unless a single write needs more.
 const SEGMENT_BYTES: RangeInclusive<usize> = 512..=16 << 10;
@@ -23,10 +23,14 @@ const MAX_IDLE_CAPACITY: usize = 1_024;
 /// Up to this many not yet replicated keys are searched linearly. Beyond that an index is built.
 const MAX_LINEAR_SEARCH: usize = 16;
 
-/// The newest writes of a range after `base`, in order and without gaps. They are stored in their wire encoding, except for writes with
+/// The newest writes of a shard after `base`, in order and without gaps. They are stored in their wire encoding, except for writes with
 /// a large value or a command to replay, which are kept *out of line*. Segments are filled and freed, but never moved.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Backlog {
+    /// The id of the shard.
+    shard: RangeId,
+    /// Whether any entry since the backlog began is not a whole write to the range `shard`.
+    has_targets: bool,
     /// The stamp (epoch and sequence number) of the write just before the oldest one kept.
     base: Stamp,
     /// The cumulative size of all writes up to `base`.
@@ -46,10 +50,16 @@ struct Segment {
     /// The cumulative size of all earlier writes.
     before: u64,
     text: Vec<u8>,
-    /// The end offset of each write in `text`.
-    ends: Vec<u32>,
+    entries: Vec<Entry>,
     /// The size and content of the segment's last write, if that is kept outside `text` (a large value or a command to replay).
     out_of_line: Option<Box<(usize, Write)>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    /// The end offset of the entry in its segment's `text`.
+    end: u32,
+    target: Target,
 }
 
 /// A batch of writes for one message.
@@ -70,26 +80,41 @@ impl Segment {
 
     /// The cumulative size of all writes through this segment's `count`-th.
     fn cost(&self, count: usize) -> u64 {
-        let out_of_line = self.out_of_line.as_deref().filter(|_| count == self.ends.len()).map_or(0, |(cost, _)| *cost);
+        let out_of_line =
+            self.out_of_line.as_deref().filter(|_| count == self.entries.len()).map_or(0, |(cost, _)| *cost);
         self.before + (self.end(count) + count * WRITE_BYTES + out_of_line) as u64
     }
 
     /// The end offset of this segment's `count`-th write.
     fn end(&self, count: usize) -> usize {
-        count.checked_sub(1).map_or(0, |place| self.ends[place] as usize)
+        count.checked_sub(1).map_or(0, |place| self.entries[place].end as usize)
     }
 
     /// The number of this segment's writes up to and including `sequence`.
     fn count_until(&self, sequence: Sequence) -> usize {
         (sequence.0 + 1 - self.first.0) as usize
     }
+
+    /// The write at this index, counted from 0.
+    fn write(&self, index: usize) -> WriteRef<'_> {
+        match self.out_of_line.as_deref().filter(|_| index + 1 == self.entries.len()) {
+            Some((_, write)) => WriteRef::Apart(write),
+            None => WriteRef::Packed(changes_of(&self.text[self.end(index)..self.end(index + 1)])),
+        }
+    }
 }
 
 impl Backlog {
+    pub fn new(shard: RangeId) -> Self {
+        let start = Stamp::default();
+        Self { shard, has_targets: false, base: start, trimmed: 0, last: start, total: 0, segments: VecDeque::new() }
+    }
+
     /// Empties the backlog. The next write must follow `base`.
     #[inline]
     pub fn begin_after(&mut self, base: Stamp) {
         (self.base, self.trimmed, self.last, self.total) = (base, 0, base, 0);
+        self.has_targets = false;
         if self.segments.capacity() > 0 {
             self.segments = VecDeque::new();
         }
@@ -106,7 +131,8 @@ impl Backlog {
     }
 
     /// Appends the next write.
-    pub fn push(&mut self, stamp: Stamp, write: WriteRef<'_>) {
+    pub fn push(&mut self, stamp: Stamp, target: Target, write: WriteRef<'_>) {
+        self.has_targets |= target != Target::whole(self.shard);
         let needed = write.max_encoded_len();
         let has_room = |segment: &Segment| {
             segment.epoch == stamp.epoch
@@ -120,22 +146,22 @@ impl Backlog {
                 first: stamp.sequence,
                 before: self.total,
                 text: Vec::with_capacity(room),
-                ends: Vec::with_capacity(room / needed),
+                entries: Vec::with_capacity(room / needed),
                 out_of_line: None,
             });
         }
         let segment = self.segments.back_mut().expect("a segment with room was just ensured");
         put_write(&mut segment.text, stamp.epoch.0 - self.last.epoch.0, write);
-        segment.ends.push(segment.text.len() as u32);
+        segment.entries.push(Entry { end: segment.text.len() as u32, target });
         if write.is_out_of_line() {
             let write = write.to_write();
             segment.out_of_line = Some(Box::new((size(&write), write)));
         }
-        (self.last, self.total) = (stamp, segment.cost(segment.ends.len()));
+        (self.last, self.total) = (stamp, segment.cost(segment.entries.len()));
         // No more writes go into this segment, so its spare capacity would be memory that is not accounted for.
         if segment.out_of_line.is_some() || needed > *SEGMENT_BYTES.end() {
             segment.text.shrink_to_fit();
-            segment.ends.shrink_to_fit();
+            segment.entries.shrink_to_fit();
         }
     }
 
@@ -174,44 +200,76 @@ impl Backlog {
         assert!(self.knows(previous), "recent writes from {} to {} do not reach {previous}", self.base, self.last());
         let (mut last, from) = (previous.sequence, self.cost(previous.sequence));
         let (mut out_of_line, mut until) = (Vec::new(), from);
+        let mut is_continued = false;
         let text = pool.write_buffer(|text| {
-            while until - from < limit as u64
+            while (until - from < limit as u64 || is_continued)
                 && let Some(segment) = self.segment(last.next())
             {
                 let first = segment.count_until(last);
                 let mut count = first + 1;
-                while count < segment.ends.len() && segment.cost(count) - from < limit as u64 {
+                // A batch never ends inside a write, so every replica applies a write whole (guard S7).
+                let continues = |count: usize| {
+                    segment.entries[count - 1].target.ending == Ending::Continued && !planted::is(Bug::WriteTorn)
+                };
+                while count < segment.entries.len() && (segment.cost(count) - from < limit as u64 || continues(count)) {
                     count += 1;
                 }
+                is_continued = continues(count);
                 text.extend_from_slice(&segment.text[segment.end(first)..segment.end(count)]);
                 (last, until) = (segment.stamp(count).sequence, segment.cost(count));
                 out_of_line.extend(
                     segment
                         .out_of_line
                         .as_deref()
-                        .filter(|_| count == segment.ends.len())
+                        .filter(|_| count == segment.entries.len())
                         .map(|(_, write)| encode(last, write)),
                 );
             }
         });
         let epoch = self.segment(last).map_or(self.base.epoch, |segment| segment.epoch);
         let last = Stamp { epoch, sequence: last };
-        WriteBatch { writes: Writes::new(text.freeze(), out_of_line), last, bytes: (until - from) as usize }
+        let mut writes = Writes::new(text.freeze(), out_of_line);
+        if self.has_targets {
+            let count = (last.sequence.0 - previous.sequence.0) as usize;
+            let entries = self.segments_after(previous.sequence).flat_map(|(segment, skip)| &segment.entries[skip..]);
+            let targets = pool.write_buffer(|buffer| {
+                entries.take(count).for_each(|entry| buffer.extend_from_slice(&entry.target.to_bytes()));
+            });
+            writes = writes.with_targets(targets.freeze());
+        }
+        WriteBatch { writes, last, bytes: (until - from) as usize }
     }
 
-    /// Calls `each` with the encoded changes of every write after `sequence`. None of those writes may be stored out of line.
-    pub fn changes_after(&self, mut sequence: Sequence, mut each: impl FnMut(&[u8])) {
+    /// The segments with writes after `sequence`, each with the number of its writes that are not.
+    fn segments_after(&self, sequence: Sequence) -> impl Iterator<Item = (&Segment, usize)> {
+        let next = sequence.max(self.base.sequence).next();
+        let first = self.segments.partition_point(|segment| segment.first <= next).saturating_sub(1);
+        self.segments.range(first..).map(move |segment| (segment, next.0.saturating_sub(segment.first.0) as usize))
+    }
+
+    /// The writes to one range after `sequence`, as far as they are kept.
+    pub fn writes_to(&self, range: RangeId, sequence: Sequence) -> impl Iterator<Item = (Stamp, WriteRef<'_>)> {
+        // Without an early exit, the search of a segment compiles to vector instructions.
+        let has_range =
+            move |segment: &Segment| segment.entries.iter().fold(false, |has, it| has | (it.target.range == range));
+        self.segments_after(sequence).filter(move |(segment, _)| has_range(segment)).flat_map(move |(segment, skip)| {
+            let entries = segment.entries.iter().enumerate().skip(skip);
+            let own = entries.filter(move |(_, it)| it.target.range == range && it.target.ending != Ending::Seal);
+            own.map(move |(index, _)| (segment.stamp(index + 1), segment.write(index)))
+        })
+    }
+
+    /// Calls `each` with the range and the encoded changes of every write after `sequence`. None of
+    /// those writes may be stored out of line.
+    pub fn changes_after(&self, sequence: Sequence, mut each: impl FnMut(RangeId, &[u8])) {
         assert!(sequence >= self.base.sequence, "recent writes from {} do not reach {sequence}", self.base);
-        while let Some(segment) = self.segment(sequence.next()) {
-            assert!(
-                segment.out_of_line.is_none(),
-                "the write at {} is stored out of line",
-                segment.stamp(segment.ends.len())
-            );
-            for count in segment.count_until(sequence)..segment.ends.len() {
-                each(changes_of(&segment.text[segment.end(count)..segment.end(count + 1)]));
+        for (segment, skip) in self.segments_after(sequence) {
+            for index in skip..segment.entries.len() {
+                let WriteRef::Packed(changes) = segment.write(index) else {
+                    panic!("the write at {} is stored out of line", segment.stamp(index + 1));
+                };
+                each(segment.entries[index].target.range, changes);
             }
-            sequence = segment.stamp(segment.ends.len()).sequence;
         }
     }
 
@@ -245,29 +303,37 @@ impl Backlog {
     pub fn prefetch_end(&self) {
         let Some(segment) = self.segments.back() else { return };
         prefetch::after_end(&segment.text);
-        segment.ends.last().into_iter().for_each(prefetch::value);
+        segment.entries.last().into_iter().for_each(prefetch::value);
     }
 
     /// Prefetches the writes after `sequence` in the two newest segments, assuming that they are about equally long.
     pub fn prefetch_after(&self, sequence: Sequence) {
         let mut left = (self.last.sequence.0 - sequence.0) as usize;
-        for Segment { text, ends, .. } in self.segments.iter().rev().take(2) {
-            let before = ends.len().saturating_sub(left);
-            prefetch::value(&ends[before..]);
-            prefetch::value(&text[text.len() * before / ends.len()..]);
-            left = left.saturating_sub(ends.len());
+        for Segment { text, entries, .. } in self.segments.iter().rev().take(2) {
+            let before = entries.len().saturating_sub(left);
+            prefetch::value(&entries[before..]);
+            prefetch::value(&text[text.len() * before / entries.len()..]);
+            left = left.saturating_sub(entries.len());
         }
     }
 
     /// Drops the oldest writes while the backlog exceeds `bytes` or `count`. Keeps all after `floor`, and the newest `last` writes.
-    pub fn trim(&mut self, floor: Sequence, bytes: usize, count: usize, last: usize) {
+    /// Calls `dropped` for each.
+    pub fn trim(
+        &mut self,
+        floor: Sequence,
+        (bytes, count): (usize, usize),
+        last: usize,
+        mut dropped: impl FnMut(Stamp, Target),
+    ) {
         while let Some(segment) = self.segments.front().filter(|_| self.base.sequence < floor) {
             if self.count() <= last || self.is_within(bytes, count) {
                 return;
             }
             let trimmed = segment.count_until(self.base.sequence) + 1;
             (self.base, self.trimmed) = (segment.stamp(trimmed), segment.cost(trimmed));
-            if trimmed == segment.ends.len() {
+            dropped(self.base, segment.entries[trimmed - 1].target);
+            if trimmed == segment.entries.len() {
                 self.segments.pop_front();
             }
         }
@@ -391,6 +457,8 @@ mod tests {
     use keyval_messages::chain::{Change, DataRef, ReplicatedCommand, Value};
     use keyval_messages::changes::LARGE_CHANGE_BYTES;
 
+    const WHOLE: Target = Target { range: RangeId(4), ending: Ending::Complete };
+
     fn stamp(epoch: u64, sequence: u64) -> Stamp {
         Stamp { epoch: Epoch(epoch), sequence: Sequence(sequence) }
     }
@@ -400,10 +468,14 @@ mod tests {
     }
 
     fn backlog() -> Backlog {
-        let mut backlog = Backlog::default();
+        let mut backlog = Backlog::new(WHOLE.range);
         backlog.begin_after(stamp(1, 3));
         for sequence in 4..=8 {
-            backlog.push(stamp(2, sequence), WriteRef::One(ChangeRef::Delete(format!("k{sequence}").as_bytes())));
+            backlog.push(
+                stamp(2, sequence),
+                WHOLE,
+                WriteRef::One(ChangeRef::Delete(format!("k{sequence}").as_bytes())),
+            );
         }
         backlog
     }
@@ -450,15 +522,15 @@ mod tests {
         let kept = |backlog: &Backlog| backlog.last().sequence.0 - backlog.base().sequence.0;
         assert_eq!(backlog.bytes_after(Sequence(3)), 5 * each);
         assert_eq!(backlog.bytes_after(Sequence(6)), 2 * each);
-        backlog.trim(Sequence(5), 0, 0, 0);
+        backlog.trim(Sequence(5), (0, 0), 0, |_, _| {});
         assert_eq!((backlog.base(), kept(&backlog)), (stamp(2, 5), 3));
         assert_eq!((backlog.bytes_after(Sequence(5)), backlog.bytes()), (3 * each, 3 * each));
         assert_eq!(stamps_and_keys(&backlog.batch_after(stamp(2, 6), usize::MAX, &mut pool()), stamp(2, 6)).len(), 2);
-        backlog.trim(Sequence(8), 2 * each, 100, 0);
+        backlog.trim(Sequence(8), (2 * each, 100), 0, |_, _| {});
         assert_eq!(kept(&backlog), 2);
-        backlog.trim(Sequence(8), 0, 0, 1);
+        backlog.trim(Sequence(8), (0, 0), 1, |_, _| {});
         assert_eq!((kept(&backlog), backlog.last()), (1, stamp(2, 8)));
-        backlog.trim(Sequence(8), 0, 0, 0);
+        backlog.trim(Sequence(8), (0, 0), 0, |_, _| {});
         assert_eq!((backlog.segments.len(), backlog.bytes(), backlog.base()), (0, 0, stamp(2, 8)));
     }
 
@@ -466,12 +538,12 @@ mod tests {
     fn a_large_value_is_shared_and_a_command_is_sent_only_for_replay() {
         let mut backlog = backlog();
         let data = Bytes::from(vec![7; LARGE_CHANGE_BYTES]);
-        backlog.push(stamp(2, 9), WriteRef::One(ChangeRef::Put(b"large", DataRef::Alone(&data), None)));
+        backlog.push(stamp(2, 9), WHOLE, WriteRef::One(ChangeRef::Put(b"large", DataRef::Alone(&data), None)));
         let recipe = ReplicatedCommand { words: vec![Bytes::from_static(b"incr")], wall_ms: 1, digest: 2 };
         let put = Change::Put(Bytes::from_static(b"n"), Value { data: Bytes::from_static(b"1"), expires_ms: Some(3) });
         let made = Write { changes: vec![put], recipe: Some(recipe.clone()) };
-        backlog.push(stamp(3, 10), WriteRef::Apart(&made));
-        backlog.push(stamp(3, 11), WriteRef::One(ChangeRef::Clear));
+        backlog.push(stamp(3, 10), WHOLE, WriteRef::Apart(&made));
+        backlog.push(stamp(3, 11), WHOLE, WriteRef::One(ChangeRef::Clear));
         let writes =
             |run: WriteBatch| run.writes.iter_after(stamp(2, 8)).map(|(_, write)| write.to_write()).collect::<Vec<_>>();
         let values = writes(backlog.batch_after(stamp(2, 8), usize::MAX, &mut pool()));
@@ -482,18 +554,18 @@ mod tests {
         let recipes = writes(backlog.recipes_after(stamp(2, 8), Sequence(9), usize::MAX, &mut pool()));
         assert_eq!(recipes[1], Write { changes: Vec::new(), recipe: Some(recipe) });
         assert_eq!(writes(backlog.recipes_after(stamp(2, 8), Sequence(10), usize::MAX, &mut pool())), values);
-        backlog.trim(Sequence(9), 0, 0, 0);
+        backlog.trim(Sequence(9), (0, 0), 0, |_, _| {});
         assert_eq!((backlog.segments.len(), backlog.base()), (2, stamp(2, 9)));
     }
 
     #[test]
     fn batches_and_trimming_work_across_segments() {
-        let mut backlog = Backlog::default();
+        let mut backlog = Backlog::new(WHOLE.range);
         backlog.begin_after(stamp(1, 0));
         let value = [7; 100];
         for sequence in 1..=2_000 {
             let put = ChangeRef::Put(b"k", DataRef::Among(&value), None);
-            backlog.push(stamp(1 + sequence / 900, sequence), WriteRef::One(put));
+            backlog.push(stamp(1 + sequence / 900, sequence), WHOLE, WriteRef::One(put));
         }
         let each = WRITE_BYTES + 106;
         let room = backlog.segments.iter().map(|segment| segment.text.capacity()).sum::<usize>();
@@ -509,24 +581,44 @@ mod tests {
             assert!(run.last == stamp(1 + (from + count) / 900, from + count) && backlog.knows(run.last));
             assert_eq!(backlog.bytes_after(Sequence(from)), (2_000 - from as usize) * each);
         }
-        backlog.trim(Sequence(1_990), 0, 0, 0);
+        backlog.trim(Sequence(1_990), (0, 0), 0, |_, _| {});
         assert_eq!((backlog.bytes(), backlog.base(), backlog.segments.len()), (10 * each, stamp(3, 1_990), 1));
     }
 
     #[test]
     fn spare_capacity_stays_within_the_accounted_size() {
-        let mut backlog = Backlog::default();
+        let mut backlog = Backlog::new(WHOLE.range);
         let (large, many) =
             (Bytes::from(vec![7; LARGE_CHANGE_BYTES]), Write { changes: vec![Change::Clear; 9_000], recipe: None });
         for round in 0..100 {
             let first = round * 3 + 1;
-            backlog.push(stamp(1, first), WriteRef::One(ChangeRef::Delete(b"k")));
-            backlog.push(stamp(1, first + 1), WriteRef::One(ChangeRef::Put(b"k", DataRef::Alone(&large), None)));
-            backlog.push(stamp(1, first + 2), WriteRef::Apart(&many));
+            backlog.push(stamp(1, first), WHOLE, WriteRef::One(ChangeRef::Delete(b"k")));
+            backlog.push(stamp(1, first + 1), WHOLE, WriteRef::One(ChangeRef::Put(b"k", DataRef::Alone(&large), None)));
+            backlog.push(stamp(1, first + 2), WHOLE, WriteRef::Apart(&many));
         }
-        let room = |segment: &Segment| segment.text.capacity() + segment.ends.capacity() * WRITE_BYTES;
+        let room = |segment: &Segment| segment.text.capacity() + segment.entries.capacity() * WRITE_BYTES;
         let room = backlog.segments.iter().map(room).sum::<usize>() + 100 * LARGE_CHANGE_BYTES;
         assert!(room < backlog.bytes() + *SEGMENT_BYTES.end(), "{room} for {}", backlog.bytes());
+    }
+
+    #[test]
+    fn a_batch_never_ends_inside_a_write_to_several_ranges() {
+        let mut backlog = Backlog::new(WHOLE.range);
+        let large = Bytes::from(vec![7; LARGE_CHANGE_BYTES]);
+        let targets = [(5, Ending::Continued), (6, Ending::Continued), (4, Ending::Complete), (5, Ending::Complete)];
+        let targets = targets.map(|(range, ending)| Target { range: RangeId(range), ending });
+        for (sequence, target) in (1..).zip(targets) {
+            let data = if sequence == 2 { DataRef::Alone(&large) } else { DataRef::Among(b"v") };
+            backlog.push(stamp(1, sequence), target, WriteRef::One(ChangeRef::Put(b"k", data, None)));
+        }
+        let batch = backlog.batch_after(Stamp::default(), 1, &mut pool());
+        let sent: Vec<Target> = batch.writes.entries_after(Stamp::default(), WHOLE.range).map(|it| it.1).collect();
+        assert_eq!(sent, targets[..3]);
+        let stamps_of =
+            |range, after| backlog.writes_to(RangeId(range), Sequence(after)).map(|it| it.0).collect::<Vec<_>>();
+        assert_eq!(stamps_of(5, 0), [stamp(1, 1), stamp(1, 4)]);
+        assert_eq!(stamps_of(5, 1), [stamp(1, 4)]);
+        assert_eq!(stamps_of(6, 2), []);
     }
 
     #[test]

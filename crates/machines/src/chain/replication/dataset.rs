@@ -3,26 +3,27 @@
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::{ChangeRef, ReplicatedCommand, Write};
 use keyval_messages::writes::WriteRef;
+use keyval_types::RangeId;
 
 use crate::chain::context::Context;
 use crate::chain::replication::Replication;
 
 /// The data of one replica, which is the state machine of its log.
 pub(crate) trait Dataset {
-    /// The records, to be copied, archived or compared. Empty while they are lent.
-    fn keyspace(&self) -> &Keyspace;
+    /// The records of a range, to be copied, archived or compared. Empty while they are lent.
+    fn keyspace(&self, range: RangeId) -> &Keyspace;
 
     /// The records, to load or discard a copy. Such a change is no write of the log, and no client is told of it.
-    fn keyspace_mut(&mut self) -> &mut Keyspace;
+    fn keyspace_mut(&mut self, range: RangeId) -> &mut Keyspace;
 
     /// Whether the records are on another thread for now, so that they cannot be read.
-    fn is_lent(&self) -> bool;
+    fn is_lent(&self, range: RangeId) -> bool;
 
     /// Applies a write that another replica has made. It becomes the log's next write afterwards.
-    fn apply(&mut self, replication: &Replication, write: WriteRef<'_>, ctx: &mut Context);
+    fn apply(&mut self, replication: &Replication, range: RangeId, write: WriteRef<'_>, ctx: &mut Context);
 
     /// The write that a replicated command makes here, without applying it. None if it differs from the head's.
-    fn replay(&mut self, command: &ReplicatedCommand, ctx: &Context) -> Option<Write>;
+    fn replay(&mut self, range: RangeId, command: &ReplicatedCommand, ctx: &Context) -> Option<Write>;
 }
 
 /// Applies a write's changes to a keyspace, and to nothing else.

@@ -4,8 +4,7 @@
 
 use std::time::Duration;
 
-use keyval_messages::pool::Pool;
-use keyval_messages::writes::Writes;
+use keyval_messages::writes::WriteRef;
 use keyval_types::{Instant, RangeId, Sequence, Stamp};
 
 use crate::chain::context::Context;
@@ -53,6 +52,16 @@ impl Followers {
         self.until.is_some()
     }
 
+    /// The followers of a fragment, whose backlog is gone.
+    pub fn without_mirror(self) -> Self {
+        Self { mirrored: None, ..self }
+    }
+
+    /// Adds the followers of a fragment.
+    pub fn inherit(&mut self, other: Self) {
+        self.until = self.until.max(other.until);
+    }
+
     /// The last write that a mirror has read, if the backlog has room for all later ones. `share` is its usual size.
     pub fn floor(&self, range: RangeId, backlog: &Backlog, share: usize, ctx: &mut Context) -> Option<Sequence> {
         let read = self.mirrored.filter(|read| *read >= backlog.base().sequence)?;
@@ -67,14 +76,20 @@ impl Followers {
 }
 
 impl Replication {
-    /// Whether the backlog has all writes after this one.
-    pub fn has_writes_after(&self, previous: Stamp) -> bool {
-        self.backlog.knows(previous)
+    /// The position of a follower that has all writes to a range.
+    pub fn last_write_to(&self, range: RangeId) -> Stamp {
+        self.ranges[range].last_write
     }
 
-    /// About `limit` bytes of the writes after `previous`, for which [`Replication::has_writes_after`] must hold.
-    pub fn writes_after(&self, previous: Stamp, limit: usize) -> Writes {
-        self.backlog.batch_after(previous, limit, &mut Pool::new(0)).writes
+    /// Whether the backlog has all writes to a range after this one.
+    pub fn has_writes_after(&self, range: RangeId, previous: Stamp) -> bool {
+        previous == self.ranges[range].kept_after || self.backlog.knows(previous)
+    }
+
+    /// The writes to a range after `previous`, for which [`Replication::has_writes_after`] must hold.
+    pub fn writes_after(&self, range: RangeId, previous: Stamp) -> impl Iterator<Item = (Stamp, WriteRef<'_>)> {
+        let is_behind = previous.sequence < self.last_write_to(range).sequence;
+        self.backlog.writes_to(range, if is_behind { previous.sequence } else { self.applied.sequence })
     }
 
     /// Keeps recent writes for a follower for `FOLLOWER_TIMEOUT`, even if there is no other replica.
@@ -83,11 +98,12 @@ impl Replication {
         self.sole = false;
     }
 
-    /// Also keeps all writes after `read`, as far as there is room.
+    /// Also keeps all writes after `read`, as far as there is room. A shard of several ranges has the shares of
+    /// them all, which is room enough.
     pub fn keep_for_mirror(&mut self, read: Sequence, ctx: &mut Context) {
         self.keep_for_follower(ctx);
-        self.followers.mirrored = Some(read);
-        ctx.shared.extended_backlogs.release(self.range);
+        self.followers.mirrored = (self.ranges.len() == 1).then_some(read.max(self.backlog.base().sequence));
+        ctx.shared.extended_backlogs.release(self.id);
     }
 
     /// Stops keeping recent writes for followers that have timed out.

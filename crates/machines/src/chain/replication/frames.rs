@@ -2,7 +2,7 @@
 
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
-use keyval_types::{Incarnation, NodeId};
+use keyval_types::{Incarnation, NodeId, RangeId};
 
 use crate::chain::context::Context;
 use crate::chain::replication::transfer::Piece;
@@ -11,7 +11,13 @@ use crate::store::Effect;
 
 impl Replication {
     pub(super) fn send(&self, to: NodeId, message: ChainMessage, ctx: &mut Context) {
-        let frame = ChainFrame { range: self.range, epoch: self.epoch, message };
+        self.send_about(self.id, to, message, ctx);
+    }
+
+    /// Sends a message that has, or asks about, the keys of one range. Any range of a shard names
+    /// that shard, since no two of a range's shards have an epoch in common (guard S4).
+    pub(super) fn send_about(&self, range: RangeId, to: NodeId, message: ChainMessage, ctx: &mut Context) {
+        let frame = ChainFrame { range, epoch: self.epoch, message };
         ctx.effects.push(Effect::Send { to, frame });
     }
 
@@ -28,7 +34,7 @@ impl Replication {
         // stale (guard G4). The neighbours resynchronise with `Hello` once they share an epoch, which recovers whatever is lost
         // here.
         if planted::is(Bug::OldEpoch) && frame.epoch < self.epoch {
-            return self.on_stale_message(dataset, frame.message, ctx);
+            return self.on_stale_message(dataset, frame.range, frame.message, ctx);
         }
         if frame.epoch != self.epoch {
             if let ChainMessage::Released = frame.message
@@ -48,43 +54,55 @@ impl Replication {
         }
         // Only messages from a neighbour, in its listed incarnation, are accepted (guard G4).
         if self.predecessor.as_ref().is_some_and(|it| (it.node, it.incarnation) == (from, incarnation)) {
-            self.on_predecessor_message(dataset, frame.message, ctx);
+            self.on_predecessor_message(dataset, frame.range, frame.message, ctx);
         } else if self.successor.as_ref().is_some_and(|it| (it.node, it.incarnation) == (from, incarnation)) {
             self.on_successor_message(dataset, frame.message, ctx);
         }
     }
 
     /// Handles a message of an old epoch. Only a bug that the simulator injects gets here.
-    fn on_stale_message(&mut self, dataset: &mut impl Dataset, message: ChainMessage, ctx: &mut Context) {
+    fn on_stale_message(
+        &mut self,
+        dataset: &mut impl Dataset,
+        range: RangeId,
+        message: ChainMessage,
+        ctx: &mut Context,
+    ) {
         match message {
             ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {
                 self.on_successor_message(dataset, message, ctx);
             }
-            _ => self.on_predecessor_message(dataset, message, ctx),
+            _ => self.on_predecessor_message(dataset, range, message, ctx),
         }
     }
 
-    fn on_predecessor_message(&mut self, dataset: &mut impl Dataset, message: ChainMessage, ctx: &mut Context) {
+    fn on_predecessor_message(
+        &mut self,
+        dataset: &mut impl Dataset,
+        range: RangeId,
+        message: ChainMessage,
+        ctx: &mut Context,
+    ) {
         match message {
             ChainMessage::Forward { previous, writes } => self.on_forward(dataset, previous, writes, ctx),
             ChainMessage::Chunk { streaming, part, entries, complete } => {
-                self.on_chunk(dataset, streaming, part, entries, complete, ctx);
+                self.on_chunk(dataset, range, (streaming, part), entries, complete, ctx);
             }
             ChainMessage::Piece { streaming, part, key, offset, data, last, expires_ms, size } => {
                 let piece = Piece { key, offset, data, end: last.then_some(expires_ms), size, is_element: false };
-                self.on_piece(dataset, streaming, part, piece, ctx);
+                self.on_piece(dataset, range, (streaming, part), piece, ctx);
             }
             ChainMessage::Records { streaming, part, records, complete } => {
-                self.on_records(dataset, streaming, part, &records, complete, ctx);
+                self.on_records(dataset, range, (streaming, part), &records, complete, ctx);
             }
             ChainMessage::ElementPiece { streaming, part, key, offset, data, last, expires_ms, size } => {
                 let piece = Piece { key, offset, data, end: last.then_some(expires_ms), size, is_element: true };
-                self.on_piece(dataset, streaming, part, piece, ctx);
+                self.on_piece(dataset, range, (streaming, part), piece, ctx);
             }
             ChainMessage::Streamed { streaming, part, previous, writes } => {
                 self.on_streamed(dataset, streaming, part, (previous, writes), ctx);
             }
-            ChainMessage::Mark { asker, id, from, to } => self.on_mark(dataset, asker, id, (from, to), ctx),
+            ChainMessage::Mark { asker, id, from, to } => self.on_mark(dataset, range, (asker, id), (from, to), ctx),
             // These messages only travel toward the head, so they are ignored when they come from the predecessor.
             ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {}
             ChainMessage::Released => {}

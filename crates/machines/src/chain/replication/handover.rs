@@ -3,6 +3,9 @@
 //! At the commander's request the head *parks*: it stops accepting writes for the rest of its epoch, and reports that once all its writes
 //! are clean. If it can, it also *releases* the range: it stops replying, and sends `Released` to the other replicas. The head of the next
 //! epoch may then reply at once, without waiting for the leases of this one to expire.
+//!
+//! Before a split or merge the head *seals* the log instead: it parks behind a last entry, which every replica acknowledges only once
+//! its archive has it (guards S1 and S2). It goes on serving reads, and stays the head.
 
 use std::time::Duration;
 
@@ -10,8 +13,9 @@ use crate::chain::context::Context;
 use crate::chain::replication::Replication;
 use crate::store::Effect;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::chain::ChainMessage;
+use keyval_messages::chain::{ChainMessage, Write};
 use keyval_messages::ownership::Replica;
+use keyval_messages::writes::{Ending, Target, WriteRef};
 use keyval_types::{Epoch, Incarnation, Instant, NodeId};
 
 /// How far a head has come in handing its range over to another replica. Within an epoch it only moves forward.
@@ -28,13 +32,17 @@ enum Stage {
     Requested,
     /// The head accepts no more writes in this epoch. `reported_at` is when it last reported that to the commander.
     Parked { reported_at: Option<Instant> },
+    /// The commander has asked this head to seal its log.
+    SealRequested,
+    /// The seal is the last entry of this epoch. `reported_at` is as for `Parked`.
+    Sealed { reported_at: Option<Instant> },
     /// The head accepts no more writes and sends no more replies in this epoch.
     Released { reported_at: Instant },
 }
 
 impl Handover {
     pub fn accepts_writes(self) -> bool {
-        matches!(self.0, Stage::NotRequested | Stage::Requested)
+        matches!(self.0, Stage::NotRequested | Stage::Requested | Stage::SealRequested)
     }
 
     pub fn is_released(self) -> bool {
@@ -44,16 +52,22 @@ impl Handover {
     /// When the head must tell the commander again that it has stopped accepting writes. None before the first report.
     pub fn next_report(self, period: Duration) -> Option<Instant> {
         match self.0 {
-            Stage::Parked { reported_at: Some(at) } | Stage::Released { reported_at: at } => Some(at + period),
-            Stage::NotRequested | Stage::Requested | Stage::Parked { reported_at: None } => None,
+            Stage::Parked { reported_at } | Stage::Sealed { reported_at } => reported_at.map(|at| at + period),
+            Stage::Released { reported_at } => Some(reported_at + period),
+            Stage::NotRequested | Stage::Requested | Stage::SealRequested => None,
         }
     }
 
-    fn request(&mut self) {
+    fn request(&mut self, stage: Stage) {
         // Only a later epoch ends a handover, so repeated requests are harmless (guard G20).
         if self.0 == Stage::NotRequested {
-            self.0 = Stage::Requested;
+            self.0 = stage;
         }
+    }
+
+    /// Whether the head has yet to write the seal that the commander has asked for.
+    pub fn owes_seal(self) -> bool {
+        self.0 == Stage::SealRequested
     }
 
     fn is_requested(self) -> bool {
@@ -109,7 +123,25 @@ impl Replication {
     /// Starts a handover of this range, at the commander's request.
     pub fn park(&mut self) {
         if self.is_head() {
-            self.handover.request();
+            self.handover.request(Stage::Requested);
+        }
+    }
+
+    /// Prepares a split or merge, at the commander's request. All members must be serving.
+    pub fn request_seal(&mut self) {
+        if self.is_head() && self.serving == self.chain.holders.len() {
+            self.handover.request(Stage::SealRequested);
+        }
+    }
+
+    /// Writes the seal, once it is requested and the other replicas are ready to acknowledge it.
+    #[inline]
+    pub fn seal_if_requested(&mut self, ctx: &mut Context) {
+        if self.handover.owes_seal() && self.successors_have_acked() && self.accepts_writes(ctx) {
+            let seal = Write { changes: Vec::new(), recipe: None };
+            self.append(Target { range: self.id, ending: Ending::Seal }, WriteRef::Apart(&seal), ctx);
+            self.handover.0 = Stage::Sealed { reported_at: None };
+            self.advance_clean(ctx);
         }
     }
 
@@ -132,8 +164,14 @@ impl Replication {
         if self.handover.is_requested() && self.successors_have_acked() {
             self.handover.park();
         }
-        if !self.handover.is_report_due(ctx) || !self.is_clean() || has_waiting_replies {
+        let is_sealed = matches!(self.handover.0, Stage::Sealed { .. });
+        let is_clean = self.is_clean() || is_sealed && planted::is(Bug::SealNotClean);
+        if !self.handover.is_report_due(ctx) || !is_clean || has_waiting_replies && !is_sealed {
             return;
+        }
+        if is_sealed {
+            self.handover.0 = Stage::Sealed { reported_at: Some(now) };
+            return ctx.effects.push(Effect::Sealed { shard: self.id, seal: self.applied });
         }
         // Once this head has waited out the leases of earlier heads, none of them can reply. So if it stops replying too, the next
         // head need not wait (guard G21).
@@ -143,6 +181,6 @@ impl Replication {
             let others: Vec<_> = self.chain.serving().map(|h| h.node).filter(|node| *node != ctx.shared.me).collect();
             others.into_iter().for_each(|node| self.send(node, ChainMessage::Released, ctx));
         }
-        ctx.effects.push(Effect::Parked { range: self.range, epoch: self.epoch });
+        ctx.effects.push(Effect::Parked { range: self.id, epoch: self.epoch });
     }
 }

@@ -6,13 +6,13 @@
 //!
 //! # Chains and epochs
 //!
-//! The replicas of a range form a *chain*, from the *head* to the *tail*. They do not elect each other: the commander decides the chain and
+//! A *shard* is a set of ranges that share one log. Its replicas form a *chain*, from the *head* to the *tail*. They do not elect each other: the commander decides the chain and
 //! commits it to the dictionary, from which alone a replica learns it. Each change of the chain has a higher *epoch*. A chain lists a
 //! node with its *incarnation*, so a node that has restarted, and has lost its memory, is no member. Every message carries the sender's
 //! epoch, and is dropped unless the receiver is in the same one and the sender is its neighbour (`frames`). A replica that adopts a new
 //! epoch keeps its data and its log, and forgets all that it knew of its neighbours (`adopt`).
 //!
-//! If a range loses all its replicas, the commander restarts it in a new *generation*, from the newest copy in any archive or empty.
+//! If a shard loses all its replicas, the commander restarts it in a new *generation*, from the newest copy in any archive or empty.
 //!
 //! # Writes
 //!
@@ -21,6 +21,9 @@
 //! acknowledges, and each replica passes the acknowledgement back. A write that all serving replicas have is *clean* (committed, in Raft's
 //! terms). Until then the write and its keys are *dirty*. The last clean write is the *commit point* (`write`).
 //!
+//! Each entry of the log changes one range. A write to several ranges is consecutive entries, which are sent, applied and archived
+//! together. `range_log` has what the log knows about each range, and `regroup` splits and merges logs.
+//!
 //! A new head commits nothing by becoming the head. It has every write that was ever acknowledged, and perhaps some more, which become
 //! clean like any other once the rest of the chain has them.
 //!
@@ -28,7 +31,7 @@
 //!
 //! A head that was cut off does not know that it was replaced, so it must stop replying by itself. It replies only while it holds a *lease*
 //! from every other member, and from the commander if no other replica serves. Any successor is one of those grantors, and waits until the
-//! lease that it gave has expired (`lease`). A head that hands its range over on purpose says when it has stopped, so that the next need
+//! lease that it gave has expired (`lease`). A head that hands its shard over on purpose says when it has stopped, so that the next need
 //! not wait (`handover`). Other replicas may serve reads of clean keys, under the same leases (`replica_reads`).
 //!
 //! # Catching up
@@ -73,7 +76,9 @@ mod handover;
 mod lease;
 mod moves;
 mod prefetch;
+mod range_log;
 mod reconcile;
+mod regroup;
 mod replica_reads;
 pub(crate) mod replies;
 mod transfer;
@@ -82,8 +87,8 @@ mod write;
 
 use std::sync::Arc;
 
+use keyval_control::dictionary::Shard;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::chain::ChangeRef;
 use keyval_messages::ownership::{Cause, Chain, Replica, ReplicaState};
 use keyval_types::{Epoch, Generation, Instant, RangeId, Sequence, Stamp, Version};
 
@@ -103,19 +108,22 @@ pub(super) use lease::HeldLeases;
 use lease::LeaseState;
 use moves::MoveIntents;
 pub(crate) use prefetch::AccessKind;
+use range_log::RangeLog;
 use reconcile::{Predecessor, Successor};
+use regroup::Inexact;
 pub(super) use replica_reads::ReplicaReads;
 use replies::ReplyLog;
 use transfer::CatchUpGate;
 pub(super) use transfer::{Budget, Window};
 
 use crate::chain::context::{Context, StoreContext};
+use crate::chain::range_map::RangeMap;
 
 /// One replica's log, and its role in the chain. The field order is the memory layout.
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]
 pub(crate) struct Replication {
-    // The fields that every command reads come first: with a thousand ranges, most of a replica's cache lines are cold.
+    // The fields that every command reads come first: with a thousand shards, most of a replica's cache lines are cold.
     /// The interval in which the leases allow this replica to reply.
     leases: LeaseState,
     /// This incarnation's position and state in the chain. None if it is not a member (guard G1).
@@ -128,15 +136,15 @@ pub(crate) struct Replication {
     clean: Sequence,
     /// The number of serving replicas.
     serving: usize,
-    /// No other node has, had or is loading a copy, and no follower is reading the range.
+    /// No other node has, had or is loading a copy, and no follower is reading the shard.
     sole: bool,
-    /// Whether the keyspace reflects all writes up to `applied`. False while a full copy is being received.
+    /// Whether the keyspaces reflect all writes up to `applied`. False while a full copy is being received.
     whole: bool,
-    /// The range that this is a replica of.
-    range: RangeId,
+    /// The first range, which is the id of the shard.
+    id: RangeId,
     /// The commit point stands still until this instant, because a removed replica may serve reads until then (guard G26).
     clean_frozen_until: Instant,
-    /// The range's list of replicas, from the newest dictionary that this replica has processed.
+    /// The shard's list of replicas, from the newest dictionary that this replica has processed.
     chain: Arc<Chain>,
     /// The epoch of `chain`, cached because every write and frame needs it and the chain is another cache miss away.
     epoch: Epoch,
@@ -144,6 +152,9 @@ pub(crate) struct Replication {
     dirty: Dirty,
     /// The recent writes, which end with `applied`.
     backlog: Backlog,
+    /// The stamp at which the shard's log began.
+    base: Stamp,
+    ranges: RangeMap<RangeLog>,
     /// The next replica toward the tail.
     successor: Option<Successor>,
     /// The previous replica toward the head.
@@ -170,6 +181,16 @@ pub(crate) struct Replication {
     followers: Followers,
     /// See [`Replication::stale_reads_until`].
     stale_reads_until: Instant,
+    /// The approximate cost of a full copy in bytes, and the last write when it was computed.
+    copy_size: (usize, Sequence),
+    /// The shard that this is the log of. None for a fragment.
+    shard: Option<Shard>,
+    /// For a fragment: `role` in the shard that it comes from.
+    role_in_parent: Option<(usize, ReplicaState)>,
+    /// Whether some ranges have come from another worker since the last epoch began.
+    has_moved: bool,
+    /// Present if the copy is good for nothing but a recovery that has no other.
+    inexact: Option<Inexact>,
 }
 
 /// A snapshot of a replica's state, for checkers, `explain` and tests.
@@ -226,7 +247,14 @@ pub struct Progress {
 
 impl Replication {
     /// An empty log that has adopted no chain yet.
-    pub fn new(range: RangeId) -> Self {
+    pub fn new(shard: Shard) -> Self {
+        let ranges = RangeMap::new(shard.ranges().iter().map(|range| (*range, RangeLog::default())));
+        Self { base: shard.base(), shard: Some(shard), ..Self::of_ranges(ranges) }
+    }
+
+    /// A fragment that has nothing but its ranges.
+    fn of_ranges(ranges: RangeMap<RangeLog>) -> Self {
+        let id = ranges.first();
         let empty_chain = Chain {
             epoch: Epoch(0),
             generation: Generation(0),
@@ -246,12 +274,14 @@ impl Replication {
             serving: 0,
             sole: false,
             whole: false,
-            range,
+            id,
             clean_frozen_until: Instant(0),
             epoch: empty_chain.epoch,
             chain: Arc::new(empty_chain),
             dirty: Dirty::default(),
-            backlog: Backlog::default(),
+            backlog: Backlog::new(id),
+            base: Stamp::default(),
+            ranges,
             successor: None,
             predecessor: None,
             replies: ReplyLog::default(),
@@ -265,10 +295,15 @@ impl Replication {
             move_intents: MoveIntents::default(),
             followers: Followers::default(),
             stale_reads_until: Instant(0),
+            copy_size: (0, Sequence(0)),
+            shard: None,
+            role_in_parent: None,
+            has_moved: false,
+            inexact: None,
         }
     }
 
-    /// The range's list of replicas, from the newest dictionary that this replica has processed.
+    /// The shard's list of replicas, from the newest dictionary that this replica has processed.
     pub fn chain(&self) -> &Arc<Chain> {
         &self.chain
     }
@@ -279,8 +314,10 @@ impl Replication {
         std::mem::replace(&mut self.chain, chain)
     }
 
-    pub fn range(&self) -> RangeId {
-        self.range
+    /// The id of the shard.
+    #[inline]
+    pub fn id(&self) -> RangeId {
+        self.id
     }
 
     #[inline]
@@ -306,6 +343,11 @@ impl Replication {
         self.clean == self.applied.sequence
     }
 
+    /// Whether this head waits for a write to reach all replicas.
+    pub fn is_replicating(&self, sequence: Sequence) -> bool {
+        self.is_head() && self.clean < sequence
+    }
+
     /// Whether the last write to this key may not be on all serving replicas yet.
     #[inline]
     pub fn is_dirty(&self, key: &[u8]) -> bool {
@@ -327,10 +369,10 @@ impl Replication {
         self.successor.as_ref().is_some_and(|successor| successor.serves)
     }
 
-    /// Whether this head lacks only leases to advance its commit point. No acknowledgement would trigger that, and the writes stay in the
+    /// Whether this head may lack only leases to advance its commit point, or to seal. No acknowledgement would trigger that, and the writes stay in the
     /// backlog until then.
     pub fn commit_waits_for_leases(&self) -> bool {
-        !self.is_clean() && self.is_head() && !self.waits_for_successor()
+        !self.is_clean() && self.is_head() && !self.waits_for_successor() || self.handover.owes_seal()
     }
 
     pub fn backlog_bytes(&self) -> usize {
@@ -402,20 +444,20 @@ impl Replication {
 
     /// Asserts the invariants after each step. A violation ends the process before it can damage data.
     fn check(&self) {
-        debug_assert_eq!(self.epoch, self.chain.epoch, "{}", self.range);
-        assert!(self.clean <= self.applied.sequence, "{}: clean is ahead of applied: {}", self.range, self.describe());
-        assert!(!self.serves() || self.whole, "{}: serves without a complete copy: {}", self.range, self.describe());
+        debug_assert_eq!(self.epoch, self.chain.epoch, "{}", self.id);
+        assert!(self.clean <= self.applied.sequence, "{}: clean is ahead of applied: {}", self.id, self.describe());
+        assert!(!self.serves() || self.whole, "{}: serves without a complete copy: {}", self.id, self.describe());
         assert!(
             !self.whole || self.backlog.last() == self.applied,
             "{}: backlog has a gap: {}",
-            self.range,
+            self.id,
             self.describe()
         );
         assert!(
             !self.gate.is_closed()
                 || self.serves() && self.successor.as_ref().is_some_and(|successor| !successor.serves),
             "{}: a catch-up gate without a joiner: {}",
-            self.range,
+            self.id,
             self.describe()
         );
     }
@@ -441,8 +483,12 @@ impl Replication {
 
     /// Discards this replica's data.
     fn drop_copy(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
-        discard(dataset.keyspace_mut(), ctx);
-        self.archive_change(ChangeRef::Clear, ctx);
+        for range in self.ranges.ranges() {
+            discard(dataset.keyspace_mut(*range), ctx);
+        }
+        self.ranges.values_mut().iter_mut().for_each(|log| log.begin_at(Stamp::default()));
+        self.inexact = None;
+        self.clear_archive(ctx);
         // Acknowledgements of the old copy do not apply to the next one, even in the same epoch (guard G7).
         if let Some(predecessor) = &mut self.predecessor {
             predecessor.acknowledged = Sequence(0);
@@ -469,10 +515,12 @@ impl Replication {
 
     /// Destroys the log and its archived copy, once the node is not a member and the copy is no longer needed.
     pub fn free(mut self, ctx: &mut Context) {
-        assert!(self.role.is_none(), "{}: freed while in use: {}", self.range, self.describe());
+        assert!(self.role.is_none(), "{}: freed while in use: {}", self.id, self.describe());
         self.clear_replies(&mut ctx.shared.replies);
         if ctx.shared.limits.archiving != Archiving::Off {
-            ctx.shared.archive.forget(self.range, ctx.now.instant, &ctx.shared.limits);
+            for range in self.ranges() {
+                ctx.shared.archive.forget(*range, ctx.now.instant, &ctx.shared.limits);
+            }
         }
     }
 
@@ -491,7 +539,9 @@ impl Replication {
             leases, clean_frozen_until, role, handover, applied, clean, whole, dirty, backlog, successor, predecessor, epoch, gate,
             releases, is_from_archive, retained_in, followers, replies, head_since,
             // These fields are derived or serve the archive, and the model has no key groups and no reads across ranges.
-            serving: _, sole: _, range: _, chain: _, archive: _, head_groups_version: _, move_intents: _, stale_reads_until: _,
+            serving: _, sole: _, id: _, chain: _, archive: _, head_groups_version: _, move_intents: _, stale_reads_until: _,
+            // The model has one range, which is never regrouped.
+            base: _, ranges: _, copy_size: _, shard: _, role_in_parent: _, has_moved: _, inexact: _,
         } = self;
         let waits = [leases.wait_until(), *clean_frozen_until].map(ahead);
         let reply_log = has_reply_log.then_some((replies, head_since));

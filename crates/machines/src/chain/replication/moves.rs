@@ -13,23 +13,25 @@ use keyval_engine::keyspace::Ledger;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::writes::WriteRef;
-use keyval_types::Sequence;
+use keyval_types::{RangeId, Sequence};
 
 use crate::chain::context::{Context, Limits, StoreContext};
 use crate::chain::replication::{Archiving, Dataset, Replication};
 
 /// The names of the intents that may belong to a move. A rule can settle before they end, and their end must be durable all the same.
 #[derive(Clone, Debug, Default)]
-pub(super) struct MoveIntents(BTreeSet<Vec<u8>>);
+pub(super) struct MoveIntents(BTreeSet<(RangeId, Vec<u8>)>);
 
 impl MoveIntents {
     /// Returns whether a change must be durable before it is acknowledged.
-    fn note(&mut self, change: ChangeRef<'_>, is_moving: bool) -> bool {
+    fn note(&mut self, range: RangeId, change: ChangeRef<'_>, is_moving: bool) -> bool {
         match (Ledger::changed_by(change), change) {
             (None, _) => false,
-            (Some((Ledger::Intents, name)), ChangeRef::DeleteElement(_)) => self.0.remove(name) || is_moving,
+            (Some((Ledger::Intents, name)), ChangeRef::DeleteElement(_)) => {
+                self.0.remove(&(range, name.to_vec())) || is_moving
+            }
             (Some((Ledger::Intents, name)), _) if is_moving => {
-                self.0.insert(name.to_vec());
+                self.0.insert((range, name.to_vec()));
                 true
             }
             _ => is_moving,
@@ -40,12 +42,12 @@ impl MoveIntents {
 impl Replication {
     /// Looks at the next write, which has just been queued for the archive.
     #[inline(never)]
-    pub(super) fn await_if_moving(&mut self, write: WriteRef<'_>, ctx: &mut Context) {
+    pub(super) fn await_if_moving(&mut self, range: RangeId, write: WriteRef<'_>, ctx: &mut Context) {
         let groups = &ctx.shared.groups;
         // Keys may be moving by the head's table if that is not this node's.
         let is_moving = groups.is_moving() || !self.is_head() && self.head_groups_version != groups.version();
         if !is_moving && self.move_intents.0.is_empty()
-            || !groups.holds_zero(self.range)
+            || !groups.holds_zero(range)
             || !matches!(ctx.shared.limits.archiving, Archiving::Behind(_))
             || planted::is(Bug::MoveNotDurable)
         {
@@ -55,11 +57,10 @@ impl Replication {
         let mut is_empty = true;
         write.changes().for_each(|change| {
             is_empty = false;
-            is_awaited |= self.move_intents.note(change, is_moving);
+            is_awaited |= self.move_intents.note(range, change, is_moving);
         });
         if is_awaited || is_empty && is_moving {
-            self.archive.await_write(self.next_sequence());
-            ctx.shared.archive.flush_awaited(ctx.now.instant);
+            self.await_next_write(ctx);
         }
     }
 
@@ -75,17 +76,21 @@ impl Replication {
     /// as parts of moves, because some may have arrived in a full copy or from an archive.
     pub(super) fn reset_moves(&mut self, dataset: &impl Dataset, shared: &StoreContext) {
         self.head_groups_version = 0;
-        let is_concerned = shared.groups.version() > 0 && shared.groups.holds_zero(self.range);
-        if is_concerned && matches!(shared.limits.archiving, Archiving::Behind(_)) {
-            self.move_intents.0 = dataset.keyspace().ledger(Ledger::Intents).map(|(name, _)| name.to_vec()).collect();
+        if shared.groups.version() == 0 || !matches!(shared.limits.archiving, Archiving::Behind(_)) {
+            return;
         }
+        let ranges = self.ranges().iter().copied().filter(|range| shared.groups.holds_zero(*range));
+        let intents =
+            |range| dataset.keyspace(range).ledger(Ledger::Intents).map(move |(name, _)| (range, name.to_vec()));
+        self.move_intents.0 = ranges.flat_map(intents).collect();
     }
 
     /// The version of the table that travels with this replica's forwards.
     #[inline]
     pub(super) fn forwarded_groups_version(&self, shared: &StoreContext) -> u64 {
+        let holds_zero = || self.ranges().iter().any(|range| shared.groups.holds_zero(*range));
         match shared.groups.version() {
-            version if version > 0 && self.is_head() && shared.groups.holds_zero(self.range) => version,
+            version if version > 0 && self.is_head() && holds_zero() => version,
             _ => self.head_groups_version,
         }
     }

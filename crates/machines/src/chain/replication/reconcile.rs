@@ -5,7 +5,7 @@
 //! whether its own last stamp is also the successor's. So it does not matter which of the two adopts the epoch first, or notices a broken link.
 
 use crate::chain::context::Context;
-use crate::chain::replication::transfer::{CatchUpGate, TransferReceiver, TransferSender, copy_bytes};
+use crate::chain::replication::transfer::{CatchUpGate, TransferReceiver, TransferSender};
 use crate::chain::replication::{Dataset, Replication};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
@@ -190,8 +190,8 @@ impl Replication {
         // A serving replica never has a write that its predecessor lacks, and never lacks a committed one (guards G5 and G6).
         assert!(
             !successor.serves,
-            "range {}: node {} serves with {applied}, which its predecessor {} does not have: {}",
-            self.range,
+            "shard {}: node {} serves with {applied}, which its predecessor {} does not have: {}",
+            self.id,
             successor.node,
             ctx.shared.me,
             self.describe()
@@ -204,14 +204,14 @@ impl Replication {
     }
 
     /// Whether a joining replica that lacks more than one batch of writes should get a full copy although the backlog would do.
-    /// That is so if it has no data, or if the range is smaller than the writes that it missed.
+    /// That is so if it has no data, or if the shard is smaller than the writes that it missed.
     fn prefers_full_copy(&self, dataset: &impl Dataset, applied: Stamp, ctx: &Context) -> bool {
         let Some(successor) = self.successor.as_ref().filter(|it| !it.serves && !self.gate.is_closed()) else {
             return false;
         };
         let missed = self.backlog.bytes_after(applied.sequence);
         let has_none = applied == Stamp::default();
-        let is_old = !successor.transfer.has_started() && missed > copy_bytes(dataset.keyspace());
+        let is_old = !successor.transfer.has_started() && missed > self.copy_bytes(dataset);
         missed > ctx.shared.limits.chunk_bytes && (has_none || is_old)
     }
 
@@ -244,6 +244,9 @@ impl Replication {
         writes: Writes,
         ctx: &mut Context,
     ) {
+        if !self.has_ranges_of(&writes) {
+            return;
+        }
         let Some(predecessor) = &mut self.predecessor else { return };
         // `previous` must be this replica's last write, in both epoch and sequence number (guard G6). An incomplete copy has no
         // last write yet.
@@ -275,6 +278,12 @@ impl Replication {
         }
     }
 
+    /// Whether all these writes are for ranges of this shard. Other messages are ignored.
+    #[inline]
+    pub(super) fn has_ranges_of(&self, writes: &Writes) -> bool {
+        writes.ranges().all(|range| self.ranges.get(range).is_some())
+    }
+
     /// Applies forwarded writes. Returns false if it stopped at a replicated command that gave a different result here.
     fn apply_forwarded(
         &mut self,
@@ -283,19 +292,19 @@ impl Replication {
         writes: &Writes,
         ctx: &mut Context,
     ) -> bool {
-        for (stamp, write) in writes.iter_after(previous) {
+        for (stamp, target, write) in writes.entries_after(previous, self.id) {
             let Some(recipe) = write.recipe() else {
-                self.receive_write(dataset, stamp, write, ctx);
+                self.receive_write(dataset, stamp, target, write, ctx);
                 continue;
             };
             let refused = sites::fires(Site::RecipeRefused);
             // A joiner may lack the command's keys (guard G9).
-            let replayed = self.serves().then(|| dataset.replay(recipe, ctx)).flatten();
+            let replayed = self.serves().then(|| dataset.replay(target.range, recipe, ctx)).flatten();
             let Some(replayed) = replayed.filter(|_| !refused) else {
                 ctx.shared.transfers.recipes_refused += 1;
                 return false;
             };
-            self.receive_write(dataset, stamp, WriteRef::Apart(&replayed), ctx);
+            self.receive_write(dataset, stamp, target, WriteRef::Apart(&replayed), ctx);
         }
         true
     }

@@ -11,7 +11,7 @@ use crate::chain::context::Context;
 use crate::chain::replication::{Dataset, Replication};
 use crate::store::Effect;
 use keyval_messages::chain::{ChainMessage, IntervalDigest, ReplicaDigest};
-use keyval_types::{Epoch, NodeId};
+use keyval_types::{Epoch, NodeId, RangeId};
 
 impl Replication {
     /// Starts comparing the interval that begins at `from`. A replica that is not the head in `epoch` stays silent, because the requester
@@ -19,16 +19,16 @@ impl Replication {
     pub fn start_verification(
         &mut self,
         dataset: &impl Dataset,
-        asker: NodeId,
-        id: u64,
+        range: RangeId,
+        (asker, id): (NodeId, u64),
         epoch: Epoch,
         from: u64,
         ctx: &mut Context,
     ) {
-        if self.is_head() && self.epoch == epoch && !dataset.is_lent() {
+        if self.is_head() && self.epoch == epoch && !dataset.is_lent(range) {
             let (keys, bytes) = ctx.shared.limits.counted_a_step;
-            let (contents, to) = dataset.keyspace().bounded_contents(from, keys, bytes);
-            self.report_digest(dataset, asker, id, (from, to), contents, ctx);
+            let (contents, to) = dataset.keyspace(range).bounded_contents(from, keys, bytes);
+            self.report_digest(dataset, range, (asker, id), (from, to), contents, ctx);
         }
     }
 
@@ -36,34 +36,34 @@ impl Replication {
     pub(super) fn on_mark(
         &mut self,
         dataset: &impl Dataset,
-        asker: NodeId,
-        id: u64,
+        range: RangeId,
+        (asker, id): (NodeId, u64),
         interval: (u64, Option<u64>),
         ctx: &mut Context,
     ) {
         // A replica that is still joining is not compared, even if its copy is complete.
         if self.serves() {
-            let contents = dataset.keyspace().contents(interval.0, interval.1);
-            self.report_digest(dataset, asker, id, interval, contents, ctx);
+            let contents = dataset.keyspace(range).contents(interval.0, interval.1);
+            self.report_digest(dataset, range, (asker, id), interval, contents, ctx);
         }
     }
 
     fn report_digest(
         &mut self,
         dataset: &impl Dataset,
-        asker: NodeId,
-        id: u64,
+        range: RangeId,
+        (asker, id): (NodeId, u64),
         (from, to): (u64, Option<u64>),
         contents: IntervalDigest,
         ctx: &mut Context,
     ) {
-        let (range, epoch, applied) = (self.range, self.epoch, self.applied);
+        let Self { epoch, applied, .. } = *self;
         ctx.effects.push(Effect::Counted { asker, id, counted: ReplicaDigest { range, epoch, applied, to, contents } });
         self.forward(dataset, ctx);
         // A successor that has not been sent every write would digest different data. No `Mark` is sent then, and the requester retries.
         let successor = self.successor.as_ref().filter(|successor| successor.serves && successor.is_synced);
         if let Some(successor) = successor.filter(|successor| successor.sent == applied) {
-            self.send(successor.node, ChainMessage::Mark { asker, id, from, to }, ctx);
+            self.send_about(range, successor.node, ChainMessage::Mark { asker, id, from, to }, ctx);
         }
     }
 }

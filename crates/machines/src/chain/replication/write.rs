@@ -3,17 +3,16 @@
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::chain::ChainMessage;
-use keyval_messages::writes::WriteRef;
+use keyval_messages::writes::{Ending, Target, WriteRef};
 use keyval_types::{Sequence, Stamp};
 
 use crate::chain::context::{Context, Limits};
-use crate::chain::replication::transfer::copy_bytes;
 use crate::chain::replication::{Archiving, Dataset, Replication};
 
 /// The backlog size in bytes when no replica can ask for old writes. Without any backlog, each write would allocate.
 const UNUSED_BACKLOG_BYTES: usize = 2 << 10;
 
-/// The smallest backlog in bytes, however small the range is. Resending this much is faster than starting and finishing a full copy.
+/// The smallest backlog in bytes for each range, however small it is. Resending this much is faster than starting and finishing a full copy.
 const MIN_BACKLOG_BYTES: usize = 16 << 10;
 
 /// A backlog that exceeds its limit is trimmed to below the limit by this fraction of it (1/8), so that trimming happens in batches.
@@ -54,10 +53,11 @@ impl Replication {
     }
 
     /// Makes a write that this head has just applied the log's next one. [`Replication::accepts_writes`] must have allowed it.
+    /// After an entry that is continued, the caller must append the rest of the write before anything else happens.
     #[inline]
-    pub fn append(&mut self, write: WriteRef<'_>, ctx: &mut Context) {
-        assert!(self.is_head() && !self.is_parked(), "{}: may not accept writes: {}", self.range, self.describe());
-        self.record(Stamp { epoch: self.epoch, sequence: self.next_sequence() }, write, ctx);
+    pub fn append(&mut self, target: Target, write: WriteRef<'_>, ctx: &mut Context) {
+        assert!(self.is_head() && !self.is_parked(), "{}: may not accept writes: {}", self.id, self.describe());
+        self.record(Stamp { epoch: self.epoch, sequence: self.next_sequence() }, target, write, ctx);
     }
 
     /// Makes the last write clean at once. [`Replication::is_unreplicated`] must have held before it, under valid leases.
@@ -71,25 +71,37 @@ impl Replication {
         &mut self,
         dataset: &mut impl Dataset,
         stamp: Stamp,
+        target: Target,
         write: WriteRef<'_>,
         ctx: &mut Context,
     ) {
-        dataset.apply(self, write, ctx);
-        self.record(stamp, write, ctx);
+        if target.ending != Ending::Seal {
+            dataset.apply(self, target.range, write, ctx);
+        }
+        self.record(stamp, target, write, ctx);
     }
 
     /// Every write passes through here on every replica, and from here to the archive, the dirty keys and the backlog.
     #[inline]
-    fn record(&mut self, stamp: Stamp, write: WriteRef<'_>, ctx: &mut Context) {
+    fn record(&mut self, stamp: Stamp, target: Target, write: WriteRef<'_>, ctx: &mut Context) {
         let follows = stamp.sequence == self.next_sequence() && stamp.epoch >= self.applied.epoch;
-        assert!(follows, "{}: {stamp} does not follow: {}", self.range, self.describe());
+        assert!(follows, "{}: {stamp} does not follow: {}", self.id, self.describe());
         let is_unreplicated = self.is_unreplicated(ctx);
-        self.archive_write(write, ctx);
+        self.archive_write(target, write, ctx);
+        self.note_entry(self.applied, stamp, target, ctx);
         self.applied = stamp;
         if is_unreplicated {
             // The write has no other replica to reach, so it needs no backlog entry. The caller commits it right after this.
+            if self.backlog.bytes() > 0 {
+                self.restart_backlog();
+            }
             self.backlog.begin_after(stamp);
+            let log = &mut self.ranges[target.range];
+            log.kept_after = log.last_write;
             self.dirty.note_all(stamp.sequence);
+            if target.ending == Ending::Continued {
+                self.finish_unreplicated();
+            }
             return;
         }
         if self.serves() {
@@ -99,7 +111,7 @@ impl Replication {
             self.dirty.clear();
             self.dirty.note_all(stamp.sequence);
         }
-        self.backlog.push(stamp, write);
+        self.backlog.push(stamp, target, write);
     }
 
     /// Whether a write needs no record beyond the keyspace: no other node has or had a copy, all earlier writes are committed, and
@@ -129,7 +141,7 @@ impl Replication {
                 // A throttled catch-up never ends if clients write as fast as the bandwidth limit allows. So after a full copy's
                 // worth of bytes, the rest is sent unthrottled. If too much is left, a full copy starts instead, which can slow
                 // clients down.
-                let most = copy_bytes(dataset.keyspace()).max(limits.dirty_bytes).min(limits.streaming_bytes);
+                let most = self.copy_bytes(dataset).max(limits.dirty_bytes).min(limits.streaming_bytes);
                 if behind > most || sent_bytes > most && behind > limits.dirty_bytes {
                     self.restart_transfer(ctx);
                     return self.send_parts(dataset, ctx);
@@ -147,7 +159,7 @@ impl Replication {
                 self.backlog.batch_after(successor.sent, limit, &mut ctx.shared.sent)
             };
             ctx.shared.transfers.recipes_sent += run.writes.recipes() as u64;
-            assert!(!run.writes.is_empty(), "{}: what was applied after {} is not kept", self.range, successor.sent);
+            assert!(!run.writes.is_empty(), "{}: what was applied after {} is not kept", self.id, successor.sent);
             let previous = std::mem::replace(&mut successor.sent, run.last);
             successor.throttled_bytes = throttled_bytes.map(|sent_bytes| sent_bytes + run.bytes);
             if throttled_bytes.is_some() {
@@ -224,7 +236,7 @@ impl Replication {
         predecessor.durable = predecessor.durable.max(durable);
         let (to, sequence, unkept) =
             (predecessor.node, predecessor.acknowledged, predecessor.acknowledged.0 - predecessor.durable.0);
-        assert!(sequence <= self.applied.sequence, "{}: acknowledges {sequence}: {}", self.range, self.describe());
+        assert!(sequence <= self.applied.sequence, "{}: acknowledges {sequence}: {}", self.id, self.describe());
         self.send(to, ChainMessage::Ack { sequence, unkept }, ctx);
     }
 
@@ -264,7 +276,7 @@ impl Replication {
         // The commit point may stand still for a whole lease while writes continue (guard G26). To bound the backlog, writes that
         // all later replicas have are dropped anyway, since they are never requested. The list of their keys goes too, so all keys
         // count as dirty.
-        let (bytes, writes) = ctx.shared.backlog_limits(self.range);
+        let (bytes, writes) = ctx.shared.backlog_limits(self.ranges());
         let most = bytes.saturating_add(limits.dirty_bytes);
         if !self.is_head()
             && self.is_clean_frozen(ctx)
@@ -284,19 +296,28 @@ impl Replication {
         let floor = self.transfer_floor().map_or(clean, |sent| sent.min(clean));
         let is_synced = self.successor.as_ref().filter(|successor| successor.is_synced);
         let floor = is_synced.map_or(floor, |successor| floor.min(successor.sent.sequence));
-        let floor = self.followers.floor(self.range, &self.backlog, bytes, ctx).map_or(floor, |read| floor.min(read));
+        let floor = self.followers.floor(self.id, &self.backlog, bytes, ctx).map_or(floor, |read| floor.min(read));
         // The last write is kept for a running backup, which would otherwise have to restart after each value that overfills the backlog.
         let last = usize::from(self.followers.is_active());
         let unflushed = self.archive.unflushed_after().filter(|after| *after < floor);
-        self.backlog.trim(unflushed.unwrap_or(floor), bytes, writes, last);
+        self.drop_writes(unflushed.unwrap_or(floor), (bytes, writes), last);
         if unflushed == Some(self.backlog.base().sequence) {
-            self.archive.copy_unflushed(&self.backlog);
-            self.backlog.trim(floor, bytes, writes, last);
+            self.copy_unflushed();
+            self.drop_writes(floor, (bytes, writes), last);
         }
     }
 
+    /// The arguments are those of `Backlog::trim`.
+    fn drop_writes(&mut self, floor: Sequence, limits: (usize, usize), last: usize) {
+        self.backlog.trim(floor, limits, last, |stamp, target| {
+            if target.ending != Ending::Seal {
+                self.ranges[target.range].kept_after = stamp;
+            }
+        });
+    }
+
     /// The backlog size beyond which committed writes are of no use to any replica.
-    fn useful_backlog_bytes(&self, dataset: &impl Dataset, ctx: &Context) -> usize {
+    fn useful_backlog_bytes(&mut self, dataset: &impl Dataset, ctx: &Context) -> usize {
         // Keep as much as allowed for a backup, which would lose its snapshot point by restarting. The same goes for a joining
         // replica: it may report its position long after its copy arrived, and a second full copy would fall behind in the same
         // way.
@@ -305,7 +326,14 @@ impl Replication {
         }
         // With one replica, only a shared archive lets another node take over the range and later need this node's backlog.
         let is_never_needed = self.sole && ctx.shared.mesh.factor() == 1 && !ctx.shared.limits.shared;
-        // A replica that has missed more than the size of the range is faster to catch up with a full copy.
-        if is_never_needed { UNUSED_BACKLOG_BYTES } else { copy_bytes(dataset.keyspace()).max(MIN_BACKLOG_BYTES) }
+        if is_never_needed {
+            return UNUSED_BACKLOG_BYTES;
+        }
+        // Adding up the ranges after that many writes costs a constant for each.
+        if self.applied.sequence.0.abs_diff(self.copy_size.1.0) >= self.ranges.len() as u64 {
+            self.copy_size = (self.copy_bytes(dataset), self.applied.sequence);
+        }
+        // A replica that has missed more than the size of the shard is faster to catch up with a full copy.
+        self.copy_size.0.max(MIN_BACKLOG_BYTES * self.ranges.len())
     }
 }

@@ -8,7 +8,7 @@ use keyval_types::Instant;
 use super::STEP_PAUSE;
 use super::plan::Plan;
 use super::population::{Heads, Population, Search};
-use crate::chain::{Context, Debt, Pool, Quota, RangeReplica};
+use crate::chain::{Context, Debt, Pool, Quota, RangeMut};
 
 /// In each heartbeat, a store evicts its share of a node's excess divided by this. Evicting all of it would overshoot, because the
 /// memory reports take a heartbeat or two to reflect evictions.
@@ -36,9 +36,8 @@ impl Fallback {
         if now >= self.next_beat {
             let excess: usize = heads
                 .replicas
-                .iter()
-                .flatten()
-                .map(|replica| replica.execution.excess_bytes(&replica.replication, pool, shared))
+                .ranges()
+                .map(|replica| replica.execution.excess_bytes(replica.replication, pool, shared))
                 .sum();
             shared.memory.debt.raise(excess.div_ceil(EXCESS_DIVISOR));
             *self = Self { next_beat: now + shared.mesh.timing().heartbeat_interval(), ..Self::default() };
@@ -77,8 +76,8 @@ impl Fallback {
 
     fn survey(&mut self, pool: Pool, heads: &mut Heads<'_>) {
         let is_forced = self.is_forced;
-        self.population = Population::new(pool, heads, |replica: &mut RangeReplica, ctx: &Context| {
-            replica.execution.has_full_replica(&replica.replication, ctx.shared)
+        self.population = Population::new(pool, heads, |replica: &mut RangeMut<'_>, ctx: &Context| {
+            replica.execution.has_full_replica(replica.replication, ctx.shared)
                 && (!is_forced || replica.may_evict(ctx))
         });
         let offers: Vec<_> = self.population.iter().map(|population| population.offer(heads)).collect();

@@ -172,8 +172,8 @@ impl Store {
         let (memory, policies) = (&self.shared.memory, self.shared.memory.policies());
         let mut all: BTreeMap<Scope, ScopeUsage> =
             policies.groups_with_rules().map(|scope| (scope, ScopeUsage::default())).collect();
-        for replica in self.replicas.iter().flatten().filter(|replica| replica.execution.charged_bytes() > 0) {
-            all.entry(policies.scope_of(replica.range())).or_default().bytes +=
+        for replica in self.replicas.ranges().filter(|replica| replica.execution.charged_bytes() > 0) {
+            all.entry(policies.scope_of(replica.execution.range())).or_default().bytes +=
                 replica.execution.charged_bytes() as u64;
         }
         for (scope, keys) in memory.evicted() {
@@ -197,9 +197,7 @@ impl Store {
         let is_coordinated = dictionary.feature_level() >= FeatureLevel::KEY_GROUPS;
         if self.shared.memory.adopt(policies, is_coordinated, workers) {
             self.replicas
-                .iter_mut()
-                .flatten()
-                .for_each(|replica| replica.execution.recount_memory(&replica.replication, &mut self.shared));
+                .for_each_range(|replica| replica.execution.recount_memory(replica.replication, &mut self.shared));
         }
     }
 

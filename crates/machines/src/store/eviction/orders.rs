@@ -10,7 +10,8 @@ use keyval_types::{Instant, NodeId, RangeId, Sequence};
 use super::campaign::patience;
 use super::population::{Heads, Population, Search};
 use super::protocol::{Message, Offer, Order};
-use crate::chain::{Context, Pool, Quota, RangeReplica};
+use crate::chain::{Context, Pool, Quota, RangeMut};
+use crate::store::replicas::Replicas;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Orders {
@@ -31,8 +32,9 @@ impl Orders {
     /// Estimates the ranks of the keys that this store heads and `node` serves.
     pub fn survey(&mut self, (node, quota): (NodeId, Quota), is_forced: bool, heads: &mut Heads<'_>) -> Vec<Offer> {
         let now = heads.ctx.instant();
-        let is_included = |replica: &mut RangeReplica, ctx: &Context| {
-            replica.chain().serving().any(|holder| holder.node == node) && (!is_forced || replica.may_evict(ctx))
+        let is_included = |replica: &mut RangeMut<'_>, ctx: &Context| {
+            replica.replication.chain().serving().any(|holder| holder.node == node)
+                && (!is_forced || replica.may_evict(ctx))
         };
         let policies = heads.ctx.shared.memory.policies().evicting().to_vec();
         let populations: Vec<Population> = policies
@@ -81,11 +83,10 @@ impl Orders {
         &mut self,
         now: Instant,
         (me, worker): (NodeId, usize),
-        replicas: &[Option<Box<RangeReplica>>],
+        replicas: &Replicas,
     ) -> Vec<(NodeId, Message)> {
         let is_replicated = |(range, sequence): &mut (RangeId, Sequence)| {
-            let replica = replicas.get(usize::from(range.0)).and_then(Option::as_deref);
-            replica.is_none_or(|replica| !replica.is_replicating(*sequence))
+            replicas.shard(*range).is_none_or(|replica| !replica.replication.is_replicating(*sequence))
         };
         let mut done = Vec::new();
         self.tasks.retain(|(node, quota), Task { order, search, expires }| {

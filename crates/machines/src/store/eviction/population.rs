@@ -8,8 +8,8 @@ use keyval_types::{RangeId, Sequence};
 
 use super::protocol::{Bucket, Offer};
 use super::random::Random;
-use crate::chain::{Context, Pool, RangeReplica};
-use crate::store::replica_in;
+use crate::chain::{Context, Pool, RangeMut};
+use crate::store::replicas::Replicas;
 
 /// An offer is estimated from `SURVEY_SPANS` spans of `SHORT_SPAN` keys.
 const SURVEY_SPANS: usize = 16;
@@ -23,7 +23,7 @@ const BUCKET_GROWTH: usize = 8;
 
 /// The replicas of a store, with what is needed to evict from them in one step.
 pub(super) struct Heads<'a> {
-    pub replicas: &'a mut [Option<Box<RangeReplica>>],
+    pub replicas: &'a mut Replicas,
     pub touched: &'a mut Vec<RangeId>,
     pub ctx: Context<'a>,
     pub random: &'a mut Random,
@@ -69,16 +69,16 @@ impl Population {
     pub fn new(
         pool: Pool,
         heads: &mut Heads<'_>,
-        is_included: impl Fn(&mut RangeReplica, &Context) -> bool,
+        is_included: impl Fn(&mut RangeMut<'_>, &Context) -> bool,
     ) -> Option<Self> {
         let (mut ranges, mut total) = (Vec::new(), Amount::default());
-        for replica in heads.replicas.iter_mut().flatten() {
-            let Amount { keys, bytes } = replica.execution.evictable(&replica.replication, pool, heads.ctx.shared);
-            if keys > 0 && is_included(replica, &heads.ctx) {
+        heads.replicas.for_each_range(|mut replica| {
+            let Amount { keys, bytes } = replica.execution.evictable(replica.replication, pool, heads.ctx.shared);
+            if keys > 0 && is_included(&mut replica, &heads.ctx) {
                 total = Amount { keys: total.keys + keys, bytes: total.bytes + bytes };
-                ranges.push((replica.range(), total.keys));
+                ranges.push((replica.execution.range(), total.keys));
             }
-        }
+        });
         (total.keys > 0).then(|| Self { pool, ranges, total, salt: heads.random.number() })
     }
 
@@ -105,7 +105,7 @@ impl Population {
         let (spans, length) = if keys > SURVEY_SPANS * SHORT_SPAN { (SURVEY_SPANS, SHORT_SPAN) } else { (1, keys) };
         let mut sample: Vec<(u64, usize)> = Vec::new();
         for (range, piece) in (0..spans).flat_map(|span| self.pieces(start + span * keys / spans, length)) {
-            let Some(replica) = replica_in(heads.replicas, range) else { continue };
+            let Some(replica) = heads.replicas.range_mut(range) else { continue };
             let found = replica.execution.candidates(self.pool, piece, self.salt, &heads.ctx);
             sample.extend(found.iter().map(|key| (key.rank, key.bytes)));
         }
@@ -155,7 +155,7 @@ impl Population {
         search: &mut Search,
         heads: &mut Heads<'_>,
     ) {
-        let Some(replica) = replica_in(heads.replicas, range) else { return };
+        let Some(mut replica) = heads.replicas.range_mut(range) else { return };
         if search.is_over() || !replica.may_evict(&heads.ctx) {
             return;
         }
@@ -173,7 +173,7 @@ impl Population {
         }
         if !victims.is_empty() {
             search.evicted += victims.len();
-            search.writes.push((range, replica.execution.evict(&mut replica.replication, victims, &mut heads.ctx)));
+            search.writes.push((range, replica.execution.evict(replica.replication, victims, &mut heads.ctx)));
             heads.touched.push(range);
         }
     }

@@ -34,7 +34,7 @@ use self::waiters::Role;
 use crate::chain::context::Context;
 use crate::chain::execution::Execution;
 use crate::chain::execution::execute::{Invocation, Operation, ReplyTo, Status};
-use crate::chain::replication::{Dataset, Replication};
+use crate::chain::replication::Replication;
 
 /// The limit on the memory of one store's blocked clients. A client that is blocked on one short key takes about 400 bytes.
 pub(in crate::chain) const MAX_WAITER_BYTES: usize = 64 << 20;

@@ -23,7 +23,7 @@ use keyval_wire::codec;
 use super::Caller;
 use crate::chain::context::Context;
 use crate::chain::execution::Execution;
-use crate::chain::replication::{Dataset, Replication};
+use crate::chain::replication::Replication;
 
 /// How long a receipt (the stored result of a blocking pop) is kept at least. Without a change of head, it is twice that at most.
 pub const RECEIPT_LIFETIME: Duration = Duration::from_secs(45);

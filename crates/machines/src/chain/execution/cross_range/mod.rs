@@ -146,7 +146,7 @@ impl Execution {
         if steps.iter().any(Step::is_replicated) && !(replication.accepts_writes(ctx) && self.queue.has_room(ctx)) {
             return None;
         }
-        if waits_for_memory(replication, false, || steps.iter().any(may_grow), ctx) {
+        if waits_for_memory(replication, self.range, false, || steps.iter().any(may_grow), ctx) {
             return None;
         }
         let wanted = locks_of(steps);
@@ -219,7 +219,7 @@ impl Participant<'_> {
         steps: (&[Step], Plan),
         ctx: &mut Context,
     ) -> Vec<StepResult> {
-        let out_of_memory = refuse_growth(replication, ctx);
+        let out_of_memory = refuse_growth(replication, self.range, ctx);
         let options = ctx.shared.options(self.range);
         let shared = &mut *ctx.shared;
         let range = self.range;

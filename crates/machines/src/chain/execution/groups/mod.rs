@@ -26,7 +26,7 @@ pub(crate) use view::GroupView;
 
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::Execution;
-use crate::chain::replication::{Dataset, Replication};
+use crate::chain::replication::Replication;
 use keyval_control::groups::RangeLoad;
 
 /// What one replica keeps for key groups.

@@ -30,7 +30,7 @@ pub(crate) use policies::{Limit, Policies, Pool, Quota};
 
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::Execution;
-use crate::chain::replication::{Dataset, Replication};
+use crate::chain::replication::Replication;
 use keyval_control::memory_rules::Scope;
 
 pub use keyval_messages::heartbeat::FULL_LEVEL;
@@ -331,7 +331,7 @@ impl Execution {
         shared.memory.charge(self.range, Usage::default(), self.memory);
     }
 
-    /// Removes the replica from the store's memory use, before it is destroyed.
+    /// Removes the replica from the store's memory use, before it is destroyed or moves to another worker.
     pub(super) fn release_memory(&mut self, shared: &mut StoreContext) {
         let before = std::mem::take(&mut self.memory);
         shared.memory.held -= before.bytes;
@@ -349,6 +349,7 @@ impl Execution {
 #[inline]
 pub(super) fn waits_for_memory(
     replication: &Replication,
+    range: RangeId,
     is_direct: bool,
     may_grow: impl FnOnce() -> bool,
     ctx: &mut Context,
@@ -357,19 +358,19 @@ pub(super) fn waits_for_memory(
     if !memory.is_restricted || !may_grow() {
         return false;
     }
-    let (pressure, ..) = memory.pressure(replication.range(), replication.chain(), *me);
+    let (pressure, ..) = memory.pressure(range, replication.chain(), *me);
     memory.has_waiters |= pressure == Pressure::Wait;
     pressure == Pressure::Wait || is_direct && pressure == Pressure::Refuse
 }
 
 /// The error for a command that may need memory, if a replica of the range has none to spare.
 #[inline]
-pub(super) fn refuse_growth(replication: &Replication, ctx: &Context) -> Option<Reply> {
+pub(super) fn refuse_growth(replication: &Replication, range: RangeId, ctx: &Context) -> Option<Reply> {
     let shared = &*ctx.shared;
     if !shared.memory.is_restricted {
         return None;
     }
-    let (pressure, node, quota) = shared.memory.pressure(replication.range(), replication.chain(), shared.me);
+    let (pressure, node, quota) = shared.memory.pressure(range, replication.chain(), shared.me);
     (pressure == Pressure::Refuse).then(|| out_of_memory(node, quota, shared))
 }
 

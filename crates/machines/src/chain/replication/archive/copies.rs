@@ -2,57 +2,64 @@
 
 use std::sync::Arc;
 
+use keyval_control::dictionary::Shard;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::ownership::{Chain, MemberState, Replica};
 use keyval_types::{Epoch, RangeId, Stamp};
 
-use super::state::ArchiveState;
 use crate::chain::context::Context;
+use crate::chain::replication::dataset::discard;
 use crate::chain::replication::{Dataset, Replication};
 
 impl Replication {
-    /// A replica loaded from the archive at startup. It serves nothing until its chain lists it.
+    /// One range that was loaded from the archive. It serves nothing until its chain lists it.
     pub fn from_archive(range: RangeId, archived: ArchivedCopy) -> Self {
-        let mut replica = Self::new(range);
+        let mut replica = Self::new(Shard::single(range));
         // Start one epoch earlier, so that `adopt` processes the archived epoch again and finds that this restarted node is no member.
         let epoch = Epoch(archived.epoch.0.saturating_sub(1));
         let generation = archived.generation;
         replica.replace_chain(Arc::new(Chain { epoch, generation, ..Chain::clone(&replica.chain) }));
-        replica.install(archived);
-        replica.archive = ArchiveState::loaded(archived.applied.sequence);
+        replica.ranges[range].begin_at(archived.applied);
+        replica.resume_from_ranges();
+        replica.is_from_archive = true;
+        replica.archive.assume_durable(archived.applied.sequence);
         replica
     }
 
-    /// Takes another node's archived copy of a range that has lost all serving replicas, unless the local copy is at least as new. It is
-    /// then treated like a copy from this node's own archive.
-    pub fn install_shared_copy(
+    /// Takes other nodes' archived copies of the ranges of a shard that has lost all serving replicas, where they are newer than the
+    /// local ones. The result is treated like a copy from this node's own archive.
+    pub fn install_shared_copies(
         &mut self,
         dataset: &mut impl Dataset,
-        archived: ArchivedCopy,
-        keyspace: Keyspace,
+        mut copies: Vec<(RangeId, ArchivedCopy, Keyspace)>,
         ctx: &mut Context,
     ) {
-        if self.serves() || self.whole && archived.applied <= self.applied {
+        copies.retain(|(range, archived, _)| !self.has_copy_of(*range) || archived.applied > self.stamp_of(*range));
+        if self.serves() || copies.is_empty() {
             return;
         }
-        self.drop_copy(dataset, ctx);
+        if !self.whole {
+            self.drop_copy(dataset, ctx);
+            self.ranges.values_mut().iter_mut().for_each(|log| log.is_missing = true);
+        }
         // Messages of a full copy from the failed predecessor may still be in flight. They belong to the dropped copy, and must be
         // ignored.
         self.predecessor = None;
-        *dataset.keyspace_mut() = keyspace;
-        self.install(archived);
-        self.retain_in(self.epoch);
-        self.rearchive(dataset, ctx);
-    }
-
-    /// Continues the log after the last write of a copy that was loaded from an archive.
-    fn install(&mut self, archived: ArchivedCopy) {
-        self.whole = true;
-        self.applied = archived.applied;
-        self.backlog.begin_after(archived.applied);
-        self.dirty.note_all(archived.applied.sequence);
+        self.copy_unflushed();
+        self.archive.forget_awaited();
+        self.clear_replies(&mut ctx.shared.replies);
+        for (range, archived, keyspace) in copies {
+            discard(dataset.keyspace_mut(range), ctx);
+            *dataset.keyspace_mut(range) = keyspace;
+            self.ranges[range].begin_at(archived.applied);
+            self.rearchive(dataset, range, ctx);
+        }
+        self.resume_from_ranges();
+        self.mark_all_dirty();
+        self.schedule_flush(ctx);
         self.is_from_archive = true;
+        self.retain_in(self.epoch);
     }
 
     /// The last write of this copy, if it is complete and valid. Also keeps the copy, since the commander may restart the range from it.
@@ -61,7 +68,7 @@ impl Replication {
         if counts {
             self.retain_in(self.epoch);
         }
-        counts.then_some(self.applied)
+        counts.then(|| self.rank())
     }
 
     /// Keeps this copy, even outside the chain, for as long as the range stays in `epoch`.
@@ -72,12 +79,15 @@ impl Replication {
     /// Whether the copy is complete and has a write from after the range last restarted empty. Epoch and sequence number identify
     /// one write across all restarts, so such a copy can be compared with any other.
     pub(in crate::chain::replication) fn has_valid_writes(&self) -> bool {
-        self.whole && !self.chain.predates_reset(self.applied) && self.applied != Stamp::default()
+        self.whole
+            && self.inexact.is_none()
+            && !self.chain.predates_reset(self.applied)
+            && self.applied != Stamp::default()
     }
 
     /// Whether this copy was loaded from the archive and is no longer needed.
     pub fn is_obsolete(&self, ctx: &Context) -> bool {
-        self.is_from_archive && !self.may_be_needed(ctx)
+        self.is_from_archive && !self.is_fragment() && !self.may_be_needed(ctx)
     }
 
     /// Whether a copy loaded from the archive may still be needed: the chain lists this node or is under-replicated, or this node has just

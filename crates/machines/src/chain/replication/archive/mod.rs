@@ -1,6 +1,7 @@
 //! Feeds the archive: collects every change of a store's replicas in order, and hands them over in batches.
 //!
-//! The archive mirrors each replica. A record holds all changes since the previous record, and the replica's resulting state. A copy that is
+//! The archive mirrors each replica. A record holds one range's changes since its previous record, and its resulting stamp. A
+//! batch is atomic, and has the records of all ranges that have changed, so the archive holds a shard as it was at one instant. A copy that is
 //! loaded after a restart is therefore treated like that of a returning replica: it is compared with its chain, receives the writes that it
 //! missed, and is read only once it serves.
 //!
@@ -15,18 +16,19 @@ mod copies;
 mod queue;
 mod state;
 
+use keyval_faults::planted::{self, Bug};
 use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::Changes;
 use keyval_messages::pool::Pool;
-use keyval_messages::writes::WriteRef;
-use keyval_types::Sequence;
+use keyval_messages::writes::{Ending, Target, WriteRef};
+use keyval_types::{RangeId, Sequence};
 
 pub(crate) use queue::ArchiveQueue;
 pub use queue::Archiving;
 use queue::Position;
-pub(super) use state::ArchiveState;
 use state::write_snapshot;
+pub(super) use state::{ArchiveState, RangeArchive};
 
 use crate::chain::context::{Context, Limits};
 use crate::chain::replication::{Dataset, Replication};
@@ -35,36 +37,83 @@ impl Replication {
     /// Starts archiving a new replica. Clears any older copy that the archive may still have.
     pub fn start_archiving(&mut self, ctx: &mut Context) {
         self.archive.begin_copy(&mut ctx.shared.archive);
-        self.archive_change(ChangeRef::Clear, ctx);
+        self.clear_archive(ctx);
     }
 
-    pub(super) fn archive_change(&mut self, change: ChangeRef<'_>, ctx: &mut Context) {
+    /// Replaces all unflushed changes by the deletion of all keys.
+    pub(super) fn clear_archive(&mut self, ctx: &mut Context) {
+        self.archive.unflushed_after = None;
+        for position in 0..self.ranges.len() {
+            self.archive_change(self.ranges()[position], ChangeRef::Clear, ctx);
+        }
+    }
+
+    /// Queues a change that the backlog does not have.
+    pub(super) fn archive_change(&mut self, range: RangeId, change: ChangeRef<'_>, ctx: &mut Context) {
         if ctx.shared.limits.archiving != Archiving::Off {
-            self.archive.push_change(change, &self.backlog, &mut ctx.shared.archive);
-            self.schedule_flush(ctx);
+            self.copy_unflushed();
+            self.ranges[range].archive.push(change, &mut ctx.shared.archive);
+            self.list_range(range, ctx);
         }
     }
 
-    /// Queues the next write for the archive. The caller adds the same write to the backlog afterwards.
-    pub(super) fn archive_write(&mut self, write: WriteRef<'_>, ctx: &mut Context) {
+    /// Queues the next entry for the archive. The caller adds the same entry to the backlog afterwards.
+    #[inline]
+    pub(super) fn archive_write(&mut self, target: Target, write: WriteRef<'_>, ctx: &mut Context) {
+        let Target { range, ending } = target;
         if ctx.shared.limits.archiving == Archiving::Off {
-            ctx.shared.archive.volatile_writes += 1;
+            ctx.shared.archive.volatile_writes += u64::from(ending == Ending::Complete);
             return;
         }
-        self.archive.push_write(write, self.applied.sequence, &self.backlog, &mut ctx.shared.archive);
-        self.schedule_flush(ctx);
-        if (ctx.shared.groups.version() | self.head_groups_version) != 0 {
-            self.await_if_moving(write, ctx);
+        let queue = &mut ctx.shared.archive;
+        if write.is_out_of_line() || write.changes().any(|change| matches!(change, ChangeRef::Clear)) {
+            // Needed even for a write without changes: `Backlog::changes_after` cannot read past a write that is stored out of line.
+            self.copy_unflushed();
+            write.changes().for_each(|change| self.ranges[range].archive.push(change, queue));
+        } else {
+            self.archive.unflushed_after.get_or_insert(self.applied.sequence);
+            let archive = &mut self.ranges[range].archive;
+            write.changes().for_each(|change| archive.count(change, queue));
+        }
+        self.list_range(range, ctx);
+        if ending == Ending::Seal {
+            // Otherwise the new shards could be recovered from different instants (guard S2).
+            if !planted::is(Bug::SealNotDurable) {
+                self.await_next_write(ctx);
+            }
+        } else if (ctx.shared.groups.version() | self.head_groups_version) != 0 {
+            self.await_if_moving(range, write, ctx);
         }
     }
 
-    /// Lists the range for the next flush, because its keys or its metadata have changed.
+    /// Keeps the next write from being acknowledged until it is durable, even with write-behind.
+    pub(super) fn await_next_write(&mut self, ctx: &mut Context) {
+        self.archive.await_write(self.next_sequence());
+        ctx.shared.archive.flush_awaited(ctx.now.instant);
+    }
+
+    /// Copies the unflushed writes out of the backlog, before another change is queued after them or the backlog drops them.
+    #[inline]
+    pub(super) fn copy_unflushed(&mut self) {
+        if let Some(after) = self.archive.unflushed_after.take() {
+            self.backlog.changes_after(after, |range, changes| self.ranges[range].archive.push_encoded(changes));
+        }
+    }
+
+    /// Lists all ranges for the next flush, because the metadata of the copy has changed.
     pub(super) fn schedule_flush(&mut self, ctx: &mut Context) {
-        if ctx.shared.limits.archiving == Archiving::Off {
-            return;
+        if ctx.shared.limits.archiving != Archiving::Off {
+            (0..self.ranges.len()).for_each(|position| self.list_range(self.ranges()[position], ctx));
         }
-        if self.archive.mark_listed() {
-            ctx.shared.archive.list(self.range, ctx.now.instant, &ctx.shared.limits);
+    }
+
+    #[inline]
+    fn list_range(&mut self, range: RangeId, ctx: &mut Context) {
+        if self.ranges[range].archive.mark_listed() {
+            if self.archive.is_flushed() {
+                ctx.shared.archive.list(self.id, ctx.now.instant, &ctx.shared.limits);
+            }
+            self.archive.listed.push(range);
         }
         // This joining replica is promoted only once its copy is durable, so flush now. Later writes are flushed on the usual schedule.
         if self.whole && self.predecessor.is_some() && !self.serves() && !self.archive.was_up_to_date() {
@@ -72,36 +121,54 @@ impl Replication {
         }
     }
 
-    /// Archives the whole copy again, because the archive has lost it.
-    pub fn rearchive(&mut self, dataset: &impl Dataset, ctx: &mut Context) {
+    /// Archives a whole range again, because the archive has lost it.
+    pub fn rearchive(&mut self, dataset: &impl Dataset, range: RangeId, ctx: &mut Context) {
+        if self.ranges[range].is_missing {
+            return;
+        }
         self.archive.begin_copy(&mut ctx.shared.archive);
         let mut all = Changes::default();
-        write_snapshot(dataset.keyspace(), &mut all);
-        all.iter().for_each(|change| self.archive_change((&change).into(), ctx));
+        write_snapshot(dataset.keyspace(range), &mut all);
+        all.iter().for_each(|change| self.archive_change(range, (&change).into(), ctx));
     }
 
-    /// Builds this replica's archive record in `pool`, which the whole batch shares. Also returns the last write that the record
-    /// covers, and the size of the snapshot if it is one.
-    pub fn take_archive_record(
+    /// Appends the records of the listed ranges, which are built in `pool`. Returns the last write
+    /// that they cover, and the size of the snapshots among them. None if no range is listed.
+    pub fn take_archive_records(
         &mut self,
         dataset: &impl Dataset,
         limits: &Limits,
         pool: &mut Pool,
-    ) -> (Record, Position, usize) {
-        let copy = ArchivedCopy {
-            epoch: self.epoch,
-            generation: self.chain.generation,
-            applied: self.applied,
-            whole: self.whole,
-        };
-        let snapshot_bytes =
-            if dataset.is_lent() { None } else { self.archive.start_snapshot(self.range, dataset.keyspace(), limits) };
-        let changes = match snapshot_bytes {
-            Some(_) => Changes::build_in(pool, |all| write_snapshot(dataset.keyspace(), all)),
-            None => self.archive.take_changes(&self.backlog, pool),
-        };
-        let record = Record { range: self.range, copy: Some(copy), changes };
-        (record, self.archive.finish_record(self.applied.sequence), snapshot_bytes.unwrap_or(0))
+        records: &mut Vec<Record>,
+    ) -> Option<(Position, usize)> {
+        if self.archive.is_flushed() {
+            return None;
+        }
+        // The writes of a single range go from the backlog straight into its record.
+        if self.archive.listed.len() > 1 || !self.ranges[self.archive.listed[0]].archive.is_empty() {
+            self.copy_unflushed();
+        }
+        let mut snapshot_bytes = 0;
+        self.archive.listed.sort_unstable();
+        for range in self.archive.listed.drain(..) {
+            let log = &mut self.ranges[range];
+            let keyspace = dataset.keyspace(range);
+            let snapshot =
+                if dataset.is_lent(range) { None } else { log.archive.start_snapshot(range, keyspace, limits) };
+            let queued = log.archive.take(pool);
+            let changes = match (snapshot, self.archive.unflushed_after.take()) {
+                (Some(_), _) => Changes::build_in(pool, |all| write_snapshot(keyspace, all)),
+                (None, Some(after)) => {
+                    Changes::build_in(pool, |all| self.backlog.changes_after(after, |_, some| all.push_encoded(some)))
+                }
+                (None, None) => queued,
+            };
+            let whole = self.whole && !log.is_missing;
+            let copy = ArchivedCopy { epoch: self.epoch, generation: self.chain.generation, applied: log.stamp, whole };
+            records.push(Record { range, copy: Some(copy), changes });
+            snapshot_bytes += snapshot.unwrap_or(0);
+        }
+        Some((self.archive.position(self.applied.sequence), snapshot_bytes))
     }
 
     /// Records that the archive has synced this replica's writes up to `position`. Returns whether a client's reply, or this replica's

@@ -42,7 +42,7 @@ impl Archiving {
 /// A store's changes that are not durable yet: those still being batched, and those handed to the archive.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ArchiveQueue {
-    /// The ranges that have changed since the last flush.
+    /// The shards that have changed since the last flush.
     changed: Vec<RangeId>,
     /// The ranges that were dropped since the last flush.
     dropped: Vec<RangeId>,
@@ -122,7 +122,7 @@ impl ArchiveQueue {
         self.changes += 1;
     }
 
-    /// Lists a range for the next flush.
+    /// Lists a shard for the next flush.
     pub(super) fn list(&mut self, range: RangeId, now: Instant, limits: &Limits) {
         self.changed.push(range);
         self.schedule(now, limits);
@@ -163,7 +163,7 @@ impl ArchiveQueue {
         std::mem::take(&mut self.is_awaited)
     }
 
-    /// If a flush is due, returns the dropped ranges and the changed ranges.
+    /// If a flush is due, returns the dropped ranges and the changed shards.
     pub fn take(&mut self, now: Instant) -> Option<(Vec<RangeId>, Vec<RangeId>)> {
         if self.unflushed_bytes < MAX_BATCH_BYTES && self.due.is_none_or(|due| now < due) {
             return None;

@@ -7,12 +7,10 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::Changes;
 use keyval_messages::pool::Pool;
-use keyval_messages::writes::WriteRef;
 use keyval_types::{RangeId, Sequence, prefetch};
 
 use super::queue::{ArchiveQueue, Archiving, Position};
 use crate::chain::context::Limits;
-use crate::chain::replication::backlog::Backlog;
 
 /// A range is archived as a snapshot once its archived changes exceed this many times its size, and also one chunk.
 const SNAPSHOT_FACTOR: usize = 3;
@@ -23,91 +21,62 @@ const MAX_SNAPSHOT_BYTES: usize = 256 << 10;
 /// The approximate bytes that a change takes in the archive, on top of its key and value.
 const CHANGE_BYTES: usize = 32;
 
-/// One replica's unflushed changes, and how many of its writes are durable.
+/// The changes to one range that have not been handed to the archive.
 #[derive(Clone, Debug, Default)]
-pub(in crate::chain::replication) struct ArchiveState {
-    changes: Changes,
-    /// The writes after this sequence number follow `changes`. They are read from the backlog at the flush, because also copying each one
-    /// here would cost another cache miss per write.
-    unflushed_after: Option<Sequence>,
+pub(in crate::chain::replication) struct RangeArchive {
+    /// Whether the range gets a record at the next flush.
+    is_listed: bool,
     /// Bytes of all changes since the last snapshot or clear, including the unflushed ones.
     history_bytes: usize,
-    /// Whether the range is listed for the next flush.
-    is_listed: bool,
+    changes: Changes,
+}
+
+/// Which of a replica's writes are unflushed, and how many are durable.
+#[derive(Clone, Debug, Default)]
+pub(in crate::chain::replication) struct ArchiveState {
+    /// The writes after this sequence number follow the changes of their ranges. They are read from the backlog at the flush, because
+    /// also copying each one would cost another cache miss per write.
+    pub(super) unflushed_after: Option<Sequence>,
+    /// The ranges that get a record at the next flush.
+    pub(super) listed: Vec<RangeId>,
     /// The id of the replica's current copy of the data. The archive's confirmations for an earlier copy do not apply to it.
     copy: u64,
     /// The writes up to here are durable.
     durable: Sequence,
     /// Whether the archive has ever been fully up to date with this copy.
     was_up_to_date: bool,
-    /// The writes of a move that may not be acknowledged before they are durable, and are not yet (guard K5). In ascending order.
+    /// The seals and the writes of a move that may not be acknowledged before they are durable, and are not yet (guards S2 and K5). In
+    /// ascending order.
     awaited: VecDeque<Sequence>,
 }
 
-impl ArchiveState {
-    /// The state of a copy that was loaded from this node's archive, with the writes up to `durable`.
-    pub fn loaded(durable: Sequence) -> Self {
-        Self { durable, ..Self::default() }
-    }
-
-    /// Assigns a new copy id, so that the archive's confirmations for the dropped data are ignored.
-    pub fn begin_copy(&mut self, queue: &mut ArchiveQueue) {
-        self.copy = queue.next_copy_id();
-        self.durable = Sequence(0);
-        self.was_up_to_date = false;
-    }
-
+impl RangeArchive {
     /// Queues a change that the backlog does not have.
-    pub fn push_change(&mut self, change: ChangeRef<'_>, backlog: &Backlog, queue: &mut ArchiveQueue) {
+    pub(super) fn push(&mut self, change: ChangeRef<'_>, queue: &mut ArchiveQueue) {
         if let ChangeRef::Clear = change {
             self.history_bytes = 0;
-            self.unflushed_after = None;
         }
-        self.copy_unflushed(backlog);
         self.count(change, queue);
         self.changes.push(change);
     }
 
-    /// Queues the write after `previous`. The caller adds the same write to the backlog afterwards.
+    /// Queues changes from the backlog, which have been counted.
     #[inline]
-    pub fn push_write(&mut self, write: WriteRef<'_>, previous: Sequence, backlog: &Backlog, queue: &mut ArchiveQueue) {
-        if write.is_out_of_line() || write.changes().any(|change| matches!(change, ChangeRef::Clear)) {
-            // Needed even for a write without changes: `Backlog::changes_after` cannot read past a write that is stored out of line.
-            self.copy_unflushed(backlog);
-            write.changes().for_each(|change| self.push_change(change, backlog, queue));
-        } else {
-            self.unflushed_after.get_or_insert(previous);
-            write.changes().for_each(|change| self.count(change, queue));
-        }
+    pub(super) fn push_encoded(&mut self, changes: &[u8]) {
+        self.changes.push_encoded(changes);
     }
 
     #[inline]
-    fn count(&mut self, change: ChangeRef<'_>, queue: &mut ArchiveQueue) {
+    pub(super) fn count(&mut self, change: ChangeRef<'_>, queue: &mut ArchiveQueue) {
         let bytes = CHANGE_BYTES + change.data_bytes();
         self.history_bytes += bytes;
         queue.count_change(bytes);
-    }
-
-    /// The writes after this sequence number must stay in the backlog until they are flushed.
-    pub fn unflushed_after(&self) -> Option<Sequence> {
-        self.unflushed_after
-    }
-
-    /// Copies the unflushed writes out of the backlog, before another change is queued after them or the backlog drops them.
-    pub fn copy_unflushed(&mut self, backlog: &Backlog) {
-        if let Some(after) = self.unflushed_after.take() {
-            backlog.changes_after(after, |some| self.changes.push_encoded(some));
-        }
     }
 
     /// Marks the range as listed for the next flush. Returns false if it was listed already.
     #[inline]
     pub(super) fn mark_listed(&mut self) -> bool {
         !std::mem::replace(&mut self.is_listed, true)
-    }
-
-    pub(super) fn was_up_to_date(&self) -> bool {
-        self.was_up_to_date
     }
 
     /// Decides whether to archive a snapshot in place of the unflushed changes, and if so discards those and returns the snapshot's size.
@@ -121,25 +90,50 @@ impl ArchiveState {
             return None;
         }
         self.changes = Changes::default();
-        self.unflushed_after = None;
         self.history_bytes = size;
         Some(size)
     }
 
-    /// Takes the unflushed changes, and builds them in `pool`, which the whole batch shares.
-    pub(super) fn take_changes(&mut self, backlog: &Backlog, pool: &mut Pool) -> Changes {
-        match self.unflushed_after.take_if(|_| self.changes.is_empty()) {
-            Some(after) => Changes::build_in(pool, |all| backlog.changes_after(after, |some| all.push_encoded(some))),
-            None => {
-                self.copy_unflushed(backlog);
-                self.changes.take(pool)
-            }
-        }
+    pub(super) fn is_empty(&self) -> bool {
+        self.changes.is_empty()
     }
 
-    /// Ends the range's listing for a flush, whose record has the writes up to `sequence`.
-    pub(super) fn finish_record(&mut self, sequence: Sequence) -> Position {
+    /// Ends the range's listing, and moves its changes into `pool`, which the whole batch shares.
+    pub(super) fn take(&mut self, pool: &mut Pool) -> Changes {
         self.is_listed = false;
+        self.changes.take(pool)
+    }
+}
+
+impl ArchiveState {
+    /// Records that the archive has the writes up to `durable` from an earlier log or process.
+    pub fn assume_durable(&mut self, durable: Sequence) {
+        self.durable = durable;
+    }
+
+    /// Assigns a new copy id, so that the archive's confirmations for the dropped data are ignored.
+    pub fn begin_copy(&mut self, queue: &mut ArchiveQueue) {
+        self.copy = queue.next_copy_id();
+        self.durable = Sequence(0);
+        self.was_up_to_date = false;
+    }
+
+    /// Whether the archive has been handed everything.
+    pub fn is_flushed(&self) -> bool {
+        self.listed.is_empty()
+    }
+
+    /// The writes after this sequence number must stay in the backlog until they are flushed.
+    pub fn unflushed_after(&self) -> Option<Sequence> {
+        self.unflushed_after
+    }
+
+    pub(super) fn was_up_to_date(&self) -> bool {
+        self.was_up_to_date
+    }
+
+    /// How far the records of a flush reach, if they have the writes up to `sequence`.
+    pub(super) fn position(&self, sequence: Sequence) -> Position {
         Position { copy: self.copy, sequence }
     }
 

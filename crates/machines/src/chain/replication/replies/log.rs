@@ -1,13 +1,13 @@
-//! The entries of one range, in one buffer and in their wire form.
+//! The entries of one shard, in one buffer and in their wire form.
 //!
 //! The buffer is trimmed only when it is full, and is at most half full afterwards. So each entry is read a constant number of times on
 //! average, even while a low-water mark stands still.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
 use keyval_messages::replies::{ReplyEntry, StoredReply, entries, mark_for_tail};
-use keyval_types::{Sequence, prefetch};
+use keyval_types::{Sequence, Stamp, prefetch};
 
 use super::sender_of;
 use super::senders::Senders;
@@ -58,6 +58,30 @@ impl InFlight {
 }
 
 impl ReplyLog {
+    /// The entries of sealed logs, for a log that begins at `base`. An entry behind its seal is
+    /// for a read that only the head knows of, and travels with the first write.
+    pub(super) fn merge(parents: &[(Self, Stamp)], base: Sequence) -> Self {
+        let mut merged = Self::default();
+        // The halves of a split have the same entries.
+        let mut seen = BTreeSet::new();
+        for sequence in [base, base.next()] {
+            for (parent, seal) in parents {
+                for (entry, _) in entries(&parent.text) {
+                    let is_turn = (entry.sequence <= seal.sequence) == (sequence == base);
+                    if is_turn && seen.insert((sender_of(&entry), entry.number)) {
+                        ReplyEntry { sequence, is_for_tail: false, ..entry }.put(&mut merged.text);
+                        merged.last = sequence;
+                    }
+                }
+            }
+        }
+        for (sender, floor) in parents.iter().flat_map(|(parent, _)| &parent.floors) {
+            let known = merged.floors.entry(*sender).or_default();
+            *known = (*known).max(*floor);
+        }
+        merged
+    }
+
     #[inline]
     pub fn bytes(&self) -> usize {
         self.text.len()

@@ -1,13 +1,13 @@
-//! The *reply log* of a range, with which a numbered command runs at most once (guards G28 to G30 in docs/internals/protocol.md).
+//! The *reply log* of a shard, with which a numbered command runs at most once (guards G28 to G30 in docs/internals/protocol.md).
 //! `exactly_once` is the senders' end.
 //!
-//! - A head records the reply of a numbered command under the sequence of the range's next write. That is the command's own write, if it
+//! - A head records the reply of a numbered command under the sequence of the shard's next write. That is the command's own write, if it
 //!   makes one. The entry travels with that write, so any later head has both or neither.
 //! - A joiner receives the whole log before it acknowledges anything.
 //! - An entry stays until its sender's low-water mark has passed it or the sender is dead. Such a command never runs again.
 //! - An entry that the bound evicts leaves a *floor*. A command at or below the floor that may have run does not run.
 //!
-//! `log` holds the entries of one range, `senders` the marks, and `budget` the bound. `admission` decides whether a command runs, and
+//! `log` holds the entries of one shard, `senders` the marks, and `budget` the bound. `admission` decides whether a command runs, and
 //! `forwarding` sends and receives entries. With `tail`, the client's node takes a reply from its own replica.
 
 mod admission;
@@ -23,6 +23,7 @@ use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_messages::replies::{ReplyEntry, StoredReply};
 use keyval_messages::response::Response;
+use keyval_types::Stamp;
 use keyval_wire::{codec, legacy};
 
 pub(crate) use admission::Verdict;
@@ -90,6 +91,16 @@ impl SharedReplies {
         self.budget.finish_sweep();
     }
 
+    /// Counts a log that has come from another store.
+    pub(super) fn charge(&mut self, log: &ReplyLog) {
+        self.budget.resize(0, log.bytes());
+    }
+
+    /// Stops counting a log that moves to another store.
+    pub(super) fn release(&mut self, log: &ReplyLog) {
+        self.budget.resize(log.bytes(), 0);
+    }
+
     /// Changes a log, and accounts for its new size.
     #[inline]
     fn change(&mut self, log: &mut ReplyLog, change: impl FnOnce(&mut ReplyLog, &mut Senders)) {
@@ -136,6 +147,23 @@ impl Replication {
     /// Empties the log, because the writes that it describes are gone, or belong to an earlier generation.
     pub(super) fn clear_replies(&mut self, shared: &mut SharedReplies) {
         shared.change(&mut self.replies, |log, _| *log = ReplyLog::default());
+    }
+
+    /// Takes the entries that may still be needed out of a log that ends.
+    pub(super) fn take_replies(&mut self, shared: &mut SharedReplies) -> ReplyLog {
+        let mut log = std::mem::take(&mut self.replies);
+        shared.release(&log);
+        log.trim(self.writes_in_flight(), &shared.senders);
+        log
+    }
+
+    pub(super) fn put_replies(&mut self, replies: ReplyLog, shared: &mut SharedReplies) {
+        shared.change(&mut self.replies, |log, _| *log = replies);
+    }
+
+    /// Begins the log with the entries of the shard's parents, each given with its seal (guard S9).
+    pub(super) fn inherit_replies(&mut self, parents: Vec<(ReplyLog, Stamp)>, shared: &mut SharedReplies) {
+        self.put_replies(ReplyLog::merge(&parents, self.applied.sequence), shared);
     }
 
     /// A replica that does not serve knows no commit point, and forwards nothing to a replica that serves.

@@ -23,7 +23,7 @@ use crate::exactly_once::{Sender, WriteId};
 /// What a tail has for a write that a session of its own node has forwarded.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TailReply {
-    /// The range of the write.
+    /// The id of the shard that has the write.
     pub range: RangeId,
     /// The worker of the session.
     pub worker: usize,
@@ -67,7 +67,7 @@ impl Replication {
             let is_own = (entry.node, entry.incarnation) == (ctx.shared.me, ctx.shared.incarnation);
             if entry.is_for_tail && is_own && of_this_epoch.contains(&entry.sequence) {
                 let reply = restore(entry.reply).map(Response::into_reply).filter(|_| entry.sequence <= acknowledged);
-                let (range, worker, number) = (self.range, sender_of(&entry).worker(), entry.number);
+                let (range, worker, number) = (self.id, sender_of(&entry).worker(), entry.number);
                 ctx.shared.replies.from_tails.push_back(TailReply { range, worker, number, reply });
             }
         }

@@ -1,4 +1,4 @@
-//! Full copies for joining replicas (*joiners*). The joiner's predecessor (the *source*) streams its keyspace in chunks while
+//! Full copies for joining replicas (*joiners*). The joiner's predecessor (the *source*) streams its keyspaces in chunks while
 //! clients keep writing. It then closes the *catch-up gate*: from there on it acknowledges only writes that the joiner has.
 //!
 //! Chunks and concurrent writes (both called *parts*) travel on the bulk connection, in the order in which the source read and
@@ -6,7 +6,9 @@
 //! Writes from that interval stay in the backlog and follow as ordinary `Forward` messages on the data connection. So the two
 //! connections never overtake each other.
 //!
-//! Flow control limits the unacknowledged parts of each range, and of many ranges together (`window`). If clients write faster than the
+//! The ranges are sent one after the other. The last chunk of each has that range's stamp.
+//!
+//! Flow control limits the unacknowledged parts of each shard, and of many shards together (`window`). If clients write faster than the
 //! joiner receives, their writes are delayed at times: a head does not execute them, and another source does not acknowledge them.
 //!
 //! `sender` and `receiver` hold the state of the two ends, `gate` that of the gate, `budget` limits the bandwidth, and `large` splits values.
@@ -25,13 +27,12 @@ use bytes::Bytes;
 use crate::chain::context::{Context, Limits, StoreContext};
 use crate::chain::replication::{Dataset, Replication, apply_changes};
 use crate::store::Effect;
-use keyval_engine::keyspace::Keyspace;
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::chain::{ChainMessage, Change, ChangeRef, DataRef, RecordKind, Value};
 use keyval_messages::ownership::Chain;
 use keyval_messages::writes::Writes;
-use keyval_types::{Instant, Sequence, Stamp, Timing};
+use keyval_types::{Instant, RangeId, Sequence, Stamp, Timing};
 
 pub(crate) use budget::Budget;
 pub(super) use gate::CatchUpGate;
@@ -64,12 +65,13 @@ fn bandwidth(chain: &Chain, shared: &StoreContext) -> Option<u64> {
     Some(if is_urgent { moving.saturating_mul(REPAIR_SPEEDUP) } else { moving })
 }
 
-/// The approximate cost of a full copy, in bytes.
-pub(super) fn copy_bytes(keyspace: &Keyspace) -> usize {
-    keyspace.data_bytes() + keyspace.record_count() * ENTRY_BYTES
-}
-
 impl Replication {
+    /// The approximate cost of a full copy, in bytes.
+    pub(super) fn copy_bytes(&self, dataset: &impl Dataset) -> usize {
+        let keyspaces = self.ranges().iter().map(|range| dataset.keyspace(*range));
+        keyspaces.map(|keyspace| keyspace.data_bytes() + keyspace.record_count() * ENTRY_BYTES).sum()
+    }
+
     /// Starts a full copy to the joining replica, unless one is in progress that has neither stalled nor been refused.
     pub(super) fn start_transfer(&mut self, refused: u32, ctx: &mut Context) {
         if self.sender().is_some_and(|sender| !sender.is_healthy(refused, ctx)) {
@@ -92,7 +94,7 @@ impl Replication {
             (successor.probed, successor.has_acked) = (None, false);
             (successor.acked, successor.durable) = (Sequence(0), Sequence(0));
         }
-        successor.transfer.start(share(successor.node), self.applied, ctx);
+        successor.transfer.start(share(successor.node), self.applied, self.ranges.len(), ctx);
     }
 
     pub(super) fn cancel_transfer(&mut self, ctx: &mut Context) {
@@ -113,7 +115,7 @@ impl Replication {
 
     /// Sends as many messages of the full copy as flow control and the bandwidth limit allow.
     pub fn send_parts(&mut self, dataset: &impl Dataset, ctx: &mut Context) {
-        if dataset.is_lent() {
+        if !self.sender().is_some_and(TransferSender::is_active) {
             return;
         }
         let limits = ctx.shared.limits;
@@ -121,14 +123,18 @@ impl Replication {
             match step {
                 NextStep::Restart => self.restart_transfer(ctx),
                 NextStep::Finish => return self.finish_transfer(ctx),
-                NextStep::Send { writes, share } => {
+                NextStep::Send { writes, share, position } => {
+                    let range = if writes { self.id } else { self.ranges()[position] };
+                    if !writes && dataset.is_lent(range) {
+                        return;
+                    }
                     // Once writes wait for the joining replica (the gate is closed), clients wait for this copy, so the per-node
                     // limit does not apply.
                     let share = share.filter(|_| !self.gate.is_closed());
-                    if !ctx.shared.window.may_send(share, self.range, &limits) || !writes && !self.budget_allows(ctx) {
+                    if !ctx.shared.window.may_send(share, self.id, &limits) || !writes && !self.budget_allows(ctx) {
                         return;
                     }
-                    self.send_part(dataset, writes, ctx);
+                    self.send_part(dataset, range, writes, ctx);
                 }
             }
         }
@@ -139,7 +145,7 @@ impl Replication {
     pub(super) fn budget_allows(&self, ctx: &mut Context) -> bool {
         !self.is_throttled(ctx)
             || self.sender().and_then(|sender| sender.keepalive_at(ctx)).is_some_and(|at| at <= ctx.instant())
-            || ctx.shared.budget.may_send(ctx.instant(), self.range, ctx.shared.mesh.is_under_replicated(&self.chain))
+            || ctx.shared.budget.may_send(ctx.instant(), self.id, ctx.shared.mesh.is_under_replicated(&self.chain))
     }
 
     /// Whether this transfer is throttled: a bandwidth limit is set, and no client waits for the copy.
@@ -173,16 +179,21 @@ impl Replication {
         }
     }
 
-    fn send_part(&mut self, dataset: &impl Dataset, writes: bool, ctx: &mut Context) {
+    fn send_part(&mut self, dataset: &impl Dataset, range: RangeId, writes: bool, ctx: &mut Context) {
         let limit = if writes { ctx.shared.limits.chunk_bytes } else { self.part_bytes(ctx) };
         let Some(successor) = &mut self.successor else { return };
         let part = match writes {
             true => successor.transfer.next_writes(&self.backlog, limit, ctx).map(|message| (message, 0)),
-            false => successor.transfer.next_chunk(dataset.keyspace(), self.applied, limit, ctx),
+            false => successor.transfer.next_chunk(
+                (dataset.keyspace(range), self.ranges[range].stamp),
+                self.applied,
+                limit,
+                ctx,
+            ),
         };
         let Some((message, spent)) = part else { return };
         let to = successor.node;
-        self.send(to, message, ctx);
+        self.send_about(range, to, message, ctx);
         if spent > 0 {
             self.charge_budget(spent, ctx);
         }
@@ -215,45 +226,52 @@ impl Replication {
     pub(super) fn on_chunk(
         &mut self,
         dataset: &mut impl Dataset,
-        streaming: u32,
-        part: u32,
+        range: RangeId,
+        (streaming, part): (u32, u32),
         entries: Vec<(Bytes, Value)>,
         complete: Option<Stamp>,
         ctx: &mut Context,
     ) {
-        if !self.accept_records(dataset, streaming, part, ctx) {
+        if !self.accept_records(dataset, range, streaming, part, ctx) {
             return;
         }
         for (key, value) in &entries {
-            self.archive_change(ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms), ctx);
+            self.archive_change(range, ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms), ctx);
         }
-        dataset.keyspace_mut().put_all(entries);
-        self.finish_records(complete, ctx);
+        dataset.keyspace_mut(range).put_all(entries);
+        self.finish_records(range, complete, ctx);
     }
 
     /// Handles a chunk of a full copy that holds records of any data type.
     pub(super) fn on_records(
         &mut self,
         dataset: &mut impl Dataset,
-        streaming: u32,
-        part: u32,
+        range: RangeId,
+        (streaming, part): (u32, u32),
         records: &[Change],
         complete: Option<Stamp>,
         ctx: &mut Context,
     ) {
-        if self.accept_records(dataset, streaming, part, ctx) {
-            records.iter().for_each(|record| self.load_record(dataset, record.into(), ctx));
-            self.finish_records(complete, ctx);
+        if self.accept_records(dataset, range, streaming, part, ctx) {
+            records.iter().for_each(|record| self.load_record(dataset, range, record.into(), ctx));
+            self.finish_records(range, complete, ctx);
         }
     }
 
-    fn load_record(&mut self, dataset: &mut impl Dataset, record: ChangeRef<'_>, ctx: &mut Context) {
-        dataset.keyspace_mut().apply(record);
-        self.archive_change(record, ctx);
+    fn load_record(&mut self, dataset: &mut impl Dataset, range: RangeId, record: ChangeRef<'_>, ctx: &mut Context) {
+        dataset.keyspace_mut(range).apply(record);
+        self.archive_change(range, record, ctx);
     }
 
     /// Prepares to apply a chunk of a full copy. Returns false if the chunk must be ignored.
-    fn accept_records(&mut self, dataset: &mut impl Dataset, streaming: u32, part: u32, ctx: &mut Context) -> bool {
+    fn accept_records(
+        &mut self,
+        dataset: &mut impl Dataset,
+        range: RangeId,
+        streaming: u32,
+        part: u32,
+        ctx: &mut Context,
+    ) -> bool {
         // A serving replica never discards a write, so it never accepts a full copy (guard G5).
         if self.serves() || !self.is_next_part(dataset, streaming, part, ctx) {
             return false;
@@ -261,29 +279,30 @@ impl Replication {
         if let Some(predecessor) = &mut self.predecessor {
             predecessor.transfer.discard_pieces();
         }
-        dataset.keyspace_mut().tick(ctx.instant().seconds());
+        dataset.keyspace_mut(range).tick(ctx.instant().seconds());
         true
     }
 
-    fn finish_records(&mut self, complete: Option<Stamp>, ctx: &mut Context) {
+    /// `complete` is the range's stamp, if the chunk was its last.
+    fn finish_records(&mut self, range: RangeId, complete: Option<Stamp>, ctx: &mut Context) {
         if let Some(stamp) = complete {
-            self.applied = stamp;
-            self.archive.copy_unflushed(&self.backlog);
-            self.backlog.begin_after(stamp);
-            // The commit point of the new copy is unknown, so all keys count as not yet replicated until an acknowledgement shows it.
-            self.dirty.note_all(stamp.sequence);
-            self.whole = true;
+            self.ranges[range].begin_at(stamp);
+        }
+        let is_last = complete.is_some() && self.ranges().last() == Some(&range);
+        if is_last {
+            self.copy_unflushed();
+            self.resume_from_ranges();
             self.schedule_flush(ctx);
         }
-        self.finish_part(complete.is_some(), ctx);
+        self.finish_part(is_last, ctx);
     }
 
     /// Handles a piece of a large value in a full copy.
     pub(super) fn on_piece(
         &mut self,
         dataset: &mut impl Dataset,
-        streaming: u32,
-        part: u32,
+        range: RangeId,
+        (streaming, part): (u32, u32),
         piece: Piece,
         ctx: &mut Context,
     ) {
@@ -298,9 +317,9 @@ impl Replication {
         if let Some(expires_ms) = piece.end
             && let Some((key, data)) = predecessor.transfer.take_value()
         {
-            dataset.keyspace_mut().tick(ctx.instant().seconds());
+            dataset.keyspace_mut(range).tick(ctx.instant().seconds());
             let kind = if piece.is_element { RecordKind::Element } else { RecordKind::String };
-            self.load_record(dataset, ChangeRef::put(kind, &key, DataRef::Alone(&data), expires_ms), ctx);
+            self.load_record(dataset, range, ChangeRef::put(kind, &key, DataRef::Alone(&data), expires_ms), ctx);
         }
         self.finish_part(false, ctx);
     }
@@ -314,16 +333,24 @@ impl Replication {
         (previous, writes): (Stamp, Writes),
         ctx: &mut Context,
     ) {
-        if self.serves() || part == 0 || !self.is_next_part(dataset, streaming, part, ctx) {
+        if self.serves()
+            || part == 0
+            || !self.has_ranges_of(&writes)
+            || !self.is_next_part(dataset, streaming, part, ctx)
+        {
             return;
         }
         if !self.whole {
-            for (_, write) in writes.iter_after(previous) {
-                apply_changes(dataset.keyspace_mut(), write, ctx);
-                write.changes().for_each(|change| self.archive_change(change, ctx));
+            let mut last = previous;
+            for (stamp, target, write) in writes.entries_after(previous, self.id) {
+                apply_changes(dataset.keyspace_mut(target.range), write, ctx);
+                write.changes().for_each(|change| self.archive_change(target.range, change, ctx));
+                self.note_entry(std::mem::replace(&mut last, stamp), stamp, target, ctx);
             }
         } else if previous == self.applied {
-            writes.iter_after(previous).for_each(|(stamp, write)| self.receive_write(dataset, stamp, write, ctx));
+            for (stamp, target, write) in writes.entries_after(previous, self.id) {
+                self.receive_write(dataset, stamp, target, write, ctx);
+            }
         }
         self.finish_part(false, ctx);
     }
@@ -381,11 +408,11 @@ impl Replication {
         if self.gate.take_report(acked, ctx.instant(), ctx.shared.mesh.timing().heartbeat_interval()) {
             let holder = self.chain.holders.last().expect("the joiner is listed");
             ctx.effects.push(Effect::CaughtUp {
-                range: self.range,
+                range: self.id,
                 epoch: self.epoch,
                 joiner: holder.node,
                 incarnation: holder.incarnation,
-                bytes: dataset.keyspace().bytes() as u64,
+                bytes: self.ranges().iter().map(|range| dataset.keyspace(*range).bytes() as u64).sum(),
             });
         }
     }

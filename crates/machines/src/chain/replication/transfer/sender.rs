@@ -35,12 +35,14 @@ struct OutgoingTransfer {
     next_part: u32,
     /// The number of messages that the joining replica has confirmed.
     received: u32,
-    /// The last key or element read from the keyspace. The next chunk starts after it.
+    /// The number of ranges in the shard.
+    ranges: usize,
+    /// The index of the range that is being sent.
+    position: usize,
+    /// The last key or element read from that range. The next chunk starts after it.
     after: Option<RecordKey>,
     /// The large value that is being sent in pieces.
     large: Option<LargeValue>,
-    /// Whether all keys have been read and sent.
-    read: bool,
     /// Bytes of writes sent since the last chunk of keys.
     writes: usize,
     /// The last write that the messages sent so far reflect.
@@ -55,8 +57,8 @@ pub(super) enum NextStep {
     Restart,
     /// End the copy: the joining replica has confirmed every message.
     Finish,
-    /// Send client writes, or else a chunk of keys. The message needs room in the flow-control window `share`, if there is one.
-    Send { writes: bool, share: Option<Share> },
+    /// Send client writes, or else a chunk of the range with the index `position`. The message needs room in the flow-control window `share`, if there is one.
+    Send { writes: bool, share: Option<Share>, position: usize },
 }
 
 impl TransferSender {
@@ -87,7 +89,7 @@ impl TransferSender {
     }
 
     /// Starts the next transfer. The caller has cancelled the previous one.
-    pub(super) fn start(&mut self, share: Share, applied: Stamp, ctx: &mut Context) {
+    pub(super) fn start(&mut self, share: Share, applied: Stamp, ranges: usize, ctx: &mut Context) {
         self.started += 1;
         self.current = Some(Box::new(OutgoingTransfer {
             number: self.started,
@@ -96,7 +98,8 @@ impl TransferSender {
             received: 0,
             after: None,
             large: None,
-            read: false,
+            ranges,
+            position: 0,
             writes: 0,
             sent: applied,
             confirmed_at: ctx.instant(),
@@ -131,7 +134,7 @@ impl TransferSender {
     /// When a message must be sent regardless of the bandwidth limit, so that the joining replica does not time out.
     pub(super) fn keepalive_at(&self, ctx: &Context) -> Option<Instant> {
         let transfer = self.current.as_ref()?;
-        (!transfer.read && ctx.shared.limits.moving.is_some())
+        (!transfer.is_read() && ctx.shared.limits.moving.is_some())
             .then(|| transfer.confirmed_at + stall_timeout(ctx.shared.mesh.timing()) / 2)
     }
 
@@ -145,14 +148,19 @@ impl TransferSender {
             return Some(NextStep::Restart);
         }
         let in_flight = transfer.next_part - transfer.received;
-        if transfer.read && in_flight == 0 {
+        if transfer.is_read() && in_flight == 0 {
             return Some(NextStep::Finish);
         }
-        let writes = behind > if transfer.read { limits.dirty_bytes } else { 0 } && !planted::is(Bug::ChunksMissWrites);
-        if in_flight >= limits.parts_a_range || transfer.read && !writes {
+        let writes =
+            behind > if transfer.is_read() { limits.dirty_bytes } else { 0 } && !planted::is(Bug::ChunksMissWrites);
+        let most = limits
+            .parts_a_range
+            .saturating_mul(transfer.ranges as u32)
+            .min(limits.parts_a_joiner.max(limits.parts_a_range));
+        if in_flight >= most || transfer.is_read() && !writes {
             return None;
         }
-        Some(NextStep::Send { writes, share: transfer.share_needed(writes) })
+        Some(NextStep::Send { writes, share: transfer.share_needed(writes), position: transfer.position })
     }
 
     /// Builds the copy's next message from the client writes that the joining replica lacks.
@@ -169,10 +177,10 @@ impl TransferSender {
         Some(ChainMessage::Streamed { streaming: transfer.number, part, previous, writes: batch.writes })
     }
 
-    /// Builds the copy's next message from the keyspace, whose last write is `applied`. Also returns its cost for the bandwidth limit.
+    /// Builds the copy's next message from the current range, given with its stamp. `applied` is the shard's last write. Also returns its cost for the bandwidth limit.
     pub(super) fn next_chunk(
         &mut self,
-        keyspace: &Keyspace,
+        range: (&Keyspace, Stamp),
         applied: Stamp,
         limit: usize,
         ctx: &mut Context,
@@ -183,7 +191,7 @@ impl TransferSender {
         transfer.sent = applied;
         transfer.writes = 0;
         let before = ctx.shared.transfers;
-        let message = transfer.next_records(keyspace, part, limit, &mut ctx.shared.transfers);
+        let message = transfer.next_records(range, part, limit, &mut ctx.shared.transfers);
         let after = ctx.shared.transfers;
         let count = (after.entries_streamed - before.entries_streamed) as usize;
         Some((message, (after.bytes_streamed - before.bytes_streamed) as usize + count * ENTRY_BYTES))
@@ -203,6 +211,11 @@ impl TransferSender {
 }
 
 impl OutgoingTransfer {
+    /// Whether all keys have been read and sent.
+    fn is_read(&self) -> bool {
+        self.position == self.ranges
+    }
+
     /// Counts the copy's next message as in flight, and returns its number.
     fn begin_part(&mut self, ctx: &mut Context) -> u32 {
         let part = self.next_part;
@@ -221,7 +234,7 @@ impl OutgoingTransfer {
     /// Builds a message with the next keys or elements, or with the next piece of a value that is larger than a chunk.
     fn next_records(
         &mut self,
-        keyspace: &Keyspace,
+        (keyspace, stamp): (&Keyspace, Stamp),
         part: u32,
         limit: usize,
         transfers: &mut TransferCounters,
@@ -244,8 +257,11 @@ impl OutgoingTransfer {
         transfers.bytes_streamed +=
             records.changes.iter().map(|change| ChangeRef::from(change).data_bytes() as u64).sum::<u64>();
         self.after = records.last_key().or(self.after.take());
-        self.read = records.is_last;
-        records_message(self.number, part, records.changes, records.is_last.then_some(self.sent))
+        if records.is_last {
+            self.position += 1;
+            self.after = None;
+        }
+        records_message(self.number, part, records.changes, records.is_last.then_some(stamp))
     }
 
     /// The next piece of the value that is being sent, unless that value has been replaced.

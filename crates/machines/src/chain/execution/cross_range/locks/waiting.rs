@@ -17,7 +17,7 @@ use super::{LockTable, Locks};
 use crate::chain::context::Context;
 use crate::chain::execution::Execution;
 use crate::chain::execution::queue::{PendingRequest, Session};
-use crate::chain::replication::{Dataset, Replication};
+use crate::chain::replication::Replication;
 
 type Numbered = Vec<(WaiterNumber, PendingRequest)>;
 
