@@ -41,7 +41,7 @@ use keyval_messages::changes::Changes;
 use keyval_messages::ownership::Chain;
 use keyval_messages::pool::Pool;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, Version};
+use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, Stamp, Version};
 pub use prefetch::{KeyLocation, PREFETCH_GROUP};
 pub use recovery::Lookup;
 use recovery::{PendingLoads, SharedLookup};
@@ -218,12 +218,18 @@ impl Store {
 
     /// The replication progress of a range's shard. None if this node neither is a member nor keeps a copy.
     pub fn progress(&self, range: RangeId) -> Option<Progress> {
-        self.replica(range).map(|replica| replica.replication.progress())
+        self.replica(range).map(|replica| replica.replication.progress(range))
+    }
+
+    /// The stamp with which a range is archived. None if this node has no copy of it.
+    #[doc(hidden)]
+    pub fn stamp_of(&self, range: RangeId) -> Option<Stamp> {
+        self.replica(range).map(|replica| replica.replication.stamp_of(range))
     }
 
     /// The size of the largest backlog among the shards, in bytes.
     pub fn largest_backlog(&self) -> usize {
-        self.replicas.shards().map(|replica| replica.replication.progress().backlog).max().unwrap_or(0)
+        self.replicas.shards().map(|replica| replica.replication.backlog_bytes()).max().unwrap_or(0)
     }
 
     /// Whether this node may reply as the head of a range at this instant. That holds for at most one node of the mesh.

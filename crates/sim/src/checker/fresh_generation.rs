@@ -38,7 +38,9 @@ impl FreshGeneration {
     fn on_agreed(&mut self, range: RangeId, dictionary: &Dictionary) {
         let Chain { generation, epoch, revived, .. } = &**dictionary.chain(range);
         let Some((known, before)) = self.last.insert(range, (*generation, *epoch)) else { return };
-        if *generation == known.next() && revived.is_none() {
+        // A merge gives a range the highest generation among the parents.
+        let is_merged = dictionary.shard(range).base().epoch > before;
+        if *generation == known.next() && revived.is_none() && !is_merged {
             self.started_empty.insert(range, (*generation, before));
         } else if *generation > known {
             // The range restarted from a surviving copy, or the checker missed one of its restarts, so it may hold old writes.

@@ -136,9 +136,17 @@ impl World {
     /// Shows the checkers each chain that has changed in a newly committed dictionary.
     fn on_agreed(&mut self, before: Option<&Published>, dictionary: &Dictionary) {
         self.on_group_table(dictionary);
+        before.into_iter().for_each(|before| self.count_regroups(&before.dictionary, dictionary));
         for (range, chain) in dictionary.ranges() {
             let known = before.and_then(|before| before.dictionary.chains.get(usize::from(range.0)));
-            self.seamless(dictionary, range, known, chain);
+            match known.filter(|known| known.epoch < chain.epoch && chain.epoch == dictionary.shard(range).base().epoch)
+            {
+                Some(known) => {
+                    *self.seamless.entry(range).or_default() += chain.generation.0 - known.generation.0;
+                    self.on_regrouped(range, dictionary);
+                }
+                None => self.seamless(dictionary, range, known, chain),
+            }
             if known.is_none_or(|known| known.epoch < chain.epoch) {
                 let copies = &self.replicas(range);
                 self.checkers.observe(self.queue.now(), &Fact::Agreed { range, dictionary, copies });

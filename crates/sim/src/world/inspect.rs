@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::shards::archived_shard;
 use super::{HostState, World};
 use crate::checker::{Fact, ReplicaView, View};
 use crate::network::{Host, MAX_FRAMES};
@@ -137,7 +138,8 @@ impl World {
         let nodes = self.places.iter().filter_map(|place| place.node.as_ref());
         let copied = |node: &Node| {
             let (id, life) = node.me();
-            ReplicaView { node: id, life, progress: node.store_of(range).progress(range), digest: None }
+            let progress = node.store_of(range).progress(range).map(|it| self.shards.in_merged_generation(range, it));
+            ReplicaView { node: id, life, progress, digest: None }
         };
         nodes.map(copied).collect()
     }
@@ -161,10 +163,13 @@ impl World {
         let (place, now) = (&self.places[host.0], self.queue.now());
         let Some((node, life)) = place.node.as_ref().map(Node::me) else { return };
         let (Some(owed), Some(newest)) = (place.archive_deadline(now), &self.newest) else { return };
-        for (range, chain) in newest.dictionary.ranges() {
+        for (shard, chain) in newest.dictionary.shards() {
             if chain.serving().any(|replica| (replica.node, replica.incarnation) == (node, life)) {
-                let kept = place.archive.copy(range).map(|(kept, _)| *kept);
-                self.checkers.observe(now, &Fact::Archived { node, range, chain, kept, owed });
+                let shard = newest.dictionary.shard(shard);
+                let kept = archived_shard(place, shard.ranges());
+                for range in shard.ranges().iter().copied() {
+                    self.checkers.observe(now, &Fact::Archived { node, range, chain, kept, owed });
+                }
             }
         }
     }
@@ -235,7 +240,8 @@ fn is_serving(node: &Node, chain: &Chain) -> bool {
 fn archived_equivalent<'a>(place: &'a HostState, node: &Node, range: RangeId) -> Option<&'a Keyspace> {
     let (archived, keyspace) = place.archive.copy(range)?;
     let progress = node.store_of(range).progress(range)?;
-    let is_same_write = (archived.generation, archived.applied) == (progress.generation, progress.applied);
+    let stamp = node.store_of(range).stamp_of(range)?;
+    let is_same_write = (archived.generation, archived.applied) == (progress.generation, stamp);
     (archived.whole && is_same_write && serves(node, range)).then_some(keyspace)
 }
 

@@ -18,6 +18,7 @@ mod pipelines;
 mod pressure;
 mod requests;
 mod rounds;
+mod shards;
 mod tellers;
 mod watch;
 mod watch_requests;
@@ -122,6 +123,7 @@ pub struct World {
     /// For each range, how often it was recovered from an archive without losing an acknowledged write. The checkers ignore those
     /// restarts.
     seamless: BTreeMap<RangeId, u64>,
+    pub(crate) shards: shards::ShardHistory,
     /// The parts of the shared archive that were written by nodes that have since lost their data directory.
     orphaned_archives: Vec<Archive>,
     /// How often each fault injection point triggered in processes that have exited.
@@ -173,6 +175,7 @@ impl World {
             told: BTreeMap::new(),
             newest: None,
             seamless: BTreeMap::new(),
+            shards: shards::ShardHistory::default(),
             orphaned_archives: Vec::new(),
             fired: BTreeMap::new(),
             watched: None,

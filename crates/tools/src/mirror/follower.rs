@@ -301,7 +301,10 @@ impl<'a> Follower<'a> {
         for (id, response) in responses {
             let range = &mut self.ranges[usize::from(id.0)];
             let before = range.saved.position.as_ref().map(|position| position.applied.sequence.0);
-            let writes = before.map_or(0, |before| response.position.applied.sequence.0.saturating_sub(before));
+            // The ranges of a shard share their sequence numbers, so the difference is only an upper bound.
+            let entries = before.map_or(0, |before| response.position.applied.sequence.0.saturating_sub(before));
+            let deletions = response.updates.iter().filter(|(_, update)| !is_whole(update)).count();
+            let writes = entries.min(response.client_writes + deletions as u64);
             let keys =
                 if range.needs_page() { response.updates.iter().filter(|(_, it)| is_whole(it)).count() } else { 0 };
             self.client_writes += response.client_writes + u64::from(response.starts_over && before.is_some());

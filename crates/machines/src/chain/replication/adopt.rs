@@ -69,9 +69,9 @@ impl Replication {
         self.begin_generation(dataset, &before, ctx);
         self.resolve_inexact_copy(dataset, ctx);
         let tenure = self.tenure_since(&before);
-        // Another worker knows other low-water marks, so for numbered commands it is another head.
-        let has_moved = std::mem::take(&mut self.has_moved);
-        if self.is_head() && (tenure != Tenure::Continues || has_moved) {
+        // A new shard may be on another worker, which knows other low-water marks. So for numbered
+        // commands it has another head.
+        if self.is_head() && (tenure != Tenure::Continues || self.epoch == self.base.epoch) {
             self.head_since = chain.changed;
         }
         self.start_lease_wait(&before, promises, ctx);

@@ -1,9 +1,7 @@
-//! The backlog of recent writes, from which a lagging replica catches up, and the keys whose writes are not yet on all replicas.
+//! The backlog of recent writes, from which a lagging replica catches up.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::RangeInclusive;
-
-use twox_hash::XxHash3_64;
 
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChangeRef, Write};
@@ -16,12 +14,6 @@ const WRITE_BYTES: usize = size_of::<Entry>();
 
 /// The smallest and largest capacity of a segment, unless a single write needs more.
 const SEGMENT_BYTES: RangeInclusive<usize> = 512..=16 << 10;
-
-/// The list of not yet replicated keys is freed when it becomes empty, if its capacity exceeds this.
-const MAX_IDLE_CAPACITY: usize = 1_024;
-
-/// Up to this many not yet replicated keys are searched linearly. Beyond that an index is built.
-const MAX_LINEAR_SEARCH: usize = 16;
 
 /// The newest writes of a shard after `base`, in order and without gaps. They are stored in their wire encoding, except for writes with
 /// a large value or a command to replay, which are kept *out of line*. Segments are filled and freed, but never moved.
@@ -363,77 +355,6 @@ impl Backlog {
     }
 }
 
-/// The keys whose last write may not be on all replicas yet. Every replica tracks them, because any may become the head.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Dirty {
-    /// The key hashes in write order. A hash collision only makes a read of another key wait for a moment.
-    written: VecDeque<(Sequence, u64)>,
-    /// The last write of each key hash. This index is built when `written` is too long for a linear search, and used until it empties.
-    keys: BTreeMap<u64, Sequence>,
-    /// Every key counts as not yet replicated until this write is on all replicas. Set by `FLUSHDB`, and by a full copy, whose
-    /// commit point is unknown.
-    all: Sequence,
-}
-
-impl Dirty {
-    pub fn clear(&mut self) {
-        *self = Self::default();
-    }
-
-    /// Marks all keys as not yet replicated, until the write `sequence` is on all replicas.
-    pub fn note_all(&mut self, sequence: Sequence) {
-        self.all = self.all.max(sequence);
-    }
-
-    pub fn note(&mut self, sequence: Sequence, write: WriteRef<'_>) {
-        // A write to a collection's elements also changes the collection's key, so elements can be skipped.
-        for key in write.changes().filter(|change| !change.is_element()).map(ChangeRef::key) {
-            let Some(key) = key else {
-                self.all = sequence;
-                continue;
-            };
-            let hash = XxHash3_64::oneshot(key);
-            self.written.push_back((sequence, hash));
-            if !self.keys.is_empty() {
-                self.keys.insert(hash, sequence);
-            } else if self.written.len() > MAX_LINEAR_SEARCH {
-                self.keys = self.written.iter().map(|(sequence, hash)| (*hash, *sequence)).collect();
-            }
-        }
-    }
-
-    /// Forgets the writes up to the new commit point.
-    pub fn settle(&mut self, clean: Sequence) {
-        while let Some((_, hash)) = self.written.pop_front_if(|(sequence, _)| *sequence <= clean) {
-            if !self.keys.is_empty() && self.keys.get(&hash).is_some_and(|last| *last <= clean) {
-                self.keys.remove(&hash);
-            }
-        }
-        prefetch::rewind(&mut self.written);
-        if self.written.is_empty() && self.written.capacity() > MAX_IDLE_CAPACITY {
-            self.written = VecDeque::new();
-        }
-    }
-
-    /// Whether a key was written after the commit point.
-    pub fn has(&self, key: &[u8], clean: Sequence) -> bool {
-        if self.all > clean || self.written.is_empty() {
-            return self.all > clean;
-        }
-        let hash = XxHash3_64::oneshot(key);
-        match self.keys.is_empty() {
-            true => self.written.iter().any(|(sequence, written)| *written == hash && *sequence > clean),
-            false => self.keys.get(&hash).is_some_and(|last| *last > clean),
-        }
-    }
-
-    /// Prefetches the front of `written` into the CPU cache.
-    #[inline]
-    pub fn prefetch(&self) {
-        prefetch::queue_front(&self.written);
-    }
-}
-
 /// The approximate memory of a write that is stored out of line.
 fn size(write: &Write) -> usize {
     let changes = write.changes.iter().map(|change| ChangeRef::from(change).data_bytes() + size_of_val(change));
@@ -619,17 +540,5 @@ mod tests {
         assert_eq!(stamps_of(5, 0), [stamp(1, 1), stamp(1, 4)]);
         assert_eq!(stamps_of(5, 1), [stamp(1, 4)]);
         assert_eq!(stamps_of(6, 2), []);
-    }
-
-    #[test]
-    fn a_key_is_dirty_until_its_last_write_is_clean() {
-        let mut dirty = Dirty::default();
-        (1..=2).for_each(|n| dirty.note(Sequence(n), WriteRef::One(ChangeRef::Delete(b"k"))));
-        dirty.settle(Sequence(1));
-        assert!(dirty.has(b"k", Sequence(1)) && !dirty.has(b"other", Sequence(1)));
-        dirty.settle(Sequence(2));
-        assert!(!dirty.has(b"k", Sequence(2)) && dirty.keys.is_empty() && dirty.written.is_empty());
-        dirty.note(Sequence(3), WriteRef::One(ChangeRef::Clear));
-        assert!(dirty.has(b"other", Sequence(2)) && !dirty.has(b"other", Sequence(3)));
     }
 }

@@ -70,6 +70,7 @@ mod adopt;
 mod archive;
 mod backlog;
 mod dataset;
+mod dirty;
 mod followers;
 mod frames;
 mod handover;
@@ -97,10 +98,11 @@ pub use adopt::position_in;
 pub(super) use archive::ArchiveQueue;
 use archive::ArchiveState;
 pub use archive::Archiving;
+use backlog::Backlog;
 pub(super) use backlog::command_bytes;
-use backlog::{Backlog, Dirty};
 use dataset::discard;
 pub(crate) use dataset::{Dataset, apply_changes};
+use dirty::Dirty;
 pub(super) use followers::ExtendedBacklogs;
 use followers::Followers;
 use handover::{Handover, Releases};
@@ -187,8 +189,6 @@ pub(crate) struct Replication {
     shard: Option<Shard>,
     /// For a fragment: `role` in the shard that it comes from.
     role_in_parent: Option<(usize, ReplicaState)>,
-    /// Whether some ranges have come from another worker since the last epoch began.
-    has_moved: bool,
     /// Present if the copy is good for nothing but a recovery that has no other.
     inexact: Option<Inexact>,
 }
@@ -298,7 +298,6 @@ impl Replication {
             copy_size: (0, Sequence(0)),
             shard: None,
             role_in_parent: None,
-            has_moved: false,
             inexact: None,
         }
     }
@@ -379,12 +378,14 @@ impl Replication {
         self.backlog.bytes()
     }
 
-    pub fn progress(&self) -> Progress {
+    /// The progress of the log that has this range. The base of a log is no write, so it counts as the range's seal.
+    pub fn progress(&self, range: RangeId) -> Progress {
+        let seal = self.shard.as_ref().and_then(|shard| shard.seal_of(range));
         Progress {
             epoch: self.epoch,
             generation: self.chain.generation,
-            applied: self.applied,
-            clean: self.clean,
+            applied: seal.filter(|_| self.applied == self.base).unwrap_or(self.applied),
+            clean: seal.filter(|_| self.clean == self.base.sequence).map_or(self.clean, |seal| seal.sequence),
             backlog: self.backlog.bytes_after(self.backlog.base().sequence),
         }
     }
@@ -541,7 +542,7 @@ impl Replication {
             // These fields are derived or serve the archive, and the model has no key groups and no reads across ranges.
             serving: _, sole: _, id: _, chain: _, archive: _, head_groups_version: _, move_intents: _, stale_reads_until: _,
             // The model has one range, which is never regrouped.
-            base: _, ranges: _, copy_size: _, shard: _, role_in_parent: _, has_moved: _, inexact: _,
+            base: _, ranges: _, copy_size: _, shard: _, role_in_parent: _, inexact: _,
         } = self;
         let waits = [leases.wait_until(), *clean_frozen_until].map(ahead);
         let reply_log = has_reply_log.then_some((replies, head_since));

@@ -62,11 +62,9 @@ impl Replication {
                 applied: self.applied,
                 whole: self.whole,
                 clean_frozen_until: self.clean_frozen_until,
-                head_since: self.head_since,
                 is_from_archive: self.is_from_archive,
                 followers: self.followers.without_mirror(),
                 stale_reads_until: self.stale_reads_until,
-                has_moved: self.has_moved,
                 ..Self::of_ranges(ranges)
             };
             fragment.replace_chain(Arc::clone(&self.chain));
@@ -80,13 +78,12 @@ impl Replication {
     }
 
     /// Takes the log out of this store's accounts, before it moves to another worker.
-    pub fn leave_store(&mut self, ctx: &mut Context) {
+    pub fn leave_store(&self, ctx: &mut Context) {
         assert!(self.role.is_none() && self.archive.is_flushed(), "{}: moves while in use", self.id());
         ctx.shared.replies.release(&self.replies);
-        self.has_moved = true;
     }
 
-    pub fn enter_store(&mut self, ctx: &mut Context) {
+    pub fn enter_store(&self, ctx: &mut Context) {
         ctx.shared.replies.charge(&self.replies);
     }
 
@@ -140,9 +137,7 @@ impl Replication {
         self.leases.extend_wait(fragment.leases.wait_until());
         self.clean_frozen_until = self.clean_frozen_until.max(fragment.clean_frozen_until);
         self.note_stale_reads(fragment.stale_reads_until);
-        self.head_since = self.head_since.max(fragment.head_since);
         self.is_from_archive |= fragment.is_from_archive;
-        self.has_moved |= fragment.has_moved;
         self.followers.inherit(fragment.followers);
     }
 

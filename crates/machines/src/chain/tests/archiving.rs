@@ -23,7 +23,7 @@ impl TestMesh {
     }
 
     /// Calls `sync_archives` until these nodes have nothing left to archive.
-    fn sync_all_archives(&mut self, ids: &[NodeId]) {
+    pub(super) fn sync_all_archives(&mut self, ids: &[NodeId]) {
         while ids.iter().any(|id| !self.nodes[id].unsynced.is_empty()) {
             self.sync_archives(ids);
         }
@@ -32,8 +32,12 @@ impl TestMesh {
 
 /// The copy that an archive would rebuild from these records.
 fn mirror(records: &[Record]) -> Option<(ArchivedCopy, Keyspace)> {
+    archived_range(records, R)
+}
+
+pub(super) fn archived_range(records: &[Record], range: RangeId) -> Option<(ArchivedCopy, Keyspace)> {
     let mut copy: Option<(ArchivedCopy, Keyspace)> = None;
-    for record in records.iter().filter(|record| record.range == R) {
+    for record in records.iter().filter(|record| record.range == range) {
         let Some(archived) = record.copy else {
             copy = None;
             continue;

@@ -20,6 +20,7 @@ mod mirror;
 mod random;
 mod replies;
 mod scripts;
+mod shards;
 mod tail;
 mod transactions;
 mod transfer;
@@ -73,6 +74,8 @@ pub(super) struct Node {
     pub leases: Leases,
     pub caught_up: Vec<(Epoch, NodeId, Incarnation)>,
     pub parked: Vec<Epoch>,
+    /// The latest seal that the node has reported for each shard.
+    pub sealed: BTreeMap<RangeId, Stamp>,
     pub vouched: Vec<(u64, Vec<RangeId>)>,
     pub counted: Vec<ReplicaDigest>,
     /// The batches that were handed to the node's archive and are not durable yet.
@@ -182,6 +185,7 @@ impl TestMesh {
             leases: Leases::default(),
             caught_up: Vec::new(),
             parked: Vec::new(),
+            sealed: BTreeMap::new(),
             vouched: Vec::new(),
             counted: Vec::new(),
             unsynced: Vec::new(),
@@ -225,6 +229,9 @@ impl TestMesh {
                 Effect::Parked { range, epoch } if range == R => {
                     self.nodes.get_mut(&id).expect("a node").parked.push(epoch);
                 }
+                Effect::Sealed { shard, seal } => {
+                    self.nodes.get_mut(&id).expect("a node").sealed.insert(shard, seal);
+                }
                 Effect::Vouched { id: request_id, ranges } => {
                     self.nodes.get_mut(&id).expect("a node").vouched.push((request_id, ranges));
                 }
@@ -235,7 +242,7 @@ impl TestMesh {
                     self.nodes.get_mut(&id).expect("a node").unsynced.push((number, records));
                 }
                 // Tests that need these reports pass them on explicitly.
-                Effect::Filled(_) | Effect::PinnedBytes(_) | Effect::Sealed { .. } => {}
+                Effect::Filled(_) | Effect::PinnedBytes(_) => {}
                 Effect::Announce(_, all) => self.announced.extend(all),
                 Effect::CaughtUp { .. } | Effect::Parked { .. } | Effect::Recollected { .. } => {}
                 Effect::Recall(_) | Effect::Salvage(_) | Effect::Overdue(_) => {}

@@ -1,5 +1,5 @@
 //! An exhaustive search of an abstract model of *shards*: sets of ranges that share a chain and one log, and that split and merge
-//! without copying a key. The model checks the design alone. In the code, each range still has a log of its own.
+//! without copying a key. The model checks the design alone; `chain::tests::shards` and the simulator run the code.
 //!
 //! A split or merge is a change of the dictionary at a parked head, like a handover. The members then have equal copies, and each
 //! regroups its ranges when it adopts the new epoch. A shard's stamp is the highest among its ranges, so both archives keep their
@@ -12,6 +12,8 @@
 //! - S4. The first epoch of a shard exceeds the epochs of all its parents, so stamps rise for each of its ranges.
 //! - S5. A returning copy whose stamp is from before that epoch is replaced. It may match in one parent's ranges and not in another's.
 //! - S6. For the same reason, a recovery trusts such a copy only if its node was in the last chain.
+//!
+//! For S5 and S6 the code compares each range with its seal, which by S2 every member of the last chain has.
 //!
 //! Two ranges live on two nodes, in one shard or in two. Each node adopts the dictionary at its own pace and may skip versions, syncs
 //! each shard's archive whenever it likes, and may crash. A head writes to one range or to both. The commander may do anything that
