@@ -29,6 +29,7 @@ pub mod memory_rules;
 pub mod ownership;
 pub mod placement;
 pub mod preview;
+pub mod spread;
 
 /// A state machine without I/O, clock or threads: it turns each input into effects, which its actor performs.
 pub trait Machine {

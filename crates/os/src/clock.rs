@@ -21,6 +21,12 @@ pub fn instant() -> Instant {
     Instant(boot.tv_sec as u64 * 1_000_000_000 + boot.tv_nsec as u64)
 }
 
+/// The CPU time that the calling thread has used, in microseconds.
+pub fn thread_cpu_us() -> u64 {
+    let spent = clock_gettime(ClockId::ThreadCPUTime);
+    spent.tv_sec as u64 * 1_000_000 + spent.tv_nsec as u64 / 1_000
+}
+
 /// Milliseconds since 1970; a clock set before that counts as 1970.
 pub fn wall_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use keyval_control::compatibility::Compatibility;
+use keyval_control::spread::Spread;
 
 use crate::{BackupSettings, Container, Discovery, Key, Secret, Settings, SocketPermissions, keys};
 
@@ -43,6 +44,8 @@ pub struct AllSettings {
     pub mesh_secret_optional: bool,
     /// `placement.follow_clients`. Only the commander's value counts.
     pub placement_follow_clients: OnByDefault,
+    /// `placement.spread`. Only the value of the node that founds the mesh counts.
+    pub placement_spread: Spread,
     /// `[groups]`.
     pub groups: GroupSettings,
     /// `[scripts]`.

@@ -145,6 +145,7 @@ keys! {
     Node "backup.keep" backup.keep,
     Node "placement.budget" placement.budget as Bytes,
     Node "placement.follow_clients" placement_follow_clients.is_on,
+    Mesh "placement.spread" placement_spread,
     Mesh "election.voters" election.voters,
     Node "chaos.commander_max_beacons" chaos.commander_max_beacons,
     Node "commandlog.slower_than" commandlog.slower_than,

@@ -38,6 +38,7 @@ mod units;
 
 use std::net::SocketAddr;
 
+use keyval_control::spread::Spread;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
 use keyval_types::{Incarnation, NodeId, Timing, Version};
 
@@ -118,7 +119,8 @@ impl Settings {
         all.archive.wait_for_members = settings.wait_for_members;
         all.databases.pin_zero = settings.pin_zero;
         all.election.voters = settings.voters;
-        let shared = keys().iter().filter(|key| key.scope != Scope::Node);
+        // `placement.spread` came after `MeshSettings` was released, so the dictionary stores it apart.
+        let shared = keys().iter().filter(|key| key.scope != Scope::Node && key.name != Spread::KEY);
         shared.map(|key| (key.name, (key.show)(&all))).collect()
     }
 

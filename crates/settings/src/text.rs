@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keyval_control::spread::Spread;
 use keyval_messages::ownership::{GiveUp, OnTotalLoss, ReplicationMode, Role};
 use keyval_types::Eviction;
 
@@ -245,6 +246,7 @@ words!(ArchiveMode: "off" => Self::Off, "behind" => Self::Behind, "through" => S
 words!(Discovery: "auto" => Self::Auto, "all" => Self::All, "off" => Self::Off);
 words!(TlsMode: "required" => Self::Required, "optional" => Self::Optional);
 words!(ListScope: "mesh" => Self::Mesh, "node" => Self::Node);
+words!(Spread: "always" => Self::Always, "never" => Self::Never, "auto" => Self::Auto);
 words!(MultiKey: "atomic" => Self::Atomic, "split" => Self::Split);
 words!(Ordering: "causal" => Self::Causal, "strict" => Self::Strict, "slot" => Self::Slot);
 words!(LogFormat: "text" => Self::Text, "plain" => Self::Plain, "json" => Self::Json);

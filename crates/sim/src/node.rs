@@ -113,6 +113,8 @@ struct BatchCommand {
 pub struct Node {
     /// The highest feature level that this process supports.
     pub(crate) feature_level: FeatureLevel,
+    /// Whether the node splits and merges shards while it is the commander.
+    regroups: bool,
     /// The configuration with which the process started.
     pub setup: Setup,
     /// The committed state that the process last published.
@@ -220,6 +222,7 @@ impl Node {
     /// otherwise looks for one.
     pub(crate) fn start_at(
         feature_level: FeatureLevel,
+        regroups: bool,
         setup: Setup,
         known: Option<(MeshId, MeshSettings, Recovered)>,
         archived: &[RangeId],
@@ -260,6 +263,7 @@ impl Node {
             deadlines: vec![None; NON_STORE_MACHINES + setup.workers],
             stale_deadlines: u32::MAX,
             feature_level,
+            regroups,
             setup,
         };
         node.stores.iter_mut().for_each(|store| store.expect_archived(archived.iter().copied()));
@@ -281,7 +285,8 @@ impl Node {
             election::Config { me, role, timing: settings.timing, voters: settings.voters, seed: self.setup.seed ^ 3 };
         self.mesh = Some(mesh);
         self.joining = None;
-        self.ownership = Ownership::new(self.setup.candidate.clone(), self.setup.seed ^ 2).with_mesh(mesh);
+        let ownership = Ownership::new(self.setup.candidate.clone(), self.setup.seed ^ 2).with_mesh(mesh);
+        self.ownership = if self.regroups { ownership.with_regrouping(self.setup.workers) } else { ownership };
         let election = Election::new(config, recovered, now).with_incarnation(self.me().1);
         self.election = Some(election.with_feature_level(self.feature_level));
         self.stale_deadlines = u32::MAX;

@@ -287,6 +287,7 @@ impl Handler<SampleGroups> for Router {
             forwarded: forwarded.unwrap_or_default(),
             moves,
             scopes: scopes.unwrap_or_default(),
+            cpu_us: self.node.environment.thread_cpu_us(),
         });
     }
 }

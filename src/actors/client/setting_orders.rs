@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use actix_rt::time::timeout;
+use keyval_control::spread::Spread;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
 
 use super::pin_zero;
-use crate::actors::control::groups::check_room;
+use crate::actors::control::groups::{check_packed_fit, check_room};
 use crate::actors::state::node::Node;
 
 /// How long a reply waits for the change to show on this node.
@@ -20,6 +21,10 @@ pub(super) async fn check(node: &Node, order: &MeshOrder) -> Result<(), String> 
     pin_zero::check(node, key, value).await?;
     let Some(published) = node.published() else { return Ok(()) };
     let dictionary = &*published.dictionary;
+    let packs = key == Spread::KEY && value.parse() == Ok(Spread::Never) && !dictionary.is_packed();
+    if packs && dictionary.would_configure(key, value) == Ok(true) {
+        return check_packed_fit(node, dictionary).await;
+    }
     let is_higher = |factor: &u8| key == "replication.factor" && *factor > dictionary.settings.factor;
     match value.parse::<u8>().ok().filter(is_higher) {
         Some(factor) if dictionary.would_configure(key, value) == Ok(true) => {

@@ -45,7 +45,7 @@ impl Ownership {
     pub fn new(node: Arc<Node>, seed: u64) -> Self {
         let budget = node.settings.placement.budget as u64;
         let machine = ownership::Ownership::new(node.me.clone(), seed).with_move_budget((budget > 0).then_some(budget));
-        let machine = machine.with_peer_key(PeerKey(node.environment.random()));
+        let machine = machine.with_peer_key(PeerKey(node.environment.random())).with_regrouping(node.workers);
         Self {
             node,
             driver: Driver::new(machine),
@@ -77,7 +77,8 @@ impl Ownership {
     }
 
     fn store_of(&self, range: RangeId) -> usize {
-        range.worker(self.node.workers)
+        let workers = self.node.workers;
+        self.node.adopted().map_or(range.worker(workers), |adopted| adopted.dictionary.worker_of(range, workers))
     }
 }
 
@@ -190,6 +191,12 @@ impl MachineActor for Ownership {
             }
             Effect::Park { range, epoch } => {
                 deliver(&actors.stores[self.store_of(range)], store::Input::Park { range, epoch });
+            }
+            Effect::Seal { shard, epoch } => {
+                deliver(&actors.stores[self.store_of(shard)], store::Input::Seal { shard, epoch });
+            }
+            Effect::SendShards { to, message } => {
+                let _ = self.node.send(to, ControlMessage::Shards(message));
             }
             Effect::Vouch { id, ranges } => {
                 self.pending_vouches.insert(id, (0, Vec::new()));

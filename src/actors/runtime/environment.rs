@@ -102,6 +102,15 @@ impl Environment {
         }
     }
 
+    /// The CPU time that the calling thread has used, in microseconds. Simulated threads use none.
+    pub fn thread_cpu_us(&self) -> u64 {
+        match self {
+            Self::Real => clock::thread_cpu_us(),
+            #[cfg(test)]
+            Self::Simulated(_) => 0,
+        }
+    }
+
     /// Cryptographically secure random bytes.
     pub fn random<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];

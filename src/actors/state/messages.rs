@@ -128,6 +128,8 @@ pub struct GroupsSample {
     pub moves: Vec<(RangeId, MoveProgress)>,
     /// The memory of all its replicas, by scope.
     pub scopes: Vec<(Scope, ScopeUsage)>,
+    /// The CPU time that the worker has used so far.
+    pub cpu_us: u64,
 }
 
 /// Asks a gateway to stop accepting clients and to close its sessions.

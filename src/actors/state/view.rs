@@ -7,6 +7,7 @@ use keyval_commands::view::{Identity, NodeStats, PortKind, View};
 use keyval_commands::{Spec, sentinel};
 use keyval_control::compatibility::Compatibility;
 use keyval_control::election::Published;
+use keyval_control::spread::Spread;
 use keyval_settings::Settings;
 
 use crate::actors::runtime::sync::lock;
@@ -55,6 +56,7 @@ fn identity(node: &Node, published: Option<&Arc<Published>>) -> Identity {
         let of_mesh = Settings::mesh_entries(&published.dictionary.settings).into_iter();
         identity.settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));
         identity.settings.insert(Compatibility::KEY.to_owned(), Compatibility::of(&published.dictionary).to_string());
+        identity.settings.insert(Spread::KEY.to_owned(), published.dictionary.spread().to_string());
     }
     identity
 }

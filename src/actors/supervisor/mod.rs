@@ -95,7 +95,8 @@ impl Supervisor {
             Marker::Unconfirmed.write(node, mesh)?;
         }
         let level = node.environment.feature_level();
-        let mut dictionary = Dictionary::bootstrap_at(level, mesh, node.settings.mesh_settings(), node.me.clone());
+        let mut dictionary = Dictionary::bootstrap_at(level, mesh, node.settings.mesh_settings(), node.me.clone())
+            .founded_with(node.settings.placement_spread);
         dictionary.peer_key = Some(PeerKey(node.environment.random()));
         let journal = self.journal();
         let first = election::founding_save(&dictionary);

@@ -16,7 +16,7 @@ use self::backup_change::BackupChange;
 use self::group_change::GroupChange;
 pub use self::liveness::{HealthProblem, HeartbeatBody, LivenessMessage};
 pub use self::log::{LogEntry, Proposal};
-pub use self::regroup::Regroup;
+pub use self::regroup::{Regroup, ShardMessage};
 pub use self::trigger::Trigger;
 use crate::election::ElectionMessage;
 use crate::events::Observations;
@@ -35,6 +35,8 @@ pub enum ControlMessage {
     Observed(Observations),
     /// A request or report for the commander. Any other node ignores it.
     Commander(CommanderMessage),
+    /// Splits and merges of shards.
+    Shards(ShardMessage),
 }
 
 impl ControlMessage {

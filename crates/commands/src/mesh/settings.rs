@@ -9,6 +9,7 @@ use keyval_acl::DEFAULT_USER;
 use keyval_control::compatibility::Compatibility;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::memory_rules::{MemoryRule, Scope};
+use keyval_control::spread::Spread;
 use keyval_engine::commands::groups::{Group, GroupOrigin, PIN_GROUP, Pattern, RuleState};
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{MeshSettings, OnTotalLoss};
@@ -26,6 +27,8 @@ pub(super) struct MeshSettingsReport {
     released: SettingsReport,
     /// The release whose defaults the mesh uses. It is not among `settings`, which the tools of 0.3.0 send to a mesh of that release.
     compatibility: Compatibility,
+    /// `placement.spread`. A restore leaves it alone, because it must suit the new mesh's nodes.
+    spread: Spread,
 }
 
 /// The part of the reply to `MESH SETTINGS` that release 0.3.0 has.
@@ -88,7 +91,7 @@ pub(super) fn report(view: &View<'_>) -> Result<MeshSettingsReport, String> {
         forbidden: dictionary.groups().forbidden().to_vec(),
         default_has_node_password: is_nopass(None) != is_nopass(Some("any")),
     };
-    Ok(MeshSettingsReport { released, compatibility: Compatibility::of(dictionary) })
+    Ok(MeshSettingsReport { released, compatibility: Compatibility::of(dictionary), spread: dictionary.spread() })
 }
 
 fn parameters(config: &RuntimeConfig) -> BTreeMap<String, String> {
@@ -157,7 +160,7 @@ mod tests {
         let mesh = MeshSettings::default();
         let (restored, compared) = (settings(&mesh), sizing(&mesh));
         for key in keyval_control::ownership::CHANGEABLE {
-            let has_own_field = ["compatibility", "databases.pin_zero"].contains(key);
+            let has_own_field = ["compatibility", "databases.pin_zero", "placement.spread"].contains(key);
             assert!(restored.contains_key(*key) || compared.contains_key(*key) || has_own_field, "{key}");
         }
     }

@@ -62,6 +62,10 @@ impl Dictionary {
         if done.is_empty() {
             return Err(refusal.unwrap_or_else(|| "no chain was named".into()));
         }
+        // The ranges of different shards interleave, and events list ranges as runs.
+        if done.iter().any(|(range, _)| self.shard_id(*range) != *range) {
+            done.sort_by_key(|(range, _)| *range);
+        }
         Ok(self.events_for(&done))
     }
 
@@ -289,6 +293,9 @@ impl Dictionary {
             Cause::Drained(node) => format!("{} has finished draining", name(node)),
             Cause::CaughtUp(node) => format!("{} has caught up and is serving", name(node)),
             Cause::HandedOver { from, to } => format!("{} handed over to {}", name(from), name(to)),
+            Cause::CalledOff if self.feature_level() >= FeatureLevel::SHARDS => {
+                "a hand-over, split or merge was cancelled".into()
+            }
             Cause::CalledOff => "a hand-over was cancelled".into(),
             Cause::Left(node) => format!("{} has left the chain; other replicas remain", name(node)),
             Cause::Recalled { from, lost } => {

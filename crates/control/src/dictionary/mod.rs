@@ -25,6 +25,7 @@ pub mod scripts;
 mod settings;
 mod shards;
 mod snapshot;
+mod spread;
 mod successor;
 #[cfg(any(test, feature = "test-util"))]
 mod test_support;
@@ -63,6 +64,7 @@ use crate::groups::{Affinities, Footprints};
 use crate::memory_rules::MemoryRules;
 use lease_terms::LeaseTerms;
 use shards::Shards;
+use spread::Layout;
 
 /// The mesh's replicated metadata. It is identical on all nodes at the same version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,6 +97,8 @@ pub struct Dictionary {
     expired: BTreeSet<NodeId>,
     /// Which ranges share a log.
     shards: Arc<Shards>,
+    /// Which ranges should share one.
+    layout: Arc<Layout>,
     /// The key groups of database 0.
     groups: Arc<GroupTable>,
     /// The coarse sizes and traffic by which ranges are placed.
@@ -212,6 +216,7 @@ impl Dictionary {
             users: Arc::default(),
             expired: BTreeSet::new(),
             shards: Arc::default(),
+            layout: Arc::default(),
             groups: Arc::default(),
             footprints: Arc::default(),
             affinities: Affinities::new(),
@@ -251,6 +256,7 @@ impl Dictionary {
             users: Arc::default(),
             expired,
             shards: Arc::default(),
+            layout: Arc::default(),
             groups: Arc::default(),
             footprints: Arc::default(),
             affinities: Affinities::new(),
@@ -273,6 +279,7 @@ impl Dictionary {
             Proposal::Backups(change) => self.change_backups(change),
             Proposal::EndTransition(began) => self.end_transition(*began),
             Proposal::Regroup(change) => self.regroup(change),
+            Proposal::Workers(reports) => self.set_workers(reports),
         };
         assert!(self.version == version, "only apply raises the version");
         match outcome {

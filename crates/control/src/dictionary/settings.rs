@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::compatibility::Compatibility;
 use crate::dictionary::Dictionary;
+use crate::spread::Spread;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Chain, GiveUp, Member, MeshSettings, OnTotalLoss, Pause, Replica, ReplicationMode};
 use keyval_types::{FeatureLevel, Timing, Version};
@@ -37,6 +38,9 @@ impl Dictionary {
         }
         if key == Compatibility::KEY {
             return self.change_compatibility(value);
+        }
+        if key == Spread::KEY {
+            return self.change_spread(value);
         }
         let changed = self.changed_settings(key, value)?;
         if changed == self.wanted_settings() {
@@ -95,6 +99,9 @@ impl Dictionary {
         }
         if key == Compatibility::KEY {
             return self.changed_compatibility(value).map(|changed| changed.is_some());
+        }
+        if key == Spread::KEY {
+            return self.changed_spread(value).map(|changed| changed.is_some());
         }
         if LEVEL_9_SETTINGS.contains(&key) {
             self.require_feature_level(FeatureLevel::KEY_GROUPS).map_err(|why| format!("changing {key} {why}"))?;

@@ -145,6 +145,12 @@ impl Dictionary {
         self.shard_id(range).worker(workers)
     }
 
+    /// Makes the ranges of a new mesh one shard. They have the same chain and no writes.
+    pub(super) fn found_one_shard(&mut self) {
+        let ranges = self.ranges().map(|(range, _)| range).collect();
+        Arc::make_mut(&mut self.shards).insert(ShardRecord { ranges, base: Stamp::default(), seals: Vec::new() });
+    }
+
     pub(super) fn regroup(&mut self, change: &Regroup) -> Result<Vec<Event>, String> {
         self.check_regroup(change)?;
         let chain = Arc::new(self.chain_after_regroup(change));

@@ -15,6 +15,7 @@ use crate::dictionary::groups::check_table;
 use crate::dictionary::lease_terms::LeaseTerms;
 use crate::dictionary::memory_rules::check_rules;
 use crate::dictionary::shards::{ShardRecord, Shards};
+use crate::dictionary::spread::Layout;
 use crate::dictionary::{Counts, Dictionary, RemovedNode, ReportedLevels, check_supported};
 use crate::groups::{Affinities, Footprints};
 use crate::history::History;
@@ -91,6 +92,9 @@ pub(super) struct Snapshot {
     /// Present once ranges have shared a log, which needs feature level 10.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     shards: Vec<ShardRecord>,
+    /// Present once a drone has reported its workers or `placement.spread` was set, which needs feature level 10.
+    #[serde(default, skip_serializing_if = "Layout::is_unused")]
+    layout: Arc<Layout>,
 }
 
 /// Encodes the dictionary and the event history as the data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the
@@ -174,6 +178,7 @@ impl From<Dictionary> for Snapshot {
             backups: dictionary.backups,
             compatibility: (level >= FeatureLevel::COMPATIBILITY).then_some(dictionary.compatibility),
             shards: dictionary.shards.records(),
+            layout: dictionary.layout,
             history: None,
             incarnations: incarnations.list,
             causes,
@@ -216,8 +221,11 @@ impl TryFrom<Snapshot> for Dictionary {
             return Err(format!("{} chains for {} ranges", snapshot.chains.len(), snapshot.settings.ranges));
         }
         snapshot.footprints.check(sharded..snapshot.chains.len())?;
-        let may_follow =
-            |range: &RangeId| grouped > 0 && (sharded..snapshot.chains.len()).contains(&usize::from(range.0));
+        snapshot.layout.check(feature_level)?;
+        let may_follow = |range: &RangeId| match snapshot.layout.is_packed() {
+            true => *range == Self::PACKED_SHARD,
+            false => grouped > 0 && (sharded..snapshot.chains.len()).contains(&usize::from(range.0)),
+        };
         if !snapshot.affinities.keys().all(may_follow) {
             return Err("a range that cannot follow its clients has an affinity".into());
         }
@@ -236,6 +244,7 @@ impl TryFrom<Snapshot> for Dictionary {
         Ok(Self {
             mesh,
             shards,
+            layout: snapshot.layout,
             feature_level,
             compatibility: snapshot.compatibility.unwrap_or(Compatibility::of_level(feature_level)),
             reported: ReportedLevels::default(),

@@ -57,7 +57,7 @@ impl Rates {
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
     samples: u32,
-    /// For each pinned and group range in use, the commands by the node that received them from a client.
+    /// For each pinned and group range in use, or for a packed mesh's shard, the commands by the node that received them from a client.
     pub ranges: BTreeMap<RangeId, Rates>,
     /// The commands in the sharded ranges, by the node that heads them.
     pub sharded: Rates,
@@ -68,11 +68,15 @@ impl Traffic {
     pub fn sample(&mut self, dictionary: &Dictionary, loads: &Loads) {
         let part = |rate: Option<f64>| rate.unwrap_or(0.0) / f64::from(SAMPLES_PER_PERIOD);
         self.samples += 1;
-        for (node, _) in loads.nodes() {
-            self.sharded.add(node, part(loads.sharded_per_second(node)));
+        let mut followable = vec![Dictionary::PACKED_SHARD];
+        if !dictionary.is_packed() {
+            for (node, _) in loads.nodes() {
+                self.sharded.add(node, part(loads.sharded_per_second(node)));
+            }
+            let unsharded = dictionary.ranges().skip(dictionary.sharded_ranges()).map(|(range, _)| range);
+            followable = unsharded.filter(|range| !dictionary.is_spare_range(*range)).collect();
         }
-        let unsharded = dictionary.ranges().skip(dictionary.sharded_ranges()).map(|(range, _)| range);
-        for range in unsharded.filter(|range| !dictionary.is_spare_range(*range)) {
+        for range in followable {
             let rates = self.ranges.entry(range).or_default();
             for (node, rate) in loads.arrivals(range) {
                 rates.add(*node, part(Some(*rate)));

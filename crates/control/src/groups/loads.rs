@@ -36,6 +36,8 @@ struct Reported {
     /// For each of those ranges, the commands per second by the node that received them from a client.
     arrivals: BTreeMap<RangeId, Vec<(NodeId, f64)>>,
     sharded_per_second: Option<f64>,
+    /// The part of the time for which the worker of a packed mesh's shard was busy.
+    packed_utilization: Option<f64>,
 }
 
 /// The newest report of each node.
@@ -51,7 +53,7 @@ impl Loads {
         let seconds = previous.map_or(1.0, |previous| load.at.since(previous.at).as_secs_f64());
         let rate = |new: u64, old: u64| new.saturating_sub(old) as f64 / seconds;
         let figures = |new: &RangeLoad| {
-            let old = previous.and_then(|previous| previous.ranges.iter().find(|old| old.range == new.range));
+            let old = previous.and_then(|previous| followable(previous).find(|old| old.range == new.range));
             RangeFigures {
                 keys: new.keys,
                 bytes: new.bytes,
@@ -60,18 +62,21 @@ impl Loads {
                 growth_per_second: old.map(|old| rate(new.bytes, old.bytes)),
             }
         };
-        let ranges: BTreeMap<RangeId, RangeFigures> = load.ranges.iter().map(|new| (new.range, figures(new))).collect();
+        let ranges: BTreeMap<RangeId, RangeFigures> = followable(&load).map(|new| (new.range, figures(new))).collect();
         let totals = previous.iter().flat_map(|previous| &previous.forwarded);
         let totals: BTreeMap<(RangeId, NodeId), u64> =
             totals.map(|(range, from, total)| ((*range, *from), *total)).collect();
-        let forwarded = load
-            .forwarded
-            .iter()
-            .map(|&(range, from, total)| (range, from, rate(total, totals.get(&(range, from)).copied().unwrap_or(0))));
+        let forwarded = load.forwarded.iter().map(|&(range, from, total)| {
+            let before = totals.get(&(range, from)).copied().unwrap_or(0);
+            (load.packed.map_or(range, |packed| packed.total.range), from, rate(total, before))
+        });
         let arrivals = by_receiver(node, &ranges, forwarded);
         let comparable = previous.filter(|previous| previous.sharded.ranges == load.sharded.ranges);
         let sharded_per_second = comparable.map(|previous| rate(load.sharded.commands, previous.sharded.commands));
-        self.nodes.insert(node, Reported { received: now, load, ranges, arrivals, sharded_per_second });
+        let packed = load.packed.zip(previous.and_then(|previous| previous.packed));
+        let packed_utilization = packed.map(|(new, old)| rate(new.cpu_us, old.cpu_us) / 1e6);
+        self.nodes
+            .insert(node, Reported { received: now, load, ranges, arrivals, sharded_per_second, packed_utilization });
     }
 
     /// Forgets the nodes that have stopped reporting.
@@ -97,11 +102,16 @@ impl Loads {
     /// The commands per second in all ranges that a node heads. A range that it has only just got counts as idle.
     pub fn commands_per_second(&self, node: NodeId) -> Option<f64> {
         let reported = self.nodes.get(&node)?;
-        let unsharded = reported.ranges.values().filter_map(|figures| figures.commands_per_second);
+        let unsharded = reported.load.ranges.iter().filter_map(|load| reported.ranges[&load.range].commands_per_second);
         Some(reported.sharded_per_second? + unsharded.sum::<f64>())
     }
 
-    /// The figures of a pinned or group range. After a change of head, the later report counts.
+    /// The part of the time, from 0 to 1, for which a node's worker with the packed shard was busy.
+    pub(crate) fn packed_utilization(&self, node: NodeId) -> Option<f64> {
+        self.nodes.get(&node)?.packed_utilization
+    }
+
+    /// The figures of a pinned or group range, or of a packed mesh's shard. After a change of head, the later report counts.
     pub fn range(&self, range: RangeId) -> Option<RangeFigures> {
         let reports = self.nodes.values().filter_map(|it| Some((it.received, *it.ranges.get(&range)?)));
         reports.max_by_key(|(received, _)| *received).map(|(_, figures)| figures)
@@ -120,6 +130,11 @@ impl Loads {
         let newest = sweeps.filter(|(_, sweep)| sweep.0 == range).max_by_key(|(received, _)| *received);
         newest.map(|(_, (_, progress))| progress)
     }
+}
+
+/// The loads whose heads can follow their clients: the pinned and group ranges, and a packed shard.
+fn followable(load: &NodeLoad) -> impl Iterator<Item = &RangeLoad> {
+    load.ranges.iter().chain(load.packed.as_ref().map(|packed| &packed.total))
 }
 
 /// Divides the rate of each range among the nodes that have forwarded commands, and the head, which has received the rest itself.

@@ -24,7 +24,7 @@ mod weigher;
 pub use evidence::Evidence;
 pub use keyval_messages::node::footprints::{Footprint, Footprints};
 pub use keyval_messages::node::group_change::{Affinities, Affinity, GroupChange};
-pub use keyval_messages::node::load::{MoveProgress, NodeLoad, RangeLoad, ShardedLoad};
+pub use keyval_messages::node::load::{MoveProgress, NodeLoad, PackedLoad, RangeLoad, ShardedLoad};
 pub use learner::{Candidate, Learner};
 pub(crate) use loads::COMMANDS_PER_CORE;
 pub use loads::{Loads, RangeFigures};

@@ -74,6 +74,8 @@ impl<'a> Situation<'a> {
         let table: &GroupTable = dictionary.groups();
         let frozen = if dictionary.feature_level() < FeatureLevel::KEY_GROUPS {
             Some("Key groups need feature level 9; upgrade all nodes.")
+        } else if dictionary.is_packed() {
+            Some("The mesh is packed into one shard, so no work needs a group.")
         } else if dictionary.settings.pin_zero || table.wants_pin() || table.named(PIN_GROUP).is_some() {
             Some("Database 0 is pinned, or is moving into or out of its pinned range.")
         } else {

@@ -37,7 +37,7 @@ impl Weigher {
     /// Samples the loads, and returns the change to order, if any. A change that is lost is repeated after the next period.
     pub fn review(&mut self, now: Instant, dictionary: &Dictionary, loads: &Loads) -> Option<GroupChange> {
         let is_due = self.sampled_at.is_none_or(|last| now.since(last) >= SAMPLE_INTERVAL);
-        if !is_due || dictionary.feature_level() < FeatureLevel::KEY_GROUPS {
+        if !is_due || dictionary.feature_level() < FeatureLevel::KEY_GROUPS || dictionary.is_packed() {
             return None;
         }
         self.sampled_at = Some(now);

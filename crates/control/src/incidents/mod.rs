@@ -32,7 +32,7 @@ use incident::{Incident, SIMULTANEOUS_MS, Subject};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Cause, Command, MemberState, SetChain};
-use keyval_types::{NodeId, Term};
+use keyval_types::{FeatureLevel, NodeId, Term};
 
 pub use incident::{Kind, Losses, Outcome};
 pub use keyval_messages::node::Trigger;
@@ -175,6 +175,12 @@ impl Incidents {
             Command::SetChains(changes) => {
                 // All ranges of one event have the same cause.
                 let change = changes.iter().find(|change| step.event.ranges.first() == Some(&change.range))?;
+                // A split or merge that is called off moves nothing, and so begins no incident.
+                let may_be_regroup =
+                    change.cause == Cause::CalledOff && step.dictionary.feature_level() >= FeatureLevel::SHARDS;
+                if may_be_regroup && self.exposed().or_else(|| self.continued(CONTINUES_MS, step.now_ms)).is_none() {
+                    return None;
+                }
                 Some(self.on_chains(step, change))
             }
             Command::Assign { .. } => Some(self.begin_rebalance(step, text)),

@@ -10,7 +10,7 @@ use crate::heartbeat::Adoption;
 use keyval_messages::chain::ReplicaDigest;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::node::{CommanderMessage, HealthProblem, MeshOrder, Proposal};
+use keyval_messages::node::{CommanderMessage, HealthProblem, MeshOrder, Proposal, ShardMessage};
 use keyval_messages::ownership::{NodeDescriptor, OwnershipMessage};
 use keyval_messages::status::Verification;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp, Version};
@@ -163,6 +163,23 @@ pub enum Input {
     },
     /// A local router has commands for a pinned (single-range) database whose range does not exist yet.
     CreateRange(RangeId),
+    /// A message about shards from another node on the roster.
+    Shards {
+        /// The node that sent the message.
+        from: NodeId,
+        /// The sender's incarnation.
+        incarnation: Incarnation,
+        /// The request or report.
+        message: ShardMessage,
+    },
+    /// A local store that heads a shard has ended its log, and every replica has the last write
+    /// (guards S1 and S2).
+    Sealed {
+        /// The id of the shard.
+        shard: RangeId,
+        /// The stamp of the last write.
+        seal: Stamp,
+    },
 }
 
 /// What the `Ownership` state machine asks its actor to do.
@@ -218,6 +235,20 @@ pub enum Effect {
         range: RangeId,
         /// The epoch of the chain that this request applies to.
         epoch: Epoch,
+    },
+    /// Ask the local store that heads a shard to end its log, for a split or merge (guard S1).
+    Seal {
+        /// The id of the shard.
+        shard: RangeId,
+        /// The epoch of the chain that this request applies to.
+        epoch: Epoch,
+    },
+    /// Send a message about shards to another node. The message may be lost.
+    SendShards {
+        /// The node to send the message to.
+        to: NodeId,
+        /// The request or report.
+        message: ShardMessage,
     },
     /// Ask all local stores which of these ranges they serve. The commander needs that confirmation before it drops another replica
     /// (guard G19).

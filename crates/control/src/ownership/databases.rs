@@ -41,6 +41,17 @@ impl LeaderState {
         if drones.is_empty() {
             return None;
         }
+        let first = dictionary.chains.len() as u16;
+        // In a packed mesh the new ranges get the chain of the others, so that they can merge at once.
+        let is_usable = |replica: &&Replica| {
+            !dictionary.is_dead(replica.node, replica.incarnation) && drones.iter().any(|it| it.node == replica.node)
+        };
+        let packed = dictionary.chain(Dictionary::PACKED_SHARD).serving().filter(is_usable);
+        let packed: Vec<Replica> = packed.map(|it| Replica { state: ReplicaState::Serving, ..*it }).collect();
+        if dictionary.is_packed() && packed.len() >= drones.len().min(dictionary.settings.factor.into()) {
+            let chains = (first..=last.0).map(|_| packed.clone()).collect();
+            return Some(Command::CreateRanges { first: RangeId(first), chains });
+        }
         let unsharded = dictionary.chains.iter().skip(dictionary.sharded_ranges());
         let present = unsharded.map(|chain| current_replicas(dictionary, chain)).collect();
         let mut input = PlacementInput { drones, factor: dictionary.settings.factor.into(), present };
@@ -49,7 +60,6 @@ impl LeaderState {
             incarnation: dictionary.roster[&node].node.incarnation,
             state: ReplicaState::Serving,
         };
-        let first = dictionary.chains.len() as u16;
         let chains = (first..=last.0).map(|_| place_next(&mut input).into_iter().map(replica).collect()).collect();
         Some(Command::CreateRanges { first: RangeId(first), chains })
     }

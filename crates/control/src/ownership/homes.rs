@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::dictionary::Dictionary;
 use crate::placement::CurrentReplicas;
+use keyval_messages::ownership::Member;
 use keyval_types::{NodeId, RangeId};
 
 /// For each range, the absent drones that should get it back.
@@ -24,7 +25,11 @@ struct AbsentReplica {
 impl HomeRanges {
     /// Before planning: records the drones that left since the plan `last`, and forgets those that rejoined or are gone for good.
     pub fn record_absences(&mut self, dictionary: &Dictionary, last: &[Vec<NodeId>], is_here: impl Fn(NodeId) -> bool) {
-        let has_archive = |node| dictionary.member(node).is_some_and(|member| member.node.archives && !member.drains);
+        // A drone that regroups gets its ranges back even without an archive, because any others would need splits.
+        let gets_ranges_back = |node| {
+            let has_home = |member: &Member| member.node.archives || dictionary.workers_of(node).is_some();
+            dictionary.member(node).is_some_and(|member| has_home(member) && !member.drains)
+        };
         for (range, chain) in dictionary.ranges() {
             let listed_incarnation =
                 |node| chain.holders.iter().find(|replica| replica.node == node).map(|replica| replica.incarnation);
@@ -37,9 +42,9 @@ impl HomeRanges {
             let holders: Vec<NodeId> = last.get(usize::from(range.0)).cloned().unwrap_or_else(serving);
             let mut homes = self.0.remove(&range).unwrap_or_default();
             homes.retain(|home| {
-                has_archive(home.node) && (is_away(home.node) || listed_incarnation(home.node).is_none())
+                gets_ranges_back(home.node) && (is_away(home.node) || listed_incarnation(home.node).is_none())
             });
-            for node in holders.iter().copied().filter(|node| has_archive(*node) && is_away(*node)) {
+            for node in holders.iter().copied().filter(|node| gets_ranges_back(*node) && is_away(*node)) {
                 // If an absent node was only a temporary substitute for another absent drone, the range stays reserved for the
                 // original drone.
                 if homes.iter().all(|home| home.node != node && home.holders.contains(&node)) {

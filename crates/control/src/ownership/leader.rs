@@ -10,19 +10,23 @@ use std::time::Duration;
 
 use crate::dictionary::Dictionary;
 use crate::election::{Proposed, Published};
+use crate::groups::GroupChange;
 use crate::placement::Drone;
+use crate::spread::reason_from_drones;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Cause, Chain, Command, OwnershipMessage, SetChain};
-use keyval_types::{Epoch, Instant, NodeId, RangeId, Term};
+use keyval_types::{Epoch, FeatureLevel, Incarnation, Instant, NodeId, RangeId, Term};
 
 use super::Effect;
+use super::layout::{is_at, next_merge};
 use super::lease_terms::Adoptions;
 use super::liveness::Liveness;
 use super::node_changes::NodeChange;
 use super::pacing::{HandOverRounds, Pacer};
 use super::plan::Plan;
 use super::proposals::ProposalSlot;
+use super::regrouping::{Regrouper, SealState};
 use super::reports::{NodeIncarnation, ReplicaReports};
 use super::restarts::PlannedRestarts;
 use super::roster::{PendingRequests, Requester};
@@ -32,7 +36,7 @@ use super::steps::{NextStep, StepContext, Urgency, WaitReason};
 /// The most chain changes in one command. This is some tens of kilobytes of log, and does not delay the next command for long.
 const MAX_BATCH: usize = 256;
 
-/// The most ranges that load at a time in the whole mesh, so that the commander's log is not filled by moves alone.
+/// The most shards that load at a time in the whole mesh, so that the commander's log is not filled by moves alone.
 const MAX_LOADING_IN_MESH: usize = 256;
 
 /// The most heads that are parked (paused for a hand-over) at a time. Their clients are blocked meanwhile.
@@ -41,6 +45,10 @@ const MAX_PARKED: usize = 160;
 /// The most heartbeat intervals for which the next batch of non-urgent chain changes is postponed while joining replicas are busy
 /// loading. The limit keeps a slow joiner from holding up the others.
 const MAX_POSTPONED_BEATS: u32 = 3;
+
+/// For how many times `replication.repair_after` an absent drone holds up splits and merges. A
+/// restarted node keeps its archived copies for as long.
+const RETURN_PATIENCE: u32 = 4;
 
 /// The state of the commander during one term.
 #[derive(Debug)]
@@ -61,6 +69,12 @@ pub(super) struct LeaderState {
     pub adoptions: Adoptions,
     /// The highest range id that a router has asked to create for a pinned (single-range) database.
     pub wanted_range: Option<RangeId>,
+    /// Whether this commander splits and merges shards.
+    pub regroups: bool,
+    /// The running split or merge, and the seals that must be called off.
+    pub regrouper: Regrouper,
+    /// The workers that incarnations have reported, until the dictionary has them.
+    pub reported_workers: BTreeMap<NodeId, (Incarnation, u16)>,
     /// The Raft proposal in flight about anything other than existing chains, such as the roster or settings.
     nodes: ProposalSlot,
     /// The proposal in flight that changes chains.
@@ -120,7 +134,16 @@ impl MoveProgress {
     }
 }
 
-/// The next steps of all ranges, grouped by kind.
+/// Which regroups may begin.
+#[derive(Clone, Copy, Default)]
+struct AllowedRegroups {
+    splits: bool,
+    merges: bool,
+    /// Regroups wait for a drone that may return, which ends without any input.
+    is_on_hold: bool,
+}
+
+/// The next steps of all shards, grouped by kind.
 #[derive(Default)]
 struct PendingSteps {
     changes: Vec<(Urgency, SetChain)>,
@@ -129,7 +152,14 @@ struct PendingSteps {
     ask: BTreeMap<(QueryKind, NodeId), Vec<(RangeId, Epoch)>>,
     /// The heads to pause (park) for a hand-over: range, epoch, current head and next head.
     park: Vec<(RangeId, Epoch, NodeId, NodeId)>,
+    /// The shards that are ready for the split that they need.
+    splits: Vec<RangeId>,
+    /// The shards that are at their target and ready for a merge.
+    mergeable: Vec<RangeId>,
+    /// The number of ranges that wait for each reason.
     waiting: BTreeMap<WaitReason, usize>,
+    /// The number of shards whose joiner has not caught up.
+    loading: usize,
     /// The ranges that are being repaired or moved, and need neither an operator nor an absent node to finish.
     moving: BTreeSet<RangeId>,
     /// Ranges that wait for a node to return, or for an operator.
@@ -159,7 +189,7 @@ struct Join {
     change: SetChain,
 }
 
-/// The number of ranges that one drone is loading.
+/// The number of shards that one drone is loading.
 #[derive(Default)]
 struct Loading {
     all: usize,
@@ -185,6 +215,9 @@ impl LeaderState {
             restarting: PlannedRestarts::default(),
             adoptions: Adoptions::default(),
             wanted_range: None,
+            regroups: false,
+            regrouper: Regrouper::default(),
+            reported_workers: BTreeMap::new(),
             nodes: ProposalSlot::default(),
             chains: ProposalSlot::default(),
             target: Plan::default(),
@@ -233,6 +266,7 @@ impl LeaderState {
         for slot in [&mut self.nodes, &mut self.chains] {
             slot.on_proposed(now, request, outcome, pause);
         }
+        self.regrouper.on_proposed(now, request, outcome, pause);
     }
 
     /// Runs one pass of the reconciliation loop, if it is due: takes the next step for the roster and for each range.
@@ -275,9 +309,23 @@ impl LeaderState {
             return;
         }
         let proposal = self.requests.next(now, dictionary, &self.liveness).or_else(|| self.adoptions.next(now));
-        if let Some(proposal) = proposal.or_else(|| self.create_ranges(now, dictionary).map(Proposal::from)) {
+        let proposal = proposal
+            .or_else(|| self.create_ranges(now, dictionary).map(Proposal::from))
+            .or_else(|| self.record_workers(dictionary))
+            .or_else(|| reason_from_drones(dictionary).map(|reason| GroupChange::Spread(reason).to_proposal()));
+        if let Some(proposal) = proposal {
             self.nodes.propose(now, last_id, proposal, effects);
         }
+    }
+
+    /// The proposal for the reported workers that the dictionary lacks.
+    fn record_workers(&mut self, dictionary: &Dictionary) -> Option<Proposal> {
+        self.reported_workers.retain(|node, (incarnation, count)| {
+            !dictionary.is_dead(*node, *incarnation) && dictionary.workers_of(*node) != Some(*count)
+        });
+        let reports: Vec<(NodeId, u16)> =
+            self.reported_workers.iter().map(|(node, (_, count))| (*node, *count)).collect();
+        (!reports.is_empty()).then_some(Proposal::Workers(reports))
     }
 
     /// Queues an operator's change to a node.
@@ -286,12 +334,20 @@ impl LeaderState {
     }
 
     fn review_ranges(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
-        let mut steps = self.gather(now, dictionary);
+        self.advance_regroup(now, dictionary, last_id, effects);
+        let allowed = self.allowed_regroups(now, dictionary);
+        let mut steps = self.gather(now, dictionary, allowed);
+        let is_regrouping = self.regrouper.is_running() || self.begin_regroup(now, dictionary, &steps);
+        self.regrouper.send_seals(now, self.me, dictionary, effects);
+        if let Some(at) = self.regrouper.deadline() {
+            self.review_by(at);
+        }
         if steps.moving.is_empty() {
             self.pacer.finish();
         }
         self.moving.report(std::mem::take(&mut steps.moving), &steps.stuck, effects);
-        self.settled = steps.is_empty() && self.chains.is_idle() && self.restarting.is_empty();
+        let awaits_regroup = is_regrouping || allowed.is_on_hold || self.regrouper.awaits_retry(now);
+        self.settled = steps.is_empty() && self.chains.is_idle() && self.restarting.is_empty() && !awaits_regroup;
         self.report_waiting(dictionary, &steps, effects);
         let timing = &dictionary.settings.timing;
         let beat = timing.heartbeat_interval();
@@ -319,7 +375,7 @@ impl LeaderState {
             !steps.urgent && !steps.under_replicated && self.reports.parking_count() == 0 && self.nodes.is_idle();
         // The next pass may wait for the next batch only if moves are rate-limited, or the joining replicas are busy loading
         // anyway.
-        self.is_only_rebalancing = is_moving && (self.pacer.is_limited() || is_busy);
+        self.is_only_rebalancing = is_moving && !is_regrouping && (self.pacer.is_limited() || is_busy);
         if proposes {
             let changes = self.choose(now, dictionary, steps);
             if !changes.is_empty() {
@@ -335,44 +391,142 @@ impl LeaderState {
     /// Postpones the next batch of non-urgent chain changes while the joining replicas have plenty left to load. Returns whether
     /// they do.
     fn postpone_round(&mut self, now: Instant, steps: &PendingSteps, beat: Duration) -> bool {
-        let streamed = steps.waiting.get(&WaitReason::Loading).copied().unwrap_or(0);
-        let is_busy = self.pacer.is_busy(streamed, steps.changes.iter().filter(|(_, change)| promotes(change)).count());
+        let caught_up = steps.changes.iter().filter(|(_, change)| promotes(change)).count();
+        let is_busy = self.pacer.is_busy(steps.loading, caught_up);
         if is_busy && (self.next_round..self.last_round + beat * MAX_POSTPONED_BEATS).contains(&now) {
             self.next_round = now + beat / 2;
         }
         is_busy
     }
 
-    fn gather(&mut self, now: Instant, dictionary: &Dictionary) -> PendingSteps {
-        let eligible: Vec<Drone> =
-            self.target.eligible().iter().filter(|drone| !self.restarting.contains(drone.node)).cloned().collect();
-        let (liveness, reports, target) = (&self.liveness, &self.reports, &self.target.plan);
-        let healthy = liveness.healthy(dictionary);
-        let context =
-            StepContext { now, dictionary, liveness, reports, target, eligible: &eligible, healthy: &healthy };
+    /// The drones that may get ranges now.
+    fn usable_drones(&self) -> Vec<Drone> {
+        self.target.eligible().iter().filter(|drone| !self.restarting.contains(drone.node)).cloned().collect()
+    }
+
+    /// Whether a drone has left so recently that it may come back for its ranges. It would need a
+    /// full copy of any shard that was regrouped meanwhile, and its return would undo the regroup.
+    fn expects_return(&self, now: Instant, dictionary: &Dictionary) -> bool {
+        let settings = &dictionary.settings;
+        let patience = (settings.repair_after * RETURN_PATIENCE).max(settings.timing.voter_timeout());
+        dictionary.drones().any(|member| {
+            let node = member.node.id;
+            self.restarting.contains(node)
+                || !self.is_up(dictionary, node) && self.liveness.absent_for(now, member) < patience
+        })
+    }
+
+    /// Whether this commander has seen a node's current incarnation, and does not suspect it.
+    fn is_up(&self, dictionary: &Dictionary, node: NodeId) -> bool {
+        dictionary
+            .member(node)
+            .is_some_and(|member| !member.is_dead() && self.liveness.is_confirmed_alive(node, member.node.incarnation))
+    }
+
+    /// Takes the running split or merge a step further.
+    fn advance_regroup(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
+        let mut regrouper = std::mem::take(&mut self.regrouper);
+        let eligible = self.usable_drones();
+        let healthy = self.liveness.healthy(dictionary);
+        let context = self.step_context(now, dictionary, &eligible, &healthy);
+        regrouper.advance(now, dictionary, |shard| context.can_regroup(shard), last_id, effects);
+        self.regrouper = regrouper;
+    }
+
+    /// Begins the next split or, once no shard moves, the next merge. Returns whether there is one,
+    /// even if it cannot begin yet.
+    fn begin_regroup(&mut self, now: Instant, dictionary: &Dictionary, steps: &PendingSteps) -> bool {
+        let (parents, children) = match steps.splits.first() {
+            Some(shard) => (vec![*shard], self.target.shards.split_of(*shard).cloned()),
+            None if !steps.moving.is_empty() => return false,
+            None => match next_merge(dictionary, steps.mergeable.iter().copied()) {
+                Some(parents) => (parents, None),
+                None => return false,
+            },
+        };
+        // A chain change in flight might be for one of these shards.
+        if !steps.urgent && self.chains.is_free(now, dictionary.version) && self.regrouper.is_free(now, dictionary) {
+            self.regrouper.begin(now, &parents, children, dictionary);
+        }
+        true
+    }
+
+    /// Which regroups the state of the mesh allows.
+    fn allowed_regroups(&self, now: Instant, dictionary: &Dictionary) -> AllowedRegroups {
+        if !self.regroups || dictionary.feature_level() < FeatureLevel::SHARDS {
+            return AllowedRegroups::default();
+        }
+        if dictionary.is_packed() {
+            return AllowedRegroups { splits: false, merges: self.restarting.is_empty(), is_on_hold: false };
+        }
+        let is_up = |node| self.is_up(dictionary, node);
+        let mut drones = dictionary.drones().map(|member| member.node.id);
+        let knows_workers = drones.all(|node| !is_up(node) || dictionary.workers_of(node).is_some());
+        let is_on_hold = self.expects_return(now, dictionary);
+        let splits = self.target.shards.has_splits()
+            && (!is_on_hold || self.restarting.is_empty() && self.target.has_underused_drone(dictionary, is_up));
+        AllowedRegroups { splits, merges: knows_workers && !is_on_hold, is_on_hold }
+    }
+
+    fn step_context<'a>(
+        &'a self,
+        now: Instant,
+        dictionary: &'a Dictionary,
+        eligible: &'a [Drone],
+        healthy: &'a [(NodeId, Incarnation)],
+    ) -> StepContext<'a> {
+        let Self { liveness, reports, regrouper, target, .. } = self;
+        StepContext { now, dictionary, liveness, reports, regrouper, target, eligible, healthy }
+    }
+
+    fn gather(&mut self, now: Instant, dictionary: &Dictionary, allowed: AllowedRegroups) -> PendingSteps {
+        let eligible = self.usable_drones();
+        let healthy = self.liveness.healthy(dictionary);
+        let mut settled = std::mem::take(&mut self.settled_ranges);
+        settled.begin(dictionary.chains.len(), &healthy, self.reports.parking());
+        let context = self.step_context(now, dictionary, &eligible, &healthy);
         let mut steps = PendingSteps::default();
         let mut cancelled = Vec::new();
-        self.settled_ranges.begin(dictionary.chains.len(), &healthy, reports.parking());
-        for (range, chain) in dictionary.ranges() {
-            if self.settled_ranges.contains(range, chain) {
+        for (range, chain) in dictionary.shards() {
+            let is_open = self.regrouper.state(range, chain) == SealState::Open;
+            let may_regroup = || is_open && !self.regrouper.is_backing_off(now, range) && context.can_regroup(range);
+            let needs_split = self.target.shards.split_of(range).is_some();
+            let is_cacheable = is_open && self.target.shards.get(range).is_none();
+            let next_step = if needs_split && allowed.splits && may_regroup() {
+                steps.splits.push(range);
+                NextStep::Wait(WaitReason::Regrouping)
+            } else if is_cacheable && settled.contains(range, chain) {
                 debug_assert_eq!(context.next_step(range), NextStep::Nothing, "{range:?} {chain:?}");
+                NextStep::Nothing
+            } else {
+                let next_step = context.next_step(range);
+                if next_step == NextStep::Nothing && is_cacheable && context.is_chain_healthy(chain) {
+                    settled.insert(range, chain);
+                }
+                next_step
+            };
+            if next_step == NextStep::Nothing {
+                if allowed.merges && is_cacheable && !needs_split && may_regroup() {
+                    steps.mergeable.push(range);
+                }
                 continue;
             }
-            let next_step = context.next_step(range);
-            if next_step == NextStep::Nothing && context.is_chain_healthy(chain) {
-                self.settled_ranges.insert(range, chain);
-                continue;
-            }
+            let shard = dictionary.shard(range);
             steps.urgent |= next_step.is_urgent();
-            if next_step.is_progressing() {
+            if next_step == NextStep::Wait(WaitReason::Regrouping) || !is_open {
+                // A regroup moves nothing by itself, but these ranges move after it.
+                let will_move = |range: &&RangeId| !is_at(chain, &self.target.plan[usize::from(range.0)]);
+                steps.moving.extend(shard.ranges().iter().filter(will_move));
+            } else if next_step.is_progressing() {
                 steps.under_replicated |= dictionary.is_under_replicated(chain);
-                steps.moving.insert(range);
-            } else if next_step != NextStep::Nothing {
-                steps.stuck.insert(range);
+                steps.moving.extend(shard.ranges());
+            } else {
+                steps.stuck.extend(shard.ranges());
             }
+            steps.loading += usize::from(next_step == NextStep::Wait(WaitReason::Loading));
             match next_step {
                 NextStep::Nothing => {}
-                NextStep::Wait(why) => *steps.waiting.entry(why).or_default() += 1,
+                NextStep::Wait(why) => *steps.waiting.entry(why).or_default() += shard.ranges().len(),
                 NextStep::Change(urgency, change) => steps.changes.push((urgency, change)),
                 NextStep::Join(change) => steps.joins.push(Join {
                     lacks: dictionary.needs_replica(chain),
@@ -391,6 +545,7 @@ impl LeaderState {
                 }
             }
         }
+        self.settled_ranges = settled;
         cancelled.into_iter().for_each(|range| self.reports.record_park_timeout(now, range));
         steps
     }
@@ -428,11 +583,11 @@ impl LeaderState {
         chosen
     }
 
-    /// Counts the ranges that each drone is loading, except those that start serving with the `chosen` changes.
+    /// Counts the shards that each drone is loading, except those that start serving with the `chosen` changes.
     fn loading(&self, dictionary: &Dictionary, chosen: &[SetChain]) -> BTreeMap<NodeId, Loading> {
         let promoted: BTreeSet<RangeId> = chosen.iter().filter(|it| promotes(it)).map(|it| it.range).collect();
         let mut loading: BTreeMap<NodeId, Loading> = BTreeMap::new();
-        for (range, chain) in dictionary.ranges() {
+        for (range, chain) in dictionary.shards() {
             if let Some(joiner) = chain.holders.last().filter(|it| !it.state.serves() && !promoted.contains(&range)) {
                 loading.entry(joiner.node).or_default().add(self.is_exempt(dictionary, chain));
             }
@@ -540,7 +695,11 @@ impl LeaderState {
                     | WaitReason::Copy(node)
                     | WaitReason::Archive(node) => Some(*node),
                     WaitReason::Partitioned(node, _) | WaitReason::ArchiveFailed(node) => Some(*node),
-                    WaitReason::Loading | WaitReason::Busy | WaitReason::Operator | WaitReason::Drones => None,
+                    WaitReason::Loading
+                    | WaitReason::Busy
+                    | WaitReason::Regrouping
+                    | WaitReason::Operator
+                    | WaitReason::Drones => None,
                 };
                 effects.push(Effect::Note(Event {
                     kind: EventKind::Noticed,
@@ -565,11 +724,12 @@ impl LeaderState {
         for (why, ranges) in &self.waiting {
             let text = describe_wait(dictionary, *why).unwrap_or_else(|| match why {
                 WaitReason::Busy => "the head was too busy to hand over; retrying soon".into(),
+                WaitReason::Regrouping => "their shard is being split or merged".into(),
                 _ => "a joiner is receiving its copy".into(),
             });
             lines.push(format!("{ranges} ranges: {text}"));
         }
-        let parked = self.reports.parking_count();
+        let parked: usize = self.reports.told_to_park().map(|shard| dictionary.shard(shard).ranges().len()).sum();
         if parked > 0 {
             lines.push(format!("{parked} ranges: the head is handing over"));
         }
@@ -614,7 +774,7 @@ fn promotes(change: &SetChain) -> bool {
 /// Describes why ranges wait. None for waits that end without outside help.
 fn describe_wait(dictionary: &Dictionary, why: WaitReason) -> Option<String> {
     Some(match why {
-        WaitReason::Loading | WaitReason::Busy => return None,
+        WaitReason::Loading | WaitReason::Busy | WaitReason::Regrouping => return None,
         WaitReason::Partitioned(one, other) => format!(
             "{} and {} cannot reach each other; check the network between them",
             dictionary.name_of(one),

@@ -9,7 +9,8 @@
 //!
 //! - The commander persists no progress. It derives each step from the dictionary and from reports that replicas repeat every
 //!   heartbeat, so a new commander resumes any repair or move (docs/internals/protocol.md, "Chains").
-//! - At most one roster proposal and one chain proposal are in flight.
+//! - Placement plans ranges, and the steps change shards. Every exchange with a store names a shard by its id, its lowest range.
+//! - At most one roster proposal, one chain proposal and one split or merge are in flight.
 //! - A serving replica is dropped only after a remaining one has vouched for the range, that is, confirmed that it serves the range
 //!   in the current epoch (guard G19).
 //! - A live head hands over only after it has parked, that is, stopped executing requests and finished its pending writes (guard G20).
@@ -18,7 +19,9 @@
 //! |---|---|
 //! | `leader`, `proposals`, `pacing` | the commander's loop, its proposals in flight, and the rate limit on moves |
 //! | `plan`, `homes`, `broken_links` | the target replicas of each range |
-//! | `steps`, `settled` | the next step for one range, and a cache of the ranges that need none |
+//! | `layout` | the target of each shard, and which shards should split or merge |
+//! | `steps`, `settled` | the next step for one shard, and a cache of the shards that need none |
+//! | `regrouping`, `shard_messages` | carrying out a split or merge, on the commander and on the heads' nodes |
 //! | `liveness`, `reports` | what the failure detector and the replicas have reported |
 //! | `roster`, `node_changes`, `drain`, `restarts` | admission, removal, drains and planned restarts of nodes |
 //! | `forwarding`, `orders` | sending orders to the commander, and dispatching them there |
@@ -36,6 +39,7 @@ mod databases;
 mod drain;
 mod forwarding;
 mod homes;
+mod layout;
 mod leader;
 mod lease_terms;
 mod liveness;
@@ -44,12 +48,14 @@ mod orders;
 mod pacing;
 mod plan;
 mod proposals;
+mod regrouping;
 mod reports;
 mod restarts;
 mod roster;
 mod scripts;
 mod settings;
 mod settled;
+mod shard_messages;
 mod steps;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -70,7 +76,7 @@ use crate::heartbeat::Adoption;
 use keyval_messages::chain::ReplicaDigest;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::node::{CommanderMessage, HealthProblem, MeshOrder};
+use keyval_messages::node::{CommanderMessage, HealthProblem, MeshOrder, ShardMessage};
 use keyval_messages::ownership::{NodeDescriptor, Order, OwnershipMessage};
 use keyval_messages::peer::PeerKey;
 use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, Stamp, Term};
@@ -87,6 +93,7 @@ pub(crate) use plan::{current_replicas, place};
 use reports::NodeIncarnation;
 #[doc(hidden)]
 pub use settings::CHANGEABLE;
+use shard_messages::ShardRelay;
 use verify::Verifications;
 
 /// The most queries from commanders that are remembered so that the stores' replies can be relayed.
@@ -126,6 +133,8 @@ pub struct Ownership {
     reported_dead: bool,
     /// Tells the commander that this node has adopted a change of the lease terms.
     adoption_reporter: AdoptionReporter,
+    /// This node's part in splits and merges.
+    shards: ShardRelay,
 }
 
 impl Ownership {
@@ -149,6 +158,7 @@ impl Ownership {
             announce_at: Instant(0),
             reported_dead: false,
             adoption_reporter: AdoptionReporter::default(),
+            shards: ShardRelay::default(),
         }
     }
 
@@ -163,6 +173,14 @@ impl Ownership {
     #[must_use]
     pub fn with_move_budget(mut self, budget: Option<u64>) -> Self {
         self.pacer = Pacer::new(budget);
+        self
+    }
+
+    /// Lets this node, which has this many workers, split and merge shards while it is the commander.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_regrouping(mut self, workers: usize) -> Self {
+        self.shards.workers = crate::spread::REGROUPS.then(|| workers.clamp(1, u16::MAX.into()) as u16);
         self
     }
 
@@ -197,11 +215,13 @@ impl Ownership {
                 let me = self.own_incarnation();
                 let leader = self.leader.insert(LeaderState::new(me, published.term, self.pacer, now));
                 leader.requests.peer_key = self.peer_key;
+                leader.regroups = self.shards.workers.is_some();
                 self.announce_at = now;
             }
             _ => self.end_leadership(effects),
         }
         self.check_declared_dead(&published, effects);
+        self.relay_seals(dictionary, effects);
         self.announce(now, effects);
     }
 
@@ -492,6 +512,7 @@ impl Ownership {
         if let Some(message) = self.adoption_reporter.run(now, &published.dictionary) {
             effects.extend(self.other_commander().map(|to| Effect::SendToCommander { to, message }));
         }
+        self.report_workers(now, &published.dictionary, effects);
         if !self.verifications.is_empty() {
             self.verifications.run(now, self.me.id, &published.dictionary, &mut self.last_id, effects);
         }
@@ -627,6 +648,10 @@ impl Machine for Ownership {
             Input::VerifyRanges { id, ranges } => self.on_verify(id, Some(ranges), effects),
             Input::Counted { asker, id, counted } => self.deliver_count(asker, id, counted, effects),
             Input::CreateRange(range) => self.on_create_range(now, range, true, effects),
+            Input::Shards { from, incarnation, message } => {
+                self.on_shard_message(now, NodeIncarnation { node: from, incarnation }, message, effects);
+            }
+            Input::Sealed { shard, seal } => self.report_on_shards(now, ShardMessage::Sealed { shard, seal }, effects),
         }
         self.advance(now, effects);
     }
@@ -637,6 +662,7 @@ impl Machine for Ownership {
         let forwarder = (!self.forwarder.is_empty()).then(|| self.forwarder.next(self.beat()));
         let announce = self.needs_announce.then_some(self.announce_at);
         let verify = self.verifications.deadline(published.dictionary.settings.timing.failure_timeout);
-        [leader, forwarder, announce, verify, self.adoption_reporter.deadline()].into_iter().flatten().min()
+        let workers = self.due_workers(&published.dictionary).map(|(at, _)| at);
+        [leader, forwarder, announce, verify, workers, self.adoption_reporter.deadline()].into_iter().flatten().min()
     }
 }

@@ -1,6 +1,7 @@
 //! The commander's placement plan: which drones should replicate each range, given the current chains.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::dictionary::Dictionary;
@@ -12,6 +13,7 @@ use keyval_types::{Instant, NodeId, RangeId, Version};
 use super::broken_links::BrokenLinks;
 use super::drain::{describe_moves, may_drain};
 use super::homes::HomeRanges;
+use super::layout::ShardTargets;
 use super::leader::LeaderState;
 
 /// The plan and the inputs that it was computed from.
@@ -23,12 +25,16 @@ pub(super) struct Plan {
     footprints: Arc<Footprints>,
     /// The nodes that heads followed at the time of planning.
     affinities: Affinities,
+    /// Whether the mesh was packed at the time of planning.
+    is_packed: bool,
     /// The dictionary version against which the plan was last checked.
     version: Version,
     /// Each range's replicas at the time of planning, without those that have left it since.
     from: Vec<Vec<NodeId>>,
     /// Each range's target replicas, head first.
     pub plan: Vec<Vec<NodeId>>,
+    /// What the plan means for the shards of `version`.
+    pub shards: ShardTargets,
     /// The ranges that absent drones should get back.
     homes: HomeRanges,
     /// The broken links that the plan avoids.
@@ -41,12 +47,34 @@ impl Plan {
         self.inputs.as_ref().map_or(&[], |(eligible, ..)| eligible)
     }
 
+    /// The replicas that a shard should have, head first.
+    pub fn of_shard(&self, shard: RangeId) -> &[NodeId] {
+        self.shards.get(shard).unwrap_or(&self.plan[usize::from(shard.0)])
+    }
+
+    /// For each planned range, where its shard was going.
+    fn followed(&self, dictionary: &Dictionary) -> Vec<Vec<NodeId>> {
+        let ranges = dictionary.ranges().zip(&self.plan);
+        ranges.map(|((range, _), own)| self.shards.get(dictionary.shard_id(range)).unwrap_or(own).to_vec()).collect()
+    }
+
+    /// Whether some drone holds less than half of its planned ranges, as a new one does.
+    pub fn has_underused_drone(&self, dictionary: &Dictionary, is_up: impl Fn(NodeId) -> bool) -> bool {
+        let mut planned: BTreeMap<NodeId, usize> = BTreeMap::new();
+        self.plan.iter().flatten().for_each(|node| *planned.entry(*node).or_default() += 1);
+        planned.into_iter().any(|(node, planned)| {
+            let counts = dictionary.replica_counts(node);
+            is_up(node) && (counts.held + counts.loading) * 2 < planned
+        })
+    }
+
     /// Forgets replicas that have left a range, so that their return to it counts as a deviation from the plan.
     fn follow(&mut self, dictionary: &Dictionary) {
         if self.version == dictionary.version {
             return;
         }
         self.version = dictionary.version;
+        self.shards = ShardTargets::new(dictionary, &self.plan);
         for ((_, chain), from) in dictionary.ranges().zip(&mut self.from) {
             from.retain(|node| chain.holders.iter().any(|replica| replica.node == *node));
         }
@@ -70,6 +98,7 @@ impl LeaderState {
         let inputs = (self.eligible(now, dictionary, None), dictionary.settings.factor, self.restarting.nodes());
         let broken_links = self.liveness.broken_links(dictionary);
         let is_same = self.target.inputs.as_ref() == Some(&inputs)
+            && self.target.is_packed == dictionary.is_packed()
             && self.target.broken_links == broken_links
             && self.target.footprints == *dictionary.footprints()
             && self.target.affinities == *dictionary.affinities();
@@ -78,9 +107,14 @@ impl LeaderState {
             return;
         }
         let available = self.available(&inputs.0);
-        self.target.homes.record_absences(dictionary, &self.target.plan, |node| available.contains(&node));
+        let followed = self.target.followed(dictionary);
+        self.target.homes.record_absences(dictionary, &followed, |node| available.contains(&node));
         let mut plan = self.targets(dictionary, &inputs.0);
         broken_links.avoid(&mut plan, dictionary, &available);
+        if dictionary.is_packed() {
+            let first = plan[0].clone();
+            plan.fill(first);
+        }
         let mut homes = std::mem::take(&mut self.target.homes);
         homes.forget_unplanned(&plan, |node| available.contains(&node));
         let holders = |(_, chain): (RangeId, &Arc<Chain>)| chain.holders.iter().map(|replica| replica.node).collect();
@@ -90,8 +124,10 @@ impl LeaderState {
             inputs: Some(inputs),
             footprints,
             affinities: dictionary.affinities().clone(),
+            is_packed: dictionary.is_packed(),
             version: dictionary.version,
             from,
+            shards: ShardTargets::new(dictionary, &plan),
             plan,
             homes,
             broken_links,
@@ -141,9 +177,21 @@ impl LeaderState {
             };
             let missing = factor.saturating_sub(present.holders.len());
             present.holders.extend(chain.former.iter().filter(keeps).map(|copy| copy.node).take(missing));
-            self.target.homes.restore(range, &mut present, factor, |node| available.contains(&node));
+            let shard = dictionary.shard_id(range);
+            // A shard that was on its way to another head continues. Otherwise a new plan might pick other ranges, and split it.
+            if dictionary.shard(shard).ranges().len() > 1 && usize::from(shard.0) < self.target.plan.len() {
+                let head = self.target.of_shard(shard).first();
+                present.holders.sort_by_key(|node| Some(node) != head);
+            }
+            // A packed mesh has no balance to restore, so a returning drone only fills a vacancy there.
+            let is_packed = dictionary.is_packed();
+            if !is_packed || present.holders.len() < factor {
+                let head = present.holders.first().copied().filter(|_| is_packed);
+                self.target.homes.restore(range, &mut present, factor, |node| available.contains(&node));
+                present.holders.sort_by_key(|node| Some(*node) != head);
+            }
             // Count a hand-over in progress as done. Otherwise a new plan might balance the heads by picking other ranges.
-            if let Some(next) = self.reports.next_head(range, chain.epoch) {
+            if let Some(next) = self.reports.next_head(shard, chain.epoch) {
                 present.holders.sort_by_key(|node| *node != next);
             }
             present
@@ -188,6 +236,12 @@ impl LeaderState {
 pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<CurrentReplicas>) -> Vec<Vec<NodeId>> {
     let (factor, sharded) = (usize::from(dictionary.settings.factor), dictionary.sharded_ranges());
     let input = |present| PlacementInput { drones: drones.to_vec(), factor, present };
+    if dictionary.is_packed() {
+        let count = ranges.len();
+        let shard = usize::from(Dictionary::PACKED_SHARD.0);
+        let mut plan = placement::plan_small(input(vec![most_common(&ranges)]), shard, dictionary.affinities());
+        return vec![plan.remove(0); count];
+    }
     if !dictionary.footprints().is_unused() {
         return placement::plan_by_load(input(ranges), sharded, dictionary.footprints(), dictionary.affinities());
     }
@@ -197,6 +251,14 @@ pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<C
         plan.extend(placement::plan_small(input(pinned), sharded, dictionary.affinities()));
     }
     plan
+}
+
+/// The replicas that the most ranges have, to which packing copies the least.
+fn most_common(ranges: &[CurrentReplicas]) -> CurrentReplicas {
+    let mut counts: BTreeMap<&[NodeId], usize> = BTreeMap::new();
+    ranges.iter().for_each(|range| *counts.entry(&range.holders).or_default() += 1);
+    let first_of_most = ranges.iter().min_by_key(|range| Reverse(counts[&*range.holders]));
+    first_of_most.cloned().unwrap_or_default()
 }
 
 /// A range's current replicas, as input to placement. Leaving and former replicas count only as preferred candidates.

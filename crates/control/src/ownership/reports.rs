@@ -194,6 +194,11 @@ impl ReplicaReports {
         self.parking.keys().chain(self.parked.keys()).copied()
     }
 
+    /// The shards whose heads were told to pause for a hand-over and have not handed over yet.
+    pub fn told_to_park(&self) -> impl Iterator<Item = RangeId> {
+        self.parking.keys().copied()
+    }
+
     /// The number of heads that were told to pause for a hand-over and have not handed over yet.
     pub fn parking_count(&self) -> usize {
         self.parking.len()

@@ -18,6 +18,7 @@ pub const CHANGEABLE: &[&str] = &[
     "databases.pin_zero",
     "failure_timeout",
     "node_expiry",
+    "placement.spread",
     "replication.factor",
     "replication.min_copies",
     "replication.on_total_loss",

@@ -134,7 +134,7 @@ impl Node {
         now: Now,
         out: &mut Vec<Out>,
     ) -> Self {
-        converting(out, |out| Self::start_at(FeatureLevel::HIGHEST, setup, known, archived, now, out))
+        converting(out, |out| Self::start_at(FeatureLevel::HIGHEST, false, setup, known, archived, now, out))
     }
 
     pub fn handle(&mut self, mail: MachineInput, now: Now, out: &mut Vec<Out>) {

@@ -44,7 +44,10 @@ impl Node {
                 let workers = self.stores.len();
                 self.post(NodeInput::Heartbeat(heartbeat::Input::Filled { worker, workers, level }));
             }
-            store::Effect::PinnedBytes(_) | store::Effect::Sealed { .. } => {}
+            store::Effect::PinnedBytes(_) => {}
+            store::Effect::Sealed { shard, seal } => {
+                self.post(NodeInput::Ownership(ownership::Input::Sealed { shard, seal }));
+            }
             store::Effect::Parked { range, epoch } => {
                 self.post(NodeInput::Ownership(ownership::Input::Parked { range, epoch }));
             }

@@ -97,6 +97,7 @@ pub(super) fn start_mesh(
         Some("yes") => false,
         Some(other) => return Err(format!("observations={other}: expected yes").into()),
     };
+    world.spread = arguments.key("spread").map(|spread| spread.parse()).transpose()?;
     let start = arguments.key("start").unwrap_or("founder".into());
     let limits = match arguments.key("parts").as_deref() {
         None => Limits::default(),

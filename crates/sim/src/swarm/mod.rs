@@ -40,7 +40,7 @@ use keyval_types::Database;
 use nemesis::Nemesis;
 pub use nemesis::{Fault, all_faults};
 use plan::{Focus, Plan, one_in};
-use settings::SettingChanges;
+use settings::{SettingChanges, SpreadChanges};
 
 pub use crate::deprecated::swarm::*;
 
@@ -170,8 +170,12 @@ fn run(seed: u64, plan: &Plan, world: &mut World, nemesis: &mut Nemesis, options
     start_workloads(seed, plan, spans, world, nemesis, options);
     let until = world.now() + options.harm;
     let mut changes = plan.changes_settings.then(|| SettingChanges::new(seed, options));
+    let mut spread_changes = plan.changes_spread.then(|| SpreadChanges::new(seed));
     while world.now() < until && world.checkers.violation().is_none() {
         if let Some(changes) = &mut changes {
+            changes.act(world, nemesis);
+        }
+        if let Some(changes) = &mut spread_changes {
             changes.act(world, nemesis);
         }
         nemesis.act(world);

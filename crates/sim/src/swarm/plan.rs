@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use keyval_control::spread::Spread;
 use keyval_machines::store::Archiving;
 use keyval_types::Database;
 use rand::{Rng, SeedableRng};
@@ -19,6 +20,11 @@ const MIN_FAULT_TIME_FOR_WORKLOADS: Duration = Duration::from_secs(10);
 
 /// A run with a shorter fault phase changes no settings, because few changes would complete in it.
 pub(super) const MIN_FAULT_TIME_FOR_SETTINGS: Duration = Duration::from_secs(60);
+
+/// The values of `placement.spread` to draw from. Repeated entries are more likely. With None, every
+/// range keeps a log of its own.
+const SPREADS: [Option<Spread>; 6] =
+    [None, Some(Spread::Always), Some(Spread::Always), Some(Spread::Always), Some(Spread::Never), Some(Spread::Auto)];
 
 /// The one workload of a focused run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +102,10 @@ pub(super) struct Plan {
     pub(super) moves_heads: bool,
     /// Whether an operator changes settings.
     pub(super) changes_settings: bool,
+    /// The `placement.spread` of the new mesh.
+    pub(super) spread: Option<Spread>,
+    /// Whether an operator packs and spreads the mesh.
+    pub(super) changes_spread: bool,
 }
 
 impl Plan {
@@ -118,7 +128,12 @@ impl Plan {
         let has_room = !fills_up && !has_pressure;
         let has_groups = database == Database::ZERO && has_room && has_clients && one_in(2, seed ^ 0x6209);
         let is_pinned = database != Database::ZERO && is_long && !has_pressure;
+        let spread = pick(&mut generator(seed ^ 0x5B4D), &SPREADS).filter(|_| is_long);
+        // The simulator neither checks that a packed mesh fits one node, nor spreads it for memory.
+        let spread = spread.map(|spread| if has_room { spread } else { Spread::Always });
         Self {
+            spread,
+            changes_spread: spread.is_some() && has_room && one_in(2, seed ^ 0x9AC4),
             focus: None,
             database,
             archiving,

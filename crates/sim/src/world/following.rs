@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use keyval_control::groups::{Affinity, GroupChange};
-use keyval_types::FeatureLevel;
+use keyval_types::{FeatureLevel, RangeId};
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
@@ -43,6 +43,7 @@ impl World {
         }
         let groups = dictionary.groups().groups().iter().map(|group| group.range);
         let range = groups.chain([self.database.pinned_range(dictionary.sharded_ranges())]).choose(&mut self.random)?;
+        let range = if dictionary.is_packed() { RangeId(0) } else { range };
         if self.random.gen_ratio(1, 5) {
             return Some(GroupChange::Unfollow(range, "its clients have dispersed".into()));
         }

@@ -221,7 +221,8 @@ impl World {
         let known = known.mesh.map(|(mesh, settings)| (mesh, settings, recovered));
         let place = &mut self.places[host.0];
         let archived: Vec<RangeId> = place.archive.copies().map(|(range, ..)| range).collect();
-        let process = Node::start_at(place.feature_level, setup, known, &archived, now, &mut out);
+        let process =
+            Node::start_at(place.feature_level, self.spread.is_some(), setup, known, &archived, now, &mut out);
         place.node = Some(process);
         place.ended = None;
         let process = place.process;
@@ -541,7 +542,10 @@ impl World {
         let mesh = MeshId(self.random.r#gen());
         let Some(node) = &self.places[host.0].node else { return };
         let (settings, candidate) = (node.setup.settings.clone(), node.setup.candidate.clone());
-        let dictionary = Dictionary::bootstrap_at(node.feature_level, mesh, settings.clone(), candidate);
+        let mut dictionary = Dictionary::bootstrap_at(node.feature_level, mesh, settings.clone(), candidate);
+        if let Some(spread) = self.spread {
+            dictionary = dictionary.founded_with(spread);
+        }
         let disk = &mut self.places[host.0].disk;
         disk.write(election::founding_save(&dictionary));
         disk.sync(1);

@@ -47,6 +47,7 @@ use super::queue::Queue;
 use super::trace::Trace;
 use events::{Event, SAMPLE_INTERVAL};
 use keyval_control::election::Published;
+use keyval_control::spread::Spread;
 use keyval_engine::commands::KeyMap;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, MeshSettings};
@@ -69,6 +70,9 @@ struct Joiner {
 pub struct World {
     /// The settings with which a node founds a mesh.
     pub settings: MeshSettings,
+    /// The `placement.spread` with which a node founds a mesh. With None, no commander regroups, so
+    /// every range keeps a log of its own.
+    pub(crate) spread: Option<Spread>,
     /// The database that all connections select.
     pub database: Database,
     /// Whether nodes drop the events that they report for the mesh's history. See [`crate::node::Setup::loses_observations`].
@@ -148,6 +152,7 @@ impl World {
         let mut world = Self {
             settings,
             database: Database::ZERO,
+            spread: None,
             loses_observations: false,
             network: Network::default(),
             checkers: Checkers::default(),

@@ -174,7 +174,14 @@ impl World {
                 let message = unpack(parcel, lane);
                 if self.trace.logs_all() {
                     let name = |node| self.names.get(&node).map_or("?", String::as_str);
-                    self.trace.log_message(at, name(from.node), name(node.me().0), &legacy::encode(message.clone()));
+                    let sender = name(from.node);
+                    let receiver = name(node.me().0);
+                    match &message {
+                        NodeMessage::Control(ControlMessage::Shards(message)) => {
+                            self.trace.log(at, Some(receiver), || format!("receives from {sender}: {message:?}"));
+                        }
+                        _ => self.trace.log_message(at, sender, receiver, &legacy::encode(message.clone())),
+                    }
                 }
                 if lane == Lane::Control {
                     place.heard.insert(from.node, (from.life, at));

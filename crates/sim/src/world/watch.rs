@@ -7,7 +7,7 @@ use crate::network::Host;
 use crate::node::Proposal;
 use crate::trace::variant_name;
 use keyval_messages::chain::ChainMessage;
-use keyval_messages::node::{ControlMessage, NodeMessage};
+use keyval_messages::node::{ControlMessage, NodeMessage, ShardMessage};
 use keyval_messages::ownership::{Command, OwnershipMessage};
 use keyval_types::{NodeId, RangeId};
 
@@ -142,6 +142,12 @@ fn name_and_range(message: &NodeMessage) -> (String, Option<RangeId>) {
             (variant_name(message), range)
         }
         NodeMessage::Control(ControlMessage::Commander(message)) => (variant_name(message), None),
+        NodeMessage::Control(ControlMessage::Shards(message)) => match message {
+            ShardMessage::Seal { shard, .. } | ShardMessage::Sealed { shard, .. } => {
+                (variant_name(message), Some(*shard))
+            }
+            ShardMessage::Workers(_) => (variant_name(message), None),
+        },
         NodeMessage::Control(message) => (variant_name(message), None),
         NodeMessage::Chain(frame) => match &frame.message {
             // A `Forward` without writes gets its own name, so that a scenario that waits for `forward` stops only at real writes.

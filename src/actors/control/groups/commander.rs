@@ -8,6 +8,8 @@ use std::time::Duration;
 use actix_rt::time::{sleep, timeout};
 use keyval_control::following::Follower;
 use keyval_control::groups::{Candidate, GroupChange, GroupsReport, Situation, Weigher};
+use keyval_control::spread::{Decision, Spreader};
+use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::ServiceResponse;
 use keyval_messages::node::load::{GroupsRequest, GroupsStatus};
 use keyval_types::Instant;
@@ -25,15 +27,23 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a report is reused while the table stays the same.
 const REPORT_AGE: Duration = Duration::from_millis(250);
 
+/// What the commander remembers of the loads during its term.
+#[derive(Default)]
+struct Reviewers {
+    weigher: Weigher,
+    follower: Follower,
+    spreader: Spreader,
+}
+
 /// Handles the messages about groups and follows the table, on every node. On the commander it also reviews the learned groups,
-/// the footprints and where the clients are.
+/// the footprints, where the clients are, and whether a packed mesh should spread.
 pub async fn watch(node: Arc<Node>) {
     let mut reported = (Instant::default(), 0);
-    let (mut weigher, mut follower) = (Weigher::default(), Follower::default());
+    let mut reviewers = Reviewers::default();
     loop {
         let changed = node.changed();
         node.groups.inbox.take().into_iter().for_each(|input| on_input(&node, input));
-        review(&node, &mut reported, &mut weigher, &mut follower);
+        review(&node, &mut reported, &mut reviewers);
         tokio::select! {
             biased;
             () = changed => {}
@@ -65,19 +75,31 @@ async fn send_load(node: Arc<Node>, caller: Caller) {
 }
 
 /// `reported` has the time and the table version of the last report.
-fn review(node: &Node, reported: &mut (Instant, u64), weigher: &mut Weigher, follower: &mut Follower) {
+fn review(node: &Node, reported: &mut (Instant, u64), reviewers: &mut Reviewers) {
     let Some(published) = node.published() else { return };
     let (now, dictionary, mut learner) = (node.now().instant, &*published.dictionary, lock(&node.groups.learner));
     learner.observe(now, dictionary.groups());
     if !published.commanding {
         learner.step_down();
-        (*weigher, *follower) = (Weigher::default(), Follower::default());
+        *reviewers = Reviewers::default();
         *lock(&node.groups.report) = None;
         return;
     }
     let mut changes = learner.review(now, Situation::new(dictionary, policy(node)));
-    changes.extend(weigher.review(now, dictionary, learner.loads()));
-    let moves = following::review(node, &published, learner.loads(), follower);
+    changes.extend(reviewers.weigher.review(now, dictionary, learner.loads()));
+    match reviewers.spreader.review(now, dictionary, learner.loads()) {
+        Some(Decision::Spread(reason)) => changes.push(GroupChange::Spread(reason)),
+        Some(Decision::StayPacked(text)) => node.observe_event(Event {
+            kind: EventKind::Noticed,
+            term: published.term,
+            version: dictionary.version,
+            node: None,
+            ranges: Vec::new(),
+            text,
+        }),
+        None => {}
+    }
+    let moves = following::review(node, &published, learner.loads(), &mut reviewers.follower);
     for order in changes.iter().map(GroupChange::to_order).chain(moves) {
         // A change that has no effect is repeated, so the answer is not needed.
         offer(&node.actors().orders, OrderRequest { order, answer: oneshot::channel().0 });

@@ -1,10 +1,12 @@
-//! Estimates whether the drones have the memory for further replicas of every range.
+//! Estimates whether the drones have the memory for further replicas of every range, or for one packed shard.
 
 use futures_util::future::join_all;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::{NodeLoad, show_bytes};
+use keyval_control::memory_rules::Scope;
 use keyval_messages::node::load::GetLoad;
 use keyval_messages::ownership::Member;
+use keyval_types::Database;
 
 use super::exchange;
 use crate::actors::state::node::Node;
@@ -28,6 +30,40 @@ pub async fn check_room(node: &Node, dictionary: &Dictionary, factor: u8) -> Res
         }
     }
     Ok(())
+}
+
+/// Refuses to keep all keys in one shard unless each drone could hold them, because any drone may
+/// have to take over a replica.
+pub async fn check_packed_fit(node: &Node, dictionary: &Dictionary) -> Result<(), String> {
+    let drones: Vec<&Member> = dictionary.drones().filter(|drone| drone.serves()).collect();
+    let asked = drones.iter().map(|drone| exchange::call(node, dictionary, drone.node.id, GetLoad));
+    let answers = drones.iter().zip(join_all(asked).await).map(|(drone, load)| {
+        load.ok_or_else(|| {
+            format!("{} does not answer, so the size of the data is unknown; try again", drone.node.name)
+        })
+    });
+    let loads: Vec<NodeLoad> = answers.collect::<Result<_, _>>()?;
+    let staying = drones.iter().zip(&loads).filter(|(drone, load)| !drone.drains && load.memory_limit > 0);
+    let needed = bytes_of_one_copy(&loads, dictionary.settings.factor);
+    if let Some((drone, load)) = staying.min_by_key(|(_, load)| load.memory_limit)
+        && needed > load.memory_limit
+    {
+        return Err(format!(
+            "the data does not fit one node: it takes about {}, and the memory.max of {} is {}; raise that limit, or delete keys",
+            show_bytes(needed),
+            drone.node.name,
+            show_bytes(load.memory_limit)
+        ));
+    }
+    let needed: u64 = loads.iter().map(|load| load.sharded.bytes).sum();
+    match dictionary.memory_rules().get(Scope::Database(Database::ZERO)).and_then(|rule| rule.limit) {
+        Some(limit) if needed > limit => Err(format!(
+            "database 0 does not fit one node: it takes about {}, and its memory rule allows {} on each; raise that limit",
+            show_bytes(needed),
+            show_bytes(limit)
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// The memory of one replica of every range. The heads' keys give too little, because replicas have overhead, and so does the

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use actix_rt::time::{Instant, sleep_until};
 use keyval_control::dictionary::Dictionary;
-use keyval_control::groups::{Evidence, NodeLoad};
+use keyval_control::groups::{Evidence, NodeLoad, PackedLoad};
 use keyval_messages::node::load::GroupsStatus;
 use keyval_messages::ownership::Role;
 use tokio::sync::oneshot;
@@ -49,6 +49,9 @@ pub async fn measure(node: &Node, dictionary: &Dictionary, takes_evidence: bool)
     }
     for sample in samples {
         let Ok(sample) = sample.await else { continue };
+        if dictionary.is_packed() {
+            load.packed = load.packed.or(PackedLoad::of(&sample.loads, sample.cpu_us));
+        }
         sample.loads.into_iter().for_each(|range| load.add(range, dictionary.sharded_ranges()));
         load.forwarded.extend(sample.forwarded);
         load.moves.extend(sample.moves);

@@ -30,6 +30,9 @@ impl Node {
             ControlMessage::Commander(message) => {
                 offer(&self.actors().ownership, ownership::Input::ForCommander { from, incarnation, message })
             }
+            ControlMessage::Shards(message) => {
+                offer(&self.actors().ownership, ownership::Input::Shards { from, incarnation, message })
+            }
             ControlMessage::Observed(observations) => self
                 .election()
                 .is_some_and(|election| offer(election, election::Input::Observed { from, observations })),

@@ -57,6 +57,9 @@ pub enum GroupChange {
     Follow(RangeId, Affinity),
     /// Leaves the head of a range to placement again, for this reason.
     Unfollow(RangeId, String),
+    /// Spreads a mesh that `placement.spread = auto` has kept packed, for this reason. Needs
+    /// feature level 10. The table and its version stay as they are.
+    Spread(String),
 }
 
 impl GroupChange {

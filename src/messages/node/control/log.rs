@@ -1,6 +1,6 @@
 //! The contents of the Raft log.
 
-use keyval_types::Version;
+use keyval_types::{NodeId, Version};
 use serde::{Deserialize, Serialize};
 
 use super::backup_change::BackupChange;
@@ -22,6 +22,8 @@ pub enum Proposal {
     EndTransition(Version),
     /// Splits or merges shards. Needs feature level 10.
     Regroup(Regroup),
+    /// Records how many workers these drones have. Needs feature level 10.
+    Workers(Vec<(NodeId, u16)>),
 }
 
 impl Proposal {

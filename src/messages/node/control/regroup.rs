@@ -1,6 +1,6 @@
-//! The change of the dictionary that splits and merges shards.
+//! The messages and the change of the dictionary that split and merge shards.
 
-use keyval_types::{RangeId, Stamp};
+use keyval_types::{Epoch, RangeId, Stamp};
 use serde::{Deserialize, Serialize};
 
 /// Replaces sealed shards that have the same chain by other shards of the same ranges. A split has
@@ -12,4 +12,25 @@ pub struct Regroup {
     pub parents: Vec<(RangeId, Stamp)>,
     /// The ranges of each new shard, in ascending order.
     pub children: Vec<Vec<RangeId>>,
+}
+
+/// What the commander and the drones exchange about shards. Needs feature level 10.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ShardMessage {
+    /// To a head: end the shard's log. Repeated until the head reports the seal.
+    Seal {
+        /// The id of the shard.
+        shard: RangeId,
+        /// The epoch for which the request is valid.
+        epoch: Epoch,
+    },
+    /// To the commander: every replica has the shard's last write. Repeated until the epoch changes.
+    Sealed {
+        /// The id of the shard.
+        shard: RangeId,
+        /// The stamp of that write.
+        seal: Stamp,
+    },
+    /// To the commander: the sender has this many workers. Repeated until the dictionary says so.
+    Workers(u16),
 }

@@ -55,6 +55,34 @@ pub struct NodeLoad {
     pub workers: usize,
     /// The sweeps that it runs.
     pub moves: Vec<(RangeId, MoveProgress)>,
+    /// Present if the mesh is packed and the node heads its shard, which needs feature level 10.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub packed: Option<PackedLoad>,
+}
+
+/// The load of a packed mesh's one shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PackedLoad {
+    /// The sum over its ranges, under the shard's id.
+    pub total: RangeLoad,
+    /// The CPU time that its worker has used so far, in microseconds.
+    pub cpu_us: u64,
+}
+
+impl PackedLoad {
+    /// Sums up the ranges that a worker heads. None unless those include the shard's first range.
+    pub fn of(ranges: &[RangeLoad], cpu_us: u64) -> Option<Self> {
+        let shard = ranges.iter().find(|load| load.range == RangeId(0))?.range;
+        let sum = |figure: fn(&RangeLoad) -> u64| ranges.iter().map(figure).sum();
+        let total = RangeLoad {
+            range: shard,
+            keys: sum(|load| load.keys),
+            bytes: sum(|load| load.bytes),
+            commands: sum(|load| load.commands),
+            multi_key: sum(|load| load.multi_key),
+        };
+        Some(Self { total, cpu_us })
+    }
 }
 
 /// The sum of the [`RangeLoad`]s of the sharded ranges that a node heads.

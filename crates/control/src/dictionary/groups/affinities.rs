@@ -16,18 +16,27 @@ impl Dictionary {
     /// Why the head of a range is on a certain node, or should be. None unless the head follows its clients.
     #[doc(hidden)]
     pub fn describe_affinity(&self, range: RangeId) -> Option<String> {
+        let range = if self.is_packed() { Self::PACKED_SHARD } else { range };
         let Affinity { node, percent, commands, .. } = *self.affinities.get(&range)?;
         let is_there = self.head_of(range).is_some_and(|head| head.node.id == node);
         Some(format!(
             "the head of {} {} {}, which received {percent}% of its {commands} commands a second",
-            self.describe_range(range),
+            self.describe_follower(range),
             if is_there { "stays with its clients on" } else { "follows its clients to" },
             self.name_of(node)
         ))
     }
 
+    fn describe_follower(&self, range: RangeId) -> String {
+        if self.is_packed() { "the packed mesh".into() } else { self.describe_range(range) }
+    }
+
     /// Refuses an affinity that no commander computes.
     pub(super) fn check_affinity(&self, range: RangeId) -> Result<(), String> {
+        if self.is_packed() {
+            let refusal = || format!("the mesh is packed, so range {range} has no head of its own");
+            return if range == Self::PACKED_SHARD { Ok(()) } else { Err(refusal()) };
+        }
         if (self.sharded_ranges()..self.chains.len()).contains(&usize::from(range.0)) {
             return Ok(());
         }
@@ -44,7 +53,7 @@ impl Dictionary {
 
     pub(super) fn unfollow(&mut self, range: RangeId, reason: &str) -> Result<Vec<Event>, String> {
         let Affinity { node, .. } = self.affinities.remove(&range).ok_or("the head follows no node")?;
-        let (what, name) = (self.describe_range(range), self.name_of(node));
+        let (what, name) = (self.describe_follower(range), self.name_of(node));
         let text = format!("the head of {what} is no longer kept on {name}: {reason}");
         Ok(vec![self.event(EventKind::SettingChanged, Some(node), vec![range], text)])
     }

@@ -63,8 +63,8 @@ impl Edit {
             GroupChange::Pin(false) => self.unpin(),
             GroupChange::Settle { name, version } => self.settle(name, *version),
             GroupChange::Memory(change) => self.change_memory_rule(change)?,
-            // Footprints and affinities are no part of the table.
-            GroupChange::Weigh(_) | GroupChange::Follow(..) | GroupChange::Unfollow(..) => {}
+            // Footprints, affinities and the layout are no part of the table.
+            GroupChange::Weigh(_) | GroupChange::Follow(..) | GroupChange::Unfollow(..) | GroupChange::Spread(_) => {}
         }
         Ok(self)
     }

@@ -89,6 +89,7 @@ impl Dictionary {
             GroupChange::Weigh(footprints) => *footprints != *self.footprints,
             GroupChange::Follow(range, affinity) => self.affinities.get(range) != Some(affinity),
             GroupChange::Unfollow(range, _) => self.affinities.contains_key(range),
+            GroupChange::Spread(_) => self.may_spread(),
             _ => !edit.events.is_empty(),
         })
     }
@@ -135,6 +136,7 @@ impl Dictionary {
             GroupChange::Follow(range, _) | GroupChange::Unfollow(range, _) => {
                 self.describe_affinity(*range).into_iter().collect()
             }
+            GroupChange::Spread(_) => Vec::new(),
             GroupChange::Memory(change) => self.describe_memory_rule(&change.target),
             GroupChange::Pin(pins) => vec![match (self.is_changing_pin(), *pins) {
                 (false, _) => format!("{PIN_ZERO} is {pins}"),
@@ -154,6 +156,7 @@ impl Dictionary {
             GroupChange::Weigh(footprints) => return self.set_footprints(footprints),
             GroupChange::Follow(range, affinity) => return self.follow(*range, *affinity),
             GroupChange::Unfollow(range, reason) => return self.unfollow(*range, reason),
+            GroupChange::Spread(reason) => return self.spread_for(reason),
             _ => {}
         }
         if edit.events.is_empty() {

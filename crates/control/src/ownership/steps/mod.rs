@@ -1,8 +1,8 @@
-//! Computes the next step for one range, as a pure function of the dictionary, the plan and what the commander has observed.
+//! Computes the next step for one shard, as a pure function of the dictionary, the plan and what the commander has observed.
 //!
 //! No progress is kept between steps, so a new commander finds the same next step as the old one (docs/internals/protocol.md, "Chains"). In
 //! order of priority: drop a failed replica, promote a joiner that has caught up, add a missing replica, and remove a surplus one,
-//! with a hand-over if it is the head.
+//! with a hand-over if it is the head. A shard is named by its id, which is one of its ranges.
 
 mod recovery;
 
@@ -13,6 +13,8 @@ use keyval_messages::ownership::{Cause, Chain, Replica, ReplicaState, SetChain};
 use keyval_types::{Incarnation, Instant, NodeId, RangeId};
 
 use super::liveness::Liveness;
+use super::plan::Plan;
+use super::regrouping::{Regrouper, SealState};
 use super::reports::ReplicaReports;
 
 /// The inputs from which a range's next step is computed.
@@ -21,8 +23,8 @@ pub(super) struct StepContext<'a> {
     pub dictionary: &'a Dictionary,
     pub liveness: &'a Liveness,
     pub reports: &'a ReplicaReports,
-    /// Each range's target replicas, head first.
-    pub target: &'a [Vec<NodeId>],
+    pub regrouper: &'a Regrouper,
+    pub target: &'a Plan,
     /// The drones eligible for ranges, including absent ones that may return soon.
     pub eligible: &'a [Drone],
     /// The healthy incarnations, sorted. Chains that list only these skip the failure checks. Empty if any network partition was
@@ -58,6 +60,8 @@ pub(super) enum WaitReason {
     Loading,
     /// The head did not pause for a hand-over in time. The hand-over is retried later.
     Busy,
+    /// The shard is being split or merged, or is next in line for a split.
+    Regrouping,
     /// These nodes are both up but cannot reach each other, so one cannot copy the range from the other.
     Partitioned(NodeId, NodeId),
     /// No serving replica is reachable, but this one is not known to be dead.
@@ -97,7 +101,7 @@ impl NextStep {
     pub fn is_progressing(&self) -> bool {
         match self {
             Self::Nothing => false,
-            Self::Wait(why) => matches!(why, WaitReason::Loading | WaitReason::Busy),
+            Self::Wait(why) => matches!(why, WaitReason::Loading | WaitReason::Busy | WaitReason::Regrouping),
             Self::Change(..)
             | Self::Join(_)
             | Self::Vouch(..)
@@ -121,6 +125,11 @@ impl StepContext<'_> {
         {
             return step;
         }
+        match self.regrouper.state(range, chain) {
+            SealState::Open => {}
+            SealState::Regrouping => return NextStep::Wait(WaitReason::Regrouping),
+            SealState::Abandoned => return NextStep::Change(Urgency::Lost, self.cancel_hand_over(range, chain)),
+        }
         let step = match chain.holders.last() {
             Some(joiner) if joiner.state == ReplicaState::Loading => self.step_for_joiner(range, chain, *joiner),
             _ => self.follow_plan(range, chain),
@@ -133,6 +142,24 @@ impl StepContext<'_> {
             }
             step => step,
         }
+    }
+
+    /// Whether a shard's chain allows a split or merge (guard S3): all its replicas serve and are
+    /// known to be well, it needs no repair, and its head is not handing over.
+    pub fn can_regroup(&self, shard: RangeId) -> bool {
+        let chain = self.dictionary.chain(shard);
+        let settings = &self.dictionary.settings;
+        let is_well = |replica: &Replica| {
+            replica.state.serves()
+                && self.is_reachable(replica)
+                && self.liveness.is_confirmed_alive(replica.node, replica.incarnation)
+                && !self.has_failed_archive(replica.node)
+        };
+        let copies = usize::from(settings.factor).min(self.eligible.len()).max(settings.min_copies.into());
+        chain.holders.len() >= copies
+            && chain.holders.iter().all(is_well)
+            && !self.is_parked(shard, chain)
+            && (self.is_chain_healthy(chain) || self.repair(shard, chain).is_none())
     }
 
     /// Whether the chain has a serving replica, and all its replicas are healthy and reach each other.
@@ -274,7 +301,7 @@ impl StepContext<'_> {
 
     /// Moves a healthy chain without a joiner towards the plan: adds a missing replica, removes a surplus one, or changes the head.
     fn follow_plan(&self, range: RangeId, chain: &Chain) -> NextStep {
-        let target = &self.target[range.0 as usize];
+        let target = self.target.of_shard(range);
         let Some(first) = target.first() else { return NextStep::Nothing };
         let is_member = |node: &NodeId| chain.holders.iter().any(|replica| replica.node == *node);
         if let Some(missing) = target.iter().find(|node| !is_member(node)) {
@@ -374,7 +401,7 @@ impl StepContext<'_> {
     /// Whether a joining replica that is not in the placement plan stands in for a planned replica that is unavailable.
     fn is_substitute(&self, range: RangeId, chain: &Chain, joiner: NodeId) -> bool {
         let is_member = |node: &NodeId| chain.holders.iter().any(|replica| replica.node == *node);
-        let mut missing = self.target[range.0 as usize].iter().filter(|node| !is_member(node));
+        let mut missing = self.target.of_shard(range).iter().filter(|node| !is_member(node));
         self.dictionary.needs_replica(chain)
             && !self.dictionary.is_draining(joiner)
             && missing.any(|node| {
@@ -436,7 +463,7 @@ impl StepContext<'_> {
         NextStep::Nothing
     }
 
-    /// Cancels a hand-over by starting a new epoch with the same replicas (guard G20).
+    /// Cancels a hand-over or a seal by starting a new epoch with the same replicas (guard G20).
     fn cancel_hand_over(&self, range: RangeId, chain: &Chain) -> SetChain {
         self.change(range, chain, self.marked(range, &chain.holders), Cause::CalledOff)
     }
@@ -476,7 +503,7 @@ impl StepContext<'_> {
     }
 
     fn wants(&self, range: RangeId, node: NodeId) -> bool {
-        self.target[range.0 as usize].contains(&node)
+        self.target.of_shard(range).contains(&node)
     }
 
     fn is_dead(&self, replica: &Replica) -> bool {

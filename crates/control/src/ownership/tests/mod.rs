@@ -6,6 +6,7 @@ pub(crate) mod groups;
 mod homes;
 mod large;
 mod settings;
+mod shards;
 mod successor;
 pub(crate) mod test_mesh;
 

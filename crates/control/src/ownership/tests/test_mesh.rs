@@ -12,14 +12,15 @@ use crate::election::{Proposed, Published};
 use crate::heartbeat::Adoption;
 use crate::log_entry;
 use crate::ownership::{Effect, Input, Ownership};
+use crate::spread::Spread;
 use keyval_messages::election::Membership;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::node::{HealthProblem, LogEntry, MeshOrder, Proposal};
+use keyval_messages::node::{HealthProblem, LogEntry, MeshOrder, Proposal, Regroup};
 use keyval_messages::ownership::{
-    Addresses, Applied, Chain, Command, MeshSettings, NodeDescriptor, ReplicaState, Role,
+    Addresses, Applied, Chain, Command, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
-use keyval_types::{Epoch, Generation, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
+use keyval_types::{Epoch, Generation, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Sequence, Stamp, Term};
 
 pub const RANGES: u16 = 64;
 
@@ -48,6 +49,7 @@ pub struct FakeNode {
     /// The ranges of which the node has a complete copy, with their generations.
     data: BTreeMap<RangeId, Generation>,
     parked: BTreeMap<RangeId, Epoch>,
+    sealed: BTreeMap<RangeId, Epoch>,
     silent_since: Instant,
     pub must_restart: bool,
     killed: bool,
@@ -92,6 +94,14 @@ pub struct TestMesh {
     pub passed_over: usize,
     /// Pairs of nodes that cannot reach each other, lower id first.
     pub cut: BTreeSet<(u64, u64)>,
+    /// The workers of the nodes that start from now on. With None, they do not regroup.
+    pub workers: Option<usize>,
+    /// The shards whose heads stop accepting writes when they are asked to seal, but never report that.
+    pub slow_seals: BTreeSet<RangeId>,
+    /// The splits and merges that were applied.
+    pub regroups: Vec<Regroup>,
+    /// Interrupts the mesh after this many further inputs, until it is None again.
+    pub inputs_left: Option<usize>,
     orders: u64,
 }
 
@@ -103,6 +113,21 @@ impl TestMesh {
 
     /// A mesh whose nodes are all up and hold the ranges that the dictionary lists. The lowest id is the commander.
     pub fn of(dictionary: Dictionary) -> Self {
+        Self::with_workers(dictionary, None)
+    }
+
+    /// A settled mesh whose commander regroups.
+    pub fn with_shards(spread: Spread, nodes: u64, factor: u8, workers: usize) -> Self {
+        let settings = MeshSettings { ranges: RANGES, factor, ..MeshSettings::default() };
+        let dictionary = Dictionary::bootstrap(MeshId(7), settings, candidate(1, 1)).founded_with(spread);
+        let mut mesh = Self::with_workers(dictionary, Some(workers));
+        (2..=nodes).for_each(|id| mesh.join(id));
+        mesh.settle();
+        mesh
+    }
+
+    /// Like [`TestMesh::of`]. With a number of workers, the commander regroups.
+    pub fn with_workers(dictionary: Dictionary, workers: Option<usize>) -> Self {
         let first = *dictionary.roster.keys().next().expect("a mesh has a node");
         let mut mesh = Self {
             now: Instant(0),
@@ -128,6 +153,10 @@ impl TestMesh {
             range_bytes: 8 << 10,
             passed_over: 0,
             cut: BTreeSet::new(),
+            workers,
+            slow_seals: BTreeSet::new(),
+            regroups: Vec::new(),
+            inputs_left: None,
             orders: 0,
         };
         let dictionary = Arc::clone(&mesh.dictionary);
@@ -168,12 +197,17 @@ impl TestMesh {
 
     pub fn start_as(&mut self, candidate: NodeDescriptor) {
         let (id, incarnation) = (candidate.id, candidate.incarnation);
+        let mut machine = Ownership::new(candidate, id.0).with_mesh(MeshId(7));
+        if let Some(workers) = self.workers {
+            machine = machine.with_regrouping(workers);
+        }
         let fake = FakeNode {
-            machine: Ownership::new(candidate, id.0).with_mesh(MeshId(7)),
+            machine,
             incarnation,
             up: true,
             data: BTreeMap::new(),
             parked: BTreeMap::new(),
+            sealed: BTreeMap::new(),
             silent_since: self.now,
             must_restart: false,
             killed: false,
@@ -247,6 +281,12 @@ impl TestMesh {
         id
     }
 
+    /// Asks the commander for the range of a pinned database, as a router does.
+    pub fn create_range(&mut self, range: RangeId) {
+        self.queue.push_back((self.commander, Input::CreateRange(range)));
+        self.drain();
+    }
+
     pub fn ask_to_join(&mut self, at: u64, connection: u64, candidate: NodeDescriptor) {
         self.queue.push_back((NodeId(at), Input::Joining { connection, candidate }));
         self.drain();
@@ -286,7 +326,7 @@ impl TestMesh {
             self.report_from_stores();
         }
         self.drain();
-        while let Some((at, node)) = self.next_timer().filter(|(at, _)| *at <= end) {
+        while let Some((at, node)) = self.next_timer().filter(|(at, _)| *at <= end && self.inputs_left != Some(0)) {
             self.now = self.now.max(at);
             self.queue.push_back((node, Input::Timer));
             self.drain();
@@ -351,8 +391,9 @@ impl TestMesh {
             let parked = fake.parked.iter().filter(|(range, epoch)| self.dictionary.chain(**range).epoch == **epoch);
             self.queue.extend(parked.map(|(range, epoch)| (*node, Input::Parked { range: *range, epoch: *epoch })));
         }
+        self.sealed().into_iter().for_each(|(node, shard)| self.report_seal(node, shard));
         let mut copies = self.copies_per_beat;
-        for (range, chain) in self.dictionary.clone().ranges() {
+        for (range, chain) in self.dictionary.clone().shards() {
             self.catch_up(range, chain, &mut copies);
         }
     }
@@ -373,10 +414,10 @@ impl TestMesh {
         }
         assert_eq!(fake.data.get(&range), Some(&chain.generation), "a source without data");
         let data = &mut self.nodes.get_mut(&joiner.node).expect("just seen").data;
-        if data.get(&range) != Some(&chain.generation) {
+        if self.dictionary.shard(range).ranges().iter().any(|range| data.get(range) != Some(&chain.generation)) {
             let Some(left) = copies.checked_sub(1) else { return };
             *copies = left;
-            data.insert(range, chain.generation);
+            data.extend(self.dictionary.shard(range).ranges().iter().map(|range| (*range, chain.generation)));
         }
         let epoch = chain.epoch;
         let (joiner, incarnation) = (joiner.node, joiner.incarnation);
@@ -384,7 +425,10 @@ impl TestMesh {
     }
 
     fn drain(&mut self) {
-        while let Some((node, input)) = self.queue.pop_front() {
+        while self.inputs_left != Some(0)
+            && let Some((node, input)) = self.queue.pop_front()
+        {
+            self.inputs_left = self.inputs_left.map(|left| left - 1);
             let now = Now { instant: self.now, wall_ms: 0 };
             let Some(fake) = self.nodes.get_mut(&node).filter(|fake| fake.up) else { continue };
             let mut effects = Vec::new();
@@ -428,6 +472,10 @@ impl TestMesh {
                 self.ordered.insert(id, result.map_err(|why| why.to_string()));
             }
             Effect::Park { range, epoch } => self.park(node, range, epoch),
+            Effect::Seal { shard, epoch } => self.seal(node, shard, epoch),
+            Effect::SendShards { to, message } => {
+                self.queue.push_back((to, Input::Shards { from: node, incarnation, message }));
+            }
             Effect::Vouch { id, ranges } => self.vouch(node, id, &ranges),
             Effect::Note(event) => self.notes.push(event.text),
             // These tests neither compare replicas nor read archives.
@@ -445,6 +493,36 @@ impl TestMesh {
             self.nodes.get_mut(&node).expect("the node exists").parked.insert(range, epoch);
             self.queue.push_back((node, Input::Parked { range, epoch }));
         }
+    }
+
+    pub fn seal(&mut self, node: NodeId, shard: RangeId, epoch: Epoch) {
+        let chain = self.dictionary.chain(shard);
+        let fake = self.nodes.get_mut(&node).expect("the node exists");
+        let heads = chain.head().is_some_and(|head| head.node == node && head.incarnation == fake.incarnation);
+        if heads && chain.epoch == epoch {
+            assert_eq!(self.dictionary.shard_id(shard), shard, "a seal names a shard by its id");
+            fake.sealed.insert(shard, epoch);
+            self.report_seal(node, shard);
+        }
+    }
+
+    fn report_seal(&mut self, node: NodeId, shard: RangeId) {
+        let chain = self.dictionary.chain(shard);
+        let is_up = |replica: &Replica| {
+            self.nodes.get(&replica.node).is_some_and(|fake| fake.up && fake.incarnation == replica.incarnation)
+        };
+        if chain.holders.iter().all(is_up) && !self.slow_seals.contains(&shard) {
+            let seal = Stamp { epoch: chain.epoch, sequence: Sequence(7) };
+            self.queue.push_back((node, Input::Sealed { shard, seal }));
+        }
+    }
+
+    /// The shards that take no writes because of a seal, each with its head.
+    pub fn sealed(&self) -> Vec<(NodeId, RangeId)> {
+        let up = self.nodes.iter().filter(|(_, fake)| fake.up);
+        let seals = up.flat_map(|(node, fake)| fake.sealed.iter().map(|(shard, epoch)| (*node, *shard, *epoch)));
+        let current = seals.filter(|(_, shard, epoch)| self.dictionary.chain(*shard).epoch == *epoch);
+        current.map(|(node, shard, _)| (node, shard)).collect()
     }
 
     fn vouch(&mut self, node: NodeId, id: u64, ranges: &[(RangeId, Epoch)]) {
@@ -478,7 +556,10 @@ impl TestMesh {
             self.bytes += log_entry::encode(entry, before.feature_level()).len();
             self.events.extend(events);
             self.dictionary = Arc::new(dictionary);
-            self.begin_generations(&before);
+            match proposal {
+                Proposal::Regroup(regroup) => self.on_regroup(regroup, &before),
+                _ => self.begin_generations(&before),
+            }
             self.check();
             if matches!(proposal.command(), Some(Command::SetChains(_))) {
                 let waits = |(range, epoch): &(&RangeId, &Epoch)| {
@@ -490,6 +571,22 @@ impl TestMesh {
             self.adopt_all();
         }
         applied
+    }
+
+    /// Checks that the parents were sealed, and gives their copies the generation of the children.
+    fn on_regroup(&mut self, regroup: &Regroup, before: &Dictionary) {
+        for (shard, seal) in &regroup.parents {
+            let head = &self.nodes[&before.chain(*shard).holders[0].node];
+            let has_restarted = head.incarnation != before.chain(*shard).holders[0].incarnation;
+            assert!(has_restarted || head.sealed.get(shard) == Some(&seal.epoch), "shard {shard} is not sealed");
+        }
+        for range in regroup.children.concat() {
+            let copies = self.nodes.values_mut().filter_map(|fake| fake.data.get_mut(&range));
+            for generation in copies.filter(|generation| **generation == before.chain(range).generation) {
+                *generation = self.dictionary.chain(range).generation;
+            }
+        }
+        self.regroups.push(regroup.clone());
     }
 
     /// Gives the first replica of each recreated range its data: the copy that it kept, or an empty one. All replicas of a new range are empty.

@@ -78,8 +78,8 @@ pub fn encode_proposal(proposal: Proposal) -> Command {
         Proposal::Groups(change) => configure(GROUPS, to_hex(&change)),
         Proposal::Backups(change) => configure(BACKUPS, to_hex(&change)),
         Proposal::EndTransition(began) => configure(TRANSITION, began.0.to_string()),
-        // No mesh below level 10 has this proposal. Every dictionary refuses the empty change.
-        Proposal::Regroup(_) => Command::SetChains(Vec::new()),
+        // No mesh below level 10 has these proposals. Every dictionary refuses the empty change.
+        Proposal::Regroup(_) | Proposal::Workers(_) => Command::SetChains(Vec::new()),
     }
 }
 

@@ -49,6 +49,7 @@ fn load() -> NodeLoad {
         forwarded: vec![(range, NodeId(2), 14)],
         workers: 15,
         moves: vec![(range, MoveProgress { permille: 16, keys_moved: 17 })],
+        packed: None,
     }
 }
 

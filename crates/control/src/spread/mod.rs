@@ -1,0 +1,104 @@
+//! `placement.spread`: whether a mesh is *packed* into one shard, or *spread* over its drones.
+//!
+//! The dictionary stores the setting, and placement follows it. With `auto`, the commander spreads a
+//! packed mesh for one of three reasons, and never packs it again by itself. The number of drones
+//! follows from the dictionary. Memory and load follow from the nodes' reports (`spreader`).
+
+mod spreader;
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::dictionary::Dictionary;
+use crate::groups::show_bytes;
+pub use spreader::{Decision, Spreader};
+
+/// Whether the commander splits and merges shards. If not, every range has a log of its own, new
+/// meshes are spread whatever their setting, and the setting cannot change.
+pub const REGROUPS: bool = true;
+
+/// The value of `placement.spread`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Spread {
+    /// Shards are spread evenly over drones and workers.
+    Always,
+    /// All ranges form one shard.
+    Never,
+    /// One shard, until there is a reason to spread.
+    Auto,
+}
+
+/// The default of new meshes. An upgraded mesh has `Always`.
+impl Default for Spread {
+    fn default() -> Self {
+        Self::Auto
+    }
+}
+
+impl Spread {
+    /// The name of the mesh-wide setting.
+    pub const KEY: &str = "placement.spread";
+
+    /// The value as an operator writes it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Always => "always",
+            Self::Never => "never",
+            Self::Auto => "auto",
+        }
+    }
+}
+
+impl fmt::Display for Spread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl FromStr for Spread {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let value = [Self::Always, Self::Never, Self::Auto].into_iter().find(|value| value.name() == text);
+        value.ok_or_else(|| format!("{} must be always, never or auto, not {}", Self::KEY, text.escape_debug()))
+    }
+}
+
+/// The most drones with which `auto` leaves a mesh packed: one for each replica, and a spare.
+pub(crate) fn max_packed_drones(dictionary: &Dictionary) -> usize {
+    usize::from(dictionary.settings.factor) + 1
+}
+
+/// The drones that can take a share of the ranges. One that replaces a failed drone adds nothing.
+fn usable_drones(dictionary: &Dictionary) -> usize {
+    dictionary.drones().filter(|member| member.serves() && !member.drains).count()
+}
+
+/// Why the mesh should be spread for its number of drones, if so.
+pub(crate) fn reason_from_drones(dictionary: &Dictionary) -> Option<String> {
+    let drones = usable_drones(dictionary);
+    let most = max_packed_drones(dictionary);
+    (dictionary.may_spread() && drones > most)
+        .then(|| format!("it reached {drones} drones, and one shard needs no more than {most}"))
+}
+
+/// Whether the mesh is packed and what would spread it, or why it is spread, in one line.
+pub fn describe(dictionary: &Dictionary) -> String {
+    let key = Spread::KEY;
+    let shards = dictionary.shards().count();
+    let packed = if shards == 1 { "packed into one shard".into() } else { format!("packing {shards} shards into one") };
+    let spread = format!("spread over {shards} {}", if shards == 1 { "shard" } else { "shards" });
+    match (dictionary.spread(), dictionary.spread_reason()) {
+        (Spread::Never, _) => format!("{packed}, because {key} is never"),
+        (Spread::Auto, None) => format!(
+            "{packed}; spreads with {} drones, at a third of memory.max or {}, or when its worker is busy",
+            max_packed_drones(dictionary) + 1,
+            show_bytes(spreader::MAX_PACKED_BYTES)
+        ),
+        (Spread::Auto, Some(reason)) => format!("{spread}, because {reason}"),
+        (Spread::Always, _) => format!("{spread}, because {key} is always"),
+    }
+}

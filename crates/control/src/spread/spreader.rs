@@ -1,0 +1,186 @@
+//! Decides from the nodes' reports when memory or load calls for spreading a packed mesh.
+
+use std::time::Duration;
+
+use keyval_types::{Database, Instant};
+
+use super::usable_drones;
+use crate::dictionary::Dictionary;
+use crate::groups::{Loads, RangeFigures, show_bytes};
+use crate::memory_rules::Scope;
+
+/// A larger shard takes long to copy, and an interrupted copy starts again.
+pub(super) const MAX_PACKED_BYTES: u64 = 1 << 30;
+
+/// The shard may take one part in this many of a memory limit. The rest is for the writes that
+/// arrive while the ranges move.
+const MEMORY_SHARE: u64 = 3;
+
+/// A growing shard is spread this many seconds before it would reach its bound.
+const FORESIGHT_SECONDS: f64 = 5.0;
+
+/// A worker counts as busy from this part of a core on.
+const BUSY: f64 = 0.8;
+
+/// How long the worker must be busy without a break.
+const BUSY_TIME: Duration = Duration::from_secs(30);
+
+/// Across shards, a transaction, script or multi-key command costs about ten simple ones. So from
+/// this share of the commands on, spreading would double the work.
+const MAX_MULTI_KEY_SHARE: f64 = 0.1;
+
+/// What the commander should do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// Order the mesh to spread for this reason. An order that is lost is decided again.
+    Spread(String),
+    /// Tell operators why a busy mesh stays packed. Decided once for each busy period.
+    StayPacked(String),
+}
+
+/// The commander's record of how long the packed shard's worker has been busy.
+#[derive(Debug, Default)]
+pub struct Spreader {
+    busy_since: Option<Instant>,
+    /// When the commands were last of a kind that spreading does not help.
+    obstructed_at: Option<Instant>,
+    has_explained: bool,
+}
+
+impl Spreader {
+    /// Looks at the newest loads. The commander calls this at least once a second.
+    pub fn review(&mut self, now: Instant, dictionary: &Dictionary, loads: &Loads) -> Option<Decision> {
+        let Some(figures) = loads.range(Dictionary::PACKED_SHARD).filter(|_| dictionary.may_spread()) else {
+            *self = Self::default();
+            return None;
+        };
+        match reason_from_memory(dictionary, loads, figures) {
+            Some(reason) => Some(Decision::Spread(reason)),
+            None => self.review_load(now, dictionary, loads, figures),
+        }
+    }
+
+    fn review_load(
+        &mut self,
+        now: Instant,
+        dictionary: &Dictionary,
+        loads: &Loads,
+        figures: RangeFigures,
+    ) -> Option<Decision> {
+        let head = dictionary.head_of(Dictionary::PACKED_SHARD);
+        let utilization = head.and_then(|head| loads.packed_utilization(head.node.id));
+        let has_other_worker = usable_drones(dictionary) > 1 || dictionary.max_workers() > 1;
+        let is_busy = has_other_worker && utilization.is_some_and(|part| part >= BUSY);
+        let Some(commands) = figures.commands_per_second.filter(|rate| is_busy && *rate > 0.0) else {
+            *self = Self::default();
+            return None;
+        };
+        let busy_since = *self.busy_since.get_or_insert(now);
+        if let Some(obstacle) = obstacle(dictionary, loads, figures, commands) {
+            self.obstructed_at = Some(now);
+            let explains = now.since(busy_since) >= BUSY_TIME && !self.has_explained;
+            self.has_explained |= explains;
+            let text = || format!("the mesh stays packed although its worker is busy, because {obstacle}");
+            return explains.then(|| Decision::StayPacked(text()));
+        }
+        let seconds = BUSY_TIME.as_secs();
+        let reason = || format!("its worker was busy for {seconds} s, with {commands:.0} commands a second");
+        (now.since(self.obstructed_at.unwrap_or(busy_since)) >= BUSY_TIME).then(|| Decision::Spread(reason()))
+    }
+}
+
+fn reason_from_memory(dictionary: &Dictionary, loads: &Loads, figures: RangeFigures) -> Option<String> {
+    let growth = figures.growth_per_second.unwrap_or(0.0) * FORESIGHT_SECONDS;
+    // A short burst of writes into a small shard says little about its final size.
+    let expected = figures.bytes.saturating_add((growth as u64).min(figures.bytes.saturating_mul(3)));
+    let size = show_bytes(figures.bytes);
+    if expected >= MAX_PACKED_BYTES {
+        return Some(format!(
+            "its data reached {size}, and one shard should stay below {}",
+            show_bytes(MAX_PACKED_BYTES)
+        ));
+    }
+    // While every drone holds every key, spreading gains no memory.
+    if usable_drones(dictionary) <= usize::from(dictionary.settings.factor) {
+        return None;
+    }
+    let of_nodes = loads.nodes().map(|(_, load)| load.memory_limit).filter(|limit| *limit > 0);
+    let of_database = dictionary.memory_rules().get(Scope::Database(Database::ZERO)).and_then(|rule| rule.limit);
+    let limit = of_nodes.chain(of_database).min()?;
+    (expected >= limit / MEMORY_SHARE)
+        .then(|| format!("its data reached {size}, and one shard should stay below a third of {}", show_bytes(limit)))
+}
+
+/// Why spreading would not help with these commands, if so.
+fn obstacle(dictionary: &Dictionary, loads: &Loads, figures: RangeFigures, commands: f64) -> Option<String> {
+    let share = |rate: Option<f64>| rate.unwrap_or(0.0) / commands;
+    let multi_key = share(figures.multi_key_per_second);
+    if multi_key >= MAX_MULTI_KEY_SHARE {
+        let percent = multi_key * 100.0;
+        return Some(format!("{percent:.0}% of its commands are scripts, transactions or use several keys"));
+    }
+    let mut unsharded = dictionary.ranges().skip(dictionary.sharded_ranges()).map(|(range, _)| range);
+    let busiest = unsharded.find(|range| share(loads.range(*range).and_then(|it| it.commands_per_second)) > 0.5)?;
+    Some(format!("most of its commands are for {}, which cannot be divided", dictionary.describe_range(busiest)))
+}
+
+#[cfg(test)]
+mod tests {
+    use keyval_types::{NodeId, RangeId};
+
+    use super::*;
+    use crate::groups::{NodeLoad, PackedLoad, RangeLoad};
+    use crate::ownership::tests::test_mesh::TestMesh;
+    use crate::spread::Spread;
+
+    const MIB: u64 = 1 << 20;
+
+    /// What the head does in one second.
+    #[derive(Clone, Copy, Default)]
+    struct Second {
+        bytes: u64,
+        commands: u64,
+        multi_key: u64,
+        cpu_ms: u64,
+    }
+
+    /// The first decision, and the second in which it is made, on drones with 300 MiB each.
+    fn first_decision(spread: Spread, drones: u64, second: impl Fn(u64) -> Second) -> Option<(u64, Decision)> {
+        let dictionary = TestMesh::with_shards(spread, drones, 2, 1).dictionary;
+        let mut spreader = Spreader::default();
+        let mut loads = Loads::default();
+        let mut total = RangeLoad { range: RangeId(0), keys: 1, bytes: 0, commands: 0, multi_key: 0 };
+        let mut cpu_us = 0;
+        (1..200).find_map(|number| {
+            let now = Instant::default() + Duration::from_secs(number);
+            let second = second(number);
+            total.bytes = second.bytes;
+            total.commands += second.commands;
+            total.multi_key += second.multi_key;
+            cpu_us += second.cpu_ms * 1_000;
+            let packed = Some(PackedLoad { total, cpu_us });
+            loads.record(now, NodeId(1), NodeLoad { at: now, memory_limit: 300 * MIB, packed, ..NodeLoad::default() });
+            Some((number, spreader.review(now, &dictionary, &loads)?))
+        })
+    }
+
+    #[test]
+    fn a_growing_shard_is_spread_before_it_takes_a_third_of_the_limit() {
+        let growing = |number| Second { bytes: number * 2 * MIB, ..Second::default() };
+        assert!(matches!(first_decision(Spread::Auto, 3, growing), Some((45, Decision::Spread(_)))));
+        assert_eq!(first_decision(Spread::Never, 3, growing), None);
+        assert_eq!(first_decision(Spread::Auto, 2, growing), None, "both drones would keep every key");
+    }
+
+    #[test]
+    fn only_a_lasting_load_of_simple_commands_spreads_the_mesh() {
+        let busy = Second { commands: 100_000, cpu_ms: 950, ..Second::default() };
+        assert!(matches!(first_decision(Spread::Auto, 3, |_| busy), Some((32, Decision::Spread(_)))));
+        assert_eq!(first_decision(Spread::Auto, 1, |_| busy), None, "no other worker could help");
+        assert_eq!(first_decision(Spread::Auto, 3, |_| Second { cpu_ms: 400, ..busy }), None);
+        let bursts = |number| if number % 25 == 0 { Second::default() } else { busy };
+        assert_eq!(first_decision(Spread::Auto, 3, bursts), None);
+        let scripts = first_decision(Spread::Auto, 3, |_| Second { multi_key: 40_000, ..busy });
+        assert!(matches!(&scripts, Some((_, Decision::StayPacked(why))) if why.contains("40%")), "{scripts:?}");
+    }
+}
