@@ -78,6 +78,7 @@ mod script_errors;
 mod scripts;
 mod security;
 mod sentinel;
+mod shards;
 mod shared;
 mod shift;
 mod siege;

@@ -26,6 +26,8 @@ pub use machine::wait_for_room;
 /// How long a reply may take before a story calls it lost.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+const SPREAD: &str = "KEYVAL__PLACEMENT__SPREAD";
+
 /// Between two looks at a whole mesh: each costs it as much as hundreds of commands.
 const GLANCE: Duration = Duration::from_millis(50);
 
@@ -67,6 +69,11 @@ impl Plan {
     /// Heads do not follow their clients, so that a command that is sent through another node stays forwarded.
     pub fn with_fixed_heads(self) -> Self {
         self.with("KEYVAL__PLACEMENT__FOLLOW_CLIENTS", "false")
+    }
+
+    /// The mesh is founded with this `placement.spread`.
+    pub fn with_spread(self, value: &str) -> Self {
+        self.with(SPREAD, value)
     }
 
     /// One more setting for all nodes.
@@ -373,6 +380,7 @@ impl Mesh {
             .env("KEYVAL__PEER__ANNOUNCE", &node.announced)
             .env("KEYVAL__MESH__JOIN", join)
             .envs(IN_MEMORY)
+            .envs((!is_released_binary(&self.binary)).then(spread))
             .envs(self.plan.environment.iter().map(|(key, value)| (key, value)))
             .env("KEYVAL__REPLICATION__FACTOR", self.plan.copies.to_string())
             .envs(&node.settings)
@@ -410,6 +418,13 @@ impl Mesh {
         let Ok(Reply::Bulk(text)) = self.ask(node, &["INFO", section]) else { panic!("no INFO of node {node}") };
         let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
         value.and_then(|value| value.trim().parse().ok()).unwrap_or_else(|| panic!("no {field} in {text}"))
+    }
+
+    /// A node's page of Prometheus metrics.
+    pub fn metrics(&self, node: usize) -> String {
+        let mut stream = TcpStream::connect(&self.nodes[node].console).expect("a console");
+        io::Write::write_all(&mut stream, b"GET /metrics HTTP/1.0\r\n\r\n").expect("a request");
+        io::read_to_string(stream).expect("a response")
     }
 
     /// The CPU time that all nodes have spent so far, as far as they still run.
@@ -562,6 +577,12 @@ pub fn until_every(pause: Duration, what: &str, limit: Duration, mut condition: 
 /// Most stories are of memory, and a disk that five nodes share would have its say in all of them.
 const IN_MEMORY: [(&str, &str); 1] = [("KEYVAL__ARCHIVE__MODE", "off")];
 
+/// A test runs on several shards unless it says otherwise, so that it cannot pass only because one
+/// node does everything. `KEYVAL_SPREAD=never` runs it on a packed mesh.
+fn spread() -> (&'static str, String) {
+    (SPREAD, std::env::var("KEYVAL_SPREAD").unwrap_or_else(|_| "always".to_owned()))
+}
+
 fn local(plan: &Plan, port: u16, folder: &Path) -> Child {
     let output = fs::File::create(folder.join("local.out")).expect("an output file");
     let errors = output.try_clone().expect("a second handle");
@@ -571,6 +592,7 @@ fn local(plan: &Plan, port: u16, folder: &Path) -> Child {
         .arg("--dir")
         .arg(folder.join("mesh"))
         .envs(IN_MEMORY)
+        .envs([spread()])
         .envs(plan.environment.iter().map(|(key, value)| (key, value)))
         .stdin(Stdio::null())
         .stdout(output)

@@ -47,6 +47,8 @@ pub struct WorkerStats {
     pub entries_streamed: AtomicU64,
     /// Bytes of keys and values sent in full syncs.
     pub bytes_streamed: AtomicU64,
+    /// Messages sent to other replicas: writes, acknowledgements and parts of full syncs.
+    pub chain_messages: AtomicU64,
     /// Writes resent to replicas that had missed them.
     pub writes_repaired: AtomicU64,
     /// How many full syncs (copies of a whole range to a new replica) were started.

@@ -312,6 +312,7 @@ impl Worker {
         if frames.is_empty() {
             return;
         }
+        self.node.stats[self.number].chain_messages.fetch_add(frames.len() as u64, Ordering::Relaxed);
         let level = self.store.borrow().dictionary().map_or(FeatureLevel::BASE, |it| it.feature_level());
         // Send errors need no handling: they mean that the connection is down or about to close, which the state machine is told.
         self.node.connections.send_frames(&mut frames, level);

@@ -28,7 +28,9 @@ pub fn run(
     };
     let mut pairs: Vec<Pair> = (0..pairs).map(pair).collect();
     crowd::run(&mut pairs, |progress| faults(mesh, progress));
-    assert_eq!(pairs[0].consumer.ask("DBSIZE".to_owned()).as_deref(), Ok("0"), "no job and no id is left");
+    for pattern in ["job:*", "queue*"] {
+        assert_eq!(pairs[0].consumer.ask(format!("KEYS {pattern}")).as_deref(), Ok("[]"), "no job and no id is left");
+    }
 }
 
 impl Worker for Pair {

@@ -1,9 +1,9 @@
 //! A failover is only a pause: the clients of a surviving node get no error, and each of their writes is applied once and in order.
 
-mod counters;
-mod crowd;
+pub mod counters;
+pub mod crowd;
 mod faults;
-mod jobs;
+pub mod jobs;
 mod upgrade;
 
 use std::time::Duration;

@@ -1,7 +1,6 @@
 //! The mesh takes its scheduled backups through failures of nodes and of the target, and reports them.
 
 use std::fs;
-use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
@@ -96,13 +95,6 @@ fn is_partial(entry: &fs::DirEntry) -> bool {
     entry.file_name().to_string_lossy().starts_with('.')
 }
 
-fn metrics(mesh: &Mesh, node: usize) -> String {
-    let (mut stream, mut response) = (TcpStream::connect(&mesh.nodes[node].console).expect("a console"), String::new());
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("a request");
-    stream.read_to_string(&mut response).expect("a response");
-    response
-}
-
 fn ctl_status(mesh: &Mesh, node: usize, flags: &[&str]) -> String {
     let output = Command::new(binary()).args(["ctl", "status", "--at", &mesh.nodes[node].client]).args(flags).output();
     String::from_utf8_lossy(&output.expect("ctl starts").stdout).into_owned()
@@ -126,7 +118,7 @@ fn a_backup_is_taken_although_the_commander_is_killed_during_it_and_restores_wit
         }
         // The pause holds the backup's next read, so that the kill cannot miss the backup.
         call(victim, "CLIENT PAUSE 120000 ALL");
-        until("a backup is held", PATIENCE, || metrics(&mesh, runner).contains("\nkeyval_clients_blocked 1\n"));
+        until("a backup is held", PATIENCE, || mesh.metrics(runner).contains("\nkeyval_clients_blocked 1\n"));
         assert_eq!(kill_and_await_backup(&mesh, runner, observer)["keys"], 50);
         until("two backups are kept, and nothing else", PATIENCE, || {
             let found = entries(target.path());
@@ -153,7 +145,7 @@ fn a_failing_target_is_reported_by_every_node_pauses_no_write_and_is_retried() {
             status_when(client, "it has failed twice", |backup| backup["failure"]["count"].as_u64() >= Some(2));
         let finding = status["problems"].as_array().expect("a list").iter().find(|it| it["code"] == "backup-failed");
         assert!(finding.is_some_and(|finding| finding["grave"] == false), "{status}");
-        assert!(metrics(&mesh, node).contains("\nkeyval_backup_failing 1\n"));
+        assert!(mesh.metrics(node).contains("\nkeyval_backup_failing 1\n"));
         assert_eq!(call(client, "SET color blue"), "OK");
     }
     let (shown, events) = (ctl_status(&mesh, 1, &[]), call(&mut clients[1], "MESH WATCH 0"));
@@ -165,7 +157,7 @@ fn a_failing_target_is_reported_by_every_node_pauses_no_write_and_is_retried() {
     let status = status_when(&mut clients[1], "a retry succeeds", |backup| backup["outcome"] == "ok");
     assert!(!status["problems"].to_string().contains("backup-failed"), "{status}");
     assert!(status["backup"]["last"]["warnings"].to_string().contains("same disk"), "{status}");
-    assert!(metrics(&mesh, 1).contains("\nkeyval_backup_age_seconds "));
+    assert!(mesh.metrics(1).contains("\nkeyval_backup_age_seconds "));
     let json: Value = serde_json::from_str(&ctl_status(&mesh, 1, &["--json"])).expect("JSON");
     assert!(json["backup"]["age_ms"].is_u64() && json["backup"]["last"]["keys"] == 1, "{json}");
 }

@@ -305,6 +305,11 @@ impl Dictionary {
                         "all replicas restarted or stayed away ({names}); recovered from the archive of {}",
                         name(from)
                     )
+                } else if lost.is_empty() {
+                    format!(
+                        "the only replica restarted; recovered from the archive of {}, which lacks some ranges",
+                        name(from)
+                    )
                 } else if self.member(*from).is_some_and(|member| member.node.shares) {
                     format!("all replicas were lost ({names}); recovered by {} from the shared archive", name(from))
                 } else {

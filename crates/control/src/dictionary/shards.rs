@@ -11,7 +11,7 @@ use std::sync::Arc;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::Regroup;
 use keyval_messages::ownership::{Cause, Chain};
-use keyval_types::{FeatureLevel, RangeId, Stamp};
+use keyval_types::{Epoch, FeatureLevel, RangeId, Sequence, Stamp};
 use serde::{Deserialize, Serialize};
 
 use super::Dictionary;
@@ -32,6 +32,8 @@ pub(super) struct ShardRecord {
     base: Stamp,
     /// For each range, the seal of the shard that it came from.
     seals: Vec<Stamp>,
+    /// The ranges that had restarted empty before they joined this shard, each with that epoch.
+    restarts: BTreeMap<RangeId, Epoch>,
 }
 
 impl Shard {
@@ -63,6 +65,26 @@ impl Shard {
     pub fn seal_of(&self, range: RangeId) -> Option<Stamp> {
         let record = self.record.as_ref()?;
         record.seals.get(record.ranges.binary_search(&range).ok()?).copied()
+    }
+
+    /// The epoch in which a range last started empty. The shard's `chain` has the latest of any range.
+    pub fn begun(&self, range: RangeId, chain: &Chain) -> Epoch {
+        match self.record.as_ref().filter(|record| chain.begun < record.base.epoch) {
+            Some(record) => record.restarts.get(&range).copied().unwrap_or_default(),
+            None => chain.begun,
+        }
+    }
+
+    /// The stamp that a node offers for a copy that lacks some ranges. It precedes every write that
+    /// the shard with this chain has (guard S6).
+    pub fn incomplete_stamp(chain: &Chain) -> Stamp {
+        Stamp { epoch: chain.begun.max(Epoch(1)), sequence: Sequence(0) }
+    }
+
+    /// Whether a copy with this stamp has all ranges, as they were at one instant.
+    pub(crate) fn is_exact(&self, offered: Stamp, chain: &Chain) -> bool {
+        let has_restarted = chain.begun > self.base().epoch;
+        offered != Self::incomplete_stamp(chain) && (offered >= self.base() || has_restarted)
     }
 }
 
@@ -148,7 +170,12 @@ impl Dictionary {
     /// Makes the ranges of a new mesh one shard. They have the same chain and no writes.
     pub(super) fn found_one_shard(&mut self) {
         let ranges = self.ranges().map(|(range, _)| range).collect();
-        Arc::make_mut(&mut self.shards).insert(ShardRecord { ranges, base: Stamp::default(), seals: Vec::new() });
+        Arc::make_mut(&mut self.shards).insert(ShardRecord {
+            ranges,
+            base: Stamp::default(),
+            seals: Vec::new(),
+            restarts: BTreeMap::new(),
+        });
     }
 
     pub(super) fn regroup(&mut self, change: &Regroup) -> Result<Vec<Event>, String> {
@@ -157,10 +184,15 @@ impl Dictionary {
         let highest = change.parents.iter().map(|(_, seal)| seal.sequence).max().unwrap_or_default();
         let base = Stamp { epoch: chain.epoch, sequence: highest.next() };
         let seals: BTreeMap<RangeId, Stamp> = change.parents.iter().copied().collect();
+        let restart = |range: &RangeId| {
+            let begun = self.shard(*range).begun(*range, self.chain(*range));
+            (begun > Epoch(0)).then_some((*range, begun))
+        };
         let record = |ranges: &Vec<RangeId>| ShardRecord {
             ranges: ranges.clone(),
             base,
             seals: ranges.iter().map(|range| seals[&self.shard_id(*range)]).collect(),
+            restarts: ranges.iter().filter_map(restart).collect(),
         };
         let records: Vec<ShardRecord> = change.children.iter().map(record).collect();
         for record in records {

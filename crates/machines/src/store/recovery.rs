@@ -183,8 +183,9 @@ impl Store {
         };
         let Some(lookup) = self.shared_lookups.get_mut(&shard.id()).filter(|it| it.epoch == epoch) else { return };
         lookup.awaited.remove(&range);
-        // A copy from before the shard last restarted empty does not count.
-        let copy = copy.filter(|(archived, _)| archived.whole && !chain.predates_reset(archived.applied));
+        // A copy from before the range last restarted empty does not count.
+        let is_valid = |stamp: Stamp| stamp == Stamp::default() || stamp.epoch >= shard.begun(range, chain);
+        let copy = copy.filter(|(archived, _)| archived.whole && is_valid(archived.applied));
         lookup.found.extend(copy.map(|(archived, keyspace)| (range, archived, keyspace)));
         if !lookup.awaited.is_empty() {
             return;

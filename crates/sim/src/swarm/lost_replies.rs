@@ -62,6 +62,20 @@ impl Nemesis {
         Some(())
     }
 
+    /// Breaks that link once the shard that has run the writes is split or merged.
+    pub(super) fn lose_reply_before_regroup(&mut self, world: &mut World) -> Option<()> {
+        let target = self.find_target(world, |_| true)?;
+        let base = |world: &World| world.newest_dictionary().map(|newest| newest.shard(target.range).base());
+        let before = base(world);
+        self.write_unanswered(world, &target);
+        self.change_spread(world);
+        let has_regrouped = self.wait_until(world, Duration::from_secs(1), |world| base(world) != before);
+        self.wait_during(world, round_trip(world) * 2);
+        world.reset(target.head, target.client);
+        world.release(target.head, target.client);
+        has_regrouped.then_some(())
+    }
+
     /// Ends or cuts off the head between replicating and replying. Sometimes the replies of its successor are lost too.
     fn lose_head(&mut self, world: &mut World) -> Option<()> {
         let target = self.find_target(world, |target| !target.followers.is_empty())?;

@@ -18,6 +18,7 @@ mod operators;
 mod plan;
 mod pressure;
 mod recovery;
+mod regroups;
 mod settings;
 mod targeted;
 mod transactions;
@@ -40,7 +41,7 @@ use keyval_types::Database;
 use nemesis::Nemesis;
 pub use nemesis::{Fault, all_faults};
 use plan::{Focus, Plan, one_in};
-use settings::{SettingChanges, SpreadChanges};
+use settings::SettingChanges;
 
 pub use crate::deprecated::swarm::*;
 
@@ -108,7 +109,8 @@ pub struct Outcome {
     /// The number of events in the digest.
     pub events: u64,
     /// How often each kind of fault occurred. The names that begin with `pipeline_` count checked pipelines and their commands,
-    /// those that begin with `group_` the changes and checks of key groups, and those with `memory_` the effects of memory pressure.
+    /// those that begin with `group_` the changes and checks of key groups, those with `memory_` the effects of memory pressure,
+    /// and those with `shard_` the splits and merges.
     pub faults: BTreeMap<&'static str, u64>,
     /// The numbers of client operations that succeeded and that did not.
     pub operations: (u64, u64),
@@ -170,12 +172,8 @@ fn run(seed: u64, plan: &Plan, world: &mut World, nemesis: &mut Nemesis, options
     start_workloads(seed, plan, spans, world, nemesis, options);
     let until = world.now() + options.harm;
     let mut changes = plan.changes_settings.then(|| SettingChanges::new(seed, options));
-    let mut spread_changes = plan.changes_spread.then(|| SpreadChanges::new(seed));
     while world.now() < until && world.checkers.violation().is_none() {
         if let Some(changes) = &mut changes {
-            changes.act(world, nemesis);
-        }
-        if let Some(changes) = &mut spread_changes {
             changes.act(world, nemesis);
         }
         nemesis.act(world);
@@ -257,6 +255,9 @@ fn start_workloads(seed: u64, plan: &Plan, spans: bool, world: &mut World, nemes
     if plan.has_pipelines {
         world.start_pipelines();
         nemesis.aim_at_pipelines(only);
+    }
+    if plan.changes_spread {
+        nemesis.aim_at_regroups(only);
     }
     world.set_random_affinities(plan.moves_heads);
 }

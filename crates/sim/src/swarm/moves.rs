@@ -148,7 +148,7 @@ impl Nemesis {
         Some(world.wait_for(Watch::anywhere(WatchAction::Hears, step), STEP_WITHIN)?.host)
     }
 
-    fn strike(&mut self, world: &mut World, host: Host) -> Option<()> {
+    pub(super) fn strike(&mut self, world: &mut World, host: Host) -> Option<()> {
         let silently = self.random.gen_ratio(1, 3);
         world.places[host.0].runs().then(|| self.kill(world, host, silently))
     }

@@ -16,6 +16,7 @@ use rand_chacha::ChaCha8Rng;
 use super::lost_replies::{AIMED_FAULTS, AimedFault};
 use super::moves::{ARCHIVE_FAULTS, MOVE_FAULTS};
 use super::plan::Focus;
+use super::regroups::REGROUP_FAULTS;
 use crate::clock::Time;
 use crate::disk::{Disk, Health};
 use crate::network::{Host, between};
@@ -39,6 +40,9 @@ const AIMED_PERIOD: u32 = 5;
 
 /// In a run with key groups, one fault in this many is aimed at a move.
 const MOVE_PERIOD: u32 = 4;
+
+/// In a run that packs and spreads its mesh, one fault in this many is aimed at a split or merge.
+const REGROUP_PERIOD: u32 = 3;
 
 /// A round of pipelines starts just before a fault, but on average no more often than this.
 const MIN_ROUND_PAUSE: Duration = Duration::from_secs(5);
@@ -222,6 +226,8 @@ pub(super) struct Nemesis {
     aimed: Option<Vec<Fault>>,
     /// The faults that may be aimed at the moves of key groups. Empty if the run has no groups.
     move_faults: Vec<AimedFault>,
+    /// The faults that are aimed at splits and merges. Empty unless the run packs and spreads its mesh.
+    regroup_faults: Vec<AimedFault>,
     /// The mean pause between two faults.
     pause: Duration,
     /// The longest delay between waking the clients and injecting a fault.
@@ -257,6 +263,7 @@ impl Nemesis {
             faults,
             aimed: None,
             move_faults: Vec::new(),
+            regroup_faults: Vec::new(),
             pause,
             max_fault_delay,
             undo: Vec::new(),
@@ -284,12 +291,23 @@ impl Nemesis {
         self.move_faults = all.filter(|(kind, ..)| only.is_none_or(|it| it.contains(kind))).collect();
     }
 
+    /// Aims some faults at splits and merges, as far as `only` allows their kinds. Call it last.
+    pub(super) fn aim_at_regroups(&mut self, only: Option<&[Fault]>) {
+        // Only a run with pipelines can tell that a lost reply has made a write run twice.
+        let has_pipelines = self.aimed.is_some();
+        let is_allowed =
+            |(kind, ..): &AimedFault| only.is_none_or(|it| it.contains(kind)) && (has_pipelines || *kind != Fault::Cut);
+        self.regroup_faults = REGROUP_FAULTS.into_iter().filter(is_allowed).collect();
+    }
+
     /// Counts the injected faults, lost connections, out-of-memory errors, triggered fault injection points and pipelines, by name.
     pub(super) fn counts(&self, world: &World) -> BTreeMap<&'static str, u64> {
         let mut counts = self.counts.clone();
         counts.insert("broken connections", world.network.broken());
         let crowded: u64 = world.clients.iter().map(|client| client.crowded).sum();
         counts.extend((crowded > 0).then_some(("full node", crowded)));
+        let regroups = [("shard_splits", world.shards.splits), ("shard_merges", world.shards.merges)];
+        counts.extend(regroups.into_iter().filter(|(_, count)| *count > 0));
         counts.extend(world.fired());
         counts.extend(world.pipeline_counts());
         counts.extend(world.group_counts());
@@ -310,6 +328,9 @@ impl Nemesis {
         self.wait(world, world.now() + moment);
         let injected = if !self.move_faults.is_empty() && self.random.gen_ratio(1, MOVE_PERIOD) {
             let (_, name, inject) = *self.move_faults.choose(&mut self.random).expect("the list is not empty");
+            inject(self, world).map(|()| name)
+        } else if !self.regroup_faults.is_empty() && self.random.gen_ratio(1, REGROUP_PERIOD) {
+            let (_, name, inject) = *self.regroup_faults.choose(&mut self.random).expect("the list is not empty");
             inject(self, world).map(|()| name)
         } else if self.aimed.is_some() && self.random.gen_ratio(1, AIMED_PERIOD) {
             self.inject_aimed(world)

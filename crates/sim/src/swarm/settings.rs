@@ -11,7 +11,6 @@ use super::nemesis::{Fault, Nemesis};
 use super::{Options, pick};
 use crate::network::{Host, between};
 use crate::world::World;
-use keyval_control::spread::Spread;
 use keyval_messages::ownership::Order;
 
 /// The settings and their values to draw from. Repeated entries are more likely. The mesh refuses some combinations.
@@ -55,33 +54,6 @@ impl SettingChanges {
         world.order(commander.host, Order::Configure { key: key.into(), value: value.into() }, Duration::from_secs(10));
         nemesis.count("setting change");
         let until = world.now() + between(&mut self.random, (Duration::ZERO, MAX_HEAD_START));
-        nemesis.wait(world, until);
-    }
-}
-
-/// An operator who packs and spreads the mesh, so that faults meet splits and merges.
-#[derive(Debug)]
-pub(super) struct SpreadChanges {
-    random: ChaCha8Rng,
-}
-
-impl SpreadChanges {
-    pub(super) fn new(seed: u64) -> Self {
-        Self { random: ChaCha8Rng::seed_from_u64(seed ^ 0x5B4E) }
-    }
-
-    /// Orders the other layout before a third of the faults.
-    pub(super) fn act(&mut self, world: &mut World, nemesis: &mut Nemesis) {
-        let Some(commander) = world.commander().filter(|_| self.random.gen_ratio(1, 3)) else { return };
-        let is_packed = world.newest_dictionary().is_some_and(|dictionary| dictionary.is_packed());
-        let spread = if is_packed { Spread::Always } else { Spread::Never };
-        world.log(commander.host, || format!("is told to set {} to {spread}", Spread::KEY));
-        let order = Order::Configure { key: Spread::KEY.into(), value: spread.to_string() };
-        world.order(commander.host, order, Duration::from_secs(10));
-        nemesis.count("spread change");
-        // A split follows the order at once, and a merge only after the moves.
-        let longest = *pick(&mut self.random, &[Duration::from_millis(30), MAX_HEAD_START]);
-        let until = world.now() + between(&mut self.random, (Duration::ZERO, longest));
         nemesis.wait(world, until);
     }
 }

@@ -38,6 +38,8 @@ fn durability(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Resu
     out.gauge("replication_lag_writes", "Writes at this head that wait for their replicas.", writes)?;
     out.gauge("replication_lag_seconds", "How long the oldest of those writes has waited.", replication_lag)?;
     out.counter("replication_streamed_bytes", "Keys and values sent in full copies.", facts.bytes_streamed)?;
+    let messages = node.sum(|stats| &stats.chain_messages);
+    out.counter("replication_messages", "Messages sent to other replicas, each with any number of writes.", messages)?;
     out.gauge("archive_behind_bytes", "Size of the changes not yet archived.", facts.unarchived_bytes)?;
     out.gauge("archive_lag_seconds", "Age of the oldest change not yet archived.", archive_lag)?;
     out.flag("archive_failing", "1 if the archive cannot be written.", facts.archive_failing)

@@ -150,7 +150,7 @@ impl StepContext<'_> {
                 None => asked.push(node),
                 Some(None) => {}
                 Some(Some(until)) => {
-                    has_all |= extent == CopyExtent::All;
+                    has_all |= extent == CopyExtent::All && self.dictionary.shard(range).is_exact(until, chain);
                     reached = reached.max(until.epoch);
                     if let CopyExtent::Until(epoch) = extent {
                         reached = reached.max(epoch);
@@ -185,7 +185,10 @@ impl StepContext<'_> {
     fn recover_from(&self, range: RangeId, chain: &Chain, from: NodeId) -> NextStep {
         let incarnation = self.dictionary.roster[&from].node.incarnation;
         let replica = Replica { node: from, incarnation, state: ReplicaState::Serving };
-        let lost = chain.serving().map(|replica| replica.node).collect();
+        let offered = self.reports.reported_copy(range, chain.epoch, NodeIncarnation { node: from, incarnation });
+        let is_exact = offered.flatten().is_none_or(|stamp| self.dictionary.shard(range).is_exact(stamp, chain));
+        // A copy that lacks ranges is no better than that of a former replica, and is reported as a loss.
+        let lost = chain.serving().map(|replica| replica.node).filter(|node| is_exact || *node != from).collect();
         let cause = Cause::Recalled { from, lost };
         let change = SetChain { range, expected: chain.epoch, holders: vec![replica], anew: true, cause };
         NextStep::Change(Urgency::Unserved, change)

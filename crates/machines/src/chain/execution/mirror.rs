@@ -27,7 +27,7 @@ pub(super) fn mirror_reply(
     ctx: &mut Context,
 ) -> Reply {
     let Ok(request) = codec::decode::<Request>(&arguments[4]) else { return errors::syntax() };
-    let begun = replication.chain().begun;
+    let begun = replication.begun(range);
     let known =
         request.position.as_ref().filter(|it| it.begun == begun && replication.has_writes_after(range, it.applied));
     // The writes of this reply stay too, because a mirror that restarts may ask for them again.
@@ -65,7 +65,7 @@ fn mirror_response(
     Response {
         starts_over: known.is_none(),
         updates,
-        position: Position { begun: replication.chain().begun, applied: replication.last_write_to(range), cursor },
+        position: Position { begun: replication.begun(range), applied: replication.last_write_to(range), cursor },
         client_writes: changed.client_writes(),
         has_intents: keyspace.has_ledger(Ledger::Intents),
     }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use keyval_messages::writes::WriteRef;
-use keyval_types::{Instant, RangeId, Sequence, Stamp};
+use keyval_types::{Epoch, Instant, RangeId, Sequence, Stamp};
 
 use crate::chain::context::Context;
 use crate::chain::replication::Replication;
@@ -79,6 +79,11 @@ impl Replication {
     /// The position of a follower that has all writes to a range.
     pub fn last_write_to(&self, range: RangeId) -> Stamp {
         self.ranges[range].last_write
+    }
+
+    /// The epoch in which a range last started empty.
+    pub fn begun(&self, range: RangeId) -> Epoch {
+        self.shard.as_ref().map_or(self.chain.begun, |shard| shard.begun(range, &self.chain))
     }
 
     /// Whether the backlog has all writes to a range after this one.

@@ -381,6 +381,7 @@ impl Replication {
     /// The progress of the log that has this range. The base of a log is no write, so it counts as the range's seal.
     pub fn progress(&self, range: RangeId) -> Progress {
         let seal = self.shard.as_ref().and_then(|shard| shard.seal_of(range));
+        let seal = seal.filter(|_| self.chain.begun < self.base.epoch);
         Progress {
             epoch: self.epoch,
             generation: self.chain.generation,

@@ -24,7 +24,7 @@ use keyval_control::dictionary::Shard;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::ownership::Chain;
-use keyval_types::{RangeId, Sequence, Stamp};
+use keyval_types::{RangeId, Stamp};
 
 use super::range_log::RangeLog;
 use super::{Dataset, Replication};
@@ -149,7 +149,8 @@ impl Replication {
         let is_at_base = logs().all(|(range, log)| Some(log.stamp) == seal_of(range));
         self.inexact = match () {
             () if logs().any(|(_, log)| log.is_missing) => Some(Inexact::Incomplete),
-            () if is_at_base || highest.epoch >= self.base.epoch => None,
+            // Without any stamp the copy is empty, as after a restart from nothing.
+            () if is_at_base || highest.epoch >= self.base.epoch || highest == Stamp::default() => None,
             () => Some(Inexact::BeforeSeals),
         };
         self.applied = if is_at_base { self.base } else { highest };
@@ -165,7 +166,7 @@ impl Replication {
     pub(super) fn rank(&self) -> Stamp {
         match self.inexact {
             None | Some(Inexact::BeforeSeals) => self.applied,
-            Some(Inexact::Incomplete) => Stamp { epoch: self.chain.begun, sequence: Sequence(0) },
+            Some(Inexact::Incomplete) => Shard::incomplete_stamp(&self.chain),
         }
     }
 

@@ -1,0 +1,98 @@
+//! A mesh spreads, grows and packs again while clients check every reply.
+
+use super::{set_spread, settled_shards, until_packed, until_spread};
+use crate::backup::fill;
+use crate::exactly_once::counters::{self, Load};
+use crate::exactly_once::crowd::Progress;
+use crate::exactly_once::jobs;
+use crate::mesh::{Mesh, Plan};
+use crate::number_from_environment;
+use crate::pinned::{self, ask, connect};
+
+fn key_count(mesh: &Mesh) -> String {
+    ask(&mut connect(&mesh.nodes[0].client, 0), "DBSIZE")
+}
+
+fn quick_plan(spread: &str) -> Plan {
+    let plan = pinned::plan(3, 2).with_spread(spread).with("KEYVAL__NODE__WORKERS", "2");
+    plan.with("KEYVAL__CLIENT__PARK", "30s").with("KEYVAL__ARCHIVE__MODE", "behind")
+}
+
+fn spread_grow_and_pack(mesh: &mut Mesh, progress: &Progress) {
+    set_spread(mesh, "always");
+    until_spread(mesh);
+    progress.wait();
+    mesh.add(0);
+    until_spread(mesh);
+    progress.wait();
+    set_spread(mesh, "never");
+    until_packed(mesh);
+}
+
+fn assert_replicas_agree(mesh: &Mesh) {
+    let verified = mesh.ctl(0, &["verify"]).expect("a report");
+    assert_eq!(verified["equal"], true, "{verified}");
+}
+
+#[test]
+fn a_mesh_spreads_grows_and_packs_again_without_an_error() {
+    let mut mesh = pinned::start(quick_plan("never"));
+    until_packed(&mesh);
+    counters::run(&mut mesh, &[0, 1], Load { clients: 28, depth: 8, databases: &[0, 1] }, spread_grow_and_pack);
+    assert_replicas_agree(&mesh);
+}
+
+#[test]
+fn a_packed_mesh_keeps_its_keys_through_a_crash_of_all_nodes_and_spreads_for_a_fourth_drone() {
+    let mut mesh = pinned::start(quick_plan("auto").with("KEYVAL__ARCHIVE__MODE", "through"));
+    until_packed(&mesh);
+    fill(&mesh, 2_000, 20);
+    mesh.kill_all();
+    mesh.start_again();
+    until_packed(&mesh);
+    assert_eq!(key_count(&mesh), "2000");
+
+    mesh.add(0);
+    until_spread(&mesh);
+    let summary = settled_shards(&mesh, 0)["summary"].to_string();
+    assert!(summary.contains("4 drones"), "{summary}");
+    assert_eq!(key_count(&mesh), "2000");
+    assert_replicas_agree(&mesh);
+}
+
+/// Two replicas of 15 MB fit three nodes of 12 MB only if they are spread.
+#[test]
+fn a_packed_mesh_that_fills_up_spreads_before_it_refuses_a_write() {
+    let mesh =
+        pinned::start(quick_plan("auto").with("KEYVAL__MEMORY__MAX", "12MiB").with("KEYVAL__MESH__RANGES", "64"));
+    until_packed(&mesh);
+    fill(&mesh, 13_000, 1_000);
+    until_spread(&mesh);
+    assert_eq!(key_count(&mesh), "13000");
+
+    let refusal = mesh.ask(0, &["MESH", "CONFIGURE", "placement.spread", "never"]).unwrap();
+    assert!(format!("{refusal:?}").contains("REFUSED"), "{refusal:?}");
+    assert_eq!(settled_shards(&mesh, 0)["spread"], "auto");
+}
+
+#[test]
+#[ignore = "alone: make test-long"]
+fn five_million_keys_a_thousand_clients_and_a_queue_are_spread_and_packed_without_an_error() {
+    let keys = number_from_environment("KEYVAL_KEYS", 5_000_000);
+    let plan = Plan::of(3, 2).with_spread("never").with("KEYVAL__ARCHIVE__MODE", "behind");
+    let plan = plan.with("KEYVAL__PLACEMENT__BUDGET", "64MiB").with("KEYVAL__NODE__WORKERS", "2");
+    // A thousand clients and eight workers share a few cores.
+    let mut mesh = pinned::start(plan.with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__CLIENT__PARK", "20s"));
+    until_packed(&mesh);
+    fill(&mesh, keys, 16);
+    let load = Load { clients: 1_000, depth: 4, databases: &[0, 0, 1] };
+    counters::run(&mut mesh, &[0, 1], load, |mesh, progress| {
+        jobs::run(mesh, [0, 1], (20, 8), |mesh, _| spread_grow_and_pack(mesh, progress));
+    });
+    let mut client = connect(&mesh.nodes[0].client, 0);
+    for first in (0..keys).step_by(200) {
+        let names: Vec<_> = (first..keys.min(first + 200)).map(|key| format!("filled:{key}")).collect();
+        assert_eq!(ask(&mut client, &format!("EXISTS {}", names.join(" "))), names.len().to_string());
+    }
+    assert_replicas_agree(&mesh);
+}

@@ -1,0 +1,53 @@
+//! Shards: what a spread mesh costs, and that packing and spreading lose nothing and cost no error.
+
+mod changes;
+mod costs;
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::mesh::{Mesh, until_every};
+
+const PATIENCE: Duration = Duration::from_secs(240);
+
+const POLL: Duration = Duration::from_millis(100);
+
+/// The field `shards` of a node's status, once no range is on its way. Null until then.
+fn settled_shards(mesh: &Mesh, node: usize) -> Value {
+    let status = mesh.ctl(node, &["status"]).unwrap_or_default();
+    let ranges = &status["ranges"];
+    let is_still = status["well"] == true && ranges["loading"] == 0 && ranges["leaving"] == 0;
+    if is_still && status["progress"].is_null() { status["shards"].clone() } else { Value::Null }
+}
+
+pub fn set_spread(mesh: &Mesh, value: &str) {
+    let reply = mesh.ask(0, &["MESH", "CONFIGURE", "placement.spread", value]).expect("a reply");
+    assert!(reply.text().is_some_and(|text| text.contains("placement.spread")), "{reply:?}");
+}
+
+pub fn until_packed(mesh: &Mesh) {
+    until_every(POLL, "the mesh is one shard", PATIENCE, || {
+        let shards = settled_shards(mesh, 0);
+        shards["packed"] == true && shards["total"] == 1
+    });
+}
+
+/// Waits until every node heads ranges, and no more will move.
+pub fn until_spread(mesh: &Mesh) {
+    until_every(POLL, "every node heads a shard", PATIENCE, || {
+        let roster = mesh.ctl(0, &["nodes"]).unwrap_or_default();
+        let heads = roster["nodes"].as_array().into_iter().flatten().filter(|node| node["heads"] != 0).count();
+        heads == mesh.nodes.len() && settled_shards(mesh, 0)["packed"] == false
+    });
+}
+
+/// The sum of a counter over all nodes.
+fn total(mesh: &Mesh, metric: &str) -> f64 {
+    let of_node = |node| {
+        let page = mesh.metrics(node);
+        let value = page.lines().find_map(|line| line.strip_prefix(metric)?.strip_prefix(' ')?.parse::<f64>().ok());
+        value.unwrap_or_else(|| panic!("no {metric} in {page}"))
+    };
+    (0..mesh.nodes.len()).map(of_node).sum()
+}
