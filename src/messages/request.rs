@@ -33,6 +33,10 @@ pub struct RangeRequest {
     /// What the receiver is to do.
     #[serde(default, skip_serializing_if = "is_default")]
     pub operation: RangeOperation,
+    /// Whether the command may use every range of the shard, and not only `range`. An `EXEC` then has
+    /// the form of one for a coordinator. Needs feature level 10.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub spans_shard: bool,
 }
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -47,7 +51,7 @@ impl RangeRequest {
 
     /// A request that belongs to no session yet.
     pub fn new(range: RangeId, operation: RangeOperation, words: CommandArgs, write: bool) -> Self {
-        Self { range, words, write, session: 0, id: None, groups: 0, is_no_touch: false, operation }
+        Self { range, words, write, session: 0, id: None, groups: 0, is_no_touch: false, operation, spans_shard: false }
     }
 
     /// A request whose operation runs no command.

@@ -2,8 +2,8 @@
 
 use keyval_types::{RangeId, Slot};
 
-use crate::KeyMap;
 use crate::groups::{GroupTable, RuleState};
+use crate::{KeyMap, ShardMap};
 
 /// Where a key belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,13 +20,15 @@ pub struct Locator<'a> {
     map: KeyMap,
     /// Present only for a sharded database that has groups.
     groups: Option<&'a GroupTable>,
+    /// Present only if commands may use several ranges of a shard, and some shard has several.
+    shards: Option<&'a ShardMap>,
 }
 
 impl From<KeyMap> for Locator<'_> {
     /// The locator of a database without groups.
     #[inline]
     fn from(map: KeyMap) -> Self {
-        Self { map, groups: None }
+        Self { map, groups: None, shards: None }
     }
 }
 
@@ -34,7 +36,25 @@ impl<'a> Locator<'a> {
     /// The locator of the database with this map. Groups concern only a sharded one.
     #[inline]
     pub fn new(map: KeyMap, table: &'a GroupTable) -> Self {
-        Self { map, groups: (!map.is_pinned() && !table.groups().is_empty()).then_some(table) }
+        Self { map, groups: (!map.is_pinned() && !table.groups().is_empty()).then_some(table), shards: None }
+    }
+
+    /// The same for commands that may use all ranges of a shard together.
+    #[inline]
+    pub fn with_shards(self, shards: &'a ShardMap) -> Self {
+        Self { shards: (!shards.is_empty()).then_some(shards), ..self }
+    }
+
+    /// The id of a range's shard, if a command may use other ranges of it too.
+    #[inline]
+    pub fn shard_of(self, range: RangeId) -> Option<RangeId> {
+        self.shards?.shard_of(range)
+    }
+
+    /// Whether a command may use all ranges of the mesh together.
+    #[inline]
+    pub fn is_packed(self) -> bool {
+        self.shards.is_some_and(ShardMap::is_packed)
     }
 
     /// How the keys map to ranges that belong to no group.
@@ -81,14 +101,19 @@ impl<'a> Locator<'a> {
         }
     }
 
-    /// A test for the keys with which `first` can be used without a coordinator: those of its group or pinned database, or else those of
-    /// its slot that are in its range.
+    /// A test for the keys with which `first` can be used without a coordinator: those of its
+    /// shard, its group or its pinned database, or else those of its slot that are in its range.
     #[inline]
     pub fn companions_of(self, first: &[u8]) -> impl Fn(&[u8]) -> bool + use<'a> {
+        let shard = self.shards.and_then(|shards| shards.shard_of(self.range_of(first)));
         let range = self.groups.map(|_| self.range_of(first));
-        let needs_slot = !self.is_pinned() && range.is_none_or(|range| self.map.ids().contains(&range.0));
+        let needs_slot =
+            shard.is_none() && !self.is_pinned() && range.is_none_or(|range| self.map.ids().contains(&range.0));
         let slot = needs_slot.then(|| Slot::of_key(first));
         move |key: &[u8]| {
+            if shard.is_some() {
+                return self.is_packed() || self.shard_of(self.range_of(key)) == shard;
+            }
             slot.is_none_or(|slot| Slot::of_key(key) == slot) && range.is_none_or(|range| self.range_of(key) == range)
         }
     }

@@ -56,8 +56,8 @@ impl<'a> Call<'a> {
         self.routing_key_in(KeyMap::Sharded(SLOTS.into()).into())
     }
 
-    /// Like [`Call::routing_key`], in any database. The keys must share a range. In that of a group or a pinned database, they need not
-    /// share a slot.
+    /// Like [`Call::routing_key`], in any database. The keys must share a range, or a shard that the
+    /// locator knows. In a shard, a group or a pinned database, they need not share a slot.
     #[inline(always)]
     pub fn routing_key_in(self, locator: Locator<'_>) -> Option<&'a [u8]> {
         let first =
@@ -67,6 +67,14 @@ impl<'a> Call<'a> {
         }
         let has_one_key = self.command.keys.last == self.command.keys.first && self.command.work.movable_keys.is_none();
         (has_one_key || locator.is_pinned() || self.are_keys_together(first, locator)).then_some(first)
+    }
+
+    /// Whether a call that has a routing key may use other ranges than that key's.
+    #[doc(hidden)]
+    #[inline]
+    pub fn may_leave_range(self, locator: Locator<'_>) -> bool {
+        let has_one_key = self.command.keys == KeyPlaces::ONE && self.command.work.movable_keys.is_none();
+        !has_one_key && (self.command.work.is_compound || !locator.is_pinned() && self.keys().nth(1).is_some())
     }
 
     fn are_keys_together(self, first: &[u8], locator: Locator<'_>) -> bool {

@@ -3,13 +3,18 @@
 //! A change is first only *staged*. It is applied early, with an undo record, if the transaction reads after writing. Most commands
 //! read first and write last, so they never pay for undo records. The log is reused between transactions and then allocates nothing.
 
+mod by_range;
+
 use std::ops::Range;
 
 use bytes::Bytes;
 use keyval_messages::chain::{Change, ChangeRef, DataRef, MAX_COPIED_BYTES, RecordKind};
 use keyval_messages::changes::{LARGE_CHANGE_BYTES, put_change};
 use keyval_messages::writes::WriteRef;
+use keyval_types::RangeId;
 
+pub use self::by_range::RangeChanges;
+use super::Keyspaces;
 use super::outbox::{Mark, Outbox};
 use super::tally::Tally;
 use crate::keyspace::collection::{CollectionId, Stored};
@@ -20,7 +25,7 @@ const MAX_REUSED_BYTES: usize = 64 << 10;
 const MAX_REUSED_CHANGES: usize = 256;
 
 /// The changes of one transaction, in order.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct ChangeLog {
     staged: Vec<Staged>,
     /// The keys and small values of the staged changes and of the undo records.
@@ -29,6 +34,10 @@ pub struct ChangeLog {
     undo: Vec<Undo>,
     /// The changes in the replication format, after [`ChangeLog::pack`].
     packed: Vec<u8>,
+    /// On a shard: the range to which the next change belongs.
+    pub(super) range: RangeId,
+    /// The range and index of each change, after [`ChangeLog::sort_by_range`].
+    sorted: Vec<(RangeId, usize)>,
     /// How many expired keys the transaction found and deleted.
     pub(super) expired: u64,
     /// The buffer in which a packed collection is edited.
@@ -53,6 +62,18 @@ struct Staged {
     key: Range<usize>,
     hint: Hint,
     action: Action,
+    /// Meaningful only on a shard.
+    range: RangeId,
+}
+
+impl Staged {
+    #[inline]
+    fn expiry(&self) -> Option<u64> {
+        match self.action {
+            Action::Put(.., expiry) | Action::PutShared(.., expiry) | Action::Expire(expiry) => expiry,
+            Action::Delete | Action::DeleteElement | Action::Clear => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -72,6 +93,23 @@ enum Undo {
     Record(Action),
     /// The keyspace before it was cleared.
     Keyspace(Box<Keyspace>),
+}
+
+impl Default for ChangeLog {
+    fn default() -> Self {
+        Self {
+            staged: Vec::new(),
+            bytes: Vec::new(),
+            undo: Vec::new(),
+            packed: Vec::new(),
+            range: RangeId(0),
+            sorted: Vec::new(),
+            expired: 0,
+            scratch: Vec::new(),
+            outbox: Outbox::default(),
+            tally: Tally::default(),
+        }
+    }
 }
 
 impl ChangeLog {
@@ -117,11 +155,7 @@ impl ChangeLog {
     /// The earliest expiry that the transaction sets, in Unix milliseconds.
     #[inline]
     pub fn earliest_expiry(&self) -> Option<u64> {
-        let expiry = |staged: &Staged| match staged.action {
-            Action::Put(.., expiry) | Action::PutShared(.., expiry) | Action::Expire(expiry) => expiry,
-            Action::Delete | Action::DeleteElement | Action::Clear => None,
-        };
-        self.staged.iter().filter_map(expiry).min()
+        self.staged.iter().filter_map(Staged::expiry).min()
     }
 
     /// Prepares [`ChangeLog::as_write`].
@@ -148,10 +182,15 @@ impl ChangeLog {
     #[inline]
     pub fn apply(&self, keyspace: &mut Keyspace, mut discard: impl FnMut(Keyspace)) {
         for staged in &self.staged[self.undo.len()..] {
-            match self.change(staged) {
-                ChangeRef::Clear => discard(keyspace.take()),
-                change => apply_at(keyspace, staged.hint, change),
-            }
+            self.apply_staged(staged, keyspace, &mut discard);
+        }
+    }
+
+    #[inline(always)]
+    fn apply_staged(&self, staged: &Staged, keyspace: &mut Keyspace, discard: &mut impl FnMut(Keyspace)) {
+        match self.change(staged) {
+            ChangeRef::Clear => discard(keyspace.take()),
+            change => apply_at(keyspace, staged.hint, change),
         }
     }
 
@@ -173,14 +212,14 @@ impl ChangeLog {
     }
 
     /// Restores the keyspace to what it held before the transaction, and empties the log.
-    pub fn roll_back(&mut self, keyspace: &mut Keyspace) {
-        self.undo_after(0, keyspace);
+    pub fn roll_back(&mut self, keyspaces: &mut impl Keyspaces) {
+        self.undo_after(0, keyspaces);
         self.reset();
     }
 
     /// Marks the present state. The changes so far are applied, so that no later change replaces one of them.
-    pub(super) fn savepoint(&mut self, keyspace: &mut Keyspace) -> Savepoint {
-        self.apply_early(keyspace);
+    pub(super) fn savepoint(&mut self, keyspaces: &mut impl Keyspaces) -> Savepoint {
+        self.apply_early(keyspaces);
         Savepoint {
             changes: self.staged.len(),
             bytes: self.bytes.len(),
@@ -202,8 +241,8 @@ impl ChangeLog {
     }
 
     /// Restores the keyspace and the log to a savepoint.
-    pub(super) fn roll_back_to(&mut self, savepoint: Savepoint, keyspace: &mut Keyspace) {
-        self.undo_after(savepoint.changes, keyspace);
+    pub(super) fn roll_back_to(&mut self, savepoint: Savepoint, keyspaces: &mut impl Keyspaces) {
+        self.undo_after(savepoint.changes, keyspaces);
         self.staged.truncate(savepoint.changes);
         self.bytes.truncate(savepoint.bytes);
         self.expired = savepoint.expired;
@@ -211,10 +250,11 @@ impl ChangeLog {
     }
 
     /// Undoes the applied changes except for the first `kept`.
-    fn undo_after(&mut self, kept: usize, keyspace: &mut Keyspace) {
+    fn undo_after(&mut self, kept: usize, keyspaces: &mut impl Keyspaces) {
         while self.undo.len() > kept
             && let Some(undo) = self.undo.pop()
         {
+            let keyspace = keyspaces.keyspace_mut(self.staged[self.undo.len()].range);
             match undo {
                 Undo::Record(action) => {
                     keyspace.apply(self.change(&Staged { action, ..self.staged[self.undo.len()].clone() }))
@@ -238,15 +278,16 @@ impl ChangeLog {
 
     /// Makes the keyspace reflect every change so far, because the transaction is about to read it.
     #[inline(always)]
-    pub(super) fn apply_early(&mut self, keyspace: &mut Keyspace) {
+    pub(super) fn apply_early(&mut self, keyspaces: &mut impl Keyspaces) {
         if self.undo.len() < self.staged.len() {
-            self.apply_with_undo(keyspace);
+            self.apply_with_undo(keyspaces);
         }
     }
 
     #[inline(never)]
-    fn apply_with_undo(&mut self, keyspace: &mut Keyspace) {
+    fn apply_with_undo(&mut self, keyspaces: &mut impl Keyspaces) {
         while self.undo.len() < self.staged.len() {
+            let keyspace = keyspaces.keyspace_mut(self.staged[self.undo.len()].range);
             let Some(undo) = self.next_undo(keyspace) else {
                 self.undo.push(Undo::Keyspace(Box::new(keyspace.take())));
                 continue;
@@ -351,7 +392,7 @@ impl ChangeLog {
     #[inline]
     fn stage_element(&mut self, id: CollectionId, subkey: &[u8], action: Action) {
         let key = self.store(&id.to_bytes()).start..self.store(subkey).end;
-        self.staged.push(Staged { key, hint: Hint::default(), action });
+        self.staged.push(Staged { key, hint: Hint::default(), action, range: self.range });
     }
 
     pub(super) fn delete(&mut self, hint: Hint, key: &[u8]) {
@@ -363,8 +404,9 @@ impl ChangeLog {
     }
 
     /// Stages the deletion of every key. The ledger is written again, because other ranges depend on it.
-    pub(super) fn clear(&mut self, keyspace: &mut Keyspace) {
-        self.apply_early(keyspace);
+    pub(super) fn clear(&mut self, keyspaces: &mut impl Keyspaces) {
+        self.apply_early(keyspaces);
+        let keyspace = keyspaces.keyspace(self.range);
         self.stage(Hint::default(), &[], Action::Clear);
         for table in Ledger::ALL {
             keyspace.ledger(table).for_each(|(name, value)| self.put_ledger(table, name, value));
@@ -372,13 +414,14 @@ impl ChangeLog {
     }
 
     fn ends_with_deletion(&self, key: &[u8]) -> bool {
-        matches!(self.staged.last().map(|staged| self.change(staged)), Some(ChangeRef::Delete(last)) if last == key)
+        let last = self.staged.last().filter(|staged| staged.range == self.range);
+        matches!(last.map(|staged| self.change(staged)), Some(ChangeRef::Delete(last)) if last == key)
     }
 
     #[inline(always)]
     fn stage(&mut self, hint: Hint, key: &[u8], action: Action) {
         let key = self.store(key);
-        self.staged.push(Staged { key, hint, action });
+        self.staged.push(Staged { key, hint, action, range: self.range });
     }
 
     #[inline(always)]

@@ -160,22 +160,30 @@ impl CopyOptions {
     }
 }
 
-/// `COPY source destination [DB selected] [REPLACE]`. A coordinator copies to another database.
+/// `COPY source destination [DB selected] [REPLACE]`
 fn copy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let CopyOptions { replaces, database } = CopyOptions::parse(args)?;
-    if database.is_some_and(|database| database != txn.pinned_database().unwrap_or_default()) {
-        return Err(super::cross_range::needs_client_port());
-    }
-    if args[1] == args[2] {
-        return Err(same_objects());
-    }
-    let is_copied = (replaces || txn.peek(args[2]).is_none()) && txn.copy(args[1], args[2]);
+    let database = database.unwrap_or(txn.database());
+    check_destination(txn, args[1], (database, args[2]))?;
+    let is_free = replaces || txn.in_database(database, |txn| txn.peek(args[2]).is_none());
+    let is_copied = is_free && txn.copy_to(args[1], (database, args[2]));
     if is_copied {
-        txn.notify(KeyspaceEvents::NEW_KEY, "new", args[2]);
-        txn.notify(KeyspaceEvents::GENERIC, "copy_to", args[2]);
+        txn.in_database(database, |txn| {
+            txn.notify(KeyspaceEvents::NEW_KEY, "new", args[2]);
+            txn.notify(KeyspaceEvents::GENERIC, "copy_to", args[2]);
+        });
     }
     reply.integer(is_copied.into());
     Ok(())
+}
+
+/// Checks where `COPY` or `MOVE` puts a value. Only a transaction of the cluster port names another
+/// database that it cannot use.
+pub(super) fn check_destination(txn: &Txn<'_>, from: &[u8], to: (Database, &[u8])) -> Result<(), CommandError> {
+    if to.0 != txn.database() && !txn.spans_databases() {
+        return Err(super::cross_range::needs_client_port());
+    }
+    if to == (txn.database(), from) { Err(same_objects()) } else { Ok(()) }
 }
 
 pub(super) fn same_objects() -> CommandError {

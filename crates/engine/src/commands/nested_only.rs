@@ -10,6 +10,9 @@ const MAX_MATCH_STEPS: usize = 16 * scan::MAX_MATCH_STEPS;
 /// Visiting a key takes as long as this many of those steps.
 const STEPS_PER_KEY: usize = 4;
 
+/// The most keys that `KEYS` can visit within those steps.
+pub(super) const MAX_LISTED_KEYS: usize = MAX_MATCH_STEPS / STEPS_PER_KEY;
+
 /// The memory of a key in the reply, besides its name.
 const KEY_OVERHEAD_BYTES: usize = 64;
 

@@ -7,13 +7,15 @@
 //! ```
 //!
 //! These forms are in no command table, so a client cannot send them. The routing key names the slot of a `MOVED` reply.
+//! An `EXEC` for a coordinator or a whole shard has the ranges of its watched keys there instead,
+//! and may have `SELECT` among its commands.
 
 use std::fmt;
 
 use bytes::Bytes;
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_messages::response::Rejection;
-use keyval_types::{Epoch, FeatureLevel};
+use keyval_types::{Database, Epoch, FeatureLevel};
 use smallvec::SmallVec;
 
 use super::{Args, Call, CommandError, DataCommand, DataWork, ReplyWriter, Txn, errors};
@@ -146,10 +148,11 @@ fn split_counted(args: ArgSlice<'_>, width: usize) -> Option<(ArgSlice<'_>, ArgS
 fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let calls = admit_all(txn, args)?;
     let (mut changed_bytes, mut reply_bytes, mut replies) = (0, 0, Vec::with_capacity(calls.len()));
-    for &call in &calls {
+    for &(database, call) in &calls {
+        txn.select(database);
         let start = txn.savepoint();
         let result = txn.run(call);
-        if txn.scripting().is_some_and(|scripting| scripting.has_escaped()) {
+        if txn.has_escaped() || txn.scripting().is_some_and(|scripting| scripting.has_escaped()) {
             return Err(CommandError::other(Rejection::Escaped.text()));
         }
         if txn.scripting().is_some_and(|scripting| scripting.was_stopped()) {
@@ -167,14 +170,25 @@ fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
 }
 
 /// Admits every command before the first one runs, so that a full range refuses the transaction as a whole.
-fn admit_all<'a>(txn: &Txn<'_>, args: Args<'a>) -> Result<SmallVec<[Call<'a>; 4]>, CommandError> {
+/// Returns each with its database.
+fn admit_all<'a>(txn: &Txn<'_>, args: Args<'a>) -> Result<SmallVec<[(Database, Call<'a>); 4]>, CommandError> {
     let (mut calls, (_, mut rest)) = (SmallVec::new(), split_exec(args).ok_or(CommandError::Syntax)?);
+    let mut database = txn.database();
     while !rest.is_empty() {
         let command;
         (command, rest) = split_counted(rest, 1).ok_or(CommandError::Syntax)?;
-        calls.push(txn.admit(Args(command)).map_err(|refusal| aborted(&refusal.into_reply(Args(command))))?);
+        let args = Args(command);
+        match selected_database(args).filter(|_| txn.spans_databases()) {
+            Some(selected) => database = selected,
+            None => calls.push((database, txn.admit(args).map_err(|refusal| aborted(&refusal.into_reply(args)))?)),
+        }
     }
     Ok(calls)
+}
+
+/// The database of a valid `SELECT`. The session gives its reply.
+pub(super) fn selected_database(args: Args<'_>) -> Option<Database> {
+    (args.len() == 2 && args.is(0, "select")).then(|| Database::new(keyval_resp::integer(args[1])?))?
 }
 
 /// The commands of an `EXEC` request. None for any other request, and for a malformed one.

@@ -98,6 +98,7 @@ fn put_request(buffer: &mut BytesMut, request: &RangeRequest) {
         groups: 0,
         is_no_touch: false,
         operation: RangeOperation::Command,
+        spans_shard: false,
     } = request
     else {
         return codec::encode_into(request, buffer.writer());

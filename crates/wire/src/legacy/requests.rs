@@ -75,13 +75,16 @@ pub fn decode_requests(requests: Vec<Request>) -> Vec<RangeRequest> {
 
 /// A request as a command.
 pub fn encode_request(request: RangeRequest) -> Request {
-    let RangeRequest { range, mut words, write, session, id, groups, is_no_touch, operation } = request;
+    let RangeRequest { range, mut words, write, session, id, groups, is_no_touch, operation, spans_shard } = request;
     let mut header = Vec::new();
     if let Some(id) = id {
         header.extend([Bytes::from("NUMBERED"), Bytes::copy_from_slice(&id.to_bytes())]);
     }
     if groups > 0 {
         header.extend([Bytes::from("GROUPS"), Bytes::copy_from_slice(&groups.to_be_bytes())]);
+    }
+    if spans_shard {
+        header.push(Bytes::from("SHARD"));
     }
     header.extend(header_of(operation, &words));
     if !header.is_empty() {
@@ -127,6 +130,8 @@ pub fn decode_request(Request { range, words, write, session }: Request) -> Rang
     let rest = &words[if id.is_some() { 2 } else { 0 }..];
     let groups = prefix(rest, "GROUPS").and_then(|version| Some(u64::from_be_bytes(version.try_into().ok()?)));
     let rest = &rest[if groups.is_some() { 2 } else { 0 }..];
+    let spans_shard = prefix(rest, "SHARD").is_some();
+    let rest = &rest[usize::from(spans_shard)..];
     let (operation, header) = operation_of(rest).unwrap_or_default();
     let rest = &rest[header..];
     let words: CommandArgs = if rest.len() == words.len() { words } else { rest.iter().cloned().collect() };
@@ -134,7 +139,7 @@ pub fn decode_request(Request { range, words, write, session }: Request) -> Rang
     let is_await = matches!(operation, RangeOperation::Blocking(_, BlockingStep::Await(_)));
     let is_no_touch = session & Request::NO_TOUCH != 0 && !is_await;
     let session = if is_no_touch { session & !Request::NO_TOUCH } else { session };
-    RangeRequest { range, words, write, session, id, groups: groups.unwrap_or(0), is_no_touch, operation }
+    RangeRequest { range, words, write, session, id, groups: groups.unwrap_or(0), is_no_touch, operation, spans_shard }
 }
 
 fn prefix<'a>(words: &'a [Bytes], name: &str) -> Option<&'a [u8]> {
@@ -286,6 +291,8 @@ mod tests {
         let id = WriteId { sender, number: 9, low_water: 4, version: Version(6), attempt: Attempt::First };
         let plain = RangeRequest::command(RangeId(3), words("FLUSHDB"), true);
         let request = RangeRequest { id: Some(id), groups: 7, session: 5, is_no_touch: true, ..plain };
+        let for_shard = RangeRequest { spans_shard: true, ..request.clone() };
+        assert_eq!(decode_request(encode_request(for_shard.clone())), for_shard);
         let encoded = encode_request(request.clone());
         let expected: [&[u8]; 5] = [b"NUMBERED", &id.to_bytes(), b"GROUPS", &7_u64.to_be_bytes(), b"FLUSHDB"];
         assert_eq!(encoded.words[..], expected);

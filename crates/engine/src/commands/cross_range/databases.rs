@@ -6,26 +6,33 @@ use super::reach::{destination, named};
 use bytes::Bytes;
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_messages::client::Reply;
-use keyval_types::{Database, FeatureLevel, RangeId};
+use keyval_types::{Database, FeatureLevel, KeyspaceEvents, RangeId};
 
 use super::executor::{Command, Executor};
 use super::failure::{Failure, malformed};
 use super::gather::Scratch;
 use super::moves::Transfer;
 use super::protocol::{Step, StepResult};
-use crate::commands::generic::{CopyOptions, database_number, same_objects};
+use crate::commands::generic::{CopyOptions, check_destination, database_number};
 use crate::commands::{
     Args, CommandError, DataCommand, DataWork, Flags, Join, KeyMap, KeyPlaces, ReplyWriter, Route, Txn,
 };
 
 /// MOVE key db
-///
-/// A head gets only the calls that name no other database, unless they come from a transaction of the cluster port.
-fn move_key(txn: &mut Txn<'_>, args: Args<'_>, _: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    Err(match destination(args)? == txn.pinned_database().unwrap_or_default() {
-        true => same_objects(),
-        false => needs_client_port(),
-    })
+fn move_key(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let key = args[1];
+    let database = destination(args)?;
+    check_destination(txn, key, (database, key))?;
+    let is_moved = txn.peek(key).is_some()
+        && txn.in_database(database, |txn| txn.peek(key).is_none())
+        && txn.move_to(key, (database, key));
+    if is_moved {
+        txn.in_database(database, |txn| txn.notify(KeyspaceEvents::NEW_KEY, "new", key));
+        txn.notify(KeyspaceEvents::GENERIC, "move_from", key);
+        txn.in_database(database, |txn| txn.notify(KeyspaceEvents::GENERIC, "move_to", key));
+    }
+    reply.integer(is_moved.into());
+    Ok(())
 }
 
 pub(in crate::commands) fn needs_client_port() -> CommandError {

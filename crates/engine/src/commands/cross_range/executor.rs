@@ -25,7 +25,6 @@ use crate::commands::transaction::{self, MAX_TRANSACTION_BYTES};
 use crate::commands::txn::Remote;
 use crate::commands::{Args, Call, ChangeLog, Flags, KeyMap, Options, Route, Txn, arg_list, errors};
 use crate::keyspace::Keyspace;
-use keyval_resp as resp;
 
 /// Runs transactions one after the other, each a data command, an `EXEC` request or an internal one for a spanning range. The caller commits or
 /// aborts what they have done in the ranges.
@@ -298,7 +297,7 @@ impl Executor<'_> {
             self.pull_named(calls_of(commands, database)).map_err(aborted)?;
         }
         for &args in commands {
-            if let Some(selected) = selected_database(args) {
+            if let Some(selected) = transaction::selected_database(args) {
                 database = selected;
                 continue;
             }
@@ -407,14 +406,9 @@ fn watch_checks(request: Args<'_>) -> Result<Vec<(RangeId, Step)>, Failure> {
 /// The data commands of an `EXEC` that begins in this database.
 fn calls_of<'a>(commands: &[Args<'a>], mut database: Database) -> impl Iterator<Item = Command<'a>> {
     commands.iter().filter_map(move |&args| {
-        database = selected_database(args).unwrap_or(database);
+        database = transaction::selected_database(args).unwrap_or(database);
         Call::new(args).map(|call| Command::of_client(call, database))
     })
-}
-
-/// The database of a valid `SELECT`. The session gives its reply.
-fn selected_database(args: Args<'_>) -> Option<Database> {
-    (args.len() == 2 && args.is(0, "select")).then(|| Database::new(resp::integer(args[1])?))?
 }
 
 fn admit(args: Args<'_>) -> Result<Call<'_>, Failure> {

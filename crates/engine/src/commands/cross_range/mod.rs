@@ -52,14 +52,15 @@ pub use executor::execute;
 pub use failure::{Failure, MAX_BYTES, MAX_KEYS, too_large, too_many_keys};
 pub use job::{Executed, Finished, Job};
 pub use layout::Layout;
-pub use oversized::{is_oversized, may_be_oversized};
+pub use oversized::{is_oversized, is_oversized_by, may_be_oversized};
 pub use pages::Page;
 pub use parts::{Part, blocking_parts, with_first_keys};
 pub use placeholders::apply;
 pub use protocol::{ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
 pub use ranges::{Ranges, Results, Work};
-pub use reach::{Confinement, Footprint, exec_request, may_escape, widen};
+pub use reach::{Confinement, Footprint, any_range, exec_request, may_escape, watched_ranges, widen};
 pub use split::SplitCommand;
 pub use staging::{Garbage, release_staged};
 
 pub(super) use databases::{COMMANDS, needs_client_port};
+pub(super) use oversized::is_too_large_to_copy;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::pages::MAX_WHOLE_STRING_BYTES;
 use super::reach::is_staged_when_large;
 use crate::commands::{Args, Call, arg_list, transaction};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Collection, Keyspace};
 
 /// A head copies up to this many times the elements that it sweeps in one step.
 const STEPS_AT_ONCE: usize = 32;
@@ -22,17 +22,34 @@ pub fn may_be_oversized(words: &[Bytes]) -> bool {
 /// Whether a head must decline a command or an `EXEC`. `keys_a_step` is the head's limit on the work of one step.
 #[inline(always)]
 pub fn is_oversized(call: Call<'_>, keyspace: &Keyspace, keys_a_step: usize) -> bool {
+    is_oversized_by(call, |_| Some(keyspace), keys_a_step)
+}
+
+/// Like [`is_oversized`], for keys of several ranges. A key without a keyspace counts as missing.
+#[inline(always)]
+pub fn is_oversized_by<'a>(
+    call: Call<'_>,
+    keyspace_of: impl Fn(&[u8]) -> Option<&'a Keyspace>,
+    keys_a_step: usize,
+) -> bool {
     let (keys, work) = (call.command.keys, &call.command.work);
     (keys.last > keys.first || keys.last < 0 || work.movable_keys.is_some() || work.is_compound)
         && (work.is_compound || is_staged_when_large(call.command))
-        && copies_too_much(call.args, keyspace, keys_a_step.saturating_mul(STEPS_AT_ONCE))
+        && copies_too_much(call.args, &keyspace_of, keys_a_step.saturating_mul(STEPS_AT_ONCE))
 }
 
+/// Whether a coordinator must take a large collection to another range, page by page.
+pub(in crate::commands) fn is_too_large_to_copy(large: Collection<'_>, keys_a_step: usize) -> bool {
+    large.len() > keys_a_step.saturating_mul(STEPS_AT_ONCE) || large.data_bytes() > MAX_WHOLE_STRING_BYTES
+}
+
+type KeyspaceOf<'a, 'k> = &'a dyn Fn(&[u8]) -> Option<&'k Keyspace>;
+
 #[inline(never)]
-fn copies_too_much(args: Args<'_>, keyspace: &Keyspace, max_elements: usize) -> bool {
+fn copies_too_much(args: Args<'_>, keyspace_of: KeyspaceOf<'_, '_>, max_elements: usize) -> bool {
     let (mut elements, mut bytes) = (0, 0);
     any_copy(args, |call| {
-        let size = copied_size(call, keyspace);
+        let size = copied_size(call, keyspace_of);
         (elements, bytes) = (elements + size.0, bytes + size.1);
         elements > max_elements || bytes > MAX_WHOLE_STRING_BYTES
     })
@@ -59,10 +76,10 @@ fn may_copy(name: &[u8]) -> bool {
 }
 
 /// About how many elements and bytes a command goes through.
-fn copied_size(call: Call<'_>, keyspace: &Keyspace) -> (usize, usize) {
-    let size = |key: &[u8]| match keyspace.peek(key) {
+fn copied_size(call: Call<'_>, keyspace_of: KeyspaceOf<'_, '_>) -> (usize, usize) {
+    let size = |key: &[u8]| match keyspace_of(key).and_then(|keyspace| Some((keyspace, keyspace.peek(key)?))) {
         None => (0, 0),
-        Some(entry) => match entry.collection_id().and(keyspace.collection(entry)) {
+        Some((keyspace, entry)) => match entry.collection_id().and(keyspace.collection(entry)) {
             Some(large) => (large.len(), large.data_bytes()),
             None => (1, entry.data().len()),
         },

@@ -19,7 +19,7 @@ use crate::commands::groups::Locator;
 use crate::commands::scripting::ScriptKind;
 use crate::commands::signal::error_text;
 use crate::commands::transaction::{self, WatchToken};
-use crate::commands::{Args, Call, CommandError, DataCommand, arg_list, sort};
+use crate::commands::{Args, Call, CommandError, DataCommand, Txn, arg_list, sort};
 
 /// The valid databases among the arguments of `MOVE` or `COPY`.
 pub(super) fn named(call: Call<'_>) -> impl Iterator<Item = Database> {
@@ -99,13 +99,48 @@ pub fn exec_request(watched: Vec<(RangeId, Bytes, WatchToken)>, commands: Vec<Co
 }
 
 /// The range of each watched key of such a request.
-pub(super) fn watched_ranges(args: Args<'_>) -> impl Iterator<Item = RangeId> {
+pub fn watched_ranges(args: Args<'_>) -> impl Iterator<Item = RangeId> {
     args.0[1].as_chunks().0.iter().map(|range| RangeId(u16::from_be_bytes(*range)))
+}
+
+/// Whether `test` holds for a range that a request for a spanning range needs, as far as its
+/// arguments show. It counts as true for what only a coordinator can run. The request begins in
+/// `database`, in a mesh of `mesh_ranges` ranges.
+pub fn any_range<'a>(
+    request: Args<'_>,
+    mut database: Database,
+    mesh_ranges: usize,
+    locator_of: impl Fn(Database) -> Locator<'a>,
+    mut test: impl FnMut(RangeId) -> bool,
+) -> bool {
+    let watched = transaction::split_exec(request).map_or(0, |(watched, _)| watched.iter().count());
+    if watched > 0 && watched_ranges(request).any(&mut test) {
+        return true;
+    }
+    let mut test_command = |args: Args<'_>| {
+        database = transaction::selected_database(args).unwrap_or(database);
+        let Some(command) = Txn::lookup(args).filter(|command| command.takes(args.len())) else { return false };
+        let call = Call { command, args };
+        let locator = locator_of(database);
+        match command.name {
+            "swapdb" => true,
+            "flushall" => (0..mesh_ranges as u16).map(RangeId).any(&mut test),
+            _ if !command.is_keyed() || call.leaves_slot(locator) => locator.ranges().any(&mut test),
+            _ => {
+                // The key that `MOVE` or `COPY` writes is its last.
+                let copy = named(call).next().zip(call.keys().last());
+                let copy = copy.map(|(other, key)| locator_of(other).range_of(key));
+                let here = if copy.is_some() { 1 } else { usize::MAX };
+                call.keys().take(here).map(|key| locator.range_of(key)).chain(copy).any(&mut test)
+            }
+        }
+    };
+    transaction::any_queued(request, &mut test_command).unwrap_or_else(|| test_command(request))
 }
 
 /// The request for a coordinator that takes the place of one that has escaped or was relocated.
 pub fn widen(request: &RangeRequest, database: Database) -> RangeRequest {
-    let words = match transaction::split_exec(Args(&arg_list(&request.words))) {
+    let words = match transaction::split_exec(Args(&arg_list(&request.words))).filter(|_| !request.spans_shard) {
         None => request.words.clone(),
         Some((watched, _)) => {
             let ranges = Bytes::from(request.range.0.to_be_bytes().repeat(watched.iter().count()));
@@ -113,7 +148,13 @@ pub fn widen(request: &RangeRequest, database: Database) -> RangeRequest {
         }
     };
     // The id of an `EXEC` means nothing to a coordinator.
-    RangeRequest { range: database.spanning_range(), words, operation: RangeOperation::Command, ..request.clone() }
+    RangeRequest {
+        range: database.spanning_range(),
+        words,
+        operation: RangeOperation::Command,
+        spans_shard: false,
+        ..request.clone()
+    }
 }
 
 /// Whether a request for one range is a script, or an `EXEC` with one.
@@ -184,6 +225,12 @@ impl Confinement {
     /// Whether this is a script that has run before and never escaped. An `EXEC` never is.
     pub fn is_confined(&self, args: Args<'_>, locator: Locator<'_>) -> bool {
         self.entry(args, locator).is_some_and(|(entry, hash)| entry.load(Ordering::Relaxed) == hash)
+    }
+
+    /// Whether this is a script that is confined, or would be after a run without an escape.
+    #[doc(hidden)]
+    pub fn may_be_confined(&self, args: Args<'_>, locator: Locator<'_>) -> bool {
+        self.entry(args, locator).is_some_and(|(entry, hash)| entry.load(Ordering::Relaxed) != hash | HAS_ESCAPED)
     }
 
     /// Records the reply of a script's head.

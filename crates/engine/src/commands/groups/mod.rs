@@ -18,7 +18,8 @@ mod scan;
 
 pub use fence::Fence;
 pub use keyval_keymap::{
-    Group, GroupOrigin, GroupTable, Locator, MAX_GROUPS, PIN_GROUP, Pattern, Place, Rule, RuleState, group_range,
+    Group, GroupOrigin, GroupTable, Locator, MAX_GROUPS, PIN_GROUP, Pattern, Place, Rule, RuleState, ShardMap,
+    group_range,
 };
 pub use listing::Listing;
 pub use scan::ScanOrder;

@@ -147,6 +147,7 @@ impl Attempt<'_, '_> {
             rules.read_only |= only_reads;
         }
         let invocation = Invocation { program, keys, arguments, seed: self.txn.random(), limits };
+        let database = self.txn.database();
         self.txn.set_rules(rules);
         let mut host = TxnHost::new(self.txn, self.scripting.write_bytes, self.caller.as_ref());
         host.checks_memory &= flags.is_none_or(|flags| !flags.has(ScriptFlags::ALLOW_OOM));
@@ -155,6 +156,7 @@ impl Attempt<'_, '_> {
         self.reads = host.reads.take();
         drop(host);
         self.txn.set_rules(outer);
+        self.txn.select(database);
         match result {
             Ok(reply) if limits.memory > MAX_MESSAGE_BYTES && reply.bulk_bytes() > MAX_MESSAGE_BYTES => {
                 Err(self.stopped(Stop::Memory, program))

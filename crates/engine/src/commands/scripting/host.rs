@@ -123,14 +123,14 @@ impl<'t, 'a> TxnHost<'t, 'a> {
             permissions::check_sort_patterns(&caller.user, call, database)
                 .map_err(|text| Declined::Reply(Reply::error(text)))?;
         }
-        if self.txn.is_exceeded_by(call) && self.txn.remote().is_none() { Err(Declined::Escapes) } else { Ok(call) }
+        if self.txn.is_exceeded_by(call) { Err(Declined::Escapes) } else { Ok(call) }
     }
 
     /// SELECT index
     fn select(&mut self, args: Args<'_>) -> Declined {
         match args.integer(1).and_then(database_number) {
             Err(error) => return Declined::Reply(error.into()),
-            Ok(database) if self.txn.remote().is_some() => self.txn.select(database),
+            Ok(database) if self.txn.spans_databases() => self.txn.select(database),
             Ok(database) if database != self.txn.pinned_database().unwrap_or_default() => return Declined::Escapes,
             Ok(_) => {}
         }
@@ -219,6 +219,9 @@ impl Host for TxnHost<'_, '_> {
         }
         let start = self.txn.savepoint();
         let reply = self.txn.run(call);
+        if self.txn.has_escaped() {
+            return Err(Stop::Host);
+        }
         self.record(call, &reply);
         let changed = self.txn.changed_bytes_since(start);
         self.room = self.room.checked_sub(changed).ok_or(Stop::Memory)?;

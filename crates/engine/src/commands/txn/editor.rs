@@ -64,11 +64,14 @@ impl<'t, 'a> Editor<'t, 'a> {
     #[inline]
     pub(super) fn open(txn: &'t mut Txn<'a>, key: &'t [u8], kind: Kind) -> Result<Self, CommandError> {
         let (mut state, hint) = (State::empty(txn, kind), txn.hint(key));
-        let entry =
-            txn.keyspace.peek_at(hint, key).and_then(|entry| unless_expired(entry, hint, txn.now.wall_ms, txn.log));
+        let entry = txn
+            .ranges
+            .current()
+            .peek_at(hint, key)
+            .and_then(|entry| unless_expired(entry, hint, txn.now.wall_ms, txn.log));
         if let Some(entry) = entry {
             let stored = entry.stored().filter(|_| entry.kind() == kind).ok_or(CommandError::WrongType)?;
-            let collection = txn.keyspace.view(stored);
+            let collection = txn.ranges.current().view(stored);
             (state.len, state.expires_ms, state.id) = (collection.len(), entry.expires_ms, stored.id());
             state.meta.extend_from_slice(collection.meta());
             if let Stored::Packed { elements, .. } = stored {
@@ -112,9 +115,9 @@ impl<'t, 'a> Editor<'t, 'a> {
     #[inline]
     pub fn view(&mut self) -> Collection<'_> {
         if self.state.id.is_some() {
-            self.txn.log.apply_early(self.txn.keyspace);
+            self.txn.log.apply_early(&mut self.txn.ranges);
         }
-        self.txn.keyspace.view(self.state.stored())
+        self.txn.ranges.current().view(self.state.stored())
     }
 
     /// See [`Txn::wall_ms`].
@@ -184,8 +187,9 @@ impl<'t, 'a> Editor<'t, 'a> {
 
     /// Writes all elements but those with the ranks `dropped` under a new id.
     fn move_to_new_id(&mut self, dropped: Range<usize>) {
-        let Txn { keyspace, log, .. } = &mut *self.txn;
-        log.apply_early(keyspace);
+        let Txn { ranges, log, .. } = &mut *self.txn;
+        log.apply_early(ranges);
+        let keyspace = ranges.current();
         let (id, collection) = (keyspace.unused_id(self.state.kind), keyspace.view(self.state.stored()));
         let kept = collection.range(0..dropped.start).keyed().chain(collection.range(dropped.end..usize::MAX).keyed());
         kept.for_each(|kept| log.put_element(id, kept.element()));
@@ -221,11 +225,11 @@ impl<'t, 'a> Editor<'t, 'a> {
     pub fn take_range<T>(&mut self, ranks: Range<usize>, visit: impl FnOnce(Elements<'_>) -> T) -> T {
         let ranks = ranks.start.min(self.state.len)..ranks.end.min(self.state.len);
         let keeps_less = ranks.len() > self.state.len / 2 && ranks.len() > self.txn.packed_bytes();
-        let Txn { keyspace, log, .. } = &mut *self.txn;
+        let Txn { ranges, log, .. } = &mut *self.txn;
         if self.state.id.is_some() {
-            log.apply_early(keyspace);
+            log.apply_early(ranges);
         }
-        let removed = keyspace.view(self.state.stored()).range(ranks.clone());
+        let removed = ranges.current().view(self.state.stored()).range(ranks.clone());
         let visited = visit(removed.clone());
         match self.state.id {
             None => drop(self.state.packed.drain(packed::span(&self.state.packed, ranks.clone()))),

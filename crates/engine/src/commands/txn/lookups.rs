@@ -43,9 +43,10 @@ impl Txn<'_> {
         if reads == [false; 2] {
             return;
         }
-        self.log.apply_early(self.keyspace);
+        self.log.apply_early(&mut self.ranges);
         for (_, key) in call.keys().enumerate().filter(|(number, _)| reads[usize::from(*number > 0)]) {
-            let entry = self.keyspace.peek_at(self.hint(key), key);
+            self.enter(key);
+            let entry = self.ranges.current().peek_at(self.hint(key), key);
             self.log.tally.lookups.add(entry.is_some_and(|entry| !entry.is_expired(self.now.wall_ms)));
         }
     }

@@ -1,4 +1,4 @@
-//! A transaction on the keyspace of one range.
+//! A transaction on the keyspace of one range, or on those of a shard (`ranges`).
 //!
 //! - It reads its own writes.
 //! - It records its writes in a [`ChangeLog`], which the caller commits or rolls back.
@@ -15,16 +15,19 @@ use crate::keyspace::{Entry, Hint, Keyspace};
 use crate::values::stream::NodeLimits;
 
 mod collections;
+mod databases;
 mod editor;
 mod lookups;
 mod messages;
 mod nested;
+mod ranges;
 #[cfg(test)]
 mod tests;
 
 pub use editor::Editor;
 pub(super) use nested::Remote;
 pub use nested::{CallRules, KeyScope, Refusal};
+use ranges::Ranges;
 
 /// What decides how a transaction stores values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +36,8 @@ pub struct Options {
     pub level: FeatureLevel,
     /// A collection is packed while its elements take at most this many bytes.
     pub packed_bytes: usize,
-    /// The database, if the keyspace is all of a pinned one.
+    /// The database, if the transaction can use all its keys: it is pinned, or the transaction
+    /// runs on a shard.
     pub pinned: Option<Database>,
     /// The keyspace notifications that are wanted.
     pub events: KeyspaceEvents,
@@ -56,7 +60,7 @@ impl Default for Options {
 /// What a command handler reads and writes through.
 #[derive(Debug)]
 pub struct Txn<'a> {
-    keyspace: &'a mut Keyspace,
+    ranges: Ranges<'a>,
     log: &'a mut ChangeLog,
     now: Now,
     counts_reads: bool,
@@ -74,15 +78,19 @@ impl<'a> Txn<'a> {
     /// Begins a transaction, or continues the one whose changes are in `log`.
     #[inline]
     pub fn new(keyspace: &'a mut Keyspace, log: &'a mut ChangeLog, now: Now) -> Self {
-        let (options, rules) = (Options::default(), CallRules::default());
+        Self::on(Ranges::One(keyspace), log, now)
+    }
+
+    #[inline(always)]
+    fn on(ranges: Ranges<'a>, log: &'a mut ChangeLog, now: Now) -> Self {
         Self {
-            keyspace,
+            ranges,
             log,
             now,
             counts_reads: false,
             is_no_touch: false,
-            options,
-            rules,
+            options: Options::default(),
+            rules: CallRules::default(),
             scripting: None,
             audience: None,
             remote: None,
@@ -135,7 +143,7 @@ impl<'a> Txn<'a> {
 
     /// A pseudo-random number. The sequence is deterministic, so that the simulator can repeat a run.
     pub fn random(&mut self) -> u64 {
-        self.keyspace.random(self.now.wall_ms)
+        self.ranges.current_mut().random(self.now.wall_ms)
     }
 
     /// Makes every read raise the key's access frequency, which only eviction needs.
@@ -162,11 +170,12 @@ impl<'a> Txn<'a> {
         self.now.wall_ms
     }
 
-    /// The whole keyspace, including keys that have expired and are not deleted yet.
+    /// The whole keyspace, including keys that have expired and are not deleted yet. On a shard, it
+    /// is that of the key that was used last.
     pub fn keyspace(&mut self) -> &Keyspace {
-        self.log.apply_early(self.keyspace);
-        self.keyspace.tick(self.now.instant.seconds());
-        self.keyspace
+        self.log.apply_early(&mut self.ranges);
+        self.ranges.current_mut().tick(self.now.instant.seconds());
+        self.ranges.current()
     }
 
     /// Reads a key of any type, and counts that as an access for eviction.
@@ -177,7 +186,7 @@ impl<'a> Txn<'a> {
         }
         self.prepare_read(key);
         let hint = self.hint(key);
-        let entry = self.keyspace.read(hint, key, self.now.instant.seconds(), self.counts_reads)?;
+        let entry = self.ranges.current_mut().read(hint, key, self.now.instant.seconds(), self.counts_reads)?;
         unless_expired(entry, hint, self.now.wall_ms, self.log)
     }
 
@@ -191,14 +200,15 @@ impl<'a> Txn<'a> {
     pub fn peek(&mut self, key: &[u8]) -> Option<Entry<'_>> {
         self.prepare_read(key);
         let hint = self.hint(key);
-        unless_expired(self.keyspace.peek_at(hint, key)?, hint, self.now.wall_ms, self.log)
+        unless_expired(self.ranges.current().peek_at(hint, key)?, hint, self.now.wall_ms, self.log)
     }
 
-    /// Applies the transaction's writes so far, and deletes the key's expired fields.
+    /// Enters the key's range, applies the writes so far, and deletes the key's expired fields.
     #[inline(always)]
     fn prepare_read(&mut self, key: &[u8]) {
-        self.log.apply_early(self.keyspace);
-        if self.has_passed(self.keyspace.next_field_expiry()) {
+        self.enter(key);
+        self.log.apply_early(&mut self.ranges);
+        if self.has_passed(self.ranges.current().next_field_expiry()) {
             self.expire_fields(key);
         }
     }
@@ -212,13 +222,16 @@ impl<'a> Txn<'a> {
 
     /// Counts an access to a key even in `CLIENT NO-TOUCH` mode.
     pub fn force_touch(&mut self, key: &[u8]) {
-        self.keyspace.read(self.hint(key), key, self.now.instant.seconds(), true);
+        self.enter(key);
+        let hint = self.hint(key);
+        self.ranges.current_mut().read(hint, key, self.now.instant.seconds(), true);
     }
 
     /// Sets what eviction knows of a key on this node: its idle time, and its access frequency or else that of a new key.
     pub fn set_usage(&mut self, key: &[u8], idle_seconds: u64, frequency: Option<u8>) {
+        self.enter(key);
         self.keyspace();
-        self.keyspace.set_usage(key, idle_seconds, frequency);
+        self.ranges.current_mut().set_usage(key, idle_seconds, frequency);
     }
 
     /// Sets a key of any type to a plain string. An expiry in the past deletes it.
@@ -237,6 +250,7 @@ impl<'a> Txn<'a> {
         if self.has_passed(expires_ms) {
             self.delete(key);
         } else {
+            self.enter(key);
             self.notify_if_new(key);
             self.log.put(RecordKind::String, self.hint(key), key, value, expires_ms);
         }
@@ -256,6 +270,7 @@ impl<'a> Txn<'a> {
         if self.has_passed(expires_ms) {
             self.delete(key);
         } else {
+            self.enter(key);
             self.log.expire(self.hint(key), key, expires_ms);
         }
     }
@@ -263,7 +278,7 @@ impl<'a> Txn<'a> {
     /// Deletes every key.
     pub fn clear(&mut self) {
         if !self.keyspace().is_empty() {
-            self.log.clear(self.keyspace);
+            self.log.clear(&mut self.ranges);
         }
     }
 
@@ -277,7 +292,7 @@ impl<'a> Txn<'a> {
         match self.prefetched {
             // A nested command has its own copy of the key.
             Some((prefetched, hint)) if std::ptr::eq(prefetched, key) || prefetched == key => hint,
-            _ => self.keyspace.hint(key),
+            _ => self.ranges.current().hint(key),
         }
     }
 }

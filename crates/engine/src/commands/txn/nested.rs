@@ -7,7 +7,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::response::Rejection;
 use keyval_types::{Database, RangeId};
 
-use super::Txn;
+use super::{Options, Txn};
 use crate::commands::groups::Fence;
 use crate::commands::{
     Args, Call, DataCommand, Flags, KeyMap, ReplyWriter, Savepoint, errors, nested_only, publish, table,
@@ -132,9 +132,31 @@ impl<'a> Txn<'a> {
         self.remote
     }
 
-    /// Makes a script with a [`Remote`] go on in another database.
+    /// Whether the transaction can use other databases than the one that it began in.
+    pub(in crate::commands) fn spans_databases(&self) -> bool {
+        self.remote.is_some() || self.shard().is_some()
+    }
+
+    /// The selected database.
+    pub(in crate::commands) fn database(&self) -> Database {
+        self.options.pinned.unwrap_or_default()
+    }
+
+    /// Goes on in another database. That needs [`Txn::spans_databases`].
     pub(in crate::commands) fn select(&mut self, database: Database) {
-        self.options.pinned = Some(database);
+        if database != self.database() {
+            debug_assert!(self.spans_databases(), "a transaction on one range selects database {database}");
+            self.configure(Options { pinned: Some(database), ..self.options });
+        }
+    }
+
+    /// Does some work in a database, and then returns to the selected one.
+    pub(in crate::commands) fn in_database<T>(&mut self, database: Database, work: impl FnOnce(&mut Self) -> T) -> T {
+        let selected = self.database();
+        self.select(database);
+        let result = work(self);
+        self.select(selected);
+        result
     }
 
     /// Whether a command that was admitted needs more than this keyspace all the same.
@@ -145,7 +167,8 @@ impl<'a> Txn<'a> {
             KeyScope::Fenced(fence) => call.leaves_slot(fence.locator),
         };
         call.command.work.reaches_further
-            && (call.leaves_database(self.pinned_database().unwrap_or_default()) || leaves_slot())
+            && !self.spans_databases()
+            && (call.leaves_database(self.database()) || leaves_slot())
     }
 
     /// Admits and runs one data command. An error reply means that the command had no effect.
@@ -175,7 +198,7 @@ impl<'a> Txn<'a> {
             () if command.work.level > self.options.level => Refusal::FeatureLevel(command),
             () if rules.read_only && command.writes() => Refusal::ReadOnly,
             () => {
-                let refusal = rules.scope.refusal(call, self.keyspace, self.prefetched.map(|(key, _)| key));
+                let refusal = rules.scope.refusal(call, self.ranges.current(), self.prefetched.map(|(key, _)| key));
                 return refusal.or_else(|| out_of_memory.cloned().map(Refusal::OutOfMemory)).map_or(Ok(call), Err);
             }
         })
@@ -183,19 +206,22 @@ impl<'a> Txn<'a> {
 
     /// The second half of [`Txn::call`].
     pub fn run(&mut self, call: Call<'_>) -> Reply {
-        let (savepoint, mut reply) = (self.savepoint(), ReplyWriter::building());
-        match call.run(self, &mut reply) {
-            Ok(()) => reply.take_value().expect("every handler replies"),
-            Err(error) => {
-                self.roll_back_to(savepoint);
-                error.into()
-            }
-        }
+        let savepoint = self.savepoint();
+        let mut reply = ReplyWriter::building();
+        let result = match self.shard().is_some() && !call.command.is_keyed() && !call.command.flags.has(Flags::PUBSUB)
+        {
+            true => self.run_on_database(call),
+            false => call.run(self, &mut reply).map(|()| reply.take_value().expect("every handler replies")),
+        };
+        result.unwrap_or_else(|error| {
+            self.roll_back_to(savepoint);
+            error.into()
+        })
     }
 
     /// Marks the present state, for [`Txn::roll_back_to`].
     pub fn savepoint(&mut self) -> Savepoint {
-        self.log.savepoint(self.keyspace)
+        self.log.savepoint(&mut self.ranges)
     }
 
     /// About how many bytes the changes since a savepoint add to the replicated write.
@@ -205,7 +231,7 @@ impl<'a> Txn<'a> {
 
     /// Undoes every change since a savepoint. Later savepoints become invalid.
     pub fn roll_back_to(&mut self, savepoint: Savepoint) {
-        self.log.roll_back_to(savepoint, self.keyspace);
+        self.log.roll_back_to(savepoint, &mut self.ranges);
     }
 }
 
@@ -214,7 +240,7 @@ mod tests {
     use keyval_types::{FeatureLevel, Now};
 
     use super::*;
-    use crate::commands::{ChangeLog, Options};
+    use crate::commands::ChangeLog;
     use crate::keyspace::{Hint, Keyspace};
 
     fn call(txn: &mut Txn<'_>, line: &str) -> Reply {

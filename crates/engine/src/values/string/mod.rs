@@ -82,14 +82,10 @@ impl<'a> Str<'a> {
     /// # Errors
     /// When a key has another type.
     pub fn read_all(txn: &'a mut Txn<'_>, keys: &[&[u8]]) -> Result<Vec<Option<Self>>, CommandError> {
-        for key in keys {
-            if txn.get(key).is_some_and(|entry| entry.kind() != Kind::String) {
-                return Err(CommandError::WrongType);
-            }
-        }
-        // The reads above have deleted the keys that had expired.
-        let keyspace = txn.keyspace();
-        Ok(keys.iter().map(|key| keyspace.peek(key).map(|entry| Self::of(entry, keyspace.collection(entry)))).collect())
+        let is_string =
+            |entry: Entry<'_>| if entry.kind() == Kind::String { Ok(()) } else { Err(CommandError::WrongType) };
+        let found = txn.read_each(keys, is_string)?;
+        Ok(found.map(|found| found.map(|(entry, blocks)| Self::of(entry, blocks))).collect())
     }
 
     /// The length in bytes.

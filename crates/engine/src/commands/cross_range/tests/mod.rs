@@ -24,6 +24,7 @@ mod algebra;
 mod documents;
 mod groups;
 mod lookahead;
+mod shard;
 mod staging;
 
 const RANGES: usize = 4;
@@ -47,6 +48,8 @@ struct Mesh {
     rounds: RefCell<usize>,
     /// The most changes in one write so far.
     largest_write: Cell<usize>,
+    /// No other client writes between the steps.
+    is_undisturbed: bool,
 }
 
 fn environment() -> Environment<'static> {
@@ -79,11 +82,13 @@ impl Ranges for Mesh {
             let (keyspace, draft) = (keyspaces.entry(range).or_default(), drafts.entry(range).or_default());
             draft.lock(draft.missing(locks_of(&steps)), keyspace);
             let (mut log, before) = (ChangeLog::default(), (keyspace.digest(), keyspace.record_count()));
-            let results = draft.run((&steps, plan.expect("a plan")), (keyspace, &mut log), environment());
+            let options = Options { pinned: range.pinned_database(RANGES), ..Options::default() };
+            let environment = Environment { options, ..environment() };
+            let results = draft.run((&steps, plan.expect("a plan")), (keyspace, &mut log), environment);
             assert_eq!((keyspace.digest(), keyspace.record_count()), before, "a draft changed the keyspace");
             self.commit(log, keyspace);
             assert_eq!(keyspace.digest(), before.0, "staged elements are visible");
-            if matches!(draft.locks(), LockSet::Keys(keys) if !keys.contains(&b"other"[..])) {
+            if !self.is_undisturbed && matches!(draft.locks(), LockSet::Keys(keys) if !keys.contains(&b"other"[..])) {
                 disturb(keyspace, draft, round);
             }
             Ok(Results { results, draft_bytes: draft.bytes() })

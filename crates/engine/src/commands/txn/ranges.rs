@@ -1,0 +1,128 @@
+//! Finds the keyspace of each key, for a transaction that runs on a [`Shard`].
+//!
+//! Every method of [`Txn`] that takes a key first *enters* the key's range, and then works on the
+//! current keyspace. If the shard refuses a key, the transaction has *escaped* and must be rolled
+//! back. Until its handler returns, it takes that key for one of the range that it began in, so that
+//! no handler needs to know of ranges or to fail halfway.
+
+use keyval_types::{Database, Now, RangeId};
+
+use super::{Options, Txn};
+use crate::commands::{ChangeLog, Keyspaces, Shard};
+use crate::keyspace::Keyspace;
+
+/// The keyspaces that a transaction works on.
+#[derive(Debug)]
+pub(super) enum Ranges<'a> {
+    One(&'a mut Keyspace),
+    Shard(OnShard<'a>),
+}
+
+#[derive(Debug)]
+pub(super) struct OnShard<'a> {
+    shard: &'a mut dyn Shard,
+    /// The range that the transaction began in.
+    home: RangeId,
+    current: RangeId,
+    has_escaped: bool,
+}
+
+impl Ranges<'_> {
+    /// The keyspace of the range that was entered last.
+    #[inline(always)]
+    pub fn current(&self) -> &Keyspace {
+        match self {
+            Self::One(keyspace) => keyspace,
+            Self::Shard(on) => on.shard.keyspace(on.current),
+        }
+    }
+
+    #[inline(always)]
+    pub fn current_mut(&mut self) -> &mut Keyspace {
+        match self {
+            Self::One(keyspace) => keyspace,
+            Self::Shard(on) => on.shard.keyspace_mut(on.current),
+        }
+    }
+}
+
+impl Keyspaces for Ranges<'_> {
+    #[inline(always)]
+    fn keyspace(&self, range: RangeId) -> &Keyspace {
+        match self {
+            Self::One(keyspace) => keyspace,
+            Self::Shard(on) => on.shard.keyspace(range),
+        }
+    }
+
+    #[inline(always)]
+    fn keyspace_mut(&mut self, range: RangeId) -> &mut Keyspace {
+        match self {
+            Self::One(keyspace) => keyspace,
+            Self::Shard(on) => on.shard.keyspace_mut(range),
+        }
+    }
+}
+
+impl<'a> Txn<'a> {
+    /// Begins a transaction that may use any range of a shard. `home` must be one of them, and
+    /// belong to the selected `database`. It takes the place of [`Txn::new`] and [`Txn::configure`].
+    pub fn on_shard(
+        shard: &'a mut dyn Shard,
+        (home, database): (RangeId, Database),
+        options: Options,
+        log: &'a mut ChangeLog,
+        now: Now,
+    ) -> Self {
+        log.range = home;
+        let ranges = Ranges::Shard(OnShard { shard, home, current: home, has_escaped: false });
+        let mut txn = Self::on(ranges, log, now);
+        txn.configure(Options { pinned: Some(database), ..options });
+        txn
+    }
+
+    /// Whether the transaction has needed more than its shard could give. Its replies are
+    /// meaningless then, and it must be rolled back.
+    #[inline]
+    pub fn has_escaped(&self) -> bool {
+        matches!(&self.ranges, Ranges::Shard(on) if on.has_escaped)
+    }
+
+    pub(in crate::commands) fn escape(&mut self) {
+        if let Ranges::Shard(on) = &mut self.ranges {
+            on.has_escaped = true;
+        }
+    }
+
+    /// The shard, if the transaction may use several ranges and databases.
+    #[inline]
+    pub(in crate::commands) fn shard(&self) -> Option<&dyn Shard> {
+        match &self.ranges {
+            Ranges::One(_) => None,
+            Ranges::Shard(on) => Some(&*on.shard),
+        }
+    }
+
+    /// Makes the range of a key the current one.
+    #[inline(always)]
+    pub(super) fn enter(&mut self, key: &[u8]) {
+        if let Ranges::Shard(on) = &mut self.ranges {
+            let range = on.shard.open_key(self.options.pinned.unwrap_or_default(), key);
+            on.has_escaped |= range.is_none();
+            on.current = range.unwrap_or(on.home);
+            self.log.range = on.current;
+        }
+    }
+
+    /// Makes a range the current one, for a command on all its keys. Returns false if that escapes.
+    pub(super) fn enter_range(&mut self, range: RangeId) -> bool {
+        let Ranges::Shard(on) = &mut self.ranges else { return true };
+        if on.shard.open_range(range) {
+            on.current = range;
+            self.log.range = range;
+        } else {
+            on.has_escaped = true;
+        }
+        !on.has_escaped
+    }
+}
