@@ -404,8 +404,9 @@ impl Store {
                 pending.refuse_busy(&mut ctx);
                 continue;
             }
-            let replica = self.replicas.range_mut(range).filter(|replica| !replica.replication.is_fragment());
-            let Some(RangeMut { replication, execution }) = replica else {
+            let replica = self.replicas.shard_mut(range).filter(|replica| !replica.replication.is_fragment());
+            let Some((RangeMut { replication, execution }, mut siblings)) = replica.and_then(|it| it.split(range))
+            else {
                 let epoch =
                     self.adoption.as_ref().and_then(|adoption| chain_of(adoption, range)).map(|chain| chain.epoch);
                 pending.refuse_not_head(epoch.unwrap_or_default(), &mut ctx);
@@ -414,14 +415,18 @@ impl Store {
             if !replication.is_head() {
                 let session = (pending.request.session, range);
                 let is_refused = refused.contains(&session);
-                if let Err(pending) =
-                    if is_refused { Err(pending) } else { execution.execute_request(replication, pending, &mut ctx) }
-                {
+                if let Err(pending) = if is_refused {
+                    Err(pending)
+                } else {
+                    execution.execute_request(replication, &mut siblings, pending, &mut ctx)
+                } {
                     pending.refuse_not_head(replication.epoch(), &mut ctx);
                     refused.extend((!is_refused).then_some(session));
                 }
                 self.touched.extend(execution.has_announcements().then_some(range));
-            } else if execution.submit(replication, pending, &mut ctx) && self.touched.last() != Some(&range) {
+            } else if execution.submit(replication, &mut siblings, pending, &mut ctx)
+                && self.touched.last() != Some(&range)
+            {
                 self.touched.push(range);
             }
         }

@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 use keyval_engine::commands::Precedence;
+use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::{Args, Call, Join, ReplyWriter, Route};
 use keyval_machines::direct::{self, DirectCall, DirectTransaction, Execution, Lookahead, TransactionLookahead};
 use keyval_machines::exactly_once::WriteId;
@@ -12,7 +13,7 @@ use keyval_types::RangeId;
 
 use crate::batch::{Batch, CHUNK_BYTES};
 use crate::host::{Client, Host, Summary};
-use crate::order::Access;
+use crate::order::{Access, Extent};
 use crate::pipeline::{Context, Turn};
 use crate::resending::{self, DirectWrites, Hold};
 
@@ -43,16 +44,23 @@ where
 
 /// What the order of a command depends on.
 #[inline(always)]
-pub(crate) fn access_of(call: Call<'_>, range: RangeId) -> Access {
+pub(crate) fn access_of(call: Call<'_>, range: RangeId, locator: Locator<'_>) -> Access {
     let (command, writes) = (call.command, call.command.writes());
     let precedence = if writes || command.work.is_compound { command.work.precedence } else { Precedence::Value };
-    Access { precedence, range, writes }
+    Access::raw(precedence, range, writes, locator)
+}
+
+/// Whether the commands for other ranges or shards wait for a script (guard K7 in docs/internals/protocol.md).
+pub(crate) fn holds_others_back(range: RangeId, locator: Locator<'_>) -> bool {
+    locator.is_dedicated(range) || locator.is_packed()
 }
 
 impl<H: Host> Direct<'_, '_, H> {
     /// Executes commands from the front of `input` up to the first that cannot run here now. Returns their length in bytes.
     pub fn execute(&mut self, input: &[u8]) -> usize {
-        let (mut lookahead, mut consumed, database) = (Lookahead::default(), 0, self.context.client.database);
+        let Client { database, forwards, .. } = self.context.client;
+        let mut lookahead = Lookahead::new(forwards);
+        let mut consumed = 0;
         self.context.store.dictionary().into_iter().for_each(|dictionary| self.context.worker.routes.adopt(dictionary));
         while consumed < input.len() {
             let rest = &input[consumed..];
@@ -97,11 +105,12 @@ impl<H: Host> Direct<'_, '_, H> {
     /// Runs one command, whose bytes are `raw`. Returns false, without any effect, if it cannot run here now.
     #[inline(always)]
     fn execute_call<'a>(&mut self, call: DirectCall<'a>, raw: &[u8], group: &mut H::Group<'a>) -> bool {
-        let access = access_of(call.call, call.range());
-        let holds_others = call.call.command.work.is_compound && self.is_dedicated(access.range);
+        let Some(locator) = self.context.client.locator(self.context.store) else { return false };
+        let access = access_of(call.call, call.range(), locator);
+        let holds_others = call.call.command.work.is_compound && holds_others_back(call.range(), locator);
         // A direct script is resent ahead of all requests, and would overtake the earlier ones if it then escaped.
         if !self.may_start(access)
-            || call.call.command.work.is_compound && !self.keeps_message_order(call.call, access.range)
+            || call.call.command.work.is_compound && !self.keeps_message_order(call.call, call.range())
             || holds_others && self.batch.has_requests()
             || !self.context.host.allows(call.call)
             || !obeys_slots(self.context.client, self.context.store, || call.call.keys())
@@ -127,7 +136,7 @@ impl<H: Host> Direct<'_, '_, H> {
             },
             Execution::Waiting => {
                 host.waits(command, place, group);
-                self.await_write(access, id.as_ref(), |kept| kept.extend_from_slice(raw));
+                self.await_write(access, call.range(), id.as_ref(), |kept| kept.extend_from_slice(raw));
                 if holds_others {
                     self.batch.hold_behind_script(access.range);
                 }
@@ -136,10 +145,6 @@ impl<H: Host> Direct<'_, '_, H> {
         }
         (self.turn.last_command, self.turn.commands) = (call.call.command.name, self.turn.commands + 1);
         true
-    }
-
-    fn is_dedicated(&self, range: RangeId) -> bool {
-        self.context.store.locator(self.context.client.database).is_some_and(|locator| locator.is_dedicated(range))
     }
 
     #[inline(always)]
@@ -160,15 +165,16 @@ impl<H: Host> Direct<'_, '_, H> {
 
     /// Adds the reply of a write that waits for replication to the batch. `keep` appends its command, in case it must be sent again.
     #[inline(always)]
-    fn await_write(&mut self, access: Access, id: Option<&WriteId>, keep: impl FnOnce(&mut BytesMut)) {
+    fn await_write(&mut self, access: Access, range: RangeId, id: Option<&WriteId>, keep: impl FnOnce(&mut BytesMut)) {
         let Context { store, worker, client, .. } = self.context;
         // Without other replicas, a write is usually committed already, and no later command has to wait for it.
-        let place = self.batch.add_direct_write(client.protocol, access, store.is_clean(access.range));
+        let place = self.batch.add_direct_write(client.protocol, access, store.is_clean(range));
         let writes = self.writes.get_or_insert_with(|| worker.spares.take(self.turn.now.instant));
         writes.waiting += 1;
         self.turn.waiting_writes += 1;
         if let Some(id) = id {
-            keep(writes.keep(place, access.range, id, worker.routes.routing()));
+            let shard = (access.extent == Extent::Shard).then_some(access.range);
+            keep(writes.keep(place, (range, shard), id, worker.routes.routing()));
         }
     }
 
@@ -217,7 +223,7 @@ impl<H: Host> Direct<'_, '_, H> {
         if !self.context.host.allows_transactions() {
             return 0;
         }
-        let (mut lookahead, mut consumed) = (TransactionLookahead::default(), 0);
+        let (mut lookahead, mut consumed) = (TransactionLookahead::new(self.context.client.forwards), 0);
         lookahead.fill(input, self.context.store, self.context.client.database, self.turn.lookahead);
         for transaction in lookahead.transactions() {
             if !self.execute_transaction(transaction) {
@@ -233,7 +239,8 @@ impl<H: Host> Direct<'_, '_, H> {
     /// Returns false, without any effect, if the transaction cannot run here now.
     fn execute_transaction(&mut self, transaction: DirectTransaction<'_>) -> bool {
         let (exec, writes) = (transaction.exec, transaction.queued().any(|(call, _)| call.command.writes()));
-        let access = Access { precedence: Precedence::Signal, range: exec.range(), writes };
+        let Some(locator) = self.context.client.locator(self.context.store) else { return false };
+        let access = Access::raw(Precedence::Signal, exec.range(), writes, locator);
         let keys = || transaction.queued().flat_map(|(call, _)| call.keys());
         // A direct transaction has neither a script nor `PUBLISH`, so it cannot overtake a message.
         if !self.may_start(access) || !obeys_slots(self.context.client, self.context.store, keys) {
@@ -260,7 +267,7 @@ impl<H: Host> Direct<'_, '_, H> {
         host.transaction(transaction, place, replies.as_ref(), &mut group);
         match replies {
             Some(replies) => self.batch.reply(replies, *client, output, |text| host.on_error(text)),
-            None => self.await_write(access, id.as_ref(), |kept| resending::encode(exec.call.args, kept)),
+            None => self.await_write(access, exec.range(), id.as_ref(), |kept| resending::encode(exec.call.args, kept)),
         }
         (self.turn.last_command, self.turn.commands) = ("exec", self.turn.commands + queued + 2);
         true

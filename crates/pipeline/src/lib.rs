@@ -9,6 +9,8 @@
 //! 4. *Routed* (`batch`): the driver parses anything else, and adds requests for the router. So it does with a declined command.
 //!
 //! - The commands for one range keep their order: none overtakes a request, and no request starts before the direct writes are over.
+//! - The first three routes keep the order of a whole shard, and a command on them may use all its ranges. The router keeps only that
+//!   of a range, so a request for a whole shard (`shards`) has a stage to itself and its like.
 //! - Commands for different ranges start in *stages* (`order`).
 //! - One table of key groups routes all commands of a batch, so that a key has one range in it ([`planning_dictionary`]).
 //! - The first three routes send a command once. If its outcome is unknown, it goes to the router under the number that it had.
@@ -28,6 +30,7 @@ mod pipeline;
 mod resending;
 mod round;
 mod routes;
+mod shards;
 mod worker;
 
 pub use batch::{Batch, Known};
@@ -38,4 +41,5 @@ pub use order::Ordering;
 pub use pipeline::{Context, MAX_UNREAD_BYTES, Pipeline, Step, Turn};
 pub use round::{Replies, Sent, Unpacked};
 pub use routes::{Destination, Peer, planning_dictionary};
+pub use shards::Shards;
 pub use worker::WorkerState;

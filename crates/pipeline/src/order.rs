@@ -6,7 +6,11 @@
 //! This is the only place that orders commands across ranges. A router, a head and a coordinator keep the order of one range each.
 //!
 //! A transaction for a spanning range may touch any key. So it starts after all earlier commands, in a stage that only such transactions
-//! share. The batch accepts no other command behind it.
+//! share. The batch accepts no other command behind it. A request for a whole shard is placed likewise,
+//! and other commands follow it in a later stage.
+//!
+//! A store runs the raw commands for a shard in their order, and stops at the first that it declines.
+//! For those, the shard counts as one range.
 //!
 //! A script may escape, and then runs later and on any range. Its head hands back the commands behind it (guard K2), but other heads
 //! cannot. So behind a script for a key group or a pinned database, only the commands for that range share its stage (guard K7).
@@ -14,6 +18,7 @@
 use bytes::Bytes;
 use keyval_commands::{lookup, precedence};
 use keyval_engine::commands::Precedence;
+use keyval_engine::commands::groups::Locator;
 use keyval_faults::planted::{self, Bug};
 use keyval_types::RangeId;
 
@@ -38,8 +43,33 @@ pub(crate) fn precedence_of(words: &[Bytes]) -> Precedence {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Access {
     pub precedence: Precedence,
+    /// For a raw command of [`Extent::Shard`], the id of the shard.
     pub range: RangeId,
     pub writes: bool,
+    pub extent: Extent,
+}
+
+/// Which commands a command's route keeps in order with it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// Those for its range.
+    Range,
+    /// The raw commands for its shard, which has several ranges.
+    Shard,
+    /// The requests that are addressed as it is, although it may use other ranges: it is a request
+    /// for a coordinator or for a whole shard.
+    Spanning,
+}
+
+impl Access {
+    /// The access of a raw command whose routing key is in this range.
+    #[inline(always)]
+    pub fn raw(precedence: Precedence, range: RangeId, writes: bool, locator: Locator<'_>) -> Self {
+        match locator.shard_of(range) {
+            Some(shard) => Self { precedence, range: shard, writes, extent: Extent::Shard },
+            None => Self { precedence, range, writes, extent: Extent::Range },
+        }
+    }
 }
 
 /// The stages of a connection's unfinished commands.
@@ -54,7 +84,7 @@ pub(crate) struct Stages {
     late: Vec<(RangeId, u16)>,
     /// The range and the stage of the last script that the commands for other ranges wait for.
     script: Option<(RangeId, u16)>,
-    /// The spanning range and the stage of the last cross-range transaction.
+    /// The range and the stage of the last request of [`Extent::Spanning`].
     spanning: Option<(RangeId, u16)>,
 }
 
@@ -104,11 +134,17 @@ impl Stages {
             Ordering::Causal => self.causal_stage(access),
         };
         let stage = stage.max(self.behind_script(access.range));
-        match access.range.spanned_database() {
-            None => stage,
-            Some(_) if self.spanning == Some((access.range, last)) => stage.max(last),
-            Some(_) => last.saturating_add(1),
+        match access.extent {
+            Extent::Spanning if self.spanning == Some((access.range, last)) => stage.max(last),
+            Extent::Spanning => last.saturating_add(1),
+            Extent::Range | Extent::Shard => self.spanning.map_or(stage, |(_, own)| stage.max(own.saturating_add(1))),
         }
+    }
+
+    /// The range to which the requests of the last stage are addressed, if they are for a whole shard.
+    pub fn open_shard(&self) -> Option<RangeId> {
+        let (range, stage) = self.spanning?;
+        (self.last == Some(stage) && range.spanned_database().is_none()).then_some(range)
     }
 
     /// The earliest stage in which a command for this range cannot overtake a script.
@@ -141,9 +177,9 @@ impl Stages {
 
     /// Records an unfinished command.
     #[inline]
-    pub fn add(&mut self, Access { precedence, range, writes }: Access, stage: u16) {
+    pub fn add(&mut self, Access { precedence, range, writes, extent }: Access, stage: u16) {
         self.last = self.last.max(Some(stage));
-        if range.spanned_database().is_some() {
+        if extent == Extent::Spanning {
             self.spanning = Some((range, stage));
         }
         if writes && let Some(last) = self.writes.get_mut(precedence as usize) {
@@ -216,6 +252,7 @@ mod tests {
             precedence: precedence_of(&[Bytes::copy_from_slice(name.as_bytes())]),
             range: RangeId(range),
             writes: true,
+            extent: Extent::Range,
         }
     }
 
@@ -246,11 +283,24 @@ mod tests {
 
     #[test]
     fn cross_range_transactions_follow_all_commands_and_share_a_stage_only_with_each_other() {
-        let spanning = Access { range: keyval_types::Database::ZERO.spanning_range(), ..write("mset", 0) };
+        let spanning = Access {
+            range: keyval_types::Database::ZERO.spanning_range(),
+            extent: Extent::Spanning,
+            ..write("mset", 0)
+        };
         for ordering in [Ordering::Causal, Ordering::Slot] {
             let commands = [write("set", 1), write("set", 2), spanning, spanning];
             assert_eq!(stages(ordering, &commands), [0, 0, 1, 1]);
             assert_eq!(stages(ordering, &commands[2..]), [0, 0]);
+        }
+    }
+
+    #[test]
+    fn requests_for_a_shard_share_a_stage_only_if_they_share_a_queue() {
+        let whole = |name, range| Access { extent: Extent::Spanning, ..write(name, range) };
+        let commands = [write("set", 1), whole("mset", 1), whole("del", 1), whole("mset", 2), write("set", 2)];
+        for ordering in [Ordering::Causal, Ordering::Slot] {
+            assert_eq!(stages(ordering, &commands), [0, 1, 1, 2, 3]);
         }
     }
 

@@ -142,7 +142,7 @@ impl Pipeline {
             return 0;
         }
         let mut consumed = 0;
-        if !context.worker.is_command_elsewhere(context.store, context.client.database, input) {
+        if !context.worker.is_command_elsewhere(context.store, context.client, input) {
             let (batch, writes, hold) = (&mut self.batch, &mut self.direct, &mut self.hold);
             consumed = Direct { batch, writes, hold, turn, context }.execute(input);
         }

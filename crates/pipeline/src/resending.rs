@@ -29,6 +29,14 @@ pub(crate) struct Routing {
     pub is_numbered: bool,
 }
 
+/// A request that repeats a raw command.
+#[derive(Debug)]
+pub(crate) struct Resend {
+    pub request: RangeRequest,
+    /// The shard within which the command had its order, if that has several ranges.
+    pub shard: Option<RangeId>,
+}
+
 impl Routing {
     pub fn new(dictionary: &Arc<Dictionary>) -> Self {
         let is_numbered = dictionary.roster.len() > 1 && exactly_once::is_supported(dictionary);
@@ -36,7 +44,16 @@ impl Routing {
     }
 
     /// The request that repeats a RESP-encoded command, whose first send had this id.
-    pub fn resend(&self, id: WriteId, (range, write): (RangeId, bool), command: &[u8]) -> RangeRequest {
+    ///
+    /// It goes to the same range, whose shard has the reply whatever has split or merged since. `shard`
+    /// is present if the first send could use the other ranges of that shard.
+    pub fn resend(
+        &self,
+        id: WriteId,
+        (range, write): (RangeId, bool),
+        shard: Option<RangeId>,
+        command: &[u8],
+    ) -> Resend {
         let id = WriteId { attempt: Attempt::InDoubt(self.dictionary.chain(range).generation), ..id };
         let (mut arguments, _) = parse(command);
         // The next head may not know the script yet, and then has to wait for it.
@@ -45,7 +62,14 @@ impl Routing {
             arguments[1] = with_revision(&arguments[1], self.dictionary.scripts.revision);
         }
         let id = Some(id).filter(|_| !planted::is(Bug::Resent));
-        RangeRequest { id, ..RangeRequest::command(range, arguments.into(), write) }
+        let locator = self.dictionary.locator(self.dictionary.database_of(range));
+        // The only command that is no data command is the `EXEC` of a direct transaction.
+        let spans_shard =
+            shard.is_some() && Call::new(Args(&arg_list(&arguments))).is_none_or(|call| call.may_leave_range(locator));
+        Resend {
+            request: RangeRequest { id, spans_shard, ..RangeRequest::command(range, arguments.into(), write) },
+            shard,
+        }
     }
 }
 
@@ -96,6 +120,7 @@ pub(crate) struct DirectWrites {
 struct Kept {
     place: u32,
     range: RangeId,
+    shard: Option<RangeId>,
     number: u64,
     /// The command's offset in `DirectWrites::commands`.
     start: usize,
@@ -104,17 +129,23 @@ struct Kept {
 impl DirectWrites {
     /// Remembers the id of a write, and returns the buffer to which the caller must append its command.
     #[inline]
-    pub fn keep(&mut self, place: u32, range: RangeId, id: &WriteId, routing: &Arc<Routing>) -> &mut BytesMut {
+    pub fn keep(
+        &mut self,
+        place: u32,
+        (range, shard): (RangeId, Option<RangeId>),
+        id: &WriteId,
+        routing: &Arc<Routing>,
+    ) -> &mut BytesMut {
         self.numbering.get_or_insert_with(|| (routing.clone(), *id));
-        self.kept.push(Kept { place, range, number: id.number, start: self.commands.len() });
+        self.kept.push(Kept { place, range, shard, number: id.number, start: self.commands.len() });
         &mut self.commands
     }
 
     /// The request that repeats the write at a position of the batch. None if it has no number.
-    pub fn resend(&self, place: u32) -> Option<RangeRequest> {
+    pub fn resend(&self, place: u32) -> Option<Resend> {
         let (routing, first) = self.numbering.as_ref()?;
-        let Kept { range, number, start, .. } = *self.kept.iter().find(|kept| kept.place == place)?;
-        Some(routing.resend(WriteId { number, ..*first }, (range, true), &self.commands[start..]))
+        let Kept { range, shard, number, start, .. } = *self.kept.iter().find(|kept| kept.place == place)?;
+        Some(routing.resend(WriteId { number, ..*first }, (range, true), shard, &self.commands[start..]))
     }
 }
 

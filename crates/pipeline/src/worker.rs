@@ -5,9 +5,10 @@ use std::time::Duration;
 use keyval_engine::commands::groups::Locator;
 use keyval_machines::exactly_once::{Numbers, Sender};
 use keyval_machines::store::{Config, Store};
-use keyval_types::{Database, RangeId};
+use keyval_types::RangeId;
 
 use crate::bundle::first_command;
+use crate::host::Client;
 use crate::resending::Spares;
 use crate::routes::Routes;
 
@@ -45,8 +46,8 @@ impl WorkerState {
     }
 
     /// The same for the command at the front of `input`.
-    pub(crate) fn is_command_elsewhere(&mut self, store: &Store, database: Database, input: &[u8]) -> bool {
-        self.is_elsewhere(store, || Some(first_command(input, store.locator(database)?)?.0))
+    pub(crate) fn is_command_elsewhere(&mut self, store: &Store, client: Client, input: &[u8]) -> bool {
+        self.is_elsewhere(store, || Some(first_command(input, client.locator(store)?)?.0))
     }
 
     /// `range` is not called if this is the only worker of the mesh.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use keyval_engine::commands::transaction::exec_request;
 use keyval_engine::commands::{Args, Call, arg_list, cross_range};
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
-use keyval_types::RangeId;
+use keyval_types::{FeatureLevel, RangeId};
 
 use super::queue::{Queue, is_local, may_wait, selection};
 use super::watches::{Watches, releases};
@@ -48,6 +48,11 @@ pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -
         let keys =
             watched.iter().flat_map(|(range, keys)| keys.iter().map(|(key, token)| (*range, key.clone(), *token)));
         let request = Request { range, words: cross_range::exec_request(keys.collect(), remote), write, session: 0 };
+        // A shard's head may take it in place of a coordinator, and then the pipeline can go on behind it.
+        let has_shards = routing.dictionary.is_some_and(|known| known.feature_level() >= FeatureLevel::SHARDS);
+        if has_shards && local.0.is_empty() && watched.is_empty() {
+            return Ok(Step::Forward(request));
+        }
         return Ok(Step::Await(request, Continuation(Rest::Exec(local, releases(watched)))));
     }
     let watched = watches.take().remove(&range).unwrap_or_default();

@@ -36,7 +36,7 @@ pub(super) use execution::{
 };
 pub use execution::{FULL_LEVEL, RECEIPT_LIFETIME, RemovedKeys, ScriptJob, kill_request};
 use range_map::RangeMap;
-use ranges::Ranges;
+use ranges::{Ranges, Siblings};
 pub(super) use replication::AccessKind;
 use replication::Replication;
 pub use replication::{Archiving, Progress, ReplicaSnapshot, position_in};
@@ -136,6 +136,13 @@ impl ShardReplica {
         Some(RangeMut { replication: &mut self.replication, execution: self.ranges.executions.get_mut(range)? })
     }
 
+    /// Like [`ShardReplica::range_mut`], with the other ranges.
+    #[inline]
+    pub fn split(&mut self, range: RangeId) -> Option<(RangeMut<'_>, Siblings<'_>)> {
+        let (execution, siblings) = self.ranges.split(range)?;
+        Some((RangeMut { replication: &mut self.replication, execution }, siblings))
+    }
+
     pub fn for_each_range(&mut self, mut visit: impl FnMut(RangeMut<'_>)) {
         for execution in self.ranges.executions.values_mut() {
             visit(RangeMut { replication: &mut self.replication, execution });
@@ -195,9 +202,9 @@ impl ShardReplica {
         ranges.send_replies(replication, ctx);
         let before = replication.applied();
         for range in due {
-            let execution = &mut ranges.executions[*range];
+            let (execution, mut siblings) = ranges.split(*range).expect("the shard has the range");
             execution.reply_and_clean_up(replication, ctx);
-            let locks_deadline = execution.run_waiting(replication, ctx);
+            let locks_deadline = execution.run_waiting(replication, &mut siblings, ctx);
             ctx.shared.alarms.wake_by(execution, locks_deadline);
         }
         replication.seal_if_requested(ctx);
@@ -206,10 +213,11 @@ impl ShardReplica {
             replication.send_parts(ranges, ctx);
         }
         replication.forward(ranges, ctx);
+        ranges.announce(due, replication, ctx);
         // Timeouts come before `report_parked`: an overdue reply may be all that keeps the head from being ready for a handover.
         for range in due {
             let execution = &mut ranges.executions[*range];
-            execution.announce_and_time_out(replication, ctx);
+            execution.time_out(replication, ctx);
             let deadline = execution.next_deadline(replication, ctx);
             ctx.shared.alarms.wake_by(execution, deadline);
             ranges.note_waiting(*range);

@@ -11,8 +11,9 @@ use keyval_types::RangeId;
 
 use super::context::Context;
 use super::execution::Execution;
-use super::range_map::RangeMap;
+use super::range_map::{Others, RangeMap};
 use super::replication::{Dataset, Replication};
+use crate::store::Effect;
 
 #[derive(Clone, Debug)]
 #[repr(C)]
@@ -57,7 +58,42 @@ impl RangeList {
     }
 }
 
+/// The other ranges of a shard, for a command that may use them.
+pub(crate) struct Siblings<'a> {
+    executions: Others<'a, Execution>,
+    due: &'a mut RangeList,
+}
+
+impl Siblings<'_> {
+    #[inline]
+    pub fn get(&self, range: RangeId) -> Option<&Execution> {
+        self.executions.get(range)
+    }
+
+    #[inline]
+    pub fn get_mut(&mut self, range: RangeId) -> Option<&mut Execution> {
+        self.executions.get_mut(range)
+    }
+
+    pub fn ranges(&self) -> impl Iterator<Item = RangeId> {
+        self.executions.values().map(Execution::range)
+    }
+
+    /// Like [`Ranges::touch`], for any range of the shard. The caller sees to it that a step follows.
+    #[inline]
+    pub fn touch(&mut self, range: RangeId) {
+        self.due.insert(self.executions.position(range));
+    }
+}
+
 impl Ranges {
+    /// One range, and all others.
+    #[inline]
+    pub fn split(&mut self, range: RangeId) -> Option<(&mut Execution, Siblings<'_>)> {
+        let (execution, executions) = self.executions.split_mut(range)?;
+        Some((execution, Siblings { executions, due: &mut self.due }))
+    }
+
     pub fn new(executions: RangeMap<Execution>) -> Self {
         Self { executions, due: RangeList::default(), stalled: RangeList::default(), replying: RangeList::default() }
     }
@@ -106,6 +142,19 @@ impl Ranges {
             executions[position].send_replies(replication, ctx);
             executions[position].waiting_replies() > 0
         });
+    }
+
+    /// Sends the messages and invalidations of these ranges whose writes are clean, in the order of
+    /// the log. A command on the shard leaves those for a key in another range than the key's.
+    pub fn announce(&mut self, due: &[RangeId], replication: &mut Replication, ctx: &mut Context) {
+        let mut released = Vec::new();
+        due.iter().for_each(|range| self.executions[*range].release_announcements(&mut released, replication, ctx));
+        released.sort_by_key(|(sequence, ..)| *sequence);
+        let mut released = released.into_iter().peekable();
+        while let Some(&(_, range, _)) = released.peek() {
+            let run = std::iter::from_fn(|| released.next_if(|(_, next, _)| *next == range));
+            ctx.effects.push(Effect::Announce(range, run.map(|(.., announcement)| announcement).collect()));
+        }
     }
 
     /// Whether a reply waits in any range.

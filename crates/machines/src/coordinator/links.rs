@@ -17,6 +17,7 @@ use keyval_wire::codec;
 use super::Config;
 use super::cleanup::Task;
 use super::fetches::Fetches;
+use super::pipeline::Origin;
 use super::program::Stacks;
 use super::sweep::TaskId;
 use super::transaction::Round;
@@ -45,6 +46,12 @@ pub(super) enum Purpose {
     /// The requests of the coordinator's registration for a key that clients are blocked on.
     Join(WaiterId),
     Await(WaiterId),
+    /// A try of a blocked client's command, which the head of one shard runs.
+    Try {
+        waiter: WaiterId,
+        origin: Origin,
+        session: u64,
+    },
     /// The query for stream IDs that has this number.
     Positions(u64),
     /// A sweep's request for the keys that must leave a range.
@@ -186,6 +193,11 @@ impl Links {
         let (ticket, ranges) = (OWN_TICKET | self.next_number(), requests.iter().map(|it| it.range).collect());
         self.submissions.insert(ticket, Submission { purpose, ranges, unanswered: requests.len() });
         self.unsubmitted.push(Input::Submit { ticket, session, requests, passes_on: true, reads_here: false });
+    }
+
+    /// Has the router refuse what [`Links::submit_as`] has submitted, unless it may have been applied.
+    pub fn withdraw(&mut self, session: u64) {
+        self.unsubmitted.push(Input::Withdraw(session));
     }
 
     pub fn take_submissions(&mut self) -> Vec<Input> {

@@ -33,8 +33,8 @@ use std::sync::Arc;
 
 use keyval_engine::commands::blocking::WaiterId;
 use keyval_engine::commands::cross_range::{Confinement, ParticipantReply, ParticipantRequest};
-use keyval_engine::commands::errors;
 use keyval_engine::commands::scripting::{Clock, MAX_RUNNING_SCRIPTS, ScriptLimits};
+use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::Reply;
 use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
@@ -89,6 +89,8 @@ pub struct Coordinator {
     /// How many transactions each session has in the lines and in groups, so that most withdrawals search neither.
     sessions: BTreeMap<u64, usize>,
     waits: Waits,
+    /// For each client whose blocking command a shard is trying: the router session of that try.
+    tries: BTreeMap<u64, u64>,
     cleanup: Cleanup,
     sweeps: Sweeps,
     /// The replies to diverted commands that have yet to be returned to the router.
@@ -171,6 +173,7 @@ impl Coordinator {
             snapshots: Snapshots::new(),
             sessions: BTreeMap::new(),
             waits: Waits::default(),
+            tries: BTreeMap::new(),
             cleanup: Cleanup::default(),
             sweeps: Sweeps::default(),
             finished_runs: Vec::new(),
@@ -258,6 +261,9 @@ impl Coordinator {
 
     fn on_withdraw(&mut self, session: u64) {
         self.with_waits(|waits, links| waits.on_withdraw(session, links.now.instant));
+        if let Some(own) = self.tries.get(&session) {
+            self.links.withdraw(*own);
+        }
         if !self.sessions.contains_key(&session) {
             return;
         }
@@ -327,6 +333,10 @@ impl Coordinator {
             Purpose::Await(waiter) => {
                 self.with_waits(|waits, links| waits.on_awaited(waiter, reply.into_reply(), links))
             }
+            Purpose::Try { waiter, origin, session } => {
+                self.tries.remove(&session);
+                self.with_waits(|waits, links| waits.on_tried(waiter, origin, reply.into_reply(), links));
+            }
             Purpose::Positions(query) => self.with_waits(|waits, links| waits.on_positions(query, place, reply, links)),
             Purpose::Listing(task) => self.sweeps.on_listed(self.links.now.instant, task, reply.into_reply()),
             Purpose::Ignored => {}
@@ -348,10 +358,27 @@ impl Coordinator {
         }
     }
 
-    /// Queues one try of a blocking command whose keys span several ranges.
+    /// Queues one try of a blocking command whose keys span several ranges. Within one shard, it
+    /// is an ordinary numbered write, and takes no locks.
     fn begin_attempt(&mut self, request: RangeRequest, origin: Origin, waiter: WaiterId) {
+        if let Some(range) = self.range_in_only_shard(&request) {
+            let own = self.links.next_own_id();
+            let purpose = Purpose::Try { waiter, origin, session: request.session };
+            self.tries.insert(request.session, own);
+            return self.links.submit_as(own, purpose, vec![RangeRequest { range, spans_shard: true, ..request }]);
+        }
         let member = Member::new(request, origin, Some(waiter), &self.links);
         self.enter_line(vec![member]);
+    }
+
+    /// The range of a command's first key, if all its keys are in one shard of several ranges.
+    fn range_in_only_shard(&self, request: &RangeRequest) -> Option<RangeId> {
+        let dictionary = self.links.dictionary.as_deref().filter(|known| !known.groups().is_moving())?;
+        let locator = self.links.locator(request.range);
+        let args = arg_list(&request.words);
+        let mut ranges = Call::new(Args(&args))?.keys().map(|key| locator.range_of(key));
+        let first = ranges.next().filter(|first| dictionary.shard(*first).ranges().len() > 1)?;
+        ranges.all(|range| dictionary.shard_id(range) == dictionary.shard_id(first)).then_some(first)
     }
 
     /// Queues consecutive transactions of one pipeline.

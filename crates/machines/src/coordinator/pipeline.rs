@@ -18,6 +18,7 @@ use keyval_types::FeatureLevel;
 
 use super::Coordinator;
 use super::lines::MAX_GROUP_MEMBERS;
+use super::links::Links;
 use super::snapshots::{History, is_snapshot};
 use super::sweep::TaskId;
 use crate::router::Effect;
@@ -156,6 +157,7 @@ impl Coordinator {
     pub(super) fn report(&mut self, (number, place): Origin, report: Report) {
         let (ticket, place) = match &self.pipelines[&number].owner {
             Owner::Session(ticket) => (*ticket, place),
+            Owner::Router(run) if Links::owns(run.ticket) => return,
             Owner::Router(run) => (run.ticket, run.places[place as usize]),
             Owner::Sweep(_) | Owner::Fetch => return,
         };

@@ -124,8 +124,10 @@ impl Router {
     }
 
     fn record_confinement(&self, command: CommandId, reply: &Response) {
-        let RangeRequest { range, words, .. } = self.request(command);
-        if may_escape(words)
+        let RangeRequest { range, words, spans_shard, .. } = self.request(command);
+        // A script that stays within a shard may still have left its range.
+        if !spans_shard
+            && may_escape(words)
             && let (Some(confinement), Some(known)) = (&self.diversions.confinement, self.dictionary())
         {
             confinement.record(Args(&arg_list(words)), known.locator(known.database_of(*range)), reply);

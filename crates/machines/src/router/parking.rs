@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Destination, LinkState, Route};
 use super::{Effect, MAX_PARKED, MAX_PARKED_BYTES, Router};
+use crate::coordinator::OWN_SESSION;
 use keyval_control::heartbeat::Adoption;
 use keyval_messages::ownership::MemberState;
 use keyval_messages::response::{Rejection, Response};
@@ -41,7 +42,9 @@ impl Router {
         let Some(request) = &entry.request else { return };
         let (range, session, bytes) = (request.range, request.session, refusals::bytes_of(request));
         let deadline = self.command_deadline(command);
-        if deadline <= now && !self.may_stay_parked(now, command) {
+        let is_withdrawn_pop =
+            session & OWN_SESSION != 0 && self.batches[&command.batch].is_withdrawn && !self.is_pop_in_doubt(command);
+        if deadline <= now && !self.may_stay_parked(now, command) || is_withdrawn_pop {
             return self.refuse(command, self.refusal(command), effects);
         }
         if self.is_behind_failure(command) {
@@ -83,13 +86,22 @@ impl Router {
     }
 
     pub(super) fn on_withdraw(&mut self, now: Instant, session: u64, effects: &mut Vec<Effect>) {
-        let parked = self.parked.iter().map(|(_, command)| *command);
+        let parked = self.parked.iter().map(|(_, command)| *command).filter(|command| !self.is_pop_in_doubt(*command));
         for command in parked.filter(|it| self.batches[&it.batch].session == session).collect::<BTreeSet<_>>() {
             self.refuse_parked(command, self.refusal(command), effects);
         }
         for batch in self.batches.values_mut().filter(|batch| batch.session == session) {
-            (batch.deadline, batch.is_withdrawn) = (now, true);
+            batch.is_withdrawn = true;
+            if session & OWN_SESSION == 0 {
+                batch.deadline = now;
+            }
         }
+    }
+
+    /// Whether a command may have taken an element for a blocked client. Giving it up would lose
+    /// that element, so it cannot be withdrawn. A coordinator has no other numbered commands.
+    fn is_pop_in_doubt(&self, command: CommandId) -> bool {
+        self.batches[&command.batch].session & OWN_SESSION != 0 && self.entry(command).numbering.is_in_doubt()
     }
 
     fn first_parked(&self, range: RangeId, session: u64) -> Option<CommandId> {

@@ -19,6 +19,7 @@ use keyval_types::{Generation, Incarnation, Instant, NodeId, RangeId};
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Entry};
 use super::{Effect, Router};
+use crate::coordinator::OWN_SESSION;
 use crate::exactly_once::{self, Attempt, WriteId};
 use keyval_control::dictionary::Dictionary;
 
@@ -128,7 +129,11 @@ impl Router {
     pub(super) fn park_in_doubt(&mut self, now: Instant, command: CommandId, loss: Reply, effects: &mut Vec<Effect>) {
         let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
         batch.forwards = true;
-        batch.commands[command.index as usize].numbering.loss = Some(loss);
+        let earlier = batch.commands[command.index as usize].numbering.loss.replace(loss);
+        // A coordinator's try for a blocked client gets as long as a transaction to learn its outcome.
+        if earlier.is_none() && batch.session & OWN_SESSION != 0 {
+            batch.deadline = batch.deadline + 3 * self.config.park;
+        }
         self.park(now, command, ParkReason::Lost, effects);
     }
 

@@ -22,6 +22,14 @@ impl Store {
         self.key_map(database).map(|map| self.locator_of(map))
     }
 
+    /// The same for a client whose commands may, or may not, use all ranges of a shard together.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn locator_for(&self, database: Database, spans_shards: bool) -> Option<Locator<'_>> {
+        let locator = self.locator(database)?;
+        Some(if spans_shards { locator.with_shards(self.shared.groups.shards()) } else { locator })
+    }
+
     #[inline(always)]
     pub(super) fn locator_of(&self, map: KeyMap) -> Locator<'_> {
         self.shared.groups.locator(map)

@@ -1,7 +1,7 @@
 //! Direct execution, the fast path: a session runs commands on its worker's store straight from its input buffer, between two of
 //! the store's inputs.
 //!
-//! Any data command whose keys share a slot, a key group or a pinned database qualifies. It takes the same path as a request (`chain::execution`), but
+//! Any data command whose keys share a slot, a shard, a key group or a pinned database qualifies. It takes the same path as a request (`chain::execution`), but
 //! nothing is copied or queued, and the reply is encoded in place. The caller must not overtake an earlier request of its client for the
 //! same range, and must step the store afterwards if [`Store::is_unsettled`].
 
@@ -56,14 +56,14 @@ pub enum Execution {
 /// A data command for a range that a store holds.
 #[derive(Clone, Copy, Debug)]
 pub struct DirectCall<'a> {
-    /// The command. All its keys are in one range.
+    /// The command. All its keys are in one range, or in one shard.
     pub call: Call<'a>,
     /// The range of the command's first key, and a hint for looking that key up.
     pub way: KeyLocation,
 }
 
 impl DirectCall<'_> {
-    /// The range that holds the command's keys.
+    /// The range that holds the command's first key.
     #[inline]
     pub fn range(&self) -> RangeId {
         self.way.range
@@ -84,7 +84,10 @@ impl DirectCall<'_> {
         reply: &mut ReplyWriter<'_>,
     ) -> Execution {
         let range = self.way.range;
-        let Some(replica) = store.replicas.range_mut(range) else { return Execution::Declined };
+        if self.way.spans_shard && !self.call.command.work.is_compound {
+            store.prefetch_keys(self.call, range);
+        }
+        let Some(shard) = store.replicas.shard_mut(range) else { return Execution::Declined };
         let invocation = Invocation {
             operation: Operation::Data(self.call, Some(self.way.hint)),
             writes,
@@ -95,7 +98,13 @@ impl DirectCall<'_> {
         };
         let mut effects = Vec::new();
         let mut ctx = Context { now, shared: &mut store.shared, effects: &mut effects, expected: 1 };
-        let (status, _) = replica.execution.execute(replica.replication, &invocation, reply, &mut ctx);
+        let (status, _) = if self.way.spans_shard {
+            let Some((home, mut siblings)) = shard.split(range) else { return Execution::Declined };
+            home.execution.execute_on_shard(home.replication, &mut siblings, &invocation, reply, &mut ctx)
+        } else {
+            let Some(replica) = shard.range_mut(range) else { return Execution::Declined };
+            replica.execution.execute(replica.replication, &invocation, reply, &mut ctx)
+        };
         assert!(effects.is_empty(), "{range}: a direct call has effects: {effects:?}");
         if matches!(status, Status::RepliedWithExpiry | Status::Waiting) {
             store.touched.push(range);
@@ -116,6 +125,7 @@ pub struct Lookahead<'a> {
     ways: SmallVec<[KeyLocation; PREFETCH_GROUP]>,
     /// The data command that ended the lookahead, because its keys span slots or the store does not hold them.
     rejected: Option<Parsed>,
+    spans_shards: bool,
 }
 
 struct Parsed {
@@ -126,6 +136,12 @@ struct Parsed {
 }
 
 impl<'a> Lookahead<'a> {
+    /// With `spans_shards`, a command may use all ranges of its shard.
+    #[inline]
+    pub fn new(spans_shards: bool) -> Self {
+        Self { spans_shards, ..Self::default() }
+    }
+
     /// Reads up to `limit` commands for a database, as long as they qualify for direct execution on `store`. Returns how many.
     #[inline]
     pub fn fill(&mut self, mut input: &'a [u8], store: &Store, database: Database, limit: usize) -> usize {
@@ -133,18 +149,19 @@ impl<'a> Lookahead<'a> {
         self.commands.clear();
         self.ways.clear();
         self.rejected = None;
-        let Some(locator) = store.locator(database) else { return 0 };
+        let Some(locator) = store.locator_for(database, self.spans_shards) else { return 0 };
         while self.commands.len() < limit.min(PREFETCH_GROUP) {
             let first = self.arguments.len();
             let Some(length) = resp::borrow_arguments(input, MAX_ARGUMENTS, &mut self.arguments) else { break };
             let Some(call) = Call::new(Args(&self.arguments[first..])) else { break };
             let parsed = Parsed { command: call.command, arguments: first..self.arguments.len(), length };
-            let Some(way) =
+            let Some(mut way) =
                 call.routing_key_in(locator).and_then(|key| store.locate_by(locator, key, call.command.writes()))
             else {
                 self.rejected = Some(parsed);
                 break;
             };
+            way.spans_shard = call.may_leave_range(locator) && locator.shard_of(way.range).is_some();
             self.commands.push(parsed);
             self.ways.push(way);
             input = &input[length..];

@@ -6,12 +6,13 @@
 
 use crate::chain::{AccessKind, Archiving, RangeRef};
 use crate::store::Store;
-use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::groups::Locator;
+use keyval_engine::commands::{Call, KeyMap};
 use keyval_engine::keyspace::{Hint, KeyPrefetch};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::request::RangeRequest;
 use keyval_types::{Database, RangeId, prefetch};
+use smallvec::SmallVec;
 
 /// The most keys that are prefetched together. A processor cannot overlap more cache misses than this.
 pub const PREFETCH_GROUP: usize = 16;
@@ -22,11 +23,13 @@ pub struct KeyLocation {
     pub(crate) range: RangeId,
     pub(super) hint: Hint,
     touch: AccessKind,
+    /// Whether the key's command may use the other ranges of the shard.
+    pub(super) spans_shard: bool,
 }
 
 impl Default for KeyLocation {
     fn default() -> Self {
-        Self { range: RangeId(u16::MAX), hint: Hint::default(), touch: AccessKind::Read }
+        Self { range: RangeId(u16::MAX), hint: Hint::default(), touch: AccessKind::Read, spans_shard: false }
     }
 }
 
@@ -59,7 +62,7 @@ impl Store {
         };
         self.replica(range)?.prefetch(touch);
         self.shared.commands_by_range.get(usize::from(range.0)).into_iter().for_each(prefetch::value);
-        Some(KeyLocation { range, hint: Hint::of(key), touch })
+        Some(KeyLocation { range, hint: Hint::of(key), touch, spans_shard: false })
     }
 
     /// Prefetches up to [`PREFETCH_GROUP`] keys, and updates each hint with where its key was found.
@@ -75,6 +78,17 @@ impl Store {
         shared.for_each(|replica| replica.replication.prefetch_end());
         for (way, key) in ways.iter_mut().zip(keys) {
             way.hint = key.map_or(way.hint, |key| key.hint());
+        }
+    }
+
+    /// Prefetches the next few keys of a command on a shard, whose first key is in the range `home`.
+    /// Each is in another range, so each lookup would miss the cache several times.
+    pub(super) fn prefetch_keys(&self, call: Call<'_>, home: RangeId) {
+        let locator = self.locator_of(self.shared.groups.key_map_of(home));
+        let mut ways = SmallVec::<[KeyLocation; PREFETCH_GROUP]>::new();
+        ways.extend(call.keys().skip(1).take(PREFETCH_GROUP).filter_map(|key| self.locate_by(locator, key, false)));
+        if ways.len() > 1 {
+            self.prefetch(&mut ways);
         }
     }
 
@@ -96,7 +110,7 @@ impl Store {
         for (way, ChainFrame { range, message, .. }) in ways.iter_mut().zip(frames) {
             self.replica(*range).into_iter().for_each(|replica| replica.prefetch(AccessKind::SharedWrite));
             if let Some((range, key)) = first_key(*range, message) {
-                *way = KeyLocation { range, hint: Hint::of(key), touch: AccessKind::SharedWrite };
+                *way = KeyLocation { range, hint: Hint::of(key), touch: AccessKind::SharedWrite, spans_shard: false };
             }
         }
         let acks = frames.iter().take(PREFETCH_GROUP).filter(|frame| matches!(frame.message, ChainMessage::Ack { .. }));

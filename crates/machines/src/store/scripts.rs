@@ -66,7 +66,8 @@ impl Store {
     pub(super) fn on_script_finished(&mut self, now: Now, job: ScriptJob, effects: &mut Vec<Effect>) {
         let range = job.range;
         self.with(now, range, effects, |replica, ctx| {
-            replica.ranges.executions[range].finish_script(&mut replica.replication, job, ctx)
+            let (home, mut siblings) = replica.split(range).expect("the shard has the range");
+            home.execution.finish_script(home.replication, &mut siblings, job, ctx)
         });
         if self.shared.scripts.lent.is_empty() {
             self.shared.scripts.is_reclaiming = false;

@@ -30,8 +30,9 @@ use requests::{Part, Requests, Unsent};
 use whole::{WholeCommand, needs_new_plan};
 
 use crate::host::Client;
-use crate::order::{Access, Failure, Ordering, Stages, precedence_of};
+use crate::order::{Access, Extent, Failure, Ordering, Stages, precedence_of};
 use crate::pipeline::MAX_UNREAD_BYTES;
+use crate::resending::Resend;
 
 /// A longer reply is encoded only when the client is ready for it.
 const MAX_EAGER_REPLY_BYTES: usize = 16 << 10;
@@ -184,10 +185,15 @@ impl Batch {
         !self.requests.is_empty()
     }
 
-    /// Whether this batch may have a request for the range, in which case a later command for that range must queue behind it.
+    /// Whether this batch may have a request that a raw command must queue behind.
     #[inline]
-    pub(crate) fn may_have_request(&self, range: RangeId) -> bool {
-        self.requests.may_have(range)
+    pub(crate) fn may_have_request(&self, access: Access) -> bool {
+        if access.extent == Extent::Range { self.requests.may_have(access.range) } else { self.requests.may_have_any() }
+    }
+
+    /// The range that gets the last requests, if those are for its whole shard.
+    pub fn open_shard(&self) -> Option<RangeId> {
+        self.stages.open_shard()
     }
 
     pub(crate) fn stages(&self) -> &Stages {
@@ -197,7 +203,7 @@ impl Batch {
     /// Whether the next command may start at once, without the router.
     #[inline]
     pub(crate) fn may_start(&self, access: Access) -> bool {
-        !self.requests.may_have(access.range) && self.stages.stage_of(access) == 0 && !self.refuses(access.precedence)
+        !self.may_have_request(access) && self.stages.stage_of(access) == 0 && !self.refuses(access.precedence)
     }
 
     /// Whether the next command of this precedence must get [`errors::behind_refused`], because a write that it relies on has failed. The
@@ -342,15 +348,23 @@ impl Batch {
     }
 
     /// Queues the request that repeats a direct write, ahead of all others.
-    pub(crate) fn resend_first(&mut self, place: u32, request: RangeRequest) {
-        self.requests.push_front(Unsent { request, part: (place, 0), stage: 0, is_resent: true, is_refused: false });
+    pub(crate) fn resend_first(&mut self, place: u32, Resend { request, shard }: Resend) {
+        self.requests.push_front(Unsent {
+            request,
+            part: (place, 0),
+            stage: 0,
+            is_resent: true,
+            shard,
+            is_refused: false,
+        });
     }
 
     /// Adds a bundled command that is repeated, and returns its position. What it had to wait for was acknowledged before its first send.
-    pub(crate) fn add_resent(&mut self, protocol: Protocol, precedence: Precedence, request: RangeRequest) -> u32 {
+    pub(crate) fn add_resent(&mut self, protocol: Protocol, precedence: Precedence, resend: Resend) -> u32 {
+        let Resend { request, shard } = resend;
         let (place, write) = (self.next_place(), request.write.then_some(precedence));
-        self.stages.add(Access { precedence, range: request.range, writes: request.write }, 0);
-        self.requests.push(Unsent { request, part: (place, 0), stage: 0, is_resent: true, is_refused: false });
+        self.stages.add(Access { precedence, range: request.range, writes: request.write, extent: Extent::Range }, 0);
+        self.requests.push(Unsent { request, part: (place, 0), stage: 0, is_resent: true, shard, is_refused: false });
         self.slots.push_back(Slot { protocol, write, state: State::Waiting, held: 0 });
         place
     }
@@ -389,6 +403,11 @@ impl Batch {
         locator: Locator<'_>,
         is_confined: impl FnOnce(&RangeRequest) -> bool,
     ) {
+        // Every later command follows it in its queue, where a head hands it back too, or in a later stage.
+        if request.spans_shard {
+            self.add_one(protocol, request, true);
+            return;
+        }
         let (range, is_script) = (request.range, may_escape(&request.words));
         let is_barrier = range.spanned_database().is_some()
             || may_be_oversized(&request.words)
@@ -421,6 +440,7 @@ impl Batch {
             part,
             stage,
             is_resent: false,
+            shard: None,
             is_refused: self.refuses(access.precedence),
         });
     }
@@ -526,8 +546,12 @@ impl Batch {
         }
         // The refusal of a write refuses the requests that rely on it in turn.
         while let Some(refused) = self.requests.take_refused() {
-            for Unsent { part, .. } in refused {
-                self.record_reply(part, Rejection::BehindFailure.into());
+            for Unsent { request, part, is_resent, .. } in refused {
+                let is_in_doubt = is_resent && request.write;
+                self.record_reply(
+                    part,
+                    if is_in_doubt { errors::uncertain().into() } else { Rejection::BehindFailure.into() },
+                );
             }
         }
         self.requests.take()
@@ -547,6 +571,7 @@ impl Batch {
         if reply.is_for_waiting() && !needs_new_plan(&reply) && !planted::is(Bug::FailureForgotten) {
             let (stage, is_strict) = (self.requests.stage(), self.stages.ordering() == Ordering::Strict);
             self.requests.refuse(|unsent| unsent.stage == stage || is_strict);
+            self.requests.give_up_behind(place);
         }
         self.record_reply(part, reply);
     }
@@ -671,5 +696,6 @@ impl Batch {
 
 fn access_of(request: &RangeRequest) -> Access {
     let precedence = precedence_of(&request.words);
-    Access { precedence, range: request.range, writes: request.write }
+    let extent = if request.is_spanning() || request.spans_shard { Extent::Spanning } else { Extent::Range };
+    Access { precedence, range: request.range, writes: request.write, extent }
 }

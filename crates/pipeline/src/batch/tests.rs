@@ -269,7 +269,7 @@ fn a_write_in_doubt_is_sent_again_although_an_earlier_one_has_failed() {
     let mut batch = Batch::new(Ordering::Strict);
     batch.add_single_range(Protocol::Resp2, write("SET", 1));
     batch.take_requests();
-    batch.add_resent(Protocol::Resp2, Precedence::Reference, write("LPUSH", 2));
+    batch.add_resent(Protocol::Resp2, Precedence::Reference, Resend { request: write("LPUSH", 2), shard: None });
     batch.answer(0, errors::try_again());
     assert_eq!(batch.take_requests(), Some(vec![write("LPUSH", 2)]));
 }
@@ -354,8 +354,42 @@ fn confined_scripts_for_sharded_ranges_are_in_flight_together() {
 #[test]
 fn a_command_for_another_range_waits_for_a_resent_script() {
     let (mut batch, group) = (Batch::new(Ordering::Causal), group_range(16, 0));
-    batch.add_resent(Protocol::Resp2, Precedence::Signal, script(group));
+    batch.add_resent(Protocol::Resp2, Precedence::Signal, Resend { request: script(group), shard: None });
     batch.hold_behind_script(group);
     batch.add_single_range(Protocol::Resp2, request(false));
     assert_eq!(batch.take_requests(), Some(vec![script(group)]));
+}
+
+/// Resends a `SET` for each of these ranges. Those below 8 are one shard, and the others another.
+fn resending(ranges: &[u16]) -> Batch {
+    let mut batch = Batch::new(Ordering::Causal);
+    for range in ranges {
+        let resend = Resend { request: write("SET", *range), shard: Some(RangeId(range / 8 * 8)) };
+        batch.add_resent(Protocol::Resp2, Precedence::Value, resend);
+    }
+    batch
+}
+
+#[test]
+fn the_resent_commands_of_a_shard_keep_their_order_and_precede_other_requests() {
+    let mut batch = resending(&[1, 1, 9, 2, 1, 10]);
+    batch.add_single_range(Protocol::Resp2, write("SET", 3));
+    for expected in [&[1, 1, 9][..], &[2, 10], &[1], &[3]] {
+        let ranges: Vec<u16> = batch.take_requests().unwrap().iter().map(|request| request.range.0).collect();
+        assert_eq!(ranges, expected);
+        (0..ranges.len() as u32).for_each(|place| batch.answer(place, Reply::ok()));
+    }
+    assert_eq!(written(&mut batch), "+OK\r\n".repeat(7));
+}
+
+#[test]
+fn a_resent_write_behind_one_that_has_failed_in_its_shard_is_uncertain() {
+    let mut batch = resending(&[1, 9, 2, 10]);
+    batch.take_requests();
+    batch.answer(0, errors::uncertain());
+    batch.answer(1, Reply::ok());
+    assert_eq!(batch.take_requests(), Some(vec![write("SET", 10)]));
+    batch.answer(0, Reply::ok());
+    let codes: Vec<String> = written(&mut batch).lines().map(|line| line[..3].to_owned()).collect();
+    assert_eq!(codes, ["-UN", "+OK", "-UN", "+OK"]);
 }

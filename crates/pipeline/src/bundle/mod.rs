@@ -24,6 +24,7 @@ use keyval_messages::request::Outcome;
 use keyval_resp::{Protocol, borrow_arguments};
 use keyval_types::{Database, Now, RangeId, Version};
 
+use crate::shards::may_have_regrouped;
 use peer::{MAX_ENCODED_BYTES, MAX_REPLY_BYTES, PeerPart};
 pub use peer::{PeerBundles, divide};
 
@@ -67,6 +68,8 @@ pub(crate) struct Settings {
     pub protocol: Protocol,
     pub replica_reads: bool,
     pub database: Database,
+    /// Whether a command may use all ranges of its shard, as on the client port.
+    pub spans_shards: bool,
     /// Whether the client's node counts the keyspace hits and misses. A node that forwards commands does so only if it may discard
     /// the replies to reads and run them again.
     pub counts_lookups: bool,
@@ -164,7 +167,7 @@ impl Bundle {
         let Self { numbering, groups, .. } = *self;
         // Under other key groups, a command could be logged in another range than the one to which its sender would resend it.
         let is_stale = store.dictionary().is_some_and(|dictionary| dictionary.groups().version() != groups);
-        let (mut lookahead, mut waiting) = (Lookahead::default(), 0);
+        let (mut lookahead, mut waiting) = (Lookahead::new(self.settings.spans_shards), 0);
         let (waiting_before, mut value_bytes) = (store.waiting_reply_bytes(), 0);
         while lookahead.fill(commands, store, self.settings.database, PREFETCH_GROUP) > 0 {
             lookahead.prefetch(store);
@@ -175,6 +178,12 @@ impl Bundle {
                 }
                 let (place, writes) = (self.answers.len() as u32, call.call.command.writes());
                 if is_stale && (writes || numbering.is_some()) {
+                    return waiting;
+                }
+                // The sender may rely on one log to keep its commands in order, which a split has ended.
+                if let Some((numbering, dictionary)) = numbering.as_ref().zip(store.dictionary())
+                    && may_have_regrouped(dictionary, call.range(), numbering.first.version)
+                {
                     return waiting;
                 }
                 let start = meter.start(call.call);
@@ -266,9 +275,20 @@ impl Bundle {
     }
 }
 
-/// The range and byte length of the command at the front of `input`. `None` unless it is a complete, single-range data command.
+/// The range and byte length of the command at the front of `input`. `None` unless it is a complete data command for one range
+/// or shard.
 pub(crate) fn first_command(input: &[u8], locator: Locator<'_>) -> Option<(RangeId, usize)> {
     let mut args = ArgList::new();
     let length = borrow_arguments(input, MAX_ARGUMENTS, &mut args)?;
     Some((locator.range_of(Call::new(Args(&args))?.routing_key_in(locator)?), length))
+}
+
+/// The range of the first key of each command of a bundle.
+pub(crate) fn ranges_of(mut commands: &[u8], locator: Locator<'_>) -> impl Iterator<Item = RangeId> {
+    std::iter::from_fn(move || {
+        let mut args = ArgList::new();
+        let length = borrow_arguments(commands, MAX_ARGUMENTS, &mut args)?;
+        commands = &commands[length..];
+        Some(locator.range_of(Call::new(Args(&args))?.first_key()?))
+    })
 }

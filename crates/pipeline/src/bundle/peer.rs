@@ -12,10 +12,11 @@ use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchReplies, MAX_BATCH_COMMANDS, ReplyInfo};
 use keyval_messages::write_id::Attempt;
 use keyval_resp::{self as resp, Protocol};
-use keyval_types::{Database, NodeId};
+use keyval_types::{Database, FeatureLevel, NodeId};
 use smallvec::SmallVec;
 
-use super::{Answer, Bundle, Settings, first_command};
+use super::{Answer, Bundle, Settings, first_command, ranges_of};
+use crate::shards::may_have_regrouped;
 
 /// A longer reply is sent to the peer as a `Reply` value rather than as RESP bytes, so that the peer can write it to its client in
 /// chunks.
@@ -53,7 +54,8 @@ pub fn divide(
     }
     let protocol = if batch.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
     let database = Database::new(batch.database.into()).ok_or_else(declined)?;
-    let settings = Settings { protocol, replica_reads: false, database, counts_lookups: batch.counts_lookups };
+    let settings =
+        Settings { protocol, replica_reads: false, database, spans_shards: true, counts_lookups: batch.counts_lookups };
     let bundle = |commands: Bytes, positions| {
         // Guess the number and size of the replies from the commands' size, which usually avoids a reallocation.
         let capacity = (MAX_BATCH_COMMANDS.min(commands.len() / 32 + 1), MAX_ENCODED_BYTES.min(3 * commands.len()));
@@ -69,13 +71,28 @@ pub fn divide(
         return Ok([(0, bundle(batch.commands.clone(), Bytes::new()))].into());
     }
     let commands = &batch.commands;
-    let locator = store.and_then(|store| store.locator(database)).filter(|_| !commands.is_empty());
+    let locator = store.and_then(|store| store.locator_for(database, true)).filter(|_| !commands.is_empty());
     let dictionary = store.and_then(|store| store.dictionary());
     let parts = locator
         .zip(dictionary)
         .and_then(|(locator, dictionary)| sort_by_worker(commands, locator, dictionary, workers));
     let parts = parts.ok_or_else(declined)?.into_iter().enumerate().filter(|(_, (commands, _))| !commands.is_empty());
-    Ok(parts.map(|(worker, (commands, positions))| (worker, bundle(commands.freeze(), positions.into()))).collect())
+    let bundles: PeerBundles =
+        parts.map(|(worker, (commands, positions))| (worker, bundle(commands.freeze(), positions.into()))).collect();
+    let may_part_shard = bundles.len() > 1 && store.is_some_and(|store| may_have_other_shards(batch, database, store));
+    if may_part_shard { Err(declined()) } else { Ok(bundles) }
+}
+
+/// Whether the sender of a batch with writes may have taken some of its ranges for one shard, which
+/// they are not here. It relies on one worker to keep their commands in order.
+fn may_have_other_shards(batch: &CommandBatch, database: Database, store: &Store) -> bool {
+    let Some((numbering, dictionary)) = batch.numbering.zip(store.dictionary()) else { return false };
+    let routed_by = numbering.first.version;
+    if dictionary.feature_level() < FeatureLevel::SHARDS || routed_by == dictionary.version {
+        return false;
+    }
+    let is_regrouped = |range| may_have_regrouped(dictionary, range, routed_by);
+    routed_by > dictionary.version || ranges_of(&batch.commands, dictionary.locator(database)).any(is_regrouped)
 }
 
 /// Each worker's commands, with their positions in `input`. `None` if there are too many, or if any of them needs the router.

@@ -23,7 +23,7 @@ use keyval_resp::Protocol;
 use keyval_types::{Instant, NodeId, Version};
 use rustc_hash::FxHashMap;
 
-use crate::bundle::{Answer, Bundle, Cost, Loss, OwnTail, first_command};
+use crate::bundle::{Answer, Bundle, Cost, Loss, OwnTail, ranges_of};
 use crate::routes::Peer;
 
 /// How often the driver must call [`Forwarded::check`] while bundles are unanswered.
@@ -185,12 +185,7 @@ impl<T> Outstanding<T> {
         let Peer { node, incarnation } = self.peer;
         let is_suspect = || dictionary.member(node).is_none_or(|member| member.standing == MemberState::Suspect);
         let locator = dictionary.locator(self.bundle.settings.database);
-        let mut commands = &self.bundle.commands[..];
-        let ranges = std::iter::from_fn(|| {
-            let (range, length) = first_command(commands, locator)?;
-            commands = &commands[length..];
-            Some(range)
-        });
+        let ranges = ranges_of(&self.bundle.commands, locator);
         let has_new_chain = |OwnTail { range, version, .. }| {
             dictionary.chains.get(usize::from(range.0)).is_none_or(|chain| chain.changed > version)
         };

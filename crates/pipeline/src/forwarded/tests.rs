@@ -10,8 +10,13 @@ use super::*;
 use crate::bundle::Settings;
 
 fn waiting(count: usize) -> Bundle {
-    let settings =
-        Settings { protocol: Protocol::Resp2, replica_reads: false, database: Database::ZERO, counts_lookups: false };
+    let settings = Settings {
+        protocol: Protocol::Resp2,
+        replica_reads: false,
+        database: Database::ZERO,
+        spans_shards: true,
+        counts_lookups: false,
+    };
     let mut bundle = Bundle::new(settings, Bytes::new(), (count, 0));
     bundle.answers.resize_with(count, || (Answer::Waiting, Cost::default()));
     bundle

@@ -1,6 +1,6 @@
 //! Sorts the commands at the front of the input into a round.
 //!
-//! The commands of one stage for one range are in one bundle, so they are applied in the order in which the client sent them.
+//! The commands of one stage for one range or shard are in one bundle, so they are applied in the order in which the client sent them.
 //!
 //! An `MGET` that need not be atomic is split by key. Only reads may follow it, so that it and all after it can be retried if a part
 //! fails.
@@ -23,9 +23,9 @@ use smallvec::SmallVec;
 use super::{Round, Sent, Share, ShareState, Source};
 use crate::batch::{Batch, CHUNK_BYTES};
 use crate::bundle::Contents;
-use crate::direct::{access_of, obeys_slots, runs_per_key};
+use crate::direct::{access_of, holds_others_back, obeys_slots, runs_per_key};
 use crate::host::{Client, Host};
-use crate::order::{Ordering, Stages};
+use crate::order::{Access, Ordering, Stages};
 use crate::pipeline::{Context, Turn};
 use crate::resending::encode;
 use crate::routes::Destination;
@@ -86,7 +86,7 @@ fn assemble_for<H: Host>(
 ) -> Option<Box<Round>> {
     let Context { store, worker, host, .. } = &mut *context;
     let store: &Store = store;
-    let (dictionary, locator) = (store.dictionary()?, store.locator(client.database)?);
+    let (dictionary, locator) = (store.dictionary()?, client.locator(store)?);
     let is_alone = worker.workers == 1 && (dictionary.roster.len() == 1 || !client.forwards);
     if is_alone && (batch.stages().is_empty() || batch.stages().ordering() == Ordering::Slot) {
         return None;
@@ -159,12 +159,13 @@ impl<H: Host> Assembly<'_, H> {
         })
     }
 
-    /// Marks the forwarded reads that a write to their range follows (guard G28 in docs/internals/protocol.md). A range is known only modulo
+    /// Marks the forwarded reads that a write to their range or shard follows (guard G28 in docs/internals/protocol.md). A range is known only modulo
     /// 4096, which may number a read needlessly.
     fn number_reads(&mut self) {
         let mut written = [0_u64; 64];
         for source in self.order.iter().rev().filter(|_| !planted::is(Bug::ReadNotNumbered)) {
             let Source::Bundle { index, position, range, sent } = *source else { continue };
+            let range = self.locator.shard_of(range).unwrap_or(range);
             let (word, bit) = (&mut written[usize::from(range.0 / 64 % 64)], 1 << (range.0 % 64));
             let share = &mut self.shares[usize::from(index)];
             if sent.command.writes() {
@@ -204,23 +205,25 @@ impl<H: Host> Assembly<'_, H> {
     /// be bundled.
     #[inline]
     fn add_keyed(&mut self, call: Call<'_>, key: &[u8], sent: Sent) -> Option<&mut BytesMut> {
-        let (access, is_script) = (access_of(call, self.locator.range_of(key)), call.command.work.is_compound);
+        let range = self.locator.range_of(key);
+        let access = access_of(call, range, self.locator);
+        let is_script = call.command.work.is_compound;
         if !self.host.allows(call)
             || !obeys_slots(self.client, self.store, || call.keys())
             || is_script && !self.host.knows_script(call, self.locator)
-            || is_script && !self.host.keeps_message_order(call, access.range, self.dictionary)
+            || is_script && !self.host.keeps_message_order(call, range, self.dictionary)
             || access.writes && self.has_per_key_read
             || self.batch.refuses(access.precedence)
         {
             return None;
         }
-        let holds_others = is_script && self.locator.is_dedicated(access.range);
+        let holds_others = is_script && holds_others_back(range, self.locator);
         // Only the batch can start a command behind requests. And a split read is repeated with all that follows it, in one stage.
         let stage = if holds_others { self.stages.stage_of_barrier(access) } else { self.stages.stage_of(access) };
         if stage > 0 && (self.batch.has_requests() || self.has_per_key_read) {
             return None;
         }
-        let route = self.route_for(access.range, access.writes)?;
+        let route = self.route_for(access)?;
         // A first command for this worker is one that its store has just declined, so bundling it would not help.
         if self.order.is_empty() && stage == 0 && usize::from(route) == self.worker.number {
             return None;
@@ -235,7 +238,6 @@ impl<H: Host> Assembly<'_, H> {
             self.stages.hold_behind_script(access.range, stage);
         }
         self.has_reads |= !access.writes;
-        let range = access.range;
         Some(self.add((stage, route), access.writes, |index, position| Source::Bundle { index, position, range, sent }))
     }
 
@@ -252,8 +254,9 @@ impl<H: Host> Assembly<'_, H> {
     }
 
     fn add_per_key(&mut self, call: Call<'_>, sent: Sent) -> Option<()> {
-        let routes: Vec<u16> =
-            call.keys().map(|key| self.route_for(self.locator.range_of(key), false)).collect::<Option<_>>()?;
+        let locator = self.locator;
+        let access = |key| access_of(call, locator.range_of(key), locator);
+        let routes: Vec<u16> = call.keys().map(|key| self.route_for(access(key))).collect::<Option<_>>()?;
         self.has_per_key_read = true;
         self.order.push(Source::Array(routes.len() as u16, sent));
         for (key, route) in call.keys().zip(routes) {
@@ -300,8 +303,9 @@ impl<H: Host> Assembly<'_, H> {
     /// The index in the routing table of the worker or node for a command. `None` if the command needs the router, or must follow a
     /// request for the same range.
     #[inline]
-    fn route_for(&mut self, range: RangeId, writes: bool) -> Option<u16> {
-        if self.batch.may_have_request(range) {
+    fn route_for(&mut self, access: Access) -> Option<u16> {
+        let Access { range, writes, .. } = access;
+        if self.batch.may_have_request(access) {
             return None;
         }
         let route = self.worker.routes.of(range, self.dictionary);

@@ -24,6 +24,7 @@ use crate::bundle::{Bundle, Contents, OwnTail, Settings};
 use crate::host::Client;
 use crate::resending::{Hold, Routing};
 use crate::routes::Destination;
+use crate::shards::shard_with_others;
 use crate::worker::WorkerState;
 
 /// A bundled command, as the statistics need it.
@@ -104,6 +105,11 @@ pub(crate) struct Round {
 }
 
 impl Round {
+    /// The shard within which the commands for a range were kept in order, if that has other ranges too.
+    fn shard_of(&self, range: RangeId) -> Option<RangeId> {
+        shard_with_others(&self.routing.dictionary, range).filter(|_| self.client.forwards)
+    }
+
     pub fn input_bytes(&self) -> usize {
         self.input.len()
     }
@@ -144,8 +150,14 @@ impl Round {
             share.numbering = Some(Numbering { first, reads: share.numbered_reads, is_from_tail: own_tail.is_some() });
         }
         let groups = if writes { self.routing.dictionary.groups().version() } else { 0 };
-        let Client { protocol, replica_reads, database, .. } = self.client;
-        let settings = Settings { protocol, replica_reads, database, counts_lookups: self.has_per_key_read };
+        let Client { protocol, replica_reads, database, forwards, .. } = self.client;
+        let settings = Settings {
+            protocol,
+            replica_reads,
+            database,
+            spans_shards: forwards,
+            counts_lookups: self.has_per_key_read,
+        };
         let reply_bytes = count * self.reply_bytes.min(MAX_COPIED_BYTES);
         let mut bundle = Bundle::new(settings, commands.freeze(), (count, reply_bytes));
         (bundle.index, bundle.contents, bundle.own_tail) = (index, share.contents, own_tail);

@@ -150,9 +150,10 @@ impl Replies {
             && self.may_resend
             && let Some(id) = share.numbering.and_then(|numbering| numbering.id_at(position, writes))
         {
-            let request = self.round.routing.resend(id, (range, writes), self.bytes_of(sent));
+            let resend =
+                self.round.routing.resend(id, (range, writes), self.round.shard_of(range), self.bytes_of(sent));
             let precedence = sent.command.work.precedence;
-            let place = batch.add_resent(self.round.client.protocol, precedence, request);
+            let place = batch.add_resent(self.round.client.protocol, precedence, resend);
             let locator = self.round.routing.dictionary.locator(self.round.client.database);
             if sent.command.work.is_compound && locator.is_dedicated(range) {
                 batch.hold_behind_script(range);
@@ -177,8 +178,10 @@ impl Replies {
     }
 
     fn has_later_write(&self, share: u8, to: RangeId) -> bool {
+        let shard = self.round.shard_of(to);
+        let is_together = |range| range == to || shard.is_some() && self.round.shard_of(range) == shard;
         self.round.order[self.next..].iter().any(|source| {
-            matches!(*source, Source::Bundle { index, range, sent, .. } if (index, range) == (share, to) && sent.command.writes())
+            matches!(*source, Source::Bundle { index, range, sent, .. } if index == share && is_together(range) && sent.command.writes())
         })
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use keyval_commands::transaction::{Routing, Step, Transaction};
 use keyval_commands::view::{ConnectionState, PortKind, View};
-use keyval_commands::{self as commands, Layout, Plan, Planner, Reach, Spec, Work};
+use keyval_commands::{self as commands, Layout, Plan, Planner, Reach, Route, Spec, Work};
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::cross_range::Confinement;
 use keyval_engine::commands::groups::Locator;
@@ -17,7 +17,7 @@ use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
 use keyval_messages::request::requests_of;
 use keyval_pipeline::{
-    Client, Context, Host, Observed, Ordering, Pipeline, Replies, Summary, Turn, Unpacked, WorkerState,
+    Client, Context, Host, Observed, Ordering, Pipeline, Replies, Shards, Summary, Turn, Unpacked, WorkerState,
 };
 use keyval_resp::{self as resp, Limits, Parser, Protocol};
 use keyval_types::{Database, Instant, RangeId};
@@ -49,7 +49,7 @@ impl Dispatch {
 
     /// Whether a script is expected to stay within its range.
     fn is_confined(&self, script: Args<'_>, locator: Locator<'_>) -> bool {
-        self.view.door == PortKind::Cluster || self.confinement.is_confined(script, locator)
+        self.view.door == PortKind::Cluster || locator.is_packed() || self.confinement.is_confined(script, locator)
     }
 }
 
@@ -187,6 +187,9 @@ impl Session {
             let added = self.pipeline.batch.add_whole(protocol, (spec, arguments), (planner, Reach::Mesh), seed);
             return added.unwrap_or_else(|reply| self.reply(reply));
         }
+        if let Some(request) = self.for_one_shard(spec, &arguments, node) {
+            return self.add_request(request, node);
+        }
         match planner.plan_command(spec, arguments.clone(), Reach::Mesh) {
             Ok(Plan::One(request)) => self.add_request(request, node),
             Ok(Plan::Many(requests, merge)) => self.pipeline.batch.add_multi_range(protocol, requests, merge),
@@ -213,7 +216,10 @@ impl Session {
             Step::AwaitAll(requests, continuation) => {
                 batch.intercept_all(protocol, requests_of(requests), continuation)
             }
-            Step::Await(request, continuation) => batch.intercept(protocol, request.into(), continuation),
+            Step::Await(request, continuation) => {
+                let request = self.address(request.into(), node);
+                self.pipeline.batch.intercept(protocol, request, continuation);
+            }
             Step::Resume(reply, continuation) => {
                 let reply =
                     self.transaction.resume(continuation, reply, |_, _| unsupported("connection commands in MULTI"));
@@ -222,7 +228,24 @@ impl Session {
         }
     }
 
+    /// The request for `MGET`, `MSET` or their like, if the keys are in several ranges of one shard.
+    fn for_one_shard(&self, spec: &Spec, arguments: &CommandArgsVec, node: &Dispatch) -> Option<RangeRequest> {
+        let locator = node.planner().locator();
+        let mut ranges = commands::keys(spec, arguments).map(|key| locator.range_of(key));
+        let first = ranges.next().filter(|_| matches!(spec.work, Work::Data(Route::Split(_), _)))?;
+        let spanning =
+            || RangeRequest::command(self.client.database.spanning_range(), arguments.clone().into(), spec.writes());
+        ranges.any(|range| range != first).then(|| self.address(spanning(), node)).filter(|request| request.spans_shard)
+    }
+
+    fn address(&self, request: RangeRequest, node: &Dispatch) -> RangeRequest {
+        let Some(dictionary) = node.dictionary.as_deref().filter(|_| self.client.forwards) else { return request };
+        let shards = Shards { dictionary, database: self.client.database, confinement: &node.confinement };
+        shards.address(request, self.pipeline.batch.open_shard())
+    }
+
     fn add_request(&mut self, request: RangeRequest, node: &Dispatch) {
+        let request = self.address(request, node);
         let locator = node.planner().locator();
         let is_confined = |script: &RangeRequest| node.is_confined(Args(&arg_list(&script.words)), locator);
         self.pipeline.batch.add_request(self.client.protocol, request, locator, is_confined);

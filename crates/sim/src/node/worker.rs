@@ -16,13 +16,13 @@ use keyval_messages::batch::{BatchMessage, CommandBatch};
 use keyval_messages::forwarding::{BatchReplies, MemoryMessage};
 use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::node::NodeMessage;
-use keyval_messages::request::Outcome;
+use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_messages::response::Response;
 use keyval_pipeline::{
-    Bundle, CHECK_INTERVAL, Client, Destination, Forwarded, Meter, Returned, Step, Turn, WorkerState, divide,
+    Bundle, CHECK_INTERVAL, Client, Destination, Forwarded, Meter, Returned, Shards, Step, Turn, WorkerState, divide,
     planning_dictionary,
 };
-use keyval_types::{Eviction, Instant, NodeId, Now, RangeId};
+use keyval_types::{Database, Eviction, Instant, NodeId, Now, RangeId};
 
 use super::session::{Connection, Dispatch, Ran, Session};
 use super::{Delivery, Node, NodeInput, Output};
@@ -367,6 +367,12 @@ impl Node {
     }
 
     /// `of_batch` has the key groups that route the session's batch.
+    /// Addresses a request to a whole shard where a session of this node would.
+    pub fn address(&self, request: RangeRequest, database: Database) -> RangeRequest {
+        let Some(known) = self.known() else { return request };
+        Shards { dictionary: &known.dictionary, database, confinement: &self.confinement }.address(request, None)
+    }
+
     fn dispatch(&self, client: Client, of_batch: Option<&Arc<Dictionary>>, now: Now) -> Dispatch {
         let candidate = &self.setup.candidate;
         let me = Identity {

@@ -272,7 +272,13 @@ impl World {
         requests: Vec<impl Into<RangeRequest>>,
         continuation: Option<Continuation>,
     ) {
-        let requests: Vec<RangeRequest> = requests.into_iter().map(Into::into).collect();
+        // Every third client ignores shards, so that coordinators and whole shards compete for the same keys.
+        let node = self.places[self.tellers[index].at.0].node.as_ref().filter(|_| index % 3 != 2);
+        let address = |request| match node {
+            Some(node) => node.address(request, self.database),
+            None => request,
+        };
+        let requests: Vec<RangeRequest> = requests.into_iter().map(Into::into).map(address).collect();
         let teller = &mut self.tellers[index];
         teller.continuation = continuation;
         let (at, timeout) = (teller.at, teller.timeout());

@@ -9,7 +9,7 @@ use keyval_control::election::Published;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::scripting::{ScriptKind, Sha};
 use keyval_engine::commands::{Args, Call};
-use keyval_pipeline::{Ordering, planning_dictionary};
+use keyval_pipeline::{Ordering, Shards, planning_dictionary};
 use keyval_resp::{Limits, Protocol};
 use keyval_settings::MultiKey;
 use keyval_types::{Database, NodeId, RangeId, Version};
@@ -156,9 +156,15 @@ impl Connection {
         }
     }
 
-    /// Whether a script is expected to use only the keys of its range.
+    /// What sends requests to whole shards. None on the cluster port, and while the node is joining.
+    pub(super) fn shards<'a>(&'a self, node: &'a Node) -> Option<Shards<'a>> {
+        let dictionary = self.dictionary().filter(|_| self.forwards())?;
+        Some(Shards { dictionary, database: self.database(), confinement: &node.scripts.confinement })
+    }
+
+    /// Whether a script is expected to use only the keys of its range, or of a packed mesh's shard.
     pub(super) fn is_confined(&self, node: &Node, script: Args<'_>, locator: Locator<'_>) -> bool {
-        !self.forwards() || node.scripts.confinement.is_confined(script, locator)
+        !self.forwards() || locator.is_packed() || node.scripts.confinement.is_confined(script, locator)
     }
 
     /// Whether a script may be sent together with later commands: the node knows it, and expects it to stay within its range.

@@ -150,9 +150,18 @@ impl Session {
         Some((range.map_or(Origin::Unknown, |range| Origin::of_range(range, dictionary)), dictionary))
     }
 
+    /// Whether one head runs every script and transaction, in the order of the connection.
+    fn is_one_shard(&self) -> bool {
+        let shards = self.connection.shards(&self.node);
+        shards.is_some_and(|shards| shards.is_packed() && !shards.dictionary.groups().is_moving())
+    }
+
     /// The range in which a script is expected to stay. A coordinator may run it while one of its keys moves.
     fn range_of_script(&self, call: Call<'_>) -> Option<RangeId> {
         let locator = self.connection.planner(&self.node).locator();
+        if self.is_one_shard() {
+            return Some(locator.range_of(call.first_key().unwrap_or_default()));
+        }
         let range = match locator.map() {
             KeyMap::Pinned(range) => Some(range),
             KeyMap::Sharded(_) => {
@@ -179,6 +188,9 @@ impl Session {
             dictionary: self.connection.dictionary(),
             redirects_from: self.connection.only_head(&self.node),
         };
+        if self.is_one_shard() && !self.transaction.commands().any(|(_, queued)| may_be_oversized(queued)) {
+            return self.transaction.range(&routing).or(locator.ranges().next());
+        }
         self.transaction
             .range(&routing)
             .filter(|_| !self.transaction.commands().any(|(spec, queued)| may_leave(spec, queued)))

@@ -1,6 +1,6 @@
 //! Makes `MGET`, `MSET`, `DEL` and their like atomic on the client port (`client.multi_key`).
 //!
-//! Such a command goes to the coordinator if its keys span ranges. It then seals the batch against all other commands, but not against
+//! Such a command goes to the coordinator if its keys span shards. It then seals the batch against all other commands, but not against
 //! those of its kind that follow it directly. The coordinator keeps such a *series* in order, and runs it in few round trips.
 
 use bytes::Bytes;
@@ -39,7 +39,12 @@ impl Session {
         match plan(spec, arguments, 1, Reach::Mesh) {
             Ok(Plan::One(request)) => {
                 let request = RangeRequest { range: layout.database.spanning_range(), ..request };
-                self.pipeline.batch.add_to_series(self.connection.protocol(), request);
+                let request = if self.pipeline.batch.has_open_series() { request } else { self.address(request) };
+                if request.spans_shard {
+                    self.add_request(request);
+                } else {
+                    self.pipeline.batch.add_to_series(self.connection.protocol(), request);
+                }
             }
             Ok(other) => unreachable!("all keys lie in the only range: {other:?}"),
             Err(reply) => self.reply(reply),

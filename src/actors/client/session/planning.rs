@@ -61,8 +61,17 @@ impl Session {
         Ok(())
     }
 
+    /// Addresses a request to a whole shard, if that saves a coordinator or a round trip.
+    pub(super) fn address(&self, request: RangeRequest) -> RangeRequest {
+        match self.connection.shards(&self.node) {
+            Some(shards) => shards.address(request, self.pipeline.batch.open_shard()),
+            None => request,
+        }
+    }
+
     /// Adds a single-request command to the batch.
     pub(super) fn add_request(&mut self, request: RangeRequest) {
+        let request = self.address(request);
         let locator = self.connection.planner(&self.node).locator();
         let is_confined =
             |script: &RangeRequest| self.connection.is_confined(&self.node, Args(&arg_list(&script.words)), locator);

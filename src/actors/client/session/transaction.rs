@@ -28,7 +28,10 @@ impl Session {
             Step::AwaitAll(requests, continuation) => {
                 self.pipeline.batch.intercept_all(protocol, requests_of(requests), continuation)
             }
-            Step::Await(request, continuation) => self.pipeline.batch.intercept(protocol, request.into(), continuation),
+            Step::Await(request, continuation) => {
+                let request = self.address(request.into());
+                self.pipeline.batch.intercept(protocol, request, continuation);
+            }
             Step::Resume(reply, continuation) if continuation.may_wait() => {
                 match self.transaction.remainder(continuation, reply) {
                     Ok(remainder) => {

@@ -150,8 +150,8 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Does some work in a database, and then returns to the selected one.
-    pub(in crate::commands) fn in_database<T>(&mut self, database: Database, work: impl FnOnce(&mut Self) -> T) -> T {
+    /// Does some work in a database, and then returns to the selected one. Another database needs a shard.
+    pub fn in_database<T>(&mut self, database: Database, work: impl FnOnce(&mut Self) -> T) -> T {
         let selected = self.database();
         self.select(database);
         let result = work(self);
@@ -217,6 +217,11 @@ impl<'a> Txn<'a> {
             self.roll_back_to(savepoint);
             error.into()
         })
+    }
+
+    /// Whether the transaction has changed anything.
+    pub fn has_changes(&self) -> bool {
+        !self.log.is_empty()
     }
 
     /// Marks the present state, for [`Txn::roll_back_to`].

@@ -102,6 +102,8 @@ pub struct StoreContext {
     pub garbage: Garbage,
     /// The changes of the command that is running. Empty between commands, and taken out during a commit.
     pub change_log: Option<Box<ChangeLog>>,
+    /// The buffer in which a write to several ranges encodes one entry after the other.
+    pub(crate) entry_buffer: Vec<u8>,
     /// How many data commands each range has run, by the range's number.
     pub commands_by_range: Vec<u64>,
     /// The keys under `WATCH`.
@@ -155,6 +157,7 @@ impl StoreContext {
             sent: Pool::new(SEND_BUFFER_BYTES),
             garbage: Garbage::default(),
             change_log: Some(Box::default()),
+            entry_buffer: Vec::new(),
             commands_by_range: Vec::new(),
             watches: Watches::default(),
             waiter_bytes: 0,

@@ -3,7 +3,7 @@
 //!
 //! - Only the head that ran a write announces it, under the same conditions as its reply.
 //! - A head that loses the range drops what it holds, so an announcement is made at most once and never for a lost write.
-//! - The announcements of one range leave in the order of its writes.
+//! - The announcements of one shard leave in the order of its writes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -35,6 +35,9 @@ impl Listeners {
         self.has_trackers.load(Ordering::Acquire)
     }
 }
+
+/// An announcement that may be sent, with the write that it has waited for and the range that has held it.
+pub(in crate::chain) type Released = (Sequence, RangeId, Announcement);
 
 /// A range's unsent messages and invalidations, each with the write that must first reach all replicas. None if there is none, so that
 /// the common case takes one word among a replica's hot fields.
@@ -78,18 +81,22 @@ impl Announcements {
         self.0.get_or_insert_default().push_back((sequence, announcement));
     }
 
-    /// Sends the queued messages and invalidations whose writes are on all replicas. A replica other than the head queues only
-    /// notifications from reads of fully replicated keys, so it sends them all.
-    pub fn send(&mut self, range: RangeId, replication: &mut Replication, ctx: &mut Context) {
+    /// Takes out the messages and invalidations whose writes are on all replicas. A replica other than the head queues only
+    /// notifications from reads of fully replicated keys, so all of those may be sent.
+    pub fn release(
+        &mut self,
+        range: RangeId,
+        released: &mut Vec<Released>,
+        replication: &mut Replication,
+        ctx: &Context,
+    ) {
         let Some(held) = &mut self.0 else { return };
         if replication.is_head() && !replication.may_reply(ctx) {
             return;
         }
         let clean = if replication.is_head() { replication.clean() } else { Sequence(u64::MAX) };
         let count = held.partition_point(|(sequence, _)| *sequence <= clean);
-        if count > 0 {
-            ctx.effects.push(Effect::Announce(range, held.drain(..count).map(|(_, it)| it).collect()));
-        }
+        released.extend(held.drain(..count).map(|(sequence, announcement)| (sequence, range, announcement)));
         if held.is_empty() {
             self.0 = None;
         }

@@ -27,6 +27,19 @@ impl Execution {
         ctx: &mut Context,
         change: impl FnOnce(&mut Keyspace, &mut Context),
     ) {
+        self.apply_changes(replication, write, ctx, change);
+        self.invalidate(replication, write, requester, ctx);
+    }
+
+    /// The part of [`Execution::apply_write`] that concerns the range which has the keys.
+    #[inline(always)]
+    pub(super) fn apply_changes(
+        &mut self,
+        replication: &Replication,
+        write: WriteRef<'_>,
+        ctx: &mut Context,
+        change: impl FnOnce(&mut Keyspace, &mut Context),
+    ) {
         let sequence = replication.next_sequence();
         self.keyspace.tick(ctx.instant().seconds());
         change(&mut self.keyspace, ctx);
@@ -39,8 +52,19 @@ impl Execution {
             waiters.note_write(write);
         }
         self.times.note_write(write, replication.is_head(), ctx);
+    }
+
+    /// The rest of [`Execution::apply_write`], which any range of the shard can do.
+    #[inline(always)]
+    pub(super) fn invalidate(
+        &mut self,
+        replication: &Replication,
+        write: WriteRef<'_>,
+        requester: Option<Session>,
+        ctx: &Context,
+    ) {
         if ctx.shared.listeners.has_trackers() && replication.is_head() {
-            self.announcements.hold_invalidation(sequence, write, requester);
+            self.announcements.hold_invalidation(replication.next_sequence(), write, requester);
         }
     }
 

@@ -29,6 +29,7 @@ use crate::chain::execution::command_replay::recipe;
 use crate::chain::execution::groups::object;
 use crate::chain::execution::memory::{refuse_growth, waits_for_memory};
 use crate::chain::execution::queue::{PendingRequest, ReplyKind, Session};
+use crate::chain::execution::shard::{AllRanges, Span};
 use crate::chain::replication::Replication;
 use crate::chain::replication::replies::Verdict;
 use crate::exactly_once::{Attempt, WriteId};
@@ -133,7 +134,7 @@ impl<'a> Invocation<'a> {
     }
 
     /// Whether the command may need memory.
-    fn may_grow(&self) -> bool {
+    pub(super) fn may_grow(&self) -> bool {
         self.is_compound()
             || matches!(self.operation, Operation::Data(call, _) if call.command.flags.has(Flags::DENYOOM))
     }
@@ -178,6 +179,35 @@ impl Execution {
         ctx: &mut Context,
         run: impl FnOnce(&mut Self, &mut Replication, &mut ReplyWriter<'_>, &mut Context) -> Handled,
     ) -> (Status, Handled) {
+        self.execute_in(
+            replication,
+            None,
+            invocation,
+            reply,
+            ctx,
+            #[inline(always)]
+            |execution, replication, _, reply, ctx| run(execution, replication, reply, ctx),
+        )
+    }
+
+    /// Like [`Execution::execute_with`]. With a `span`, `run` may use the other ranges of the shard, and
+    /// checks the locks and the key groups itself.
+    #[inline(always)]
+    pub(super) fn execute_in(
+        &mut self,
+        replication: &mut Replication,
+        mut span: Option<&mut Span<'_, '_>>,
+        invocation: &Invocation<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+        run: impl FnOnce(
+            &mut Self,
+            &mut Replication,
+            Option<&mut Span<'_, '_>>,
+            &mut ReplyWriter<'_>,
+            &mut Context,
+        ) -> Handled,
+    ) -> (Status, Handled) {
         let Some(admission) = self.admit(replication, invocation, ctx) else {
             return (Status::Blocked, Handled::Skipped);
         };
@@ -186,7 +216,7 @@ impl Execution {
         {
             return (status, Handled::Skipped);
         }
-        let has_transactions = self.has_transactions();
+        let has_transactions = span.is_none() && self.has_transactions();
         if has_transactions && !invocation.is_cascaded() && !self.passes_locks(replication, invocation, ctx) {
             return (Status::Blocked, Handled::Skipped);
         }
@@ -199,18 +229,20 @@ impl Execution {
             reply.restart_as_value();
         }
         let tally = ctx.shared.change_log().tally.mark();
-        let mut handled = run(self, replication, reply, ctx);
+        let mut handled = run(self, replication, span.as_deref_mut(), reply, ctx);
         let has_changes = !ctx.shared.change_log().is_empty();
         let is_blocked = reply.overflowed()
             || !handled.has_reply()
             || has_transactions && has_changes && !self.may_change(replication, invocation, ctx);
         if ctx.shared.groups.is_active() && !is_blocked && handled == Handled::Done {
-            self.note_fenced_command(replication, invocation, ctx.shared);
+            self.note_fenced_command(replication, span.is_some(), invocation, ctx.shared);
         }
         let entry = match recorded_id {
             Some(id) if !is_blocked && (has_changes || !is_own_direct(id, invocation, ctx)) => {
                 let value = take_reply(reply);
-                let length = replication.record_reply(id, &value, &mut ctx.shared.replies);
+                let log_entries =
+                    if span.is_some() && has_changes { ctx.shared.change_log().by_range().count() } else { 1 };
+                let length = replication.record_reply(id, &value, log_entries, &mut ctx.shared.replies);
                 reply.respond(value);
                 Some(length)
             }
@@ -219,20 +251,24 @@ impl Execution {
         let status = match () {
             () if is_blocked => Status::Blocked,
             () if !ctx.shared.change_log().outbox.is_empty() => {
-                self.finish_messages(replication, invocation, admission, reply, ctx)
+                self.finish_messages(replication, span.as_deref_mut(), invocation, admission, reply, ctx)
             }
-            () if has_changes => self.finish_write(replication, invocation, admission, reply, ctx),
+            () if has_changes => self.finish_write(replication, span.as_deref_mut(), invocation, admission, reply, ctx),
             () if handled == Handled::Relocated => Status::Replied,
-            () => self.finish_read(replication, invocation, admission, reply, ctx),
+            () => self.finish_read(replication, span.as_deref(), invocation, admission, reply, ctx),
         };
         if status == Status::Blocked {
             if let Some(length) = entry {
                 replication.retract_reply(length, &mut ctx.shared.replies);
             }
-            if handled == Handled::NeedsThread && !self.may_start_thread(replication, invocation, ctx) {
+            if handled == Handled::NeedsThread && span.is_none() && !self.may_start_thread(replication, invocation, ctx)
+            {
                 handled = Handled::MustWait;
             }
-            ctx.shared.change_log().roll_back(&mut self.keyspace);
+            match span {
+                None => ctx.shared.change_log().roll_back(&mut self.keyspace),
+                Some(span) => ctx.shared.change_log().roll_back(&mut AllRanges { home: self, siblings: span.siblings }),
+            }
             ctx.shared.change_log().tally.roll_back_to(tally);
             reply.restart_as_value();
         } else if matches!(invocation.operation, Operation::Data(..)) {
@@ -317,7 +353,8 @@ impl Execution {
             replication.advance_clean(ctx);
         } else {
             let admission = Admission { may_reply: false, is_unreplicated: false };
-            return self.fence().will_relocate(invocation, ctx).then_some(admission);
+            let is_fenced = invocation.request.is_some_and(|pending| !pending.request.spans_shard);
+            return (is_fenced && self.fence().will_relocate(invocation, ctx)).then_some(admission);
         }
         if invocation.writes && replication.writes_wait(ctx) {
             return None;
@@ -412,7 +449,7 @@ impl Execution {
 
     /// The error if a command is not allowed now: its feature level is too high, or memory is full.
     #[inline(always)]
-    fn refusal(&self, replication: &Replication, call: Call<'_>, ctx: &Context) -> Option<Reply> {
+    pub(super) fn refusal(&self, replication: &Replication, call: Call<'_>, ctx: &Context) -> Option<Reply> {
         if call.command.work.level > FeatureLevel::BASE
             && let Some(Err(refusal)) = ctx.shared.mesh.dictionary().map(|it| it.check_command(call.command))
         {
@@ -426,13 +463,14 @@ impl Execution {
     fn finish_read(
         &mut self,
         replication: &Replication,
+        span: Option<&Span<'_, '_>>,
         invocation: &Invocation<'_>,
         admission: Admission,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
     ) -> Status {
         let saw_dirty =
-            !replication.is_clean() && has_dirty_key(replication, invocation) && !planted::is(Bug::DirtyRead);
+            !replication.is_clean() && has_dirty_key(replication, span, invocation) && !planted::is(Bug::DirtyRead);
         if admission.may_reply && !saw_dirty {
             return Status::Replied;
         }
@@ -448,6 +486,7 @@ impl Execution {
     fn finish_write(
         &mut self,
         replication: &mut Replication,
+        span: Option<&mut Span<'_, '_>>,
         invocation: &Invocation<'_>,
         admission: Admission,
         reply: &mut ReplyWriter<'_>,
@@ -466,12 +505,11 @@ impl Execution {
         if !is_accepted {
             return Status::Blocked;
         }
-        let expiry = ctx.shared.change_log().earliest_expiry();
-        self.commit(replication, invocation, admission, ctx);
+        let expiry = if span.is_none() { ctx.shared.change_log().earliest_expiry() } else { None };
+        let has_touched = self.commit(replication, span, invocation, admission, ctx);
         // A write on the fast path replies here only if it is neither replicated nor archived. Otherwise `settle` sends its reply.
         if admission.is_unreplicated || !is_direct && admission.may_reply && replication.is_clean() {
-            let is_covered = expiry.is_none_or(|expiry| self.wakes_by(expiry, ctx)) && !self.is_sweep_behind();
-            return if is_covered && self.announcements.is_empty() && !self.may_wake() {
+            return if !has_touched && self.announcements.is_empty() && !self.is_unsettled_by(expiry, ctx) {
                 Status::Replied
             } else {
                 Status::RepliedWithExpiry
@@ -487,6 +525,7 @@ impl Execution {
     fn finish_messages(
         &mut self,
         replication: &mut Replication,
+        span: Option<&mut Span<'_, '_>>,
         invocation: &Invocation<'_>,
         admission: Admission,
         reply: &mut ReplyWriter<'_>,
@@ -498,8 +537,8 @@ impl Execution {
             // On the fast path the reply would leave now, ahead of the messages, which only `settle` sends. So the command must be
             // queued.
             (_, true) if invocation.is_direct() && (is_read || admission.is_unreplicated) => Status::Blocked,
-            (false, _) => self.finish_write(replication, invocation, admission, reply, ctx),
-            (true, false) => self.finish_read(replication, invocation, admission, reply, ctx),
+            (false, _) => self.finish_write(replication, span, invocation, admission, reply, ctx),
+            (true, false) => self.finish_read(replication, span.as_deref(), invocation, admission, reply, ctx),
             (true, true) if admission.may_reply && replication.is_clean() => Status::Replied,
             (true, true) if !self.queue.has_room(ctx) => Status::Blocked,
             (true, true) => {
@@ -519,21 +558,48 @@ impl Execution {
         if status == Status::Replied { Status::RepliedWithExpiry } else { status }
     }
 
-    /// Makes the changes in the log the range's next write.
+    /// Makes the changes in the log the next write. Returns whether that has left work for `settle`
+    /// in some range of `span`.
     #[inline(always)]
     fn commit(
         &mut self,
         replication: &mut Replication,
+        span: Option<&mut Span<'_, '_>>,
         invocation: &Invocation<'_>,
         admission: Admission,
         ctx: &mut Context,
-    ) {
+    ) -> bool {
         let mut log: Box<ChangeLog> = ctx.shared.change_log.take().expect("one command runs at a time");
         ctx.shared.memory.count_expired(log.expired());
         // `NOLOOP` must not hide an expiry from the client that came across it.
         let requester = invocation.requester().filter(|_| log.expired() == 0);
+        let has_touched = match span {
+            Some(span) => self.commit_on_shard(replication, span.siblings, (&log, requester), ctx),
+            None => {
+                self.commit_in_range(replication, invocation, (&mut log, requester), ctx);
+                false
+            }
+        };
+        log.finish(|cleared| ctx.shared.garbage.add_keyspace(cleared));
+        ctx.shared.change_log = Some(log);
+        if admission.is_unreplicated {
+            replication.finish_unreplicated();
+        } else {
+            replication.advance_clean(ctx);
+        }
+        has_touched
+    }
+
+    #[inline(always)]
+    fn commit_in_range(
+        &mut self,
+        replication: &mut Replication,
+        invocation: &Invocation<'_>,
+        (log, requester): (&mut ChangeLog, Option<Session>),
+        ctx: &mut Context,
+    ) {
         let recipe = match invocation.operation {
-            Operation::Data(call, _) => recipe(replication, call, &log, ctx),
+            Operation::Data(call, _) => recipe(replication, call, log, ctx),
             Operation::Other(_) | Operation::Participant => None,
         };
         let is_unread = log.len() > 1 && !self.reads_changes(replication, ctx);
@@ -553,14 +619,14 @@ impl Execution {
             log.apply(keyspace, |cleared| ctx.shared.garbage.add_keyspace(cleared));
         });
         replication.append(Target::whole(self.range), write, ctx);
-        self.charge_sweep(&log);
-        log.finish(|cleared| ctx.shared.garbage.add_keyspace(cleared));
-        ctx.shared.change_log = Some(log);
-        if admission.is_unreplicated {
-            replication.finish_unreplicated();
-        } else {
-            replication.advance_clean(ctx);
-        }
+        self.charge_sweep(log.changes());
+    }
+
+    /// Whether a write to this range needs a `settle` for its timer, its sweep or its blocked clients.
+    /// `expiry` is the earliest that the write has set.
+    #[inline(always)]
+    pub(super) fn is_unsettled_by(&self, expiry: Option<u64>, ctx: &Context) -> bool {
+        expiry.is_some_and(|expiry| !self.wakes_by(expiry, ctx)) || self.is_sweep_behind() || self.may_wake()
     }
 
     /// Whether the reply can be queued, or can be sent at once and so needs no room.
@@ -576,7 +642,10 @@ impl Execution {
     }
 }
 
-fn has_dirty_key(replication: &Replication, invocation: &Invocation<'_>) -> bool {
+fn has_dirty_key(replication: &Replication, span: Option<&Span<'_, '_>>, invocation: &Invocation<'_>) -> bool {
+    if let Some(span) = span.filter(|_| invocation.is_compound()) {
+        return span.saw_dirty_key;
+    }
     let is_dirty = |key| replication.is_dirty(key);
     invocation.keyed().is_none_or(|call| call.command.reads_unnamed_keys() || call.keys().any(is_dirty))
 }
@@ -599,7 +668,7 @@ pub(super) fn respond(reply: &mut ReplyWriter<'_>, response: Response) -> Handle
 }
 
 #[inline]
-fn done(reply: &mut ReplyWriter<'_>, value: Reply) -> Handled {
+pub(super) fn done(reply: &mut ReplyWriter<'_>, value: Reply) -> Handled {
     reply.replace(value);
     Handled::Done
 }

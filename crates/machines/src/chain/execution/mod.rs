@@ -18,6 +18,8 @@
 //! So commands run at once and in order, and see each other's writes before those are replicated. Only their replies wait. A command that
 //! cannot be admitted has had no effect. It is *held* in the range's queue, and tried again in a later step until its time is up.
 //!
+//! A command may also use the other ranges of its shard (`shard`). It takes the same steps, and is still one write.
+//!
 //! # Commands that span steps
 //!
 //! A blocked client waits in line for its keys (`blocking`). `WATCH` is a table of keys that have not changed (`watch`). A cross-range
@@ -54,6 +56,7 @@ mod mirror;
 mod queue;
 mod request;
 mod script;
+pub(super) mod shard;
 mod sweep;
 pub(super) mod watch;
 
@@ -65,8 +68,8 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::NotApplied;
 use keyval_types::{Instant, RangeId, prefetch};
 
-use announce::Announcements;
 pub(super) use announce::Listeners;
+use announce::{Announcements, Released};
 pub use blocking::RECEIPT_LIFETIME;
 use blocking::{Purge, Waiters};
 pub(crate) use cross_range::{DECISION_LIFETIME, split_aged_reply};
@@ -89,6 +92,7 @@ use sweep::Sweep;
 pub(super) use watch::Watches;
 
 use crate::chain::context::Context;
+use crate::chain::ranges::Siblings;
 use crate::chain::replication::{AccessKind, Replication, Tenure};
 
 /// One replica's keys, and everything that it keeps for clients. The field order is the memory layout.
@@ -191,7 +195,13 @@ impl Execution {
     }
 
     /// Executes or queues a request at the head. Returns whether the caller must call `settle`.
-    pub fn submit(&mut self, replication: &mut Replication, pending: PendingRequest, ctx: &mut Context) -> bool {
+    pub fn submit(
+        &mut self,
+        replication: &mut Replication,
+        siblings: &mut Siblings<'_>,
+        pending: PendingRequest,
+        ctx: &mut Context,
+    ) -> bool {
         if replication.predates_tenure(pending.request.id.as_ref()) {
             pending.refuse_with_session(NotApplied::NotHead(replication.epoch()), ctx);
             return false;
@@ -205,7 +215,8 @@ impl Execution {
         ctx.shared.transactions.requests += u64::from(is_participant);
         // A cross-range transaction's request skips the queue, because the queued writes may be waiting for that transaction to finish.
         let is_behind_held = self.queue.holds_back(&pending) && !is_participant;
-        let blocked = if is_behind_held { Err(pending) } else { self.execute_request(replication, pending, ctx) };
+        let blocked =
+            if is_behind_held { Err(pending) } else { self.execute_request(replication, siblings, pending, ctx) };
         if let Err(pending) = blocked {
             self.queue.hold(pending, ctx);
         }
@@ -225,18 +236,33 @@ impl Execution {
     }
 
     /// Runs the commands that wait for the log, for locks or for keys. Returns the next deadline of the locks.
-    pub fn run_waiting(&mut self, replication: &mut Replication, ctx: &mut Context) -> Option<Instant> {
-        self.run_held(replication, ctx);
+    pub fn run_waiting(
+        &mut self,
+        replication: &mut Replication,
+        siblings: &mut Siblings<'_>,
+        ctx: &mut Context,
+    ) -> Option<Instant> {
+        self.run_held(replication, siblings, ctx);
         let has_transactions = self.has_transactions() && (replication.is_head() || self.locks.is_active());
-        let deadline = if has_transactions { self.settle_transactions(replication, ctx) } else { None };
+        let deadline = if has_transactions { self.settle_transactions(replication, siblings, ctx) } else { None };
         self.purge_receipts(replication, ctx);
         self.wake_waiters(replication, ctx);
         deadline
     }
 
-    /// Sends the announcements of clean writes, and ends the requests that have waited too long.
-    pub fn announce_and_time_out(&mut self, replication: &mut Replication, ctx: &mut Context) {
-        self.announcements.send(self.range, replication, ctx);
+    /// Moves the announcements of clean writes to `released`.
+    #[inline]
+    pub fn release_announcements(
+        &mut self,
+        released: &mut Vec<Released>,
+        replication: &mut Replication,
+        ctx: &Context,
+    ) {
+        self.announcements.release(self.range, released, replication, ctx);
+    }
+
+    /// Ends the requests that have waited too long.
+    pub fn time_out(&mut self, replication: &mut Replication, ctx: &mut Context) {
         if self.deadlines_suspended_until(replication, ctx).is_none() {
             self.queue.expire_overdue(ctx);
         }

@@ -17,6 +17,7 @@ use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::Execution;
 use crate::chain::execution::execute::ReplyTo;
 use crate::chain::execution::request::RequestKind;
+use crate::chain::ranges::Siblings;
 use crate::chain::replication::Replication;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::request::{NotApplied, Outcome, RangeRequest};
@@ -38,6 +39,8 @@ pub(crate) struct PendingRequest {
     pub kind: RequestKind,
     /// Whether the request must be relocated, because an earlier one of its session was handed to a coordinator.
     pub is_cascaded: bool,
+    /// Whether its long script has needed more ranges of the shard than it had borrowed.
+    pub needs_all_ranges: bool,
 }
 
 /// Identifies a client session in the mesh: the node that it is connected to, and its id there.
@@ -87,7 +90,7 @@ impl PendingRequest {
     pub fn new(ReplyTo { ticket, place, since }: ReplyTo, from: NodeId, mut request: RangeRequest) -> Self {
         let kind = RequestKind::decode(&request);
         request.id = request.id.filter(|_| kind.may_be_numbered());
-        Self { ticket, place, since, from, request, kind, is_cascaded: false }
+        Self { ticket, place, since, from, request, kind, is_cascaded: false, needs_all_ranges: false }
     }
 
     /// Whether the client has `CLIENT NO-TOUCH` on, so that its reads leave the LRU and LFU data alone.
@@ -369,7 +372,7 @@ impl Execution {
     }
 
     /// Runs the queued commands that can run now. It keeps the order within each session, and the order of all writes.
-    pub(super) fn run_held(&mut self, replication: &mut Replication, ctx: &mut Context) {
+    pub(super) fn run_held(&mut self, replication: &mut Replication, siblings: &mut Siblings<'_>, ctx: &mut Context) {
         if self.queue.held() == 0
             || self.is_lent()
             || self.queue.behind_writes && replication.writes_wait(ctx)
@@ -396,7 +399,7 @@ impl Execution {
                 continue;
             }
             let waits = write && writes_stay || sessions.contains(&session);
-            let back = if waits { Err(pending) } else { self.execute_held(replication, pending, ctx) };
+            let back = if waits { Err(pending) } else { self.execute_held(replication, siblings, pending, ctx) };
             let Err(pending) = back else { continue };
             self.queue.behind_writes &= write || waits;
             sessions.insert(session);
@@ -410,10 +413,11 @@ impl Execution {
     fn execute_held(
         &mut self,
         replication: &mut Replication,
+        siblings: &mut Siblings<'_>,
         pending: PendingRequest,
         ctx: &mut Context,
     ) -> Result<(), PendingRequest> {
         self.queue.uncount(&pending, ctx);
-        self.execute_request(replication, pending, ctx).inspect_err(|pending| self.queue.count(pending, ctx))
+        self.execute_request(replication, siblings, pending, ctx).inspect_err(|pending| self.queue.count(pending, ctx))
     }
 }

@@ -15,6 +15,7 @@ use crate::chain::execution::key_count::key_count_reply;
 use crate::chain::execution::mirror::{is_mirror_request, mirror_reply};
 use crate::chain::execution::queue::PendingRequest;
 use crate::chain::execution::script::{KILL, nothing_to_kill};
+use crate::chain::ranges::Siblings;
 use crate::chain::replication::Replication;
 
 /// What a request asks of a range, with its command looked up.
@@ -103,13 +104,14 @@ impl Execution {
     pub fn execute_request(
         &mut self,
         replication: &mut Replication,
+        siblings: &mut Siblings<'_>,
         pending: PendingRequest,
         ctx: &mut Context,
     ) -> Result<(), PendingRequest> {
         let blocked = if self.locks.is_behind_waiter(&pending) {
             Err(pending)
         } else {
-            self.try_request(replication, pending, ctx)
+            self.try_request(replication, siblings, pending, ctx)
         };
         match blocked {
             Err(pending) if self.locks.has_blocked_request() || self.locks.is_behind_waiter(&pending) => {
@@ -125,15 +127,16 @@ impl Execution {
     pub(super) fn try_request(
         &mut self,
         replication: &mut Replication,
+        siblings: &mut Siblings<'_>,
         mut pending: PendingRequest,
         ctx: &mut Context,
     ) -> Result<(), PendingRequest> {
         ctx.shared.cascades.mark(&mut pending);
         let mut reply = ReplyWriter::building();
-        match self.dispatch(replication, &pending, &mut reply, ctx) {
+        match self.dispatch(replication, siblings, &pending, &mut reply, ctx) {
             (Status::Replied | Status::RepliedWithExpiry, _) => pending.answer(take_reply(&mut reply), ctx),
             (Status::Waiting, _) => {}
-            (Status::Blocked, Handled::NeedsThread) => self.lend(replication, pending, ctx),
+            (Status::Blocked, Handled::NeedsThread) => self.lend(replication, siblings, pending, ctx),
             (Status::Blocked, _) => return Err(pending),
         }
         Ok(())
@@ -143,6 +146,7 @@ impl Execution {
     fn dispatch(
         &mut self,
         replication: &mut Replication,
+        siblings: &mut Siblings<'_>,
         pending: &PendingRequest,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
@@ -180,10 +184,18 @@ impl Execution {
             RequestKind::Listing { cursor, count } => {
                 self.execute_listing(replication, (cursor, count), &invocation, reply, ctx)
             }
+            RequestKind::Data(_) | RequestKind::Exec(_) if pending.request.spans_shard => {
+                self.execute_on_shard(replication, siblings, &invocation, reply, ctx)
+            }
             _ => self.execute(replication, &invocation, reply, ctx),
         };
-        // If a script reached outside this range, a coordinator reruns the transaction and checks its watched keys.
-        if pending.kind.changes_watches() && handled == Handled::Done && status != Status::Blocked {
+        // If a script reached outside this range, a coordinator reruns the transaction and checks its watched keys. The
+        // session releases those of a transaction for a whole shard, which may have gone the same way.
+        if pending.kind.changes_watches()
+            && !pending.request.spans_shard
+            && handled == Handled::Done
+            && status != Status::Blocked
+        {
             self.update_watches(replication, args, ctx);
         }
         if matches!(handled, Handled::Escaped | Handled::Relocated) && status != Status::Blocked {

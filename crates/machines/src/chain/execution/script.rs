@@ -3,11 +3,14 @@
 //! The range lends its keyspace to that thread as a [`ScriptJob`], and has an empty one meanwhile. When the job returns, its changes
 //! are admitted and committed like those of any command (docs/internals/decisions/0018-scripts.md).
 //!
+//! - A script that may use its whole shard borrows several ranges (`borrowed`). Its home keeps the request.
 //! - While the keyspace is lent, the range holds all commands, and copies nothing to a joiner or to the archive.
 //! - It still forwards, acknowledges and answers earlier writes.
 //! - The chain of the range does not change meanwhile: the store interrupts the script and defers the change (`store::scripts`).
 
-use std::collections::VecDeque;
+mod borrowed;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,19 +18,22 @@ use keyval_acl::Users;
 use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting, Server};
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
-    Args, Audience, Call, CallRules, ChangeLog, Options, ReplyWriter, Txn, arg_list, check_write_size,
+    Args, Audience, Call, CallRules, ChangeLog, Keyspaces, Options, ReplyWriter, Txn, arg_list, check_write_size,
 };
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::{CommandArgs, Reply};
-use keyval_messages::response::Response;
+use keyval_messages::response::{Rejection, Response};
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Now, RangeId};
 
+use self::borrowed::Borrowed;
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::Execution;
 use crate::chain::execution::groups::{ClearedKeys, GroupView};
 use crate::chain::execution::memory::refuse_growth;
 use crate::chain::execution::queue::PendingRequest;
+use crate::chain::execution::shard::AllRanges;
+use crate::chain::ranges::Siblings;
 use crate::chain::replication::Replication;
 use crate::scripts::LongScripts;
 
@@ -59,6 +65,10 @@ pub struct ScriptState {
     pub(crate) coordinated: Arc<LongScripts>,
     /// The ranges whose keyspace is lent to a script's thread.
     pub(crate) lent: Vec<RangeId>,
+    /// The number of long scripts that have borrowed those.
+    borrowers: usize,
+    /// The other ranges that the current request's script is about to borrow.
+    pub(super) claimed: Vec<RangeId>,
     /// The long scripts that the store's actor has yet to start on a thread, oldest first. Their ranges are in `lent`.
     jobs: VecDeque<ScriptJob>,
     /// Whether a deferred input waits for all scripts to return their keyspaces, so that no new long script may start.
@@ -77,7 +87,7 @@ impl ScriptState {
     /// The next long script to start, unless too many are running.
     #[inline]
     pub(crate) fn take_job(&mut self) -> Option<ScriptJob> {
-        let has_room = self.lent.len() < self.jobs.len() + MAX_LONG_SCRIPTS;
+        let has_room = self.borrowers < self.jobs.len() + MAX_LONG_SCRIPTS;
         self.jobs.pop_front_if(|_| has_room)
     }
 }
@@ -85,7 +95,8 @@ impl ScriptState {
 /// The command whose long script has borrowed the range's keyspace to run on another thread.
 #[derive(Clone, Debug)]
 pub(super) struct Loan {
-    pending: PendingRequest,
+    /// None if the script is that of another range of the shard.
+    pending: Option<PendingRequest>,
     stop: Arc<AtomicBool>,
     /// Whether a client has sent `SCRIPT KILL`. A script that was stopped for another reason counts as not executed, and runs again.
     is_killed: bool,
@@ -96,7 +107,10 @@ pub(super) struct Loan {
 pub struct ScriptJob {
     pub(crate) range: RangeId,
     arguments: CommandArgs,
-    keyspace: Keyspace,
+    /// The keyspace of `range`, and those of the other ranges that the script has borrowed.
+    keyspaces: BTreeMap<RangeId, Keyspace>,
+    spans_shard: bool,
+    keys_a_step: usize,
     log: ChangeLog,
     now: Now,
     options: Options,
@@ -115,6 +129,8 @@ pub struct ScriptJob {
     /// The command's reply. None until the job has run, or if the script must run again.
     reply: Option<Response>,
     was_stopped: bool,
+    /// Whether the script has stopped at a range of its shard that it had not borrowed.
+    needs_all_ranges: bool,
 }
 
 impl ScriptJob {
@@ -126,19 +142,42 @@ impl ScriptJob {
             .with_limits(self.limits)
             .with_users(self.users.clone())
             .with_server(self.server.clone());
-        let (mut txn, mut reply) = (Txn::new(&mut self.keyspace, &mut self.log, self.now), ReplyWriter::building());
-        txn.configure(self.options);
+        let mut reply = ReplyWriter::building();
+        let mut borrowed = Borrowed {
+            keyspaces: &mut self.keyspaces,
+            groups: &self.groups,
+            keys_a_step: self.keys_a_step,
+            missed: None,
+        };
+        let mut rules = CallRules { out_of_memory: self.out_of_memory.as_ref(), ..CallRules::default() };
+        let mut txn = if self.spans_shard {
+            let home = (self.range, self.groups.database_of(self.range));
+            Txn::on_shard(&mut borrowed, home, self.options, &mut self.log, self.now)
+        } else {
+            rules.scope = self.groups.scope(self.range, self.cleared.as_ref(), self.now.wall_ms);
+            let mut txn = Txn::new(borrowed.keyspace_mut(self.range), &mut self.log, self.now);
+            txn.configure(self.options);
+            txn
+        };
         txn.count_reads(self.counts_reads);
         txn.set_no_touch(self.is_no_touch);
-        let scope = self.groups.scope(self.range, self.cleared.as_ref(), self.now.wall_ms);
-        txn.set_rules(CallRules { scope, read_only: false, out_of_memory: self.out_of_memory.as_ref() });
+        txn.set_rules(rules);
         txn.set_scripting(&scripting);
         txn.set_audience(self.audience.as_deref());
-        if let Err(error) = call.run(&mut txn, &mut reply).and_then(|()| check_write_size(&self.log, &reply)) {
-            self.log.roll_back(&mut self.keyspace);
-            reply.respond(scripting.rejection().map_or_else(|| Reply::from(error).into(), Response::Rejected));
+        let result = call.run(&mut txn, &mut reply);
+        let rejection = scripting.rejection().or(txn.has_escaped().then_some(Rejection::Escaped));
+        if let Err(error) = result.and_then(|()| check_write_size(&self.log, &reply)) {
+            if self.spans_shard {
+                self.log.roll_back(&mut borrowed);
+            } else {
+                self.log.roll_back(borrowed.keyspace_mut(self.range));
+            }
+            reply.respond(rejection.map_or_else(|| Reply::from(error).into(), Response::Rejected));
         }
-        self.reply = reply.take_response().filter(|_| scripting.retry().is_none());
+        let shard_of = |range| self.groups.shards().shard_of(range);
+        self.needs_all_ranges =
+            borrowed.missed.and_then(shard_of).is_some_and(|shard| Some(shard) == shard_of(self.range));
+        self.reply = reply.take_response().filter(|_| scripting.retry().is_none() && !self.needs_all_ranges);
         self.was_stopped = scripting.was_killed();
     }
 
@@ -179,11 +218,26 @@ impl StoreContext {
 
 impl Execution {
     /// Moves the keyspace into a job, so that a command with a long script can run on a thread of its own.
-    pub(super) fn lend(&mut self, replication: &Replication, pending: PendingRequest, ctx: &mut Context) {
+    pub(super) fn lend(
+        &mut self,
+        replication: &Replication,
+        siblings: &mut Siblings<'_>,
+        pending: PendingRequest,
+        ctx: &mut Context,
+    ) {
+        let others = std::mem::take(&mut ctx.shared.scripts.claimed);
         let ScriptState { clock, limits, .. } = ctx.shared.scripts;
         let Some(clock) = clock else { return pending.answer(busy(), ctx) };
         let limits = ctx.shared.mesh.dictionary().map_or(limits, |dictionary| limits.overridden_by(&dictionary.config));
         let stop = Arc::new(AtomicBool::new(false));
+        let mut keyspaces = BTreeMap::from([(self.range, std::mem::take(&mut self.keyspace))]);
+        for range in others {
+            let sibling = siblings.get_mut(range).expect("the range was claimed");
+            keyspaces.insert(range, std::mem::take(&mut sibling.keyspace));
+            sibling.loan = Some(Box::new(Loan { pending: None, stop: stop.clone(), is_killed: false }));
+        }
+        ctx.shared.scripts.lent.extend(keyspaces.keys());
+        ctx.shared.scripts.borrowers += 1;
         let job = ScriptJob {
             range: self.range,
             arguments: pending.request.words.clone(),
@@ -198,17 +252,19 @@ impl Execution {
             users: ctx.shared.users(),
             server: ctx.shared.scripts.server.clone(),
             audience: ctx.shared.listeners.audience.clone(),
-            keyspace: std::mem::take(&mut self.keyspace),
+            keyspaces,
+            spans_shard: pending.request.spans_shard,
+            keys_a_step: ctx.shared.limits.keys_a_step,
             log: ctx.shared.change_log().fork(),
             clock,
             limits,
             stop: stop.clone(),
             reply: None,
             was_stopped: false,
+            needs_all_ranges: false,
         };
-        ctx.shared.scripts.lent.push(self.range);
         ctx.shared.scripts.jobs.push_back(job);
-        self.loan = Some(Box::new(Loan { pending, stop, is_killed: false }));
+        self.loan = Some(Box::new(Loan { pending: Some(pending), stop, is_killed: false }));
     }
 
     /// Stops the long script of the range and those of the node's coordinators. Returns whether there was one.
@@ -224,27 +280,57 @@ impl Execution {
     }
 
     /// Takes the keyspace back from a script's thread. Commits the script's changes, or rolls them back and queues its request first.
-    pub fn finish_script(&mut self, replication: &mut Replication, job: ScriptJob, ctx: &mut Context) {
-        let Loan { pending, is_killed, .. } = *self.loan.take().expect("a job returns to the range that made it");
-        ctx.shared.scripts.lent.retain(|range| *range != self.range);
-        self.keyspace = job.keyspace;
+    pub fn finish_script(
+        &mut self,
+        replication: &mut Replication,
+        siblings: &mut Siblings<'_>,
+        job: ScriptJob,
+        ctx: &mut Context,
+    ) {
+        let Loan { pending, mut is_killed, .. } = *self.loan.take().expect("a job returns to the range that made it");
+        let mut pending = pending.expect("the script's home has its request");
+        pending.needs_all_ranges |= job.needs_all_ranges;
+        ctx.shared.scripts.lent.retain(|range| !job.keyspaces.contains_key(range));
+        ctx.shared.scripts.borrowers -= 1;
+        for (range, keyspace) in job.keyspaces {
+            let Some(sibling) = siblings.get_mut(range) else {
+                assert_eq!(range, self.range, "a shard keeps the ranges that are lent");
+                self.keyspace = keyspace;
+                continue;
+            };
+            sibling.keyspace = keyspace;
+            is_killed |= sibling.loan.take().is_some_and(|loan| loan.is_killed);
+            siblings.touch(range);
+        }
         let mut log = job.log;
         // The script's keys were checked against the table of groups with which it started (guard K1 in docs/internals/protocol.md).
-        let is_current = !ctx.shared.groups.differs_from(job.groups.version(), self.range);
+        let is_current = match job.spans_shard {
+            true => ctx.shared.groups.version() == job.groups.version(),
+            false => !ctx.shared.groups.differs_from(job.groups.version(), self.range),
+        };
         let Some(reply) = job.reply.filter(|_| if job.was_stopped { is_killed } else { is_current }) else {
-            log.roll_back(&mut self.keyspace);
+            self.roll_back_job(&mut log, siblings, job.spans_shard);
             return self.queue.hold_first(pending, ctx);
         };
         ctx.shared.scripts.finished = Some(Box::new((log, reply)));
         // The replication timeout counts from now. A request that is queued again keeps its arrival time, so that it eventually
         // times out.
         let since = pending.since;
-        let result = self.execute_request(replication, PendingRequest { since: ctx.instant(), ..pending }, ctx);
+        let result =
+            self.execute_request(replication, siblings, PendingRequest { since: ctx.instant(), ..pending }, ctx);
         if let Some(mut unadmitted) = ctx.shared.scripts.finished.take() {
-            unadmitted.0.roll_back(&mut self.keyspace);
+            self.roll_back_job(&mut unadmitted.0, siblings, job.spans_shard);
         }
         if let Err(pending) = result {
             self.queue.hold_first(PendingRequest { since, ..pending }, ctx);
+        }
+    }
+
+    fn roll_back_job(&mut self, log: &mut ChangeLog, siblings: &mut Siblings<'_>, spans_shard: bool) {
+        if spans_shard {
+            log.roll_back(&mut AllRanges { home: self, siblings });
+        } else {
+            log.roll_back(&mut self.keyspace);
         }
     }
 }

@@ -11,7 +11,6 @@
 
 use std::time::Duration;
 
-use keyval_engine::commands::ChangeLog;
 use keyval_engine::commands::cross_range::Garbage;
 use keyval_engine::keyspace::Amount;
 use keyval_messages::chain::ChangeRef;
@@ -35,9 +34,9 @@ pub(super) struct Sweep {
 impl Execution {
     /// Counts the elements that a client's write has added, so that as many elements of deleted collections are removed soon.
     #[inline]
-    pub(super) fn charge_sweep(&mut self, log: &ChangeLog) {
+    pub(super) fn charge_sweep<'a>(&mut self, changes: impl Iterator<Item = ChangeRef<'a>>) {
         if self.keyspace.orphan_count() > 0 {
-            self.sweep.debt += log.changes().filter(|change| matches!(change, ChangeRef::PutElement(..))).count();
+            self.sweep.debt += changes.filter(|change| matches!(change, ChangeRef::PutElement(..))).count();
         }
     }
 

@@ -1,8 +1,9 @@
 //! Blocking commands whose keys lie in several ranges.
 //!
 //! The session sends the coordinator the requests that it would send a head. The coordinator puts the client in a line for each of
-//! its keys (`key_line`), and only the line talks to the key's head. A *try* of the command is a transaction, which runs only if a
-//! key may have an element for this client. `positions` resolves the `$` of an `XREAD` first.
+//! its keys (`key_line`), and only the line talks to the key's head. A *try* of the command is a transaction, or one write if the keys
+//! share a shard. It runs only if a key may have an element for this client.
+//! `positions` resolves the `$` of an `XREAD` first.
 //!
 //! - A waiting client holds no locks, and causes no messages of its own.
 //! - A client is *confirmed* once each of its keys has been seen empty after its arrival. Until then its session is only told

@@ -1,7 +1,7 @@
 //! Reads whole `MULTI`/`EXEC` transactions from an input buffer, for direct execution (the fast path).
 //!
 //! A transaction qualifies if all of it has arrived, from `MULTI` to `EXEC`, and each queued command would qualify for direct execution
-//! with the same slot, key group or pinned database. It becomes the call that the session's `EXEC` request would make, with borrowed arguments.
+//! with the same slot, shard, key group or pinned database. It becomes the call that the session's `EXEC` request would make, with borrowed arguments.
 
 use std::ops::Range;
 
@@ -26,6 +26,7 @@ pub struct TransactionLookahead<'a> {
     queued: SmallVec<[Parsed; 2 * PREFETCH_GROUP]>,
     transactions: SmallVec<[ParsedTransaction; PREFETCH_GROUP]>,
     ways: SmallVec<[KeyLocation; PREFETCH_GROUP]>,
+    spans_shards: bool,
 }
 
 struct ParsedTransaction {
@@ -62,6 +63,12 @@ impl<'a> DirectTransaction<'a> {
 }
 
 impl<'a> TransactionLookahead<'a> {
+    /// With `spans_shards`, a transaction may use all ranges of its shard.
+    #[inline]
+    pub fn new(spans_shards: bool) -> Self {
+        Self { spans_shards, ..Self::default() }
+    }
+
     /// Whether the input begins with `MULTI`.
     #[inline]
     pub fn is_next(input: &[u8]) -> bool {
@@ -70,7 +77,7 @@ impl<'a> TransactionLookahead<'a> {
 
     /// Reads up to `limit` transactions, as long as they qualify for direct execution on `store`, and prefetches their first keys.
     pub fn fill(&mut self, mut input: &'a [u8], store: &Store, database: Database, limit: usize) {
-        let Some(locator) = store.locator(database) else { return };
+        let Some(locator) = store.locator_for(database, self.spans_shards) else { return };
         while self.transactions.len() < limit.min(PREFETCH_GROUP)
             && let Some((transaction, way)) = self.read(input, store, locator)
         {
@@ -121,7 +128,9 @@ impl<'a> TransactionLookahead<'a> {
         self.arguments[start + 1] = routing_key?;
         let (arguments, queued) = (start..self.arguments.len(), first_queued..self.queued.len());
         let transaction = ParsedTransaction { arguments, queued, writes, length: input.len() - rest.len() };
-        Some((transaction, store.locate_by(locator, routing_key?, writes)?))
+        let mut way = store.locate_by(locator, routing_key?, writes)?;
+        way.spans_shard = !locator.is_pinned() && locator.shard_of(way.range).is_some();
+        Some((transaction, way))
     }
 
     /// Parses one command inside `MULTI`, and appends its argument count and arguments to `arguments`. Returns the command and its

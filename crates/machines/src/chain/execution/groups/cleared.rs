@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use keyval_messages::chain::ChangeRef;
 use keyval_types::RangeId;
+
+use super::GroupView;
 
 /// The limit on the memory of one store's cleared keys, which is about 60,000 short ones.
 const MAX_BYTES: usize = 8 << 20;
@@ -28,6 +31,22 @@ pub(crate) struct Cleared {
 }
 
 impl Cleared {
+    /// Clears the arriving keys that a range's changes delete.
+    pub fn note_deleted<'a>(
+        &mut self,
+        range: RangeId,
+        changes: impl Iterator<Item = ChangeRef<'a>>,
+        groups: &GroupView,
+    ) {
+        for change in changes {
+            if let ChangeRef::Delete(key) = change
+                && groups.is_arriving(key, range)
+            {
+                self.insert(range, key);
+            }
+        }
+    }
+
     #[inline]
     pub fn of(&self, range: RangeId) -> Option<&ClearedKeys> {
         self.by_range.get(&range)

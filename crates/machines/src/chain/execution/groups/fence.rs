@@ -6,7 +6,6 @@
 use keyval_engine::commands::groups::Fence;
 use keyval_engine::commands::{Args, Call, ReplyWriter, Route, arg_list};
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::chain::ChangeRef;
 use keyval_messages::request::BlockingStep;
 use keyval_messages::response::Rejection;
 use keyval_types::RangeId;
@@ -36,6 +35,7 @@ impl Execution {
     pub(in crate::chain::execution) fn note_fenced_command(
         &mut self,
         replication: &Replication,
+        spans_shard: bool,
         invocation: &Invocation<'_>,
         shared: &mut StoreContext,
     ) {
@@ -48,16 +48,11 @@ impl Execution {
             _ => {}
         }
         let StoreContext { groups, cleared, change_log, .. } = shared;
-        if !groups.is_moving() || !replication.is_head() {
+        // The commit of a command on the shard does the rest, range by range.
+        if !groups.is_moving() || !replication.is_head() || spans_shard {
             return;
         }
-        for change in change_log.iter().flat_map(|log| log.changes()) {
-            if let ChangeRef::Delete(key) = change
-                && groups.is_arriving(key, self.range)
-            {
-                cleared.insert(self.range, key);
-            }
-        }
+        cleared.note_deleted(self.range, change_log.iter().flat_map(|log| log.changes()), groups);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use keyval_engine::commands::groups::{Fence, GroupTable, Locator};
+use keyval_engine::commands::groups::{Fence, GroupTable, Locator, ShardMap};
 use keyval_engine::commands::{KeyMap, KeyScope};
 use keyval_types::{Database, FeatureLevel, RangeId};
 
@@ -20,8 +20,10 @@ pub(crate) struct GroupView {
     is_moving: bool,
     version: u64,
     table: Arc<GroupTable>,
+    shards: Arc<ShardMap>,
     zero: KeyMap,
     sharded_ranges: usize,
+    mesh_ranges: usize,
 }
 
 impl Default for GroupView {
@@ -32,8 +34,10 @@ impl Default for GroupView {
             is_moving: false,
             version: 0,
             table: Arc::default(),
+            shards: Arc::default(),
             zero: KeyMap::Sharded(0),
             sharded_ranges: 0,
+            mesh_ranges: 0,
         }
     }
 }
@@ -49,8 +53,10 @@ impl GroupView {
             is_moving: table.is_moving(),
             version: table.version(),
             table,
+            shards: Arc::new(ShardMap::new(dictionary.ranges().map(|(range, _)| dictionary.shard_id(range)))),
             zero: dictionary.key_map(Database::ZERO),
             sharded_ranges,
+            mesh_ranges: dictionary.chains.len(),
         }
     }
 
@@ -78,6 +84,36 @@ impl GroupView {
     #[inline(always)]
     pub fn locator(&self, map: KeyMap) -> Locator<'_> {
         if self.version == 0 { map.into() } else { Locator::new(map, &self.table) }
+    }
+
+    #[inline]
+    pub fn key_map(&self, database: Database) -> KeyMap {
+        if database == Database::ZERO { self.zero } else { KeyMap::Pinned(database.pinned_range(self.sharded_ranges)) }
+    }
+
+    #[inline]
+    pub fn database_of(&self, range: RangeId) -> Database {
+        range.pinned_database(self.sharded_ranges).unwrap_or_default()
+    }
+
+    /// The map of the database that a range belongs to.
+    #[inline]
+    pub fn key_map_of(&self, range: RangeId) -> KeyMap {
+        self.key_map(self.database_of(range))
+    }
+
+    pub fn table(&self) -> &GroupTable {
+        &self.table
+    }
+
+    /// The number of all ranges, of all databases.
+    pub fn mesh_ranges(&self) -> usize {
+        self.mesh_ranges
+    }
+
+    #[inline(always)]
+    pub fn shards(&self) -> &ShardMap {
+        &self.shards
     }
 
     /// Whether a range is one that database 0 may use.

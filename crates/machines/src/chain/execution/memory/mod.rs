@@ -85,6 +85,12 @@ pub struct RemovedKeys {
 }
 
 impl Memory {
+    /// Whether any range may have to wait for memory, or to do without.
+    #[inline]
+    pub(super) fn is_restricted(&self) -> bool {
+        self.is_restricted
+    }
+
     /// Bytes of keys and values, with the pages that hold them.
     pub fn held(&self) -> usize {
         self.held

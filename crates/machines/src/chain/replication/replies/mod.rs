@@ -23,6 +23,7 @@ use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_messages::replies::{ReplyEntry, StoredReply};
 use keyval_messages::response::Response;
+use keyval_types::Sequence;
 use keyval_types::Stamp;
 use keyval_wire::{codec, legacy};
 
@@ -111,12 +112,20 @@ impl SharedReplies {
 }
 
 impl Replication {
-    /// Records the reply of a command that has run and is not committed yet. Returns the entry's length.
+    /// Records the reply of a command that has run and is not committed yet. Its write will take
+    /// `log_entries` sequence numbers, of which the reply gets the last. Returns the reply entry's length.
     #[inline]
-    pub fn record_reply(&mut self, id: &WriteId, response: &Response, shared: &mut SharedReplies) -> usize {
+    pub fn record_reply(
+        &mut self,
+        id: &WriteId,
+        response: &Response,
+        log_entries: usize,
+        shared: &mut SharedReplies,
+    ) -> usize {
         let SharedReplies { senders, budget, scratch, last_entry_bytes, .. } = shared;
         let Sender { node, incarnation, source } = id.sender;
-        let (sequence, number, low_water) = (self.applied.sequence.next(), id.number, id.low_water);
+        let WriteId { number, low_water, .. } = *id;
+        let sequence = Sequence(self.applied.sequence.0 + log_entries.max(1) as u64);
         // An entry has the format of level 9, in which a rejection is an error.
         let error;
         let reply = match response {

@@ -43,6 +43,7 @@ use crate::chain::execution::Execution;
 use crate::chain::execution::execute::{Invocation, Operation};
 use crate::chain::execution::queue::PendingRequest;
 use crate::chain::execution::request::RequestKind;
+use crate::chain::ranges::Siblings;
 use crate::chain::replication::Replication;
 
 /// The logical clock and counters for cross-range transactions, which all ranges of a store share.
@@ -279,6 +280,18 @@ impl Execution {
         self.locks.0.as_ref().is_some_and(|table| table.holders.has_locked(key)) || has_intent_on(&self.keyspace, key)
     }
 
+    /// Whether a cross-range transaction has a lock or an intent in this range.
+    #[inline]
+    pub(in crate::chain::execution) fn is_any_key_locked(&self) -> bool {
+        self.has_transactions() && (self.locks.holder_count() > 0 || self.keyspace.has_ledger(Ledger::Intents))
+    }
+
+    /// Whether a prepared transaction has a key, so that not even a read may use it (guard T5).
+    #[inline]
+    pub(in crate::chain::execution) fn has_intent_on(&self, key: &[u8]) -> bool {
+        self.keyspace.ledger_count() > 0 && has_intent_on(&self.keyspace, key) && !planted::is(Bug::IntentIgnored)
+    }
+
     /// Whether the locks let a command that is not part of a cross-range transaction run now (guard T5).
     #[inline(never)]
     pub(in crate::chain::execution) fn passes_locks(
@@ -367,12 +380,13 @@ impl Execution {
     pub(in crate::chain::execution) fn settle_transactions(
         &mut self,
         replication: &mut Replication,
+        siblings: &mut Siblings<'_>,
         ctx: &mut Context,
     ) -> Option<Instant> {
         let table = self.locks.table();
         table.release_unreturned(None);
         table.holders.check_leases(&mut table.lines, ctx);
-        self.retry_waiters(replication, ctx);
+        self.retry_waiters(replication, siblings, ctx);
         let is_head = replication.is_head();
         self.locks.finish_step(self.range, &self.keyspace, is_head, ctx)
     }

@@ -17,6 +17,7 @@ use super::{LockTable, Locks};
 use crate::chain::context::Context;
 use crate::chain::execution::Execution;
 use crate::chain::execution::queue::{PendingRequest, Session};
+use crate::chain::ranges::Siblings;
 use crate::chain::replication::Replication;
 
 type Numbered = Vec<(WaiterNumber, PendingRequest)>;
@@ -136,7 +137,12 @@ impl LockTable {
 
 impl Execution {
     /// Runs the requests whose keys have become free, and answers those that have waited too long.
-    pub(super) fn retry_waiters(&mut self, replication: &mut Replication, ctx: &mut Context) {
+    pub(super) fn retry_waiters(
+        &mut self,
+        replication: &mut Replication,
+        siblings: &mut Siblings<'_>,
+        ctx: &mut Context,
+    ) {
         // The requests that cannot run for a reason other than locks move to the range's main queue.
         let mut held = Vec::new();
         while !self.is_lent() {
@@ -148,7 +154,7 @@ impl Execution {
             } else if let Some((_, number)) = table.waiters.next_deadline().filter(|(at, _)| *at <= ctx.instant()) {
                 self.time_out_waiter(number, ctx);
             } else if let Some(number) = table.next_unblocked(&self.keyspace, ctx) {
-                held.extend(self.retry_waiter(replication, number, ctx));
+                held.extend(self.retry_waiter(replication, siblings, number, ctx));
             } else {
                 break;
             }
@@ -195,7 +201,13 @@ impl Execution {
     }
 
     /// Runs a waiting request again, with its original age. Returns its session's requests if something other than a lock blocks it.
-    fn retry_waiter(&mut self, replication: &mut Replication, number: WaiterNumber, ctx: &mut Context) -> Numbered {
+    fn retry_waiter(
+        &mut self,
+        replication: &mut Replication,
+        siblings: &mut Siblings<'_>,
+        number: WaiterNumber,
+        ctx: &mut Context,
+    ) -> Numbered {
         let id = self.locks.table().waiters.get(number).request.id;
         let is_stale = replication.predates_tenure(id.as_ref());
         let table = self.locks.table();
@@ -209,7 +221,7 @@ impl Execution {
         table.retrying = table.lines.remove(number);
         let pending = table.waiters.take(number, ctx);
         let session = pending.session();
-        let result = self.try_request(replication, pending, ctx);
+        let result = self.try_request(replication, siblings, pending, ctx);
         let table = self.locks.table();
         let (rank, refused) = (table.retrying.take(), table.refused.take());
         let Err(pending) = result else {

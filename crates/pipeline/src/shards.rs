@@ -1,0 +1,103 @@
+//! Addresses a request to a whole shard, so that one head runs it in place of a coordinator.
+//!
+//! The planner knows only ranges. It sends a command whose keys are in several to the coordinator,
+//! and a script to the range of its first key. [`Shards::address`] revises that plan. It is a guess
+//! like any route: a head hands back what its shard cannot run.
+
+use keyval_control::dictionary::Dictionary;
+use keyval_engine::commands::cross_range::{Confinement, any_range, may_escape, widen};
+use keyval_engine::commands::groups::Locator;
+use keyval_engine::commands::transaction::exec_call;
+use keyval_engine::commands::{Args, Call, arg_list};
+use keyval_messages::request::{RangeOperation, RangeRequest};
+use keyval_types::{Database, FeatureLevel, RangeId, Stamp, Version};
+
+/// What decides whether the requests of a connection to the client port go to whole shards.
+#[derive(Clone, Copy, Debug)]
+pub struct Shards<'a> {
+    /// The dictionary that has planned the requests.
+    pub dictionary: &'a Dictionary,
+    /// The connection's database.
+    pub database: Database,
+    /// What the node knows about its scripts.
+    pub confinement: &'a Confinement,
+}
+
+impl<'a> Shards<'a> {
+    /// The request for a shard that takes the place of this one, or else this one.
+    ///
+    /// `open` is [`Batch::open_shard`](crate::Batch::open_shard). Any command for that shard is sent
+    /// to the same range, whose queues then keep the order without a further round trip.
+    pub fn address(self, request: RangeRequest, open: Option<RangeId>) -> RangeRequest {
+        let Self { dictionary, database, .. } = self;
+        let is_plain = request.operation == RangeOperation::Command && request.groups == 0 && !request.spans_shard;
+        if dictionary.feature_level() < FeatureLevel::SHARDS || !is_plain {
+            return request;
+        }
+        let Some(home) = self.home_of(&request, open) else { return request };
+        let words = if request.is_spanning() { request.words.clone() } else { widen(&request, database).words };
+        RangeRequest { range: home, words, spans_shard: true, ..request }
+    }
+
+    /// Whether all ranges of the mesh are one shard.
+    pub fn is_packed(self) -> bool {
+        self.dictionary.shard(RangeId(0)).ranges().len() == self.dictionary.chains.len()
+    }
+
+    /// The range that gets the request for its shard. None if the request stays as it is.
+    fn home_of(self, request: &RangeRequest, open: Option<RangeId>) -> Option<RangeId> {
+        let dictionary = self.dictionary;
+        let args = arg_list(&request.words);
+        let args = Args(&args);
+        let has_keys = || Call::new(args).is_some_and(|call| call.command.is_keyed()) || exec_call(args).is_some();
+        let needs_shard = request.is_spanning() || may_escape(&request.words) && !self.may_stay_in_range(args);
+        if !needs_shard && open.is_none() || !has_keys() {
+            return None;
+        }
+        let home = if request.is_spanning() { self.only_shard(args)? } else { request.range };
+        let shard = shard_with_others(dictionary, home)?;
+        // The range of a request tells its head the database, and whose memory limit applies.
+        let is_sharded = |range: RangeId| usize::from(range.0) < dictionary.sharded_ranges();
+        let is_alike = |open: &RangeId| *open == home || is_sharded(*open) && is_sharded(home);
+        open.filter(|open| is_alike(open) && dictionary.shard_id(*open) == shard).or(needs_shard.then_some(home))
+    }
+
+    /// Whether a script is best sent to its range alone, where it holds up no commands for other ranges.
+    fn may_stay_in_range(self, script: Args<'_>) -> bool {
+        !self.is_packed() && self.confinement.may_be_confined(script, self.locator(self.database))
+    }
+
+    /// A range of the connection's database in the one shard that has all that a request names.
+    fn only_shard(self, request: Args<'_>) -> Option<RangeId> {
+        let dictionary = self.dictionary;
+        let mut shard = None;
+        let mut home = None;
+        let is_foreign = |range: RangeId| {
+            home = home.or((dictionary.database_of(range) == self.database).then_some(range));
+            *shard.get_or_insert(dictionary.shard_id(range)) != dictionary.shard_id(range)
+        };
+        if any_range(request, self.database, dictionary.chains.len(), |database| self.locator(database), is_foreign) {
+            return None;
+        }
+        let is_in_shard = |range: &RangeId| shard.is_none_or(|shard| dictionary.shard_id(*range) == shard);
+        home.or_else(|| self.locator(self.database).ranges().find(is_in_shard))
+    }
+
+    fn locator(self, database: Database) -> Locator<'a> {
+        self.dictionary.locator(database)
+    }
+}
+
+/// The id of a range's shard, if that has other ranges too.
+pub(crate) fn shard_with_others(dictionary: &Dictionary, range: RangeId) -> Option<RangeId> {
+    let id = dictionary.shard_id(range);
+    (id != range || dictionary.shard(range).ranges().len() > 1).then_some(id)
+}
+
+/// Whether a range may have changed its shard since a version of the dictionary. That changes its chain.
+#[inline]
+pub(crate) fn may_have_regrouped(dictionary: &Dictionary, range: RangeId, since: Version) -> bool {
+    since < dictionary.version
+        && dictionary.chains.get(usize::from(range.0)).is_some_and(|chain| chain.changed > since)
+        && dictionary.shard(range).base() != Stamp::default()
+}
