@@ -18,6 +18,7 @@ mod pipelines;
 mod pressure;
 mod requests;
 mod rounds;
+mod shards;
 mod tellers;
 mod watch;
 mod watch_requests;
@@ -47,6 +48,7 @@ use super::queue::Queue;
 use super::trace::Trace;
 use events::{Event, SAMPLE_INTERVAL};
 use keyval_control::election::Published;
+use keyval_control::spread::Spread;
 use keyval_engine::commands::KeyMap;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, MeshSettings};
@@ -69,6 +71,9 @@ struct Joiner {
 pub struct World {
     /// The settings with which a node founds a mesh.
     pub settings: MeshSettings,
+    /// The `placement.spread` with which a node founds a mesh. With None, no commander regroups, so
+    /// every range keeps a log of its own.
+    pub(crate) spread: Option<Spread>,
     /// The database that all connections select.
     pub database: Database,
     /// Whether nodes drop the events that they report for the mesh's history. See [`crate::node::Setup::loses_observations`].
@@ -122,6 +127,7 @@ pub struct World {
     /// For each range, how often it was recovered from an archive without losing an acknowledged write. The checkers ignore those
     /// restarts.
     seamless: BTreeMap<RangeId, u64>,
+    pub(crate) shards: shards::ShardHistory,
     /// The parts of the shared archive that were written by nodes that have since lost their data directory.
     orphaned_archives: Vec<Archive>,
     /// How often each fault injection point triggered in processes that have exited.
@@ -148,6 +154,7 @@ impl World {
         let mut world = Self {
             settings,
             database: Database::ZERO,
+            spread: None,
             loses_observations: false,
             network: Network::default(),
             checkers: Checkers::default(),
@@ -173,6 +180,7 @@ impl World {
             told: BTreeMap::new(),
             newest: None,
             seamless: BTreeMap::new(),
+            shards: shards::ShardHistory::default(),
             orphaned_archives: Vec::new(),
             fired: BTreeMap::new(),
             watched: None,
