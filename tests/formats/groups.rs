@@ -47,6 +47,7 @@ fn key_groups_keep_their_bytes() {
         Memory(RuleEdit { target: Target::Group("jobs".into()), policy: Update::Set(Eviction::Idlest), limit: Update::Clear }),
         Follow(RangeId(32), Affinity { node: NodeId(1), percent: 90, commands: 5_000, changes: 2 }),
         Unfollow(RangeId(32), "idle".into()),
+        Spread("busy".into()),
     );
     let mut grouped = dictionary();
     apply(&mut grouped, &Command::RaiseFeatureLevel(FeatureLevel::KEY_GROUPS));

@@ -77,8 +77,7 @@ impl Ownership {
     }
 
     fn store_of(&self, range: RangeId) -> usize {
-        let workers = self.node.workers;
-        self.node.adopted().map_or(range.worker(workers), |adopted| adopted.dictionary.worker_of(range, workers))
+        self.node.range_workers()(range)
     }
 }
 

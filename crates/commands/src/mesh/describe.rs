@@ -10,6 +10,7 @@ use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
 use keyval_control::event_log::RecordedEvent;
 use keyval_control::groups::KeyLayout;
+use keyval_control::spread::ShardCounts;
 use keyval_messages::election::Membership;
 use keyval_messages::ownership::{Chain, Member, MemberState, ReplicaState, Role};
 use keyval_messages::status::{
@@ -129,6 +130,22 @@ pub fn nodes(view: &View<'_>) -> Nodes {
     Nodes { version: published.dictionary.version.0, nodes, feature_level: Some(feature_level(&published.dictionary)) }
 }
 
+/// The reply to `MESH NODES`.
+#[derive(Serialize)]
+pub(super) struct NodesWithShards {
+    #[serde(flatten)]
+    nodes: Nodes,
+    /// By node id.
+    shards: BTreeMap<String, ShardCounts>,
+}
+
+/// [`nodes`], and the shards of each.
+pub(super) fn nodes_with_shards(view: &View<'_>) -> NodesWithShards {
+    let counts = view.published.map(|published| ShardCounts::by_node(&published.dictionary)).unwrap_or_default();
+    let shards = counts.into_iter().map(|(node, counts)| (node.to_string(), counts)).collect();
+    NodesWithShards { nodes: nodes(view), shards }
+}
+
 pub(super) fn feature_level(dictionary: &Dictionary) -> FeatureLevelStatus {
     let name = |member: &Member| NodeName { id: member.node.id.to_string(), name: member.node.name.clone() };
     let mut held_back_by: Vec<NodeName> = dictionary.holding_back(FeatureLevel::HIGHEST).map(name).collect();
@@ -241,6 +258,16 @@ pub(super) struct MapWithGroups {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     spare_ranges: Vec<u16>,
     layout: KeyLayout,
+    /// The shards with several ranges. Any other range is a shard of its own.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    shards: Vec<ShardRanges>,
+}
+
+#[derive(Serialize)]
+struct ShardRanges {
+    id: u16,
+    ranges: Vec<u16>,
+    holders: Vec<ReplicaStatus>,
 }
 
 #[derive(Serialize)]
@@ -251,7 +278,7 @@ struct GroupRange {
     holders: Vec<ReplicaStatus>,
 }
 
-/// [`map`], and the ranges for key groups.
+/// [`map`], the ranges for key groups, and the shards.
 pub(super) fn map_with_groups(view: &View<'_>) -> Result<MapWithGroups, String> {
     let published = view.published.ok_or(NO_MESH)?;
     let (dictionary, availability) = (&published.dictionary, availability(view, published));
@@ -267,7 +294,12 @@ pub(super) fn map_with_groups(view: &View<'_>) -> Result<MapWithGroups, String> 
     });
     let spare = dictionary.ranges().filter(|(range, _)| dictionary.is_spare_range(*range)).map(|(range, _)| range.0);
     let layout = KeyLayout { version: dictionary.groups().version(), moving: dictionary.groups().is_moving() };
-    Ok(MapWithGroups { map: map(view)?, groups: groups.collect(), spare_ranges: spare.collect(), layout })
+    let shards = dictionary.shards().filter_map(|(id, chain)| {
+        let ranges: Vec<u16> = dictionary.shard(id).ranges().iter().map(|range| range.0).collect();
+        (ranges.len() > 1).then(|| ShardRanges { id: id.0, ranges, holders: replicas(dictionary, chain) })
+    });
+    let shards = shards.collect();
+    Ok(MapWithGroups { map: map(view)?, groups: groups.collect(), spare_ranges: spare.collect(), layout, shards })
 }
 
 /// `MESH LOCATE`.

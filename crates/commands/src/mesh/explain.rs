@@ -156,6 +156,14 @@ fn explain_range(view: &View<'_>, published: &Published, range: RangeId) -> Expl
         None => "not served; MESH STATUS shows what the mesh is doing about it".to_owned(),
     });
     now.push(format!("last change: {}", dictionary.describe_cause(&chain.cause)));
+    let shard = dictionary.shard(range);
+    if shard.ranges().len() > 1 {
+        now.push(format!(
+            "part of shard {}, whose {} ranges share this chain and one log",
+            shard.id(),
+            shard.ranges().len()
+        ));
+    }
     now.extend(dictionary.describe_affinity(range));
     // Also show elections, since no repair happens without a commander, and failures of nodes that may have been replicas.
     let members: BTreeSet<NodeId> =

@@ -30,6 +30,7 @@ use keyval_control::election::Published;
 use keyval_control::event_log::EventLog;
 use keyval_control::groups::GroupChange;
 use keyval_control::heartbeat::Leases;
+use keyval_control::spread::ShardsStatus;
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::{FullNodes, Progress};
 use keyval_messages::monitoring::ReportRequest;
@@ -212,8 +213,11 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
     let name = words.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let arguments = words.get(2..).unwrap_or_default();
     match (&name[..], arguments) {
-        (b"STATUS", []) => json(&FullStatus { status: status(view), backup: backup_status(view) }),
-        (b"NODES", []) => json(&nodes(view)),
+        (b"STATUS", []) => {
+            let shards = view.published.map(|published| ShardsStatus::of(&published.dictionary));
+            json(&FullStatus { status: status(view), backup: backup_status(view), shards })
+        }
+        (b"NODES", []) => json(&describe::nodes_with_shards(view)),
         (b"MAP", []) => or_refusal(describe::map_with_groups(view)),
         (b"LOCATE", [key]) => or_refusal(explain::locate_with_group(view, key)),
         (b"EXPLAIN", [what]) => or_refusal(text(what).and_then(|what| explain::explain_with_group(view, what))),

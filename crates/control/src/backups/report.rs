@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Attempt, Completed, Failure, Plan, Schedule};
 use crate::dictionary::Dictionary;
 use crate::election::Published;
+use crate::spread::ShardsStatus;
 
 /// A backup may be late by one period of its schedule, within these bounds, plus twice the duration of the last one.
 const MIN_GRACE_MS: u64 = 30_000;
@@ -28,6 +29,9 @@ pub struct FullStatus {
     /// Absent if no backups are scheduled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
+    /// Absent before the node has joined a mesh, and before release 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shards: Option<ShardsStatus>,
 }
 
 /// The state of the scheduled backups. Times are Unix milliseconds.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::Regroup;
 use keyval_messages::ownership::{Cause, Chain};
-use keyval_types::{FeatureLevel, RangeId, Stamp};
+use keyval_types::{Epoch, FeatureLevel, RangeId, Stamp};
 use serde::{Deserialize, Serialize};
 
 use super::Dictionary;
@@ -32,6 +32,10 @@ pub(super) struct ShardRecord {
     base: Stamp,
     /// For each range, the seal of the shard that it came from.
     seals: Vec<Stamp>,
+    /// For each range, the epoch in which it had last started empty when this shard began. Empty if
+    /// that is the chain's `begun` for all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    begun: Vec<Epoch>,
 }
 
 impl Shard {
@@ -57,6 +61,14 @@ impl Shard {
     /// Zero for a shard without parents.
     pub fn base(&self) -> Stamp {
         self.record.as_ref().map_or(Stamp::default(), |record| record.base)
+    }
+
+    /// The epoch in which one of the ranges last started empty, given the shard's chain. Unlike the
+    /// chain's `begun`, no merge raises it, so it changes only when the range loses its data.
+    pub fn begun_of(&self, range: RangeId, chain: &Chain) -> Epoch {
+        let record = self.record.as_ref().filter(|record| chain.begun < record.base.epoch);
+        let own = record.and_then(|record| record.begun.get(record.ranges.binary_search(&range).ok()?));
+        own.copied().unwrap_or(chain.begun)
     }
 
     /// The last write of the shard from which a range of this one came.
@@ -101,7 +113,8 @@ impl Shards {
         for record in records {
             let first = record.ranges.first().ok_or("a shard has no range")?;
             let chain = chains.get(usize::from(first.0)).cloned().ok_or("a shard has an unknown range")?;
-            if !record.ranges.is_sorted() || !record.seals.is_empty() && record.seals.len() != record.ranges.len() {
+            let fits = |length: usize| length == 0 || length == record.ranges.len();
+            if !record.ranges.is_sorted() || !fits(record.seals.len()) || !fits(record.begun.len()) {
                 return Err("a shard is malformed".into());
             }
             for range in &record.ranges {
@@ -148,7 +161,12 @@ impl Dictionary {
     /// Makes the ranges of a new mesh one shard. They have the same chain and no writes.
     pub(super) fn found_one_shard(&mut self) {
         let ranges = self.ranges().map(|(range, _)| range).collect();
-        Arc::make_mut(&mut self.shards).insert(ShardRecord { ranges, base: Stamp::default(), seals: Vec::new() });
+        Arc::make_mut(&mut self.shards).insert(ShardRecord {
+            ranges,
+            base: Stamp::default(),
+            seals: Vec::new(),
+            begun: Vec::new(),
+        });
     }
 
     pub(super) fn regroup(&mut self, change: &Regroup) -> Result<Vec<Event>, String> {
@@ -157,10 +175,15 @@ impl Dictionary {
         let highest = change.parents.iter().map(|(_, seal)| seal.sequence).max().unwrap_or_default();
         let base = Stamp { epoch: chain.epoch, sequence: highest.next() };
         let seals: BTreeMap<RangeId, Stamp> = change.parents.iter().copied().collect();
-        let record = |ranges: &Vec<RangeId>| ShardRecord {
-            ranges: ranges.clone(),
-            base,
-            seals: ranges.iter().map(|range| seals[&self.shard_id(*range)]).collect(),
+        let record = |ranges: &Vec<RangeId>| {
+            let begun_of = |range: &RangeId| self.shard(*range).begun_of(*range, self.chain(*range));
+            let begun: Vec<Epoch> = ranges.iter().map(begun_of).collect();
+            ShardRecord {
+                ranges: ranges.clone(),
+                base,
+                seals: ranges.iter().map(|range| seals[&self.shard_id(*range)]).collect(),
+                begun: if begun.iter().all(|epoch| *epoch == chain.begun) { Vec::new() } else { begun },
+            }
         };
         let records: Vec<ShardRecord> = change.children.iter().map(record).collect();
         for record in records {

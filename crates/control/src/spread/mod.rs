@@ -4,6 +4,7 @@
 //! packed mesh for one of three reasons, and never packs it again by itself. The number of drones
 //! follows from the dictionary. Memory and load follow from the nodes' reports (`spreader`).
 
+mod report;
 mod spreader;
 
 use std::fmt;
@@ -12,7 +13,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::dictionary::Dictionary;
-use crate::groups::show_bytes;
+pub use report::{ShardCounts, ShardsStatus};
 pub use spreader::{Decision, Spreader};
 
 /// Whether the commander splits and merges shards. If not, every range has a log of its own, new
@@ -83,22 +84,4 @@ pub(crate) fn reason_from_drones(dictionary: &Dictionary) -> Option<String> {
     let most = max_packed_drones(dictionary);
     (dictionary.may_spread() && drones > most)
         .then(|| format!("it reached {drones} drones, and one shard needs no more than {most}"))
-}
-
-/// Whether the mesh is packed and what would spread it, or why it is spread, in one line.
-pub fn describe(dictionary: &Dictionary) -> String {
-    let key = Spread::KEY;
-    let shards = dictionary.shards().count();
-    let packed = if shards == 1 { "packed into one shard".into() } else { format!("packing {shards} shards into one") };
-    let spread = format!("spread over {shards} {}", if shards == 1 { "shard" } else { "shards" });
-    match (dictionary.spread(), dictionary.spread_reason()) {
-        (Spread::Never, _) => format!("{packed}, because {key} is never"),
-        (Spread::Auto, None) => format!(
-            "{packed}; spreads with {} drones, at a third of memory.max or {}, or when its worker is busy",
-            max_packed_drones(dictionary) + 1,
-            show_bytes(spreader::MAX_PACKED_BYTES)
-        ),
-        (Spread::Auto, Some(reason)) => format!("{spread}, because {reason}"),
-        (Spread::Always, _) => format!("{spread}, because {key} is always"),
-    }
 }

@@ -5,7 +5,7 @@ use keyval_control::{election, heartbeat, joining, ownership};
 use keyval_machines::{router, store};
 use keyval_messages::events::Event;
 use keyval_messages::node::ControlMessage;
-use keyval_types::{Incarnation, NodeId, RangeId};
+use keyval_types::{Incarnation, NodeId};
 
 use super::{Node, NodeInput, Output};
 
@@ -123,10 +123,10 @@ impl Node {
                 out.push(Output::Ordered(id, result.map_err(|why| why.to_string())))
             }
             ownership::Effect::Park { range, epoch } => {
-                self.post(NodeInput::Store(self.worker_of_shard(range), store::Input::Park { range, epoch }));
+                self.post(NodeInput::Store(self.worker(range), store::Input::Park { range, epoch }));
             }
             ownership::Effect::Seal { shard, epoch } => {
-                self.post(NodeInput::Store(self.worker_of_shard(shard), store::Input::Seal { shard, epoch }));
+                self.post(NodeInput::Store(self.worker(shard), store::Input::Seal { shard, epoch }));
             }
             ownership::Effect::SendShards { to, message } => self.send(to, ControlMessage::Shards(message), out),
             ownership::Effect::Vouch { id, ranges } => {
@@ -137,7 +137,7 @@ impl Node {
             }
             ownership::Effect::Count { asker, id, range, epoch, from } => {
                 let input = store::Input::Count { asker, id, range, epoch, from };
-                self.post(NodeInput::Store(self.worker_of_shard(range), input));
+                self.post(NodeInput::Store(self.worker(range), input));
             }
             ownership::Effect::Verified { id, result } => out.push(Output::Verified(id, result)),
             ownership::Effect::Moves { done, left } => {
@@ -146,11 +146,6 @@ impl Node {
             ownership::Effect::Note(event) => self.observe(event, out),
             ownership::Effect::BeginAgain(reason) => out.push(Output::BeginAgain(reason)),
         }
-    }
-
-    fn worker_of_shard(&self, range: RangeId) -> usize {
-        let workers = self.stores.len();
-        self.known().map_or(range.worker(workers), |known| known.dictionary.worker_of(range, workers))
     }
 
     fn observe(&mut self, event: Event, out: &mut Vec<Output>) {

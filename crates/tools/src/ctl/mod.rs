@@ -89,8 +89,8 @@ enum Config {
     },
     /// Change a mesh-wide setting, overriding the nodes' own settings.
     Set {
-        /// archive.wait_for_members, compatibility, databases.pin_zero, failure_timeout, node_expiry, replication.factor, replication.min_copies,
-        /// replication.on_total_loss, replication.read_any or replication.repair_after.
+        /// archive.wait_for_members, compatibility, databases.pin_zero, failure_timeout, node_expiry, placement.spread,
+        /// replication.factor, replication.min_copies, replication.on_total_loss, replication.read_any or replication.repair_after.
         key: String,
         /// The value as in config/default.toml, without quotes.
         value: String,

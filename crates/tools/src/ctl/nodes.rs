@@ -1,14 +1,27 @@
 //! `keyval ctl nodes`: the roster, with each node's share of the data and of the traffic as the commander knows it.
 
+use std::collections::BTreeMap;
+
 use keyval_client::{Client, ClientError};
 use keyval_control::groups::{GroupsReport, NodeShare};
+use keyval_control::spread::ShardCounts;
 use keyval_messages::status::{FeatureLevelStatus, NodeStatus, Nodes};
 use keyval_os::output::table;
 use keyval_types::FeatureLevel;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::reports::{header, size};
 use super::{groups, render};
+
+/// The reply to `MESH NODES`.
+#[derive(Debug, Deserialize)]
+pub(super) struct Listing {
+    #[serde(flatten)]
+    nodes: Nodes,
+    /// By node id. Empty before release 0.4.0.
+    #[serde(default)]
+    shards: BTreeMap<String, ShardCounts>,
+}
 
 /// [`Nodes`], with figures beside the fields of each node.
 #[derive(Debug, Serialize)]
@@ -25,19 +38,26 @@ struct Node<'a> {
     status: &'a NodeStatus,
     #[serde(flatten)]
     share: Option<&'a NodeShare>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shards: Option<&'a ShardCounts>,
 }
 
 /// The roster and the commander's figures. The figures may be missing, because the roster is most needed while the commander is down.
-pub(super) fn fetch(client: &mut Client) -> Result<(Nodes, GroupsReport), ClientError> {
-    let nodes: Nodes = client.json(&["MESH", "NODES"])?;
-    let has_figures = nodes.feature_level.as_ref().is_some_and(|level| level.committed >= FeatureLevel::KEY_GROUPS.0);
+pub(super) fn fetch(client: &mut Client) -> Result<(Listing, GroupsReport), ClientError> {
+    let listing: Listing = client.json(&["MESH", "NODES"])?;
+    let has_figures =
+        listing.nodes.feature_level.as_ref().is_some_and(|level| level.committed >= FeatureLevel::KEY_GROUPS.0);
     let report = if has_figures { client.json(&groups::LIST).unwrap_or_default() } else { GroupsReport::default() };
-    Ok((nodes, report))
+    Ok((listing, report))
 }
 
 impl<'a> Roster<'a> {
-    pub fn new(nodes: &'a Nodes, report: &'a GroupsReport) -> Self {
-        let node = |status: &'a NodeStatus| Node { status, share: report.nodes.get(&status.id) };
+    pub fn new(Listing { nodes, shards }: &'a Listing, report: &'a GroupsReport) -> Self {
+        let node = |status: &'a NodeStatus| Node {
+            status,
+            share: report.nodes.get(&status.id),
+            shards: shards.get(&status.id),
+        };
         Self {
             version: nodes.version,
             nodes: nodes.nodes.iter().map(node).collect(),
@@ -46,11 +66,12 @@ impl<'a> Roster<'a> {
     }
 
     pub fn render(&self) -> String {
-        let titles = "name id role state vote heads holds weight zone client peer level data load";
+        let titles = "name id role state vote heads holds weight zone client peer level data load shards";
         let mut rows = vec![header(titles)];
         for node in &self.nodes {
             let mut row = render::node_row(node.status, self.feature_level);
             row.extend(columns(node.share));
+            row.push(node.shards.map_or_else(|| "-".into(), |it| format!("{}/{}", it.heads, it.holds)));
             rows.push(row);
         }
         table(&rows)

@@ -24,6 +24,15 @@ pub(super) struct FullMap {
     groups: Vec<GroupRange>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     spare_ranges: Vec<u16>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    shards: Vec<ShardRanges>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct ShardRanges {
+    id: u16,
+    ranges: Vec<u16>,
+    holders: Vec<ReplicaStatus>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -42,7 +51,7 @@ impl FullMap {
 }
 
 /// `keyval ctl map`.
-pub(super) fn map(FullMap { map, groups, spare_ranges }: &FullMap) -> String {
+pub(super) fn map(FullMap { map, groups, spare_ranges, shards }: &FullMap) -> String {
     let mut map = map.clone();
     map.databases.retain(|pinned| !spare_ranges.contains(&pinned.range));
     let mut rows = render::map_rows(&map);
@@ -51,14 +60,23 @@ pub(super) fn map(FullMap { map, groups, spare_ranges }: &FullMap) -> String {
         vec![format!("group {}", group.name), group.range.to_string(), served, render::holders(&group.holders)]
     }));
     let spare: Vec<String> = spare_ranges.iter().map(u16::to_string).collect();
-    match spare.is_empty() {
-        true => table(&rows),
-        false => format!(
-            "{}\n\nempty, and kept for key groups or a pinned database 0: range {}",
-            table(&rows),
-            spare.join(", ")
-        ),
+    let mut parts = vec![table(&rows)];
+    if !shards.is_empty() {
+        parts.push(shard_table(shards));
     }
+    if !spare.is_empty() {
+        parts.push(format!("empty, and kept for key groups or a pinned database 0: range {}", spare.join(", ")));
+    }
+    parts.join("\n\n")
+}
+
+fn shard_table(shards: &[ShardRanges]) -> String {
+    let mut rows = vec![["shard", "number of ranges", "replicas, head first"].map(str::to_owned).to_vec()];
+    let row = |shard: &ShardRanges| {
+        vec![shard.id.to_string(), shard.ranges.len().to_string(), render::holders(&shard.holders)]
+    };
+    rows.extend(shards.iter().map(row));
+    table(&rows)
 }
 
 /// `keyval ctl locate`.
@@ -77,10 +95,12 @@ mod tests {
     fn the_map_names_groups_and_sets_spare_ranges_apart() {
         let json = r#"{"version":1,"ranges":16,"runs":[{"slots":[0,16383],"ranges":[0,15],"served":true,"holders":[]}],
             "databases":[{"database":0,"range":31,"served":true,"holders":[]}],
-            "groups":[{"name":"jobs","range":33,"served":false,"holders":[]}],"spare_ranges":[31,32]}"#;
+            "groups":[{"name":"jobs","range":33,"served":false,"holders":[]}],"spare_ranges":[31,32],
+            "shards":[{"id":4,"ranges":[4,6,8],"holders":[]}]}"#;
         let reply: FullMap = serde_json::from_str(json).unwrap();
         let text = map(&reply);
         assert!(text.contains("group jobs  33") && text.ends_with("range 31, 32") && !text.contains("db 0"), "{text}");
+        assert!(text.lines().any(|line| line.split_whitespace().eq(["4", "3", "none"])), "{text}");
         assert!(!reply.is_served());
     }
 

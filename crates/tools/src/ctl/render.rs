@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use keyval_control::spread::ShardsStatus;
 use keyval_messages::status::{
     ComparisonResult, EventStatus, Explanation, FeatureLevelStatus, Location, Map, NodeStatus, OrderDone,
     RangeComparison, ReplicaComparison, ReplicaStatus, Run, Status, TlsStatus, Verification,
@@ -9,7 +10,7 @@ use keyval_messages::status::{
 use keyval_os::output::table;
 
 /// `keyval ctl status`.
-pub(super) fn status(status: &Status) -> String {
+pub(super) fn status(status: &Status, shards: Option<&ShardsStatus>) -> String {
     let mut lines = vec![
         format!("node       {} ({}), {}", status.me.name, status.me.id, status.state),
         match &status.mesh {
@@ -34,6 +35,7 @@ pub(super) fn status(status: &Status) -> String {
         let moving = if moving > 0 { format!(", {moving} moving") } else { String::new() };
         lines.push(format!("ranges     {}, {} served{moving}", ranges.total, ranges.served));
     }
+    lines.extend(shards.map(|shards| format!("shards     {}", shards.summary)));
     lines.extend(status.feature_level.as_ref().map(|level| format!("features   {}", feature_level(level))));
     lines.extend(status.tls.as_ref().map(tls));
     lines.push(String::new());
@@ -261,14 +263,14 @@ mod tests {
     fn the_status_names_the_nodes_that_hold_the_feature_level_back() {
         let held_back_by = vec![NodeName { id: "0c".into(), name: "node-3".into() }];
         let feature_level = Some(FeatureLevelStatus { committed: 1, supported: 2, held_back_by });
-        let text = status(&Status { feature_level, ..with_problem("node-suspect", true) });
+        let text = status(&Status { feature_level, ..with_problem("node-suspect", true) }, None);
         assert!(text.contains("features   level 1; level 2 waits for node-3 "), "{text}");
     }
 
     #[test]
     fn status_says_what_is_wrong_and_what_is_done_about_it() {
         assert_eq!(
-            status(&with_problem("node-suspect", true)),
+            status(&with_problem("node-suspect", true), None),
             "node       node-1 (0a), up\n\
              mesh       7, term 3, dictionary version 9\n\
              commander  node-2 (127.0.0.1:6235)\n\

@@ -16,6 +16,7 @@ pub fn encode(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Resu
     data(out, node, facts)?;
     durability(out, node, facts)?;
     roster(out, node, &published)?;
+    shards(out, node, &published)?;
     changes(out, node)?;
     availability(out, &Availability::new(&published, facts.commander_lease_expired))
 }
@@ -58,6 +59,15 @@ fn roster(out: &mut Output<'_>, node: &Node, published: &Published) -> fmt::Resu
     out.gauge("roster_nodes", "Nodes on the roster.", dictionary.roster.len())?;
     out.flag("commanding", "1 if this node is the commander.", published.commanding)?;
     out.gauge("ranges_headed", "Ranges that this node heads.", headed)
+}
+
+fn shards(out: &mut Output<'_>, node: &Node, published: &Published) -> fmt::Result {
+    let dictionary = &published.dictionary;
+    let heads = dictionary.shards().filter_map(|(_, chain)| chain.head());
+    let headed = heads.filter(|head| (head.node, head.incarnation) == (node.me.id, node.me.incarnation)).count();
+    out.gauge("shards", "Shards in the mesh.", dictionary.shards().count())?;
+    out.gauge("shards_headed", "Shards that this node heads.", headed)?;
+    out.flag("packed", "1 if all ranges belong in one shard.", dictionary.is_packed())
 }
 
 fn changes(out: &mut Output<'_>, node: &Node) -> fmt::Result {

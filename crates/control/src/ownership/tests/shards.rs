@@ -271,6 +271,27 @@ fn auto_spreads_for_a_fourth_drone_and_never_packs_by_itself() {
     }
 }
 
+#[test]
+fn only_the_loss_of_a_range_changes_the_epoch_in_which_it_began() {
+    let begun = |mesh: &TestMesh| -> Vec<Epoch> {
+        mesh.dictionary.ranges().map(|(range, chain)| mesh.dictionary.shard(range).begun_of(range, chain)).collect()
+    };
+    let mut mesh = TestMesh::with_shards(Spread::Always, 3, 1, 1);
+    let lost = mesh.headed(3);
+    mesh.restart(3);
+    mesh.settle();
+    let before = begun(&mesh);
+    assert_eq!(before.iter().filter(|epoch| **epoch > Epoch(0)).count(), lost);
+    for spread in [Spread::Never, Spread::Always, Spread::Never] {
+        set_spread(&mut mesh, spread);
+        mesh.settle();
+        assert_eq!(begun(&mesh), before);
+    }
+    mesh.restart(nodes_of(&mesh, 0)[0]);
+    mesh.settle();
+    assert!(begun(&mesh).iter().zip(&before).all(|(now, before)| now > before));
+}
+
 /// Interrupts a regroup after each number of inputs, and lets `fault` strike there.
 fn interrupt_everywhere(from: Spread, to: Spread, fault: impl Fn(&mut TestMesh)) {
     let settled = TestMesh::with_shards(from, 3, 2, 1).dictionary;

@@ -33,11 +33,10 @@ impl Conversion {
             );
         } else {
             self.report.set("client.listen", address, "From bind and port, or their defaults in Redis.");
-            let comment = "As in a standalone Redis, database 0 runs pipelines in order and is limited to one \
-                           node's memory. Transactions work either way. \
-                           To shard it at any time, while clients are served: \
-                           keyval ctl config set databases.pin_zero false (docs/databases.md).";
-            self.report.set("databases.pin_zero", true, comment);
+            let comment = "As in a standalone Redis, all keys stay together, and are limited to one node's memory \
+                           and one core. To spread them at any time, while clients are served: \
+                           keyval ctl config set placement.spread always (docs/shards.md).";
+            self.report.set("placement.spread", "never", comment);
         }
         self.announce("client.announce", &["replica-announce-ip"], "replica-announce-port")?;
         let has_tls = self.report.value("tls.cert").is_some();

@@ -68,9 +68,10 @@ fn values_are_read_as_redis_reads_them() {
 #[test]
 fn what_is_not_set_has_the_default_of_redis_but_an_empty_file_is_refused() {
     assert_eq!(error(&[("redis.conf", "# nothing\n")]), "redis.conf: has no directives");
-    let Converted { settings, warnings, .. } = converted("daemonize no");
+    let Converted { settings, warnings, toml } = converted("daemonize no");
     assert_eq!(settings.client.listen.to_string(), "[::]:6379");
-    assert!(settings.client.protected && settings.databases.pin_zero && warnings.is_empty());
+    assert!(settings.client.protected && !settings.databases.pin_zero && warnings.is_empty());
+    assert!(toml.contains("spread = \"never\""), "{toml}");
     assert_eq!(settings.memory.policy, Eviction::No);
 }
 
@@ -118,6 +119,7 @@ fn only_the_port_of_redis_is_reachable_from_other_hosts() {
         converted("cluster-enabled yes\nport 7000\ncluster-announce-ip ::7\ncluster-announce-port 1").settings;
     assert_eq!((cluster.cluster.listen.port(), cluster.cluster.announce.as_str()), (7000, "[::7]:1"));
     assert!(cluster.client.listen.ip().is_loopback() && !cluster.databases.pin_zero);
+    assert!(!converted("cluster-enabled yes").toml.contains("spread ="));
 }
 
 #[test]

@@ -28,13 +28,14 @@ export function overview() {
 
 function summary({ status, nodes }) {
   const [tone, , sentence] = assess({ status, nodes });
-  const { commander, term, nodes: counts, ranges } = status;
+  const { commander, term, nodes: counts, ranges, shards } = status;
   const figures = [
     commander ? `Commander ${commander.name}, term ${term}` : "No commander",
     `${counts.up} of ${format.plural(counts.roster, "node")} up`,
     `${format.count(ranges.served)} of ${format.plural(ranges.total, "range")} served`,
   ];
-  const headline = h("div", {}, h("h2", {}, sentence), h("p.muted", {}, figures.join(" · ")));
+  const layout = shards && h("p.muted", {}, `Shards: ${shards.summary}`);
+  const headline = h("div", {}, h("h2", {}, sentence), h("p.muted", {}, figures.join(" · ")), layout);
   return h(
     "section.card.health",
     { "aria-label": "Health" },

@@ -37,7 +37,7 @@ export function ranges(parameters) {
       groups.length > 0 && groupRanges(groups, group),
     );
     const hint = "Select a range to see its replicas and its history. The arrow keys move through the map.";
-    const side = selected ? rangeDetails(selected) : group && groupDetails(group);
+    const side = selected ? rangeDetails(selected, data.shards) : group && groupDetails(group);
     return h("div.split", {}, main, side ?? placeholder("ranges", hint));
   });
 }
@@ -125,7 +125,8 @@ function groupDetails({ name, range, head, keys, bytes }) {
   );
 }
 
-function rangeDetails(range) {
+function rangeDetails(range, shards = []) {
+  const shard = shards.find((it) => it.ranges.includes(range.id));
   const marks = nodeMarks();
   const replica = (holder, index) => {
     const role = index === 0 && holder.state === "serving" ? "head" : holder.state;
@@ -134,7 +135,12 @@ function rangeDetails(range) {
   return details(
     range.name,
     () => setParameters({ range: null }),
-    facts({ Health: healthOfRanges()(range).label, Slots: range.slots, Load: `${format.compact(loadOf(range))}/s` }),
+    facts({
+      Health: healthOfRanges()(range).label,
+      Slots: range.slots,
+      Shard: shard && `${shard.id} (${format.plural(shard.ranges.length, "range")})`,
+      Load: `${format.compact(loadOf(range))}/s`,
+    }),
     h("h3", {}, "Replicas"),
     h("ol.stack", {}, range.holders.map(replica)),
     loaded(explain(`range:${range.id}`), (it) => [currentState(it), history("History", it.events)]),

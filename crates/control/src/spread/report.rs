@@ -1,0 +1,95 @@
+//! What operators see of the shards, in JSON.
+
+use std::collections::BTreeMap;
+
+use keyval_types::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::{Spread, max_packed_drones, spreader};
+use crate::dictionary::Dictionary;
+use crate::groups::show_bytes;
+
+/// The field `shards` of `MESH STATUS`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardsStatus {
+    /// The number of shards.
+    pub total: usize,
+    /// The value of `placement.spread`.
+    pub spread: Spread,
+    /// Whether all ranges belong in one shard. They are still on their way while `total` exceeds 1.
+    pub packed: bool,
+    /// The same in words, with what would spread the mesh or why it is spread.
+    pub summary: String,
+}
+
+impl ShardsStatus {
+    /// The status of a mesh's shards.
+    pub fn of(dictionary: &Dictionary) -> Self {
+        let total = dictionary.shards().count();
+        Self {
+            total,
+            spread: dictionary.spread(),
+            packed: dictionary.is_packed(),
+            summary: describe(dictionary, total),
+        }
+    }
+}
+
+/// The shards of one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardCounts {
+    /// The shards that the node heads.
+    pub heads: usize,
+    /// The shards of which it is a replica, including those that it heads or is loading.
+    pub holds: usize,
+}
+
+impl ShardCounts {
+    /// The counts of every node on the roster.
+    pub fn by_node(dictionary: &Dictionary) -> BTreeMap<NodeId, Self> {
+        let mut counts: BTreeMap<NodeId, Self> =
+            dictionary.roster.keys().map(|node| (*node, Self::default())).collect();
+        for (_, chain) in dictionary.shards() {
+            for replica in &chain.holders {
+                let Some(counts) = counts.get_mut(&replica.node) else { continue };
+                counts.heads += usize::from(chain.head() == Some(replica));
+                counts.holds += 1;
+            }
+        }
+        counts
+    }
+}
+
+fn describe(dictionary: &Dictionary, total: usize) -> String {
+    let key = Spread::KEY;
+    let packed = if total == 1 { "1, packed".into() } else { format!("{total}, being packed") };
+    match (dictionary.spread(), dictionary.spread_reason()) {
+        (Spread::Never, _) => format!("{packed} because {key} is never"),
+        (Spread::Auto, None) => format!(
+            "{packed}; spreads with {} drones, at a third of memory.max or {}, or if its worker stays busy",
+            max_packed_drones(dictionary) + 1,
+            show_bytes(spreader::MAX_PACKED_BYTES)
+        ),
+        (Spread::Auto, Some(reason)) => format!("{total}, spread because {reason}"),
+        (Spread::Always, _) => format!("{total}, spread because {key} is always"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ownership::tests::test_mesh::TestMesh;
+
+    #[test]
+    fn the_summary_says_what_would_spread_the_mesh_and_then_what_did() {
+        let mut mesh = TestMesh::with_shards(Spread::Auto, 3, 2, 1);
+        assert!(ShardsStatus::of(&mesh.dictionary).summary.starts_with("1, packed; spreads with 4 drones"));
+        mesh.join(4);
+        mesh.settle();
+        let status = ShardsStatus::of(&mesh.dictionary);
+        assert!(status.summary.contains("spread because it reached 4 drones"), "{status:?}");
+        let counts = ShardCounts::by_node(&mesh.dictionary);
+        assert_eq!(counts.values().map(|it| it.heads).sum::<usize>(), status.total);
+        assert_eq!(counts.values().map(|it| it.holds).sum::<usize>(), 2 * status.total);
+    }
+}
