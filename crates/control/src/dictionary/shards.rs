@@ -32,8 +32,10 @@ pub(super) struct ShardRecord {
     base: Stamp,
     /// For each range, the seal of the shard that it came from.
     seals: Vec<Stamp>,
-    /// The ranges that had restarted empty before they joined this shard, each with that epoch.
-    restarts: BTreeMap<RangeId, Epoch>,
+    /// For each range, the epoch in which it had last started empty when this shard began. Empty if
+    /// that is the chain's `begun` for all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    begun: Vec<Epoch>,
 }
 
 impl Shard {
@@ -61,18 +63,18 @@ impl Shard {
         self.record.as_ref().map_or(Stamp::default(), |record| record.base)
     }
 
+    /// The epoch in which one of the ranges last started empty, given the shard's chain. Unlike the
+    /// chain's `begun`, no merge raises it, so it changes only when the range loses its data.
+    pub fn begun_of(&self, range: RangeId, chain: &Chain) -> Epoch {
+        let record = self.record.as_ref().filter(|record| chain.begun < record.base.epoch);
+        let own = record.and_then(|record| record.begun.get(record.ranges.binary_search(&range).ok()?));
+        own.copied().unwrap_or(chain.begun)
+    }
+
     /// The last write of the shard from which a range of this one came.
     pub fn seal_of(&self, range: RangeId) -> Option<Stamp> {
         let record = self.record.as_ref()?;
         record.seals.get(record.ranges.binary_search(&range).ok()?).copied()
-    }
-
-    /// The epoch in which a range last started empty. The shard's `chain` has the latest of any range.
-    pub fn begun(&self, range: RangeId, chain: &Chain) -> Epoch {
-        match self.record.as_ref().filter(|record| chain.begun < record.base.epoch) {
-            Some(record) => record.restarts.get(&range).copied().unwrap_or_default(),
-            None => chain.begun,
-        }
     }
 
     /// The stamp that a node offers for a copy that lacks some ranges. It precedes every write that
@@ -123,7 +125,8 @@ impl Shards {
         for record in records {
             let first = record.ranges.first().ok_or("a shard has no range")?;
             let chain = chains.get(usize::from(first.0)).cloned().ok_or("a shard has an unknown range")?;
-            if !record.ranges.is_sorted() || !record.seals.is_empty() && record.seals.len() != record.ranges.len() {
+            let fits = |length: usize| length == 0 || length == record.ranges.len();
+            if !record.ranges.is_sorted() || !fits(record.seals.len()) || !fits(record.begun.len()) {
                 return Err("a shard is malformed".into());
             }
             for range in &record.ranges {
@@ -174,7 +177,7 @@ impl Dictionary {
             ranges,
             base: Stamp::default(),
             seals: Vec::new(),
-            restarts: BTreeMap::new(),
+            begun: Vec::new(),
         });
     }
 
@@ -184,15 +187,15 @@ impl Dictionary {
         let highest = change.parents.iter().map(|(_, seal)| seal.sequence).max().unwrap_or_default();
         let base = Stamp { epoch: chain.epoch, sequence: highest.next() };
         let seals: BTreeMap<RangeId, Stamp> = change.parents.iter().copied().collect();
-        let restart = |range: &RangeId| {
-            let begun = self.shard(*range).begun(*range, self.chain(*range));
-            (begun > Epoch(0)).then_some((*range, begun))
-        };
-        let record = |ranges: &Vec<RangeId>| ShardRecord {
-            ranges: ranges.clone(),
-            base,
-            seals: ranges.iter().map(|range| seals[&self.shard_id(*range)]).collect(),
-            restarts: ranges.iter().filter_map(restart).collect(),
+        let record = |ranges: &Vec<RangeId>| {
+            let begun_of = |range: &RangeId| self.shard(*range).begun_of(*range, self.chain(*range));
+            let begun: Vec<Epoch> = ranges.iter().map(begun_of).collect();
+            ShardRecord {
+                ranges: ranges.clone(),
+                base,
+                seals: ranges.iter().map(|range| seals[&self.shard_id(*range)]).collect(),
+                begun: if begun.iter().all(|epoch| *epoch == chain.begun) { Vec::new() } else { begun },
+            }
         };
         let records: Vec<ShardRecord> = change.children.iter().map(record).collect();
         for record in records {

@@ -33,7 +33,7 @@ impl Store {
         }
     }
 
-    /// For each pinned and group range, how many commands each other node has forwarded since its chain last changed.
+    /// For each range that counts them, how many commands each other node has forwarded since its chain last changed.
     #[doc(hidden)]
     pub fn forwarded_commands(&self) -> Vec<(RangeId, NodeId, u64)> {
         self.replicas.ranges().flat_map(|replica| replica.execution.forwarded_commands()).collect()

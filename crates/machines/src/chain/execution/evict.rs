@@ -75,12 +75,12 @@ impl Execution {
 
     /// Whether heartbeats say that a serving replica is full.
     pub fn has_full_replica(&self, replication: &Replication, shared: &StoreContext) -> bool {
-        shared.memory.fullest(self.range, replication.chain(), shared.me).0 >= FULL_LEVEL
+        shared.memory.fullest(replication, shared.me).0 >= FULL_LEVEL
     }
 
     /// Below feature level 9: this head's share of the bytes by which its fullest replica is over the limit.
     pub fn excess_bytes(&self, replication: &Replication, pool: Pool, shared: &StoreContext) -> usize {
-        let (level, node) = shared.memory.fullest(self.range, replication.chain(), shared.me);
+        let (level, node) = shared.memory.fullest(replication, shared.me);
         let excess = match level {
             MIN_EXCESS_LEVEL.. => level - FULL_LEVEL,
             FULL_LEVEL.. if pool.policy.is_volatile() && node != shared.me => MIN_VOLATILE_EXCESS,

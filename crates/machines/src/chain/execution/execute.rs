@@ -273,6 +273,9 @@ impl Execution {
             reply.restart_as_value();
         } else if matches!(invocation.operation, Operation::Data(..)) {
             ctx.shared.count_command(self.range);
+            if span.is_some() {
+                self.count_multi_key();
+            }
             if let Some(pending) = invocation.request {
                 self.count_forwarded(pending.from, ctx.shared);
             }

@@ -83,7 +83,7 @@ impl Replication {
 
     /// The epoch in which a range last started empty.
     pub fn begun(&self, range: RangeId) -> Epoch {
-        self.shard.as_ref().map_or(self.chain.begun, |shard| shard.begun(range, &self.chain))
+        self.shard.as_ref().map_or(self.chain.begun, |shard| shard.begun_of(range, &self.chain))
     }
 
     /// Whether the backlog has all writes to a range after this one.

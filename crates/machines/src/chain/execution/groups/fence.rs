@@ -42,7 +42,7 @@ impl Execution {
         match invocation.operation {
             // A transaction may delete a key because it moves it away, under an earlier table.
             Operation::Participant => return,
-            Operation::Data(call, _) if shared.groups.version() > 0 => {
+            Operation::Data(call, _) if shared.groups.version() > 0 && !spans_shard => {
                 self.groups.multi_key += u64::from(call.command.work.is_compound || call.keys().nth(1).is_some());
             }
             _ => {}

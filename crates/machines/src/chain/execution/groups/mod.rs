@@ -36,7 +36,7 @@ pub(super) struct GroupState {
     announced: u64,
     /// See [`RangeLoad::multi_key`].
     multi_key: u64,
-    /// For a pinned or group range: the commands that each other node has forwarded in this epoch.
+    /// In a packed mesh, or for a pinned or group range: the commands that each other node has forwarded in this epoch.
     forwarded: Vec<(NodeId, u64)>,
 }
 
@@ -104,13 +104,19 @@ impl Execution {
     /// Counts a data command that has run for a client of the node `from`, so that the head can follow its clients.
     #[inline]
     pub fn count_forwarded(&mut self, from: NodeId, shared: &StoreContext) {
-        if !shared.databases.is_pinned(self.range) || from == shared.me {
+        if from == shared.me || !(shared.groups.is_packed() || shared.databases.is_pinned(self.range)) {
             return;
         }
         match self.groups.forwarded.iter_mut().find(|(node, _)| *node == from) {
             Some((_, total)) => *total += 1,
             None => self.groups.forwarded.push((from, 1)),
         }
+    }
+
+    /// Counts a data command that has run on the whole shard.
+    #[inline]
+    pub(super) fn count_multi_key(&mut self) {
+        self.groups.multi_key += 1;
     }
 
     /// The totals of `count_forwarded`.

@@ -66,6 +66,11 @@ impl GroupView {
     }
 
     #[inline]
+    pub fn is_packed(&self) -> bool {
+        self.shards.is_packed()
+    }
+
+    #[inline]
     pub fn relocates(&self) -> bool {
         self.relocates
     }
