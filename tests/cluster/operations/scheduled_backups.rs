@@ -1,7 +1,7 @@
 //! The mesh takes its scheduled backups through failures of nodes and of the target, and reports them.
 
 use std::fs;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
