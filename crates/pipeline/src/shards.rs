@@ -45,13 +45,22 @@ impl<'a> Shards<'a> {
     }
 
     /// The range that gets the request for its shard. None if the request stays as it is.
+    ///
+    /// In a packed mesh every command goes to the shard, so that a pipeline needs only one stage. In a
+    /// spread one, a command or a confined script for one range holds up no others.
     fn home_of(self, request: &RangeRequest, open: Option<RangeId>) -> Option<RangeId> {
         let dictionary = self.dictionary;
         let args = arg_list(&request.words);
         let args = Args(&args);
-        let has_keys = || Call::new(args).is_some_and(|call| call.command.is_keyed()) || exec_call(args).is_some();
-        let needs_shard = request.is_spanning() || may_escape(&request.words) && !self.may_stay_in_range(args);
-        if !needs_shard && open.is_none() || !has_keys() {
+        let is_command = Call::new(args).is_some_and(|call| call.command.is_keyed());
+        if !is_command && exec_call(args).is_none() {
+            return None;
+        }
+        let is_script = may_escape(&request.words);
+        let needs_shard = request.is_spanning()
+            || (is_command || is_script) && self.is_packed()
+            || is_script && !self.confinement.may_be_confined(args, self.locator(self.database));
+        if !needs_shard && open.is_none() {
             return None;
         }
         let home = if request.is_spanning() { self.only_shard(args)? } else { request.range };
@@ -60,11 +69,6 @@ impl<'a> Shards<'a> {
         let is_sharded = |range: RangeId| usize::from(range.0) < dictionary.sharded_ranges();
         let is_alike = |open: &RangeId| *open == home || is_sharded(*open) && is_sharded(home);
         open.filter(|open| is_alike(open) && dictionary.shard_id(*open) == shard).or(needs_shard.then_some(home))
-    }
-
-    /// Whether a script is best sent to its range alone, where it holds up no commands for other ranges.
-    fn may_stay_in_range(self, script: Args<'_>) -> bool {
-        !self.is_packed() && self.confinement.may_be_confined(script, self.locator(self.database))
     }
 
     /// A range of the connection's database in the one shard that has all that a request names.
@@ -101,3 +105,6 @@ pub(crate) fn may_have_regrouped(dictionary: &Dictionary, range: RangeId, since:
         && dictionary.chains.get(usize::from(range.0)).is_some_and(|chain| chain.changed > since)
         && dictionary.shard(range).base() != Stamp::default()
 }
+
+#[cfg(test)]
+mod tests;

@@ -8,6 +8,7 @@ mod limits;
 pub mod loads;
 mod message_order;
 mod order;
+mod packed;
 mod sessions;
 
 use std::io;

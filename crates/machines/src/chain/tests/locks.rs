@@ -4,9 +4,12 @@ use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest,
 use keyval_messages::cross_range::{AttemptId, LockToken};
 use keyval_messages::ownership::MemberState;
 use keyval_messages::request::RangeOperation;
+use keyval_messages::response::Rejection;
 use keyval_wire::codec;
 
+use super::shards::commands::{for_shard, key_in, shard_mesh};
 use super::*;
+use crate::chain::execution::shard::LOCK_PATIENCE;
 
 const LOCKED: Outcome = Outcome::NotApplied(NotApplied::Locked);
 const HALF_PARK_MS: u64 = PARK.as_millis() as u64 / 2;
@@ -298,4 +301,33 @@ fn locks_that_are_never_renewed_are_dropped_although_their_coordinator_is_up() {
     assert_eq!(mesh.nodes[&A].store.lock_holders(), 1);
     mesh.advance_leased(100);
     assert_eq!(mesh.nodes[&A].store.lock_holders(), 0);
+}
+
+/// Sends a command to a range of the shard that has none of the locks.
+fn submit_to_shard(mesh: &mut TestMesh, session: u64, line: &str) -> u64 {
+    mesh.submit_as(session, vec![RangeRequest { range: RangeId(3), ..for_shard(line) }])
+}
+
+#[test]
+fn a_command_on_a_shard_reads_a_locked_key_and_waits_to_change_it() {
+    let mut mesh = shard_mesh();
+    mesh.take_locks(1, &format!("SET {} v", key_in(0)));
+    let read = submit_to_shard(&mut mesh, 1, "EXISTS @3 @0");
+    assert_eq!(mesh.outcome(read), Some(&Outcome::Replied(Reply::Integer(0))));
+    let write = submit_to_shard(&mut mesh, 1, "MSET @3 a @0 b");
+    assert_eq!(mesh.outcome(write), None);
+    mesh.coordinate(ParticipantRequest::Abort(attempt(1)));
+    assert!(mesh.ok(write));
+}
+
+#[test]
+fn a_command_on_a_shard_that_an_intent_keeps_waiting_goes_to_a_coordinator_with_those_behind_it() {
+    let mut mesh = shard_mesh();
+    mesh.leave_intent(1, &format!("SET {} v", key_in(0)));
+    let read = submit_to_shard(&mut mesh, 1, "MGET @3 @0");
+    let behind = submit_to_shard(&mut mesh, 1, "SET @4 a");
+    assert_eq!((mesh.outcome(read), mesh.outcome(behind)), (None, None));
+    mesh.advance_leased(LOCK_PATIENCE.as_millis() as u64);
+    assert_eq!(mesh.outcome(read), Some(&Outcome::Rejected(Rejection::Escaped)));
+    assert_eq!(mesh.outcome(behind), Some(&Outcome::Rejected(Rejection::Relocated)));
 }

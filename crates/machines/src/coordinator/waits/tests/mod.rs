@@ -192,3 +192,15 @@ fn clients_are_served_during_an_upgrade() {
     node.pass(100);
     assert_eq!(served(&node), clients);
 }
+
+#[test]
+fn pops_within_a_shard_take_no_locks() {
+    let mut node = Node::packed();
+    let clients = node.block(0, 3, POP);
+    let mover = node.block(1, 1, "BLMOVE d c LEFT LEFT 0");
+    push(&mut node, "b", 2);
+    push(&mut node, "d", 1);
+    assert_eq!(served(&node), [clients, mover].concat());
+    assert_eq!(node.results.values().collect::<Vec<_>>(), ["b 0", "b 1", "c 0", "0"]);
+    assert_eq!(node.count("TXN"), 0);
+}

@@ -20,6 +20,7 @@ use crate::store::{self, Store};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
 use keyval_control::heartbeat::{Adoption, Lease, Leases};
+use keyval_control::spread::Spread;
 
 const ME: NodeId = NodeId(1);
 const INCARNATION: Incarnation = Incarnation(1);
@@ -82,6 +83,15 @@ impl Node {
     }
 
     pub fn at(level: FeatureLevel) -> Self {
+        Self::founded(level, Spread::Always)
+    }
+
+    /// A node whose ranges are one shard.
+    pub fn packed() -> Self {
+        Self::founded(FeatureLevel::HIGHEST, Spread::Never)
+    }
+
+    fn founded(level: FeatureLevel, spread: Spread) -> Self {
         let coordinator = |worker| {
             let router = router::Config { me: ME, incarnation: INCARNATION, park: PARK };
             let (script_limits, confinement) = Default::default();
@@ -99,11 +109,11 @@ impl Node {
             results: BTreeMap::new(),
             deserts: false,
         };
-        node.found_mesh(level);
+        node.found_mesh(level, spread);
         node
     }
 
-    fn found_mesh(&mut self, level: FeatureLevel) {
+    fn found_mesh(&mut self, level: FeatureLevel, spread: Spread) {
         let founder = NodeDescriptor {
             id: ME,
             incarnation: INCARNATION,
@@ -116,7 +126,7 @@ impl Node {
             shares: false,
         };
         let settings = MeshSettings { ranges: RANGES, factor: 1, min_copies: 1, ..MeshSettings::default() };
-        let dictionary = Arc::new(Dictionary::bootstrap_at(level, MeshId(7), settings, founder));
+        let dictionary = Arc::new(Dictionary::bootstrap_at(level, MeshId(7), settings, founder).founded_with(spread));
         let lease = Lease { giver: INCARNATION, version: dictionary.version, until: self.now + 1_000 * PARK };
         let seats = Membership::default();
         let published = Published { dictionary, term: Term(1), commander: Some(ME), commanding: true, seats };

@@ -1,0 +1,243 @@
+//! Commands that use several ranges of a shard. In a command, `@3` stands for a key of range 3.
+
+use std::sync::atomic::AtomicBool;
+
+use keyval_engine::commands::ReplyWriter;
+use keyval_engine::commands::cross_range::exec_request;
+use keyval_engine::commands::transaction::{WatchToken, watch_request};
+use keyval_messages::config::ConfigChange;
+use keyval_messages::pubsub::Announcement;
+use keyval_messages::response::Rejection;
+use keyval_types::{Database, KeyspaceEvents};
+
+use super::*;
+use crate::chain::tests::announcements::Nobody;
+use crate::direct::{Client, Execution, Lookahead};
+
+pub(in crate::chain::tests) fn key_in(range: u16) -> String {
+    (0..).map(|key: u32| format!("k{key}")).find(|key| RangeId::of_key(key.as_bytes(), 16).0 == range).unwrap()
+}
+
+fn expand(line: &str) -> String {
+    (0..10).fold(line.to_owned(), |line, range| line.replace(&format!("@{range}"), &key_in(range)))
+}
+
+/// A request for the shard of [`R`]. A tilde stands for a space within an argument.
+pub(in crate::chain::tests) fn for_shard(line: &str) -> RangeRequest {
+    let request = request(&expand(line));
+    let words = request.words.iter().map(|word| Bytes::from(String::from_utf8_lossy(word).replace('~', " "))).collect();
+    RangeRequest { words, spans_shard: true, ..request }
+}
+
+/// `RANGES` are one shard, with the chain A, B.
+pub(in crate::chain::tests) fn shard_mesh() -> TestMesh {
+    merged_pair(Archiving::Off)
+}
+
+fn texts(values: &[&str]) -> Reply {
+    Reply::Array(
+        values.iter().map(|it| if it.is_empty() { Reply::Null } else { Reply::text(it.to_string()) }).collect(),
+    )
+}
+
+const ESCAPED: Option<&Outcome> = Some(&Outcome::Rejected(Rejection::Escaped));
+
+impl TestMesh {
+    fn run_on_shard(&mut self, line: &str) -> Reply {
+        self.run_request(for_shard(line))
+    }
+
+    /// Runs a command on the fast path of A, for a client of the client port. Returns its ticket too.
+    fn call_on_shard(&mut self, line: &str, id: Option<&WriteId>) -> (Option<Execution>, u64) {
+        let ticket = self.tickets;
+        self.tickets += 1;
+        let mut input = bytes::BytesMut::new();
+        let arguments = for_shard(line).words.iter().cloned().map(Reply::Bulk).collect();
+        keyval_resp::encode(&Reply::Array(arguments), keyval_resp::Protocol::Resp2, &mut input);
+        let now = self.now_of(A);
+        let store = &mut self.nodes.get_mut(&A).unwrap().store;
+        let mut lookahead = Lookahead::new(true);
+        lookahead.fill(&input, store, Database::ZERO, 1);
+        let client = Client { replica_reads: false, ticket, place: 0, id };
+        let execution = lookahead.calls().next().map(|(call, _)| {
+            let execution = call.execute(store, now, client, &mut ReplyWriter::building());
+            if let Some(id) = id {
+                store.leave_reply_to_tail(now, call.range(), id);
+            }
+            execution
+        });
+        self.step(A, Input::Timer);
+        (execution, ticket)
+    }
+
+    fn turn_notifications_on(&mut self) {
+        let dictionary = Arc::make_mut(&mut self.dictionary);
+        dictionary.config =
+            dictionary.config.with(&[ConfigChange::KeyspaceEvents(KeyspaceEvents::parse(b"KA").unwrap())]);
+        self.adopt_all();
+    }
+
+    /// Runs the next long script, and returns whether there was one.
+    fn run_job(&mut self) -> bool {
+        let Some(mut job) = self.nodes.get_mut(&A).unwrap().store.take_script_job() else { return false };
+        job.run();
+        self.step(A, Input::ScriptFinished(Box::new(job)));
+        self.deliver();
+        true
+    }
+}
+
+#[test]
+fn a_write_to_three_ranges_is_one_message_and_hidden_until_it_is_replicated() {
+    let mut mesh = shard_mesh();
+    let write = mesh.submit_in(A, for_shard("MSET @0 a @3 b @4 c"));
+    let read = mesh.submit_in(A, for_shard("MGET @0 @4"));
+    let script = mesh.submit_in(A, for_shard("EVAL return~redis.call('get','@3') 0"));
+    assert_eq!(mesh.links[&(A, B, false)].len(), 1);
+    assert_eq!([write, read, script].map(|ticket| mesh.outcome(ticket)), [None; 3]);
+    mesh.deliver();
+    assert!(mesh.ok(write));
+    assert_eq!(mesh.outcome(script), Some(&Outcome::Replied(Reply::text("b"))));
+    assert_eq!(mesh.run_in(RangeId(4), &expand("GET @4")), Reply::text("c"));
+    assert_eq!(mesh.digests(B), mesh.digests(A));
+}
+
+#[test]
+fn a_script_that_reads_only_clean_keys_replies_at_once() {
+    let mut mesh = shard_mesh();
+    mesh.submit_in(A, for_shard("MSET @0 a @3 b"));
+    let script = mesh.submit_in(A, for_shard("EVAL return~redis.call('exists','@4') 0"));
+    assert_eq!(mesh.outcome(script), Some(&Outcome::Replied(Reply::Integer(0))));
+}
+
+#[test]
+fn a_large_collection_moves_between_ranges_and_leaves_no_elements_behind() {
+    let mut mesh = shard_mesh();
+    mesh.run_on_shard(&format!("RPUSH @3{}", " 0123456789".repeat(500)));
+    assert_eq!(mesh.run_on_shard("RENAME @3 @4"), Reply::ok());
+    assert_eq!(mesh.run_on_shard("LMOVE @4 @0 LEFT LEFT"), Reply::text("0123456789"));
+    for _ in 0..10 {
+        mesh.advance(100);
+        mesh.lease_all();
+        mesh.deliver();
+    }
+    assert_eq!(mesh.run_on_shard("LLEN @4"), Reply::Integer(499));
+    assert_eq!(mesh.digests(B), mesh.digests(A));
+    assert_eq!(mesh.nodes[&B].store.keyspace(RangeId(3)).unwrap().orphan_count(), 0);
+}
+
+#[test]
+fn a_key_of_another_shard_makes_a_command_escape_without_an_effect() {
+    let mut mesh = shard_mesh();
+    let before = (mesh.digests(A), mesh.inspect(A).applied);
+    for line in ["MSET @0 a @3 b @5 c", "EVAL redis.call('set','@3',1)~redis.pcall('get','@5') 0", "COPY @0 @3 DB 1"] {
+        let ticket = mesh.submit_in(A, for_shard(line));
+        assert_eq!(mesh.outcome(ticket), ESCAPED, "{line}");
+    }
+    assert_eq!(mesh.call_on_shard("MSET @0 a @5 c", None).0, None, "the fast path does not take it");
+    assert_eq!((mesh.digests(A), mesh.inspect(A).applied), before);
+}
+
+#[test]
+fn a_request_for_one_range_keeps_its_script_there() {
+    let mut mesh = shard_mesh();
+    let request = RangeRequest { spans_shard: false, ..for_shard("EVAL redis.call('set','@3',1) 1 @0") };
+    let ticket = mesh.submit_in(A, request);
+    assert_eq!(mesh.outcome(ticket), ESCAPED);
+}
+
+#[test]
+fn a_resent_command_that_a_split_has_cut_in_two_is_answered_from_the_log() {
+    let mut mesh = shard_mesh();
+    mesh.run_on_shard("MSET @0 a @4 b");
+    let sender = Sender { node: C, incarnation: Incarnation(1), source: 0 };
+    let numbered = |mesh: &TestMesh, number, attempt| {
+        let id = WriteId { sender, number, low_water: 0, version: mesh.dictionary.version, attempt };
+        RangeRequest { id: Some(id), ..for_shard("DEL @0 @4") }
+    };
+    assert_eq!(mesh.run_request(numbered(&mesh, 1, Attempt::First)), Reply::Integer(2));
+    mesh.regroup(&[R], &[&RANGES[..1], &RANGES[1..]]);
+    mesh.serving(&[B]);
+    mesh.adopt_all();
+    mesh.advance(600);
+    mesh.lease_all();
+    let in_doubt = Attempt::InDoubt(mesh.chain().generation);
+    assert_eq!(mesh.run_request(numbered(&mesh, 1, in_doubt)), Reply::Integer(2));
+    let never_ran = mesh.submit_in(B, numbered(&mesh, 2, in_doubt));
+    assert_eq!(mesh.outcome(never_ran), ESCAPED);
+}
+
+#[test]
+fn a_key_expires_and_a_watch_fails_in_a_range_that_a_command_was_not_sent_to() {
+    let mut mesh = shard_mesh();
+    let watch = |mesh: &mut TestMesh| {
+        let request = RangeRequest::command(RangeId(3), watch_request([key_in(3).into()]), false);
+        let Reply::Bulk(token) = mesh.run_request(request) else { panic!("no token") };
+        let watched = vec![(RangeId(3), key_in(3).into(), WatchToken::parse(&token).unwrap())];
+        let words = exec_request(watched, vec![for_shard("INCR @4").words.iter().cloned().collect()]);
+        RangeRequest { words, ..for_shard("DEL @0") }
+    };
+    let exec = watch(&mut mesh);
+    assert_eq!(mesh.run_request(exec), Reply::Array(vec![Reply::Integer(1)]));
+    let exec = watch(&mut mesh);
+    mesh.run_on_shard("EVAL redis.call('set','@3',1,'px',20) 0");
+    assert_eq!(mesh.run_request(exec), Reply::NullArray);
+    let keys = mesh.nodes[&B].store.keys(RangeId(3));
+    mesh.advance(50);
+    mesh.deliver();
+    assert_eq!(mesh.nodes[&B].store.keys(RangeId(3)), keys - 1);
+}
+
+#[test]
+fn the_notifications_for_a_key_keep_their_order_whichever_range_holds_them() {
+    let mut mesh = shard_mesh();
+    mesh.turn_notifications_on();
+    let plain = |line| RangeRequest { range: RangeId(3), spans_shard: false, ..for_shard(line) };
+    for request in [plain("SET @3 a"), for_shard("DEL @0 @3"), plain("INCR @3"), for_shard("EXPIRE @3 9")] {
+        mesh.submit_in(A, request);
+    }
+    mesh.deliver();
+    let event = |it: &Announcement| if let Announcement::Published(it) = it { it.message.clone() } else { panic!() };
+    assert_eq!(mesh.announced.iter().map(event).collect::<Vec<_>>(), ["set", "del", "incrby", "expire"]);
+}
+
+#[test]
+fn the_tail_answers_a_write_to_several_ranges_unless_it_invalidates_keys() {
+    for has_trackers in [false, true] {
+        let mut mesh = shard_mesh();
+        mesh.nodes.get_mut(&A).unwrap().store.set_listeners(Arc::new(Nobody), Arc::new(AtomicBool::new(has_trackers)));
+        mesh.run_on_shard("SET @4 c");
+        mesh.run_on_shard("SET @3 b");
+        let version = mesh.dictionary.version;
+        let sender = mesh.sessions_of(B);
+        let id = WriteId { sender, number: mesh.tickets, low_water: 0, version, attempt: Attempt::First };
+        // The first key is absent, so the command changes nothing in its home.
+        let (execution, ticket) = mesh.call_on_shard("DEL @0 @3 @4", Some(&id));
+        assert_eq!(execution, Some(Execution::Waiting));
+        mesh.deliver_one(A, B, false);
+        assert_eq!(mesh.outcome(ticket).is_some(), !has_trackers);
+        mesh.deliver();
+        assert_eq!(mesh.outcome(ticket), Some(&Outcome::Replied(Reply::Integer(2))));
+    }
+}
+
+#[test]
+fn a_long_script_borrows_the_ranges_that_it_uses_and_then_all() {
+    let mut mesh = shard_mesh();
+    mesh.nodes.get_mut(&A).unwrap().store.allow_script_jobs(|| Duration::ZERO);
+    let long = "redis.call('incr','@3')~string.rep('x',2e7)~for~i=1,1e3~do~end~return~redis.call('incr','@4')";
+    let script = mesh.submit_in(A, for_shard(&format!("EVAL {long} 0")));
+    let increment = |range| RangeRequest {
+        range: RangeId(range),
+        session: range.into(),
+        ..request(&format!("INCR {}", key_in(range)))
+    };
+    let [borrowed, free] = [3, 4].map(|range| mesh.submit_in(A, increment(range)));
+    mesh.deliver();
+    assert_eq!((mesh.outcome(borrowed), mesh.outcome(free)), (None, Some(&Outcome::Replied(Reply::Integer(1)))));
+    assert!(mesh.run_job() && mesh.outcome(script).is_none(), "it lacks a range");
+    assert!(mesh.run_job() && !mesh.run_job());
+    assert_eq!(mesh.outcome(script), Some(&Outcome::Replied(Reply::Integer(2))));
+    assert_eq!(mesh.run_on_shard("MGET @0 @3 @4"), texts(&["", "2", "2"]));
+    assert_eq!(mesh.digests(B), mesh.digests(A));
+}

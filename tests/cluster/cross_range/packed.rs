@@ -1,0 +1,51 @@
+//! In a packed mesh, the head of its one shard runs what takes a coordinator in a spread one.
+
+use super::loads::counter;
+use super::*;
+use crate::mesh::until;
+
+/// A script that reads the name of its second key from its first.
+const INDIRECT: &str = r#"EVAL "return redis.call('incr', redis.call('get', KEYS[1]))" 1 pointer"#;
+
+#[test]
+fn no_command_transaction_or_script_of_a_packed_mesh_uses_a_coordinator() {
+    let mesh = pinned::start(plan(3, 2).with("KEYVAL__PLACEMENT__SPREAD", "never"));
+    let coordinated = || counter(&mesh, "keyval_cross_range_transactions_total");
+    // The range of a database is created on its first use, and then joins the shard.
+    let first = &mut connect(&mesh, 0);
+    expect(first, &[("SELECT 1;SET x 1;DEL x;SELECT 0", "OK OK 1 OK")]);
+    for node in 0..3 {
+        let client = &mut connect(&mesh, node);
+        until("database 1 is in the shard", PATIENCE, || {
+            let before = coordinated();
+            pipeline(client, "MOVE absent 1");
+            coordinated() == before
+        });
+    }
+    let before = coordinated();
+    // One of the nodes is the head, one the tail, and one has no replica.
+    for node in 0..3 {
+        let client = &mut connect(&mesh, node);
+        expect(
+            client,
+            &[
+                ("MSET a 1 b 2 c 3;MGET a b c d;RENAME a d;DEL a b c;GET d", "OK [1 2 3 nil] OK 2 1"),
+                ("MULTI;INCR a;SADD s x;SUNIONSTORE t s u;DBSIZE;EXEC", "[1 1 1 4]"),
+                ("WATCH a b;MULTI;INCR a;INCR b;EXEC", "OK [2 1]"),
+                ("WATCH a b;SET b 5;MULTI;INCR a;EXEC", "OK OK nil"),
+                (&format!("SET pointer b;{INDIRECT};{INDIRECT};GET b"), "OK 6 7 7"),
+                ("MOVE a 1;MULTI;SELECT 1;COPY a e DB 0;DEL a;SELECT 0;GET e;EXEC", "1 [OK 1 1 OK 2]"),
+                ("RPUSH low job;BRPOP high low 5;MULTI;FLUSHDB;EXEC", "1 [low job] [OK]"),
+            ],
+        );
+        // The same as arrays, which take the direct and forwarded routes.
+        for (command, reply) in [("MSET a 1 b 2", "OK"), ("MGET b a", "[2 1]"), ("DEL a b c", "2")] {
+            let arguments: Vec<&str> = command.split(' ').collect();
+            assert_eq!(show(&[client.ask(&arguments).expect("a reply")]), reply);
+        }
+    }
+    assert_eq!(coordinated(), before);
+
+    let mut cluster = Client::connect(&mesh.nodes[0].cluster, PATIENCE).expect("the node runs");
+    assert_eq!(show(&[cluster.ask(&["MSET", "a", "1", "b", "2"]).expect("a reply")]), "CROSSSLOT");
+}
