@@ -112,7 +112,7 @@ impl MemoryLevels {
         self.0.iter().copied().max().unwrap_or_default()
     }
 
-    /// The memory use of the store that holds this range, in thousandths of its limit.
+    /// The memory use of the store that holds the shard with this id, in thousandths of its limit.
     pub fn of(&self, range: RangeId) -> u16 {
         if self.is_empty() { 0 } else { self.0[range.worker(self.0.len())] }
     }

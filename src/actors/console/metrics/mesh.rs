@@ -16,6 +16,7 @@ pub fn encode(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Resu
     data(out, node, facts)?;
     durability(out, node, facts)?;
     roster(out, node, &published)?;
+    shards(out, node, &published)?;
     changes(out, node)?;
     availability(out, &Availability::new(&published, facts.commander_lease_expired))
 }
@@ -38,6 +39,8 @@ fn durability(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Resu
     out.gauge("replication_lag_writes", "Writes at this head that wait for their replicas.", writes)?;
     out.gauge("replication_lag_seconds", "How long the oldest of those writes has waited.", replication_lag)?;
     out.counter("replication_streamed_bytes", "Keys and values sent in full copies.", facts.bytes_streamed)?;
+    let messages = node.sum(|stats| &stats.chain_messages);
+    out.counter("replication_messages", "Messages sent to other replicas, each with any number of writes.", messages)?;
     out.gauge("archive_behind_bytes", "Size of the changes not yet archived.", facts.unarchived_bytes)?;
     out.gauge("archive_lag_seconds", "Age of the oldest change not yet archived.", archive_lag)?;
     out.flag("archive_failing", "1 if the archive cannot be written.", facts.archive_failing)
@@ -58,6 +61,15 @@ fn roster(out: &mut Output<'_>, node: &Node, published: &Published) -> fmt::Resu
     out.gauge("roster_nodes", "Nodes on the roster.", dictionary.roster.len())?;
     out.flag("commanding", "1 if this node is the commander.", published.commanding)?;
     out.gauge("ranges_headed", "Ranges that this node heads.", headed)
+}
+
+fn shards(out: &mut Output<'_>, node: &Node, published: &Published) -> fmt::Result {
+    let dictionary = &published.dictionary;
+    let heads = dictionary.shards().filter_map(|(_, chain)| chain.head());
+    let headed = heads.filter(|head| (head.node, head.incarnation) == (node.me.id, node.me.incarnation)).count();
+    out.gauge("shards", "Shards in the mesh.", dictionary.shards().count())?;
+    out.gauge("shards_headed", "Shards that this node heads.", headed)?;
+    out.flag("packed", "1 if all ranges belong in one shard.", dictionary.is_packed())
 }
 
 fn changes(out: &mut Output<'_>, node: &Node) -> fmt::Result {

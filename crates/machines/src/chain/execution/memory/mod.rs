@@ -19,7 +19,6 @@ use std::sync::Arc;
 use keyval_engine::commands::errors;
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::FullNodes;
-use keyval_messages::ownership::Chain;
 use keyval_types::{Instant, NodeId, RangeId};
 
 use account::Account;
@@ -249,26 +248,27 @@ impl Memory {
         }
     }
 
-    /// The highest memory use among a range's serving replicas, in thousandths of the limit, and the node that has it.
-    pub(super) fn fullest(&self, range: RangeId, chain: &Chain, me: NodeId) -> (u16, NodeId) {
-        let others = chain.serving().filter_map(|holder| Some((self.full.get(&holder.node)?.of(range), holder.node)));
+    /// The highest memory use among a shard's serving replicas, in thousandths of the limit, and the node that has it.
+    pub(super) fn fullest(&self, shard: &Replication, me: NodeId) -> (u16, NodeId) {
+        let nodes = shard.chain().serving().map(|holder| holder.node);
+        let others = nodes.filter_map(|node| Some((self.full.get(&node)?.of(shard.id()), node)));
         others.fold((self.level(), me), Ord::max)
     }
 
     /// Whether a range may grow, with the node and the quota that decide it.
     #[inline(never)]
-    fn pressure(&self, range: RangeId, chain: &Chain, me: NodeId) -> (Pressure, NodeId, Quota) {
+    fn pressure(&self, range: RangeId, shard: &Replication, me: NodeId) -> (Pressure, NodeId, Quota) {
         let accounts = self.policies.limits_of(range).map(|index| &self.accounts[index]);
         let own = accounts.map(|account| (account.pressure(), me, account.quota()));
         let own = own.fold((Pressure::Open, me, Quota::Node), Ord::max);
         if !self.is_coordinated {
-            return own.max(self.pressure_of_debt(range, chain, me));
+            return own.max(self.pressure_of_debt(shard, me));
         }
-        let others = chain.serving().filter_map(|holder| self.pressure_at(holder.node, range));
+        let others = shard.chain().serving().filter_map(|holder| self.pressure_at(holder.node, range, shard.id()));
         others.fold(own, |worst, other| if other.0 > worst.0 { other } else { worst })
     }
 
-    fn pressure_at(&self, node: NodeId, range: RangeId) -> Option<(Pressure, NodeId, Quota)> {
+    fn pressure_at(&self, node: NodeId, range: RangeId, shard: RangeId) -> Option<(Pressure, NodeId, Quota)> {
         if let Some(status) = self.statuses.get(&node) {
             let covering = [Quota::Node, Quota::Scope(self.policies.scope_of(range))];
             let closed = status.closed.iter().filter(|(quota, _)| covering.contains(quota));
@@ -276,11 +276,11 @@ impl Memory {
         }
         // The node's status is late, or its arbiter is stalled and evicts nothing.
         let pressure = if self.evicts() { Pressure::Wait } else { Pressure::Refuse };
-        (self.full.get(&node)?.of(range) >= FULL_LEVEL).then_some((pressure, node, Quota::Node))
+        (self.full.get(&node)?.of(shard) >= FULL_LEVEL).then_some((pressure, node, Quota::Node))
     }
 
-    fn pressure_of_debt(&self, range: RangeId, chain: &Chain, me: NodeId) -> (Pressure, NodeId, Quota) {
-        let (level, node) = self.fullest(range, chain, me);
+    fn pressure_of_debt(&self, shard: &Replication, me: NodeId) -> (Pressure, NodeId, Quota) {
+        let (level, node) = self.fullest(shard, me);
         let pressure = match () {
             () if level < FULL_LEVEL => Pressure::Open,
             () if !self.evicts() || self.debt.is_stuck(self.held) => Pressure::Refuse,
@@ -291,10 +291,10 @@ impl Memory {
     }
 
     /// Records that a head has changed the size of a range. Only growth at a full replica adds to the debt.
-    fn charge_debt(&mut self, (before, after): (usize, usize), range: RangeId, chain: &Chain, me: NodeId) {
+    fn charge_debt(&mut self, (before, after): (usize, usize), shard: &Replication, me: NodeId) {
         if after <= before {
             self.debt.pay(before - after);
-        } else if self.evicts() && self.fullest(range, chain, me).0 >= FULL_LEVEL {
+        } else if self.evicts() && self.fullest(shard, me).0 >= FULL_LEVEL {
             let most = if self.full.is_empty() { self.node_account().map_or(0, Account::excess) } else { usize::MAX };
             self.debt.add((after - before).min(most));
             self.is_due |= self.debt.is_due(self.held);
@@ -326,7 +326,7 @@ impl Execution {
         self.memory.has_candidates = replication.serves() && memory.policies.has_candidates(self.range, &self.keyspace);
         memory.charge(self.range, before, self.memory);
         if !memory.is_coordinated && replication.is_head() {
-            memory.charge_debt((before.bytes, self.memory.bytes), self.range, replication.chain(), *me);
+            memory.charge_debt((before.bytes, self.memory.bytes), replication, *me);
         }
     }
 
@@ -364,7 +364,7 @@ pub(super) fn waits_for_memory(
     if !memory.is_restricted || !may_grow() {
         return false;
     }
-    let (pressure, ..) = memory.pressure(range, replication.chain(), *me);
+    let (pressure, ..) = memory.pressure(range, replication, *me);
     memory.has_waiters |= pressure == Pressure::Wait;
     pressure == Pressure::Wait || is_direct && pressure == Pressure::Refuse
 }
@@ -376,7 +376,7 @@ pub(super) fn refuse_growth(replication: &Replication, range: RangeId, ctx: &Con
     if !shared.memory.is_restricted {
         return None;
     }
-    let (pressure, node, quota) = shared.memory.pressure(range, replication.chain(), shared.me);
+    let (pressure, node, quota) = shared.memory.pressure(range, replication, shared.me);
     (pressure == Pressure::Refuse).then(|| out_of_memory(node, quota, shared))
 }
 
