@@ -14,6 +14,7 @@ mod redis_8;
 mod resp;
 mod runner;
 mod scripts;
+mod shards;
 mod statistics;
 mod template;
 mod transactions;

@@ -37,11 +37,20 @@ struct Node {
 }
 
 impl Mesh {
-    /// Starts a mesh in which every node holds every range.
+    /// Starts a spread mesh in which every node holds every range.
     pub fn start(size: usize) -> Self {
+        Self::start_with(size, "always")
+    }
+
+    /// Starts a mesh that is one shard.
+    pub fn start_packed(size: usize) -> Self {
+        Self::start_with(size, "never")
+    }
+
+    fn start_with(size: usize, spread: &str) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let mut mesh = Self { nodes: Vec::new(), folder, verify_timeout: Duration::ZERO };
-        (0..size).for_each(|_| mesh.add_node(size));
+        (0..size).for_each(|_| mesh.add_node(size, spread));
         let deadline = Instant::now() + START_TIMEOUT;
         while !(0..size).all(|node| mesh.is_ready(node)) {
             assert!(Instant::now() < deadline, "the mesh is not ready: {:?}", mesh.ctl(0, "status"));
@@ -50,13 +59,13 @@ impl Mesh {
         mesh
     }
 
-    /// Lets [`Mesh::verify`] wait for the ranges of new key groups, which cannot be verified until they are served.
+    /// Lets [`Mesh::verify`] wait for ranges that are new or are changing their shard, which cannot be verified until they are served.
     pub fn with_changing_ranges(mut self) -> Self {
         self.verify_timeout = Duration::from_secs(20);
         self
     }
 
-    fn add_node(&mut self, copies: usize) {
+    fn add_node(&mut self, copies: usize, spread: &str) {
         let [client, cluster, console, peer] = [(); 4].map(|()| free_address());
         let data_dir = self.folder.path().join(self.nodes.len().to_string());
         let process = Command::new(binary())
@@ -70,6 +79,7 @@ impl Mesh {
             .env("KEYVAL__PEER__LISTEN", &peer)
             .env("KEYVAL__MESH__JOIN", self.nodes.first().map_or("", |founder| &founder.peer))
             .env("KEYVAL__REPLICATION__FACTOR", copies.to_string())
+            .env("KEYVAL__PLACEMENT__SPREAD", spread)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(fs::File::create(data_dir.with_extension("log")).expect("a log file"))
@@ -84,9 +94,18 @@ impl Mesh {
         output.status.success() && status["nodes"]["up"] == self.nodes.len() && status["ranges"]["loading"] == 0
     }
 
+    /// Returns a function that tells whether the mesh is one shard, or None while that is changing.
+    pub fn layout_probe(&self) -> impl Fn() -> Option<bool> + use<> {
+        let address = self.nodes[0].client.clone();
+        move || {
+            let status: serde_json::Value = serde_json::from_slice(&ctl(&address, "status").stdout).ok()?;
+            let is_packed = status["shards"]["total"] == 1;
+            (status["progress"].is_null() && status["shards"]["packed"] == is_packed).then_some(is_packed)
+        }
+    }
+
     fn ctl(&self, node: usize, subcommand: &str) -> Output {
-        let arguments = ["ctl", "--at", &self.nodes[node].client, "--json", subcommand];
-        Command::new(binary()).args(arguments).output().expect("ctl starts")
+        ctl(&self.nodes[node].client, subcommand)
     }
 
     /// Connects to the client port of a node.
@@ -121,6 +140,10 @@ impl Drop for Mesh {
             }
         }
     }
+}
+
+fn ctl(address: &str, subcommand: &str) -> Output {
+    Command::new(binary()).args(["ctl", "--at", address, "--json", subcommand]).output().expect("ctl starts")
 }
 
 /// The binary built with the tests, or the one that `KEYVAL_BINARY` names.

@@ -31,7 +31,7 @@ fn spread_grow_and_pack(mesh: &mut Mesh, progress: &Progress) {
 
 fn assert_replicas_agree(mesh: &Mesh) {
     let verified = mesh.ctl(0, &["verify"]).expect("a report");
-    assert_eq!(verified["equal"], true, "{verified}");
+    assert_eq!(verified["well"], true, "{verified}");
 }
 
 #[test]
