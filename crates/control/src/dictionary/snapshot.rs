@@ -92,7 +92,8 @@ pub(super) struct Snapshot {
     /// Present once ranges have shared a log, which needs feature level 10.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     shards: Vec<ShardRecord>,
-    /// Present once a drone has reported its workers or `placement.spread` was set, which needs feature level 10.
+    /// Present once a drone has reported its workers or `placement.spread` was set, which needs
+    /// feature level 10.
     #[serde(default, skip_serializing_if = "Layout::is_unused")]
     layout: Arc<Layout>,
 }

@@ -1,6 +1,7 @@
 //! Stores `placement.spread`, whether the mesh is packed, and the number of each drone's workers.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use keyval_messages::events::{Event, EventKind};
@@ -21,12 +22,15 @@ pub(super) struct Layout {
     reason: Option<String>,
     /// The workers of each drone, as it has last reported them.
     workers: BTreeMap<NodeId, u16>,
+    /// The most ranges in a shard of a spread mesh. None until the data has been large.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    max_ranges: Option<NonZeroU16>,
 }
 
 /// The layout of a mesh below feature level 10, which an upgrade keeps.
 impl Default for Layout {
     fn default() -> Self {
-        Self { spread: Spread::Always, reason: None, workers: BTreeMap::new() }
+        Self { spread: Spread::Always, reason: None, workers: BTreeMap::new(), max_ranges: None }
     }
 }
 
@@ -104,6 +108,20 @@ impl Dictionary {
     /// so that a failover regroups nothing.
     pub(crate) fn max_workers(&self) -> usize {
         self.drones().filter_map(|member| self.workers_of(member.node.id)).max().map_or(1, usize::from)
+    }
+
+    /// The most ranges in a shard of a spread mesh.
+    pub(crate) fn max_shard_ranges(&self) -> usize {
+        self.layout.max_ranges.map_or(self.sharded_ranges(), |ranges| ranges.get().into())
+    }
+
+    pub(super) fn limit_shards(&mut self, ranges: NonZeroU16) -> Result<Vec<Event>, String> {
+        if self.max_shard_ranges() == usize::from(ranges.get()) {
+            return Err("the shards have that limit already".into());
+        }
+        Arc::make_mut(&mut self.layout).max_ranges = Some(ranges);
+        let text = format!("a shard may have {ranges} ranges now, because the size of the data has changed");
+        Ok(vec![self.event(EventKind::SettingChanged, None, Vec::new(), text)])
     }
 
     /// The value that an operator's text asks for. None if the mesh has it already.

@@ -1,4 +1,5 @@
-//! Decides when the head of a pinned database, a key group or a packed mesh follows its clients, and which node Sentinel clients are sent to.
+//! Decides when the head of a pinned database, a key group or a packed mesh follows its clients,
+//! and which node Sentinel clients are sent to.
 //!
 //! A forwarded command costs the mesh far more than one that arrives at its head. So each head counts the commands that other nodes
 //! forward to it, and reports that with its load. The commander's [`Follower`] stores an [`Affinity`] for the node that receives most

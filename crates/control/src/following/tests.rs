@@ -7,9 +7,10 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
-use crate::groups::{NodeLoad, RangeLoad};
+use crate::groups::{NodeLoad, PackedLoad, RangeLoad};
 use crate::ownership::tests::groups::mesh_with_groups;
 use crate::ownership::tests::test_mesh::TestMesh;
+use crate::spread::Spread;
 
 const GIB: u64 = 1 << 30;
 
@@ -250,4 +251,26 @@ fn sentinel_keeps_a_primary_that_heads_the_commands_of_its_own_clients() {
     assert_eq!(run.primary, Some(NodeId(2)));
     run.steady(600, &[(0, NodeId(1), 20_000)]);
     assert_eq!(run.primary, Some(NodeId(2)), "the next switch waits longer");
+}
+
+#[test]
+fn the_head_of_a_packed_mesh_follows_the_commands_of_all_its_ranges() {
+    let mut mesh = TestMesh::with_shards(Spread::Never, 3, 2, 1);
+    let head = mesh.dictionary.chain(RangeId(0)).holders[0].node;
+    let tail = mesh.dictionary.chain(RangeId(0)).holders[1].node;
+    let mut follower = Follower::default();
+    let mut loads = Loads::default();
+    let decision = (1..=20).find_map(|second| {
+        let now = Instant::default() + Duration::from_secs(second);
+        let load = |range| RangeLoad { range: RangeId(range), keys: 1, bytes: 1, commands: 500 * second, multi_key: 0 };
+        let forwarded = vec![(RangeId(0), tail, 400 * second), (RangeId(9), tail, 500 * second)];
+        let packed = PackedLoad::of(&[load(0), load(9)], 0);
+        loads.record(now, head, NodeLoad { at: now, workers: 1, forwarded, packed, ..NodeLoad::default() });
+        follower.review(now, &mesh.dictionary, &loads, true, None).pop()
+    });
+    let Some(Decision::Head(change)) = decision else { panic!("{decision:?}") };
+    assert!(matches!(change, GroupChange::Follow(_, Affinity { node, percent: 90, .. }) if node == tail), "{change:?}");
+    mesh.order(1, change.to_order());
+    mesh.settle();
+    assert_eq!(mesh.headed(tail.0), mesh.dictionary.chains.len());
 }

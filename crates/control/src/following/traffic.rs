@@ -57,7 +57,8 @@ impl Rates {
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
     samples: u32,
-    /// For each pinned and group range in use, or for a packed mesh's shard, the commands by the node that received them from a client.
+    /// For each pinned and group range in use, or for a packed mesh's shard, the commands by the
+    /// node that received them from a client.
     pub ranges: BTreeMap<RangeId, Rates>,
     /// The commands in the sharded ranges, by the node that heads them.
     pub sharded: Rates,

@@ -111,7 +111,8 @@ impl Loads {
         self.nodes.get(&node)?.packed_utilization
     }
 
-    /// The figures of a pinned or group range, or of a packed mesh's shard. After a change of head, the later report counts.
+    /// The figures of a pinned or group range, or of a packed mesh's shard. After a change of
+    /// head, the later report counts.
     pub fn range(&self, range: RangeId) -> Option<RangeFigures> {
         let reports = self.nodes.values().filter_map(|it| Some((it.received, *it.ranges.get(&range)?)));
         reports.max_by_key(|(received, _)| *received).map(|(_, figures)| figures)

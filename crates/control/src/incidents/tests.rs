@@ -416,3 +416,18 @@ fn a_snapshot_keeps_the_incidents_from_level_9_on_and_has_none_below() {
         assert_eq!(mesh.report(|reporter| reporter.list()).recording, is_recorded);
     }
 }
+
+#[test]
+fn a_merge_is_no_incident_whether_it_is_called_off_or_done() {
+    let mut mesh = Mesh::new();
+    let before = mesh.history.incidents().clone();
+    mesh.set_chains(&[(1, Serving), (2, Serving)], Cause::CalledOff);
+    let seal = |epoch| keyval_types::Stamp { epoch, ..Default::default() };
+    let parents: Vec<_> = mesh.dictionary.ranges().map(|(range, chain)| (range, seal(chain.epoch))).collect();
+    let children = vec![parents.iter().map(|(range, _)| *range).collect()];
+    let merge = Proposal::Regroup(keyval_messages::node::Regroup { parents, children });
+    let (_, events) = mesh.dictionary.apply_proposal(&merge);
+    mesh.history.track_applied(mesh.now_ms, &merge, &events, &mesh.dictionary);
+    assert_eq!(mesh.dictionary.shards().count(), 1);
+    assert_eq!(*mesh.history.incidents(), before);
+}

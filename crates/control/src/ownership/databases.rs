@@ -42,7 +42,7 @@ impl LeaderState {
             return None;
         }
         let first = dictionary.chains.len() as u16;
-        // In a packed mesh the new ranges get the chain of the others, so that they can merge at once.
+        // In a packed mesh the new ranges get the chain of the others, so that they merge at once.
         let is_usable = |replica: &&Replica| {
             !dictionary.is_dead(replica.node, replica.incarnation) && drones.iter().any(|it| it.node == replica.node)
         };

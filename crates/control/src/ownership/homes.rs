@@ -25,7 +25,8 @@ struct AbsentReplica {
 impl HomeRanges {
     /// Before planning: records the drones that left since the plan `last`, and forgets those that rejoined or are gone for good.
     pub fn record_absences(&mut self, dictionary: &Dictionary, last: &[Vec<NodeId>], is_here: impl Fn(NodeId) -> bool) {
-        // A drone that regroups gets its ranges back even without an archive, because any others would need splits.
+        // A drone that regroups gets its ranges back even without an archive, because any others
+        // would need splits.
         let gets_ranges_back = |node| {
             let has_home = |member: &Member| member.node.archives || dictionary.workers_of(node).is_some();
             dictionary.member(node).is_some_and(|member| has_home(member) && !member.drains)

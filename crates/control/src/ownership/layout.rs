@@ -2,8 +2,9 @@
 //! the splits and merges that would let every range reach its own.
 //!
 //! In a spread mesh, two sharded ranges belong in one shard if they have the same target and fall
-//! to the same worker. The range of a pinned database or key group has a shard of its own. In a
-//! packed mesh, all ranges have the same target and belong in one shard.
+//! to the same worker, up to a number that bounds the shard's bytes. The range of a pinned database
+//! or key group has a shard of its own. In a packed mesh, all ranges have the same target and
+//! belong in one shard.
 //!
 //! A shard whose ranges have different targets is *divided*. Until it splits, it follows the one of
 //! those targets that is nearest to its chain. So it is repaired and drained as a whole, and
@@ -81,11 +82,19 @@ pub(super) fn next_merge(dictionary: &Dictionary, settled: impl Iterator<Item = 
     for shard in settled.filter(|shard| is_packed || usize::from(shard.0) < dictionary.sharded_ranges()) {
         alike.entry((nodes_of(dictionary.chain(shard)), shard.worker(workers))).or_default().push(shard);
     }
-    let mut parents = alike.into_values().find(|shards| shards.len() > 1)?;
-    // The largest shards have the most clients, so they wait for the last merge.
-    parents.sort_by_cached_key(|shard| dictionary.shard(*shard).ranges().len());
-    parents.truncate(MAX_PARENTS);
-    Some(parents)
+    let max_ranges = if is_packed { usize::MAX } else { dictionary.max_shard_ranges() };
+    let size = |shard: &RangeId| dictionary.shard(*shard).ranges().len();
+    alike.into_values().filter(|shards| shards.len() > 1).find_map(|mut shards| {
+        // The largest shards have the most clients, so they wait for the last merge.
+        shards.sort_by_cached_key(size);
+        let mut total = 0;
+        let fits = |shard: &RangeId| {
+            total += size(shard);
+            total <= max_ranges
+        };
+        let parents: Vec<RangeId> = shards.into_iter().take(MAX_PARENTS).take_while(fits).collect();
+        (parents.len() > 1).then_some(parents)
+    })
 }
 
 /// Whether a chain has the target's head and replicas. The order of the others does not matter.
@@ -116,8 +125,13 @@ fn by_worker(dictionary: &Dictionary, workers: usize, ranges: &[RangeId]) -> Vec
             shards.push(vec![*range]);
         }
     }
-    shards.retain(|ranges| !ranges.is_empty());
-    shards
+    // Equal parts, so that no two of them could merge again.
+    let parts = |ranges: &Vec<RangeId>| {
+        let count = ranges.len().div_ceil(dictionary.max_shard_ranges());
+        let boundary = |part: usize| part * ranges.len() / count;
+        (0..count).map(|part| ranges[boundary(part)..boundary(part + 1)].to_vec()).collect::<Vec<_>>()
+    };
+    shards.iter().flat_map(parts).collect()
 }
 
 /// How many more ranges than planned each drone gets, because divided shards move as a whole.

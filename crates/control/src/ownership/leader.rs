@@ -16,9 +16,10 @@ use crate::spread::reason_from_drones;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Cause, Chain, Command, OwnershipMessage, SetChain};
-use keyval_types::{Epoch, FeatureLevel, Incarnation, Instant, NodeId, RangeId, Term};
+use keyval_types::{Epoch, Incarnation, Instant, NodeId, RangeId, Term};
 
 use super::Effect;
+use super::allowed_regroups::AllowedRegroups;
 use super::layout::{is_at, next_merge};
 use super::lease_terms::Adoptions;
 use super::liveness::Liveness;
@@ -36,7 +37,8 @@ use super::steps::{NextStep, StepContext, Urgency, WaitReason};
 /// The most chain changes in one command. This is some tens of kilobytes of log, and does not delay the next command for long.
 const MAX_BATCH: usize = 256;
 
-/// The most shards that load at a time in the whole mesh, so that the commander's log is not filled by moves alone.
+/// The most shards that load at a time in the whole mesh, so that the commander's log is not filled
+/// by moves alone.
 const MAX_LOADING_IN_MESH: usize = 256;
 
 /// The most heads that are parked (paused for a hand-over) at a time. Their clients are blocked meanwhile.
@@ -45,10 +47,6 @@ const MAX_PARKED: usize = 160;
 /// The most heartbeat intervals for which the next batch of non-urgent chain changes is postponed while joining replicas are busy
 /// loading. The limit keeps a slow joiner from holding up the others.
 const MAX_POSTPONED_BEATS: u32 = 3;
-
-/// For how many times `replication.repair_after` an absent drone holds up splits and merges. A
-/// restarted node keeps its archived copies for as long.
-const RETURN_PATIENCE: u32 = 4;
 
 /// The state of the commander during one term.
 #[derive(Debug)]
@@ -132,15 +130,6 @@ impl MoveProgress {
             self.done = 0;
         }
     }
-}
-
-/// Which regroups may begin.
-#[derive(Clone, Copy, Default)]
-struct AllowedRegroups {
-    splits: bool,
-    merges: bool,
-    /// Regroups wait for a drone that may return, which ends without any input.
-    is_on_hold: bool,
 }
 
 /// The next steps of all shards, grouped by kind.
@@ -335,7 +324,10 @@ impl LeaderState {
 
     fn review_ranges(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
         self.advance_regroup(now, dictionary, last_id, effects);
-        let allowed = self.allowed_regroups(now, dictionary);
+        let allowed = match self.regroups {
+            true => AllowedRegroups::new(now, dictionary, &self.liveness, &self.restarting, &self.target),
+            false => AllowedRegroups::default(),
+        };
         let mut steps = self.gather(now, dictionary, allowed);
         let is_regrouping = self.regrouper.is_running() || self.begin_regroup(now, dictionary, &steps);
         self.regrouper.send_seals(now, self.me, dictionary, effects);
@@ -404,25 +396,6 @@ impl LeaderState {
         self.target.eligible().iter().filter(|drone| !self.restarting.contains(drone.node)).cloned().collect()
     }
 
-    /// Whether a drone has left so recently that it may come back for its ranges. It would need a
-    /// full copy of any shard that was regrouped meanwhile, and its return would undo the regroup.
-    fn expects_return(&self, now: Instant, dictionary: &Dictionary) -> bool {
-        let settings = &dictionary.settings;
-        let patience = (settings.repair_after * RETURN_PATIENCE).max(settings.timing.voter_timeout());
-        dictionary.drones().any(|member| {
-            let node = member.node.id;
-            self.restarting.contains(node)
-                || !self.is_up(dictionary, node) && self.liveness.absent_for(now, member) < patience
-        })
-    }
-
-    /// Whether this commander has seen a node's current incarnation, and does not suspect it.
-    fn is_up(&self, dictionary: &Dictionary, node: NodeId) -> bool {
-        dictionary
-            .member(node)
-            .is_some_and(|member| !member.is_dead() && self.liveness.is_confirmed_alive(node, member.node.incarnation))
-    }
-
     /// Takes the running split or merge a step further.
     fn advance_regroup(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
         let mut regrouper = std::mem::take(&mut self.regrouper);
@@ -449,23 +422,6 @@ impl LeaderState {
             self.regrouper.begin(now, &parents, children, dictionary);
         }
         true
-    }
-
-    /// Which regroups the state of the mesh allows.
-    fn allowed_regroups(&self, now: Instant, dictionary: &Dictionary) -> AllowedRegroups {
-        if !self.regroups || dictionary.feature_level() < FeatureLevel::SHARDS {
-            return AllowedRegroups::default();
-        }
-        if dictionary.is_packed() {
-            return AllowedRegroups { splits: false, merges: self.restarting.is_empty(), is_on_hold: false };
-        }
-        let is_up = |node| self.is_up(dictionary, node);
-        let mut drones = dictionary.drones().map(|member| member.node.id);
-        let knows_workers = drones.all(|node| !is_up(node) || dictionary.workers_of(node).is_some());
-        let is_on_hold = self.expects_return(now, dictionary);
-        let splits = self.target.shards.has_splits()
-            && (!is_on_hold || self.restarting.is_empty() && self.target.has_underused_drone(dictionary, is_up));
-        AllowedRegroups { splits, merges: knows_workers && !is_on_hold, is_on_hold }
     }
 
     fn step_context<'a>(
@@ -583,7 +539,8 @@ impl LeaderState {
         chosen
     }
 
-    /// Counts the shards that each drone is loading, except those that start serving with the `chosen` changes.
+    /// Counts the shards that each drone is loading, except those that start serving with the
+    /// `chosen` changes.
     fn loading(&self, dictionary: &Dictionary, chosen: &[SetChain]) -> BTreeMap<NodeId, Loading> {
         let promoted: BTreeSet<RangeId> = chosen.iter().filter(|it| promotes(it)).map(|it| it.range).collect();
         let mut loading: BTreeMap<NodeId, Loading> = BTreeMap::new();

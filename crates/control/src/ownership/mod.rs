@@ -9,7 +9,8 @@
 //!
 //! - The commander persists no progress. It derives each step from the dictionary and from reports that replicas repeat every
 //!   heartbeat, so a new commander resumes any repair or move (docs/internals/protocol.md, "Chains").
-//! - Placement plans ranges, and the steps change shards. Every exchange with a store names a shard by its id, its lowest range.
+//! - Placement plans ranges, and the steps change shards. Every exchange with a store names a
+//!   shard by its id, its lowest range.
 //! - At most one roster proposal, one chain proposal and one split or merge are in flight.
 //! - A serving replica is dropped only after a remaining one has vouched for the range, that is, confirmed that it serves the range
 //!   in the current epoch (guard G19).
@@ -19,9 +20,9 @@
 //! |---|---|
 //! | `leader`, `proposals`, `pacing` | the commander's loop, its proposals in flight, and the rate limit on moves |
 //! | `plan`, `homes`, `broken_links` | the target replicas of each range |
-//! | `layout` | the target of each shard, and which shards should split or merge |
+//! | `layout`, `allowed_regroups` | the target of each shard, and which split or merge when |
 //! | `steps`, `settled` | the next step for one shard, and a cache of the shards that need none |
-//! | `regrouping`, `shard_messages` | carrying out a split or merge, on the commander and on the heads' nodes |
+//! | `regrouping`, `shard_messages` | a split or merge, on the commander and at the heads |
 //! | `liveness`, `reports` | what the failure detector and the replicas have reported |
 //! | `roster`, `node_changes`, `drain`, `restarts` | admission, removal, drains and planned restarts of nodes |
 //! | `forwarding`, `orders` | sending orders to the commander, and dispatching them there |
@@ -32,6 +33,7 @@
 //! Failure detection is in `heartbeat`, the placement algorithm in `placement`, the effect of each command in `dictionary`, and
 //! replication in `chain`.
 
+mod allowed_regroups;
 mod broken_links;
 mod config;
 mod contract;
@@ -176,7 +178,7 @@ impl Ownership {
         self
     }
 
-    /// Lets this node, which has this many workers, split and merge shards while it is the commander.
+    /// Lets this node, which has this many workers, split and merge shards as the commander.
     #[doc(hidden)]
     #[must_use]
     pub fn with_regrouping(mut self, workers: usize) -> Self {

@@ -178,12 +178,13 @@ impl LeaderState {
             let missing = factor.saturating_sub(present.holders.len());
             present.holders.extend(chain.former.iter().filter(keeps).map(|copy| copy.node).take(missing));
             let shard = dictionary.shard_id(range);
-            // A shard that was on its way to another head continues. Otherwise a new plan might pick other ranges, and split it.
+            // A shard that was on its way to another head continues. Otherwise a new plan might
+            // pick other ranges, and split it.
             if dictionary.shard(shard).ranges().len() > 1 && usize::from(shard.0) < self.target.plan.len() {
                 let head = self.target.of_shard(shard).first();
                 present.holders.sort_by_key(|node| Some(node) != head);
             }
-            // A packed mesh has no balance to restore, so a returning drone only fills a vacancy there.
+            // A packed mesh has no balance to restore, so a returning drone only fills a vacancy.
             let is_packed = dictionary.is_packed();
             if !is_packed || present.holders.len() < factor {
                 let head = present.holders.first().copied().filter(|_| is_packed);

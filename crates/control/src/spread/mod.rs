@@ -5,6 +5,7 @@
 //! follows from the dictionary. Memory and load follow from the nodes' reports (`spreader`).
 
 mod report;
+mod shard_size;
 mod spreader;
 
 use std::fmt;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::dictionary::Dictionary;
 pub use report::{ShardCounts, ShardsStatus};
+pub use shard_size::review_shard_size;
 pub use spreader::{Decision, Spreader};
 
 /// Whether the commander splits and merges shards. If not, every range has a log of its own, new

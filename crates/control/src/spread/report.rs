@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use keyval_types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::{Spread, max_packed_drones, spreader};
+use super::shard_size::MAX_SHARD_BYTES;
+use super::{Spread, max_packed_drones};
 use crate::dictionary::Dictionary;
 use crate::groups::show_bytes;
 
@@ -68,7 +69,7 @@ fn describe(dictionary: &Dictionary, total: usize) -> String {
         (Spread::Auto, None) => format!(
             "{packed}; spreads with {} drones, at a third of memory.max or {}, or if its worker stays busy",
             max_packed_drones(dictionary) + 1,
-            show_bytes(spreader::MAX_PACKED_BYTES)
+            show_bytes(MAX_SHARD_BYTES)
         ),
         (Spread::Auto, Some(reason)) => format!("{total}, spread because {reason}"),
         (Spread::Always, _) => format!("{total}, spread because {key} is always"),

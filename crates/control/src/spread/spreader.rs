@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use keyval_types::{Database, Instant};
 
+use super::shard_size::MAX_SHARD_BYTES;
 use super::usable_drones;
 use crate::dictionary::Dictionary;
 use crate::groups::{Loads, RangeFigures, show_bytes};
 use crate::memory_rules::Scope;
-
-/// A larger shard takes long to copy, and an interrupted copy starts again.
-pub(super) const MAX_PACKED_BYTES: u64 = 1 << 30;
 
 /// The shard may take one part in this many of a memory limit. The rest is for the writes that
 /// arrive while the ranges move.
@@ -94,10 +92,10 @@ fn reason_from_memory(dictionary: &Dictionary, loads: &Loads, figures: RangeFigu
     // A short burst of writes into a small shard says little about its final size.
     let expected = figures.bytes.saturating_add((growth as u64).min(figures.bytes.saturating_mul(3)));
     let size = show_bytes(figures.bytes);
-    if expected >= MAX_PACKED_BYTES {
+    if expected >= MAX_SHARD_BYTES {
         return Some(format!(
             "its data reached {size}, and one shard should stay below {}",
-            show_bytes(MAX_PACKED_BYTES)
+            show_bytes(MAX_SHARD_BYTES)
         ));
     }
     // While every drone holds every key, spreading gains no memory.

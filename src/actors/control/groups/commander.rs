@@ -8,7 +8,7 @@ use std::time::Duration;
 use actix_rt::time::{sleep, timeout};
 use keyval_control::following::Follower;
 use keyval_control::groups::{Candidate, GroupChange, GroupsReport, Situation, Weigher};
-use keyval_control::spread::{Decision, Spreader};
+use keyval_control::spread::{Decision, Spreader, review_shard_size};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::ServiceResponse;
 use keyval_messages::node::load::{GroupsRequest, GroupsStatus};
@@ -87,6 +87,7 @@ fn review(node: &Node, reported: &mut (Instant, u64), reviewers: &mut Reviewers)
     }
     let mut changes = learner.review(now, Situation::new(dictionary, policy(node)));
     changes.extend(reviewers.weigher.review(now, dictionary, learner.loads()));
+    changes.extend(review_shard_size(dictionary, learner.loads()));
     match reviewers.spreader.review(now, dictionary, learner.loads()) {
         Some(Decision::Spread(reason)) => changes.push(GroupChange::Spread(reason)),
         Some(Decision::StayPacked(text)) => node.observe_event(Event {

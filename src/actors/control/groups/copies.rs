@@ -1,4 +1,5 @@
-//! Estimates whether the drones have the memory for further replicas of every range, or for one packed shard.
+//! Estimates whether the drones have the memory for further replicas of every range, or for one
+//! packed shard.
 
 use futures_util::future::join_all;
 use keyval_control::dictionary::Dictionary;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::num::NonZeroU16;
 
 use bytes::Bytes;
 use keyval_types::{NodeId, RangeId};
@@ -60,6 +61,9 @@ pub enum GroupChange {
     /// Spreads a mesh that `placement.spread = auto` has kept packed, for this reason. Needs
     /// feature level 10. The table and its version stay as they are.
     Spread(String),
+    /// Sets the most ranges in a shard of a spread mesh, which bounds its bytes. Needs feature
+    /// level 10. The table and its version stay as they are.
+    LimitShards(NonZeroU16),
 }
 
 impl GroupChange {

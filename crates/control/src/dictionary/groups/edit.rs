@@ -64,7 +64,11 @@ impl Edit {
             GroupChange::Settle { name, version } => self.settle(name, *version),
             GroupChange::Memory(change) => self.change_memory_rule(change)?,
             // Footprints, affinities and the layout are no part of the table.
-            GroupChange::Weigh(_) | GroupChange::Follow(..) | GroupChange::Unfollow(..) | GroupChange::Spread(_) => {}
+            GroupChange::Weigh(_)
+            | GroupChange::Follow(..)
+            | GroupChange::Unfollow(..)
+            | GroupChange::Spread(_)
+            | GroupChange::LimitShards(_) => {}
         }
         Ok(self)
     }

@@ -1,0 +1,58 @@
+//! Decides whether the state of the mesh allows splits and merges.
+//!
+//! Both wait while a drone has left so recently that it may come back. It would need a full copy of
+//! any shard that was regrouped meanwhile, and its return would undo the regroup.
+
+use keyval_types::{FeatureLevel, Instant, NodeId};
+
+use super::liveness::Liveness;
+use super::plan::Plan;
+use super::restarts::PlannedRestarts;
+use crate::dictionary::Dictionary;
+
+/// For how many times `replication.repair_after` an absent drone holds up splits and merges. A
+/// restarted node keeps its archived copies for as long.
+const RETURN_PATIENCE: u32 = 4;
+
+/// Which regroups may begin. By default none may.
+#[derive(Clone, Copy, Default)]
+pub(super) struct AllowedRegroups {
+    pub splits: bool,
+    pub merges: bool,
+    /// Regroups wait for a drone that may return. That wait ends without any input.
+    pub is_on_hold: bool,
+}
+
+impl AllowedRegroups {
+    pub fn new(
+        now: Instant,
+        dictionary: &Dictionary,
+        liveness: &Liveness,
+        restarting: &PlannedRestarts,
+        plan: &Plan,
+    ) -> Self {
+        if dictionary.feature_level() < FeatureLevel::SHARDS {
+            return Self::default();
+        }
+        // A packed mesh gives a returning drone nothing back, and its clients gain from every merge.
+        if dictionary.is_packed() {
+            return Self { splits: false, merges: restarting.is_empty(), is_on_hold: false };
+        }
+        let is_up = |node: NodeId| {
+            let member = dictionary.member(node);
+            member.is_some_and(|it| !it.is_dead() && liveness.is_confirmed_alive(node, it.node.incarnation))
+        };
+        let settings = &dictionary.settings;
+        let patience = (settings.repair_after * RETURN_PATIENCE).max(settings.timing.voter_timeout());
+        let is_on_hold = dictionary.drones().any(|member| {
+            let node = member.node.id;
+            restarting.contains(node) || !is_up(node) && liveness.absent_for(now, member) < patience
+        });
+        // A drone that replaces the absent one should not stand idle meanwhile.
+        let has_newcomer = || restarting.is_empty() && plan.has_underused_drone(dictionary, is_up);
+        let splits = plan.shards.has_splits() && (!is_on_hold || has_newcomer());
+        let mut drones = dictionary.drones().map(|member| member.node.id);
+        let knows_workers = drones.all(|node| !is_up(node) || dictionary.workers_of(node).is_some());
+        Self { splits, merges: knows_workers && !is_on_hold, is_on_hold }
+    }
+}
