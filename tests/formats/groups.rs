@@ -48,6 +48,7 @@ fn key_groups_keep_their_bytes() {
         Follow(RangeId(32), Affinity { node: NodeId(1), percent: 90, commands: 5_000, changes: 2 }),
         Unfollow(RangeId(32), "idle".into()),
         Spread("busy".into()),
+        SpreadUrgently("full".into()),
         LimitShards(std::num::NonZeroU16::MIN),
     );
     let mut grouped = dictionary();

@@ -6,8 +6,10 @@ use super::{PATIENCE, POLL, settled_shards, total, until_spread};
 use crate::mesh::{Mesh, Plan, until_every};
 
 const CLIENTS: usize = 50;
-const PIPELINE: usize = 16;
-const ROUNDS: usize = 40;
+/// Deep enough that the bound holds however the clients are scheduled: a pipeline alone costs a message and an acknowledgement for
+/// each shard.
+const PIPELINE: usize = 80;
+const ROUNDS: usize = 8;
 
 #[test]
 fn three_nodes_have_six_shards_at_most_and_batch_their_replication() {

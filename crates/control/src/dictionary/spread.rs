@@ -5,11 +5,12 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use keyval_messages::events::{Event, EventKind};
+use keyval_messages::ownership::Chain;
 use keyval_types::{FeatureLevel, NodeId, RangeId};
 use serde::{Deserialize, Serialize};
 
 use super::Dictionary;
-use crate::spread::{REGROUPS, Spread};
+use crate::spread::Spread;
 
 /// A longer reason for spreading is cut.
 const MAX_REASON_CHARS: usize = 200;
@@ -25,12 +26,16 @@ pub(super) struct Layout {
     /// The most ranges in a shard of a spread mesh. None until the data has been large.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     max_ranges: Option<NonZeroU16>,
+    /// The drones that held the packed shard when its memory made the mesh spread. Cleared when the
+    /// drones change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    crowded: Vec<NodeId>,
 }
 
 /// The layout of a mesh below feature level 10, which an upgrade keeps.
 impl Default for Layout {
     fn default() -> Self {
-        Self { spread: Spread::Always, reason: None, workers: BTreeMap::new(), max_ranges: None }
+        Self { spread: Spread::Always, reason: None, workers: BTreeMap::new(), max_ranges: None, crowded: Vec::new() }
     }
 }
 
@@ -68,7 +73,7 @@ impl Dictionary {
     #[must_use]
     pub fn founded_with(mut self, spread: Spread) -> Self {
         assert!(self.version.0 == 1, "only a new mesh has no writes yet");
-        if REGROUPS && self.feature_level >= FeatureLevel::SHARDS {
+        if self.feature_level >= FeatureLevel::SHARDS {
             self.layout = Arc::new(Layout { spread, ..Layout::default() });
             self.found_one_shard();
         }
@@ -132,7 +137,7 @@ impl Dictionary {
         }
         let key = Spread::KEY;
         self.require_feature_level(FeatureLevel::SHARDS).map_err(|why| format!("changing {key} {why}"))?;
-        if REGROUPS { Ok(Some(wanted)) } else { Err(format!("this release always spreads, so {key} cannot change")) }
+        Ok(Some(wanted))
     }
 
     pub(super) fn change_spread(&mut self, value: &str) -> Result<Vec<Event>, String> {
@@ -161,12 +166,28 @@ impl Dictionary {
         Ok(vec![self.event(EventKind::SettingChanged, None, Vec::new(), text)])
     }
 
+    pub(super) fn spread_urgently_for(&mut self, reason: &str) -> Result<Vec<Event>, String> {
+        let events = self.spread_for(reason)?;
+        let crowded = self.chain(Self::PACKED_SHARD).serving().map(|holder| holder.node).collect();
+        Arc::make_mut(&mut self.layout).crowded = crowded;
+        Ok(events)
+    }
+
+    /// Whether a copy of this chain's shard makes room on drones that are filling up. It races
+    /// their writes, so `placement.budget` does not apply.
+    #[doc(hidden)]
+    pub fn is_crowded(&self, chain: &Chain) -> bool {
+        let is_crowded = |node: NodeId| self.layout.crowded.contains(&node) && !self.is_draining(node);
+        !self.layout.crowded.is_empty() && chain.serving().all(|holder| is_crowded(holder.node))
+    }
+
     /// Packing and spreading end the affinities and footprints, which describe the former shards.
     fn set_layout(&mut self, spread: Spread, reason: Option<String>) {
         let was_packed = self.is_packed();
         let layout = Arc::make_mut(&mut self.layout);
         layout.spread = spread;
         layout.reason = reason;
+        layout.crowded.clear();
         if self.is_packed() != was_packed {
             self.affinities.clear();
             self.footprints = Arc::default();
@@ -181,7 +202,9 @@ impl Dictionary {
         if workers == self.layout.workers {
             return Err("the workers are known already".into());
         }
-        Arc::make_mut(&mut self.layout).workers = workers;
+        let layout = Arc::make_mut(&mut self.layout);
+        layout.workers = workers;
+        layout.crowded.clear();
         Ok(Vec::new())
     }
 }

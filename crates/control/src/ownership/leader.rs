@@ -552,11 +552,11 @@ impl LeaderState {
         loading
     }
 
-    /// Whether copying a range is exempt from the rate limit on moves: it is under-replicated, or all its replicas are about to
-    /// leave or restart and would take its data with them.
+    /// Whether copying a range is exempt from the rate limit on moves: it is under-replicated, its drones are filling up, or all
+    /// its replicas are about to leave or restart and would take its data with them.
     fn is_exempt(&self, dictionary: &Dictionary, chain: &Chain) -> bool {
         let is_leaving = chain.serving().count() > 1 && !chain.serving().any(|it| self.stays(dictionary, it.node));
-        is_leaving || dictionary.is_under_replicated(chain)
+        is_leaving || dictionary.is_under_replicated(chain) || dictionary.is_crowded(chain)
     }
 
     /// Sends the queries that must precede chain changes (`QueryKind`), one per node and kind for all its ranges. Repeats them

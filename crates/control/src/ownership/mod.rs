@@ -182,7 +182,7 @@ impl Ownership {
     #[doc(hidden)]
     #[must_use]
     pub fn with_regrouping(mut self, workers: usize) -> Self {
-        self.shards.workers = crate::spread::REGROUPS.then(|| workers.clamp(1, u16::MAX.into()) as u16);
+        self.shards.workers = Some(workers.clamp(1, u16::MAX.into()) as u16);
         self
     }
 

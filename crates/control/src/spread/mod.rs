@@ -18,10 +18,6 @@ pub use report::{ShardCounts, ShardsStatus};
 pub use shard_size::review_shard_size;
 pub use spreader::{Decision, Spreader};
 
-/// Whether the commander splits and merges shards. If not, every range has a log of its own, new
-/// meshes are spread whatever their setting, and the setting cannot change.
-pub const REGROUPS: bool = true;
-
 /// The value of `placement.spread`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -32,6 +32,8 @@ const MAX_MULTI_KEY_SHARE: f64 = 0.1;
 pub enum Decision {
     /// Order the mesh to spread for this reason. An order that is lost is decided again.
     Spread(String),
+    /// Like `Spread`, because the shard's memory is running out.
+    SpreadUrgently(String),
     /// Tell operators why a busy mesh stays packed. Decided once for each busy period.
     StayPacked(String),
 }
@@ -53,7 +55,7 @@ impl Spreader {
             return None;
         };
         match reason_from_memory(dictionary, loads, figures) {
-            Some(reason) => Some(Decision::Spread(reason)),
+            Some(reason) => Some(Decision::SpreadUrgently(reason)),
             None => self.review_load(now, dictionary, loads, figures),
         }
     }
@@ -165,7 +167,7 @@ mod tests {
     #[test]
     fn a_growing_shard_is_spread_before_it_takes_a_third_of_the_limit() {
         let growing = |number| Second { bytes: number * 2 * MIB, ..Second::default() };
-        assert!(matches!(first_decision(Spread::Auto, 3, growing), Some((45, Decision::Spread(_)))));
+        assert!(matches!(first_decision(Spread::Auto, 3, growing), Some((45, Decision::SpreadUrgently(_)))));
         assert_eq!(first_decision(Spread::Never, 3, growing), None);
         assert_eq!(first_decision(Spread::Auto, 2, growing), None, "both drones would keep every key");
     }

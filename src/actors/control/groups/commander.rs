@@ -90,6 +90,7 @@ fn review(node: &Node, reported: &mut (Instant, u64), reviewers: &mut Reviewers)
     changes.extend(review_shard_size(dictionary, learner.loads()));
     match reviewers.spreader.review(now, dictionary, learner.loads()) {
         Some(Decision::Spread(reason)) => changes.push(GroupChange::Spread(reason)),
+        Some(Decision::SpreadUrgently(reason)) => changes.push(GroupChange::SpreadUrgently(reason)),
         Some(Decision::StayPacked(text)) => node.observe_event(Event {
             kind: EventKind::Noticed,
             term: published.term,

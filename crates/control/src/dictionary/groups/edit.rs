@@ -68,6 +68,7 @@ impl Edit {
             | GroupChange::Follow(..)
             | GroupChange::Unfollow(..)
             | GroupChange::Spread(_)
+            | GroupChange::SpreadUrgently(_)
             | GroupChange::LimitShards(_) => {}
         }
         Ok(self)

@@ -89,7 +89,7 @@ impl Dictionary {
             GroupChange::Weigh(footprints) => *footprints != *self.footprints,
             GroupChange::Follow(range, affinity) => self.affinities.get(range) != Some(affinity),
             GroupChange::Unfollow(range, _) => self.affinities.contains_key(range),
-            GroupChange::Spread(_) => self.may_spread(),
+            GroupChange::Spread(_) | GroupChange::SpreadUrgently(_) => self.may_spread(),
             GroupChange::LimitShards(ranges) => self.max_shard_ranges() != usize::from(ranges.get()),
             _ => !edit.events.is_empty(),
         })
@@ -137,7 +137,7 @@ impl Dictionary {
             GroupChange::Follow(range, _) | GroupChange::Unfollow(range, _) => {
                 self.describe_affinity(*range).into_iter().collect()
             }
-            GroupChange::Spread(_) | GroupChange::LimitShards(_) => Vec::new(),
+            GroupChange::Spread(_) | GroupChange::SpreadUrgently(_) | GroupChange::LimitShards(_) => Vec::new(),
             GroupChange::Memory(change) => self.describe_memory_rule(&change.target),
             GroupChange::Pin(pins) => vec![match (self.is_changing_pin(), *pins) {
                 (false, _) => format!("{PIN_ZERO} is {pins}"),
@@ -158,6 +158,7 @@ impl Dictionary {
             GroupChange::Follow(range, affinity) => return self.follow(*range, *affinity),
             GroupChange::Unfollow(range, reason) => return self.unfollow(*range, reason),
             GroupChange::Spread(reason) => return self.spread_for(reason),
+            GroupChange::SpreadUrgently(reason) => return self.spread_urgently_for(reason),
             GroupChange::LimitShards(ranges) => return self.limit_shards(*ranges),
             _ => {}
         }

@@ -106,6 +106,11 @@ impl MeshView {
         chain.serving().count() < self.factor
     }
 
+    /// See [`Dictionary::is_crowded`].
+    pub fn is_crowded(&self, chain: &Chain) -> bool {
+        self.dictionary.as_ref().is_some_and(|dictionary| dictionary.is_crowded(chain))
+    }
+
     /// Whether a serving replica of a chain is on a node that is leaving the mesh.
     pub fn has_leaving_replica(&self, chain: &Chain) -> bool {
         chain.serving().any(|holder| self.leavers.contains(&holder.node))

@@ -148,13 +148,14 @@ impl Replication {
             || ctx.shared.budget.may_send(ctx.instant(), self.id, ctx.shared.mesh.is_under_replicated(&self.chain))
     }
 
-    /// Whether this transfer is throttled: a bandwidth limit is set, and no client waits for the copy.
+    /// Whether this transfer is throttled: a bandwidth limit is set, no client waits for the copy, and the drones are not filling up.
     fn is_throttled(&self, ctx: &Context) -> bool {
         let limits = &ctx.shared.limits;
         limits.moving.is_some()
             && !self.is_transfer_behind(limits)
             && self.has_min_replicas(ctx)
             && !self.gate.is_closed()
+            && !ctx.shared.mesh.is_crowded(&self.chain)
     }
 
     /// Bytes of keys and values for the next message of a full copy. A throttled copy uses smaller messages, down to a quarter of a
