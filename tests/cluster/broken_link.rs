@@ -83,6 +83,7 @@ impl Triangle {
             .env("KEYVAL__MESH__JOIN", join)
             .env("KEYVAL__MESH__RANGES", RANGES.to_string())
             .env("KEYVAL__REPLICATION__FACTOR", copies.to_string())
+            .env("KEYVAL__PLACEMENT__SPREAD", "always")
             .stdin(Stdio::null())
             .stderr(File::create(self.folder.path().join(format!("{node}.log"))).unwrap())
             .spawn()

@@ -18,4 +18,5 @@ mod peer;
 mod raft;
 mod requests;
 mod samples;
+mod shards;
 mod storage;

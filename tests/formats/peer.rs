@@ -66,7 +66,7 @@ fn election(kind: MessageKind) -> ElectionMessage {
     }
 }
 
-fn chain(message: ChainMessage) -> ChainFrame {
+pub fn chain(message: ChainMessage) -> ChainFrame {
     ChainFrame { range: RANGE, epoch: EPOCH, message }
 }
 

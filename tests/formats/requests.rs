@@ -19,13 +19,13 @@ use keyval_wire::{codec, envelope};
 use crate::golden::{Cases, Golden, case, wrap};
 use crate::samples::*;
 
-fn frame(message: &NodeMessage, level: FeatureLevel) -> Vec<u8> {
+pub fn frame(message: &NodeMessage, level: FeatureLevel) -> Vec<u8> {
     let mut buffer = BytesMut::new();
     envelope::push(message, level, &mut buffer).expect("the frame fits");
     buffer.to_vec()
 }
 
-fn read(bytes: &[u8], expected: &NodeMessage) -> NodeMessage {
+pub fn read(bytes: &[u8], expected: &NodeMessage) -> NodeMessage {
     let lane = expected.lane();
     let body = Frames::of(lane).next(&mut bytes.into()).expect("a valid frame").expect("a whole frame");
     envelope::read(&body, lane).expect("a valid message").expect("a known message")

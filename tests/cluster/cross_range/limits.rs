@@ -8,7 +8,7 @@ const UNTOUCHED: (&str, &str) = ("MSETNX a 1 b 1;DEL a b", "1 2");
 #[test]
 #[ignore = "alone: make test-long"]
 fn too_many_keys_are_refused() {
-    let mesh = start(plan(1, 1));
+    let mesh = start_apart(plan(1, 1));
     let client = &mut connect(&mesh, 0);
     let keys: Vec<String> = (0..=1 << 20).map(|number| format!("{{a}}{number}")).collect();
     expect(client, &[("MULTI;SET b 1", "")]);
@@ -20,7 +20,7 @@ fn too_many_keys_are_refused() {
 
 #[test]
 fn too_many_bytes_are_refused() {
-    let mesh = start(plan(1, 1));
+    let mesh = start_apart(plan(1, 1));
     let client = &mut connect(&mesh, 0);
     // A longer value would be staged, and then counts toward the memory of its range instead.
     let value = "v".repeat(3 << 20);
@@ -32,7 +32,7 @@ fn too_many_bytes_are_refused() {
 
 #[test]
 fn the_replies_of_all_ranges_count_toward_one_limit() {
-    let mesh = start(plan(1, 1));
+    let mesh = start_apart(plan(1, 1));
     let (client, value) = (&mut connect(&mesh, 0), "v".repeat(15 << 20));
     let keys = ["{a}large", "{b}large", "{c}large"];
     for key in keys {
@@ -75,8 +75,9 @@ const PLACES: [&str; 2] = ["1 a", "2 a b"];
 
 #[test]
 fn the_settings_and_config_set_limit_scripts_at_heads_and_on_coordinators() {
-    let mesh =
-        start(plan(2, 1).with("KEYVAL__SCRIPTS__TIME_LIMIT", "300ms").with("KEYVAL__SCRIPTS__MEMORY_LIMIT", "32MiB"));
+    let mesh = start_apart(
+        plan(2, 1).with("KEYVAL__SCRIPTS__TIME_LIMIT", "300ms").with("KEYVAL__SCRIPTS__MEMORY_LIMIT", "32MiB"),
+    );
     let (client, admin) = (&mut connect(&mesh, 0), &mut connect(&mesh, 1));
     let endless = |keys| format!("EVAL \"redis.call('SET','a',1) while true do end\" {keys}");
     let large = |keys| format!("EVAL \"return #('x'):rep(7e7)\" {keys}");
@@ -96,7 +97,7 @@ fn the_settings_and_config_set_limit_scripts_at_heads_and_on_coordinators() {
 
 #[test]
 fn script_kill_on_any_node_stops_a_cross_range_script_without_a_time_limit() {
-    let mesh = start(plan(2, 1).with("KEYVAL__SCRIPTS__TIME_LIMIT", "0"));
+    let mesh = start_apart(plan(2, 1).with("KEYVAL__SCRIPTS__TIME_LIMIT", "0"));
     let client = &mut connect(&mesh, 0);
     let bodies = [
         "while true do end",

@@ -38,7 +38,7 @@ fn transaction(key: &str) -> String {
 
 #[test]
 fn no_message_overtakes_an_earlier_one_on_a_slow_link() {
-    let mesh = start(plan(3, 2).with_faults(1));
+    let mesh = start_apart(plan(3, 2).with_faults(1));
     let (keys, client) = (keys_by_head(&mesh), &mut connect(&mesh, 0));
     let sha = pipeline(client, &format!("SCRIPT LOAD \"{SCRIPT}\""));
     let library = "#!lua name=news\\nredis.register_function('tell',function(k,a)redis.call('PUBLISH','news',a[1])end)";
@@ -63,7 +63,7 @@ fn no_message_overtakes_an_earlier_one_on_a_slow_link() {
 
 #[test]
 fn pipelined_scripts_for_different_ranges_publish_in_order() {
-    for mesh in [(1, 1), (3, 2)].into_iter().map(|(nodes, copies)| start(plan(nodes, copies))) {
+    for mesh in [(1, 1), (3, 2)].into_iter().map(|(nodes, copies)| start_apart(plan(nodes, copies))) {
         let mut subscribers: Vec<Client> = (0..mesh.nodes.len()).map(|node| subscribe(&mesh, node)).collect();
         let client = &mut connect(&mesh, 0);
         let sha = pipeline(client, &format!("SCRIPT LOAD \"{SCRIPT}\""));

@@ -37,8 +37,21 @@ pub fn start(plan: Plan) -> Mesh {
     mesh
 }
 
+/// With this many workers, the keys `a` to `d` lie in different shards, wherever their ranges are placed.
+const SEPARATING_WORKERS: usize = 5;
+
+/// Starts a mesh in which work on several of those keys needs a coordinator.
+fn start_apart(plan: Plan) -> Mesh {
+    let mesh = start(plan.with("KEYVAL__NODE__WORKERS", &SEPARATING_WORKERS.to_string()));
+    crate::mesh::until("each worker has a shard", PATIENCE, || {
+        let status = mesh.ctl(0, &["status"]).unwrap_or_default();
+        status["shards"]["total"].as_u64().is_some_and(|total| total >= SEPARATING_WORKERS as u64)
+    });
+    mesh
+}
+
 fn three_nodes() -> Mesh {
-    start(plan(3, 2))
+    start_apart(plan(3, 2))
 }
 
 pub fn connect(mesh: &Mesh, node: usize) -> Client {
@@ -95,4 +108,6 @@ fn expect_error(client: &mut Client, lines: &str, text: &str) {
 fn the_keys_of_these_tests_lie_in_different_ranges() {
     let ranges = bank::ACCOUNTS.map(|key| RangeId::of_key(key.as_bytes(), RANGES));
     assert_eq!(std::collections::BTreeSet::from(ranges).len(), ranges.len());
+    let workers = [b"a", b"b", b"c", b"d"].map(|key| RangeId::of_key(key, RANGES).worker(SEPARATING_WORKERS));
+    assert_eq!(std::collections::BTreeSet::from(workers).len(), workers.len());
 }

@@ -31,7 +31,7 @@ fn assert_order(client: &mut Client, salt: usize) {
 
 #[test]
 fn a_pipeline_keeps_its_order_on_every_worker_of_one_node() {
-    let mesh = start(plan(1, 1));
+    let mesh = start_apart(plan(1, 1));
     (0..8).for_each(|salt| assert_order(&mut connect(&mesh, 0), salt / 2));
 }
 
@@ -55,7 +55,7 @@ fn a_script_without_a_hash_tag_keeps_its_place_when_it_first_leaves_its_range() 
 
 #[test]
 fn a_script_that_has_once_left_its_range_keeps_its_place_from_then_on() {
-    for mesh in [1, 3].into_iter().map(|nodes| start(plan(nodes, 1))) {
+    for mesh in [1, 3].into_iter().map(|nodes| start_apart(plan(nodes, 1))) {
         for (round, key) in bank::ACCOUNTS[1..].repeat(3).into_iter().enumerate() {
             let client = &mut connect(&mesh, round % mesh.nodes.len());
             let push = format!("EVAL \"return(redis.call('RPUSH',ARGV[1],'script'))--{round}\" 1 {{a}}");
@@ -107,7 +107,7 @@ fn a_series_of_multi_key_commands_keeps_its_place_among_other_commands() {
 #[test]
 fn only_the_split_form_of_a_write_is_no_transaction() {
     for (form, is_transaction) in [("atomic", true), ("split", false)] {
-        let mesh = start(plan(1, 1).with("KEYVAL__CLIENT__MULTI_KEY", form));
+        let mesh = start_apart(plan(1, 1).with("KEYVAL__CLIENT__MULTI_KEY", form));
         let client = &mut connect(&mesh, 0);
         expect(client, &[("CONFIG SET slowlog-log-slower-than 0", "OK"), ("MSET a 1 b 2;MGET a b", "OK [1 2]")]);
         assert_eq!(pipeline(client, "SLOWLOG GET").contains("MSET a 1 b 2 (cross-range: ranges=2"), is_transaction);

@@ -87,7 +87,7 @@ fn a_cached_key_is_invalidated_by_a_transaction() {
 
 #[test]
 fn the_cluster_port_refuses_other_slots_and_applies_nothing() {
-    let mesh = start(plan(1, 1));
+    let mesh = start_apart(plan(1, 1));
     let client = &mut Client::connect(&mesh.nodes[0].cluster, PATIENCE).expect("the node runs");
     let exchanges = [
         ("MSETNX a 1 b 1;RENAME a b;ZUNION 2 a b;SORT a STORE b", "CROSSSLOT CROSSSLOT CROSSSLOT CROSSSLOT"),
@@ -125,7 +125,7 @@ fn the_commands_behind_any_barrier_run_after_the_client_has_closed() {
 
 #[test]
 fn input_that_is_still_in_the_socket_runs_after_the_client_has_closed() {
-    let mesh = start(plan(1, 1));
+    let mesh = start_apart(plan(1, 1));
     let (client, mut leaving) = (&mut connect(&mesh, 0), connect(&mesh, 0));
     expect(client, &[("CLIENT PAUSE 60000 WRITE", "OK")]);
     // The node reads nothing more while the pause holds the first write.
@@ -139,7 +139,7 @@ fn input_that_is_still_in_the_socket_runs_after_the_client_has_closed() {
 
 #[test]
 fn a_client_that_has_gone_ends_its_input_at_a_blocking_command_quit_or_a_protocol_error() {
-    let mesh = start(plan(1, 1));
+    let mesh = start_apart(plan(1, 1));
     let client = &mut connect(&mesh, 0);
     for rest in ["BLPOP c 0;RPUSH c x", "QUIT;RPUSH c y", "*1;!;RPUSH c z"] {
         send_and_close(&mesh, &format!("MULTI;INCR a;INCR b;EXEC;{rest}"));
@@ -153,7 +153,7 @@ fn a_client_that_has_gone_ends_its_input_at_a_blocking_command_quit_or_a_protoco
 
 #[test]
 fn a_client_that_only_stops_sending_gets_a_reply_to_every_command() {
-    let mesh = start(plan(1, 1));
+    let mesh = start_apart(plan(1, 1));
     let client = &mut connect(&mesh, 0);
     send(client, "MSETNX a 1 b 1;MSETNX a 1 b 1;GET b").expect("the node reads");
     client.end().expect("the connection is open");

@@ -10,7 +10,6 @@
 mod alarms;
 mod context;
 mod execution;
-mod range_map;
 mod ranges;
 pub(crate) mod replication;
 
@@ -35,10 +34,10 @@ pub(super) use execution::{
     DECISION_LIFETIME, Invocation, Operation, PendingRequest, ReplyTo, Status, split_aged_reply,
 };
 pub use execution::{FULL_LEVEL, RECEIPT_LIFETIME, RemovedKeys, ScriptJob, kill_request};
-use range_map::RangeMap;
 use ranges::{Ranges, Siblings};
 pub(super) use replication::AccessKind;
 use replication::Replication;
+use replication::range_map::RangeMap;
 pub use replication::{Archiving, Progress, ReplicaSnapshot, position_in};
 
 pub use crate::deprecated::chain::*;

@@ -11,7 +11,7 @@ use keyval_types::RangeId;
 
 use super::context::Context;
 use super::execution::Execution;
-use super::range_map::{Others, RangeMap};
+use super::replication::range_map::{Others, RangeMap};
 use super::replication::{Dataset, Replication};
 use crate::store::Effect;
 

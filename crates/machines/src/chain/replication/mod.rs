@@ -78,6 +78,7 @@ mod lease;
 mod moves;
 mod prefetch;
 mod range_log;
+pub(super) mod range_map;
 mod reconcile;
 mod regroup;
 mod replica_reads;
@@ -119,7 +120,7 @@ use transfer::CatchUpGate;
 pub(super) use transfer::{Budget, Window};
 
 use crate::chain::context::{Context, StoreContext};
-use crate::chain::range_map::RangeMap;
+use range_map::RangeMap;
 
 /// One replica's log, and its role in the chain. The field order is the memory layout.
 #[derive(Clone, Debug)]

@@ -29,7 +29,7 @@ use keyval_types::{RangeId, Stamp};
 use super::range_log::RangeLog;
 use super::{Dataset, Replication};
 use crate::chain::context::Context;
-use crate::chain::range_map::RangeMap;
+use crate::chain::replication::range_map::RangeMap;
 
 impl Replication {
     /// Whether this is the log of exactly this shard.
