@@ -41,7 +41,7 @@ pub fn start(plan: Plan) -> Mesh {
 const SEPARATING_WORKERS: usize = 5;
 
 /// Starts a mesh in which work on several of those keys needs a coordinator.
-fn start_apart(plan: Plan) -> Mesh {
+pub fn start_apart(plan: Plan) -> Mesh {
     let mesh = start(plan.with("KEYVAL__NODE__WORKERS", &SEPARATING_WORKERS.to_string()));
     crate::mesh::until("each worker has a shard", PATIENCE, || {
         let status = mesh.ctl(0, &["status"]).unwrap_or_default();

@@ -211,7 +211,8 @@ fn documents_filters_and_the_stream_state_of_redis_8_reach_a_mesh_and_stop_a_mir
 #[test]
 fn a_restart_copies_only_the_range_that_fell_behind_and_drops_its_deleted_keys() {
     let Some(valkey) = start_valkey() else { return };
-    let source = start_mesh(1);
+    // The backlogs take an eighth of the memory at most.
+    let source = collections::start(collections::plan(1).without_learning().with("KEYVAL__MEMORY__MAX", "32MiB"), 1);
     let (at, to) = (&source.nodes[0].client, &valkey.address);
     let client = &mut connect(at);
     run(client, &format!("MSET {} {{t}}gone 1 {{t}}kept 1", repeat("key# #", 1_000)));
