@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_control::election::Published;
+use keyval_control::spread::Spread;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, Replica};
 use keyval_settings::{AllSettings, ArchiveMode, MultiKey, OnTerm};
@@ -305,6 +306,7 @@ fn settings(plan: Plan, index: usize) -> AllSettings {
     let at = |index: usize, port| SocketAddr::from((Ipv4Addr::new(127, 0, 1, index as u8 + 1), port));
     let mut settings = AllSettings::default();
     settings.archive.mode = ArchiveMode::Off;
+    settings.placement_spread = Spread::Always;
     settings.node.name = format!("n{}", index + 1);
     settings.node.workers = Some(plan.workers);
     settings.node.on_term = plan.on_term;
