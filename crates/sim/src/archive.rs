@@ -1,9 +1,8 @@
 //! A simulated archive of a node's replicas. Writes become durable in order after a delay, and a crash may lose the pending ones.
 //!
-//! Like the production backends, it guarantees that after each record the archived range equals the replica at some instant. It is
-//! deliberately weaker in one way: those backends apply the records of a write atomically, while a crash here may tear a write. So
-//! no state machine can rely on the archived ranges being consistent with each other. While the disk refuses writes, the archive
-//! neither gains nor loses data.
+//! Like the production backends, it guarantees that after each record the archived range equals the replica at some instant. Those
+//! backends also apply the records of a write atomically, which only the ranges of one shard may rely on. So in a mesh whose ranges
+//! all have their own logs, a crash here may tear a write. While the disk refuses writes, the archive neither gains nor loses data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -72,12 +71,17 @@ impl Archive {
     /// Simulates a crash: a random prefix of the pending writes survives, and so does part of the next write. Nothing survives if
     /// the disk `refuses` writes.
     pub fn crash(&mut self, refuses: bool, random: &mut ChaCha8Rng) {
+        self.lose_pending(refuses, true, random);
+    }
+
+    /// Like [`Archive::crash`], but part of a write survives only if it `tears`.
+    pub(crate) fn lose_pending(&mut self, refuses: bool, tears: bool, random: &mut ChaCha8Rng) {
         let kept = if refuses { 0 } else { random.gen_range(0..=self.pending.len()) };
         let mut waiting = std::mem::take(&mut self.pending).into_iter();
         for whole in waiting.by_ref().take(kept) {
             self.apply(whole);
         }
-        if let Some(mut torn) = waiting.next().filter(|_| !refuses) {
+        if let Some(mut torn) = waiting.next().filter(|_| tears && !refuses) {
             // Once a record of a range is lost, so are all later records of that range.
             let mut lost = BTreeSet::new();
             torn.records.retain(|record| {
@@ -119,19 +123,20 @@ mod tests {
 
     #[test]
     fn a_crash_keeps_the_first_writes_tears_the_next_and_loses_the_rest() {
-        let epochs_after_crash = |seed, refuses| {
+        let epochs_after_crash = |seed, refuses, tears| {
             let mut archive = Archive::default();
             for epoch in 1..=3 {
                 let copy = Some(ArchivedCopy { epoch: Epoch(epoch), ..ArchivedCopy::default() });
                 let record = |range| Record { range: RangeId(range), copy, changes: Changes::default() };
                 archive.write(Time(0), 0, epoch, vec![record(0), record(1)]);
             }
-            archive.crash(refuses, &mut ChaCha8Rng::seed_from_u64(seed));
+            archive.lose_pending(refuses, tears, &mut ChaCha8Rng::seed_from_u64(seed));
             [0, 1].map(|range| archive.copy(RangeId(range)).map_or(0, |(copy, _)| copy.epoch.0))
         };
-        let seen: BTreeSet<[u64; 2]> = (0..500).map(|seed| epochs_after_crash(seed, false)).collect();
+        let seen: BTreeSet<[u64; 2]> = (0..500).map(|seed| epochs_after_crash(seed, false, true)).collect();
         let expected = (0..=3_u64).flat_map(|one| (0..=3).map(move |other| [one, other]));
         assert_eq!(seen, expected.filter(|[one, other]| one.abs_diff(*other) <= 1).collect());
-        assert!((0..50).all(|seed| epochs_after_crash(seed, true) == [0, 0]));
+        assert!((0..50).all(|seed| epochs_after_crash(seed, true, true) == [0, 0]));
+        assert!((0..50).map(|seed| epochs_after_crash(seed, false, false)).all(|[one, other]| one == other));
     }
 }

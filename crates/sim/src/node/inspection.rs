@@ -62,7 +62,11 @@ impl Node {
         let Limits { backlog_bytes, dirty_bytes, streaming_bytes, chunk_bytes, .. } = self.setup.limits;
         let has_groups = self.known().is_some_and(|known| known.dictionary.groups().version() > 0);
         let max_write = if has_groups { MAX_MOVE_BYTES } else { MAX_WRITE_BYTES };
-        let max_backlog = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + max_write;
+        // A shard's backlog has the allowances of all its ranges.
+        let dictionaries = self.stores.iter().filter_map(Store::dictionary);
+        let sizes = dictionaries.flat_map(|it| it.shards().map(|(id, _)| it.shard(id).ranges().len()));
+        let max_backlog =
+            backlog_bytes * sizes.max().unwrap_or(1) + dirty_bytes.max(streaming_bytes) + chunk_bytes + max_write;
         let backlog = self.stores.iter().map(Store::largest_backlog).max().unwrap_or(0);
         // Runs with groups take backups, for which each head keeps a full backlog. That has its own limit.
         let max_store = MAX_STORE_BYTES + if has_groups { backlog * self.keyspaces().count() } else { 0 };
@@ -76,7 +80,7 @@ impl Node {
             ),
             ("inputs queued for one machine", stalled, MAX_FRAMES),
             ("commands and answers waiting in stores", held, MAX_FRAMES),
-            ("bytes of recent writes of a range", backlog, max_backlog),
+            ("bytes of recent writes of a shard", backlog, max_backlog),
             ("bytes in its stores", self.stores.iter().map(Store::memory).sum(), max_store),
             // The limit is checked per range, because a replica holds only what its head accepted. A node's total may exceed the
             // limit when it takes over the ranges of others.

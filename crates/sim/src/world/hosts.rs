@@ -330,7 +330,7 @@ impl World {
         place.disk.crash(&mut self.random);
         if place.archive.pending() > 0 {
             let is_stuck = place.is_archive_stuck(self.queue.now());
-            place.archive.crash(is_stuck, &mut self.random);
+            place.archive.lose_pending(is_stuck, self.spread.is_none(), &mut self.random);
         }
         place.archive_stalled_until = Time(0);
         place.process = process;
