@@ -241,6 +241,6 @@ fn a_data_directory_with_typed_log_entries_keeps_all_its_state() {
 }
 
 #[test]
-fn a_data_directory_of_a_packed_mesh_keeps_all_its_state() {
+fn a_data_directory_with_shards_keeps_all_its_state() {
     assert_keeps_the_state_of_level_10("state-10-shards");
 }

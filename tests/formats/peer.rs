@@ -237,7 +237,7 @@ fn monitoring_messages_keep_their_bytes() {
 }
 
 /// Packs writes as a head does, and checks that they unpack to the same.
-fn pack(writes: &[Write]) -> Writes {
+pub fn pack(writes: &[Write]) -> Writes {
     let mut text = Vec::new();
     for (epochs, write) in (0..).zip(writes) {
         put_write(&mut text, epochs, WriteRef::Apart(write));

@@ -2,27 +2,25 @@
 
 use keyval_control::dictionary::Dictionary;
 use keyval_control::spread::Spread;
-use keyval_messages::chain::{ChainFrame, ChainMessage};
+use keyval_messages::chain::{ChainFrame, ChainMessage, Write};
 use keyval_messages::node::{ControlMessage, NodeMessage, Proposal, Regroup, ShardMessage};
 use keyval_messages::request::{RangeRequest, RelayMessage};
-use keyval_messages::writes::{Ending, Target, WriteRef, Writes, put_write};
+use keyval_messages::writes::{Ending, Target};
 use keyval_types::{FeatureLevel, RangeId};
 
 use crate::golden::{Golden, case, wrap};
+use crate::peer::{chain, pack};
 use crate::requests::{frame, read};
 use crate::samples::*;
 
 /// A write to two ranges, and a seal.
 fn forward() -> ChainFrame {
     let entries = [(300, Ending::Continued), (301, Ending::Complete), (300, Ending::Seal)];
-    let (mut text, mut targets) = (Vec::new(), Vec::new());
-    for (range, ending) in entries {
-        let changes = if ending == Ending::Seal { Vec::new() } else { all_changes()[1..2].to_vec() };
-        put_write(&mut text, 0, WriteRef::Apart(&keyval_messages::chain::Write { changes, recipe: None }));
-        targets.extend(Target { range: RangeId(range), ending }.to_bytes());
-    }
-    let writes = Writes::new(text.into(), Vec::new()).with_targets(targets.into());
-    crate::peer::chain(ChainMessage::Forward { previous: STAMP, writes })
+    let write = Write { changes: all_changes()[1..2].to_vec(), recipe: None };
+    let targets = entries.map(|(range, ending)| Target { range: RangeId(range), ending }.to_bytes()).concat();
+    let writes =
+        pack(&[write.clone(), write, Write { changes: Vec::new(), recipe: None }]).with_targets(targets.into());
+    chain(ChainMessage::Forward { previous: STAMP, writes })
 }
 
 #[test]
