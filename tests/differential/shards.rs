@@ -42,9 +42,12 @@ fn compare_packed(commands: usize) {
 fn compare_while_changing(commands: usize) {
     let Some(mut valkey) = Valkey::start() else { return };
     let mesh = Mesh::start_packed(NODES).with_changing_ranges();
-    let (mut operator, layout) = (mesh.connect(0), mesh.layout_probe());
-    let (changes, is_over) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
-    let (count, must_stop) = (Arc::clone(&changes), Arc::clone(&is_over));
+    let mut operator = mesh.connect(0);
+    let layout = mesh.layout_probe();
+    let changes = Arc::new(AtomicUsize::new(0));
+    let is_over = Arc::new(AtomicBool::new(false));
+    let count = Arc::clone(&changes);
+    let must_stop = Arc::clone(&is_over);
     let thread = thread::spawn(move || {
         for (value, is_packed) in [("always", false), ("never", true)].into_iter().cycle() {
             let reply = operator.call(&format!("MESH CONFIGURE placement.spread {value}"));

@@ -223,7 +223,8 @@ impl<H: Host> Direct<'_, '_, H> {
         if !self.context.host.allows_transactions() {
             return 0;
         }
-        let (mut lookahead, mut consumed) = (TransactionLookahead::new(self.context.client.forwards), 0);
+        let mut lookahead = TransactionLookahead::new(self.context.client.forwards);
+        let mut consumed = 0;
         lookahead.fill(input, self.context.store, self.context.client.database, self.turn.lookahead);
         for transaction in lookahead.transactions() {
             if !self.execute_transaction(transaction) {

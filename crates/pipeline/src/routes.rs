@@ -105,7 +105,8 @@ impl Routes {
 
     #[cold]
     fn compute(&mut self, range: RangeId, dictionary: &Dictionary) -> Route {
-        let (chain, worker) = (dictionary.chain(range), dictionary.worker_of(range, self.workers) as u16);
+        let chain = dictionary.chain(range);
+        let worker = dictionary.worker_of(range, self.workers) as u16;
         let serves_here = |replica: &Replica| replica.node == self.me && replica.state.serves();
         let is_readable = dictionary.settings.read_any.is_some() && chain.holders.iter().skip(1).any(serves_here);
         let head = chain.head().and_then(|head| match head.node == self.me {

@@ -74,7 +74,8 @@ fn all_programs_work_on_a_packed_mesh() {
 #[test]
 #[ignore = "slow: make test-long"]
 fn all_programs_work_while_the_mesh_spreads_and_packs() {
-    let (mesh, is_over) = (packed_mesh(), AtomicBool::new(false));
+    let mesh = packed_mesh();
+    let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let operator = scope.spawn(|| {
             let mut cycles = 0;

@@ -66,7 +66,8 @@ fn a_packed_mesh_that_fills_up_spreads_before_it_refuses_a_write() {
     let mesh =
         pinned::start(quick_plan("auto").with("KEYVAL__MEMORY__MAX", "12MiB").with("KEYVAL__MESH__RANGES", "64"));
     until_packed(&mesh);
-    let (mut client, value) = (connect(&mesh.nodes[0].client, 0), "x".repeat(1_000));
+    let mut client = connect(&mesh.nodes[0].client, 0);
+    let value = "x".repeat(1_000);
     for key in 0..13_000 {
         assert_eq!(ask(&mut client, &format!("SET filled:{key} {value}")), "OK");
         if key % 100 == 0 {

@@ -167,7 +167,8 @@ impl Bundle {
         let Self { numbering, groups, .. } = *self;
         // Under other key groups, a command could be logged in another range than the one to which its sender would resend it.
         let is_stale = store.dictionary().is_some_and(|dictionary| dictionary.groups().version() != groups);
-        let (mut lookahead, mut waiting) = (Lookahead::new(self.settings.spans_shards), 0);
+        let mut lookahead = Lookahead::new(self.settings.spans_shards);
+        let mut waiting = 0;
         let (waiting_before, mut value_bytes) = (store.waiting_reply_bytes(), 0);
         while lookahead.fill(commands, store, self.settings.database, PREFETCH_GROUP) > 0 {
             lookahead.prefetch(store);

@@ -86,7 +86,8 @@ fn assemble_for<H: Host>(
 ) -> Option<Box<Round>> {
     let Context { store, worker, host, .. } = &mut *context;
     let store: &Store = store;
-    let (dictionary, locator) = (store.dictionary()?, client.locator(store)?);
+    let dictionary = store.dictionary()?;
+    let locator = client.locator(store)?;
     let is_alone = worker.workers == 1 && (dictionary.roster.len() == 1 || !client.forwards);
     if is_alone && (batch.stages().is_empty() || batch.stages().ordering() == Ordering::Slot) {
         return None;

@@ -53,7 +53,8 @@ impl Dictionary {
 
     pub(super) fn unfollow(&mut self, range: RangeId, reason: &str) -> Result<Vec<Event>, String> {
         let Affinity { node, .. } = self.affinities.remove(&range).ok_or("the head follows no node")?;
-        let (what, name) = (self.describe_follower(range), self.name_of(node));
+        let what = self.describe_follower(range);
+        let name = self.name_of(node);
         let text = format!("the head of {what} is no longer kept on {name}: {reason}");
         Ok(vec![self.event(EventKind::SettingChanged, Some(node), vec![range], text)])
     }

@@ -266,7 +266,8 @@ fn a_shard_recovers_its_other_ranges_if_the_only_archive_has_lost_one() {
     mesh.regroup(&RANGES, &[&RANGES]);
     mesh.run_in(RANGES[2], "SET k last");
     mesh.flush_archives();
-    let (records, last) = (mesh.nodes[&A].synced.clone(), mesh.inspect(A).applied);
+    let records = mesh.nodes[&A].synced.clone();
+    let last = mesh.inspect(A).applied;
     mesh.restart_from(A, &records, &[R, RANGES[2]]);
     mesh.adopt(A);
     assert!(mesh.offered_copy(A).is_some_and(|stamp| stamp < mesh.dictionary.shard(R).base()));

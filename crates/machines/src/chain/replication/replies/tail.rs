@@ -67,7 +67,9 @@ impl Replication {
             let is_own = (entry.node, entry.incarnation) == (ctx.shared.me, ctx.shared.incarnation);
             if entry.is_for_tail && is_own && of_this_epoch.contains(&entry.sequence) {
                 let reply = restore(entry.reply).map(Response::into_reply).filter(|_| entry.sequence <= acknowledged);
-                let (range, worker, number) = (self.id, sender_of(&entry).worker(), entry.number);
+                let range = self.id;
+                let worker = sender_of(&entry).worker();
+                let number = entry.number;
                 ctx.shared.replies.from_tails.push_back(TailReply { range, worker, number, reply });
             }
         }
