@@ -94,13 +94,12 @@ impl Worker {
         let RemovedKeys { expired, evicted } = machine.removed_keys();
         stats.expired.store(expired, Ordering::Relaxed);
         stats.evicted.store(evicted, Ordering::Relaxed);
-        self.sample_lags(&machine, machine.ranges().filter(heads));
+        self.sample_lags(&machine);
     }
 
-    fn sample_lags(&self, machine: &Store, headed: impl Iterator<Item = RangeId>) {
+    fn sample_lags(&self, machine: &Store) {
         let (now, stats, mut lags) = (self.node.now().instant, &self.node.stats[self.number], self.lags.borrow_mut());
-        let counts = |range| machine.progress(range).map(|at| (range, at.applied.sequence.0, at.clean.0));
-        let (writes, replication) = lags.sample_replication(now, headed.filter_map(counts));
+        let (writes, replication) = lags.sample_replication(now, machine.commit_points());
         let archived = machine.archived_changes();
         let archive = lags.archive.sample(now, archived + machine.unarchived_changes(), archived);
         stats.unreplicated_writes.store(writes, Ordering::Relaxed);

@@ -37,25 +37,25 @@ impl Lag {
 #[derive(Debug, Default)]
 pub(super) struct Lags {
     pub archive: Lag,
-    /// The replication lag of each range that had unconfirmed writes at the last sample.
+    /// The replication lag of each shard that had unconfirmed writes at the last sample.
     replication: BTreeMap<RangeId, Lag>,
 }
 
 impl Lags {
-    /// Samples the ranges that the worker heads, each with its written and confirmed counts. Returns the number of
+    /// Samples the shards that the worker heads, each with its written and confirmed counts. Returns the number of
     /// unconfirmed writes and the longest lag.
     pub fn sample_replication(
         &mut self,
         now: Instant,
-        ranges: impl Iterator<Item = (RangeId, u64, u64)>,
+        shards: impl Iterator<Item = (RangeId, u64, u64)>,
     ) -> (u64, Duration) {
         let mut earlier = std::mem::take(&mut self.replication);
         let (mut writes, mut longest) = (0, Duration::ZERO);
-        for (range, written, confirmed) in ranges.filter(|(_, written, confirmed)| written > confirmed) {
-            let mut lag = earlier.remove(&range).unwrap_or_default();
+        for (shard, written, confirmed) in shards.filter(|(_, written, confirmed)| written > confirmed) {
+            let mut lag = earlier.remove(&shard).unwrap_or_default();
             longest = longest.max(lag.sample(now, written, confirmed));
             writes += written - confirmed;
-            self.replication.insert(range, lag);
+            self.replication.insert(shard, lag);
         }
         (writes, longest)
     }
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn the_slowest_range_sets_the_replication_lag() {
+    fn the_slowest_shard_sets_the_replication_lag() {
         let mut lags = Lags::default();
         lags.sample_replication(at(0), [(RangeId(0), 5, 4), (RangeId(1), 7, 6)].into_iter());
         let stalled = lags.sample_replication(at(3), [(RangeId(0), 9, 4), (RangeId(1), 9, 8)].into_iter());

@@ -57,12 +57,7 @@ fn metrics_count_commands_keep_their_released_names_and_pass_promtool() {
 #[test]
 fn a_frozen_replica_shows_as_replication_lag() {
     let mesh = start(plan(3).with("KEYVAL__FAILURE_TIMEOUT", "8s"));
-    // The long timeout slows the first rebalance. A surplus replica could still leave the chain just as it is frozen.
-    let mut holders = Vec::new();
-    until("the key has no surplus replica", PATIENCE, || {
-        holders = mesh.holders(0, "a");
-        holders.len() == 2
-    });
+    let holders = mesh.holders(0, "a");
     // Lag shows from the second sample of a write. A worker samples twice per failure timeout by itself, so the frozen replica could
     // be out of the chain by then. `INFO` makes the node's only worker take a sample.
     let lag = |series| {

@@ -18,6 +18,13 @@ impl Store {
         &self.shared.commands_by_range
     }
 
+    /// Each shard that this store heads, with the sequence numbers of its last write and its commit point.
+    #[doc(hidden)]
+    pub fn commit_points(&self) -> impl Iterator<Item = (RangeId, u64, u64)> {
+        let logs = self.replicas.shards().map(|replica| &replica.replication).filter(|log| log.is_head());
+        logs.map(|log| (log.id(), log.applied().sequence.0, log.clean().0))
+    }
+
     /// The size and traffic of the ranges that this store heads, except those in which a long script is running.
     #[doc(hidden)]
     pub fn range_loads(&self) -> Vec<RangeLoad> {
