@@ -14,7 +14,7 @@ use crate::dictionary::{Dictionary, decode_snapshot, encode_snapshot};
 use crate::history::History;
 use keyval_faults::sites::{self, Site};
 use keyval_messages::election::{HardState, Membership, Recovered, Snapshot};
-use keyval_types::{NodeId, Term};
+use keyval_types::{FeatureLevel, NodeId, Term};
 
 /// A snapshot is taken once this many entries, or `SNAPSHOT_BYTES` of them, have been applied since the last one.
 const SNAPSHOT_ENTRIES: u64 = 1_000;
@@ -49,6 +49,8 @@ pub(super) struct RaftStorage {
     history: Arc<History>,
     /// The index of the newest snapshot.
     snapshot_index: u64,
+    /// The feature level of the newest snapshot.
+    snapshot_level: FeatureLevel,
     /// The size of the entries applied since the newest snapshot.
     bytes_since_snapshot: usize,
 }
@@ -68,6 +70,7 @@ impl RaftStorage {
             dictionary: None,
             history: Arc::default(),
             snapshot_index: 0,
+            snapshot_level: FeatureLevel::BASE,
             bytes_since_snapshot: 0,
         };
         if let Some(snapshot) = recovered.snapshot {
@@ -167,6 +170,7 @@ impl RaftStorage {
         self.entries.clear();
         self.applied = self.truncated;
         self.seats = snapshot.seats.clone();
+        self.snapshot_level = dictionary.feature_level();
         self.dictionary = Some(Arc::new(dictionary));
         self.history = history;
         self.snapshot_index = snapshot.index;
@@ -178,11 +182,15 @@ impl RaftStorage {
     pub(super) fn compact(&mut self) -> Option<Snapshot> {
         let records = self.applied.index - self.snapshot_index;
         let early = records > 0 && sites::fires(Site::EarlySnapshot);
-        if records < SNAPSHOT_ENTRIES && self.bytes_since_snapshot < SNAPSHOT_BYTES && !early {
+        // An older release cannot decode typed entries, but understands from the snapshot that it needs an upgrade.
+        let level = self.dictionary.as_ref()?.feature_level();
+        let is_raised = records > 0 && level > self.snapshot_level && level >= FeatureLevel::TYPED_MESSAGES;
+        if records < SNAPSHOT_ENTRIES && self.bytes_since_snapshot < SNAPSHOT_BYTES && !early && !is_raised {
             return None;
         }
         let snapshot = self.take_snapshot()?;
         self.snapshot_index = snapshot.index;
+        self.snapshot_level = level;
         self.bytes_since_snapshot = 0;
         self.trim_tail(snapshot.index);
         Some(snapshot)
