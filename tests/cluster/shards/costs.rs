@@ -6,10 +6,8 @@ use super::{PATIENCE, POLL, settled_shards, total, until_spread};
 use crate::mesh::{Mesh, Plan, until_every};
 
 const CLIENTS: usize = 50;
-/// Deep enough that the bound holds however the clients are scheduled: a pipeline alone costs a message and an acknowledgement for
-/// each shard.
-const PIPELINE: usize = 80;
-const ROUNDS: usize = 8;
+const PIPELINE: usize = 16;
+const ROUNDS: usize = 40;
 
 #[test]
 fn three_nodes_have_six_shards_at_most_and_batch_their_replication() {

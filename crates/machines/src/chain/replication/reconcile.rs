@@ -50,6 +50,8 @@ pub(super) struct Successor {
     pub throttled_bytes: Option<usize>,
     /// The last write sent to the successor.
     pub sent: Stamp,
+    /// The last write of the latest `Forward` for whose acknowledgement a few further writes may wait.
+    pub partial_batch_end: Sequence,
     /// Writes up to here are sent as values rather than commands, because the successor missed them or could not replay one.
     pub values_until: Sequence,
     /// Whether the successor has acknowledged anything in this epoch, which shows that its copy is complete.
@@ -111,6 +113,7 @@ impl Successor {
             repaired: None,
             throttled_bytes: None,
             sent: Stamp::default(),
+            partial_batch_end: Sequence(0),
             values_until: Sequence(0),
             has_acked: false,
             is_log_in_flight: false,

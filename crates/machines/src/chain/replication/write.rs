@@ -1,5 +1,7 @@
 //! The write path: assigns sequence numbers, forwards writes, acknowledges them, and advances the commit point (`clean`).
 
+use std::ops::Range;
+
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::chain::ChainMessage;
@@ -17,6 +19,10 @@ const MIN_BACKLOG_BYTES: usize = 16 << 10;
 
 /// A backlog that exceeds its limit is trimmed to below the limit by this fraction of it (1/8), so that trimming happens in batches.
 const TRIM_DIVISOR: usize = 8;
+
+/// While a `Forward` with this many entries is unacknowledged, fewer than the most wait for it. A
+/// smaller one shows little load, and a larger one has paid for itself.
+const PARTIAL_BATCH: Range<u64> = 4..64;
 
 impl Replication {
     /// Whether this replica may execute client commands now.
@@ -122,6 +128,28 @@ impl Replication {
             && self.clean == self.applied.sequence
             && ctx.shared.limits.archiving == Archiving::Off
             && !self.is_clean_frozen(ctx)
+    }
+
+    /// Like [`Replication::forward`], but a busy head lets small writes collect until its last partial batch is acknowledged. This
+    /// is Nagle's algorithm, in Minshall's variant.
+    #[inline]
+    pub fn forward_in_batches(&mut self, dataset: &impl Dataset, ctx: &mut Context) {
+        let Some(successor) = self.successor.as_ref().filter(|it| it.is_synced && it.sent < self.applied) else {
+            return;
+        };
+        let sent = successor.sent.sequence;
+        let entries = self.applied.sequence.0 - sent.0;
+        let is_partial = successor.serves
+            && self.is_head()
+            && entries < PARTIAL_BATCH.end
+            && self.backlog.is_less_after(sent, ctx.shared.limits.chunk_bytes / 4);
+        if is_partial && successor.acked < successor.partial_batch_end {
+            return;
+        }
+        if let Some(successor) = self.successor.as_mut().filter(|_| is_partial && PARTIAL_BATCH.contains(&entries)) {
+            successor.partial_batch_end = self.applied.sequence;
+        }
+        self.forward(dataset, ctx);
     }
 
     /// Sends the successor the writes that it has not been sent yet, once its position is known.

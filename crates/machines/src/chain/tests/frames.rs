@@ -37,3 +37,27 @@ fn a_mark_does_not_overtake_the_writes_that_arrived_with_it() {
     let sent = receive_together(&mut mesh);
     assert!(matches!(sent[..], [.., ChainMessage::Forward { .. }, ChainMessage::Mark { .. }]), "{sent:?}");
 }
+
+#[test]
+fn a_busy_head_collects_small_writes_until_its_last_batch_is_acknowledged() {
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let in_flight = |mesh: &TestMesh| mesh.links[&(A, B, false)].len();
+    (0..3).for_each(|_| _ = mesh.submit(A, "SET k 1"));
+    assert_eq!(in_flight(&mesh), 3, "single writes never wait");
+    mesh.submit_batch(A, &["SET k 2"; 4]);
+    (0..63).for_each(|_| _ = mesh.submit(A, "SET k 3"));
+    assert_eq!(in_flight(&mesh), 4);
+    mesh.submit(A, "SET k 4");
+    assert_eq!(in_flight(&mesh), 5, "a full batch does not wait");
+
+    let last = mesh.submit(A, "SET k 5");
+    mesh.break_link(A, B);
+    mesh.restore_link(A, B);
+    mesh.deliver();
+    assert!(mesh.ok(last));
+    mesh.submit_batch(A, &["SET k 6"; 4]);
+    let last = mesh.submit(A, "SET k 7");
+    mesh.deliver();
+    assert!(mesh.ok(last));
+    mesh.assert_equal(&[A, B]);
+}
