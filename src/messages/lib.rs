@@ -36,5 +36,6 @@ mod shared_causes;
 pub mod statistics;
 pub mod status;
 pub mod tasks;
+pub mod watches;
 pub mod write_id;
 pub mod writes;

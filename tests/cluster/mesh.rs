@@ -463,13 +463,15 @@ impl Mesh {
         });
     }
 
-    /// Waits until each node of the roster heads its share of the ranges, within 5 % or one range, and no range is on its way.
+    /// Waits until each node of the roster heads its share of the ranges, within 5 % or one range, no range is on its way, and no
+    /// shard is left to split or merge.
     pub fn until_spread(&self, node: usize, within: Duration) {
         until_every(GLANCE, "ranges are spread", within, || {
             let Some(status) = self.ctl(node, &["status"]) else { return false };
             let counts = [&status["ranges"]["loading"], &status["ranges"]["leaving"]];
             // Between two rounds of a rebalance nothing loads or leaves, and only the commander's progress shows that more will move.
             let still = counts.iter().all(|count| **count == 0) && status["progress"].is_null();
+            let still = still && status["shards"]["regrouping"] != true;
             let Some(nodes) = self.ctl(node, &["nodes"]) else { return false };
             let heads: Vec<f64> =
                 nodes["nodes"].as_array().into_iter().flatten().filter_map(|node| node["heads"].as_f64()).collect();

@@ -50,6 +50,7 @@ fn key_groups_keep_their_bytes() {
         Spread("busy".into()),
         SpreadUrgently("full".into()),
         LimitShards(std::num::NonZeroU16::MIN),
+        EndUrgency,
     );
     let mut grouped = dictionary();
     apply(&mut grouped, &Command::RaiseFeatureLevel(FeatureLevel::KEY_GROUPS));

@@ -5,6 +5,7 @@ use keyval_control::spread::Spread;
 use keyval_messages::chain::{ChainFrame, ChainMessage, Write};
 use keyval_messages::node::{ControlMessage, NodeMessage, Proposal, Regroup, ShardMessage};
 use keyval_messages::request::{RangeRequest, RelayMessage};
+use keyval_messages::watches::{WatchHandover, WatchedKey, WatchedKeys};
 use keyval_messages::writes::{Ending, Target};
 use keyval_types::{FeatureLevel, RangeId};
 
@@ -29,10 +30,13 @@ fn shards_keep_their_bytes() {
         variants!(ShardMessage: Seal { shard: RANGE, epoch: EPOCH }, Sealed { shard: RANGE, seal: STAMP }, Workers(4));
     let request =
         RangeRequest { spans_shard: true, ..RangeRequest::command(RANGE, vec!["DEL".into(), KEY, DATA].into(), true) };
+    let key = WatchedKey { range: RANGE, hash: 7, since: (EPOCH, 12), watchers: 2, exists: true };
+    let watched = WatchedKeys { groups_version: 3, keys: vec![key] };
     let messages = [
         wrap(control, |message| NodeMessage::Control(ControlMessage::Shards(message))),
         case("Forward/targets", NodeMessage::Chain(forward())),
         case("Carry/spans-shard", NodeMessage::Relay(RelayMessage::Carry { id: 1, requests: vec![request] })),
+        case("Watches", NodeMessage::Watches(WatchHandover { shard: RANGE, epoch: EPOCH, watched })),
     ];
     let regroup = Regroup { parents: vec![(RANGE, STAMP)], children: vec![vec![RANGE], vec![RangeId(301)]] };
     let packed =

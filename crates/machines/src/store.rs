@@ -111,6 +111,10 @@ impl Machine for Store {
                 let range = frame.range;
                 self.with(now, range, effects, |replica, ctx| replica.on_frame(from, incarnation, frame, ctx));
             }
+            Input::Watches { from, incarnation, handover } => {
+                let shard = handover.shard;
+                self.with(now, shard, effects, |replica, ctx| replica.on_watches((from, incarnation), handover, ctx));
+            }
             Input::LinkUp(node) => self.at_neighbours(now, node, effects, ShardReplica::link_up),
             Input::LinkDown(node) => {
                 self.at_neighbours(now, node, effects, ShardReplica::link_down);
@@ -532,7 +536,7 @@ impl Store {
             ahead(2).into_iter().for_each(|replica| replica.replication.prefetch_backlog());
             ahead(1).into_iter().for_each(|replica| replica.replication.prefetch_unflushed());
             // A replica that was dropped since it changed already has a deletion record.
-            let Some(ShardReplica { replication, ranges }) = self.replicas.shard_mut(range) else { continue };
+            let Some(ShardReplica { replication, ranges, .. }) = self.replicas.shard_mut(range) else { continue };
             let taken = replication.take_archive_records(ranges, &self.limits, &mut self.archive_buffers, &mut records);
             let Some((position, more)) = taken else { continue };
             snapshot_bytes += more;

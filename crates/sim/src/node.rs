@@ -415,6 +415,10 @@ impl Node {
                 let worker = self.worker(frame.range);
                 NodeInput::Store(worker, store::Input::Peer { from: peer, incarnation, frame })
             }
+            NodeMessage::Watches(handover) => {
+                let worker = self.worker(handover.shard);
+                NodeInput::Store(worker, store::Input::Watches { from: peer, incarnation, handover })
+            }
             NodeMessage::Service(_) => unreachable!("simulated nodes have no services"),
             NodeMessage::Batch(BatchMessage::Commands(batch)) => {
                 self.on_commands(peer, connection, &batch, out);

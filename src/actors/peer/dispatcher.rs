@@ -14,6 +14,7 @@ use keyval_messages::chain::ChainFrame;
 use keyval_messages::forwarding::{BatchReplies, MemoryMessage};
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{NotApplied, Outcome, RelayMessage};
+use keyval_messages::watches::WatchHandover;
 use keyval_pipeline::{PeerBundles, divide, sender_of};
 use keyval_types::{Instant, NodeId};
 
@@ -90,6 +91,7 @@ impl Dispatcher {
             NodeMessage::Batch(BatchMessage::Commands(batch)) => self.on_commands(from.node, &batch, replies).await,
             NodeMessage::Batch(BatchMessage::Replies(replies)) => self.on_replies(from.node, replies).await,
             NodeMessage::Batch(BatchMessage::Memory(message)) => self.on_memory(from.node, message).await,
+            NodeMessage::Watches(handover) => self.on_watches(from, handover).await,
             NodeMessage::Broker(message) => {
                 self.node.pubsub.on_peer(self.now(), (from.node, from.incarnation), message, replies);
                 true
@@ -167,6 +169,16 @@ impl Dispatcher {
             }
         }
         true
+    }
+
+    async fn on_watches(&self, from: Remote, handover: WatchHandover) -> bool {
+        let store = handover.shard.worker(self.node.workers);
+        let input = store::Input::Watches { from: from.node, incarnation: from.incarnation, handover };
+        if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
+            worker.process([input]);
+            return true;
+        }
+        send_or_wait(&self.node, &self.stores[store], input).await
     }
 
     async fn on_relay(&self, from: Remote, message: RelayMessage, replies: &Arc<Outbox>) -> bool {

@@ -215,8 +215,8 @@ fn kind(message: &NodeMessage) -> FrameKind {
         NodeMessage::Relay(RelayMessage::Carried { .. }) | NodeMessage::Batch(BatchMessage::Replies(_)) => {
             FrameKind::Reply
         }
-        // Like a reply, a message about memory limits is dropped without closing the connection.
-        NodeMessage::Batch(BatchMessage::Memory(_)) => FrameKind::Reply,
+        // Like a reply, these are dropped without closing the connection.
+        NodeMessage::Batch(BatchMessage::Memory(_)) | NodeMessage::Watches(_) => FrameKind::Reply,
         // Pub/sub messages are queued like replication frames: they are valid on one connection only, and must not be lost unnoticed.
         NodeMessage::Chain(_) | NodeMessage::Broker(_) => FrameKind::Chain,
     }

@@ -67,6 +67,12 @@ impl TransferTracker {
         self.progress.notify_one();
     }
 
+    /// Marks this node as busy with a copy that makes room for writes that wait.
+    pub fn record_awaited_copy(&self, now: Instant) {
+        self.extend(now, self.me, MIN_ALLOWANCE);
+        self.progress.notify_one();
+    }
+
     /// Counts a node as busy with a large value for `span` from now, which suspends the timeouts of commands that wait for it.
     pub fn extend(&self, now: Instant, node: NodeId, span: Duration) {
         let until = now + span.min(MAX_ALLOWANCE);

@@ -357,8 +357,14 @@ impl Worker {
                 assert_ne!(to, self.node.me.id, "a node forwards nothing to itself");
                 if let ChainMessage::Forward { writes, .. } = &frame.message {
                     self.node.record_progress(writes.bytes());
+                } else if frame.is_bulk() && self.store.borrow().is_waiting_for_spread() {
+                    self.node.transfers.record_awaited_copy(self.node.now().instant);
                 }
                 self.unsent_frames.borrow_mut().push((to, frame));
+            }
+            Effect::SendWatches { to, handover } => {
+                // Without the message, the transactions that watch those keys abort.
+                let _ = self.node.connections.send(to, NodeMessage::Watches(handover));
             }
             Effect::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
                 let input = ownership::Input::CaughtUp { range, epoch, joiner, incarnation, bytes };

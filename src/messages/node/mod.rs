@@ -16,6 +16,7 @@ use crate::batch::BatchMessage;
 use crate::chain::ChainFrame;
 use crate::peer::Lane;
 use crate::request::RelayMessage;
+use crate::watches::WatchHandover;
 
 /// A message between two nodes. The connection identifies the sender and its incarnation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -32,6 +33,8 @@ pub enum NodeMessage {
     Relay(RelayMessage),
     /// Clients' commands and their replies as RESP bytes.
     Batch(BatchMessage),
+    /// The watched keys of a shard that is handed over.
+    Watches(WatchHandover),
 }
 
 impl NodeMessage {
@@ -41,8 +44,13 @@ impl NodeMessage {
             Self::Control(message) if message.is_bulk() => Lane::Bulk,
             Self::Control(_) | Self::Service(_) => Lane::Control,
             Self::Chain(frame) => lane_of(frame),
-            Self::Broker(_) | Self::Relay(_) | Self::Batch(_) => Lane::Data,
+            Self::Broker(_) | Self::Relay(_) | Self::Batch(_) | Self::Watches(_) => Lane::Data,
         }
+    }
+
+    /// Whether a node of level 9 knows this message. The others are sent only once all nodes support their level.
+    pub fn has_legacy_form(&self) -> bool {
+        !matches!(self, Self::Control(ControlMessage::Shards(_)) | Self::Watches(_))
     }
 }
 

@@ -3,7 +3,7 @@
 use super::{set_spread, settled_shards, until_packed, until_spread};
 use crate::backup::fill;
 use crate::exactly_once::counters::{self, Load};
-use crate::exactly_once::crowd::Progress;
+use crate::exactly_once::crowd::{self, Connection, Failures, Progress, Worker};
 use crate::exactly_once::jobs;
 use crate::mesh::{Mesh, Plan};
 use crate::number_from_environment;
@@ -42,6 +42,39 @@ fn a_mesh_spreads_grows_and_packs_again_without_an_error() {
     assert_replicas_agree(&mesh);
 }
 
+/// Watches a key that no other client changes, as arq does to enqueue a job. It drops the job if `EXEC` replies null.
+struct Watcher {
+    connection: Connection,
+    number: usize,
+    rounds: usize,
+}
+
+impl Worker for Watcher {
+    fn round(&mut self) -> Result<(), Failures> {
+        self.rounds += 1;
+        let key = format!("job:{}:{}", self.number, self.rounds);
+        let other = format!("queue:{}", self.number);
+        let exchange = |line: String, reply: &str| (line, reply.to_owned());
+        self.connection.expect(vec![exchange(format!("WATCH {key}"), "OK")])?;
+        self.connection.expect(vec![exchange(format!("EXISTS {key}"), "0")])?;
+        self.connection.expect(vec![
+            exchange("MULTI".into(), "OK"),
+            exchange(format!("SET {key} 1"), "QUEUED"),
+            exchange(format!("SET {other} 1"), "QUEUED"),
+            exchange("EXEC".into(), "[OK OK]"),
+        ])
+    }
+}
+
+#[test]
+fn no_watch_is_lost_while_a_mesh_spreads_grows_and_packs() {
+    let mut mesh = pinned::start(quick_plan("never").without_learning());
+    until_packed(&mesh);
+    let watcher = |number| Watcher { connection: Connection::open(&mesh, number % 2, 0), number, rounds: 0 };
+    let mut watchers: Vec<_> = (0..8).map(watcher).collect();
+    crowd::run(&mut watchers, |progress| spread_grow_and_pack(&mut mesh, progress));
+}
+
 #[test]
 fn a_packed_mesh_keeps_its_keys_through_a_crash_of_all_nodes_and_spreads_for_a_fourth_drone() {
     let mut mesh = pinned::start(quick_plan("auto").with("KEYVAL__ARCHIVE__MODE", "through"));
@@ -60,23 +93,33 @@ fn a_packed_mesh_keeps_its_keys_through_a_crash_of_all_nodes_and_spreads_for_a_f
     assert_replicas_agree(&mesh);
 }
 
-/// Two replicas of 15 MB fit three nodes of 12 MB only if they are spread.
-#[test]
-fn a_packed_mesh_that_fills_up_spreads_before_it_refuses_a_write() {
-    let mesh =
-        pinned::start(quick_plan("auto").with("KEYVAL__MEMORY__MAX", "12MiB").with("KEYVAL__MESH__RANGES", "64"));
+/// Two replicas of 15 MB fit three nodes of 12 MB only if they are spread. The first node is full
+/// sooner than the commander hears of its size.
+fn fill_beyond_one_node(policy: &str) -> Mesh {
+    let plan = quick_plan("auto").with("KEYVAL__MEMORY__MAX", "12MiB").with("KEYVAL__MEMORY__POLICY", policy);
+    let mesh = pinned::start(plan.with("KEYVAL__MESH__RANGES", "64"));
     until_packed(&mesh);
-    let mut client = connect(&mesh.nodes[0].client, 0);
+    let mut connection = Connection::open(&mesh, 0, 0);
     let value = "x".repeat(1_000);
-    for key in 0..13_000 {
-        assert_eq!(ask(&mut client, &format!("SET filled:{key} {value}")), "OK");
-        if key % 100 == 0 {
-            std::thread::sleep(std::time::Duration::from_millis(200)); // deliberate delay: a node fills in about 20 s
-        }
+    for first in (0..13_000).step_by(100) {
+        let writes = (first..first + 100).map(|key| (format!("SET filled:{key} {value}"), "OK".to_owned()));
+        connection.expect(writes.collect()).unwrap();
     }
     until_spread(&mesh);
     assert_eq!(key_count(&mesh), "13000");
+    mesh
+}
 
+#[test]
+fn a_packed_cache_that_fills_up_spreads_before_it_evicts_and_evicts_afterwards() {
+    let mesh = fill_beyond_one_node("allkeys-lru");
+    fill(&mesh, 30_000, 1_000);
+    assert!(key_count(&mesh).parse::<usize>().unwrap() < 30_000);
+}
+
+#[test]
+fn a_packed_mesh_that_fills_up_spreads_before_it_refuses_a_write() {
+    let mesh = fill_beyond_one_node("noeviction");
     let refusal = mesh.ask(0, &["MESH", "CONFIGURE", "placement.spread", "never"]).unwrap();
     assert!(format!("{refusal:?}").contains("REFUSED"), "{refusal:?}");
     assert_eq!(settled_shards(&mesh, 0)["spread"], "auto");

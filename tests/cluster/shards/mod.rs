@@ -18,7 +18,11 @@ fn settled_shards(mesh: &Mesh, node: usize) -> Value {
     let status = mesh.ctl(node, &["status"]).unwrap_or_default();
     let ranges = &status["ranges"];
     let is_still = status["well"] == true && ranges["loading"] == 0 && ranges["leaving"] == 0;
-    if is_still && status["progress"].is_null() { status["shards"].clone() } else { Value::Null }
+    if is_still && status["progress"].is_null() && status["shards"]["regrouping"] == false {
+        status["shards"].clone()
+    } else {
+        Value::Null
+    }
 }
 
 pub fn set_spread(mesh: &Mesh, value: &str) {

@@ -25,6 +25,7 @@ class WorkerSettings:
 async def enqueue_and_check():
     pool = await create_pool(WorkerSettings.redis_settings)
     jobs = [await pool.enqueue_job("add", n, n, _job_id=f"job-{n}") for n in range(10)]
+    assert None not in jobs
     assert await pool.enqueue_job("add", 0, 0, _job_id="job-0") is None
     assert [await job.result(timeout=60) for job in jobs] == list(range(0, 20, 2))
     await pool.aclose()

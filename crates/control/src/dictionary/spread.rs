@@ -5,12 +5,11 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use keyval_messages::events::{Event, EventKind};
-use keyval_messages::ownership::Chain;
 use keyval_types::{FeatureLevel, NodeId, RangeId};
 use serde::{Deserialize, Serialize};
 
 use super::Dictionary;
-use crate::spread::Spread;
+use crate::spread::{Spread, gains_memory_by_spreading};
 
 /// A longer reason for spreading is cut.
 const MAX_REASON_CHARS: usize = 200;
@@ -26,16 +25,15 @@ pub(super) struct Layout {
     /// The most ranges in a shard of a spread mesh. None until the data has been large.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     max_ranges: Option<NonZeroU16>,
-    /// The drones that held the packed shard when its memory made the mesh spread. Cleared when the
-    /// drones change.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    crowded: Vec<NodeId>,
+    /// The packed shard's memory has made the mesh spread, and its ranges are still moving.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_urgent: bool,
 }
 
 /// The layout of a mesh below feature level 10, which an upgrade keeps.
 impl Default for Layout {
     fn default() -> Self {
-        Self { spread: Spread::Always, reason: None, workers: BTreeMap::new(), max_ranges: None, crowded: Vec::new() }
+        Self { spread: Spread::Always, reason: None, workers: BTreeMap::new(), max_ranges: None, is_urgent: false }
     }
 }
 
@@ -168,17 +166,30 @@ impl Dictionary {
 
     pub(super) fn spread_urgently_for(&mut self, reason: &str) -> Result<Vec<Event>, String> {
         let events = self.spread_for(reason)?;
-        let crowded = self.chain(Self::PACKED_SHARD).serving().map(|holder| holder.node).collect();
-        Arc::make_mut(&mut self.layout).crowded = crowded;
+        Arc::make_mut(&mut self.layout).is_urgent = true;
         Ok(events)
     }
 
-    /// Whether a copy of this chain's shard makes room on drones that are filling up. It races
-    /// their writes, so `placement.budget` does not apply.
+    pub(super) fn end_urgency(&mut self) -> Result<Vec<Event>, String> {
+        if !self.is_spreading_urgently() {
+            return Err("the mesh is not being spread for its memory".into());
+        }
+        Arc::make_mut(&mut self.layout).is_urgent = false;
+        Ok(Vec::new())
+    }
+
+    /// Whether moves make room on drones that are filling up. They race the writes, so
+    /// `placement.budget` does not apply.
     #[doc(hidden)]
-    pub fn is_crowded(&self, chain: &Chain) -> bool {
-        let is_crowded = |node: NodeId| self.layout.crowded.contains(&node) && !self.is_draining(node);
-        !self.layout.crowded.is_empty() && chain.serving().all(|holder| is_crowded(holder.node))
+    pub fn is_spreading_urgently(&self) -> bool {
+        self.layout.is_urgent
+    }
+
+    /// Whether a drone that is full gets room by spreading, now or once the commander has noticed.
+    /// Until then its writes wait, and it neither evicts nor refuses.
+    #[doc(hidden)]
+    pub fn will_make_room(&self) -> bool {
+        (self.is_spreading_urgently() || self.may_spread()) && gains_memory_by_spreading(self)
     }
 
     /// Packing and spreading end the affinities and footprints, which describe the former shards.
@@ -187,7 +198,7 @@ impl Dictionary {
         let layout = Arc::make_mut(&mut self.layout);
         layout.spread = spread;
         layout.reason = reason;
-        layout.crowded.clear();
+        layout.is_urgent = false;
         if self.is_packed() != was_packed {
             self.affinities.clear();
             self.footprints = Arc::default();
@@ -202,9 +213,7 @@ impl Dictionary {
         if workers == self.layout.workers {
             return Err("the workers are known already".into());
         }
-        let layout = Arc::make_mut(&mut self.layout);
-        layout.workers = workers;
-        layout.crowded.clear();
+        Arc::make_mut(&mut self.layout).workers = workers;
         Ok(Vec::new())
     }
 }

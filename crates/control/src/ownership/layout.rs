@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use keyval_messages::ownership::{Chain, ReplicaState};
-use keyval_types::{NodeId, RangeId};
+use keyval_types::{FeatureLevel, NodeId, RangeId};
 
 use crate::dictionary::Dictionary;
 
@@ -95,6 +95,15 @@ pub(super) fn next_merge(dictionary: &Dictionary, settled: impl Iterator<Item = 
         let parents: Vec<RangeId> = shards.into_iter().take(MAX_PARENTS).take_while(fits).collect();
         (parents.len() > 1).then_some(parents)
     })
+}
+
+/// Whether some shards would still split or merge if no range had to move.
+pub(crate) fn needs_regroup(dictionary: &Dictionary) -> bool {
+    let shards = || dictionary.shards().map(|(id, _)| id);
+    let workers = dictionary.max_workers();
+    let needs_split = |id: RangeId| by_worker(dictionary, workers, dictionary.shard(id).ranges()).len() > 1;
+    dictionary.feature_level() >= FeatureLevel::SHARDS
+        && (next_merge(dictionary, shards()).is_some() || !dictionary.is_packed() && shards().any(needs_split))
 }
 
 /// Whether a chain has the target's head and replicas. The order of the others does not matter.

@@ -13,10 +13,9 @@ use crate::election::{Proposed, Published};
 use crate::groups::GroupChange;
 use crate::placement::Drone;
 use crate::spread::reason_from_drones;
-use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::Proposal;
-use keyval_messages::ownership::{Cause, Chain, Command, OwnershipMessage, SetChain};
-use keyval_types::{Epoch, Incarnation, Instant, NodeId, RangeId, Term};
+use keyval_messages::ownership::{Chain, Command, OwnershipMessage, SetChain};
+use keyval_types::{Incarnation, Instant, NodeId, RangeId, Term};
 
 use super::Effect;
 use super::allowed_regroups::AllowedRegroups;
@@ -25,7 +24,9 @@ use super::lease_terms::Adoptions;
 use super::liveness::Liveness;
 use super::node_changes::NodeChange;
 use super::pacing::{HandOverRounds, Pacer};
+use super::pending_steps::{Join, PendingSteps, QueryKind, promotes};
 use super::plan::Plan;
+use super::progress::{MoveProgress, Waits};
 use super::proposals::ProposalSlot;
 use super::regrouping::{Regrouper, SealState};
 use super::reports::{NodeIncarnation, ReplicaReports};
@@ -102,80 +103,12 @@ pub(super) struct LeaderState {
     settled: bool,
     /// Only non-urgent moves are in progress, so after a completed step the reconciliation loop can wait until `next_round`.
     is_only_rebalancing: bool,
-    /// The number of waiting ranges for each reason, as of the last pass of the reconciliation loop.
-    waiting: BTreeMap<WaitReason, usize>,
+    /// The mesh was being spread for its memory, and the last pass found that no more ranges can move.
+    has_made_room: bool,
+    /// What ranges waited for in the last pass of the reconciliation loop.
+    waits: Waits,
     /// How many ranges of the current repair or rebalance have moved, and which are left.
     moving: MoveProgress,
-}
-
-/// The progress of a repair or rebalance, as last reported in `Effect::Moves`.
-#[derive(Debug, Default)]
-struct MoveProgress {
-    /// The ranges that are still moving.
-    left: BTreeSet<RangeId>,
-    /// The number of ranges that have finished moving since `left` was last empty.
-    done: u32,
-}
-
-impl MoveProgress {
-    /// Reports the progress if it changed. Ranges that are `stuck`, waiting for a node or an operator, count as neither done nor left.
-    fn report(&mut self, left: BTreeSet<RangeId>, stuck: &BTreeSet<RangeId>, effects: &mut Vec<Effect>) {
-        if left == self.left {
-            return;
-        }
-        self.done += self.left.difference(&left).filter(|range| !stuck.contains(range)).count() as u32;
-        self.left = left;
-        effects.push(Effect::Moves { done: self.done, left: self.left.len() as u32 });
-        if self.left.is_empty() {
-            self.done = 0;
-        }
-    }
-}
-
-/// The next steps of all shards, grouped by kind.
-#[derive(Default)]
-struct PendingSteps {
-    changes: Vec<(Urgency, SetChain)>,
-    joins: Vec<Join>,
-    /// The ranges to query each node about.
-    ask: BTreeMap<(QueryKind, NodeId), Vec<(RangeId, Epoch)>>,
-    /// The heads to pause (park) for a hand-over: range, epoch, current head and next head.
-    park: Vec<(RangeId, Epoch, NodeId, NodeId)>,
-    /// The shards that are ready for the split that they need.
-    splits: Vec<RangeId>,
-    /// The shards that are at their target and ready for a merge.
-    mergeable: Vec<RangeId>,
-    /// The number of ranges that wait for each reason.
-    waiting: BTreeMap<WaitReason, usize>,
-    /// The number of shards whose joiner has not caught up.
-    loading: usize,
-    /// The ranges that are being repaired or moved, and need neither an operator nor an absent node to finish.
-    moving: BTreeSet<RangeId>,
-    /// Ranges that wait for a node to return, or for an operator.
-    stuck: BTreeSet<RangeId>,
-    /// Some range needs an urgent chain change, possibly after a remaining replica has confirmed that it serves the range.
-    urgent: bool,
-    /// Some moving range is under-replicated.
-    under_replicated: bool,
-}
-
-/// What the commander asks replicas before it changes a chain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum QueryKind {
-    /// Whether the replica serves the ranges, which must be confirmed before another replica is dropped (guard G19 in
-    /// docs/internals/protocol.md).
-    Vouch,
-    /// Which copies the node has of ranges that have lost all serving replicas.
-    Recollect,
-}
-
-/// A pending change that adds a replica to a range.
-struct Join {
-    /// The range is under-replicated, or will be once the draining nodes have left.
-    lacks: bool,
-    /// The number of serving replicas that are neither draining nor restarting.
-    copies: usize,
-    change: SetChain,
 }
 
 /// The number of shards that one drone is loading.
@@ -221,7 +154,8 @@ impl LeaderState {
             review_at: Some(now),
             settled: false,
             is_only_rebalancing: false,
-            waiting: BTreeMap::new(),
+            has_made_room: false,
+            waits: Waits::default(),
             moving: MoveProgress::default(),
         }
     }
@@ -298,9 +232,11 @@ impl LeaderState {
             return;
         }
         let proposal = self.requests.next(now, dictionary, &self.liveness).or_else(|| self.adoptions.next(now));
+        let ends_urgency = self.has_made_room && dictionary.is_spreading_urgently();
         let proposal = proposal
             .or_else(|| self.create_ranges(now, dictionary).map(Proposal::from))
             .or_else(|| self.record_workers(dictionary))
+            .or_else(|| ends_urgency.then(|| GroupChange::EndUrgency.to_proposal()))
             .or_else(|| reason_from_drones(dictionary).map(|reason| GroupChange::Spread(reason).to_proposal()));
         if let Some(proposal) = proposal {
             self.nodes.propose(now, last_id, proposal, effects);
@@ -323,6 +259,7 @@ impl LeaderState {
     }
 
     fn review_ranges(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
+        self.pacer.is_lifted = dictionary.is_spreading_urgently();
         self.advance_regroup(now, dictionary, last_id, effects);
         let allowed = match self.regroups {
             true => AllowedRegroups::new(now, dictionary, &self.liveness, &self.restarting, &self.target),
@@ -337,10 +274,12 @@ impl LeaderState {
         if steps.moving.is_empty() {
             self.pacer.finish();
         }
+        let will_split = allowed.splits && steps.stuck.is_empty();
+        self.has_made_room = dictionary.is_spreading_urgently() && steps.moving.is_empty() && !will_split;
         self.moving.report(std::mem::take(&mut steps.moving), &steps.stuck, effects);
         let awaits_regroup = is_regrouping || allowed.is_on_hold || self.regrouper.awaits_retry(now);
         self.settled = steps.is_empty() && self.chains.is_idle() && self.restarting.is_empty() && !awaits_regroup;
-        self.report_waiting(dictionary, &steps, effects);
+        self.waits.report(self.term, dictionary, &steps.waiting, effects);
         let timing = &dictionary.settings.timing;
         let beat = timing.heartbeat_interval();
         self.send_queries(now, &steps, beat, last_id, effects);
@@ -552,11 +491,11 @@ impl LeaderState {
         loading
     }
 
-    /// Whether copying a range is exempt from the rate limit on moves: it is under-replicated, its drones are filling up, or all
+    /// Whether copying a range is exempt from the rate limit on moves: it is under-replicated, or all
     /// its replicas are about to leave or restart and would take its data with them.
     fn is_exempt(&self, dictionary: &Dictionary, chain: &Chain) -> bool {
         let is_leaving = chain.serving().count() > 1 && !chain.serving().any(|it| self.stays(dictionary, it.node));
-        is_leaving || dictionary.is_under_replicated(chain) || dictionary.is_crowded(chain)
+        is_leaving || dictionary.is_under_replicated(chain)
     }
 
     /// Sends the queries that must precede chain changes (`QueryKind`), one per node and kind for all its ranges. Repeats them
@@ -638,54 +577,9 @@ impl LeaderState {
         given
     }
 
-    /// Emits an event when ranges start to wait for something that may need an operator.
-    fn report_waiting(&mut self, dictionary: &Dictionary, steps: &PendingSteps, effects: &mut Vec<Effect>) {
-        for (why, ranges) in &steps.waiting {
-            if self.waiting.contains_key(why) {
-                continue;
-            }
-            if let Some(text) = describe_wait(dictionary, *why) {
-                let node = match why {
-                    WaitReason::Silent(node)
-                    | WaitReason::Absent(node)
-                    | WaitReason::Member(node)
-                    | WaitReason::Copy(node)
-                    | WaitReason::Archive(node) => Some(*node),
-                    WaitReason::Partitioned(node, _) | WaitReason::ArchiveFailed(node) => Some(*node),
-                    WaitReason::Loading
-                    | WaitReason::Busy
-                    | WaitReason::Regrouping
-                    | WaitReason::Operator
-                    | WaitReason::Drones => None,
-                };
-                effects.push(Effect::Note(Event {
-                    kind: EventKind::Noticed,
-                    term: self.term,
-                    version: dictionary.version,
-                    node,
-                    ranges: Vec::new(),
-                    text: if *ranges == 1 {
-                        format!("1 range waits: {text}")
-                    } else {
-                        format!("{ranges} ranges wait: {text}")
-                    },
-                }));
-            }
-        }
-        self.waiting.clone_from(&steps.waiting);
-    }
-
     /// What the commander is doing and waiting for, one line each.
     pub fn activity(&self, dictionary: &Dictionary) -> Vec<String> {
-        let mut lines: Vec<String> = Vec::new();
-        for (why, ranges) in &self.waiting {
-            let text = describe_wait(dictionary, *why).unwrap_or_else(|| match why {
-                WaitReason::Busy => "the head was too busy to hand over; retrying soon".into(),
-                WaitReason::Regrouping => "their shard is being split or merged".into(),
-                _ => "a joiner is receiving its copy".into(),
-            });
-            lines.push(format!("{ranges} ranges: {text}"));
-        }
+        let mut lines = self.waits.activity(dictionary);
         let parked: usize = self.reports.told_to_park().map(|shard| dictionary.shard(shard).ranges().len()).sum();
         if parked > 0 {
             lines.push(format!("{parked} ranges: the head is handing over"));
@@ -694,87 +588,4 @@ impl LeaderState {
         lines.extend(self.adoptions.activity(self.me, dictionary));
         lines
     }
-}
-
-impl PendingSteps {
-    fn ask(&mut self, kind: QueryKind, by: impl Iterator<Item = NodeId>, range: (RangeId, Epoch)) {
-        by.for_each(|node| self.ask.entry((kind, node)).or_default().push(range));
-    }
-
-    /// Whether a pending change repairs an under-replicated range, or completes a hand-over for which a head has paused. Other
-    /// changes wait for the next batch ([`Pacer::round_interval`]).
-    fn has_blocking_change(&self, dictionary: &Dictionary) -> bool {
-        let lacks = |change: &SetChain| dictionary.is_under_replicated(dictionary.chain(change.range));
-        let hands_over = |change: &SetChain| matches!(change.cause, Cause::HandedOver { .. });
-        let presses = |(_, change): &(Urgency, SetChain)| hands_over(change) || lacks(change);
-        self.changes.iter().any(presses) || self.joins.iter().any(|join| lacks(&join.change))
-    }
-
-    fn has_urgent_change(&self) -> bool {
-        self.changes.iter().any(|(urgency, _)| *urgency < Urgency::Progress)
-    }
-
-    fn is_empty(&self) -> bool {
-        self.changes.is_empty()
-            && self.joins.is_empty()
-            && self.ask.is_empty()
-            && self.park.is_empty()
-            && self.waiting.is_empty()
-    }
-}
-
-/// Whether a chain change promotes a joining replica from loading to serving.
-fn promotes(change: &SetChain) -> bool {
-    matches!(change.cause, Cause::CaughtUp(_))
-}
-
-/// Describes why ranges wait. None for waits that end without outside help.
-fn describe_wait(dictionary: &Dictionary, why: WaitReason) -> Option<String> {
-    Some(match why {
-        WaitReason::Loading | WaitReason::Busy | WaitReason::Regrouping => return None,
-        WaitReason::Partitioned(one, other) => format!(
-            "{} and {} cannot reach each other; check the network between them",
-            dictionary.name_of(one),
-            dictionary.name_of(other)
-        ),
-        WaitReason::Silent(node) => match dictionary.presumed_dead_after() {
-            Some(span) => {
-                let span = dictionary.settings.timing.for_grantor(span);
-                format!(
-                    "{} has the only replica and does not answer; it is declared dead after {span:?} of silence",
-                    dictionary.name_of(node)
-                )
-            }
-            None => format!(
-                "{} has the last replica and is silent; if its process has exited, restart it or drop it",
-                dictionary.name_of(node)
-            ),
-        },
-        WaitReason::Member(node) => format!(
-            "{} is silent and may have newer writes; after {:?} the archive of a restarted replica is used",
-            dictionary.name_of(node),
-            dictionary.settings.wait_for_members
-        ),
-        WaitReason::Absent(node) => format!(
-            "{} is silent and may return soon with most of the data; after {:?} another drone receives a copy",
-            dictionary.name_of(node),
-            dictionary.settings.repair_after
-        ),
-        WaitReason::Copy(node) => format!(
-            "all replicas are lost, and {} may have the newest copy; restart it or drop it",
-            dictionary.name_of(node)
-        ),
-        WaitReason::Archive(node) => format!(
-            "all replicas restarted, and the archive of {} may have the newest copy; restart it or drop it",
-            dictionary.name_of(node)
-        ),
-        WaitReason::ArchiveFailed(node) => {
-            format!(
-                "{} cannot take a replica, because its archive has failed; check its disk",
-                dictionary.name_of(node)
-            )
-        }
-        WaitReason::Operator => "all replicas are lost, and replication.on_total_loss is wait".into(),
-        WaitReason::Drones => "all replicas are lost, and no drone is up to take the ranges".into(),
-    })
 }

@@ -62,6 +62,8 @@ const TINY_RUN: u32 = 64;
 pub(super) struct Pacer {
     /// The budget for moving ranges, in bytes per second. None is unlimited.
     budget: Option<u64>,
+    /// The budget does not apply, because the moves make room on drones that are filling up.
+    pub is_lifted: bool,
     /// A moving average of the size of recently copied ranges, in bytes.
     average_bytes: u64,
     /// How many of the most recently copied ranges in a row were at most `TINY_BYTES`.
@@ -79,12 +81,12 @@ impl Default for Pacer {
 impl Pacer {
     /// Creates a limiter for a budget in bytes per second. None is unlimited.
     pub fn new(budget: Option<u64>) -> Self {
-        Self { budget, average_bytes: 0, tiny_run: 0, next: Instant(0) }
+        Self { budget, is_lifted: false, average_bytes: 0, tiny_run: 0, next: Instant(0) }
     }
 
     /// The budget in bytes per second that applies now. None (unlimited) while the copied ranges are tiny.
     fn limit(&self) -> Option<u64> {
-        self.budget.filter(|_| !self.are_ranges_tiny())
+        self.budget.filter(|_| !self.is_lifted && !self.are_ranges_tiny())
     }
 
     fn are_ranges_tiny(&self) -> bool {

@@ -76,6 +76,11 @@ fn usable_drones(dictionary: &Dictionary) -> usize {
     dictionary.drones().filter(|member| member.serves() && !member.drains).count()
 }
 
+/// While every drone holds every key, spreading gains no memory.
+pub(crate) fn gains_memory_by_spreading(dictionary: &Dictionary) -> bool {
+    usable_drones(dictionary) > usize::from(dictionary.settings.factor)
+}
+
 /// Why the mesh should be spread for its number of drones, if so.
 pub(crate) fn reason_from_drones(dictionary: &Dictionary) -> Option<String> {
     let drones = usable_drones(dictionary);

@@ -9,6 +9,7 @@ use super::shard_size::MAX_SHARD_BYTES;
 use super::{Spread, max_packed_drones};
 use crate::dictionary::Dictionary;
 use crate::groups::show_bytes;
+use crate::ownership::needs_regroup;
 
 /// The field `shards` of `MESH STATUS`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +20,8 @@ pub struct ShardsStatus {
     pub spread: Spread,
     /// Whether all ranges belong in one shard. They are still on their way while `total` exceeds 1.
     pub packed: bool,
+    /// Whether shards have yet to be split or merged.
+    pub regrouping: bool,
     /// The same in words, with what would spread the mesh or why it is spread.
     pub summary: String,
 }
@@ -31,6 +34,7 @@ impl ShardsStatus {
             total,
             spread: dictionary.spread(),
             packed: dictionary.is_packed(),
+            regrouping: needs_regroup(dictionary),
             summary: describe(dictionary, total),
         }
     }
@@ -89,6 +93,7 @@ mod tests {
         mesh.settle();
         let status = ShardsStatus::of(&mesh.dictionary);
         assert!(status.summary.contains("spread because it reached 4 drones"), "{status:?}");
+        assert!(!status.regrouping);
         let counts = ShardCounts::by_node(&mesh.dictionary);
         assert_eq!(counts.values().map(|it| it.heads).sum::<usize>(), status.total);
         assert_eq!(counts.values().map(|it| it.holds).sum::<usize>(), 2 * status.total);

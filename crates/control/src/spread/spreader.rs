@@ -5,7 +5,7 @@ use std::time::Duration;
 use keyval_types::{Database, Instant};
 
 use super::shard_size::MAX_SHARD_BYTES;
-use super::usable_drones;
+use super::{gains_memory_by_spreading, usable_drones};
 use crate::dictionary::Dictionary;
 use crate::groups::{Loads, RangeFigures, show_bytes};
 use crate::memory_rules::Scope;
@@ -100,8 +100,7 @@ fn reason_from_memory(dictionary: &Dictionary, loads: &Loads, figures: RangeFigu
             show_bytes(MAX_SHARD_BYTES)
         ));
     }
-    // While every drone holds every key, spreading gains no memory.
-    if usable_drones(dictionary) <= usize::from(dictionary.settings.factor) {
+    if !gains_memory_by_spreading(dictionary) {
         return None;
     }
     let of_nodes = loads.nodes().map(|(_, load)| load.memory_limit).filter(|limit| *limit > 0);

@@ -12,6 +12,7 @@ mod context;
 mod execution;
 mod ranges;
 pub(crate) mod replication;
+mod watches;
 
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::ownership::Chain;
+use keyval_messages::watches::WatchHandover;
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
 pub(super) use context::{Context, StoreContext};
@@ -48,6 +50,8 @@ use crate::exactly_once::WriteId;
 pub(super) struct ShardReplica {
     pub replication: Replication,
     pub ranges: Ranges,
+    /// The watched keys that the head of this epoch has sent for a handover.
+    received_watches: Option<WatchHandover>,
 }
 
 /// One range of a replica, with its shard's log.
@@ -64,10 +68,14 @@ pub(super) struct RangeRef<'a> {
 }
 
 impl ShardReplica {
+    fn new(replication: Replication, executions: RangeMap<Execution>) -> Self {
+        Self { replication, ranges: Ranges::new(executions), received_watches: None }
+    }
+
     /// One range that was loaded from the archive. It serves nothing until its chain lists it.
     pub fn from_archive(range: RangeId, archived: ArchivedCopy, keyspace: Keyspace) -> Self {
         let executions = RangeMap::new([(range, Execution::new(range, keyspace))]);
-        Self { replication: Replication::from_archive(range, archived), ranges: Ranges::new(executions) }
+        Self::new(Replication::from_archive(range, archived), executions)
     }
 
     /// Builds a shard's replica from all that this node has of its ranges, which may be nothing.
@@ -75,7 +83,7 @@ impl ShardReplica {
     pub fn assemble(shard: &Shard, fragments: Vec<Self>, ctx: &mut Context) -> Self {
         let mut logs = Vec::new();
         let mut executions = BTreeMap::new();
-        for Self { replication, ranges } in fragments {
+        for Self { replication, ranges, .. } in fragments {
             for (range, mut execution) in ranges.executions.into_entries() {
                 if replication.has_copy_of(range) {
                     executions.insert(range, execution);
@@ -94,14 +102,14 @@ impl ShardReplica {
         let execution = |range: &RangeId| {
             (*range, executions.remove(range).unwrap_or_else(|| Execution::new(*range, Keyspace::new())))
         };
-        Self { replication, ranges: Ranges::new(RangeMap::new(shard.ranges().iter().map(execution))) }
+        Self::new(replication, RangeMap::new(shard.ranges().iter().map(execution)))
     }
 
     /// Cuts the replica into one fragment for each shard that has some of its ranges.
     pub fn into_fragments(self, shard_of: impl Fn(RangeId) -> RangeId, ctx: &mut Context) -> Vec<Self> {
         let logs = self.replication.into_fragments(&shard_of, ctx);
         let parts = logs.into_iter().zip(self.ranges.executions.split_by(shard_of));
-        parts.map(|(replication, executions)| Self { replication, ranges: Ranges::new(executions) }).collect()
+        parts.map(|(replication, executions)| Self::new(replication, executions)).collect()
     }
 
     /// Sends a fragment's clients to the next worker, and takes it out of this store's accounts.
@@ -150,8 +158,15 @@ impl ShardReplica {
 
     /// Adopts a newer committed chain. Returns whether the copy is still needed.
     pub fn adopt(&mut self, chain: &Arc<Chain>, promises: &BTreeMap<NodeId, Instant>, ctx: &mut Context) -> bool {
+        let generation = self.replication.chain().generation;
         let Some(tenure) = self.replication.adopt(&mut self.ranges, chain, promises, ctx) else { return true };
         self.for_each_range(|range| range.execution.begin_epoch(range.replication, tenure, ctx));
+        let has_taken_over = self.replication.is_head() && chain.generation == generation;
+        if let Some(handover) =
+            self.received_watches.take().filter(|it| has_taken_over && it.epoch.next() == chain.epoch)
+        {
+            watches::import(handover, ctx);
+        }
         self.ranges.touch_all();
         self.replication.is_needed(ctx)
     }
@@ -195,7 +210,7 @@ impl ShardReplica {
     }
 
     fn settle_ranges(&mut self, due: &[RangeId], ctx: &mut Context) {
-        let Self { replication, ranges } = self;
+        let Self { replication, ranges, .. } = self;
         due.iter().for_each(|range| ranges.executions[*range].update_memory_use(replication, ctx.shared));
         replication.advance(ranges, ctx);
         ranges.send_replies(replication, ctx);
@@ -211,7 +226,7 @@ impl ShardReplica {
             // The new writes must also go to a joining replica that is receiving a full copy, and may exceed the buffer for it.
             replication.send_parts(ranges, ctx);
         }
-        replication.forward(ranges, ctx);
+        replication.forward_in_batches(ranges, ctx);
         ranges.announce(due, replication, ctx);
         // Timeouts come before `report_parked`: an overdue reply may be all that keeps the head from being ready for a handover.
         for range in due {
@@ -222,7 +237,7 @@ impl ShardReplica {
             ranges.note_waiting(*range);
         }
         let has_waiting_replies = ranges.has_waiting_replies();
-        replication.report_parked(has_waiting_replies, ctx);
+        replication.report_parked(has_waiting_replies, watches::send_to_replicas, ctx);
         replication.finish_step(ranges, ctx);
         let deadline = replication.next_deadline(ranges.has_waiting(), has_waiting_replies, ctx);
         ctx.shared.alarms.wake_by(&mut ranges.executions[replication.id()], deadline);

@@ -42,6 +42,7 @@ impl Store {
                 self.touched.push(execution.range());
             }
         });
+        self.shared.watches.groups_version = self.shared.groups.version();
     }
 
     pub(super) fn adopt_databases(&mut self, dictionary: &Dictionary) {

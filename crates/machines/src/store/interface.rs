@@ -17,6 +17,7 @@ use keyval_messages::cross_range::Overdue;
 use keyval_messages::heartbeat::FullNodes;
 use keyval_messages::pubsub::Announcement;
 use keyval_messages::request::{Outcome, RangeRequest};
+use keyval_messages::watches::WatchHandover;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp};
 
 /// The outcomes of consecutive commands of a batch. Replicated writes finish one by one, so a single outcome needs no allocation.
@@ -63,6 +64,15 @@ pub enum Input {
         incarnation: Incarnation,
         /// The message, with its range and epoch.
         frame: ChainFrame,
+    },
+    /// The watched keys of a head that is handing its shard over.
+    Watches {
+        /// The node that sent them.
+        from: NodeId,
+        /// The sender's incarnation.
+        incarnation: Incarnation,
+        /// The keys, with their shard and epoch.
+        handover: WatchHandover,
     },
     /// The data or bulk connection to a peer was established. The ranges in which that peer is a neighbour resynchronise.
     LinkUp(NodeId),
@@ -168,6 +178,13 @@ pub enum Effect {
         to: NodeId,
         /// The message, with its range and epoch.
         frame: ChainFrame,
+    },
+    /// Sends the watched keys of a shard to a replica that may become its head, ahead of later replication messages.
+    SendWatches {
+        /// The node to send them to.
+        to: NodeId,
+        /// The keys, with their shard and epoch.
+        handover: WatchHandover,
     },
     /// Tells the commander that a joining replica has caught up, and that writes now wait for its acknowledgements (guard G15).
     CaughtUp {

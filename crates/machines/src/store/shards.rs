@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use keyval_control::dictionary::{Dictionary, Shard};
 use keyval_control::heartbeat::Adoption;
+use keyval_messages::watches::WatchedKeys;
 use keyval_types::{Now, RangeId, Version};
 
 use super::{Effect, Store};
@@ -21,7 +22,8 @@ pub struct Handoff {
     /// The version of the dictionary that gives the ranges to that worker.
     version: Version,
     ranges: Vec<RangeId>,
-    fragments: Vec<ShardReplica>,
+    /// Each with the keys that clients watch in it.
+    fragments: Vec<(ShardReplica, WatchedKeys)>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -80,11 +82,12 @@ impl Store {
         for handoff in handoffs {
             handoff.ranges.iter().for_each(|range| self.custody.toggle(*range));
             ranges.extend(handoff.ranges);
-            for mut fragment in handoff.fragments {
+            for (mut fragment, watched) in handoff.fragments {
                 if fragment.replication.is_spare_copy() {
                     self.extend_retention(now);
                 }
                 fragment.enter_store(&mut Context { now, shared: &mut self.shared, effects, expected: 1 });
+                self.shared.watches.import(watched, self.shared.groups.version(), now.instant);
                 self.replicas.insert(fragment);
             }
         }
@@ -133,11 +136,12 @@ impl Store {
             self.flush_archive_now(now, effects);
             let empty = || Handoff { version: dictionary.version, ranges: Vec::new(), fragments: Vec::new() };
             let handoff = handoffs.entry(worker).or_insert_with(empty);
-            let mut fragment = self.replicas.remove(range);
-            if let Some(fragment) = &mut fragment {
+            let fragment = self.replicas.remove(range).map(|mut fragment| {
+                let watched = self.shared.watches.export(fragment.replication.ranges());
                 fragment.leave_store(&mut Context { now, shared: &mut self.shared, effects, expected: 1 });
-            }
-            let moved = fragment.as_ref().map_or(std::slice::from_ref(&range), |it| it.replication.ranges());
+                (fragment, watched)
+            });
+            let moved = fragment.as_ref().map_or(std::slice::from_ref(&range), |(it, _)| it.replication.ranges());
             moved.iter().for_each(|range| self.custody.toggle(*range));
             handoff.ranges.extend(moved);
             handoff.fragments.extend(fragment);

@@ -36,6 +36,7 @@ impl Node {
                 self.on_outcomes(ticket, from, outcomes.into_vec(), out)
             }
             store::Effect::Send { to, frame } => out.push(Output::Send(to, NodeMessage::Chain(frame))),
+            store::Effect::SendWatches { to, handover } => out.push(Output::Send(to, NodeMessage::Watches(handover))),
             store::Effect::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
                 let input = ownership::Input::CaughtUp { range, epoch, joiner, incarnation, bytes };
                 self.post(NodeInput::Ownership(input));

@@ -52,6 +52,7 @@ impl World {
             NodeMessage::Relay(RelayMessage::Carried { .. })
             | NodeMessage::Batch(BatchMessage::Replies(_) | BatchMessage::Memory(_))
             | NodeMessage::Chain(_)
+            | NodeMessage::Watches(_)
             | NodeMessage::Broker(_) => Kind::InOrder,
         };
         let frame = (self.parcel(message), kind);
@@ -178,6 +179,9 @@ impl World {
                     let receiver = name(node.me().0);
                     match &message {
                         NodeMessage::Control(ControlMessage::Shards(message)) => {
+                            self.trace.log(at, Some(receiver), || format!("receives from {sender}: {message:?}"));
+                        }
+                        NodeMessage::Watches(message) => {
                             self.trace.log(at, Some(receiver), || format!("receives from {sender}: {message:?}"));
                         }
                         _ => self.trace.log_message(at, sender, receiver, &legacy::encode(message.clone())),

@@ -158,5 +158,6 @@ fn name_and_range(message: &NodeMessage) -> (String, Option<RangeId>) {
         NodeMessage::Service(message) => (variant_name(message), None),
         NodeMessage::Batch(message) => (variant_name(message), None),
         NodeMessage::Broker(message) => (variant_name(message), None),
+        NodeMessage::Watches(handover) => (variant_name(message), Some(handover.shard)),
     }
 }

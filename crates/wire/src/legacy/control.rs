@@ -18,8 +18,7 @@ pub(super) fn encode(message: ControlMessage) -> PeerMessage {
         ControlMessage::Heartbeat(message) => PeerMessage::Heartbeat(encode_liveness(message)),
         ControlMessage::Ownership(message) => PeerMessage::Ownership(message),
         ControlMessage::Commander(message) => PeerMessage::Ownership(encode_for_commander(message)),
-        // No frame has this form, because only meshes of level 10 have shards. The empty answer has no effect.
-        ControlMessage::Shards(_) => PeerMessage::Ownership(OwnershipMessage::Vouched { id: 0, ranges: Vec::new() }),
+        ControlMessage::Shards(_) => super::without_effect(),
         ControlMessage::Observed(observations) => PeerMessage::Monitoring(MonitoringMessage::Observed(observations)),
     }
 }

@@ -10,6 +10,7 @@ pub mod requests;
 pub mod services;
 
 use keyval_messages::node::NodeMessage;
+use keyval_messages::ownership::OwnershipMessage;
 use keyval_messages::peer::PeerMessage;
 
 /// The form of a message that a node of level 9 understands.
@@ -21,7 +22,13 @@ pub fn encode(message: NodeMessage) -> PeerMessage {
         NodeMessage::Chain(frame) => PeerMessage::Chain(frame),
         NodeMessage::Relay(message) => PeerMessage::Relay(requests::encode(message)),
         NodeMessage::Batch(message) => PeerMessage::Batch(batches::encode(message)),
+        NodeMessage::Watches(_) => without_effect(),
     }
+}
+
+/// What the released types show for a message that has no legacy form: an empty answer. It is never sent.
+fn without_effect() -> PeerMessage {
+    PeerMessage::Ownership(OwnershipMessage::Vouched { id: 0, ranges: Vec::new() })
 }
 
 /// The inverse of [`encode`]. None if the inner message is malformed or unknown. The receiver ignores it, as nodes of level 9 do.

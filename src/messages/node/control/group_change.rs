@@ -61,11 +61,13 @@ pub enum GroupChange {
     /// Spreads a mesh that `placement.spread = auto` has kept packed, for this reason. Needs
     /// feature level 10. The table and its version stay as they are.
     Spread(String),
-    /// Like `Spread`, but the shard's memory is running out, so its copies are not throttled.
+    /// Like `Spread`, but the shard's memory is running out, so moves are not throttled.
     SpreadUrgently(String),
     /// Sets the most ranges in a shard of a spread mesh, which bounds its bytes. Needs feature
     /// level 10. The table and its version stay as they are.
     LimitShards(NonZeroU16),
+    /// The moves of `SpreadUrgently` have ended, or cannot go on.
+    EndUrgency,
 }
 
 impl GroupChange {

@@ -69,6 +69,7 @@ impl Edit {
             | GroupChange::Unfollow(..)
             | GroupChange::Spread(_)
             | GroupChange::SpreadUrgently(_)
+            | GroupChange::EndUrgency
             | GroupChange::LimitShards(_) => {}
         }
         Ok(self)

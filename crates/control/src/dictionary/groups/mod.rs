@@ -90,6 +90,7 @@ impl Dictionary {
             GroupChange::Follow(range, affinity) => self.affinities.get(range) != Some(affinity),
             GroupChange::Unfollow(range, _) => self.affinities.contains_key(range),
             GroupChange::Spread(_) | GroupChange::SpreadUrgently(_) => self.may_spread(),
+            GroupChange::EndUrgency => self.is_spreading_urgently(),
             GroupChange::LimitShards(ranges) => self.max_shard_ranges() != usize::from(ranges.get()),
             _ => !edit.events.is_empty(),
         })
@@ -137,7 +138,10 @@ impl Dictionary {
             GroupChange::Follow(range, _) | GroupChange::Unfollow(range, _) => {
                 self.describe_affinity(*range).into_iter().collect()
             }
-            GroupChange::Spread(_) | GroupChange::SpreadUrgently(_) | GroupChange::LimitShards(_) => Vec::new(),
+            GroupChange::Spread(_)
+            | GroupChange::SpreadUrgently(_)
+            | GroupChange::EndUrgency
+            | GroupChange::LimitShards(_) => Vec::new(),
             GroupChange::Memory(change) => self.describe_memory_rule(&change.target),
             GroupChange::Pin(pins) => vec![match (self.is_changing_pin(), *pins) {
                 (false, _) => format!("{PIN_ZERO} is {pins}"),
@@ -159,6 +163,7 @@ impl Dictionary {
             GroupChange::Unfollow(range, reason) => return self.unfollow(*range, reason),
             GroupChange::Spread(reason) => return self.spread_for(reason),
             GroupChange::SpreadUrgently(reason) => return self.spread_urgently_for(reason),
+            GroupChange::EndUrgency => return self.end_urgency(),
             GroupChange::LimitShards(ranges) => return self.limit_shards(*ranges),
             _ => {}
         }

@@ -106,9 +106,9 @@ impl MeshView {
         chain.serving().count() < self.factor
     }
 
-    /// See [`Dictionary::is_crowded`].
-    pub fn is_crowded(&self, chain: &Chain) -> bool {
-        self.dictionary.as_ref().is_some_and(|dictionary| dictionary.is_crowded(chain))
+    /// See [`Dictionary::is_spreading_urgently`].
+    pub fn is_spreading_urgently(&self) -> bool {
+        self.dictionary.as_ref().is_some_and(|dictionary| dictionary.is_spreading_urgently())
     }
 
     /// Whether a serving replica of a chain is on a node that is leaving the mesh.

@@ -352,14 +352,15 @@ impl Queue {
 
 impl Execution {
     /// Until when this range's timeouts are suspended, because it waits for a replica or an archive that is busy with a large
-    /// value, or for a long script.
+    /// value, for a long script, or for copies that make room.
     #[inline]
     pub(super) fn deadlines_suspended_until(&self, replication: &Replication, ctx: &Context) -> Option<Instant> {
-        let (now, StoreContext { large_transfers, archive, limits, .. }) = (ctx.instant(), &*ctx.shared);
+        let (now, StoreContext { large_transfers, archive, limits, memory, .. }) = (ctx.instant(), &*ctx.shared);
         if large_transfers.latest() <= now {
             return None;
         }
-        let is_waiting = !replication.is_clean() || self.is_lent() || archive.is_full(limits);
+        let is_waiting =
+            !replication.is_clean() || self.is_lent() || archive.is_full(limits) || memory.is_waiting_for_spread();
         Some(large_transfers.until_in(replication.chain())).filter(|until| is_waiting && now < *until)
     }
 

@@ -2,11 +2,12 @@
 //!
 //! `WATCH` gives a key an entry unless it has one, and replies with a [`WatchToken`]. Every write removes the entries of the keys
 //! that it changes. `EXEC` runs only if each of its watched keys has an entry that is no younger than its token. So losing an entry
-//! can abort a transaction but never wrongly admits one, whether by a change of head, a restart, an overflow, old age, or a
+//! can abort a transaction but never wrongly admits one, whether by a failover, a restart, an overflow, old age, or a
 //! collision of hashes.
 //!
 //! - The table knows no clients. An entry counts its watchers so that it can go early, and ages out if one of them vanishes.
-//! - An entry lives within one unbroken tenure of the head, which sees every write of that time.
+//! - An entry lives at the head, which sees every write. It moves on only while the shard accepts none: to the next worker in a
+//!   split or merge, and to the next head in a handover (guard G34 in docs/internals/protocol.md).
 //! - The reply to `WATCH` waits until all earlier writes are clean, so that the client's next read reflects them at any replica.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use keyval_engine::commands::transaction::{WatchRequest, WatchToken, Watched};
 use keyval_engine::commands::{Args, Txn};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::client::Reply;
+use keyval_messages::watches::{WatchedKey, WatchedKeys};
 use keyval_messages::writes::WriteRef;
 use keyval_types::{Epoch, Instant, RangeId};
 use twox_hash::XxHash3_64;
@@ -46,11 +48,13 @@ pub(crate) struct Watches {
     entries: BTreeMap<KeyId, Entry>,
     by_age: BTreeSet<(Instant, KeyId)>,
     next_serial: u64,
+    /// The version of the key groups under which the keys belong to their ranges.
+    pub groups_version: u64,
 }
 
 #[derive(Clone, Debug)]
 struct Entry {
-    /// None if the key is too long, or shares its hash with another watched key.
+    /// None if the key is too long, shares its hash with another watched key, or was watched at another store.
     key: Option<Box<[u8]>>,
     /// The key has not changed since the `WATCH` that got this token.
     created: WatchToken,
@@ -112,6 +116,37 @@ impl Watches {
     /// Forgets the watched keys of a range, except those that are known to stay in it (guard K3 in docs/internals/protocol.md).
     pub(super) fn forget_departed(&mut self, range: RangeId, stays: impl Fn(&[u8]) -> bool) {
         self.remove_in(range, |entry| !entry.key.as_deref().is_some_and(&stays));
+    }
+
+    /// The watched keys of ranges that accept no more writes here, for the store that heads them next.
+    pub fn export(&self, ranges: &[RangeId]) -> WatchedKeys {
+        let entries = ranges.iter().flat_map(|range| self.entries.range((*range, 0)..=(*range, u64::MAX)));
+        let keys = entries.map(|(&(range, hash), entry)| WatchedKey {
+            range,
+            hash,
+            since: (entry.created.epoch, entry.created.serial),
+            watchers: entry.watchers,
+            exists: entry.exists,
+        });
+        WatchedKeys { groups_version: self.groups_version, keys: keys.collect() }
+    }
+
+    /// Takes over the result of another store's [`Watches::export`], unless the key groups have changed since.
+    pub fn import(&mut self, watched: WatchedKeys, groups_version: u64, now: Instant) {
+        if watched.groups_version != groups_version {
+            return;
+        }
+        for WatchedKey { range, hash, since: (epoch, serial), watchers, exists } in watched.keys {
+            let id = (range, hash);
+            let watchers = watchers.saturating_add(self.entries.get(&id).map_or(0, |entry| entry.watchers)).max(1);
+            let created = WatchToken { epoch, serial };
+            self.remove(id);
+            self.entries.insert(id, Entry { key: None, created, renewed: now, watchers, exists });
+            self.by_age.insert((now, id));
+            // A later `WATCH` of the key must get a token that is no older than the entry.
+            self.next_serial = self.next_serial.max(serial);
+        }
+        self.trim(now);
     }
 
     fn add(&mut self, (range, key): (RangeId, &[u8]), token: WatchToken, exists: bool, now: Instant) {

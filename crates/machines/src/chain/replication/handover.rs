@@ -151,6 +151,11 @@ impl Replication {
         successor.is_none_or(|successor| successor.has_acked && successor.acked >= self.clean)
     }
 
+    /// Whether this head directly follows that head of that epoch, whose `Released` has not arrived yet.
+    pub fn has_succeeded(&self, (node, incarnation): (NodeId, Incarnation), epoch: Epoch) -> bool {
+        self.releases.expected == Some((epoch, node, incarnation))
+    }
+
     /// Whether this head accepts no more writes in this epoch, because it is handing its range over.
     #[inline]
     pub fn is_parked(&self) -> bool {
@@ -158,8 +163,14 @@ impl Replication {
     }
 
     /// Tells the commander that the head is ready for a handover: it accepts no more writes, all are replicated, and their replies
-    /// are sent (guard G20). Repeats every heartbeat until the epoch changes.
-    pub fn report_parked(&mut self, has_waiting_replies: bool, ctx: &mut Context) {
+    /// are sent (guard G20). Repeats every heartbeat until the epoch changes. `prepare_successor` sends the next head what it needs
+    /// besides the log.
+    pub fn report_parked(
+        &mut self,
+        has_waiting_replies: bool,
+        prepare_successor: fn(&Self, &mut Context),
+        ctx: &mut Context,
+    ) {
         let now = ctx.instant();
         if self.handover.is_requested() && self.successors_have_acked() {
             self.handover.park();
@@ -172,6 +183,9 @@ impl Replication {
         if is_sealed {
             self.handover.0 = Stage::Sealed { reported_at: Some(now) };
             return ctx.effects.push(Effect::Sealed { shard: self.id, seal: self.applied });
+        }
+        if !self.handover.is_released() {
+            prepare_successor(self, ctx);
         }
         // Once this head has waited out the leases of earlier heads, none of them can reply. So if it stops replying too, the next
         // head need not wait (guard G21).

@@ -96,6 +96,8 @@ pub(super) struct TestMesh {
     pub outcomes: BTreeMap<u64, Outcome>,
     pub tickets: u64,
     pub announced: Vec<keyval_messages::pubsub::Announcement>,
+    /// The watched keys that heads have sent, each with its receiver. Tests deliver them explicitly.
+    pub sent_watches: Vec<(NodeId, Input)>,
     limits: Limits,
     workers: usize,
 }
@@ -136,6 +138,7 @@ impl TestMesh {
             cut: BTreeSet::new(),
             outcomes: BTreeMap::new(),
             announced: Vec::new(),
+            sent_watches: Vec::new(),
             tickets: 0,
             limits,
             workers,
@@ -222,6 +225,9 @@ impl TestMesh {
                     if !self.cut.contains(&(id, to)) {
                         self.links.entry((id, to, frame.is_bulk())).or_default().push_back((incarnation, frame));
                     }
+                }
+                Effect::SendWatches { to, handover } => {
+                    self.sent_watches.push((to, Input::Watches { from: id, incarnation, handover }));
                 }
                 Effect::CaughtUp { range, epoch, joiner, incarnation, .. } if range == R => {
                     self.nodes.get_mut(&id).expect("a node").caught_up.push((epoch, joiner, incarnation));

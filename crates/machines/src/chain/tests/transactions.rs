@@ -155,6 +155,53 @@ fn a_new_head_aborts_even_if_the_key_is_watched_there() {
 }
 
 #[test]
+fn watches_survive_a_handover_unless_the_next_head_writes_before_it_has_them() {
+    for (is_late, write, commits) in
+        [(false, None, true), (false, Some("SET k 1"), false), (true, None, true), (true, Some("SET k 1"), false)]
+    {
+        let mut mesh = TestMesh::at_level(FeatureLevel::SHARDS, (2, 2), unthrottled(), 1).chained(&[A, B]);
+        mesh.watch(A, "other");
+        let watched = mesh.watch(A, "k");
+        mesh.step(A, Input::Park { range: R, epoch: mesh.chain().epoch });
+        let (to, watches) = mesh.sent_watches.pop().unwrap();
+        if !is_late {
+            mesh.step(to, watches.clone());
+        }
+        mesh.commit(&[(B, ReplicaState::Serving), (A, ReplicaState::Serving)], Cause::HandedOver { from: A, to: B });
+        // The old head's `Released` is lost, as its connection is slow.
+        mesh.links.clear();
+        mesh.adopt_all();
+        mesh.advance(2_000);
+        mesh.lease_all();
+        mesh.deliver();
+        if let Some(write) = write {
+            mesh.execute(B, write);
+        }
+        if is_late {
+            mesh.step(to, watches);
+        }
+        let again = mesh.watch(B, "k");
+        assert_eq!(mesh.commits(B, &watched), commits, "late: {is_late}, {write:?}");
+        assert!(mesh.commits(B, &again));
+    }
+}
+
+#[test]
+fn the_watches_of_a_cancelled_handover_do_not_count_after_a_failover() {
+    let mut mesh = TestMesh::at_level(FeatureLevel::SHARDS, (2, 2), unthrottled(), 1).chained(&[A, B]);
+    let watched = mesh.watch(A, "k");
+    mesh.step(A, Input::Park { range: R, epoch: mesh.chain().epoch });
+    let (to, watches) = mesh.sent_watches.pop().unwrap();
+    mesh.step(to, watches.clone());
+    mesh.change_chain(&[A, B]);
+    mesh.execute(A, "SET k 1");
+    mesh.step(to, watches.clone());
+    mesh.change_chain(&[B]);
+    mesh.step(to, watches);
+    assert!(!mesh.commits(B, &watched));
+}
+
+#[test]
 fn a_watch_survives_the_loss_of_another_replica() {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     let watched = mesh.watch(A, "k");

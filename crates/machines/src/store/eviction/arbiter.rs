@@ -3,16 +3,19 @@
 //! Eviction starts at the limit. Writes go on meanwhile, and wait only if it falls behind. They are refused only while nothing may be
 //! evicted. Each worker may grow by a part of the headroom before it needs a new allowance, so the writes of this node's own heads
 //! exceed a limit by little, however late the arbiter is.
+//!
+//! A packed mesh spreads before it evicts or refuses, so until then writes wait at the limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyval_types::{Instant, NodeId, Timing};
+use keyval_types::{Database, Instant, NodeId, Timing};
 
 use super::campaign::{Campaign, Neighbours, Surroundings};
 use super::protocol::{ARBITER, Mail, Message};
 use super::random::Random;
 use crate::chain::{Allowance, Limit, Memory, Pressure, Quota, Usage};
 use keyval_control::dictionary::Dictionary;
+use keyval_control::memory_rules::Scope;
 
 /// Writes wait while a quota exceeds its limit by one part in this many.
 const SLACK_DIVISOR: usize = 64;
@@ -117,7 +120,11 @@ impl Arbiter {
         let mut around = Surroundings { now, timing, neighbours: &self.neighbours, mail: &mut *mail, random };
         for budget in &mut self.budgets {
             let (usage, before) = (sum(self.usage.get(&budget.limit.quota)), budget.pressure);
-            due = due.into_iter().chain(budget.update(usage, memory.is_coordinated(), &mut around)).min();
+            if memory.mesh_will_make_room && budget.is_helped_by_spreading(usage.bytes) {
+                budget.wait_for_room(usage.bytes);
+            } else {
+                due = due.into_iter().chain(budget.update(usage, memory.is_coordinated(), &mut around)).min();
+            }
             has_news |= budget.pressure != before
                 || budget.total.abs_diff(budget.announced) > budget.limit.bytes / ANNOUNCE_DIVISOR;
         }
@@ -196,6 +203,22 @@ impl Budget {
         self.total >= self.limit.bytes - self.limit.bytes / NEAR_DIVISOR
     }
 
+    /// Only the sharded database can be divided, and spreading frees at most half of a node.
+    fn is_helped_by_spreading(&self, total: usize) -> bool {
+        matches!(self.limit.quota, Quota::Node | Quota::Scope(Scope::Database(Database::ZERO)))
+            && total / 2 < self.limit.bytes
+    }
+
+    /// Takes the node's memory use, and lets writes wait at the limit.
+    fn wait_for_room(&mut self, total: usize) {
+        self.campaign.rest();
+        self.total = total;
+        self.stop = self.limit.bytes;
+        self.pressure = if total < self.stop { Pressure::Open } else { Pressure::Wait };
+        self.waiting_since = None;
+        self.interim_limit = None;
+    }
+
     /// Takes the node's memory use, and orders evictions. Returns when it must be called again.
     fn update(&mut self, usage: Usage, is_coordinated: bool, around: &mut Surroundings<'_>) -> Option<Instant> {
         let (Limit { quota, bytes: limit, .. }, total) = (self.limit, usage.bytes);
@@ -249,10 +272,7 @@ impl Budget {
 
 #[cfg(test)]
 mod tests {
-    use keyval_types::Database;
-
     use super::*;
-    use keyval_control::memory_rules::Scope;
 
     #[test]
     fn only_a_changed_limit_starts_afresh() {

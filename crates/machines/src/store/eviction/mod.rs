@@ -182,6 +182,12 @@ impl Store {
         all.into_iter().collect()
     }
 
+    /// Whether writes may be waiting for the mesh to spread, and so for the copies that this store sends.
+    #[doc(hidden)]
+    pub fn is_waiting_for_spread(&self) -> bool {
+        self.shared.memory.is_waiting_for_spread()
+    }
+
     /// Adopts the limits and policies of a dictionary, after its `CONFIG SET` parameters.
     pub(super) fn adopt_memory_rules(&mut self, now: Now, dictionary: &Dictionary) {
         let (workers, share) = (self.config.workers, self.shared.limits.memory);
@@ -194,6 +200,7 @@ impl Store {
                 self.evictor.wake_by(now.instant);
             }
         }
+        self.shared.memory.mesh_will_make_room = dictionary.will_make_room();
         let is_coordinated = dictionary.feature_level() >= FeatureLevel::KEY_GROUPS;
         if self.shared.memory.adopt(policies, is_coordinated, workers) {
             self.replicas

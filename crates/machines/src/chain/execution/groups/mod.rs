@@ -52,15 +52,19 @@ impl Execution {
     /// Drops what a range of database 0 has promised under the previous version of the table (guard K3). Returns whether the caller
     /// must call `settle`.
     pub fn on_groups_changed(&mut self, replication: &mut Replication, ctx: &mut Context) -> bool {
-        if !replication.is_head() || !ctx.shared.groups.holds_zero(self.range) {
+        if !ctx.shared.groups.holds_zero(self.range) {
+            return false;
+        }
+        // No other range can write a key before this head has adopted a table that sends the key there. In the middle of a split or
+        // merge, a range has watches although it has no head.
+        let StoreContext { groups, watches, .. } = &mut *ctx.shared;
+        watches.forget_departed(self.range, |key| groups.range_of(key) == self.range);
+        if !replication.is_head() {
             return false;
         }
         if !planted::is(Bug::GroupsUnchecked) {
             self.locks.release_all();
         }
-        // No other range can write a key before this head has adopted a table that sends the key there.
-        let StoreContext { groups, watches, .. } = &mut *ctx.shared;
-        watches.forget_departed(self.range, |key| groups.range_of(key) == self.range);
         self.wake_all_waiters(replication, ctx);
         true
     }

@@ -53,6 +53,8 @@ pub(crate) struct Memory {
     awaits_allowance: bool,
     /// Whether the feature level lets nodes order evictions from each other.
     is_coordinated: bool,
+    /// See `Dictionary::will_make_room`.
+    pub mesh_will_make_room: bool,
     policies: Policies,
     /// One for each of the limits in `policies`, in the same order.
     accounts: Vec<Account>,
@@ -108,6 +110,11 @@ impl Memory {
 
     pub fn is_coordinated(&self) -> bool {
         self.is_coordinated
+    }
+
+    /// Whether writes may be waiting for the mesh to spread.
+    pub fn is_waiting_for_spread(&self) -> bool {
+        self.mesh_will_make_room && self.is_restricted
     }
 
     /// Whether the store needs a step, to report its memory use or to evict.
@@ -275,7 +282,7 @@ impl Memory {
             return closed.map(|(quota, pressure)| (*pressure, node, *quota)).max();
         }
         // The node's status is late, or its arbiter is stalled and evicts nothing.
-        let pressure = if self.evicts() { Pressure::Wait } else { Pressure::Refuse };
+        let pressure = if self.evicts() || self.mesh_will_make_room { Pressure::Wait } else { Pressure::Refuse };
         (self.full.get(&node)?.of(shard) >= FULL_LEVEL).then_some((pressure, node, Quota::Node))
     }
 

@@ -155,7 +155,7 @@ impl Replication {
             && !self.is_transfer_behind(limits)
             && self.has_min_replicas(ctx)
             && !self.gate.is_closed()
-            && !ctx.shared.mesh.is_crowded(&self.chain)
+            && !ctx.shared.mesh.is_spreading_urgently()
     }
 
     /// Bytes of keys and values for the next message of a full copy. A throttled copy uses smaller messages, down to a quarter of a
