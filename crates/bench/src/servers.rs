@@ -110,6 +110,15 @@ impl Drop for OtherProcess {
     }
 }
 
+/// The setting that meshes get unless the environment has another value. A packed mesh would leave a node without keys.
+const SPREAD: (&str, &str) = ("placement.spread", "always");
+
+/// Whether a keyval binary is a release without shards, which is always spread and refuses the setting.
+fn predates_shards(program: &Path) -> bool {
+    let output = Command::new(program).arg("--version").output().map(|output| output.stdout).unwrap_or_default();
+    ["keyval 0.1.", "keyval 0.2.", "keyval 0.3."].iter().any(|version| output.starts_with(version.as_bytes()))
+}
+
 /// A keyval mesh.
 pub(super) struct Mesh {
     pub(super) nodes: Vec<Node>,
@@ -140,7 +149,11 @@ impl Mesh {
         cores: &Cores,
     ) -> Result<Self, String> {
         let mut nodes = Self::lay_out(folder, count, settings)?;
-        nodes.iter_mut().for_each(|node| node.program = program.map(Path::to_owned));
+        let refuses_spread = program.is_some_and(predates_shards);
+        for node in &mut nodes {
+            node.program = program.map(Path::to_owned);
+            node.settings.retain(|(key, _)| !refuses_spread || key != SPREAD.0);
+        }
         Self::of_nodes(nodes, usize::from(count), copies, cores)
     }
 
@@ -149,7 +162,8 @@ impl Mesh {
         let free = (0..100).map(|_| OsRng.gen_range(PORTS)).find(|port| layout::is_free(*port, all));
         let mut nodes = layout::lay_out(all, free.ok_or("cannot find free ports")?, &folder.path().join(fresh_name()))?;
         let own = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
-        let settings = [&[("archive.mode", "off")], settings].concat();
+        let spread = std::env::var_os("KEYVAL__PLACEMENT__SPREAD").is_none().then_some(SPREAD);
+        let settings = [&[("archive.mode", "off")], spread.as_slice(), settings].concat();
         nodes.iter_mut().for_each(|node| node.settings = settings.iter().map(own).collect());
         Ok(nodes)
     }
