@@ -167,8 +167,10 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
 
         replace(&mut mesh, 0, &old);
         if raises_level {
-            // The old build now stops at the log, and the node is unharmed by the attempt.
-            assert_exits_with(&mut mesh, 0, "upgrade this node");
+            // The old build now stops at the snapshot, and the node is unharmed by the attempt.
+            let knows_levels = release.level > FeatureLevel::BASE;
+            let advice = if knows_levels { "upgrade this node" } else { "needs a keyval that supports feature level" };
+            assert_exits_with(&mut mesh, 0, advice);
             mesh.binary = new;
             mesh.restart(0);
         }
