@@ -45,7 +45,16 @@ fn a_killed_replica_loads_its_archive_and_receives_only_the_writes_that_it_misse
             let mut nodes = nodes["nodes"].as_array().into_iter().flatten();
             nodes.any(|one| one["name"] == mesh.nodes[node].name.as_str() && one["heads"] == 0)
         });
-        until_nothing_moves(mesh);
+        // Shards are not split while the node may return, so a rebalance would still move some ranges.
+        until("its ranges are repaired", Duration::from_secs(60), || {
+            let status = mesh.ctl(0, &["status"]).unwrap_or_default();
+            let nodes = mesh.ctl(0, &["nodes"]).unwrap_or_default();
+            let others = nodes["nodes"].as_array().into_iter().flatten();
+            let others = others.filter(|one| one["name"] != mesh.nodes[node].name.as_str());
+            let replicas: u64 = others.filter_map(|one| one["holds"].as_u64()).sum();
+            let ranges = &status["ranges"];
+            ranges["total"] == replicas / 2 && ranges["loading"] == 0 && status["progress"].is_null()
+        });
     };
     assert_catches_up(Plan::of(NODES, 2).with("KEYVAL__ARCHIVE__MODE", "behind"), kill, Mesh::restart);
 }

@@ -60,7 +60,7 @@ impl PendingSteps {
     }
 
     /// Whether a pending change repairs an under-replicated range, or completes a hand-over for which a head has paused. Other
-    /// changes wait for the next batch ([`Pacer::round_interval`]).
+    /// changes wait for the next batch (`Pacer::round_interval`).
     pub fn has_blocking_change(&self, dictionary: &Dictionary) -> bool {
         let lacks = |change: &SetChain| dictionary.is_under_replicated(dictionary.chain(change.range));
         let hands_over = |change: &SetChain| matches!(change.cause, Cause::HandedOver { .. });
