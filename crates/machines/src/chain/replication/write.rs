@@ -20,8 +20,9 @@ const MIN_BACKLOG_BYTES: usize = 16 << 10;
 /// A backlog that exceeds its limit is trimmed to below the limit by this fraction of it (1/8), so that trimming happens in batches.
 const TRIM_DIVISOR: usize = 8;
 
-/// While a `Forward` with this many entries is unacknowledged, fewer than the most wait for it. A
-/// smaller one shows little load, and a larger one has paid for itself.
+/// The number of entries in a `Forward` that counts as a partial batch. Further writes wait for its
+/// acknowledgement, or until they fill a batch. No write waits behind a smaller `Forward`, which
+/// means that the load is light, or behind a full one.
 const PARTIAL_BATCH: Range<u64> = 4..64;
 
 impl Replication {
