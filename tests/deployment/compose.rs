@@ -86,8 +86,9 @@ fn the_mesh_comes_back_from_a_reboot_with_all_nodes_and_keys() {
 #[test]
 fn a_drain_that_a_reboot_interrupted_is_cancelled() {
     let _turn = take_turn();
-    // At this budget, moving the data takes minutes.
-    let [mut drone, mut other, mut founder] = up_with(&[("KEYVAL__PLACEMENT__BUDGET", "16KiB")]);
+    // Only in a spread mesh does every drone hold data. At this budget, moving it takes minutes.
+    let settings = [("KEYVAL__PLACEMENT__SPREAD", "always"), ("KEYVAL__PLACEMENT__BUDGET", "16KiB")];
+    let [mut drone, mut other, mut founder] = up_with(&settings);
     let mut client = founder.client();
     for key in (0..64).map(|number| format!("large:{number}")) {
         until("the value is written", || client.call(&["SET", &key, &"x".repeat(500_000)]).is_ok());
