@@ -45,6 +45,10 @@ impl Execution {
             Operation::Data(call, _) if shared.groups.version() > 0 && !spans_shard => {
                 self.groups.multi_key += u64::from(call.command.work.is_compound || call.keys().nth(1).is_some());
             }
+            Operation::Other(pending) if matches!(pending.kind, RequestKind::Blocking(_, BlockingStep::Attempt(_))) => {
+                let args = arg_list(&pending.request.words);
+                self.groups.multi_key += u64::from(Call::new(Args(&args)).is_some_and(|call| call.keys().count() > 1));
+            }
             _ => {}
         }
         let StoreContext { groups, cleared, change_log, .. } = shared;
