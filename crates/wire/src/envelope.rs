@@ -6,7 +6,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use keyval_messages::chain::ChainFrame;
-use keyval_messages::node::{ControlMessage, NodeMessage, lane_of};
+use keyval_messages::node::{NodeMessage, lane_of};
 use keyval_messages::peer::Lane;
 #[cfg(doc)]
 use keyval_messages::peer::PeerMessage;
@@ -29,8 +29,7 @@ pub fn push(message: &NodeMessage, level: FeatureLevel, buffer: &mut BytesMut) -
     if let NodeMessage::Chain(frame) = message {
         return push_chain(frame, buffer);
     }
-    // A message about shards has no legacy form, and is sent only once all nodes support its level.
-    if level < FeatureLevel::TYPED_MESSAGES && !matches!(message, NodeMessage::Control(ControlMessage::Shards(_))) {
+    if level < FeatureLevel::TYPED_MESSAGES && legacy::has_form(message) {
         return frame::push_message(&legacy::encode(message.clone()), buffer);
     }
     frame::push_with(frame::limit(message.lane()), buffer, |buffer| {

@@ -29,6 +29,7 @@ pub struct NodeGroups {
 pub enum GroupsInput {
     Status(NodeId, GroupsStatus),
     Request(Caller, GroupsRequest),
+    KeyUsesWanted(Caller),
 }
 
 impl NodeGroups {
@@ -36,7 +37,7 @@ impl NodeGroups {
     pub fn offer(&self, input: GroupsInput) -> bool {
         let contents = match &input {
             GroupsInput::Status(_, status) => codec::encode(status).len(),
-            GroupsInput::Request(..) => 0,
+            GroupsInput::Request(..) | GroupsInput::KeyUsesWanted(_) => 0,
         };
         self.inbox.offer(input, size_of::<GroupsInput>() + contents)
     }

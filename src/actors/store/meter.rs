@@ -6,6 +6,7 @@ use keyval_commands::statistics::{CommandId, max_cheap_arguments, monitor_line};
 use keyval_engine::commands::CommandSpec;
 use keyval_engine::commands::tally::{Observation, Tally};
 use keyval_machines::store::Store;
+use keyval_types::Database;
 use rustc_hash::FxHashMap;
 
 use crate::actors::runtime::sync::lock;
@@ -73,8 +74,15 @@ impl Worker {
     fn collect_observations(&self, tally: &mut Tally) {
         let activity = self.activity();
         let mut hot_keys = lock(&activity.hot_keys);
+        let mut recent_keys = lock(&activity.recent_keys);
+        let now = self.node.now().instant;
         tally.collect(|observation| match observation {
-            Observation::KeyUsed(database, key, weight) => hot_keys.add(database.number() as u8, key, weight),
+            Observation::KeyUsed(database, key, weight, is_plain) => {
+                hot_keys.add(database.number() as u8, key, weight);
+                if is_plain && database == Database::ZERO {
+                    recent_keys.add(now, key, weight);
+                }
+            }
             Observation::ScriptCalls(calls) => activity.count_script_calls(self.metered(calls.command, 0).id, calls),
             Observation::ScriptCommand(database, args) => {
                 self.node.pubsub.show_command(&monitor_line(self.node.now().wall_ms, database, "lua", args.0));

@@ -12,6 +12,7 @@ pub mod timeseries;
 use serde::{Deserialize, Serialize};
 
 use self::clients::{ActOnClients, ClientPage, ClientsRequest, SelectClients};
+use self::evidence::{GetKeyUses, KeyUse};
 use self::load::{GetGroupsReport, GetLoad, GroupsRequest, GroupsStatus, NodeLoad};
 use self::secrets::SecretProofs;
 use self::timeseries::{Batch, BlockKey, GetBlocks, GetDetails, GetDigests, TimeseriesRequest};
@@ -53,6 +54,8 @@ pub enum ServiceRequest {
     Clients(ClientsRequest),
     /// Needs feature level 9.
     Timeseries(TimeseriesRequest),
+    /// See [`GetKeyUses`]. Needs feature level 10.
+    KeyUses,
 }
 
 /// The result of a call. What operators get as JSON is JSON here too, so that a newer node may add
@@ -80,6 +83,8 @@ pub enum ServiceResponse {
     /// A response in the encoding of level 9, which does not name its type. No service sends this.
     /// `keyval_wire::legacy` produces it, and can decode it given the request.
     Undecoded(String),
+    /// A sample of the keys of the sender's plain commands.
+    KeyUses(Vec<KeyUse>),
 }
 
 /// A message without a response. All need feature level 9.
@@ -134,6 +139,7 @@ calls! {
     Task => TaskDone(Result<(), String>), ServiceRequest::Task;
     GetGroupsReport => GroupsReport(Option<String>), |_| ServiceRequest::Groups(GroupsRequest::Report);
     GetLoad => Load(NodeLoad), |_| ServiceRequest::Groups(GroupsRequest::Load);
+    GetKeyUses => KeyUses(Vec<KeyUse>), |_| ServiceRequest::KeyUses;
     SelectClients => ClientPage(ClientPage), |call| ServiceRequest::Clients(ClientsRequest::Select(call));
     ActOnClients => ClientCount(u64), |call| ServiceRequest::Clients(ClientsRequest::Act(call));
     GetDigests => Digests(Vec<(BlockKey, u64)>), |call| ServiceRequest::Timeseries(TimeseriesRequest::Digests(call));

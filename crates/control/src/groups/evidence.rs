@@ -1,13 +1,17 @@
-//! What a coordinator remembers of its cross-range work: which key families were used together, and how often.
+//! Which key families cross-range work has used together, and how often.
 //!
-//! It examines a sample that thins out as the work grows, and keeps only the most frequent combinations. So its cost and its size are
-//! bounded whatever the keys are.
+//! A coordinator examines a sample that thins out as the work grows, so its cost and its size are
+//! bounded whatever the keys are. The commander keeps the last seconds of all nodes' evidence.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::iter::Sum;
 
 use bytes::Bytes;
-pub(super) use keyval_messages::node::evidence::{Combination, Examples, Shape, Usage};
-use keyval_messages::node::evidence::{EvidenceReport, MAX_FAMILIES, MAX_FAMILY_BYTES};
+use keyval_messages::node::evidence::{Combination, EvidenceReport, Examples, Shape, Usage};
+use keyval_types::Instant;
 
-use super::family::{before_tag, disjoint, family_of, is_tagged};
+use super::family::combination_of;
+use super::sample::{scramble, thin};
 
 /// After this many examined transactions, only half as many are examined.
 const SAMPLES_PER_LEVEL: u32 = 64;
@@ -15,52 +19,34 @@ const SAMPLES_PER_LEVEL: u32 = 64;
 /// Only the first keys of a transaction are examined.
 const MAX_KEYS: usize = 64;
 
-pub(super) const MAX_USAGES: usize = 64;
+pub(super) const MAX_USAGES: usize = 256;
 
-/// The limit on all families and examples. Evidence shares a connection with heartbeats, and must not delay them.
-pub(super) const MAX_BYTES: usize = 24 << 10;
+/// The limits on a report. It shares a connection with heartbeats, and must not delay them.
+pub(super) const MAX_REPORTED_USAGES: usize = 64;
+pub(super) const MAX_REPORTED_BYTES: usize = 24 << 10;
 
-fn combination_of(keys: &[&Bytes]) -> Combination {
-    let (mut families, mut has_tag, mut has_name) = (Vec::new(), false, false);
-    for key in keys {
-        if is_tagged(key) {
-            has_tag = true;
-            families.push(before_tag(key));
-            continue;
-        }
-        let Some(family) = family_of(key) else { return Combination::SCATTERED };
-        has_name |= !key[family.start().len()..].iter().take(MAX_FAMILY_BYTES).any(u8::is_ascii_digit);
-        families.push(family);
-    }
-    let families = disjoint(families);
-    let shape = match families.len() {
-        count if count > MAX_FAMILIES => return Combination::SCATTERED,
-        _ if has_tag => Shape::Tagged,
-        1 if !has_name => Shape::Uniform,
-        _ => Shape::Related,
-    };
-    Combination { shape, families }
-}
+const PERIODS: usize = 4;
+const PERIOD_SECONDS: u32 = 4;
+pub(super) const WINDOW_SECONDS: u32 = PERIODS as u32 * PERIOD_SECONDS;
 
 /// The key families that cross-range transactions, scripts and blocking pops have used together.
 #[derive(Clone, Debug, Default)]
 pub struct Evidence {
-    pub(super) usages: Vec<Usage>,
-    /// The transactions whose combinations were too rare to be kept.
-    pub(super) dropped: u64,
+    /// Sorted by combination.
+    usages: Vec<Usage>,
     recorded: u64,
     examined: u32,
 }
 
 impl From<Evidence> for EvidenceReport {
-    fn from(evidence: Evidence) -> Self {
-        Self { usages: evidence.usages, dropped: evidence.dropped }
-    }
-}
-
-impl From<EvidenceReport> for Evidence {
-    fn from(report: EvidenceReport) -> Self {
-        Self { usages: report.usages, dropped: report.dropped, ..Self::default() }
+    fn from(Evidence { mut usages, .. }: Evidence) -> Self {
+        let mut most = MAX_REPORTED_USAGES;
+        while usages.len() > MAX_REPORTED_USAGES || usages.iter().map(Usage::bytes).sum::<usize>() > MAX_REPORTED_BYTES
+        {
+            thin(&mut usages, most, |usage| &mut usage.count);
+            most = most * 3 / 4;
+        }
+        Self { usages, dropped: 0 }
     }
 }
 
@@ -72,8 +58,7 @@ impl Evidence {
         }
         self.recorded += 1;
         let weight = 1u64 << (self.examined / SAMPLES_PER_LEVEL).min(30);
-        // The counter is scrambled, so that the sample does not fall into step with a program's cycle of transactions.
-        if (self.recorded.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) & (weight - 1) != 0 {
+        if scramble(self.recorded) & (weight - 1) != 0 {
             return;
         }
         self.examined = self.examined.saturating_add(1);
@@ -86,41 +71,103 @@ impl Evidence {
 
     /// Adds the evidence of another coordinator.
     pub fn merge(&mut self, other: Self) {
-        self.dropped = self.dropped.saturating_add(other.dropped);
-        for Usage { combination, count, examples } in other.usages {
-            self.add(combination, count, examples.keys().iter());
-        }
+        other.usages.into_iter().for_each(|usage| self.add_usage(usage));
     }
 
-    /// Whether nothing was recorded.
-    pub fn is_empty(&self) -> bool {
-        self.usages.is_empty()
+    fn add_usage(&mut self, Usage { combination, count, examples }: Usage) {
+        self.add(combination, count.min(u32::MAX.into()), examples.keys().iter());
     }
 
     fn add<'a>(&mut self, combination: Combination, count: u64, keys: impl Iterator<Item = &'a Bytes>) {
-        let index = match self.usages.iter().position(|usage| usage.combination == combination) {
-            Some(index) => index,
-            None => {
-                self.usages.push(Usage { combination, count: 0, examples: Examples::default() });
-                self.usages.len() - 1
-            }
-        };
+        let found = self.usages.binary_search_by(|usage| usage.combination.cmp(&combination));
+        let index = found.unwrap_or_else(|index| {
+            self.usages.insert(index, Usage { combination, count: 0, examples: Examples::default() });
+            index
+        });
         let usage = &mut self.usages[index];
-        usage.count = usage.count.saturating_add(count);
+        usage.count += count;
         if usage.combination.shape == Shape::Related {
             keys.for_each(|key| usage.examples.add(key));
         }
-        self.trim();
+        if self.usages.len() > MAX_USAGES {
+            thin(&mut self.usages, MAX_USAGES / 2, |usage| &mut usage.count);
+        }
+    }
+}
+
+/// The transactions in each period of the window, the newest first.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counts([u64; PERIODS]);
+
+impl Counts {
+    /// The transactions a second in the quietest period, so that a burst counts for nothing.
+    pub fn sustained(&self) -> f64 {
+        self.0.into_iter().min().unwrap_or(0) as f64 / f64::from(PERIOD_SECONDS)
     }
 
-    /// Drops the rarest combinations, and of those the oldest, until the rest is within the limits.
-    fn trim(&mut self) {
-        let mut bytes: usize = self.usages.iter().map(Usage::bytes).sum();
-        while self.usages.len() > MAX_USAGES || bytes > MAX_BYTES {
-            let Some(rarest) = (0..self.usages.len()).min_by_key(|index| self.usages[*index].count) else { return };
-            let usage = self.usages.remove(rarest);
-            bytes -= usage.bytes();
-            self.dropped = self.dropped.saturating_add(usage.count);
+    /// The transactions a second since the period in which they began.
+    pub fn average(&self) -> f64 {
+        let periods = self.0.iter().rposition(|count| *count > 0).map_or(1, |oldest| oldest + 1);
+        self.0.iter().sum::<u64>() as f64 / f64::from(periods as u32 * PERIOD_SECONDS)
+    }
+}
+
+impl Sum for Counts {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, more| Self(std::array::from_fn(|period| sum.0[period] + more.0[period])))
+    }
+}
+
+/// The cross-range transactions that have used one combination of families.
+#[derive(Clone, Debug)]
+pub(super) struct Work {
+    pub combination: Combination,
+    pub counts: Counts,
+}
+
+impl Work {
+    /// Adds up the counts of equal combinations.
+    pub fn total(all: impl Iterator<Item = (Combination, Counts)>) -> Vec<Self> {
+        let mut sums: BTreeMap<Combination, Counts> = BTreeMap::new();
+        for (combination, counts) in all {
+            let sum = sums.entry(combination).or_default();
+            *sum = [*sum, counts].into_iter().sum();
         }
+        sums.into_iter().map(|(combination, counts)| Self { combination, counts }).collect()
+    }
+}
+
+/// The evidence that reached the commander in each of the last seconds, the newest first.
+#[derive(Debug, Default)]
+pub(super) struct Window(VecDeque<(u32, Evidence)>);
+
+impl Window {
+    pub fn record(&mut self, now: Instant, report: EvidenceReport) {
+        if self.0.front().is_none_or(|(second, _)| *second != now.seconds()) {
+            self.0.push_front((now.seconds(), Evidence::default()));
+            self.0.truncate(WINDOW_SECONDS as usize);
+        }
+        let (_, evidence) = &mut self.0[0];
+        let valid = report.usages.into_iter().take(MAX_REPORTED_USAGES).filter(|usage| usage.combination.is_valid());
+        valid.for_each(|usage| evidence.add_usage(usage));
+        if report.dropped > 0 {
+            let examples = Examples::default();
+            evidence.add_usage(Usage { combination: Combination::SCATTERED, count: report.dropped, examples });
+        }
+    }
+
+    pub fn works(&self, now: Instant) -> Vec<Work> {
+        let usages = self.0.iter().flat_map(|(second, evidence)| evidence.usages.iter().map(move |it| (*second, it)));
+        Work::total(usages.filter_map(|(second, usage)| {
+            let period = now.seconds().saturating_sub(second) / PERIOD_SECONDS;
+            let mut counts = Counts::default();
+            *counts.0.get_mut(period as usize)? = usage.count;
+            Some((usage.combination.clone(), counts))
+        }))
+    }
+
+    /// Keys that the transactions have used, the newest first.
+    pub fn examples(&self) -> impl Iterator<Item = &Bytes> {
+        self.0.iter().flat_map(|(_, evidence)| &evidence.usages).flat_map(|usage| usage.examples.keys())
     }
 }

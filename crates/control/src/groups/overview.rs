@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use keyval_keymap::{Group, GroupOrigin, Pattern, RuleState};
 use keyval_types::{NodeId, RangeId};
 
-use super::policy::{Situation, has_state};
-use super::{GroupReport, GroupsReport, Learner, Loads, NodeLoad, NodeShare, Policy};
+use super::policy::has_state;
+use super::{GroupReport, GroupsReport, Learner, Loads, NodeLoad, NodeShare};
 use crate::dictionary::Dictionary;
 
 impl GroupsReport {
@@ -23,10 +23,10 @@ impl GroupsReport {
     }
 
     /// The commander's report.
-    pub fn of_commander(dictionary: &Dictionary, policy: Policy, learner: &Learner) -> Self {
-        let mut report = Self::of_table(dictionary, policy.auto);
+    pub fn of_commander(dictionary: &Dictionary, auto: bool, learner: &Learner) -> Self {
+        let mut report = Self::of_table(dictionary, auto);
         report.groups.iter_mut().for_each(|group| add_figures(group, learner.loads()));
-        report.ungrouped = learner.ungrouped(Situation::new(dictionary, policy));
+        report.ungrouped = learner.ungrouped().to_vec();
         report.nodes = node_shares(learner.loads());
         report
     }

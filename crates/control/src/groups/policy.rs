@@ -4,6 +4,7 @@ use keyval_keymap::{Group, GroupOrigin, GroupTable, PIN_GROUP, Pattern, RuleStat
 use keyval_types::{Database, FeatureLevel};
 
 use super::Loads;
+use super::family::covers;
 use crate::dictionary::Dictionary;
 use crate::memory_rules::Scope;
 
@@ -29,7 +30,8 @@ pub struct Policy {
     pub auto: bool,
     /// The most learned groups.
     pub max_learned: usize,
-    /// The bound on a learned group's size. Zero if only the memory limits decide.
+    /// The bound on a learned group's size, unless that is mostly a few large keys. Zero if only
+    /// the memory limits decide.
     pub max_bytes: u64,
 }
 
@@ -108,6 +110,19 @@ impl<'a> Situation<'a> {
     /// The groups that the commander may change.
     pub(super) fn learned(&self) -> impl Iterator<Item = &'a Group> + use<'a> {
         self.table.groups().iter().filter(|group| group.origin == GroupOrigin::Learned)
+    }
+
+    /// The group with a rule that covers a pattern.
+    pub(super) fn group_of(&self, pattern: &Pattern) -> Option<&'a Group> {
+        let claim = self.table.claimant(pattern.start());
+        claim.filter(|(_, rule)| covers(&rule.pattern, pattern)).map(|(group, _)| group)
+    }
+
+    /// Whether one group has all these families, or is taking them in.
+    pub(super) fn is_served(&self, families: &[Pattern]) -> bool {
+        let Some(group) = families.first().and_then(|family| self.group_of(family)) else { return false };
+        let is_inside = |family: &Pattern| self.group_of(family).is_some_and(|it| it.range == group.range);
+        !has_state(group, RuleState::Leaving) && families.iter().all(is_inside)
     }
 
     /// The groups with a rule that overlaps one of the patterns.

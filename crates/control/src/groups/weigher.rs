@@ -3,6 +3,8 @@
 //! - Only the median of a period counts, and the footprints change once in a period at most.
 //! - A figure rises when a period exceeds it by half. It falls when [`PERIODS_TO_FALL`] periods in a row were a third below it.
 //! - Figures are compared with those in the dictionary, so a new commander changes nothing under the same load.
+//! - The size of a learned group with a backlog rises at once, because only placement can make room
+//!   for it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -35,18 +37,41 @@ pub struct Weigher {
 
 impl Weigher {
     /// Samples the loads, and returns the change to order, if any. A change that is lost is repeated after the next period.
-    pub fn review(&mut self, now: Instant, dictionary: &Dictionary, loads: &Loads) -> Option<GroupChange> {
+    /// `backlogs` has the ranges of the learned groups that stay although they exceed their bound.
+    pub fn review(
+        &mut self,
+        now: Instant,
+        dictionary: &Dictionary,
+        loads: &Loads,
+        backlogs: &[RangeId],
+    ) -> Option<GroupChange> {
         let is_due = self.sampled_at.is_none_or(|last| now.since(last) >= SAMPLE_INTERVAL);
         if !is_due || dictionary.feature_level() < FeatureLevel::KEY_GROUPS || dictionary.is_packed() {
             return None;
         }
         self.sampled_at = Some(now);
         self.sample(dictionary, loads);
-        if self.samples < SAMPLES_PER_PERIOD {
-            return None;
-        }
-        let footprints = self.end_period(dictionary, loads);
+        let footprints = match self.samples < SAMPLES_PER_PERIOD {
+            true => self.raise_backlog(dictionary, loads, backlogs)?,
+            false => self.end_period(dictionary, loads, backlogs),
+        };
         (footprints != **dictionary.footprints()).then_some(GroupChange::Weigh(footprints))
+    }
+
+    /// The stored footprints with the present size of a backlog that has outgrown its own.
+    fn raise_backlog(&mut self, dictionary: &Dictionary, loads: &Loads, backlogs: &[RangeId]) -> Option<Footprints> {
+        let mut footprints = Footprints::clone(dictionary.footprints());
+        let sizes = backlogs.iter().filter_map(|range| Some((*range, loads.range(*range)?.bytes)));
+        let (range, bytes) = sizes
+            .map(|(range, bytes)| (range, bytes.min(Footprint::MAX_FIGURE)))
+            .find(|(range, bytes)| rises(*bytes, footprints.of(*range).bytes, SMALLEST.bytes))?;
+        // The earlier periods would lower the figure again.
+        self.ranges.get_mut(&range)?.periods.clear();
+        if footprints.is_unused() {
+            footprints.sharded = sharded_footprint(loads, dictionary.sharded_ranges())?;
+        }
+        footprints.ranges.entry(range).or_default().bytes = round(bytes);
+        Some(Footprints { memory_limits: memory_limits(dictionary, loads), ..footprints })
     }
 
     /// A figure that is not reported counts as unchanged, so that a failure does not look like a fall.
@@ -62,7 +87,7 @@ impl Weigher {
         }
     }
 
-    fn end_period(&mut self, dictionary: &Dictionary, loads: &Loads) -> Footprints {
+    fn end_period(&mut self, dictionary: &Dictionary, loads: &Loads, backlogs: &[RangeId]) -> Footprints {
         let stored = dictionary.footprints();
         self.samples = 0;
         let sharded = self.sharded.end_period(stored.sharded);
@@ -73,7 +98,7 @@ impl Weigher {
         let is_large = |it: &Footprint| {
             it.bytes * scale >= Footprint::LARGE.bytes || it.commands * scale >= Footprint::LARGE.commands
         };
-        if !ranges.values().any(is_large) {
+        if !ranges.iter().any(|(range, it)| is_large(it) || (it.bytes > 0 && backlogs.contains(range))) {
             return Footprints::default();
         }
         Footprints { sharded, ranges, memory_limits: memory_limits(dictionary, loads) }
@@ -108,7 +133,7 @@ impl Series {
     fn follow(&self, stored: Footprint, figure: fn(&Footprint) -> u64) -> u64 {
         let (stored, smallest, newest) = (figure(&stored), figure(&SMALLEST), figure(&self.periods[0]));
         let peak = self.periods.iter().map(figure).max().unwrap_or(newest);
-        if newest >= smallest && newest * 2 > stored * 3 {
+        if rises(newest, stored, smallest) {
             round(newest)
         } else if self.periods.len() < PERIODS_TO_FALL || peak * 3 >= stored * 2 {
             stored
@@ -118,6 +143,10 @@ impl Series {
             round(peak)
         }
     }
+}
+
+fn rises(newest: u64, stored: u64, smallest: u64) -> bool {
+    newest >= smallest && newest * 2 > stored * 3
 }
 
 fn round(figure: u64) -> u64 {
@@ -159,7 +188,7 @@ mod tests {
 
     use super::*;
     use crate::dictionary::{decode_snapshot, encode_snapshot};
-    use crate::groups::{NodeLoad, RangeLoad};
+    use crate::groups::{NodeLoad, RangeLoad, ShardedLoad};
     use crate::ownership::tests::groups::mesh_with_groups;
 
     const MIB: u64 = 1 << 20;
@@ -192,7 +221,7 @@ mod tests {
                     self.loads.record(self.now, NodeId(1), load);
                 }
                 self.loads.expire(self.now);
-                if let Some(change) = self.weigher.review(self.now, &self.dictionary, &self.loads) {
+                if let Some(change) = self.weigher.review(self.now, &self.dictionary, &self.loads, &[]) {
                     assert!(matches!(self.dictionary.apply_proposal(&change.to_proposal()).0, Applied::Changed(_)));
                     changes += 1;
                 }
@@ -241,6 +270,41 @@ mod tests {
         assert_eq!(*commander.dictionary.groups(), table);
         let (restored, _) = decode_snapshot(&encode_snapshot(&commander.dictionary, &Default::default())).unwrap();
         assert_eq!(restored.footprints().of(commander.load.range), Footprint { bytes: 512 * MIB, commands: 0 });
+    }
+
+    #[test]
+    fn a_backlog_moves_to_drones_with_room_within_seconds_and_stays_there() {
+        let mut mesh = mesh_with_groups(4, &["a"]);
+        let range = mesh.dictionary.groups().groups()[0].range;
+        let replicas = |dictionary: &Dictionary| -> Vec<NodeId> {
+            dictionary.chains[usize::from(range.0)].holders.iter().map(|replica| replica.node).collect()
+        };
+        let small = replicas(&mesh.dictionary);
+        let mut weigher = Weigher::default();
+        let mut loads = Loads::default();
+        let mut changed_at = Vec::new();
+        for second in 1..=100 {
+            let now = Instant::default() + Duration::from_secs(second);
+            for node in (1..=4).map(NodeId) {
+                let is_head = replicas(&mesh.dictionary)[0] == node;
+                let backlog = RangeLoad { range, keys: 2, bytes: 24 * MIB, commands: 0, multi_key: 0 };
+                let load = NodeLoad {
+                    at: now,
+                    memory_limit: if small.contains(&node) { 32 * MIB } else { 256 * MIB },
+                    sharded: ShardedLoad { ranges: mesh.dictionary.sharded_ranges() as u64 / 4, ..Default::default() },
+                    ranges: is_head.then_some(backlog).into_iter().collect(),
+                    ..NodeLoad::default()
+                };
+                loads.record(now, node, load);
+            }
+            if let Some(change) = weigher.review(now, &mesh.dictionary, &loads, &[range]) {
+                mesh.order(2, change.to_order());
+                mesh.settle();
+                changed_at.push(second);
+            }
+        }
+        assert_eq!(changed_at, [2]);
+        assert!(replicas(&mesh.dictionary).iter().all(|node| !small.contains(node)));
     }
 
     #[test]

@@ -60,8 +60,9 @@ pub struct ScriptCalls {
 /// One item of a tally.
 #[derive(Clone, Copy, Debug)]
 pub enum Observation<'a> {
-    /// A sample that stands for this many commands on the key.
-    KeyUsed(Database, &'a [u8], u32),
+    /// A sample that stands for this many commands on the key, and whether those are plain: neither
+    /// steps of a cross-range transaction nor measurements of the key's size.
+    KeyUsed(Database, &'a [u8], u32, bool),
     /// A script has ended.
     ScriptCalls(ScriptCalls),
     /// A script ran this command while a client monitored.
@@ -70,7 +71,7 @@ pub enum Observation<'a> {
 
 #[derive(Clone, Debug)]
 enum Record {
-    KeyUsed(Database, Range<usize>, u32),
+    KeyUsed(Database, Range<usize>, u32, bool),
     ScriptCalls(ScriptCalls),
     ScriptCommand(Database, Vec<Range<usize>>),
 }
@@ -111,6 +112,8 @@ pub struct Tally {
     pub(super) lookups: Lookups,
     /// Whether the running command has found a key.
     pub(super) has_found_key: bool,
+    /// Whether the running command is a step of a cross-range transaction.
+    pub(super) is_step: bool,
     sampler: Sampler,
     /// Whether any client monitors. None while nobody collects observations, so none are made.
     is_monitored: Option<Arc<AtomicBool>>,
@@ -168,8 +171,8 @@ impl Tally {
     pub fn collect(&mut self, mut each: impl FnMut(Observation<'_>)) {
         for record in self.records.drain(..) {
             match record {
-                Record::KeyUsed(database, key, weight) => {
-                    each(Observation::KeyUsed(database, &self.bytes[key], weight))
+                Record::KeyUsed(database, key, weight, is_plain) => {
+                    each(Observation::KeyUsed(database, &self.bytes[key], weight, is_plain))
                 }
                 Record::ScriptCalls(calls) => each(Observation::ScriptCalls(calls)),
                 Record::ScriptCommand(database, arguments) => {
@@ -208,9 +211,10 @@ impl Tally {
             return;
         }
         let weight = self.sampler.advance();
+        let is_plain = !self.is_step && call.command.name != "memory|usage";
         // The commands inside a script or transaction are sampled on their own.
         for key in call.keys().take(if call.command.work.is_compound { 0 } else { MAX_SAMPLED_KEYS }) {
-            self.observe(Observation::KeyUsed(database, &key[..key.len().min(MAX_SAMPLED_KEY_BYTES)], weight));
+            self.observe(Observation::KeyUsed(database, &key[..key.len().min(MAX_SAMPLED_KEY_BYTES)], weight, is_plain));
         }
     }
 
@@ -225,8 +229,8 @@ impl Tally {
         let record = match observation {
             _ if self.is_monitored.is_none() => return,
             Observation::ScriptCalls(calls) => Record::ScriptCalls(calls),
-            Observation::KeyUsed(database, key, weight) if key.len() < room => {
-                Record::KeyUsed(database, self.store(key), weight)
+            Observation::KeyUsed(database, key, weight, is_plain) if key.len() < room => {
+                Record::KeyUsed(database, self.store(key), weight, is_plain)
             }
             Observation::ScriptCommand(database, args) if args.iter().map(size).sum::<usize>() < room => {
                 Record::ScriptCommand(database, args.iter().map(|argument| self.store(argument)).collect())
@@ -253,12 +257,27 @@ mod tests {
         for key in [b"0", b"1"].into_iter().cycle().take(2_000_000) {
             tally.sample(&Call::new(Args(&[b"GET", key])).expect("a command"), None);
             tally.collect(|observation| {
-                let Observation::KeyUsed(_, key, weight) = observation else { panic!("{observation:?}") };
+                let Observation::KeyUsed(_, key, weight, true) = observation else { panic!("{observation:?}") };
                 sums[usize::from(key[0] - b'0')] += weight;
                 samples += 1;
             });
         }
         assert!(sums.iter().all(|sum| (900_000..1_100_000).contains(sum)), "{sums:?}");
         assert!(samples < 5_000, "{samples}");
+    }
+
+    #[test]
+    fn steps_and_measurements_are_not_plain() {
+        let mut tally = Tally::default();
+        tally.enable(Arc::default());
+        let get: &[&[u8]] = &[b"GET", b"k"];
+        let measure: &[&[u8]] = &[b"MEMORY", b"USAGE", b"k"];
+        let mut found = Vec::new();
+        for (arguments, is_step) in [(get, false), (get, true), (measure, false)] {
+            tally.is_step = is_step;
+            tally.sample(&Call::new(Args(arguments)).expect("a command"), None);
+            tally.collect(|observation| found.push(matches!(observation, Observation::KeyUsed(.., true))));
+        }
+        assert_eq!(found, [true, false, false]);
     }
 }

@@ -1,11 +1,13 @@
-//! Estimates the memory of some keys of database 0 from a bounded sample, in two rounds of ordinary read requests.
+//! Estimates the number and memory of some keys of database 0 from a bounded sample, in two rounds
+//! of ordinary read requests.
 //!
 //! The first round counts and scans a few sharded ranges. Keys are spread by their hash, so these stand for all. The second round
 //! measures some of the keys that were found, and all that are known by name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use keyval_control::groups::KeySize;
 use keyval_engine::commands::groups::{Locator, Pattern};
 use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::request::RangeRequest;
@@ -14,9 +16,6 @@ use keyval_types::RangeId;
 const SAMPLED_RANGES: usize = 16;
 const KEYS_PER_RANGE: u64 = 512;
 const MAX_MEASURED: usize = 256;
-
-/// Only this much of a prefix is sent, to stay within the limit on a glob pattern.
-const MAX_GLOB_BYTES: usize = 256;
 
 /// A sampled key stands for others of its own size up to this size, and above it only if a second one is as large.
 const ORDINARY_KEY_BYTES: u64 = 64 << 10;
@@ -28,74 +27,67 @@ pub struct SizeEstimate<'a> {
     patterns: &'a [Pattern],
     /// The keys that count with their exact size.
     known: BTreeSet<Bytes>,
-    /// The keys that stand for all others.
-    sampled: Vec<Bytes>,
-    /// The estimated number of keys besides the known ones.
-    others: f64,
+    /// The other keys that were found, in order, each with the number of keys for which it stands.
+    sampled: Vec<(Bytes, f64)>,
 }
 
 impl<'a> SizeEstimate<'a> {
     /// An estimate in the database of this locator. `examples` may have keys that match no pattern.
     pub fn new(locator: Locator<'a>, patterns: &'a [Pattern], examples: &[Bytes]) -> Self {
-        let mut estimate = Self { locator, patterns, known: BTreeSet::new(), sampled: Vec::new(), others: 0.0 };
+        let mut estimate = Self { locator, patterns, known: BTreeSet::new(), sampled: Vec::new() };
         let exact = patterns.iter().filter_map(|it| if let Pattern::Key(key) = it { Some(key) } else { None });
         estimate.known = exact.chain(examples).filter(|key| estimate.counts(key)).cloned().collect();
         estimate
     }
 
-    /// The first round, under this version of the table: for each sampled range a `DBSIZE`, and a `SCAN` for each prefix.
+    /// The first round, under this version of the table: a `DBSIZE` and a `SCAN` for each sampled
+    /// range.
     pub fn scans(&self, version: u64) -> Vec<RangeRequest> {
-        let scan = |glob: Bytes| -> Vec<Bytes> {
-            vec!["SCAN".into(), "0".into(), "COUNT".into(), KEYS_PER_RANGE.to_string().into(), "MATCH".into(), glob]
-        };
-        let commands = std::iter::once(vec![Bytes::from_static(b"DBSIZE")]).chain(self.prefixes().map(glob).map(scan));
-        let commands: Vec<CommandArgs> = commands.map(CommandArgs::from).collect();
-        let ranges = self.locator.map().ranges().take(SAMPLED_RANGES);
-        ranges
-            .flat_map(|range| commands.iter().map(move |command| read(range, command.clone()).planned_by(version)))
-            .collect()
+        let scan: Vec<Bytes> = vec!["SCAN".into(), "0".into(), "COUNT".into(), KEYS_PER_RANGE.to_string().into()];
+        let commands = [vec![Bytes::from_static(b"DBSIZE")], scan].map(CommandArgs::from);
+        let has_prefix = self.patterns.iter().any(|pattern| !matches!(pattern, Pattern::Key(_)));
+        let ranges = self.locator.map().ranges().take(if has_prefix { SAMPLED_RANGES } else { 0 });
+        ranges.flat_map(|range| commands.clone().map(|command| read(range, command).planned_by(version))).collect()
     }
 
     /// Takes the replies of the first round, and returns the second. None if a request has failed.
     pub fn measurements(&mut self, replies: &[Reply]) -> Option<Vec<RangeRequest>> {
-        let (mut found, mut others, mut ranges) = (BTreeSet::<&Bytes>::new(), 0.0_f64, 0.0_f64);
-        for of_range in replies.chunks(1 + self.prefixes().count()) {
-            let (Reply::Integer(keys), pages) = of_range.split_first()? else { return None };
-            let before = found.len();
-            for page in pages {
-                found.extend(keys_in(page)?.filter(|key| self.counts(key) && !self.known.contains(*key)));
-            }
-            others += (found.len() - before) as f64 * (*keys as f64 / KEYS_PER_RANGE as f64).max(1.0);
-            ranges += 1.0;
+        let ranges_per_page = self.locator.map().ids().len() as f64 / (replies.len() / 2) as f64;
+        let mut found = BTreeMap::new();
+        for of_range in replies.chunks(2) {
+            let [Reply::Integer(keys), page] = of_range else { return None };
+            let page: Vec<&Bytes> = keys_in(page)?.collect();
+            let weight = ranges_per_page * (*keys as f64 / page.len() as f64).max(1.0);
+            let matching = page.into_iter().filter(|key| self.counts(key) && !self.known.contains(*key));
+            found.extend(matching.map(|key| (key.clone(), weight)));
         }
-        self.others = others * self.locator.map().ids().len() as f64 / ranges.max(1.0);
-        let stride = found.len().div_ceil(MAX_MEASURED).max(1);
-        self.sampled = found.into_iter().step_by(stride).cloned().collect();
-        let measure = |key: &Bytes| {
-            let command: Vec<Bytes> = vec!["MEMORY".into(), "USAGE".into(), key.clone()];
-            read(self.locator.range_of(key), command.into())
-        };
-        Some(self.known.iter().chain(&self.sampled).map(measure).collect())
+        self.sampled = found.into_iter().collect();
+        let measured = self.known.iter().chain(self.runs().map(|run| &run[0].0));
+        Some(measured.map(|key| measurement(self.locator, key)).collect())
     }
 
-    /// The estimate in bytes, from the replies of the second round. None if a request has failed.
-    pub fn total(&self, replies: &[Reply]) -> Option<u64> {
-        let size = |reply: &Reply| match reply {
-            Reply::Integer(bytes) => u64::try_from(*bytes).ok(),
-            Reply::Null => Some(0),
-            _ => None,
-        };
-        let mut sizes = replies.iter().map(size).collect::<Option<Vec<u64>>>()?;
-        let (known, sampled) = sizes.split_at_mut_checked(self.known.len())?;
-        sampled.sort_unstable();
-        let cap = sampled.iter().rev().nth(1).copied().unwrap_or(0).max(ORDINARY_KEY_BYTES);
-        let outlier = sampled.last().map_or(0, |largest| largest.saturating_sub(cap));
-        let mean = sampled.iter().map(|bytes| (*bytes).min(cap) as f64).sum::<f64>() / sampled.len().max(1) as f64;
-        Some(known.iter().copied().chain([outlier, (mean * self.others) as u64]).fold(0, u64::saturating_add))
+    /// The sample, from the replies of the second round. None if a request has failed.
+    pub fn sizes(&self, replies: &[Reply]) -> Option<Vec<KeySize>> {
+        let sizes = replies.iter().map(measured_bytes).collect::<Option<Vec<u64>>>()?;
+        let (known, measured) = sizes.split_at_checked(self.known.len())?;
+        let mut sorted = measured.to_vec();
+        sorted.sort_unstable();
+        let cap = sorted.iter().rev().nth(1).copied().unwrap_or(0).max(ORDINARY_KEY_BYTES);
+        let existing = self.known.iter().zip(known).filter(|(_, bytes)| **bytes > 0);
+        let mut all: Vec<KeySize> =
+            existing.map(|(key, bytes)| KeySize { key: key.clone(), keys: 1.0, bytes: *bytes as f64 }).collect();
+        for (run, bytes) in self.runs().zip(measured) {
+            let ordinary = cap.min(*bytes);
+            let first = all.len();
+            all.extend(run.iter().cloned().map(|(key, keys)| KeySize { key, keys, bytes: keys * ordinary as f64 }));
+            all[first].bytes += (bytes - ordinary) as f64;
+        }
+        Some(all)
     }
 
-    fn prefixes(&self) -> impl Iterator<Item = &'a Pattern> + use<'a> {
-        self.patterns.iter().filter(|pattern| !matches!(pattern, Pattern::Key(_)))
+    /// Runs of neighbours among the sampled keys. The first of each is measured for all.
+    fn runs(&self) -> impl Iterator<Item = &[(Bytes, f64)]> {
+        self.sampled.chunks(self.sampled.len().div_ceil(MAX_MEASURED).max(1))
     }
 
     fn counts(&self, key: &[u8]) -> bool {
@@ -108,16 +100,19 @@ fn read(range: RangeId, words: CommandArgs) -> RangeRequest {
     RangeRequest::command(range, words, false)
 }
 
-fn glob(prefix: &Pattern) -> Bytes {
-    let mut glob = Vec::new();
-    for byte in prefix.start().iter().take(MAX_GLOB_BYTES) {
-        if b"*?[]\\".contains(byte) {
-            glob.push(b'\\');
-        }
-        glob.push(*byte);
+/// The request for the memory of one key.
+pub fn measurement(locator: Locator<'_>, key: &Bytes) -> RangeRequest {
+    let command: Vec<Bytes> = vec!["MEMORY".into(), "USAGE".into(), key.clone()];
+    read(locator.range_of(key), command.into())
+}
+
+/// The bytes in the reply to a [`measurement`]. None if the request has failed.
+pub fn measured_bytes(reply: &Reply) -> Option<u64> {
+    match reply {
+        Reply::Integer(bytes) => u64::try_from(*bytes).ok(),
+        Reply::Null => Some(0),
+        _ => None,
     }
-    glob.push(b'*');
-    glob.into()
 }
 
 /// The keys in a reply to `SCAN`.

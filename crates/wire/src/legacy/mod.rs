@@ -9,8 +9,18 @@ pub mod control;
 pub mod requests;
 pub mod services;
 
-use keyval_messages::node::NodeMessage;
+use keyval_messages::node::{ControlMessage, NodeMessage, ServiceMessage, ServiceRequest, ServiceResponse};
 use keyval_messages::peer::PeerMessage;
+
+/// Whether level 9 has a form for a message. The others are sent only once the mesh has committed level 10.
+pub(crate) fn has_form(message: &NodeMessage) -> bool {
+    !matches!(
+        message,
+        NodeMessage::Control(ControlMessage::Shards(_))
+            | NodeMessage::Service(ServiceMessage::Request { request: ServiceRequest::KeyUses, .. })
+            | NodeMessage::Service(ServiceMessage::Response { response: ServiceResponse::KeyUses(_), .. })
+    )
+}
 
 /// The form of a message that a node of level 9 understands.
 pub fn encode(message: NodeMessage) -> PeerMessage {

@@ -63,6 +63,8 @@ fn encode_request(id: u64, request: ServiceRequest) -> PeerMessage {
         }
         ServiceRequest::Clients(request) => report_of(CLIENTS_ID, &(id, request)),
         ServiceRequest::Timeseries(question) => report_of(TIMESERIES_ID, &TimeseriesJson::Ask { id, question }),
+        // No frame has this form (see `legacy::has_form`). A report without a question is ignored.
+        ServiceRequest::KeyUses => report(GROUPS_ID, "null".into()),
     }
 }
 
@@ -73,7 +75,7 @@ fn encode_response(id: u64, response: ServiceResponse) -> PeerMessage {
         | ServiceResponse::GroupsReport(Some(json))
         | ServiceResponse::Details(json)
         | ServiceResponse::Undecoded(json) => report(id, json),
-        ServiceResponse::GroupsReport(None) => report(id, "null".into()),
+        ServiceResponse::GroupsReport(None) | ServiceResponse::KeyUses(_) => report(id, "null".into()),
         ServiceResponse::Load(load) => report_of(id, &load),
         ServiceResponse::ClientPage(page) => report_of(id, &page),
         ServiceResponse::ClientCount(count) => report_of(id, &count),
@@ -146,8 +148,8 @@ fn decode_report(id: u64, json: String) -> Option<ServiceMessage> {
 pub fn response_decoder(request: &ServiceRequest) -> fn(String) -> Option<ServiceResponse> {
     match request {
         ServiceRequest::Report(_) => |json| Some(ServiceResponse::Report(json)),
-        // The outcome of a task has a message of its own.
-        ServiceRequest::Task(_) => |_| None,
+        // Their responses have messages of their own.
+        ServiceRequest::Task(_) | ServiceRequest::KeyUses => |_| None,
         ServiceRequest::Groups(GroupsRequest::Report) => {
             |json| Some(ServiceResponse::GroupsReport((json != "null").then_some(json)))
         }

@@ -1,13 +1,11 @@
-//! Feeds the learner, and orders the changes that it decides on.
-//!
-//! Dissolving a group cannot wait, so it has a task of its own, apart from the one that waits for size estimates.
+//! Feeds the learner, and orders the changes that follow from the nodes' loads alone.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_rt::time::{sleep, timeout};
+use actix_rt::time::timeout;
 use keyval_control::following::Follower;
-use keyval_control::groups::{Candidate, GroupChange, GroupsReport, Situation, Weigher};
+use keyval_control::groups::{GroupChange, GroupsReport, Weigher};
 use keyval_control::spread::{Decision, Spreader, review_shard_size};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::ServiceResponse;
@@ -15,14 +13,12 @@ use keyval_messages::node::load::{GroupsRequest, GroupsStatus};
 use keyval_types::Instant;
 use tokio::sync::oneshot;
 
-use super::{INTERVAL, following, last_report, policy, reporting, size};
+use super::{INTERVAL, following, last_report, reporting};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::groups::GroupsInput;
 use crate::actors::state::messages::{Caller, OrderRequest};
 use crate::actors::state::node::Node;
-
-const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a report is reused while the table stays the same.
 const REPORT_AGE: Duration = Duration::from_millis(250);
@@ -35,8 +31,8 @@ struct Reviewers {
     spreader: Spreader,
 }
 
-/// Handles the messages about groups and follows the table, on every node. On the commander it also reviews the learned groups,
-/// the footprints, where the clients are, and whether a packed mesh should spread.
+/// Handles the messages about groups and follows the table, on every node. On the commander it also
+/// reviews the footprints, where the clients are, and whether a packed mesh should spread.
 pub async fn watch(node: Arc<Node>) {
     let mut reported = (Instant::default(), 0);
     let mut reviewers = Reviewers::default();
@@ -55,7 +51,7 @@ pub async fn watch(node: Arc<Node>) {
 fn on_input(node: &Arc<Node>, input: GroupsInput) {
     match input {
         GroupsInput::Status(from, GroupsStatus { load, evidence }) => {
-            lock(&node.groups.learner).record(node.now().instant, from, load, evidence.into());
+            lock(&node.groups.learner).record(node.now().instant, from, load, evidence);
         }
         GroupsInput::Request(caller, GroupsRequest::Report) => {
             let json = last_report(node).map(|report| serde_json::to_string(&report));
@@ -64,6 +60,16 @@ fn on_input(node: &Arc<Node>, input: GroupsInput) {
         }
         GroupsInput::Request(caller, GroupsRequest::Load) => {
             actix_rt::spawn(send_load(node.clone(), caller));
+        }
+        GroupsInput::KeyUsesWanted(caller) => {
+            let now = node.now().instant;
+            let mut uses = Vec::new();
+            for worker in &node.activity.workers {
+                // A copy, so that the worker does not wait for the merge.
+                let keys = lock(&worker.recent_keys).clone();
+                keys.merge_into(now, &mut uses);
+            }
+            node.respond(caller, ServiceResponse::KeyUses(uses));
         }
     }
 }
@@ -85,8 +91,7 @@ fn review(node: &Node, reported: &mut (Instant, u64), reviewers: &mut Reviewers)
         *lock(&node.groups.report) = None;
         return;
     }
-    let mut changes = learner.review(now, Situation::new(dictionary, policy(node)));
-    changes.extend(reviewers.weigher.review(now, dictionary, learner.loads()));
+    let mut changes = Vec::from_iter(reviewers.weigher.review(now, dictionary, learner.loads(), &learner.backlogs()));
     changes.extend(review_shard_size(dictionary, learner.loads()));
     match reviewers.spreader.review(now, dictionary, learner.loads()) {
         Some(Decision::Spread(reason)) => changes.push(GroupChange::Spread(reason)),
@@ -109,39 +114,7 @@ fn review(node: &Node, reported: &mut (Instant, u64), reviewers: &mut Reviewers)
     let version = dictionary.groups().version();
     if now.since(reported.0) >= REPORT_AGE || version != reported.1 {
         *reported = (now, version);
-        let report = GroupsReport::of_commander(dictionary, policy(node), &learner);
+        let report = GroupsReport::of_commander(dictionary, node.settings.groups.auto, &learner);
         *lock(&node.groups.report) = Some(Arc::new(report));
     }
-}
-
-/// Looks for new groups once a second, while this node is the commander.
-pub async fn learn(node: Arc<Node>) {
-    loop {
-        node.wait_until(Node::is_commander).await;
-        sleep(INTERVAL).await; // polling interval
-        let Some(published) = node.published() else { continue };
-        let candidates = lock(&node.groups.learner).candidates(Situation::new(&published.dictionary, policy(&node)));
-        for candidate in candidates {
-            examine(&node, &candidate).await;
-        }
-    }
-}
-
-/// Estimates a candidate's size, and orders its change. If the estimate fails, the learner offers the candidate again.
-async fn examine(node: &Node, candidate: &Candidate) {
-    let Some(bytes) = size::estimate(node, &candidate.families, &candidate.examples).await else { return };
-    let Some(published) = node.published().filter(|published| published.commanding) else { return };
-    let situation = Situation::new(&published.dictionary, policy(node));
-    let change = lock(&node.groups.learner).decide(node.now().instant, situation, candidate, bytes);
-    let Some(change) = change else { return };
-    if let Some(refusal) = refusal_of(node, &change).await {
-        lock(&node.groups.learner).refuse(node.now().instant, candidate, format!("The group was refused: {refusal}."));
-    }
-}
-
-/// Orders a change and waits for its outcome. Returns the reason if it was refused.
-async fn refusal_of(node: &Node, change: &GroupChange) -> Option<String> {
-    let (answer, result) = oneshot::channel();
-    offer(&node.actors().orders, OrderRequest { order: change.to_order(), answer });
-    timeout(ORDER_TIMEOUT, result).await.ok()?.ok()?.err().map(|why| why.to_string())
 }

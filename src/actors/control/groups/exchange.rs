@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use keyval_control::dictionary::Dictionary;
+use keyval_messages::node::evidence::{GetKeyUses, KeyUse};
 use keyval_messages::node::load::GroupsStatus;
 use keyval_messages::node::{Call, Notice};
 use keyval_types::{FeatureLevel, NodeId};
@@ -25,6 +27,15 @@ pub async fn call<C: Call>(node: &Node, dictionary: &Dictionary, to: NodeId, cal
         return None;
     }
     node.call(to, call, TIMEOUT).await.ok()
+}
+
+/// The sampled keys of those of the nodes that answer in time. Empty below feature level 10.
+pub async fn key_uses(node: &Node, dictionary: &Dictionary, of: impl Iterator<Item = NodeId>) -> Vec<KeyUse> {
+    if dictionary.feature_level() < FeatureLevel::TYPED_MESSAGES {
+        return Vec::new();
+    }
+    let answers = join_all(of.map(|to| call(node, dictionary, to, GetKeyUses))).await;
+    answers.into_iter().flatten().flatten().collect()
 }
 
 fn understands(node: &Node, dictionary: &Dictionary, receiver: NodeId) -> bool {

@@ -6,6 +6,7 @@ mod commander;
 mod copies;
 mod exchange;
 mod following;
+mod learning;
 mod memory;
 mod reporting;
 mod size;
@@ -31,7 +32,8 @@ const _: () = assert!(keyval_settings::GroupSettings::MAX_LEARNED == keyval_cont
 pub fn start(node: &Arc<Node>) {
     actix_rt::spawn(reporting::run(node.clone()));
     actix_rt::spawn(commander::watch(node.clone()));
-    actix_rt::spawn(commander::learn(node.clone()));
+    actix_rt::spawn(learning::learn(node.clone()));
+    actix_rt::spawn(learning::review(node.clone()));
 }
 
 /// The groups in this node's dictionary, with the commander's figures if it answers.

@@ -1,4 +1,5 @@
-//! Estimates the size of a group before it exists, through this node's router.
+//! Estimates the size of a group before it exists, and measures single keys, through this node's
+//! router.
 
 use std::time::Duration;
 
@@ -6,9 +7,9 @@ use actix_rt::time::timeout;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use keyval_control::dictionary::Dictionary;
-use keyval_control::groups::{NodeLoad, show_bytes};
+use keyval_control::groups::{KeySize, NodeLoad, show_bytes};
 use keyval_engine::commands::groups::Pattern;
-use keyval_machines::group_size::SizeEstimate;
+use keyval_machines::group_size::{SizeEstimate, measured_bytes, measurement};
 use keyval_messages::client::Reply;
 use keyval_messages::node::load::GetLoad;
 use keyval_messages::request::RangeRequest;
@@ -40,7 +41,7 @@ pub async fn check_fit(node: &Node, patterns: &[Pattern]) -> Result<(), String> 
     let Some(limit) = limits.max().filter(|limit| *limit < u64::MAX) else { return Ok(()) };
     let bytes = match patterns.contains(&Pattern::All) {
         true => database_zero_bytes(dictionary, &loads),
-        false => estimate(node, patterns, &[]).await.unwrap_or(0),
+        false => estimate(node, patterns, &[]).await.iter().flatten().map(|size| size.bytes).sum::<f64>() as u64,
     };
     if bytes <= limit {
         return Ok(());
@@ -59,14 +60,23 @@ fn database_zero_bytes(dictionary: &Dictionary, loads: &[NodeLoad]) -> u64 {
     loads.iter().map(|load| load.sharded.bytes).chain(unsharded).fold(0, u64::saturating_add)
 }
 
-/// The memory of the keys that match these patterns and are in no group. None if a head does not answer, or the groups change meanwhile.
-pub async fn estimate(node: &Node, patterns: &[Pattern], examples: &[Bytes]) -> Option<u64> {
+/// A sample of the keys that match these patterns and are in no group. None if a head does not
+/// answer, or the groups change meanwhile.
+pub async fn estimate(node: &Node, patterns: &[Pattern], examples: &[Bytes]) -> Option<Vec<KeySize>> {
     let published = node.adopted()?;
     let dictionary = &*published.dictionary;
     let mut estimate = SizeEstimate::new(dictionary.locator(Database::ZERO), patterns, examples);
     let pages = query(node, estimate.scans(dictionary.groups().version())).await?;
     let sizes = query(node, estimate.measurements(&pages)?).await?;
-    estimate.total(&sizes)
+    estimate.sizes(&sizes)
+}
+
+/// The memory of each key. One that cannot be read counts as empty, as when it cannot move to a
+/// full node. None if a head does not answer.
+pub async fn measure(node: &Node, dictionary: &Dictionary, keys: Vec<Bytes>) -> Option<Vec<(Bytes, u64)>> {
+    let locator = dictionary.locator(Database::ZERO);
+    let replies = query(node, keys.iter().map(|key| measurement(locator, key)).collect()).await?;
+    Some(keys.into_iter().zip(replies.iter().map(|reply| measured_bytes(reply).unwrap_or(0))).collect())
 }
 
 /// The replies in the order of the requests.

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 
 use keyval_commands::statistics::{BUCKETS, CommandId, CommandStats, Histogram, Outcome};
+use keyval_control::groups::RecentKeys;
 use keyval_engine::commands::tally::{Lookups, ScriptCalls};
 
 use super::hot_keys::HotKeys;
@@ -41,6 +42,8 @@ pub struct WorkerActivity {
     hits: Counter,
     misses: Counter,
     pub hot_keys: Mutex<HotKeys>,
+    /// The keys of the plain commands in database 0, which a key group would gather.
+    pub recent_keys: Mutex<RecentKeys>,
     /// How many commands the store has run, indexed by range. Copied from the store at each health check.
     pub commands_by_range: Mutex<Vec<u64>>,
 }
@@ -52,6 +55,7 @@ impl Default for WorkerActivity {
             hits: Counter::default(),
             misses: Counter::default(),
             hot_keys: Mutex::default(),
+            recent_keys: Mutex::default(),
             commands_by_range: Mutex::default(),
         }
     }

@@ -24,6 +24,7 @@ impl Node {
             ServiceRequest::Report(request) => offer(&self.actors().reports, ReportWanted { caller, request }),
             ServiceRequest::Task(task) => offer(&self.actors().tasks, TaskWanted { caller, task }),
             ServiceRequest::Groups(request) => self.groups.offer(GroupsInput::Request(caller, request)),
+            ServiceRequest::KeyUses => self.groups.offer(GroupsInput::KeyUsesWanted(caller)),
             ServiceRequest::Clients(request) => self.clients.requests.offer(caller, request),
             ServiceRequest::Timeseries(request) => self.timeseries.offer(TimeseriesInput::Request(caller, request)),
         }

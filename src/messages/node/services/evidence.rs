@@ -1,5 +1,5 @@
-//! Which key families a node's cross-range transactions have used together. A family is the pattern
-//! that stands for a key and for the keys like it.
+//! Which key families a node's cross-range transactions have used together, and which keys its other
+//! commands use. A family is the pattern that stands for a key and for the keys like it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -14,21 +14,38 @@ pub const MAX_FAMILIES: usize = 16;
 
 const MAX_EXAMPLES: usize = 24;
 
-/// The most frequent combinations of one node.
+/// The time that the counts of [`KeyUse`]s cover.
+pub const KEY_USE_SECONDS: u64 = 16;
+
+/// Asks a node for a sample of the keys of database 0 on which it has run commands without a
+/// coordinator. Needs feature level 10.
+#[derive(Clone, Copy, Debug)]
+pub struct GetKeyUses;
+
+/// A key from that sample.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyUse {
+    /// Its first [`MAX_FAMILY_BYTES`].
+    pub key: Bytes,
+    /// The number of commands, on this key and on others, for which it stands.
+    pub count: u64,
+}
+
+/// A weighted sample of one node's combinations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvidenceReport {
     /// One for each combination.
     pub usages: Vec<Usage>,
-    /// The transactions whose combinations were too rare to be kept.
+    /// The transactions whose combinations were too rare to be kept. Only release 0.3.0 drops any.
     pub dropped: u64,
 }
 
 /// Whether a group could serve some work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Shape {
-    /// The keys are of several families, or one of them has a fixed name.
+    /// The keys are of several families, or share their number or id.
     Related,
-    /// The keys are of one family and all numbered, as in a cache or a bulk load.
+    /// The keys are of one family and differ in their numbers or ids, as in a cache or a bulk load.
     Uniform,
     /// Some key has a hash tag.
     Tagged,

@@ -2,21 +2,28 @@
 
 use bytes::Bytes;
 use keyval_keymap::Pattern;
+use keyval_messages::node::evidence::{EvidenceReport, Usage};
 use keyval_types::Instant;
 use rand::{RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::{MIB, Mesh, Round, invoices, prefix, round};
-use crate::groups::evidence::{MAX_BYTES, MAX_USAGES, Usage};
+use crate::groups::evidence::{MAX_REPORTED_BYTES, MAX_REPORTED_USAGES, MAX_USAGES, WINDOW_SECONDS, Window};
 use crate::groups::family::{family_of, is_tagged};
 use crate::groups::policy::MAX_RULES;
 use crate::groups::review::{COOLDOWN, IDLE_TIME, STALL_TIME};
-use crate::groups::trends::{MAX_TRENDS, Trends};
-use crate::groups::{Evidence, MoveProgress};
+use crate::groups::sample::MAX_KEY_USES;
+use crate::groups::{Evidence, MoveProgress, RecentKeys};
+
+/// Sets the size of the queue's thousand jobs.
+fn store_jobs(mesh: &mut Mesh, bytes: u64) {
+    mesh.store("bull:invoices:1", 1000, bytes);
+}
 
 fn mesh_with_a_group() -> Mesh {
     let mut mesh = Mesh::new();
     mesh.memory_limit = 1024 * MIB;
+    store_jobs(&mut mesh, MIB);
     mesh.run(20, 10, invoices);
     assert_eq!(mesh.groups().len(), 1);
     mesh
@@ -25,9 +32,9 @@ fn mesh_with_a_group() -> Mesh {
 #[test]
 fn a_fast_growing_group_is_dissolved_before_it_reaches_its_bound() {
     let mut mesh = mesh_with_a_group();
-    while mesh.removals().is_empty() {
-        mesh.group_bytes += 50 * MIB;
-        assert!(mesh.group_bytes <= mesh.memory_limit / 8);
+    for bytes in [51 * MIB, 101 * MIB] {
+        assert!(mesh.removals().is_empty());
+        store_jobs(&mut mesh, bytes);
         mesh.run(1, 10, invoices);
     }
     assert_eq!(
@@ -39,9 +46,9 @@ fn a_fast_growing_group_is_dissolved_before_it_reaches_its_bound() {
 #[test]
 fn a_dissolved_group_returns_only_after_its_cooldown_also_under_a_new_commander() {
     let mut mesh = mesh_with_a_group();
-    mesh.group_bytes = 200 * MIB;
+    store_jobs(&mut mesh, 200 * MIB);
     mesh.run(2, 10, invoices);
-    mesh.group_bytes = MIB;
+    store_jobs(&mut mesh, MIB);
     mesh.learner.step_down();
     mesh.run(COOLDOWN.as_secs() - 5, 2, invoices);
     assert!(mesh.groups().is_empty());
@@ -62,9 +69,10 @@ fn an_idle_group_is_dissolved_after_an_hour_and_may_return_at_once() {
 }
 
 #[test]
-fn a_group_that_fills_a_core_with_plain_commands_is_dissolved() {
+fn a_group_that_fills_a_core_with_plain_commands_is_dissolved_even_if_no_node_reports_their_keys() {
     let mut mesh = mesh_with_a_group();
-    mesh.plain_per_second = 200_000;
+    mesh.reports_uses = false;
+    mesh.read("bull:invoices:", 1000, 200_000);
     mesh.run(5, 10, invoices);
     assert!(mesh.removals().is_empty());
     mesh.run(10, 10, invoices);
@@ -74,7 +82,9 @@ fn a_group_that_fills_a_core_with_plain_commands_is_dissolved() {
 #[test]
 fn the_size_bound_holds_while_learning_is_off() {
     let mut mesh = mesh_with_a_group();
-    (mesh.policy.auto, mesh.policy.max_bytes, mesh.group_bytes) = (false, 2 * MIB, 3 * MIB);
+    mesh.policy.auto = false;
+    mesh.policy.max_bytes = 2 * MIB;
+    store_jobs(&mut mesh, 3 * MIB);
     mesh.idle(2);
     assert!(mesh.groups().is_empty());
 }
@@ -82,7 +92,8 @@ fn the_size_bound_holds_while_learning_is_off() {
 #[test]
 fn a_learned_group_may_take_an_eighth_of_the_limit_of_database_zero() {
     let mut mesh = mesh_with_a_group();
-    (mesh.database_limit, mesh.group_bytes) = (Some(16 * MIB), 3 * MIB);
+    mesh.database_limit = Some(16 * MIB);
+    store_jobs(&mut mesh, 3 * MIB);
     mesh.idle(2);
     assert_eq!(mesh.removals(), ["It has grown to 3.0 MiB, and a learned group may hold 2.0 MiB."]);
 }
@@ -118,7 +129,8 @@ fn a_family_matches_its_key() {
 
 #[test]
 fn evidence_of_hostile_keys_is_bounded_and_keeps_the_frequent_work() {
-    let (mut random, mut trends) = (ChaCha8Rng::seed_from_u64(2), Trends::default());
+    let mut random = ChaCha8Rng::seed_from_u64(2);
+    let mut window = Window::default();
     for second in 0..20 {
         let mut evidence = Evidence::default();
         for _ in 0..500 {
@@ -126,21 +138,80 @@ fn evidence_of_hostile_keys_is_bounded_and_keeps_the_frequent_work() {
             evidence.record(&keys, 2);
             evidence.record(&invoices(1)[0], 2);
         }
-        assert!(evidence.usages.len() <= MAX_USAGES);
-        assert!(evidence.usages.iter().map(Usage::bytes).sum::<usize>() <= MAX_BYTES);
-        assert!(evidence.usages.iter().all(|usage| usage.combination.is_valid()));
-        trends.record(Instant(second * 1_000_000_000), evidence);
-        assert!(trends.iter().count() <= MAX_TRENDS);
+        let report = EvidenceReport::from(evidence);
+        assert!(report.usages.len() <= MAX_REPORTED_USAGES);
+        assert!(report.usages.iter().map(Usage::bytes).sum::<usize>() <= MAX_REPORTED_BYTES);
+        assert!(report.usages.iter().all(|usage| usage.combination.is_valid()));
+        window.record(Instant(second * 1_000_000_000), report);
     }
-    let (_, trend) = trends.iter().find(|(it, _)| it.families == [prefix("bull:invoices:")]).unwrap();
-    assert!((350.0..650.0).contains(&trend.counts.per_second()), "{trend:?}");
+    let works = window.works(Instant(19_000_000_000));
+    assert!(works.len() <= MAX_USAGES * WINDOW_SECONDS as usize);
+    let work = works.iter().find(|work| work.combination.families == [prefix("bull:invoices:")]).unwrap();
+    assert!((350.0..650.0).contains(&work.counts.sustained()), "{work:?}");
 }
 
 #[test]
-fn sampling_estimates_the_number_of_transactions() {
-    let (mut evidence, keys) = (Evidence::default(), invoices(1).remove(0));
-    (0..100_000).for_each(|_| evidence.record(&keys, 2));
-    assert!((90_000..110_000).contains(&evidence.usages[0].count));
+fn sampling_estimates_the_transactions_under_a_prefix_however_many_names_it_has() {
+    let mut evidence = Evidence::default();
+    for number in 0..50_000 {
+        evidence.record(&round(&[&format!("limit:u{number}:count limit:u{number}:time")])[0], 2);
+        evidence.record(&invoices(1)[0], 2);
+    }
+    let report = EvidenceReport::from(evidence);
+    for start in ["limit:", "bull:"] {
+        let usages = report.usages.iter().filter(|it| it.combination.families[0].start().starts_with(start.as_bytes()));
+        let count: u64 = usages.map(|usage| usage.count).sum();
+        assert!((40_000..60_000).contains(&count), "{start} {count}");
+    }
+}
+
+#[test]
+fn the_sampled_keys_of_many_workers_keep_the_share_of_each_prefix_and_expire() {
+    let mut keys = RecentKeys::default();
+    for millisecond in 0..16_000_u64 {
+        let family = if millisecond.is_multiple_of(4) { "job" } else { "cache" };
+        keys.add(Instant(millisecond * 1_000_000), format!("{family}:{millisecond}").as_bytes(), 10);
+    }
+    let now = Instant(15_999_000_000);
+    let mut uses = Vec::new();
+    keys.merge_into(now, &mut uses);
+    let mut other = RecentKeys::default();
+    (0..16_000).for_each(|it| other.add(Instant(it * 1_000_000), format!("page:{it}").as_bytes(), 1));
+    other.merge_into(now, &mut uses);
+    assert!(uses.len() <= MAX_KEY_USES);
+    let count = |start: &[u8]| uses.iter().filter(|it| it.key.starts_with(start)).map(|it| it.count).sum::<u64>();
+    assert!((30_000..50_000).contains(&count(b"job:")), "{}", count(b"job:"));
+    assert!((15_000..17_000).contains(&count(b"page:")), "{}", count(b"page:"));
+
+    let mut later = Vec::new();
+    keys.merge_into(Instant(32_000_000_000), &mut later);
+    assert_eq!(later, []);
+}
+
+#[test]
+fn impossible_reports_are_ignored() {
+    let mut evidence = Evidence::default();
+    evidence.record(&invoices(1)[0], 2);
+    let mut usage = EvidenceReport::from(evidence).usages.remove(0);
+    usage.count = u64::MAX;
+    let mut without_families = usage.clone();
+    without_families.combination.families.clear();
+    let mut window = Window::default();
+    window.record(Instant(0), EvidenceReport { usages: vec![usage.clone(), usage, without_families], dropped: 0 });
+    assert_eq!(window.works(Instant(0)).len(), 1);
+}
+
+#[test]
+fn a_refused_group_is_not_ordered_again_for_a_minute() {
+    let mut mesh = Mesh::new();
+    mesh.run(15, 10, invoices);
+    mesh.table = mesh.table.with_groups(Vec::new());
+    mesh.learner.refuse(mesh.now, mesh.changes.remove(0), "The group was refused.".into());
+    mesh.run(55, 10, invoices);
+    assert!(mesh.changes.is_empty());
+    mesh.assert_ungrouped("refused");
+    mesh.run(10, 10, invoices);
+    assert_eq!(mesh.groups().len(), 1);
 }
 
 #[test]

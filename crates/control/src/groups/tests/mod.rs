@@ -2,15 +2,20 @@
 
 mod bounds;
 mod programs;
+mod workloads;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_keymap::{Group, GroupOrigin, GroupTable, MAX_GROUPS, Pattern, Rule, RuleState, group_range};
-use keyval_types::{Instant, NodeId};
+use keyval_messages::node::evidence::KeyUse;
+use keyval_types::{Instant, NodeId, RangeId};
 
 use super::policy::patterns_of;
-use super::{Evidence, GroupChange, Learner, MoveProgress, NodeLoad, Policy, RangeLoad, Situation};
+use super::{
+    Evidence, GroupChange, KeySize, Learner, MoveProgress, NodeLoad, Policy, RangeLoad, RecentKeys, Situation,
+};
 
 const MIB: u64 = 1 << 20;
 
@@ -25,6 +30,13 @@ fn prefix(text: &'static str) -> Pattern {
     Pattern::Prefix(text.into())
 }
 
+/// Plain commands that go on all the time, in turn on the keys `{prefix}0`, `{prefix}1` and so on.
+struct Reads {
+    prefix: &'static str,
+    keys: u64,
+    per_second: u32,
+}
+
 struct Mesh {
     learner: Learner,
     table: GroupTable,
@@ -33,17 +45,18 @@ struct Mesh {
     database_limit: Option<u64>,
     now: Instant,
     memory_limit: u64,
-    /// The size of each group.
-    group_bytes: u64,
-    /// The estimated size of some families.
-    estimate: fn(&[Pattern]) -> u64,
+    /// The number and the bytes of the keys for which each name stands.
+    stored: BTreeMap<Bytes, (u64, u64)>,
+    reads: Vec<Reads>,
+    recent_keys: RecentKeys,
+    /// False below feature level 10.
+    reports_uses: bool,
+    /// The commands that each group's range has run, and the transactions among them.
+    totals: BTreeMap<RangeId, (u64, u64)>,
     rounds: u64,
     /// The transactions that ran in one group's range, and the others.
     local: u64,
     spanning: u64,
-    /// The commands for one key that each group has run, and how many are added each second.
-    plain: u64,
-    plain_per_second: u64,
     /// If set, no join ends, and each group's sweep reports this progress.
     sweep: Option<MoveProgress>,
     changes: Vec<GroupChange>,
@@ -59,13 +72,14 @@ impl Mesh {
             database_limit: None,
             now: Instant(0),
             memory_limit: 0,
-            group_bytes: MIB,
-            estimate: |_| MIB,
+            stored: BTreeMap::new(),
+            reads: Vec::new(),
+            recent_keys: RecentKeys::default(),
+            reports_uses: true,
+            totals: BTreeMap::new(),
             rounds: 0,
             local: 0,
             spanning: 0,
-            plain: 0,
-            plain_per_second: 0,
             sweep: None,
             changes: Vec::new(),
         }
@@ -87,11 +101,29 @@ impl Mesh {
         self.run(seconds, 0, |_| Vec::new());
     }
 
+    /// Sets the number of keys that are named like this one, and their total size.
+    fn store(&mut self, name: &str, keys: u64, bytes: u64) {
+        self.stored.insert(name.to_owned().into(), (keys, bytes));
+    }
+
+    fn read(&mut self, prefix: &'static str, keys: u64, per_second: u32) {
+        self.reads.push(Reads { prefix, keys, per_second });
+    }
+
+    /// The range of the settled group that has a key.
+    fn range_of(&self, key: &[u8]) -> Option<RangeId> {
+        self.table.find(key).filter(|(_, rule)| rule.state == RuleState::Settled).map(|(group, _)| group.range)
+    }
+
     fn transact(&mut self, keys: &[Bytes], evidence: &mut Evidence) {
-        let range = |key: &Bytes| {
-            self.table.find(key).filter(|(_, rule)| rule.state == RuleState::Settled).map(|(group, _)| group.range)
-        };
-        if keys.len() < 2 || keys.iter().all(|key| range(key).is_some() && range(key) == range(&keys[0])) {
+        let range = self.range_of(&keys[0]);
+        let is_local = keys.iter().all(|key| key.is_empty() || self.range_of(key) == range);
+        if let Some(range) = range.filter(|_| is_local) {
+            let (commands, transactions) = self.totals.entry(range).or_default();
+            *commands += 1;
+            *transactions += 1;
+        }
+        if keys.len() < 2 || (range.is_some() && is_local) {
             self.local += 1;
         } else {
             self.spanning += 1;
@@ -99,30 +131,76 @@ impl Mesh {
         }
     }
 
-    fn end_second(&mut self, evidence: Evidence) {
-        self.now = self.now + Duration::from_secs(1);
-        self.plain += self.plain_per_second;
-        self.learner.record(self.now, NodeId(1), self.load(), evidence);
-        self.learner.observe(self.now, &self.table);
-        self.finish_moves();
-        let database_limit = self.database_limit;
-        let situation = Situation { policy: self.policy, table: &self.table, frozen: self.frozen, database_limit };
-        let (removals, candidates) = (self.learner.review(self.now, situation), self.learner.candidates(situation));
-        removals.into_iter().for_each(|change| self.apply(change));
-        for candidate in candidates {
-            let situation = Situation { policy: self.policy, table: &self.table, frozen: self.frozen, database_limit };
-            let bytes = (self.estimate)(&candidate.families);
-            if let Some(change) = self.learner.decide(self.now, situation, &candidate, bytes) {
-                self.apply(change);
+    /// Runs one second of plain commands, as a few samples that stand for them.
+    fn run_reads(&mut self) {
+        const SAMPLES: u32 = 20;
+        for sample in 0..SAMPLES {
+            let now = self.now + Duration::from_secs(1) * sample / SAMPLES;
+            for Reads { prefix, keys, per_second } in &self.reads {
+                let key = format!("{prefix}{}", u64::from(now.seconds() * SAMPLES + sample) % keys);
+                self.recent_keys.add(now, key.as_bytes(), per_second / SAMPLES);
+                if let Some(range) = self.range_of(key.as_bytes()) {
+                    self.totals.entry(range).or_default().0 += u64::from(per_second / SAMPLES);
+                }
             }
         }
     }
 
+    fn key_uses(&self) -> Vec<KeyUse> {
+        let mut uses = Vec::new();
+        if self.reports_uses {
+            self.recent_keys.merge_into(self.now, &mut uses);
+        }
+        uses
+    }
+
+    /// Does what the commander's tasks do in one second.
+    fn end_second(&mut self, evidence: Evidence) {
+        self.run_reads();
+        self.now = self.now + Duration::from_secs(1);
+        let mut learner = std::mem::take(&mut self.learner);
+        learner.record(self.now, NodeId(1), self.load(), evidence.into());
+        learner.observe(self.now, &self.table);
+        self.finish_moves();
+        for doubt in learner.review(self.now, self.situation()) {
+            let uses = self.key_uses();
+            let size = |key: Bytes| (key.clone(), self.stored.get(&key).map_or(0, |(keys, bytes)| bytes / keys));
+            let sizes = doubt.keys_to_measure(&uses).into_iter().map(size).collect();
+            learner.conclude(doubt, &uses, sizes).into_iter().for_each(|change| self.apply(change));
+        }
+        if let Some(questions) = learner.prepare(self.now, self.situation()) {
+            let asked = self.stored.iter().filter(|(key, _)| questions.patterns.iter().any(|it| it.matches(key)));
+            let sizes = asked.map(|(key, (keys, bytes))| KeySize {
+                key: key.clone(),
+                keys: *keys as f64,
+                bytes: *bytes as f64,
+            });
+            learner.answer(self.now, &self.table, sizes.collect(), self.key_uses());
+        }
+        loop {
+            let changes = learner.decide(self.now, self.situation());
+            if changes.is_empty() {
+                break;
+            }
+            changes.into_iter().for_each(|change| self.apply(change));
+        }
+        self.learner = learner;
+    }
+
+    fn situation(&self) -> Situation<'_> {
+        Situation { policy: self.policy, table: &self.table, frozen: self.frozen, database_limit: self.database_limit }
+    }
+
     fn load(&self) -> NodeLoad {
-        let (bytes, commands, multi_key) = (self.group_bytes, self.local + self.plain, self.local);
-        let load = |group: &Group| RangeLoad { range: group.range, keys: 1, bytes, commands, multi_key };
+        let load = |group: &Group| {
+            let own = || self.stored.iter().filter(|(key, _)| self.range_of(key) == Some(group.range));
+            let keys = own().map(|(_, (keys, _))| keys).sum();
+            let bytes = own().map(|(_, (_, bytes))| bytes).sum();
+            let (commands, multi_key) = self.totals.get(&group.range).copied().unwrap_or_default();
+            RangeLoad { range: group.range, keys, bytes, commands, multi_key }
+        };
         let ranges: Vec<RangeLoad> = self.table.groups().iter().map(load).collect();
-        let memory_used = bytes * ranges.len() as u64;
+        let memory_used = ranges.iter().map(|load| load.bytes).sum();
         NodeLoad {
             at: self.now,
             memory_limit: self.memory_limit,
@@ -190,14 +268,18 @@ impl Mesh {
     /// Asserts that the most frequent ungrouped work has a reason with this text.
     #[track_caller]
     fn assert_ungrouped(&self, text: &str) {
-        let database_limit = self.database_limit;
-        let work = self.learner.ungrouped(Situation {
-            policy: self.policy,
-            table: &self.table,
-            frozen: self.frozen,
-            database_limit,
-        });
+        let work = self.learner.ungrouped();
         assert!(work.first().is_some_and(|work| work.reason.contains(text)), "{work:?}");
+    }
+
+    /// Runs a program for five seconds, and asserts that 95 % of its transactions need no
+    /// coordinator.
+    #[track_caller]
+    fn assert_serves(&mut self, rate: u64, program: impl Fn(u64) -> Round) {
+        self.local = 0;
+        self.spanning = 0;
+        self.run(5, rate, program);
+        assert!(self.spanning * 20 <= self.local, "{} of {}: {:?}", self.spanning, self.local, self.groups());
     }
 
     /// The reasons of all removals.

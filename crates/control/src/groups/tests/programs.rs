@@ -1,6 +1,6 @@
 //! What is learned from the keys of real programs, and what is not.
 
-use keyval_keymap::{GroupOrigin, Pattern};
+use keyval_keymap::GroupOrigin;
 
 use super::{MIB, Mesh, Round, bullmq, invoices, prefix, round, uuid};
 use crate::groups::GroupChange;
@@ -40,21 +40,20 @@ fn celery(job: u64) -> Round {
 fn learned_from(program: impl Fn(u64) -> Round) -> Vec<String> {
     let mut mesh = Mesh::new();
     mesh.run(15, 100, &program);
-    (mesh.local, mesh.spanning) = (0, 0);
-    mesh.run(5, 100, program);
-    assert!(mesh.spanning * 20 <= mesh.local, "{} of {}", mesh.spanning, mesh.local);
+    mesh.assert_serves(100, program);
     assert!(mesh.removals().is_empty());
     mesh.groups()
 }
 
 #[test]
-fn a_family_ends_before_the_first_id_and_after_two_parts_at_most() {
+fn a_family_ends_before_the_first_id_and_a_key_without_one_stands_for_itself() {
     for (key, family) in [
         ("bull:invoices:17:lock", "bull:invoices:*"),
-        ("bull:invoices:welcome:lock", "bull:invoices:*"),
-        ("bull:q1:wait", "bull:q1:*"),
+        ("app:prod:mail:job:17", "app:prod:mail:job:*"),
+        ("app:job-17", "app:job-*"),
+        ("bull:queue-1:wait", "bull:queue-1:wait"),
         ("user:17:name", "user:*"),
-        ("queue:default", "queue:*"),
+        ("queue:default", "queue:default"),
         ("3f2a1b4c5d6e:7:0a1b2c3d4e5f", "3f2a1b4c5d6e:*"),
         ("celery-task-meta-0a1b2c3d-1c2d-4e3f", "celery-task-meta-*"),
         ("celery", "celery"),
@@ -64,23 +63,39 @@ fn a_family_ends_before_the_first_id_and_after_two_parts_at_most() {
         assert_eq!(family_of(key.as_bytes()).unwrap().to_string(), family);
     }
     assert_eq!(family_of(&[b'x'; 1000]), None);
+    assert_eq!(family_of(&[&b"page:"[..], &[b'x'; 1000]].concat()), Some(prefix("page:")));
 }
 
 #[test]
 fn each_bullmq_queue_gets_a_group_whatever_its_job_ids_are() {
-    let two_queues = |job: u64| [invoices(job), bullmq("mail", &format!("welcome-{job}"))].concat();
+    let two_queues = |job: u64| [invoices(job), bullmq("mail", &format!("welcome{job}"))].concat();
     assert_eq!(learned_from(two_queues), ["bull:invoices:*", "bull:mail:*"]);
+    assert_eq!(learned_from(|job| bullmq("mail", &format!("welcome-{job}"))).len(), 1);
 }
 
 #[test]
-fn rq_gets_one_group_with_or_without_a_producer() {
-    assert_eq!(learned_from(rq), ["rq:*"]);
-    assert_eq!(learned_from(|job| rq(job).split_off(1)), ["rq:*"]);
+fn rq_gets_its_groups_with_or_without_a_producer() {
+    let group = |queues: &str| {
+        format!(
+            "rq:execution:* rq:executions:* rq:finished:default rq:job:* rq:queue:default \
+             rq:queue:default:intermediate {queues}rq:results:* rq:wip:default rq:worker:*"
+        )
+    };
+    assert_eq!(learned_from(rq), [group("rq:queues ")]);
+    let without_producer = learned_from(|job| rq(job).split_off(1));
+    let queue = "rq:queue:default rq:queue:default:intermediate";
+    assert_eq!(without_producer, [group("").replace(&format!("{queue} "), ""), queue.into()]);
 }
 
 #[test]
 fn sidekiq_gets_groups_for_its_queues_and_its_processes() {
-    assert_eq!(learned_from(sidekiq), ["processes stat:* web-1:*", "queue:* queues"]);
+    assert_eq!(
+        learned_from(sidekiq),
+        [
+            "processes stat:failed stat:failed:* stat:processed stat:processed:* web-1:*",
+            "queue:critical queue:default queues"
+        ]
+    );
 }
 
 #[test]
@@ -89,26 +104,38 @@ fn celery_gets_groups_without_its_results() {
 }
 
 #[test]
-fn a_cache_stays_spread_even_if_it_is_written_in_transactions() {
+fn a_bulk_load_in_transactions_stays_spread() {
     let mut mesh = Mesh::new();
-    mesh.run(60, 100, |number| round(&[&format!(":1:page-{number} :1:menu"), &format!("cache:{number} cache:7")]));
+    mesh.run(60, 100, |number| round(&[&format!("cache:{number} cache:{}", number + 1)]));
     assert!(mesh.changes.is_empty());
     mesh.assert_ungrouped("as in a cache");
 }
 
 #[test]
-fn a_burst_and_a_trickle_group_nothing() {
+fn a_burst_groups_nothing() {
     let mut mesh = Mesh::new();
     mesh.run(8, 1000, invoices);
+    mesh.idle(5);
+    mesh.assert_ungrouped("too rare");
+    mesh.idle(20);
+    assert!(mesh.changes.is_empty());
+}
+
+#[test]
+fn a_trickle_does_not_pay_for_many_keys() {
+    let mut mesh = Mesh::new();
+    mesh.store("bull:invoices:1", 10_000, 10 * MIB);
     mesh.run(60, 1, invoices);
     assert!(mesh.changes.is_empty());
-    mesh.assert_ungrouped("too rare");
+    mesh.assert_ungrouped("3.0 transactions a second do not pay for gathering about 10000 keys (10.0 MiB)");
+    mesh.run(20, 10, invoices);
+    assert_eq!(mesh.groups(), ["bull:invoices:*"]);
 }
 
 #[test]
 fn a_heartbeat_on_the_same_keys_gets_a_group() {
     let mut mesh = Mesh::new();
-    for beat in 0..3 {
+    for beat in 0..4 {
         assert!(mesh.changes.is_empty(), "after {beat} beats");
         mesh.run(1, 1, |_| round(&["processes web-1:4711:0a1b2c3d4e5f web-1:4711:0a1b2c3d4e5f-signals"]));
         mesh.idle(4);
@@ -129,7 +156,7 @@ fn a_group_is_extended_by_a_family_that_appears_later() {
     let mut mesh = Mesh::new();
     mesh.run(15, 10, |_| round(&["queues queue:default"]));
     mesh.run(15, 1, |_| round(&["schedule queue:default"]));
-    assert_eq!(mesh.groups(), ["queue:* queues schedule"]);
+    assert_eq!(mesh.groups(), ["queue:default queues schedule"]);
     assert!(mesh.removals().is_empty());
 }
 
@@ -145,9 +172,9 @@ fn two_groups_that_are_used_together_become_one() {
 #[test]
 fn a_large_family_does_not_keep_the_others_from_their_group() {
     let mut mesh = Mesh::new();
-    mesh.estimate = |families: &[Pattern]| if families.contains(&prefix("user:")) { 4096 * MIB } else { MIB };
+    mesh.store("user:1", 1000, 4096 * MIB);
     mesh.run(30, 10, |user| round(&["queues queue:default", "queues queue:low", &format!("queue:low user:{user}")]));
-    assert_eq!(mesh.groups(), ["queue:* queues"]);
+    assert_eq!(mesh.groups(), ["queue:default queue:low queues"]);
     mesh.assert_ungrouped("too large: about 4.0 GiB");
 }
 

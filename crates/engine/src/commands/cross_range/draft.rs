@@ -453,7 +453,9 @@ fn run_command(txn: &mut Txn<'_>, arguments: &[Bytes], is_scripted: bool) -> Res
     if call.command.work.is_compound {
         return Err(Stop::Refused(Reply::error("ERR a step of a cross-range transaction cannot run a script")));
     }
+    txn.tally().is_step = true;
     let reply = txn.run(call);
+    txn.tally().is_step = false;
     if is_scripted && txn.tally().is_monitored() {
         let database = txn.pinned_database().unwrap_or_default();
         txn.tally().observe(Observation::ScriptCommand(database, call.args));

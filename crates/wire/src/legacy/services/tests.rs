@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use keyval_messages::monitoring::ReportRequest;
 use keyval_messages::node::clients::{ActOnClients, ClientEffect, ClientPage, SelectClients};
-use keyval_messages::node::evidence::{Combination, EvidenceReport, Examples, Shape, Usage};
+use keyval_messages::node::evidence::{Combination, EvidenceReport, Examples, GetKeyUses, KeyUse, Shape, Usage};
 use keyval_messages::node::group_change::Pattern;
 use keyval_messages::node::load::{
     GetGroupsReport, GetLoad, MoveProgress, NodeLoad, RangeLoad, ScopeUsage, ShardedLoad,
@@ -183,6 +183,27 @@ fn responses_keep_their_form_of_level_9() {
             response => Some(response),
         };
         assert_eq!(response, Some(case.response));
+    }
+}
+
+#[test]
+fn key_uses_have_their_typed_form_even_before_a_connection_knows_its_level() {
+    let response = ServiceResponse::KeyUses(vec![KeyUse { key: "k".into(), count: 3 }]);
+    let request = ServiceMessage::Request { id: ID, request: GetKeyUses.into_request() };
+    let cases: [(ServiceMessage, &[u8]); 2] = [
+        (request, b"\xa1\x08\xa1gService\xa1\x00\xa2\x00\t\x01\x05"),
+        (
+            ServiceMessage::Response { id: ID, response },
+            b"\xa1\x08\xa1gService\xa1\x01\xa2\x00\t\x01\xa1gKeyUses\x81\xa2\x00Ak\x01\x03",
+        ),
+    ];
+    for (message, bytes) in cases {
+        let message = NodeMessage::Service(message);
+        let mut buffer = BytesMut::new();
+        envelope::push(&message, FeatureLevel::KEY_GROUPS, &mut buffer).unwrap();
+        let frame = buffer.freeze().slice(4..);
+        assert_eq!(frame, bytes);
+        assert_eq!(envelope::read(&frame, Lane::Control).unwrap(), Some(message));
     }
 }
 
