@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{ADD, LIST_INTERVAL, PATIENCE, are_settled, list, order, small_memory_plan, until_state, write_large_values};
+use super::{
+    ADD, LIST_INTERVAL, PATIENCE, are_settled, list, order, small_memory_plan, until_state, write_large_values,
+};
 use crate::client::Client;
 use crate::cross_range::loads::write_all;
 use crate::cross_range::{connect, expect, pipeline, plan, start};

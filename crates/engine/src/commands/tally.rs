@@ -214,7 +214,12 @@ impl Tally {
         let is_plain = !self.is_step && call.command.name != "memory|usage";
         // The commands inside a script or transaction are sampled on their own.
         for key in call.keys().take(if call.command.work.is_compound { 0 } else { MAX_SAMPLED_KEYS }) {
-            self.observe(Observation::KeyUsed(database, &key[..key.len().min(MAX_SAMPLED_KEY_BYTES)], weight, is_plain));
+            self.observe(Observation::KeyUsed(
+                database,
+                &key[..key.len().min(MAX_SAMPLED_KEY_BYTES)],
+                weight,
+                is_plain,
+            ));
         }
     }
 

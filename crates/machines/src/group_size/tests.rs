@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keyval_control::groups::KeySize;
-use keyval_engine::commands::groups::Pattern;
 use keyval_engine::commands::KeyMap;
+use keyval_engine::commands::groups::Pattern;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Rejection;

@@ -123,7 +123,8 @@ pub struct RangeLoad {
     pub bytes: u64,
     /// The data commands that it has run so far.
     pub commands: u64,
-    /// The transactions, scripts and commands with several keys among them. They are counted only in a mesh that has had groups.
+    /// The transactions, scripts and commands with several keys among them, and the attempts of blocking
+    /// commands with several keys. They are counted only in a mesh that has had groups.
     pub multi_key: u64,
 }
 
