@@ -50,7 +50,13 @@ impl NodeMessage {
 
     /// Whether a node of level 9 knows this message. The others are sent only once all nodes support their level.
     pub fn has_legacy_form(&self) -> bool {
-        !matches!(self, Self::Control(ControlMessage::Shards(_)) | Self::Watches(_))
+        !matches!(
+            self,
+            Self::Control(ControlMessage::Shards(_))
+                | Self::Service(ServiceMessage::Request { request: ServiceRequest::KeyUses, .. })
+                | Self::Service(ServiceMessage::Response { response: ServiceResponse::KeyUses(_), .. })
+                | Self::Watches(_)
+        )
     }
 }
 
