@@ -503,7 +503,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         flags: Flags::WRITE,
         key_flags: DELETE,
         summary: "Removes the elements outside a range of indexes.",
-        complexity: "O(M log N) for M removed elements",
+        complexity: "O(log N); many removed elements are freed in the background",
         work: DataWork::typed(ltrim),
         ..LIST
     },

@@ -72,6 +72,8 @@ mod write_limit;
 #[cfg(test)]
 mod hash_and_set_tests;
 #[cfg(test)]
+mod removal_tests;
+#[cfg(test)]
 mod string_tests;
 #[cfg(test)]
 mod tests;

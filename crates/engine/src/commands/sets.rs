@@ -98,8 +98,7 @@ fn pop_many(txn: &mut Txn<'_>, key: &[u8], count: usize, reply: &mut ReplyWriter
     reply.set(count);
     random::elements_at(set, &ranks).iter().for_each(|member| reply.bulk(member.subkey));
     let mut set = txn.edit(key, Kind::Set)?;
-    // From the back, so that the remaining ranks stay valid.
-    ranks.into_iter().rev().for_each(|rank| set.remove_range(rank..rank + 1));
+    set.remove_runs(ranks.into_iter().collect());
     set.notify_if(count > 0, "spop");
     set.save();
     Ok(())

@@ -1,10 +1,12 @@
 //! The keyspace's view of collections, and the maintenance that a head does on them.
 
+use std::ops::Range;
+
 use bytes::Bytes;
-use keyval_messages::chain::Change;
+use keyval_messages::chain::{Change, ChangeRef};
 use keyval_types::Sequence;
 
-use super::collection::{CollectionId, Stored};
+use super::collection::{CollectionId, Stored, hiding};
 use super::{Amount, Collection, Element, ElementPrefetch, Entry, Hint, Keyspace, Kind};
 
 impl Keyspace {
@@ -19,10 +21,31 @@ impl Keyspace {
         Collection::new(stored, &self.large)
     }
 
-    /// Looks up an element of a large collection by its element key: the collection's id followed by the subkey.
+    /// Looks up a record of a large collection by its element key: the collection's id followed by
+    /// the subkey. It also finds hidden elements and tombstones.
     pub fn element(&self, element_key: &[u8]) -> Option<Element<'_>> {
-        let (id, subkey) = CollectionId::split(element_key)?;
-        self.large.get(id)?.get(subkey)
+        self.large.record(element_key)
+    }
+
+    /// Builds the changes that remove the elements with these ranks, which must exist, by a tombstone.
+    pub(crate) fn hide(&self, id: CollectionId, ranks: Range<usize>) -> Vec<Change> {
+        self.large.get(id).map_or_else(Vec::new, |large| hiding::hide(id, large, ranks))
+    }
+
+    /// Builds the changes that must precede the put of an element, so that no tombstone hides it.
+    /// A tombstone that would keep fewer than `min_hidden` elements makes way for their deletions.
+    pub(crate) fn uncover(&self, id: CollectionId, element: Element<'_>, min_hidden: usize) -> Vec<Change> {
+        self.large.get(id).map_or_else(Vec::new, |large| hiding::uncover(id, large, element, min_hidden))
+    }
+
+    /// Copies a key's records to another keyspace as they are, under the same id. So the changes
+    /// of a command on the copy also apply to the original.
+    pub(crate) fn copy_records(&self, key: &[u8], to: &mut Self) {
+        let Some(entry) = self.peek(key) else { return };
+        for (id, element) in entry.collection_id().into_iter().flat_map(|id| self.large.records_of(id)) {
+            to.apply(ChangeRef::PutElement(&id.element_key(&element.subkey), element.value, element.expires_ms));
+        }
+        to.apply(entry.as_change());
     }
 
     /// Begins to prefetch an element. None unless the key holds a large collection other than a list.
@@ -45,13 +68,14 @@ impl Keyspace {
         self.len() + self.element_count()
     }
 
-    /// The number of orphans: elements of large collections that no key refers to.
+    /// The number of orphans: elements of large collections that no key refers to, elements that
+    /// tombstones hide, and those tombstones.
     #[inline]
     pub fn orphan_count(&self) -> usize {
         self.large.orphaned().elements
     }
 
-    /// The memory of the elements that no key refers to (orphans), which the head deletes in the background.
+    /// The memory of the [orphans](Keyspace::orphan_count), which the head deletes in the background.
     pub fn orphan_bytes(&self) -> usize {
         self.large.orphaned().memory
     }
@@ -72,7 +96,7 @@ impl Keyspace {
         self.large.unused_id(kind)
     }
 
-    /// Builds changes that delete elements that no key refers to (orphans), up to `limit` but at least one if any exists.
+    /// Builds changes that delete [orphans](Keyspace::orphan_count), up to `limit` but at least one if any exists.
     pub fn sweep(&self, limit: Amount) -> Vec<Change> {
         self.sweep_except(limit, |_| false)
     }

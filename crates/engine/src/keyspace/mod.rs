@@ -45,7 +45,7 @@ mod tests;
 use access::Access;
 use branch::Branch;
 use collection::LargeTable;
-pub use collection::{Collection, Element, ElementPrefetch, Elements, Kind};
+pub use collection::{Collection, Element, ElementPrefetch, Elements, Kind, RankRuns, is_deferred_write};
 pub use discarded::{Amount, DiscardedKeyspace};
 pub use entry::Entry;
 pub use ledger::Ledger;

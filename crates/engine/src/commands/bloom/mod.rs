@@ -10,6 +10,7 @@ use keyval_types::FeatureLevel;
 
 use self::options::Creation;
 use super::{Args, CommandError, DataCommand, DataWork, Editor, Flags, Handler, KeyPlaces, ReplyWriter, Txn};
+use crate::keyspace::collection::DEFERRED_WRITES;
 use crate::keyspace::{Collection, Kind};
 use crate::rdb::DecodeError;
 use crate::values::bloom::{Filter, Header, LATER_HEADER, MAX_BYTES, MAX_LAYERS, MAX_PROBES, Refusal};
@@ -81,6 +82,8 @@ fn add_items(
     items: &[&[u8]],
     creation: Option<Creation>,
 ) -> Result<Vec<bool>, CommandError> {
+    let may_log = txn.level() >= DEFERRED_WRITES;
+    let packed_bytes = txn.packed_bytes();
     let mut editor = txn.edit(key, Kind::Bloom)?;
     let existed = editor.existed();
     let mut filter = match creation {
@@ -98,7 +101,8 @@ fn add_items(
             Err(Refusal::TooLarge) => return Err(too_large("ERR problem inserting into filter")),
         }
     }
-    let (changes, has_added) = (filter.into_changes(), results.contains(&true));
+    let changes = if may_log { filter.into_logged_changes(packed_bytes) } else { filter.into_changes() };
+    let has_added = results.contains(&true);
     changes.apply(&mut editor);
     editor.notify_if(!existed, RESERVE_EVENT);
     editor.notify_if(has_added, ADD_EVENT);

@@ -1,12 +1,16 @@
 //! The replies of the Bloom filter commands, their limits, and what they replicate.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::put_change;
 use keyval_messages::client::Reply;
-use keyval_types::Now;
+use keyval_types::{FeatureLevel, Now, Sequence};
 
-use crate::commands::{Executed, execute};
-use crate::keyspace::Keyspace;
+use crate::commands::{Executed, Options, execute_with};
+use crate::keyspace::updates::{Changed, Cursor, Reader, Request, Update};
+use crate::keyspace::{Keyspace, is_deferred_write};
 use crate::values::bloom::{Header, MAX_PROBES};
 use keyval_resp::{self as resp, Protocol};
 
@@ -14,8 +18,19 @@ use keyval_resp::{self as resp, Protocol};
 const RESERVE_LARGE: &str = "BF.RESERVE k 0.01 75000000";
 
 fn commit(keyspace: &mut Keyspace, line: &str, last: Option<Bytes>) -> Executed {
+    commit_with(Options::default(), keyspace, line, last)
+}
+
+/// Runs a command at the last feature level whose filters have no log.
+fn commit_unlogged(keyspace: &mut Keyspace, line: &str, last: Option<Bytes>) -> Executed {
+    let executed = commit_with(Options { level: FeatureLevel(9), ..Options::default() }, keyspace, line, last);
+    assert!(!executed.changes.iter().any(|change| is_deferred_write(change.into())));
+    executed
+}
+
+fn commit_with(options: Options, keyspace: &mut Keyspace, line: &str, last: Option<Bytes>) -> Executed {
     let arguments: Vec<Bytes> = line.split(' ').map(|word| Bytes::from(word.to_owned())).chain(last).collect();
-    let executed = execute(keyspace, Now::default(), &arguments);
+    let executed = execute_with(options, keyspace, Now::default(), &arguments);
     executed.changes.iter().for_each(|change| keyspace.apply(change));
     executed
 }
@@ -162,15 +177,98 @@ fn reserving_a_large_filter_writes_only_its_header() {
 }
 
 #[test]
-fn adding_to_a_large_filter_replicates_one_small_block_for_each_hash() {
+fn adding_to_a_large_filter_replicates_only_the_bits() {
     let keyspace = &mut Keyspace::new();
     run(keyspace, RESERVE_LARGE);
     count_true(keyspace, "BF.MADD k", "item", 1_000);
     for number in 0..50 {
         let (changes, bytes) = cost(keyspace, &format!("BF.ADD k {number}"));
-        assert!((2..=9).contains(&changes) && bytes < 2_500, "{changes} changes of {bytes} bytes");
+        assert!(changes == 2 && bytes < 100, "{changes} changes of {bytes} bytes");
         assert_eq!(cost(keyspace, &format!("BF.ADD k {number}")), (0, 0));
     }
+}
+
+fn madd(numbers: std::ops::Range<usize>) -> String {
+    format!("BF.MADD k{}", numbers.map(|number| format!(" {number}")).collect::<String>())
+}
+
+#[test]
+fn many_items_in_a_large_filter_replicate_a_few_bytes_for_each_bit() {
+    let keyspace = &mut Keyspace::new();
+    run(keyspace, RESERVE_LARGE);
+    for line in [madd(0..5_000), madd(5_000..10_000).replace("BF.MADD k", "BF.INSERT k ITEMS")] {
+        let (changes, bytes) = cost(keyspace, &line);
+        assert!(changes < 200 && bytes < 5_000 * 8 * 3, "{changes} changes of {bytes} bytes");
+    }
+}
+
+#[test]
+fn a_full_log_writes_a_block_for_many_bits_and_takes_bounded_memory() {
+    let keyspace = &mut Keyspace::new();
+    // 538 blocks, and eight hashes.
+    run(keyspace, "BF.RESERVE k 0.01 100000");
+    let mut total_bytes = 0;
+    for first in (0..10_000).step_by(20) {
+        let (changes, bytes) = cost(keyspace, &madd(first..first + 20));
+        assert!(changes < 20 * 8 / 3, "{changes} changes");
+        total_bytes += bytes;
+    }
+    assert!(total_bytes < 10_000 * 8 * 20, "{total_bytes} bytes");
+    let unlogged = &mut Keyspace::new();
+    run(unlogged, "BF.RESERVE k 0.01 100000");
+    commit_unlogged(unlogged, &madd(0..10_000), None);
+    assert!(keyspace.bytes() < unlogged.bytes() * 14 / 10, "{} and {} bytes", keyspace.bytes(), unlogged.bytes());
+}
+
+/// A filter without a log is the model. Loading earlier chunks clears bits, also logged ones.
+#[test]
+fn a_filter_with_a_log_has_the_bits_of_one_without_also_in_a_copy_and_in_a_mirror() {
+    let elements = |keyspace: &Keyspace| -> BTreeMap<Bytes, Bytes> {
+        let filter = keyspace.collection(keyspace.peek(b"k").unwrap()).unwrap();
+        filter.iter().map(|element| (Bytes::copy_from_slice(element.subkey), element.value.to_bytes())).collect()
+    };
+    let logged = &mut Keyspace::new();
+    let model = &mut Keyspace::new();
+    let options = Options { packed_bytes: 0, ..Options::default() };
+    commit_with(options, logged, "BF.RESERVE k 0.001 2000", None);
+    run(model, "BF.RESERVE k 0.001 2000");
+    logged.note_write(Sequence(0));
+    let mut mirrored = elements(logged);
+    let mut earlier = scan(model, 1);
+    let mut added = 0;
+    let mut log_records = 0;
+    for step in 0..400 {
+        let count = [1, 3, 1, 10, 2, 1, 40][step % 7];
+        let (line, chunk) = match step % 50 {
+            49 => (format!("BF.LOADCHUNK k {}", earlier.0), Some(earlier.1.clone())),
+            _ => (madd(added - added.min(2)..added + count), None),
+        };
+        added += count;
+        let Executed { reply, changes } = commit_with(options, logged, &line, chunk.clone());
+        assert_eq!(reply, commit_unlogged(model, &line, chunk).reply, "step {step}");
+        log_records += changes.iter().filter(|change| is_deferred_write((*change).into())).count();
+        if step % 50 == 45 {
+            earlier = scan(model, 1);
+        }
+
+        logged.note_write(Sequence(step as u64 + 1));
+        let mut changed = Changed::new(logged, Sequence(step as u64));
+        changed.add_write(changes.iter().map(ChangeRef::from));
+        for (_, update) in Reader::new(&changed, &Request::default(), 0, &|_| true).read(&Cursor::End).0 {
+            let Update::Patch(patch) = update else { panic!("{update:?}") };
+            for element in patch.elements() {
+                mirrored.remove(&element.subkey);
+                mirrored.extend(element.value.as_ref().map(|value| (element.subkey.clone(), value.data.clone())));
+            }
+        }
+        assert!(mirrored == elements(model), "step {step}");
+        if step % 20 == 0 {
+            let copy = &mut Keyspace::new();
+            logged.for_each_record(|record| copy.apply(record));
+            assert_eq!([run(logged, "DUMP k"), run(copy, "DUMP k")], [run(model, "DUMP k"), run(model, "DUMP k")]);
+        }
+    }
+    assert!(log_records > 200 && added > 3_000, "the filter uses its log, and gets a second layer");
 }
 
 #[test]
@@ -229,6 +327,6 @@ fn a_filter_returns_from_its_chunks_and_each_is_bounded() {
         iterator = next;
     }
     assert_eq!((lengths.len(), lengths.iter().max()), (5, Some(&(1 << 20))));
-    assert_eq!(copy.digest(), source.digest());
+    assert_eq!(run(copy, "DUMP k"), run(source, "DUMP k"));
     assert_eq!(count_true(copy, "BF.MEXISTS k", "item", 300), 300);
 }

@@ -212,10 +212,12 @@ impl Draft {
         };
         for key in keys {
             let collection = keyspace.peek(&key).and_then(|entry| keyspace.collection(entry));
-            let records = 1 + collection.map_or(0, |collection| collection.len());
+            let records = 1 + collection.map_or(0, |collection| collection.stored_len());
             self.key_records += records;
             match &mut self.copy {
-                Some(copy) if records <= self.changes.len().max(MIN_REPLAYED) => copy_key(&key, keyspace, copy),
+                Some(copy) if records <= self.changes.len().max(MIN_REPLAYED) => {
+                    keyspace.copy_records(&key, &mut copy.keyspace);
+                }
                 Some(_) => (self.copy, self.replayed) = (None, 0),
                 None => {}
             }
@@ -311,7 +313,7 @@ impl Draft {
         copy.apply(ChangeRef::PutElement(&CollectionId::HIGH.element_key(b""), DataRef::Among(b""), None));
         let base = stage(&[], &mut copy, log);
         let mut copy = PrivateCopy { keyspace: copy, base };
-        self.keys.iter().for_each(|key| copy_key(key, keyspace, &mut copy));
+        self.keys.iter().for_each(|key| keyspace.copy_records(key, &mut copy.keyspace));
         self.staged.copy(keyspace, &mut copy.keyspace);
         stage(&self.changes, &mut copy.keyspace, log);
         log.commit_to(&mut copy.keyspace);
@@ -371,13 +373,6 @@ impl Draft {
         }
         self.messages.extend(messages);
     }
-}
-
-fn copy_key(key: &[u8], from: &Keyspace, to: &mut PrivateCopy) {
-    let Some(entry) = from.peek(key) else { return };
-    let mut records = Vec::new();
-    placeholders::copy_key(from, entry, entry.collection_id(), &mut records);
-    records.iter().for_each(|record| to.keyspace.apply(record));
 }
 
 /// `room` is how many more bytes the results may take.

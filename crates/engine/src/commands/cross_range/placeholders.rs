@@ -89,7 +89,9 @@ pub(super) fn stage(changes: &[Change], keyspace: &mut Keyspace, log: &mut Chang
 /// The collection that a change refers to.
 pub(super) fn id_of(change: ChangeRef<'_>) -> Option<CollectionId> {
     match change {
-        ChangeRef::PutElement(key, ..) | ChangeRef::DeleteElement(key) => CollectionId::split(key).map(|(id, _)| id),
+        ChangeRef::PutElement(key, ..) | ChangeRef::DeleteElement(key) => {
+            CollectionId::split(key).map(|(id, _)| id.collection())
+        }
         ChangeRef::PutCollection(_, data, _) => Stored::decode(data.slice()).id(),
         _ => None,
     }
@@ -97,7 +99,10 @@ pub(super) fn id_of(change: ChangeRef<'_>) -> Option<CollectionId> {
 
 /// A change that refers to a collection, with another id.
 pub(super) fn with_id(change: ChangeRef<'_>, id: CollectionId) -> Change {
-    let element_key = |key: &[u8]| Bytes::from(id.element_key(CollectionId::split(key).map_or(&[], |(_, rest)| rest)));
+    let element_key = |key: &[u8]| match CollectionId::split(key) {
+        Some((old, subkey)) if old.is_tombstones() => Bytes::from(id.tombstones().element_key(subkey)),
+        old => Bytes::from(id.element_key(old.map_or(&[], |(_, subkey)| subkey))),
+    };
     match change {
         ChangeRef::PutElement(key, data, expires_ms) => {
             Change::PutElement(element_key(key), Value { data: data.to_bytes(), expires_ms })
@@ -116,7 +121,7 @@ pub(super) fn with_id(change: ChangeRef<'_>, id: CollectionId) -> Change {
 }
 
 /// Appends the puts that recreate a key: its elements under `id`, then the key itself.
-pub(super) fn copy_key(keyspace: &Keyspace, entry: Entry<'_>, id: Option<CollectionId>, records: &mut Vec<Change>) {
+fn copy_key(keyspace: &Keyspace, entry: Entry<'_>, id: Option<CollectionId>, records: &mut Vec<Change>) {
     let Some((id, collection)) = id.zip(keyspace.collection(entry)) else {
         return records.push(entry.as_change().to_change());
     };

@@ -43,13 +43,14 @@ impl Server {
         shown(&self.reply(line))
     }
 
-    /// Whether a link leads to every record of the document `k`.
+    /// Whether a link leads to every record of the document `k` that is not left to the sweep.
     fn has_no_garbage(&self) -> bool {
         let Some(stored) = self.keyspace.peek(b"k").and_then(|entry| self.keyspace.collection(entry)) else {
             return true;
         };
         let document = Document::new(stored);
-        document.bytes_of(document.root()) == document.root().bytes.len() + stored.data_bytes()
+        let bytes: usize = stored.iter().map(|record| record.subkey.len() + record.value.slice().len()).sum();
+        document.bytes_of(document.root()) == document.root().bytes.len() + bytes
     }
 }
 

@@ -7,7 +7,7 @@ use keyval_types::KeyspaceEvents;
 use super::assignment::{Assignment, Condition, Target};
 use super::{CHANGE, GROW, NO_KEY, edit, last_path, outermost, work};
 use crate::commands::{Args, CommandError, DataCommand, KeyPlaces, ReplyWriter, Txn};
-use crate::values::json::{FloatType, Node, Number, Parsed, Path, Type};
+use crate::values::json::{FloatType, Node, Number, Parsed, Path, Step, Type};
 
 /// The most memory for the targets that `JSON.MSET` finds before its first change.
 const MAX_TARGET_BYTES: usize = 64 << 20;
@@ -131,8 +131,9 @@ fn del(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result
     let mut is_emptied = false;
     let deleted = edit(txn, key, "json.del", |draft| {
         let locations = outermost(draft.document(), &path, |_| true)?;
-        for (step, parent) in locations.iter().filter_map(|location| location.split_last()) {
-            draft.update(parent, |draft, parent| Ok(draft.remove(parent, step)))?;
+        for run in locations.chunk_by(|later, earlier| is_next_item(earlier, later)) {
+            let Some((step, parent)) = run.last().and_then(|first| first.split_last()) else { continue };
+            draft.update(parent, |draft, parent| Ok(draft.remove(parent, step, run.len())))?;
         }
         let document = draft.document();
         is_emptied = !locations.is_empty() && document.length(document.root()) == 0;
@@ -143,6 +144,16 @@ fn del(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result
     }
     reply.count(deleted.unwrap_or(0));
     Ok(())
+}
+
+/// Whether two locations are consecutive items of one array.
+fn is_next_item(item: &[Step], next: &[Step]) -> bool {
+    match (item, next) {
+        ([array @ .., Step::Index(index)], [next_array @ .., Step::Index(next)]) => {
+            index + 1 == *next && array == next_array
+        }
+        _ => false,
+    }
 }
 
 /// JSON.CLEAR key \[path\]

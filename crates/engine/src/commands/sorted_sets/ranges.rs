@@ -211,7 +211,7 @@ const REMOVE: DataCommand = DataCommand {
     arity: 4,
     flags: Flags::WRITE,
     key_flags: &["RW", "delete"],
-    complexity: "O(M log N) for M of the set's N members",
+    complexity: "O(log N); many removed members are freed in the background",
     ..SORTED_SET
 };
 

@@ -286,7 +286,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         flags: WRITER.flags.and(Flags::DENYOOM),
         tips: NONDETERMINISTIC,
         summary: "Appends an entry to a stream, optionally trims the stream, and returns the entry's ID.",
-        complexity: "O(log N), and as much for each trimmed entry",
+        complexity: "O(log N), and that of XTRIM if it trims",
         work: DataWork::typed(xadd).referring(),
         ..WRITER
     },
@@ -339,7 +339,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         key_flags: &["RW", "delete"],
         tips: NONDETERMINISTIC,
         summary: "Removes the oldest entries of a stream, down to a length or up to an ID.",
-        complexity: "O(log N) for each removed entry",
+        complexity: "O(log N), and O(M) for M entries whose references it checks or updates",
         work: DataWork::typed(xtrim),
         ..WRITER
     },

@@ -154,7 +154,7 @@ pub(in crate::commands) const SUBCOMMANDS: &[DataCommand] = &[
         arity: 4,
         key_flags: &["RW", "delete"],
         summary: "Removes a group with its consumers and pending entries.",
-        complexity: "O(log N) for each consumer and pending entry of the group",
+        complexity: "O(log N); many pending entries are freed in the background",
         work: DataWork::typed(destroy),
         ..XGROUP
     },

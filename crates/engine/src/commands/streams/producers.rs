@@ -112,7 +112,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         arity: -2,
         since: "8.6.0",
         summary: "Sets how long a stream remembers idempotent IDs, and how many of each producer. A change forgets them all.",
-        complexity: "O(log N) for each forgotten ID",
+        complexity: "O(log N); many forgotten IDs are freed in the background",
         work: DataWork::typed(xcfgset).with_level(FeatureLevel::REDIS_8),
         ..WRITER
     },

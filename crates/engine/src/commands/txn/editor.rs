@@ -3,18 +3,22 @@
 //! A packed collection is edited in a copy, which is written whole on saving. It becomes large when it outgrows the limit or a field
 //! gets an expiry, and then stays large. The changes to a large collection's elements go straight to the transaction's log. Saving
 //! adds the header even if that is unchanged, because replicas track dirty data by key.
+//!
+//! Many elements are removed in the way that takes the fewest changes: long runs get a tombstone
+//! each and the others are deleted, or the remaining elements move to a new id.
 
 use std::ops::Range;
 
-use keyval_messages::chain::DataRef;
+use keyval_messages::chain::{Change, DataRef};
 use keyval_types::KeyspaceEvents;
 use smallvec::SmallVec;
 
 use super::{Txn, unless_expired};
 use crate::commands::CommandError;
 use crate::keyspace::collection::packed::{self, MAX_PACKED_ELEMENTS};
-use crate::keyspace::collection::{CollectionId, Stored};
-use crate::keyspace::{Collection, Element, Elements, Kind};
+use crate::keyspace::collection::{CollectionId, DEFERRED_WRITES, Stored};
+use crate::keyspace::{Collection, Element, Elements, Kind, RankRuns};
+use crate::values::Order;
 
 /// The least that a packed element takes beside its subkey and value.
 const PACKED_OVERHEAD: usize = 2;
@@ -39,6 +43,8 @@ struct State {
     expires_ms: Option<u64>,
     /// Set if the collection is large.
     id: Option<CollectionId>,
+    /// False only if the collection has no tombstone.
+    has_tombstones: bool,
     /// The elements, unless the collection is large.
     packed: Vec<u8>,
 }
@@ -48,7 +54,7 @@ impl State {
     fn empty(txn: &mut Txn<'_>, kind: Kind) -> Self {
         let mut packed = std::mem::take(&mut txn.log.scratch);
         packed.clear();
-        Self { kind, len: 0, meta: SmallVec::new(), expires_ms: None, id: None, packed }
+        Self { kind, len: 0, meta: SmallVec::new(), expires_ms: None, id: None, has_tombstones: false, packed }
     }
 
     #[inline]
@@ -73,6 +79,7 @@ impl<'t, 'a> Editor<'t, 'a> {
             let stored = entry.stored().filter(|_| entry.kind() == kind).ok_or(CommandError::WrongType)?;
             let collection = txn.ranges.current().view(stored);
             (state.len, state.expires_ms, state.id) = (collection.len(), entry.expires_ms, stored.id());
+            state.has_tombstones = collection.has_tombstones();
             state.meta.extend_from_slice(collection.meta());
             if let Stored::Packed { elements, .. } = stored {
                 state.packed.extend_from_slice(elements);
@@ -162,6 +169,9 @@ impl<'t, 'a> Editor<'t, 'a> {
         if self.state.id.is_none() && !self.fits_packed(element, is_new, packed_at.as_ref().map_or(0, Range::len)) {
             self.unpack();
         }
+        if self.state.has_tombstones {
+            self.uncover(element);
+        }
         let state = &mut self.state;
         match state.id {
             Some(id) => self.txn.log.put_element(id, element),
@@ -179,21 +189,54 @@ impl<'t, 'a> Editor<'t, 'a> {
             && self.state.packed.len() - replaced_bytes + added_bytes <= self.txn.packed_bytes()
     }
 
-    /// Makes a packed collection large.
+    /// Makes the collection large, if it is packed.
     #[inline(never)]
-    fn unpack(&mut self) {
-        self.move_to_new_id(0..0);
+    pub fn unpack(&mut self) {
+        if self.state.id.is_none() {
+            self.move_to_new_id(&[]);
+        }
     }
 
-    /// Writes all elements but those with the ranks `dropped` under a new id.
-    fn move_to_new_id(&mut self, dropped: Range<usize>) {
+    /// Writes all elements but those in the `dropped` runs under a new id. The old id becomes an
+    /// orphan, which the head sweeps at its own pace.
+    fn move_to_new_id(&mut self, dropped: &[Range<usize>]) {
         let Txn { ranges, log, .. } = &mut *self.txn;
         log.apply_early(ranges);
-        let keyspace = ranges.current();
-        let (id, collection) = (keyspace.unused_id(self.state.kind), keyspace.view(self.state.stored()));
-        let kept = collection.range(0..dropped.start).keyed().chain(collection.range(dropped.end..usize::MAX).keyed());
+        let id = ranges.current().unused_id(self.state.kind);
+        let collection = ranges.current().view(self.state.stored());
+        let starts = [0].into_iter().chain(dropped.iter().map(|run| run.end));
+        let ends = dropped.iter().map(|run| run.start).chain([usize::MAX]);
+        let kept = starts.zip(ends).flat_map(|(start, end)| collection.range(start..end).keyed());
         kept.for_each(|kept| log.put_element(id, kept.element()));
-        (self.state.id, self.is_changed) = (Some(id), true);
+        self.state.id = Some(id);
+        self.state.has_tombstones = false;
+        self.is_changed = true;
+    }
+
+    /// Makes sure that no tombstone will hide an element that is about to be put.
+    #[cold]
+    fn uncover(&mut self, element: Element<'_>) {
+        let Some(id) = self.state.id else { return };
+        let min_hidden = self.min_hidden();
+        self.txn.log.apply_early(&mut self.txn.ranges);
+        self.stage(self.txn.ranges.current().uncover(id, element, min_hidden));
+    }
+
+    fn stage(&mut self, changes: Vec<Change>) {
+        changes.iter().for_each(|change| self.txn.log.push(change.into(), self.txn.ranges.current_mut()));
+    }
+
+    /// A removal of up to this many elements deletes each. Tombstones would slow down the steady
+    /// trimming of a queue. Like [`Editor::min_hidden`], it follows the packing limit, so that a
+    /// simulation with a low limit meets tombstones in small collections.
+    #[inline]
+    fn max_deleted(&self) -> usize {
+        self.txn.packed_bytes().max(2)
+    }
+
+    /// The fewest elements that are worth a tombstone.
+    fn min_hidden(&self) -> usize {
+        (self.txn.packed_bytes() / 32).max(2)
     }
 
     /// Removes an element. Returns whether it existed.
@@ -213,7 +256,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         true
     }
 
-    /// Removes the elements with these ranks, as far as they exist. The cost is in the smaller of the removed and the remaining part.
+    /// Removes the elements with these ranks, as far as they exist.
     pub fn remove_range(&mut self, ranks: Range<usize>) {
         if ranks.start < ranks.end.min(self.state.len) {
             self.take_range(ranks, |_| ());
@@ -224,7 +267,16 @@ impl<'t, 'a> Editor<'t, 'a> {
     #[inline]
     pub fn take_range<T>(&mut self, ranks: Range<usize>, visit: impl FnOnce(Elements<'_>) -> T) -> T {
         let ranks = ranks.start.min(self.state.len)..ranks.end.min(self.state.len);
-        let keeps_less = ranks.len() > self.state.len / 2 && ranks.len() > self.txn.packed_bytes();
+        if ranks.len() > self.max_deleted() {
+            let visited = visit(self.view().range(ranks.clone()));
+            self.remove_runs(RankRuns::from_iter([ranks]));
+            return visited;
+        }
+        self.delete_each(ranks, visit)
+    }
+
+    #[inline]
+    fn delete_each<T>(&mut self, ranks: Range<usize>, visit: impl FnOnce(Elements<'_>) -> T) -> T {
         let Txn { ranges, log, .. } = &mut *self.txn;
         if self.state.id.is_some() {
             log.apply_early(ranges);
@@ -233,13 +285,48 @@ impl<'t, 'a> Editor<'t, 'a> {
         let visited = visit(removed.clone());
         match self.state.id {
             None => drop(self.state.packed.drain(packed::span(&self.state.packed, ranks.clone()))),
-            // The old id becomes an orphan, which the head sweeps at its own pace.
-            Some(_) if keeps_less => self.move_to_new_id(ranks.clone()),
             Some(id) => removed.keyed().for_each(|element| log.delete_element(id, &element.subkey)),
         }
         self.state.len -= ranks.len();
         self.is_changed |= !ranks.is_empty();
         visited
+    }
+
+    /// Removes the elements with these ranks, as far as they exist.
+    pub fn remove_runs(&mut self, runs: RankRuns) {
+        let runs = runs.into_sorted(self.state.len);
+        let Some(id) = self.state.id.filter(|_| !runs.is_empty()) else {
+            return runs.into_iter().rev().for_each(|run| self.delete_each(run, |_| ()));
+        };
+        let removed: usize = runs.iter().map(Range::len).sum();
+        let is_many = removed > self.max_deleted();
+        let may_hide = self.txn.level() >= DEFERRED_WRITES && self.state.kind.descriptor().order != Order::Hash;
+        let min_hidden = if is_many && may_hide { self.min_hidden() } else { usize::MAX };
+        let changes: usize = runs.iter().map(|run| if run.len() >= min_hidden { 1 } else { run.len() }).sum();
+        if is_many && self.state.len - removed < changes {
+            self.move_to_new_id(&runs);
+        } else {
+            self.remove_in_place(id, &runs, min_hidden);
+        }
+        self.state.len -= removed;
+        self.is_changed = true;
+    }
+
+    /// Hides the runs of at least `min_hidden` elements, and deletes the elements of the others.
+    fn remove_in_place(&mut self, id: CollectionId, runs: &[Range<usize>], min_hidden: usize) {
+        let Txn { ranges, log, .. } = &mut *self.txn;
+        log.apply_early(ranges);
+        let collection = ranges.current().view(self.state.stored());
+        let mut tombstones = Vec::new();
+        for run in runs.iter().cloned() {
+            if run.len() >= min_hidden {
+                tombstones.extend(ranges.current().hide(id, run));
+            } else {
+                collection.range(run).keyed().for_each(|element| log.delete_element(id, &element.subkey));
+            }
+        }
+        self.state.has_tombstones |= !tombstones.is_empty();
+        self.stage(tombstones);
     }
 
     /// Replaces the metadata.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use keyval_messages::chain::Change;
 use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::keyspace::collection::KeyedElement;
@@ -28,7 +29,7 @@ fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         30 => (key(), subkey(), 0..4_u8, prop::option::weighted(0.2, 1..9_u64)).prop_map(|(a, b, c, d)| Step::Put(a, b, c, d)),
         5 => (key(), subkey()).prop_map(|(key, subkey)| Step::Remove(key, subkey)),
-        1 => (key(), 0..4_usize, 0..30_usize).prop_map(|(key, start, end)| Step::RemoveRange(key, start, end)),
+        2 => (key(), 0..4_usize, prop_oneof![0..30_usize, 3..8_usize]).prop_map(|(key, start, end)| Step::RemoveRange(key, start, end)),
         1 => key().prop_map(Step::Delete),
         1 => (key(), key()).prop_map(|(from, to)| Step::Rename(from, to)),
         1 => (key(), key()).prop_map(|(from, to)| Step::Copy(from, to)),
@@ -108,7 +109,7 @@ fn all_records(keyspace: &Keyspace) -> Vec<Change> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     /// A joiner copies a few records after each transaction, and gets all writes meanwhile.
     #[test]

@@ -6,16 +6,36 @@
 //! | packed element | length of the subkey, length of the value, subkey, value |
 //! | value of a header | kind with the top bit set, id, metadata |
 //! | key of a large collection's element | id, subkey |
+//! | key of a tombstone | id of the tombstones, first order, last order, length of the first subkey, first subkey, last subkey |
 //!
 //! An id is eight bytes: a big-endian serial number, then the kind. Because every element key includes the kind, a replica can index an
 //! element before it has the collection's header.
+//!
+//! A collection's tombstones have its serial number, and a type of their own: 128 plus its kind.
+//! An order is the encoded score in a sorted set, and otherwise the subkey's first eight bytes,
+//! padded with zeros. The length is four big-endian bytes there, and the value is empty.
+//!
 //! Decoding never panics: a damaged value reads as a shorter or empty collection.
 
-use keyval_messages::chain::DataRef;
+use keyval_messages::chain::{ChangeRef, DataRef};
+use keyval_types::FeatureLevel;
 
-use super::{Element, Kind, varint};
+use super::{Element, Kind, bit_log, varint};
+
+/// The first feature level that has tombstones, and the logs of Bloom filters.
+pub(crate) const DEFERRED_WRITES: FeatureLevel = FeatureLevel(10);
 
 const HEADER_BIT: u8 = 0x80;
+
+/// The first of the types in an id that stand for tombstones.
+const TOMBSTONE_TYPES: u64 = 0x80;
+
+/// Whether a change puts a tombstone or a record of a Bloom filter's log, which a release below
+/// feature level 10 would misread.
+pub fn is_deferred_write(change: ChangeRef<'_>) -> bool {
+    let ChangeRef::PutElement(key, ..) = change else { return false };
+    CollectionId::split(key).is_some_and(|(id, subkey)| id.is_tombstones() || bit_log::is_record(id.kind(), subkey))
+}
 
 impl Kind {
     #[inline]
@@ -58,6 +78,22 @@ impl CollectionId {
     #[inline]
     pub fn serial(self) -> u64 {
         self.0 >> 8
+    }
+
+    /// The id with which the keys of this collection's tombstones begin.
+    pub fn tombstones(self) -> Self {
+        Self(self.0 | TOMBSTONE_TYPES)
+    }
+
+    #[inline]
+    pub fn is_tombstones(self) -> bool {
+        self.0 & TOMBSTONE_TYPES != 0
+    }
+
+    /// The collection whose elements or tombstones have this id.
+    #[inline]
+    pub fn collection(self) -> Self {
+        Self(self.0 & !TOMBSTONE_TYPES)
     }
 
     pub fn placeholder(number: u64, kind: Kind) -> Self {

@@ -1,4 +1,7 @@
 //! The elements of one large collection, and the indexes that each replica derives from them.
+//!
+//! The *stored* elements include those that a tombstone hides. Methods leave the hidden ones out
+//! unless they say otherwise.
 
 use std::ops::Range;
 
@@ -6,8 +9,11 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::DataRef;
 use twox_hash::XxHash3_64;
 
+use super::bit_log::{self, LoggedBits};
 use super::members::Members;
-use super::tree::{Chunk, ChunkRecord, ElementPrefetch, NewRecord, Position, Record, Tree, prefix};
+use super::tree::{
+    Chunk, ChunkRecord, ElementPrefetch, NewRecord, Position, Record, Tombstone, Tombstones, Tree, prefix,
+};
 use super::{Element, Elements, KeyedElement, Kind, Order, Source};
 
 /// A scan cursor is the upper 48 bits of a subkey's hash, so that it fits a JavaScript number.
@@ -27,11 +33,29 @@ enum Storage {
         elements: Tree,
         /// The expiring fields of a hash, if it has any.
         by_expiry: Option<Box<Tree>>,
+        /// The bits in the log of a Bloom filter, if it has had one.
+        logged_bits: Option<Box<LoggedBits>>,
     },
     List(Box<Tree<Chunk>>),
     SortedSet(Box<Members>),
 }
 
+/// Evaluates an expression for the tree that has the order of [`super::Collection::range`], and
+/// the tombstones. Its type depends on the storage.
+macro_rules! with_ranked_tree {
+    ($storage:expr, $tree:ident => $body:expr) => {
+        match $storage {
+            Storage::Records { elements: $tree, .. } => $body,
+            Storage::List($tree) => $body,
+            Storage::SortedSet(members) => {
+                let Members { by_score: $tree, .. } = &**members;
+                $body
+            }
+        }
+    };
+}
+
+/// Of the stored elements.
 #[derive(Clone, Copy, Debug, Default)]
 struct Totals {
     digest: u64,
@@ -89,13 +113,20 @@ impl Large {
         let storage = match kind.descriptor().order {
             Order::Position => Storage::List(Box::default()),
             Order::Score => Storage::SortedSet(Box::default()),
-            Order::Subkey | Order::Hash => Storage::Records { elements: Tree::default(), by_expiry: None },
+            Order::Subkey | Order::Hash => {
+                Storage::Records { elements: Tree::default(), by_expiry: None, logged_bits: None }
+            }
         };
         Self { kind, storage, totals: Totals::default() }
     }
 
     #[inline]
     pub fn len(&self) -> usize {
+        self.stored_len().saturating_sub(self.hidden_len())
+    }
+
+    #[inline]
+    pub fn stored_len(&self) -> usize {
         match &self.storage {
             Storage::Records { elements, .. } => elements.len(),
             Storage::List(list) => list.len(),
@@ -104,10 +135,18 @@ impl Large {
     }
 
     #[inline]
+    pub fn hidden_len(&self) -> usize {
+        self.tombstones().hidden_len()
+    }
+
+    /// The memory of the stored elements and their indexes, without that of the tombstones.
+    #[inline]
     pub fn memory(&self) -> usize {
         let trees = match &self.storage {
-            Storage::Records { elements, by_expiry } => {
-                elements.memory() + by_expiry.as_deref().map_or(0, Tree::memory)
+            Storage::Records { elements, by_expiry, logged_bits } => {
+                elements.memory()
+                    + by_expiry.as_deref().map_or(0, Tree::memory)
+                    + logged_bits.as_deref().map_or(0, LoggedBits::memory)
             }
             Storage::List(list) => list.memory(),
             Storage::SortedSet(members) => members.by_hash.memory() + members.by_score.memory(),
@@ -115,19 +154,40 @@ impl Large {
         size_of::<Self>() + trees
     }
 
-    /// The length of all subkeys and values.
+    /// The hidden elements' share of [`Large::memory`], if they have the average size.
+    #[inline]
+    pub fn hidden_memory(&self) -> usize {
+        match self.hidden_len().min(self.stored_len()) {
+            0 => 0,
+            hidden => self.memory() / self.stored_len() * hidden,
+        }
+    }
+
+    /// The length of the subkeys and values of the stored elements.
     #[inline]
     pub fn data_bytes(&self) -> usize {
         self.totals.data_bytes
     }
 
-    /// The sum of the elements' digests.
+    /// The sum of the elements' digests. It visits the hidden elements or the others, whichever
+    /// are fewer.
     pub fn digest(&self) -> u64 {
-        self.totals.digest
+        let add = |sum: u64, element: KeyedElement<'_>| sum.wrapping_add(element.element().digest());
+        if self.len() < self.hidden_len() {
+            return self.range(0..usize::MAX).keyed().fold(0, add);
+        }
+        let tombstones = 0..self.tombstones().subkeys().len();
+        let hidden = tombstones.flat_map(|index| self.stored_range(self.hidden_ranks(index)).keyed());
+        self.totals.digest.wrapping_sub(hidden.fold(0, add))
     }
 
     #[inline]
     pub fn get(&self, subkey: &[u8]) -> Option<Element<'_>> {
+        self.get_stored(subkey).filter(|element| !self.is_hidden(Element { subkey, ..*element }))
+    }
+
+    #[inline]
+    pub fn get_stored(&self, subkey: &[u8]) -> Option<Element<'_>> {
         match &self.storage {
             Storage::Records { elements, .. } => elements.get(position(self.kind, subkey)).map(Element::from),
             Storage::List(list) => list.get(position(self.kind, subkey)).map(Element::from),
@@ -149,7 +209,15 @@ impl Large {
         let (Self { kind, storage, totals }, Element { subkey, value, expires_ms }) = (self, element);
         let record = || NewRecord { position: position(*kind, subkey), value, expires_ms };
         match storage {
-            Storage::Records { elements, by_expiry } => {
+            Storage::Records { elements, logged_bits, .. } if bit_log::is_record(*kind, subkey) => {
+                let bits = logged_bits.get_or_insert_default();
+                elements.put(record(), |old| {
+                    totals.subtract(old.into());
+                    bits.remove_record(old.value.slice());
+                });
+                bits.add_record(value.slice());
+            }
+            Storage::Records { elements, by_expiry, .. } => {
                 let mut old_expiry = None;
                 elements.put(record(), |old| {
                     totals.subtract(old.into());
@@ -168,7 +236,13 @@ impl Large {
     pub fn remove(&mut self, subkey: &[u8]) {
         let Self { kind, storage, totals } = self;
         match storage {
-            Storage::Records { elements, by_expiry } => {
+            Storage::Records { elements, logged_bits: Some(bits), .. } if bit_log::is_record(*kind, subkey) => {
+                elements.remove(position(*kind, subkey), |old| {
+                    totals.subtract(old.into());
+                    bits.remove_record(old.value.slice());
+                });
+            }
+            Storage::Records { elements, by_expiry, .. } => {
                 let mut old_expiry = None;
                 elements.remove(position(*kind, subkey), |old| {
                     totals.subtract(old.into());
@@ -183,6 +257,67 @@ impl Large {
         }
     }
 
+    /// Adds or removes the tombstone whose record has this subkey.
+    pub fn set_tombstone(&mut self, subkey: &[u8], exists: bool) {
+        match &mut self.storage {
+            Storage::Records { elements, .. } => elements.set_tombstone(subkey, exists),
+            Storage::List(list) => list.set_tombstone(subkey, exists),
+            Storage::SortedSet(members) => members.by_score.set_tombstone(subkey, exists),
+        }
+    }
+
+    #[inline]
+    pub(super) fn tombstones(&self) -> &Tombstones {
+        with_ranked_tree!(&self.storage, tree => tree.tombstones())
+    }
+
+    #[inline]
+    pub fn has_tombstones(&self) -> bool {
+        !self.tombstones().subkeys().is_empty()
+    }
+
+    /// Whether a tombstone hides an element, which must have its subkey.
+    #[inline]
+    pub fn is_hidden(&self, element: Element<'_>) -> bool {
+        self.has_tombstones() && self.tombstones().covering(self.position_of(element)).is_some()
+    }
+
+    /// The stored ranks of the elements that the tombstone with this index hides.
+    pub(super) fn hidden_ranks(&self, index: usize) -> Range<usize> {
+        with_ranked_tree!(&self.storage, tree => tree.hidden_ranks(index))
+    }
+
+    /// The stored ranks of the elements that a tombstone would hide.
+    pub(super) fn stored_ranks(&self, Tombstone { first, last }: Tombstone<'_>) -> Range<usize> {
+        with_ranked_tree!(&self.storage, tree => {
+            tree.partition_point(|position| position < first)..tree.partition_point(|position| position <= last)
+        })
+    }
+
+    /// Where an element is in the order of [`super::Collection::range`].
+    pub(super) fn position_of<'a>(&self, element: Element<'a>) -> Position<'a> {
+        match self.order() {
+            Order::Score => Position { order: prefix(element.value.slice()), key: element.subkey },
+            _ => self.storage_position(element.subkey),
+        }
+    }
+
+    /// Where a subkey is in storage order.
+    pub(super) fn storage_position<'a>(&self, subkey: &'a [u8]) -> Position<'a> {
+        position(self.kind, subkey)
+    }
+
+    pub(super) fn order(&self) -> Order {
+        self.kind.descriptor().order
+    }
+
+    pub fn logged_bits(&self) -> &LoggedBits {
+        match &self.storage {
+            Storage::Records { logged_bits: Some(bits), .. } => bits,
+            _ => LoggedBits::NONE,
+        }
+    }
+
     #[inline]
     fn by_expiry(&self) -> Option<&Tree> {
         match &self.storage {
@@ -193,7 +328,16 @@ impl Large {
 
     /// The elements with these ranks, in the order of [`super::Collection::range`].
     #[inline]
-    pub(super) fn range(&self, ranks: Range<usize>) -> Elements<'_> {
+    pub fn range(&self, ranks: Range<usize>) -> Elements<'_> {
+        Elements(match &self.storage {
+            Storage::Records { elements, .. } => Source::Records(elements.visible_range(ranks)),
+            Storage::List(list) => Source::List(list.visible_range(ranks)),
+            Storage::SortedSet(members) => Source::MembersByScore(members.by_score.visible_range(ranks)),
+        })
+    }
+
+    /// Like [`Large::range`], among the stored elements.
+    pub(super) fn stored_range(&self, ranks: Range<usize>) -> Elements<'_> {
         Elements(match &self.storage {
             Storage::Records { elements, .. } => Source::Records(elements.range(ranks)),
             Storage::List(list) => Source::List(list.range(ranks)),
@@ -202,27 +346,33 @@ impl Large {
     }
 
     pub fn partition_point(&self, is_before: impl Fn(&[u8], &[u8]) -> bool) -> usize {
-        match &self.storage {
+        self.visible_rank(match &self.storage {
             Storage::Records { elements, .. } => elements.partition_point(|position| is_before(position.key, &[])),
             Storage::List(list) => list.partition_point(|position| is_before(position.key, &[])),
             Storage::SortedSet(members) => {
                 members.by_score.partition_point(|position| is_before(position.key, &position.order.to_be_bytes()))
             }
-        }
+        })
     }
 
-    /// The elements after `subkey`, or all with None, in storage order, which depends only on the subkeys. `subkey` need not exist.
+    #[inline]
+    fn visible_rank(&self, stored: usize) -> usize {
+        with_ranked_tree!(&self.storage, tree => tree.visible_rank(stored))
+    }
+
+    /// The stored elements after `subkey`, or all with None, in storage order, which depends only
+    /// on the subkeys. `subkey` need not exist.
     pub fn after(&self, subkey: Option<&[u8]>) -> Elements<'_> {
-        let ranks = subkey.map_or(0, |subkey| self.count_up_to(subkey))..usize::MAX;
+        let ranks = subkey.map_or(0, |subkey| self.stored_up_to(subkey))..usize::MAX;
         match &self.storage {
             Storage::SortedSet(members) => Elements(Source::MembersByHash(members.by_hash.range(ranks), members)),
-            _ => self.range(ranks),
+            _ => self.stored_range(ranks),
         }
     }
 
     /// Whether the storage order is that of the subkeys' bytes.
     pub fn is_sorted_by_subkey(&self) -> bool {
-        matches!(self.kind.descriptor().order, Order::Subkey | Order::Position)
+        matches!(self.order(), Order::Subkey | Order::Position)
     }
 
     /// Whether `subkey` follows `other` in storage order.
@@ -230,8 +380,14 @@ impl Large {
         position(self.kind, subkey) > position(self.kind, other)
     }
 
-    /// The number of elements that do not follow `subkey` in storage order.
+    /// The number of elements that do not follow `subkey` in storage order. In a sorted set it
+    /// includes the hidden ones, which are scattered in that order.
     pub fn count_up_to(&self, subkey: &[u8]) -> usize {
+        let stored = self.stored_up_to(subkey);
+        if self.is_sorted_by_subkey() { self.visible_rank(stored) } else { stored }
+    }
+
+    fn stored_up_to(&self, subkey: &[u8]) -> usize {
         let last = position(self.kind, subkey);
         match &self.storage {
             Storage::Records { elements, .. } => elements.partition_point(|position| position <= last),
@@ -241,7 +397,7 @@ impl Large {
     }
 
     /// One step of `HSCAN`, `SSCAN` or `ZSCAN`: the next cursor and about `count` elements. Elements whose hashes map to the same
-    /// cursor are returned together.
+    /// cursor are returned together. Hidden ones count too, so that a step stays short.
     pub fn scan(&self, cursor: u64, count: usize) -> (u64, Vec<Element<'_>>) {
         let (tree, members) = match &self.storage {
             Storage::Records { elements, .. } => (elements, None),
@@ -249,13 +405,17 @@ impl Large {
             Storage::SortedSet(members) => (&members.by_hash, Some(members)),
         };
         let first = tree.partition_point(|position| position.order >> CURSOR_SHIFT < cursor);
-        let (mut elements, mut last) = (Vec::new(), None);
-        for record in tree.range(first..usize::MAX) {
+        let mut elements = Vec::new();
+        let mut last = None;
+        for (visited, record) in tree.range(first..usize::MAX).enumerate() {
             let here = record.position().order >> CURSOR_SHIFT;
-            if elements.len() >= count.max(1) && last != Some(here) {
+            if visited >= count.max(1) && last != Some(here) {
                 return (here, elements);
             }
-            elements.push(members.map_or(record.into(), |members| members.element(record)));
+            let element = members.map_or(record.into(), |members| members.element(record));
+            if !self.is_hidden(element) {
+                elements.push(element);
+            }
             last = Some(here);
         }
         (0, elements)
@@ -282,7 +442,7 @@ impl Large {
     pub fn records(&self) -> usize {
         match &self.storage {
             Storage::SortedSet(members) => members.by_hash.len() + members.by_score.len(),
-            _ => self.len() + self.by_expiry().map_or(0, Tree::len),
+            _ => self.stored_len() + self.by_expiry().map_or(0, Tree::len),
         }
     }
 
@@ -290,7 +450,7 @@ impl Large {
     /// discarded.
     pub fn free_some(&mut self) -> Option<(usize, usize)> {
         match &mut self.storage {
-            Storage::Records { elements, by_expiry } => {
+            Storage::Records { elements, by_expiry, .. } => {
                 by_expiry.as_deref_mut().and_then(Tree::free_leaf).or_else(|| elements.free_leaf())
             }
             Storage::List(list) => list.free_leaf(),

@@ -4,7 +4,7 @@
 //!
 //! - A *packed* collection lies in the value of its key, and is replicated whole.
 //! - A *large* collection has only a header there. Each element is a record of its own, so a write replicates and archives only the
-//!   elements that it changes, and the header.
+//!   elements that it changes, and the header. A long run of elements is removed with one record (`hiding`).
 //!
 //! docs/internals/decisions/0017-collections-as-flat-records.md has the reasons.
 
@@ -14,22 +14,28 @@ use bytes::Bytes;
 use keyval_messages::chain::DataRef;
 use twox_hash::XxHash3_64;
 
+pub(crate) mod bit_log;
 mod format;
+pub(super) mod hiding;
 mod keyed;
 mod large;
 mod members;
 pub(crate) mod packed;
+mod rank_runs;
 mod table;
 #[cfg(test)]
 mod tests;
 mod tree;
 mod varint;
 
-pub(crate) use format::{CollectionId, Stored};
+use bit_log::LoggedBits;
+pub use format::is_deferred_write;
+pub(crate) use format::{CollectionId, DEFERRED_WRITES, Stored};
 pub(crate) use keyed::{KeyedElement, KeyedElements};
 use large::Large;
 use members::Members;
 use packed::PackedElements;
+pub use rank_runs::RankRuns;
 pub(super) use table::LargeTable;
 pub use tree::ElementPrefetch;
 use tree::{Chunk, Record, Records};
@@ -117,7 +123,19 @@ impl<'a> Collection<'a> {
         self.meta
     }
 
-    /// The total length of the subkeys and values.
+    /// Whether some removed elements may still be stored, until the sweep has deleted them.
+    #[inline]
+    pub(crate) fn has_tombstones(self) -> bool {
+        self.large().is_some_and(Large::has_tombstones)
+    }
+
+    /// The number of elements, including the removed ones that the sweep has yet to delete.
+    pub(crate) fn stored_len(self) -> usize {
+        self.large().map_or(self.len, Large::stored_len)
+    }
+
+    /// The total length of the subkeys and values, including those of removed elements that the
+    /// sweep has yet to delete.
     pub fn data_bytes(self) -> usize {
         match self.body {
             Body::Packed(_) => self.iter().map(|element| element.data_bytes()).sum(),
@@ -161,8 +179,8 @@ impl<'a> Collection<'a> {
 
     /// The number of leading elements for which `is_before(subkey, score)` holds. The score is empty except in a sorted set.
     ///
-    /// The predicate may also be called with removed elements, which remain as B-tree separators. Hashes and sets have no order
-    /// to search.
+    /// The predicate may also be called with removed elements, which remain as B-tree separators or under a
+    /// tombstone. Hashes and sets have no order to search.
     pub fn partition_point(self, is_before: impl Fn(&[u8], &[u8]) -> bool) -> usize {
         let has_scores = self.kind.descriptor().order == Order::Score;
         let score = |element: &Element<'a>| if has_scores { element.value.slice() } else { &[] };
@@ -170,6 +188,23 @@ impl<'a> Collection<'a> {
             Body::Packed(_) => self.iter().take_while(|element| is_before(element.subkey, score(element))).count(),
             Body::Large(large) => large.partition_point(is_before),
         }
+    }
+
+    /// The ranks of the elements whose subkeys begin with `prefix`, in a collection that is sorted
+    /// by subkey.
+    pub(crate) fn ranks_with_prefix(self, prefix: &[u8]) -> Range<usize> {
+        self.partition_point(|subkey, _| subkey < prefix)
+            ..self.partition_point(|subkey, _| subkey < prefix || subkey.starts_with(prefix))
+    }
+
+    /// The rank of an element, in a collection that is sorted by subkey.
+    pub(crate) fn rank_of(self, subkey: &[u8]) -> Option<usize> {
+        self.get(subkey).map(|_| self.partition_point(|other, _| other < subkey))
+    }
+
+    /// The bits in the log of a Bloom filter. A packed filter has no log.
+    pub(crate) fn logged_bits(self) -> &'a LoggedBits {
+        self.large().map_or(LoggedBits::NONE, Large::logged_bits)
     }
 
     /// One step of a cursor scan over a hash, set or sorted set: the next cursor, which is 0 at the end, and about `count` elements.
@@ -194,7 +229,7 @@ impl<'a> Collection<'a> {
 
     /// The memory of a large collection's elements. Zero for a small one, whose elements are part of its key's value.
     pub(super) fn memory(self) -> usize {
-        self.large().map_or(0, Large::memory)
+        self.large().map_or(0, |large| large.memory() - large.hidden_memory())
     }
 
     /// A digest of the data type, the metadata and the elements. It is the same whether the collection is stored packed or large.
@@ -206,6 +241,7 @@ impl<'a> Collection<'a> {
         XxHash3_64::oneshot_with_seed(elements.wrapping_add(self.kind as u64), self.meta)
     }
 
+    #[inline]
     fn large(self) -> Option<&'a Large> {
         match self.body {
             Body::Packed(_) => None,

@@ -2,17 +2,19 @@
 //!
 //! Headers and elements arrive in any order. A collection that no header refers to is an *orphan*: its key was deleted or overwritten,
 //! or a copy in progress does not have the key yet, or a transaction has staged it. Only the head can tell which, so only the head
-//! removes an orphan, by deleting its elements in ordinary writes.
+//! removes an orphan, by deleting its elements in ordinary writes. It deletes the elements that tombstones hide in the
+//! same way (`hiding`), and they count as orphans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use bytes::Bytes;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{Change, DataRef};
 use smallvec::SmallVec;
 
+use super::hiding::deletion;
 use super::large::Large;
+use super::tree::Tombstone;
 use super::{CollectionId, Element, KeyedElement, Kind};
 use crate::keyspace::Amount;
 
@@ -20,6 +22,8 @@ use crate::keyspace::Amount;
 pub(in crate::keyspace) struct LargeTable {
     collections: BTreeMap<CollectionId, Box<Owned>>,
     orphans: BTreeSet<CollectionId>,
+    /// The collections that have a key and tombstones.
+    with_tombstones: BTreeSet<CollectionId>,
     /// The hashes that belong to a key and have expiring fields, sorted by their earliest field expiry.
     by_expiry: BTreeSet<(u64, CollectionId)>,
     /// The earliest expiry in `by_expiry`, cached because every command checks it.
@@ -70,8 +74,13 @@ impl Usage {
 /// What one collection contributes to the totals and the indexes of the table.
 #[derive(Clone, Copy, Default)]
 struct Summary {
+    /// Of all records, including the tombstones.
     usage: Usage,
+    /// The part of `usage` that the sweep deletes.
+    garbage: Usage,
     is_orphan: bool,
+    /// False for an orphan.
+    has_tombstones: bool,
     next_expiry: Option<u64>,
 }
 
@@ -79,12 +88,22 @@ impl Owned {
     #[inline]
     fn summary(&self) -> Summary {
         let large = &self.large;
-        let memory = large.memory() + self.keys.iter().map(|key| key.len()).sum::<usize>();
-        Summary {
-            usage: Usage { elements: large.len(), data_bytes: large.data_bytes(), memory },
-            is_orphan: self.keys.is_empty(),
-            next_expiry: large.next_expiry().filter(|_| !self.keys.is_empty()),
+        let tombstones = large.tombstones();
+        let usage = Usage {
+            elements: large.stored_len() + tombstones.subkeys().len(),
+            data_bytes: large.data_bytes() + tombstones.subkey_bytes(),
+            memory: large.memory() + tombstones.memory() + self.keys.iter().map(|key| key.len()).sum::<usize>(),
+        };
+        if self.keys.is_empty() {
+            return Summary { usage, garbage: usage, is_orphan: true, ..Summary::default() };
         }
+        let garbage = Usage {
+            elements: usage.elements - large.len(),
+            data_bytes: tombstones.subkey_bytes(),
+            memory: large.hidden_memory() + tombstones.memory(),
+        };
+        let has_tombstones = large.has_tombstones();
+        Summary { usage, garbage, is_orphan: false, has_tombstones, next_expiry: large.next_expiry() }
     }
 }
 
@@ -94,13 +113,15 @@ impl LargeTable {
         self.collections.is_empty()
     }
 
-    /// The total size of the large collections that a key refers to.
+    /// The total size of the large collections that a key refers to. Only its data bytes include
+    /// hidden elements.
     #[inline]
     pub fn live(&self) -> Usage {
         self.live
     }
 
-    /// The total size of the orphans: large collections that no key refers to.
+    /// The total size of the orphans: large collections that no key refers to, hidden elements and
+    /// tombstones.
     #[inline]
     pub fn orphaned(&self) -> Usage {
         self.orphaned
@@ -133,16 +154,31 @@ impl LargeTable {
         CollectionId::after(self.collections.keys().copied().rfind(counts), kind)
     }
 
-    pub fn put_element(&mut self, element_key: &[u8], value: DataRef<'_>, expires_ms: Option<u64>) {
-        if let Some((id, subkey)) = CollectionId::split(element_key) {
-            self.update(id, |owned| owned.large.put(Element { subkey, value, expires_ms }));
+    /// The record with this key: an element, even if it is hidden, or a tombstone.
+    pub fn record(&self, element_key: &[u8]) -> Option<Element<'_>> {
+        let (id, subkey) = CollectionId::split(element_key)?;
+        let large = self.get(id.collection())?;
+        if !id.is_tombstones() {
+            return large.get_stored(subkey);
         }
+        let index = large.tombstones().find(Tombstone::decode(subkey)?).ok()?;
+        Some(tombstone_record(&large.tombstones().subkeys()[index]))
+    }
+
+    pub fn put_element(&mut self, element_key: &[u8], value: DataRef<'_>, expires_ms: Option<u64>) {
+        let Some((id, subkey)) = CollectionId::split(element_key) else { return };
+        self.update(id.collection(), |owned| match id.is_tombstones() {
+            true => owned.large.set_tombstone(subkey, true),
+            false => owned.large.put(Element { subkey, value, expires_ms }),
+        });
     }
 
     pub fn delete_element(&mut self, element_key: &[u8]) {
-        if let Some((id, subkey)) = CollectionId::split(element_key) {
-            self.update(id, |owned| owned.large.remove(subkey));
-        }
+        let Some((id, subkey)) = CollectionId::split(element_key) else { return };
+        self.update(id.collection(), |owned| match id.is_tombstones() {
+            true => owned.large.set_tombstone(subkey, false),
+            false => owned.large.remove(subkey),
+        });
     }
 
     /// Records that a key now refers to the large collection `new` instead of `old`. None stands for no large collection.
@@ -200,13 +236,14 @@ impl LargeTable {
             total.subtract(before.usage);
             return total.add(after.usage);
         }
-        if before.is_orphan { &mut self.orphaned } else { &mut self.live }.subtract(before.usage);
-        if after.is_orphan { &mut self.orphaned } else { &mut self.live }.add(after.usage);
-        if after.is_orphan && !before.is_orphan {
-            self.orphans.insert(id);
-        } else if before.is_orphan && !after.is_orphan {
-            self.orphans.remove(&id);
-        }
+        self.live.add(before.garbage);
+        self.live.subtract(before.usage);
+        self.live.add(after.usage);
+        self.live.subtract(after.garbage);
+        self.orphaned.subtract(before.garbage);
+        self.orphaned.add(after.garbage);
+        update_membership(&mut self.orphans, id, before.is_orphan, after.is_orphan);
+        update_membership(&mut self.with_tombstones, id, before.has_tombstones, after.has_tombstones);
         if before.next_expiry != after.next_expiry {
             if let Some(expiry) = before.next_expiry {
                 self.by_expiry.remove(&(expiry, id));
@@ -216,28 +253,34 @@ impl LargeTable {
         }
     }
 
-    /// The elements that follow an element key, which need not exist. The order is the same on every replica.
+    /// The stored elements and the tombstones that follow an element key, which need not exist. The
+    /// order is the same on every replica.
     pub fn elements_after<'a>(
         &'a self,
         element_key: Option<&[u8]>,
     ) -> impl Iterator<Item = (CollectionId, KeyedElement<'a>)> {
         let last = element_key.and_then(CollectionId::split);
-        let first = last.map_or(Bound::Unbounded, |(id, _)| Bound::Included(id));
+        let first = last.map_or(Bound::Unbounded, |(id, _)| Bound::Included(id.collection()));
         self.collections.range((first, Bound::Unbounded)).flat_map(move |(id, owned)| {
-            let subkey = last.filter(|(last, _)| last == id).map(|(_, subkey)| subkey);
-            owned.large.after(subkey).keyed().map(|element| (*id, element))
+            records_after(*id, &owned.large, last.filter(|(last, _)| last.collection() == *id))
         })
     }
 
-    /// Builds changes that delete elements of collections that no key refers to, up to `limit` but at least one if any exists.
+    /// All stored elements and tombstones of one collection.
+    pub fn records_of(&self, id: CollectionId) -> impl Iterator<Item = (CollectionId, KeyedElement<'_>)> {
+        self.get(id).into_iter().flat_map(move |large| records_after(id, large, None))
+    }
+
+    /// Builds changes that delete orphans, up to `limit` but at least one if any exists.
     pub fn sweep(&self, limit: Amount, is_spared: impl Fn(CollectionId) -> bool) -> Vec<Change> {
-        let orphans = self.orphans.iter().filter(|id| !is_spared(**id)).map(|id| (*id, &self.collections[id].large));
         // Delete in reverse order, because removing the last element of a B-tree leaf does not shift the others.
-        let elements =
-            orphans.flat_map(|(id, large)| large.after(None).keyed().rev().map(move |element| (id, element)));
-        let (mut changes, mut bytes) = (Vec::new(), 0);
-        for (id, element) in elements.take(limit.keys.max(1)) {
-            changes.push(Change::DeleteElement(Bytes::from(id.element_key(&element.subkey))));
+        let orphans = self.orphans.iter().filter(|id| !is_spared(**id));
+        let keyless = orphans.flat_map(|id| records_after(*id, &self.collections[id].large, None).rev());
+        let hidden = self.with_tombstones.iter().flat_map(|id| hidden_records(*id, &self.collections[id].large));
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        for (id, element) in keyless.chain(hidden).take(limit.keys.max(1)) {
+            changes.push(deletion(id, &element.subkey));
             bytes += element.element().data_bytes();
             if bytes >= limit.bytes {
                 break;
@@ -269,4 +312,44 @@ impl LargeTable {
         let (keys, bytes) = last.get_mut().large.free_some().unwrap_or_else(|| (1, last.remove().large.memory()));
         Some(Amount { keys, bytes })
     }
+}
+
+#[inline]
+fn update_membership(set: &mut BTreeSet<CollectionId>, id: CollectionId, was_member: bool, is_member: bool) {
+    if is_member && !was_member {
+        set.insert(id);
+    } else if was_member && !is_member {
+        set.remove(&id);
+    }
+}
+
+fn tombstone_record(subkey: &[u8]) -> Element<'_> {
+    Element { subkey, value: DataRef::Among(&[]), expires_ms: None }
+}
+
+/// The records of a collection after one of them, which need not exist: first the stored elements,
+/// then the tombstones.
+fn records_after<'a>(
+    id: CollectionId,
+    large: &'a Large,
+    last: Option<(CollectionId, &[u8])>,
+) -> impl DoubleEndedIterator<Item = (CollectionId, KeyedElement<'a>)> + use<'a> {
+    let (elements, passed_tombstones) = match last {
+        Some((last, subkey)) if last.is_tombstones() => {
+            let found = Tombstone::decode(subkey).map_or(Err(0), |tombstone| large.tombstones().find(tombstone));
+            (large.stored_range(0..0), found.map_or_else(|next| next, |index| index + 1))
+        }
+        _ => (large.after(last.map(|(_, subkey)| subkey)), 0),
+    };
+    let tombstones = large.tombstones().subkeys()[passed_tombstones..].iter();
+    let tombstones = tombstones.map(move |subkey| (id.tombstones(), tombstone_record(subkey).into()));
+    elements.keyed().map(move |element| (id, element)).chain(tombstones)
+}
+
+/// The hidden elements of a collection in reverse order. Each tombstone follows those that it hides.
+fn hidden_records(id: CollectionId, large: &Large) -> impl Iterator<Item = (CollectionId, KeyedElement<'_>)> {
+    large.tombstones().subkeys().iter().enumerate().rev().flat_map(move |(index, subkey)| {
+        let hidden = large.stored_range(large.hidden_ranks(index)).keyed().rev();
+        hidden.map(move |element| (id, element)).chain([(id.tombstones(), tombstone_record(subkey).into())])
+    })
 }

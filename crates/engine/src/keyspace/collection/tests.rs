@@ -1,8 +1,8 @@
 //! Large lists and sorted sets against a sorted map, and their memory per element.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::tree::Tree;
+use super::tree::{Tombstone, Tree};
 use super::*;
 
 type Value = (Vec<u8>, Option<u64>);
@@ -133,6 +133,53 @@ fn assert_set_holds(set: &Members, model: &Model, hash: fn(&[u8]) -> u64) {
     let mut by_score: Vec<_> = model.iter().map(|(member, (score, _))| (tree::prefix(score), &member[..])).collect();
     by_score.sort();
     assert!(all(&set.by_score).map(|record| (record.position().order, record.key)).eq(by_score));
+}
+
+/// A replica that loads its records can have tombstones that overlap, and gets them in any order.
+#[test]
+fn tombstones_hide_the_same_elements_whenever_they_arrive() {
+    for (seed, kind) in (0..).zip([Kind::List, Kind::Stream]) {
+        let mut large = Large::new(kind);
+        let mut random = random(seed);
+        let mut stored = BTreeSet::new();
+        let mut tombstones = BTreeSet::new();
+        let subkey = |number: usize| (number as u16).to_be_bytes();
+        for step in 0..6_000 {
+            let number = random(3_000);
+            if random(40) == 0 {
+                let removed = tombstones.range((number, 0)..).next().copied().filter(|_| random(2) == 0);
+                let (first, last) = removed.unwrap_or_else(|| (number, number + random(200)));
+                let bounds = [subkey(first), subkey(last)];
+                let tombstone =
+                    Tombstone { first: large.storage_position(&bounds[0]), last: large.storage_position(&bounds[1]) };
+                large.set_tombstone(&tombstone.encode(), removed.is_none());
+                if removed.is_some() {
+                    tombstones.remove(&(first, last))
+                } else {
+                    tombstones.insert((first, last))
+                };
+            } else if random(5) == 0 {
+                large.remove(&subkey(number));
+                stored.remove(&number);
+            } else {
+                large.put(element(&subkey(number), &[7; 20]));
+                stored.insert(number);
+            }
+            if step % 200 == 199 {
+                let nearest = |number: usize| tombstones.range(..=(number, usize::MAX)).next_back();
+                let is_visible = |number: &usize| nearest(*number).is_none_or(|(_, last)| last < number);
+                let visible: Vec<_> = stored.iter().copied().filter(is_visible).map(subkey).collect();
+                let from = |rank| large.range(rank..usize::MAX).keyed().map(|element| element.subkey.to_vec());
+                let rank = visible.partition_point(|other| *other < subkey(number));
+                assert_eq!(
+                    (large.len(), large.partition_point(|other, _| other < &subkey(number)[..])),
+                    (visible.len(), rank)
+                );
+                assert!(from(0).rev().eq(visible.iter().rev()) && from(rank).eq(&visible[rank..]));
+                assert_eq!(large.get(&subkey(number)).is_some(), visible.contains(&subkey(number)));
+            }
+        }
+    }
 }
 
 const LEN: u32 = 40_000;

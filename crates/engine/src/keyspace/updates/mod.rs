@@ -100,7 +100,8 @@ pub struct Patch {
     pub is_new: bool,
     /// While a copy is in progress, the last subkey that the mirror has, in storage order. Later elements are left out.
     pub until: Option<Bytes>,
-    /// The number of elements that the mirror has after this patch.
+    /// The number of elements that the mirror has after this patch. It may be too high during the
+    /// copy of a sorted set.
     pub len: usize,
     /// The elements. In a collection that is sorted by subkey they are in that order, and unchanged elements separate the runs.
     pub runs: Vec<Run>,

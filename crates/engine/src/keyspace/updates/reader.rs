@@ -8,7 +8,9 @@ use keyval_types::Sequence;
 
 use super::{Cursor, ElementUpdate, Patch, Request, Run, Update};
 use crate::keyspace::collection::CollectionId;
-use crate::keyspace::{Element, Entry, Keyspace};
+use crate::keyspace::collection::hiding::HiddenSince;
+use crate::keyspace::{Element, Entry, Keyspace, Kind};
+use crate::values::bloom;
 
 /// The size of a page of keys or elements. It bounds how long a copy keeps the head from its clients.
 const PAGE_BYTES: usize = 256 << 10;
@@ -19,6 +21,10 @@ const RECORD_BYTES: usize = 32;
 /// A string up to this length is sent whole even if only its expiry has changed.
 const MAX_RESENT_BYTES: usize = 4 << 10;
 
+/// A tombstone or a Bloom filter's log lets a small write change many elements. A collection with
+/// more of those than this is sent whole, in pages, so that no reply holds the head for long.
+const MAX_IMPLIED_ELEMENTS: usize = 1 << 16;
+
 /// The names of the keys and elements that have changed since a write.
 #[derive(Debug)]
 pub struct Changed<'a> {
@@ -26,7 +32,7 @@ pub struct Changed<'a> {
     since: Sequence,
     /// Each key, and whether more than its expiry has changed.
     keys: BTreeMap<&'a [u8], bool>,
-    /// The elements of the collections that can be patched, and whether the first change of each deleted it.
+    /// The elements and tombstones of the collections that can be patched, and whether the first change of each deleted it.
     elements: BTreeMap<CollectionId, BTreeMap<&'a [u8], bool>>,
     is_flushed: bool,
     client_writes: u64,
@@ -70,7 +76,7 @@ impl<'a> Changed<'a> {
 
     fn add_element(&mut self, element_key: &'a [u8], is_deleted: bool) -> Option<CollectionId> {
         let (id, subkey) = CollectionId::split(element_key)?;
-        if self.can_patch(id) {
+        if self.can_patch(id.collection()) {
             self.elements.entry(id).or_default().entry(subkey).or_insert(is_deleted);
         }
         Some(id)
@@ -78,6 +84,43 @@ impl<'a> Changed<'a> {
 
     fn can_patch(&self, id: CollectionId) -> bool {
         self.keyspace.large.has_kept_its_key(id, self.since.0)
+    }
+
+    /// The elements of a collection that have changed, in the order of their subkeys. Hiding an
+    /// element counts as deleting it, and the sweep changes nothing. None if they are too many.
+    fn element_updates(&self, id: CollectionId) -> Option<Vec<ElementUpdate>> {
+        let Some(large) = self.keyspace.large.get(id) else { return Some(Vec::new()) };
+        let none = BTreeMap::new();
+        let changed = self.elements.get(&id).unwrap_or(&none);
+        let hidden = HiddenSince::new(large, self.elements.get(&id.tombstones()).unwrap_or(&none));
+        if hidden.newly_hidden_len() > MAX_IMPLIED_ELEMENTS {
+            return None;
+        }
+        let mut updates = Vec::new();
+        for (&subkey, &is_deleted_first) in changed {
+            let element = large.get(subkey);
+            let was_swept = is_deleted_first && hidden.was_hidden(subkey);
+            if element.is_some() || !was_swept {
+                updates.push(element_update(subkey, is_deleted_first && !was_swept, element));
+            }
+        }
+        let removed = hidden.newly_hidden().filter(|element| !changed.contains_key(&*element.subkey));
+        updates.extend(removed.map(|element| element_update(&element.subkey, true, None)));
+        updates.sort_by(|one, other| one.subkey.cmp(&other.subkey));
+        Some(updates)
+    }
+
+    /// Like [`Changed::element_updates`], for a Bloom filter that the mirror has whole. The mirror
+    /// keeps no blocks to which it could add logged bits, so it gets the blocks with those bits.
+    fn block_updates(&self, entry: Entry<'_>, id: CollectionId) -> Option<Vec<ElementUpdate>> {
+        let subkeys = self.elements.get(&id).into_iter().flat_map(BTreeMap::keys).copied();
+        let blocks = bloom::changed_blocks(self.keyspace.collection(entry)?, subkeys, MAX_IMPLIED_ELEMENTS)?;
+        let updates = blocks.into_iter().map(|(subkey, data)| ElementUpdate {
+            subkey: subkey.into(),
+            was_deleted: false,
+            value: (!data.is_empty()).then(|| Value { data: data.into(), expires_ms: None }),
+        });
+        Some(updates.collect())
     }
 
     /// Whether a write has deleted all keys, without naming them.
@@ -150,7 +193,8 @@ impl<'a> Reader<'a> {
         match entry.zip(entry.and_then(|entry| entry.collection_id())) {
             Some((entry, id)) if !self.changed.keys.contains_key(key) || self.changed.can_patch(id) => {
                 let room = if self.request.takes_page { PAGE_BYTES } else { 0 };
-                let patch = self.patch(entry, id, Held::Until(until), room);
+                let Some(updates) = self.changed.element_updates(id) else { return self.add_whole(key) };
+                let patch = self.patch(entry, id, Held::Until(until, updates), room);
                 self.push(key, Update::Patch(patch));
             }
             _ => self.add_whole(key),
@@ -171,7 +215,14 @@ impl<'a> Reader<'a> {
             Some(id) if id.kind().descriptor().is_document && self.element_bytes(entry) <= PAGE_BYTES => {
                 return self.add_whole(key);
             }
-            Some(id) if is_received && self.changed.can_patch(id) => Update::Patch(self.patch(entry, id, Held::All, 0)),
+            Some(id) if is_received && self.changed.can_patch(id) => {
+                let updates = match id.kind() {
+                    Kind::Bloom => self.changed.block_updates(entry, id),
+                    _ => self.changed.element_updates(id),
+                };
+                let Some(updates) = updates else { return self.add_whole(key) };
+                Update::Patch(self.patch(entry, id, Held::All(updates), 0))
+            }
             Some(_) => return self.add_whole(key),
             None if is_received && !has_new_value && entry.data().len() > MAX_RESENT_BYTES => {
                 Update::Expiry(entry.expires_ms)
@@ -236,7 +287,7 @@ impl<'a> Reader<'a> {
             header: entry.to_value(),
             prefix: Bytes::copy_from_slice(&id.to_bytes()),
             is_new: matches!(held, Held::Nothing),
-            until: if let Held::Until(last) = held { Some(last.clone()) } else { None },
+            until: if let Held::Until(last, _) = held { Some(last.clone()) } else { None },
             len: 0,
             runs: Vec::new(),
         };
@@ -245,29 +296,39 @@ impl<'a> Reader<'a> {
             return patch;
         };
         let mut runs = Runs { runs: Vec::new(), next_rank: 0, is_sorted: large.is_sorted_by_subkey() };
-        let changed = self.changed.elements.get(&id).filter(|_| !patch.is_new);
-        for (&subkey, &was_deleted) in changed.into_iter().flatten() {
-            let element = large.get(subkey);
-            if patch.until.as_ref().is_some_and(|last| large.is_after(subkey, last)) {
+        let updates = match held {
+            Held::Nothing => Vec::new(),
+            Held::Until(_, updates) | Held::All(updates) => updates,
+        };
+        for update in updates {
+            if patch.until.as_ref().is_some_and(|last| large.is_after(&update.subkey, last)) {
                 // The page grows with the collection, so that the copy of a busy one ends.
-                if let Some(element) = element.filter(|_| room > 0) {
-                    room += RECORD_BYTES + subkey.len() + element.value.slice().len();
+                if let Some(value) = update.value.filter(|_| room > 0) {
+                    room += RECORD_BYTES + update.subkey.len() + value.data.len();
                 }
                 continue;
             }
-            runs.seek(|| large.count_up_to(subkey) - usize::from(element.is_some()));
-            runs.push(subkey, was_deleted, element);
+            runs.seek(|| large.count_up_to(&update.subkey).saturating_sub(update.value.is_some().into()));
+            runs.push(update);
         }
         if room > 0 {
-            let (start, mut end) = (patch.until.take(), None);
-            runs.seek(|| start.as_ref().map_or(0, |last| large.count_up_to(last)));
-            for element in large.after(start.as_deref()).keyed() {
-                if room == 0 {
+            let start = patch.until.take();
+            let first = start.as_ref().map_or(0, |last| large.count_up_to(last));
+            let rest = if runs.is_sorted { large.range(first..usize::MAX) } else { large.after(start.as_deref()) };
+            let mut end = None;
+            runs.seek(|| first);
+            for element in rest.keyed() {
+                // Hidden members of a sorted set take room too, but a page has at least one element.
+                if room == 0 && end.is_some() {
                     patch.until = end;
                     break;
                 }
                 room = room.saturating_sub(RECORD_BYTES + element.element().data_bytes());
-                end = Some(runs.push(&element.subkey, false, Some(element.element())));
+                if !large.is_hidden(element.element()) {
+                    let update = element_update(&element.subkey, false, Some(element.element()));
+                    end = Some(update.subkey.clone());
+                    runs.push(update);
+                }
             }
         }
         for run in &mut runs.runs {
@@ -285,12 +346,16 @@ fn record(entry: Entry<'_>) -> Update {
     if entry.is_collection() { Update::Packed(entry.to_value()) } else { Update::String(entry.to_value()) }
 }
 
-/// Which elements of a collection the mirror has, as of its position.
-#[derive(Clone, Copy)]
+fn element_update(subkey: &[u8], was_deleted: bool, element: Option<Element<'_>>) -> ElementUpdate {
+    let value = element.map(|element| Value { data: element.value.to_bytes(), expires_ms: element.expires_ms });
+    ElementUpdate { subkey: Bytes::copy_from_slice(subkey), was_deleted, value }
+}
+
+/// Which elements of a collection the mirror has as of its position, and which have changed since.
 enum Held<'a> {
     Nothing,
-    Until(&'a Bytes),
-    All,
+    Until(&'a Bytes, Vec<ElementUpdate>),
+    All(Vec<ElementUpdate>),
 }
 
 /// Collects the elements of a patch into runs.
@@ -311,13 +376,8 @@ impl Runs {
         }
     }
 
-    /// Returns the subkey.
-    fn push(&mut self, subkey: &[u8], was_deleted: bool, element: Option<Element<'_>>) -> Bytes {
-        let value = element.map(|element| Value { data: element.value.to_bytes(), expires_ms: element.expires_ms });
-        let subkey = Bytes::copy_from_slice(subkey);
-        self.next_rank += usize::from(value.is_some());
-        let run = self.runs.last_mut().expect("`seek` has started a run");
-        run.elements.push(ElementUpdate { subkey: subkey.clone(), was_deleted, value });
-        subkey
+    fn push(&mut self, update: ElementUpdate) {
+        self.next_rank += usize::from(update.value.is_some());
+        self.runs.last_mut().expect("`seek` has started a run").elements.push(update);
     }
 }

@@ -40,7 +40,7 @@ impl DataType for BloomType {
 
     fn read(stored: StoredValue<'_>) -> Self::Content {
         let Some(filter) = Filter::of(stored.collection()) else { return Vec::new() };
-        items::of(filter.header(), filter.pieces(0..filter.header().bytes()))
+        items::of(filter.header(), filter.blocks(0..filter.header().bytes()))
     }
 
     fn store(content: &Self::Content, txn: &mut Txn<'_>, key: &[u8]) {

@@ -39,13 +39,10 @@ impl Hashes {
         Self { first, second, is_valkey: header.valkey.is_some() }
     }
 
-    /// The item's bits in a layer whose bytes begin at `start`, each as the offset of its byte and a mask.
-    pub fn bits(self, layer: Layer, start: usize) -> impl Iterator<Item = (usize, u8)> {
+    /// The item's bits in a layer whose bytes begin at `start`. A filter has at most 2^32 bits.
+    pub fn bits(self, layer: Layer, start: usize) -> impl Iterator<Item = u32> {
         let modulus = layer.modulus();
-        (0..u64::from(layer.hashes)).map(move |index| {
-            let bit = self.nth(index) % modulus;
-            (start + (bit / 8) as usize, 1u8 << (bit % 8))
-        })
+        (0..u64::from(layer.hashes)).map(move |index| (8 * start as u64 + self.nth(index) % modulus) as u32)
     }
 
     fn nth(self, index: u64) -> u64 {

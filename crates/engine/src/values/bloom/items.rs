@@ -72,9 +72,10 @@ pub(super) fn chunks(items: &[BloomItem]) -> impl Iterator<Item = (usize, &[u8])
 }
 
 /// The items of a filter whose bytes are zeros outside of `pieces`. These have ascending offsets, and do not overlap.
-pub(super) fn of<'a>(header: &Header, pieces: impl Iterator<Item = (usize, &'a [u8])>) -> Vec<BloomItem> {
+pub(super) fn of(header: &Header, pieces: impl Iterator<Item = (usize, impl AsRef<[u8]>)>) -> Vec<BloomItem> {
     let mut chunks: Vec<(usize, Vec<u8>)> = Vec::new();
-    for (mut offset, mut rest) in pieces {
+    for (mut offset, piece) in pieces {
+        let mut rest = piece.as_ref();
         while !rest.is_empty()
             && let Some(span) = chunk_at(header, offset)
         {

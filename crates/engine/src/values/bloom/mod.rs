@@ -11,6 +11,14 @@
 //!   layer is added.
 //! - The bytes of all layers, one after another, are divided into blocks of 256 bytes. Element `n + 1` is block `n`.
 //! - The trailing zeros of a block are left out, and a block of zeros altogether. So a new filter is one element, whatever its size.
+//! - From feature level 10 on, a large filter also has a *log* of the bits that were set last
+//!   (`keyspace::collection::bit_log`). Bit `n` is `1 << n % 8` in byte `n / 8`. It is set if its
+//!   block or the log has it.
+//!
+//! The bits of an item are scattered, so that writing their blocks would take a block for each bit.
+//! Instead a command appends them to the log. Once the log is full, commands also *fold* its oldest
+//! records into the blocks, and delete them. A block is then written with all its logged bits, so
+//! the later records with those bits cost no further write.
 
 mod data_type;
 mod filter;
@@ -23,7 +31,7 @@ mod shape;
 mod tests;
 
 pub use data_type::BloomType;
-pub(crate) use filter::{Filter, MAX_PROBES};
+pub(crate) use filter::{Filter, MAX_PROBES, changed_blocks};
 pub(crate) use header::{Header, MAX_BYTES, MAX_LAYERS, Refusal, ValkeyParameters};
 pub use items::{BloomItem, Chunk};
 pub(crate) use shape::LATER_HEADER;

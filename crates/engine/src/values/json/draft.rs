@@ -4,11 +4,12 @@
 //! methods take a node of the document, and return the node that takes its place.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use super::document::{Document, ID_BYTES, Records, Step, subkey};
 use super::node::{Link, Node, Nodes, Type, encode, tag};
 use crate::commands::{CommandError, Editor, Txn};
-use crate::keyspace::Kind;
+use crate::keyspace::{Kind, RankRuns};
 
 /// A document does not grow beyond the size of the longest string.
 pub(super) const MAX_DOCUMENT_BYTES: usize = 512 << 20;
@@ -19,6 +20,9 @@ const MIN_PAGE_BYTES: usize = 64;
 
 /// The size of a long string's blocks, in pages.
 const BLOCK_PAGES: usize = 8;
+
+/// Ids that have lost their link, as they begin a subkey. All their records are to be removed.
+type Ids = BTreeSet<[u8; ID_BYTES]>;
 
 /// A document that is being changed.
 #[derive(Debug)]
@@ -31,6 +35,7 @@ pub struct Draft<'a> {
     /// No stored record has this id or a higher one.
     first_new_id: u64,
     next_id: u64,
+    released: Ids,
     /// The size of the stored records after the changes, less that before.
     growth: isize,
 }
@@ -40,18 +45,23 @@ pub struct Draft<'a> {
 pub struct Changes {
     meta: Vec<u8>,
     records: Records,
+    released: Ids,
     first_new_id: u64,
 }
 
 impl Changes {
     pub fn apply(self, editor: &mut Editor<'_, '_>) {
         let first_new = self.first_new_id.to_be_bytes();
+        let stored = editor.view();
+        let mut removed: RankRuns = self.released.range(..first_new).map(|id| stored.ranks_with_prefix(id)).collect();
+        let deleted = self.records.iter().filter(|(_, value)| value.is_none());
+        deleted.filter_map(|(subkey, _)| stored.rank_of(subkey)).for_each(|rank| removed.push(rank..rank + 1));
+        editor.remove_runs(removed);
         for (subkey, value) in self.records {
-            match (value, subkey[..] >= first_new[..]) {
-                (Some(value), true) => editor.put_new(&subkey, &value),
-                (Some(value), false) => _ = editor.put(&subkey, &value),
-                (None, true) => {}
-                (None, false) => _ = editor.remove(&subkey),
+            let Some(value) = value.filter(|_| !self.released.contains(&subkey[..ID_BYTES])) else { continue };
+            match subkey[..] >= first_new[..] {
+                true => editor.put_new(&subkey, &value),
+                false => _ = editor.put(&subkey, &value),
             }
         }
         editor.set_meta(&self.meta);
@@ -64,7 +74,7 @@ impl<'a> Draft<'a> {
         let after_root = document.stored.and_then(|stored| stored.meta().get(document.root.len()..));
         let next_id = after_root.and_then(|bytes| bytes.first_chunk()).map_or(0, |id| u64::from_le_bytes(*id));
         let (inline_bytes, page_bytes) = (MIN_INLINE_BYTES.max(2 * packed_bytes), MIN_PAGE_BYTES.max(packed_bytes));
-        Self { document, inline_bytes, page_bytes, first_new_id: next_id, next_id, growth: 0 }
+        Self { document, inline_bytes, page_bytes, first_new_id: next_id, next_id, released: Ids::new(), growth: 0 }
     }
 
     /// A new document, from a value that has no links.
@@ -91,7 +101,7 @@ impl<'a> Draft<'a> {
         if self.next_id > 0 {
             meta.extend_from_slice(&self.next_id.to_le_bytes());
         }
-        Changes { meta, records: self.document.changes, first_new_id: self.first_new_id }
+        Changes { meta, records: self.document.changes, released: self.released, first_new_id: self.first_new_id }
     }
 
     /// Replaces the value at a location with what `edit` returns for it.
@@ -142,11 +152,11 @@ impl<'a> Draft<'a> {
         self.set_member(object, name, &value)
     }
 
-    /// Removes a member or an item.
-    pub fn remove(&mut self, parent: Node<'_>, step: &Step) -> Vec<u8> {
+    /// Removes a member, or `count` items from an index on.
+    pub fn remove(&mut self, parent: Node<'_>, step: &Step, count: usize) -> Vec<u8> {
         match step {
             Step::Name(name) => self.remove_member(parent, name),
-            Step::Index(index) => self.splice(parent, *index..*index + 1, &[]),
+            Step::Index(index) => self.splice(parent, *index..*index + count, &[]),
         }
     }
 
@@ -273,13 +283,16 @@ impl<'a> Draft<'a> {
         link.to_node(tag::LARGE_OBJECT)
     }
 
-    /// Deletes the records behind the links in a value.
+    /// Removes the records behind the links in a value. It reads them, to find further links.
     pub(super) fn release(&mut self, node: Node<'_>) {
-        let mut subkeys = Vec::new();
-        self.document.visit_records(node, &mut |subkey, _| subkeys.push(subkey.to_vec()));
-        for subkey in subkeys {
-            self.write(subkey, None);
-        }
+        let mut last_id = None;
+        self.document.visit_records(node, &mut |subkey, value| {
+            self.growth -= (subkey.len() + value.len()) as isize;
+            let id = subkey.first_chunk().copied();
+            if std::mem::replace(&mut last_id, id) != id {
+                self.released.extend(id);
+            }
+        });
     }
 
     pub(super) fn new_id(&mut self) -> u64 {

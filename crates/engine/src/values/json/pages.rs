@@ -90,6 +90,8 @@ impl Draft<'_> {
             let inserted = if splice.removed.start < end || end == len { std::mem::take(&mut pending) } else { &[] };
             if removed.is_empty() && inserted.is_empty() {
                 links.extend_from_slice(entry.bytes);
+            } else if removed.len() == link.len && inserted.is_empty() && splice.releases {
+                self.release(entry);
             } else {
                 let below = Splice { removed, inserted, releases: splice.releases, appends: splice.appends };
                 links.extend(self.splice_page(link, &below));

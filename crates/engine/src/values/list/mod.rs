@@ -16,15 +16,11 @@ mod tests;
 use std::ops::Range;
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 
 pub use self::data_type::ListType;
-use self::position::{Position, Subkey};
+use self::position::Position;
 use crate::commands::{CommandError, Editor, Txn};
-use crate::keyspace::{Collection, Element, Elements, Kind};
-
-/// Removing fewer elements than this from either end never rebuilds a list.
-const MIN_REMOVED_TO_REBUILD: usize = 64;
+use crate::keyspace::{Collection, Element, Elements, Kind, RankRuns};
 
 /// One end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,15 +127,13 @@ impl<'t, 'a> ListMut<'t, 'a> {
 
     /// Removes up to `limit` elements that equal `value`, starting at one end. Returns how many.
     pub fn remove_equal(&mut self, value: &[u8], from: End, limit: usize) -> usize {
-        let mut elements = self.view().iter().keyed();
-        let walk = std::iter::from_fn(move || if from == End::Front { elements.next() } else { elements.next_back() });
-        let equal = walk.filter(|element| element.value.slice() == value).take(limit);
-        let subkeys: SmallVec<[Subkey; 2]> = equal.map(|element| Position::decode(&element.subkey).encode()).collect();
-        for subkey in &subkeys {
-            self.editor.remove(subkey);
-        }
+        let len = self.len();
+        let equal = from.walk(self.view().iter()).enumerate().filter(|(_, element)| element.value.slice() == value);
+        let indexes = equal.take(limit).map(|(steps, _)| if from == End::Front { steps } else { len - 1 - steps });
+        let runs: RankRuns = indexes.collect();
+        self.editor.remove_runs(runs);
         self.last_push = None;
-        subkeys.len()
+        len - self.len()
     }
 
     /// See [`Editor::notify`].
@@ -172,7 +166,11 @@ impl<'t, 'a> ListMut<'t, 'a> {
         let (window, indexes) = sparse_window(self.view(), crowded);
         let mut values = copy_values(self.view().range(indexes.clone()));
         values.insert(index - indexes.start, Bytes::copy_from_slice(value));
-        self.editor.remove_range(indexes);
+        // A tombstone over the window would be cut by each of the puts.
+        let old: Vec<_> = self.view().range(indexes).keyed().map(|element| Position::decode(&element.subkey)).collect();
+        for position in old {
+            self.editor.remove(&position.encode());
+        }
         let stride = (window.end - window.start) / values.len() as i128;
         for (number, value) in (0..).zip(&values) {
             let position = Position(window.start + number * stride).round_down(stride);
@@ -239,26 +237,8 @@ pub fn trim(
         return Ok(());
     }
     event.into_iter().for_each(|event| editor.notify(event));
-    let list = editor.view();
-    let (len, kept) = (list.len(), choose(list));
-    // The editor makes a large removal from one end cheap, but would pay for half of the list when both ends go.
-    if kept.start.min(len - kept.end) >= MIN_REMOVED_TO_REBUILD.max(kept.len()) {
-        let values = copy_values(list.range(kept));
-        drop(editor);
-        rebuild(txn, key, &values);
-        return Ok(());
-    }
-    editor.remove_range(kept.end..len);
-    editor.remove_range(0..kept.start);
+    let kept = choose(editor.view());
+    editor.remove_runs(RankRuns::from_iter([0..kept.start, kept.end..usize::MAX]));
     editor.save();
     Ok(())
-}
-
-/// Replaces the elements of a list and keeps its expiry. The head frees the old elements in the background.
-fn rebuild(txn: &mut Txn<'_>, key: &[u8], values: &[Bytes]) {
-    let expires_ms = txn.peek(key).and_then(|entry| entry.expires_ms);
-    let mut list = ListMut::replace(txn, key);
-    values.iter().for_each(|value| list.push_back(value));
-    list.editor.set_expiry(expires_ms);
-    list.save();
 }

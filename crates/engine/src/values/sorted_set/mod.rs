@@ -96,7 +96,19 @@ impl<'a> SortedSet<'a> {
             LexBound::Lowest => return 0,
             LexBound::Highest => return self.0.len(),
         };
-        self.0.partition_point(|member, _| precedes(member, limit, passes_equal))
+        // The search also meets removed members, which may have had other scores.
+        let shared = self.shared_score();
+        self.0.partition_point(|member, score| match shared {
+            Some(shared) if score != shared => score < shared,
+            _ => precedes(member, limit, passes_equal),
+        })
+    }
+
+    /// The encoded score of a large set whose members all have the same.
+    fn shared_score(self) -> Option<&'a [u8]> {
+        let mut scores = Some(self.0).filter(|set| !set.is_packed())?.iter().map(|member| member.value.slice());
+        let lowest = scores.next()?;
+        scores.next_back().is_none_or(|highest| highest == lowest).then_some(lowest)
     }
 }
 

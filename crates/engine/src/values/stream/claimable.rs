@@ -109,13 +109,12 @@ impl StreamMut<'_, '_> {
     pub(super) fn unindex(&mut self, ids: RangeInclusive<StreamId>) {
         let Some(indexed_to) = self.meta().indexed_to else { return };
         let ids = *ids.start()..=indexed_to.min(*ids.end());
-        let (stream, mut subkeys) = (self.view(), Vec::new());
-        for (group, _) in stream.groups() {
-            subkeys.extend(stream.pending(group, ids.clone()).filter_map(|pending| pending.time_key(group)));
-        }
-        for subkey in subkeys {
-            self.0.remove(&subkey);
-        }
+        self.remove_selected(|stream, selection| {
+            for (group, _) in stream.groups() {
+                let pending: Vec<StreamId> = stream.pending(group, ids.clone()).map(|pending| pending.id).collect();
+                selection.add_times(group, &pending);
+            }
+        });
     }
 
     /// Adds the next batch of pending entries to the time index, unless it is complete. `count` is the most that the caller claims.

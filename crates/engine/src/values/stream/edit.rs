@@ -1,6 +1,7 @@
 //! Changes a stream, and keeps the indexes in step with the pending entries.
 
 use super::encoding::{entry_key, prefix};
+use super::selection::Selection;
 use super::{Consumer, Fields, Group, Meta, NodeLimits, Pending, References, Stream, StreamId};
 use crate::commands::{CommandError, Editor, Txn};
 use crate::keyspace::Kind;
@@ -187,11 +188,10 @@ impl<'t, 'a> StreamMut<'t, 'a> {
     /// Removes a consumer with its pending entries. Returns how many it had.
     pub fn remove_consumer(&mut self, group: &[u8], name: &[u8]) -> usize {
         let ids: Vec<StreamId> = self.view().owned_ids(group, name, StreamId::ALL).collect();
-        self.remove_prefix(&prefix::owned(group, name));
-        for &id in &ids {
-            self.remove_from_time_index(group, id);
-            self.0.remove(&prefix::pending(group).key_id(id));
-        }
+        self.remove_selected(|_, selection| {
+            selection.add_all(&prefix::owned(group, name));
+            selection.add_pending(group, &ids);
+        });
         let existed = self.0.remove(&prefix::consumers(group).name(name));
         self.notify_if(existed, "xgroup-delconsumer");
         ids.len()
@@ -233,6 +233,15 @@ impl<'t, 'a> StreamMut<'t, 'a> {
         if let Some(subkey) = subkey {
             self.0.remove(&subkey);
         }
+    }
+
+    /// Removes the elements that `select` adds to a selection.
+    pub(super) fn remove_selected(&mut self, select: impl FnOnce(Stream<'_>, &mut Selection<'_>)) {
+        let stream = self.view();
+        let mut selection = Selection::new(stream);
+        select(stream, &mut selection);
+        let runs = selection.into_runs();
+        self.0.remove_runs(runs);
     }
 
     pub(super) fn remove_prefix(&mut self, prefix: &[u8]) {

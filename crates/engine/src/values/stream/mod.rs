@@ -46,6 +46,7 @@ mod producers;
 mod rdb;
 mod rebuild;
 mod references;
+mod selection;
 mod snapshot;
 mod view;
 

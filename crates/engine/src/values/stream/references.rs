@@ -2,7 +2,6 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use super::encoding::entry_key;
 use super::{Stream, StreamId, StreamMut, TrimTarget};
 
 /// How a deletion treats the groups' references to an entry.
@@ -66,9 +65,7 @@ impl StreamMut<'_, '_> {
             }
             TrimTarget::MinId(id) => id.previous().map(|last| stream.unreferenced(last, limit)).unwrap_or_default(),
         };
-        for &id in &ids {
-            self.0.remove(&entry_key(id));
-        }
+        self.remove_selected(|_, selection| selection.add_entries(&ids));
         ids.len()
     }
 
@@ -77,18 +74,13 @@ impl StreamMut<'_, '_> {
         ids: RangeInclusive<StreamId>,
         is_removed: impl Fn(Stream<'_>, StreamId) -> bool,
     ) {
-        let (stream, mut found) = (self.view(), Vec::new());
-        for (name, _) in stream.groups() {
-            let pending = stream.pending(name, ids.clone()).map(|pending| pending.id);
-            let removed: Vec<StreamId> = pending.filter(|&id| is_removed(stream, id)).collect();
-            if !removed.is_empty() {
-                found.push((name.to_vec(), removed));
+        self.remove_selected(|stream, selection| {
+            for (group, _) in stream.groups() {
+                let pending = stream.pending(group, ids.clone()).map(|pending| pending.id);
+                let removed: Vec<StreamId> = pending.filter(|&id| is_removed(stream, id)).collect();
+                selection.add_pending(group, &removed);
+                selection.add_owners(group, &removed);
             }
-        }
-        for (name, removed) in found {
-            for id in removed {
-                self.remove_pending(&name, id);
-            }
-        }
+        });
     }
 }

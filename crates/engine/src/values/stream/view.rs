@@ -136,8 +136,7 @@ impl<'a> Stream<'a> {
 
     /// The ranks of the elements whose subkeys begin with `prefix`.
     pub(super) fn ranks(self, prefix: &[u8]) -> Range<usize> {
-        self.0.partition_point(|subkey, _| subkey < prefix)
-            ..self.0.partition_point(|subkey, _| subkey < prefix || subkey.starts_with(prefix))
+        self.0.ranks_with_prefix(prefix)
     }
 
     /// The IDs that the subkeys under a prefix end with.

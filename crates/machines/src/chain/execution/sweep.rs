@@ -1,8 +1,9 @@
-//! Deletes the elements of large collections whose key is gone.
+//! Deletes the elements of large collections whose key is gone, and those that tombstones hide.
 //!
 //! Deleting, overwriting, expiring or evicting a key takes O(1): it only turns the elements into orphans. The head then deletes them in
 //! ordinary writes, a few in each turn, so that clients do not wait and every replica and archive follows. A new head continues
-//! where the old one stopped, because the orphans are part of the replicated data.
+//! where the old one stopped, because the orphans are part of the replicated data. Removing a long run of elements, as
+//! `LTRIM` does, writes a tombstone over it, and those elements count as orphans too.
 //!
 //! While there are orphans, a write that puts elements has as many deleted out of turn. So orphans cannot pile up, however fast
 //! clients create and delete collections.

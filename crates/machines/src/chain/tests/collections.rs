@@ -136,6 +136,25 @@ fn the_next_head_finishes_the_sweep_of_a_deleted_collection() {
 }
 
 #[test]
+fn a_trim_is_one_small_write_whose_sweep_the_next_head_finishes() {
+    let mut mesh = archived_pair();
+    mesh.fill("RPUSH big", " e{}", 10_000);
+    mesh.run_for(2);
+    mesh.submit(A, "LTRIM big 0 4999");
+    let sent: usize = mesh.links[&(A, B, false)].iter().map(|(_, frame)| codec::encode(frame).len()).sum();
+    assert!((1..200).contains(&sent), "{sent} bytes");
+    mesh.run_for(3);
+    assert!((3_000..5_000).contains(&mesh.keyspace(B).orphan_count()));
+    mesh.succeed("RPUSH big new");
+    mesh.assert_equal(&[A, B]);
+    let digest = mesh.keyspace(B).digest();
+    mesh.serving(&[B]);
+    mesh.adopt_all();
+    mesh.run_for(1_000);
+    assert_eq!((mesh.keyspace(B).element_count(), mesh.keyspace(B).digest()), (5_001, digest));
+}
+
+#[test]
 fn orphans_do_not_pile_up_while_no_time_passes() {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     mesh.fill("SADD source", " m{}", 1_000);

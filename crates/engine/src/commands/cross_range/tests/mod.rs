@@ -24,6 +24,7 @@ mod algebra;
 mod documents;
 mod groups;
 mod lookahead;
+mod removals;
 mod shard;
 mod staging;
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{LeafNode, Position};
+use crate::keyspace::order::partition_point;
 
 const MAX_CHILDREN: usize = 64;
 
@@ -53,6 +54,23 @@ impl<L: LeafNode> Node<L> {
                     inner.merge_child(child, memory);
                 }
                 added
+            }
+        }
+    }
+
+    /// See [`Tree::partition_point`](super::Tree::partition_point).
+    pub fn partition_point(&self, is_before: impl Fn(Position<'_>) -> bool) -> usize {
+        let mut node = self;
+        let mut rank = 0;
+        loop {
+            match node {
+                Self::Inner(inner) => {
+                    let separator = |index: usize| Position { order: inner.orders[index], key: &inner.keys[index] };
+                    let child = partition_point(0..inner.orders.len(), |index| is_before(separator(index)));
+                    rank += inner.counts[..child].iter().sum::<usize>();
+                    node = &inner.children[child];
+                }
+                Self::Leaf(leaf) => return rank + leaf.partition_point(is_before),
             }
         }
     }

@@ -5,13 +5,13 @@
 //! first bytes of the key. Most comparisons are decided by the order alone, without reading a key.
 //!
 //! There are two kinds of leaf: a [`Leaf`] stores any keys, and a [`Chunk`] stores the consecutive keys of a list in almost no space.
+//!
+//! [`Tombstones`] hide runs of records. Only the methods that say so leave the hidden ones out.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use keyval_messages::chain::{DataRef, MAX_COPIED_BYTES};
-
-use crate::keyspace::order::partition_point;
 
 mod chunk;
 mod deque;
@@ -21,11 +21,13 @@ mod prefetch;
 mod runs;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 
 pub(super) use chunk::{Chunk, ChunkRecord};
 use inner::{Inner, Node};
 use leaf::Leaf;
 pub use prefetch::ElementPrefetch;
+pub(super) use tombstones::{Tombstone, Tombstones};
 
 /// A record's sort key in the tree: first the 64-bit `order`, such as a hash or a score, and then the key bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -122,12 +124,14 @@ pub(super) struct Tree<L = Leaf> {
     root: Node<L>,
     len: usize,
     memory: usize,
+    /// None if there is no tombstone.
+    tombstones: Option<Box<Tombstones>>,
 }
 
 impl<L: LeafNode> Default for Tree<L> {
     fn default() -> Self {
         let root = Node::<L>::default();
-        Self { memory: root.memory(), root, len: 0 }
+        Self { memory: root.memory(), root, len: 0, tombstones: None }
     }
 }
 
@@ -207,27 +211,46 @@ impl<L: LeafNode> Tree<L> {
     /// The number of leading records for which `is_before` holds. The predicate is also called with the separators of inner
     /// nodes, which may stem from removed records.
     pub fn partition_point(&self, is_before: impl Fn(Position<'_>) -> bool) -> usize {
-        let (mut node, mut rank) = (&self.root, 0);
-        loop {
-            match node {
-                Node::Inner(inner) => {
-                    let separator = |index: usize| Position { order: inner.orders[index], key: &inner.keys[index] };
-                    let child = partition_point(0..inner.orders.len(), |index| is_before(separator(index)));
-                    rank += inner.counts[..child].iter().sum::<usize>();
-                    node = &inner.children[child];
-                }
-                Node::Leaf(leaf) => return rank + leaf.partition_point(is_before),
-            }
-        }
+        self.root.partition_point(is_before)
     }
 
     /// The records at these zero-based ranks. Ranks past the end are ignored.
     #[inline]
     pub fn range(&self, ranks: Range<usize>) -> Records<'_, L> {
-        let ranks = ranks.start..ranks.end.min(self.len);
-        // A single record is found at once, so that clones of the iterator share the descent.
-        let leaf = (ranks.len() == 1).then(|| self.leaf_of(ranks.start));
-        Records { tree: self, ranks, leaf }
+        Records::new(self, ranks.start..ranks.end.min(self.len), None)
+    }
+
+    /// Like [`Tree::range`], among the records that are not hidden.
+    #[inline]
+    pub fn visible_range(&self, ranks: Range<usize>) -> Records<'_, L> {
+        let len = self.len - self.tombstones().hidden_len();
+        Records::new(self, ranks.start..ranks.end.min(len), self.tombstones.as_deref())
+    }
+
+    /// The number of records before this rank that are not hidden.
+    #[inline]
+    pub fn visible_rank(&self, rank: usize) -> usize {
+        self.tombstones.as_ref().map_or(rank, |tombstones| tombstones.visible_rank(&self.root, rank))
+    }
+
+    /// The ranks of the records that the tombstone with this index hides.
+    pub fn hidden_ranks(&self, index: usize) -> Range<usize> {
+        self.tombstones().stored_ranks(&self.root, index)
+    }
+
+    #[inline]
+    pub fn tombstones(&self) -> &Tombstones {
+        self.tombstones.as_deref().unwrap_or(Tombstones::NONE)
+    }
+
+    /// Adds or removes the tombstone whose record has this subkey. A damaged one is ignored.
+    pub fn set_tombstone(&mut self, subkey: &[u8], exists: bool) {
+        let tombstones = self.tombstones.get_or_insert_default();
+        match exists {
+            true => tombstones.insert(&self.root, subkey),
+            false => tombstones.remove(&self.root, subkey),
+        }
+        self.tombstones.take_if(|tombstones| tombstones.subkeys().is_empty());
     }
 
     /// Frees the last leaf, and returns its record count and memory. None if the tree is empty. Only for a tree that is being
@@ -242,6 +265,9 @@ impl<L: LeafNode> Tree<L> {
     fn edit(&mut self, position: Position<'_>, edit: impl FnOnce(&mut L)) {
         let added = self.root.edit(position, &mut self.memory, edit);
         self.len = self.len.wrapping_add_signed(added);
+        if let Some(tombstones) = &mut self.tombstones {
+            tombstones.note_edit(position, added);
+        }
         if self.root.is_overfull() {
             self.root = Node::Inner(Box::new(Inner::above(std::mem::take(&mut self.root), &mut self.memory)));
         }
@@ -302,18 +328,55 @@ fn pop_leaf<L: LeafNode>(node: &mut Node<L>) -> Option<L> {
 pub(super) struct Records<'a, L = Leaf> {
     tree: &'a Tree<L>,
     ranks: Range<usize>,
-    /// The leaf that was read last, and the rank of its first record.
-    leaf: Option<(&'a L, usize)>,
+    /// Present if the ranks count only the records that these do not hide.
+    tombstones: Option<&'a Tombstones>,
+    /// The records around the one that was read last.
+    window: Option<Window<'a, L>>,
+}
+
+/// Records that are consecutive in a leaf, and in the ranks of an iterator.
+#[derive(Clone, Debug)]
+struct Window<'a, L> {
+    leaf: &'a L,
+    first_rank: usize,
+    first_slot: u32,
+    len: u32,
 }
 
 impl<'a, L: LeafNode> Records<'a, L> {
     #[inline]
+    fn new(tree: &'a Tree<L>, ranks: Range<usize>, tombstones: Option<&'a Tombstones>) -> Self {
+        let mut records = Self { tree, ranks, tombstones, window: None };
+        // A single record is found at once, so that clones of the iterator share the descent.
+        if records.ranks.len() == 1 {
+            records.window = Some(records.window_around(records.ranks.start));
+        }
+        records
+    }
+
+    #[inline]
     fn record(&mut self, rank: usize) -> L::Record<'a> {
-        let (leaf, first) = match self.leaf {
-            Some((leaf, first)) if rank.wrapping_sub(first) < leaf.len() => (leaf, first),
-            _ => *self.leaf.insert(self.tree.leaf_of(rank)),
+        let window = match &self.window {
+            Some(window) if rank.wrapping_sub(window.first_rank) < window.len as usize => window,
+            _ => self.window.insert(self.window_around(rank)),
         };
-        leaf.record(rank - first)
+        window.leaf.record(window.first_slot as usize + (rank - window.first_rank))
+    }
+
+    fn window_around(&self, rank: usize) -> Window<'a, L> {
+        let (gap, hidden) = match self.tombstones {
+            Some(tombstones) => tombstones.gap_around(&self.tree.root, rank),
+            None => (0..usize::MAX, 0),
+        };
+        let (leaf, leaf_start) = self.tree.leaf_of(rank + hidden);
+        let first_rank = gap.start.max(leaf_start.saturating_sub(hidden));
+        let end = gap.end.min(leaf_start + leaf.len() - hidden);
+        Window {
+            leaf,
+            first_rank,
+            first_slot: (first_rank + hidden - leaf_start) as u32,
+            len: (end - first_rank) as u32,
+        }
     }
 }
 
