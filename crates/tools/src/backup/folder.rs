@@ -11,7 +11,7 @@ use std::io::{self, BufReader, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use keyval_engine::keyspace::Keyspace;
+use keyval_engine::keyspace::{Keyspace, is_deferred_write};
 use keyval_messages::chain::{Change, IntervalDigest};
 use keyval_messages::follow::{FollowPosition, FollowReply};
 use keyval_os::files;
@@ -34,6 +34,8 @@ const FORMAT: u32 = 1;
 const FORMAT_WITH_COLLECTIONS: u32 = 2;
 /// The format of a backup that has function libraries, or ranges of pinned databases or key groups.
 const FORMAT_WITH_DATABASES: u32 = 3;
+/// The format of a backup that has tombstones, or the log of a Bloom filter.
+const FORMAT_WITH_DEFERRED_WRITES: u32 = 4;
 /// Later manifests have this text in their `form` field, and the format number in `format`. Release 0.1.0 has no error for a newer
 /// format, but its parse error quotes a `form` that is not a number.
 const NOTICE_FOR_OLD_READERS: &str = "this backup needs a keyval newer than 0.1.0";
@@ -66,7 +68,7 @@ pub enum FolderError {
         what: String,
     },
     /// A later release wrote the backup, in a format that this one cannot read.
-    #[error("BackupTooNew: {} has format {form}, and this keyval reads formats up to {FORMAT_WITH_DATABASES}; use a newer keyval", path.display())]
+    #[error("BackupTooNew: {} has format {form}, and this keyval reads formats up to {FORMAT_WITH_DEFERRED_WRITES}; use a newer keyval", path.display())]
     TooNew {
         /// The path of the backup's manifest.
         path: PathBuf,
@@ -189,6 +191,8 @@ struct RangeIndex {
     records: Vec<(u64, u32)>,
     /// Whether any record, even a superseded one, changes a collection.
     has_collections: bool,
+    /// Whether any record, even a superseded one, has a tombstone or a part of a Bloom filter's log.
+    has_deferred_writes: bool,
 }
 
 impl Manifest {
@@ -204,7 +208,7 @@ impl Manifest {
             fields.insert("form".into(), format);
         }
         match fields.get("form").and_then(serde_json::Value::as_u64) {
-            Some(form) if form > FORMAT_WITH_DATABASES.into() => {
+            Some(form) if form > FORMAT_WITH_DEFERRED_WRITES.into() => {
                 Err(FolderError::TooNew { path: path.to_owned(), form })
             }
             _ => serde_json::from_value(fields.into()).map_err(damaged),
@@ -373,6 +377,9 @@ impl Data {
 
     /// The oldest backup format that can represent all records of the file and these function libraries.
     fn form(&self, libraries: &Libraries) -> u32 {
+        if self.ranges.iter().any(|kept| kept.has_deferred_writes) {
+            return FORMAT_WITH_DEFERRED_WRITES;
+        }
         if self.ranges() > self.sharded_ranges() || !libraries.is_empty() {
             return FORMAT_WITH_DATABASES;
         }
@@ -512,6 +519,7 @@ impl RangeIndex {
         self.has_collections |= reply.changes.iter().any(|change| {
             matches!(change, Change::PutCollection(..) | Change::PutElement(..) | Change::DeleteElement(_))
         });
+        self.has_deferred_writes |= reply.changes.iter().any(|change| is_deferred_write(change.into()));
         self.place = Some(reply.place.clone());
     }
 }

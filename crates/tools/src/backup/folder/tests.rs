@@ -1,8 +1,9 @@
 //! Tests of the backup directory.
 
 use bytes::Bytes;
+use keyval_engine::commands::execute;
 use keyval_messages::chain::Value;
-use keyval_types::{Epoch, Sequence};
+use keyval_types::{Epoch, Now, Sequence};
 
 use super::*;
 
@@ -73,9 +74,28 @@ fn only_a_backup_with_collections_has_format_2_and_a_later_format_is_refused() {
     let released_reader = serde_json::from_slice::<Manifest>(&manifest.written());
     assert!(released_reader.unwrap_err().to_string().contains("needs a keyval newer than 0.1.0"));
 
-    manifest.origin.form = 4;
+    manifest.origin.form = 5;
     fs::write(collections.path().join(MANIFEST), manifest.written()).unwrap();
-    assert!(matches!(Data::open(collections.path()), Err(FolderError::TooNew { form: 4, .. })));
+    assert!(matches!(Data::open(collections.path()), Err(FolderError::TooNew { form: 5, .. })));
+}
+
+#[test]
+fn a_backup_with_a_tombstone_has_format_4_and_restores_no_hidden_element() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut data = begun(folder.path());
+    let mut source = Keyspace::new();
+    for (sequence, line) in (3..).zip([format!("RPUSH list{}", " e".repeat(3_000)), "LTRIM list 0 1999".into()]) {
+        let arguments: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
+        let changes = execute(&mut source, Now::default(), &arguments).changes;
+        changes.iter().for_each(|change| source.apply(change));
+        data.add(RangeId(0), &FollowReply { changes, ..reply(sequence, false, "") }).unwrap();
+    }
+    data.finish(folder.path(), 5, Libraries::default(), None).unwrap();
+    drop(data);
+    let (data, manifest) = Data::open(folder.path()).unwrap();
+    let restored = data.read_cut(RangeId(0), &manifest).unwrap();
+    let list = restored.collection(restored.peek(b"list").unwrap()).unwrap();
+    assert_eq!((manifest.origin.form, list.len()), (4, 2_000));
 }
 
 #[test]
