@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use keyval_engine::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn};
-use keyval_engine::keyspace::Keyspace;
+use keyval_engine::keyspace::{Keyspace, is_deferred_write};
 use keyval_messages::changes::{put_change, read_all};
 use keyval_messages::client::Reply;
 use keyval_types::Now;
@@ -74,6 +74,35 @@ fn collections_keep_their_records_and_digests() {
             let read = |keyspace: &mut Keyspace| run(keyspace, packed_bytes, read, &mut Vec::new());
             assert_eq!(read(&mut loaded), read(&mut keyspace), "{name}");
         }
+    }
+    golden.finish();
+}
+
+/// The commands that write tombstones or the log of a Bloom filter, and one that reads the result.
+const DEFERRED_WRITES: [(&str, &[&str], &str); 4] = [
+    ("list", &["RPUSH k a b c d e f g h", "LTRIM k 0 3", "RPUSH k x"], "LRANGE k 0 -1"),
+    ("zset", &["ZADD k 1 a 2 bb 3 c 4 d 5 e 6 f 7 g", "ZREMRANGEBYRANK k 1 5", "ZADD k 4 x"], "ZRANGE k 0 -1"),
+    ("stream", &["XADD k 1 a 1", "XADD k 2 a 2", "XADD k 3 a 3", "XADD k 4 a 4", "XTRIM k MAXLEN 1"], "XRANGE k - +"),
+    ("bloom", &["BF.RESERVE k 0.01 10000", "BF.MADD k a b", "BF.ADD k c"], "BF.MEXISTS k a b c d"),
+];
+
+#[test]
+fn tombstones_and_the_logs_of_filters_keep_their_records_and_digests() {
+    let mut golden = Golden::open("deferred-writes.txt");
+    for (name, writes, read) in DEFERRED_WRITES {
+        let mut keyspace = Keyspace::new();
+        let mut bytes = Vec::new();
+        for command in writes {
+            run(&mut keyspace, 0, command, &mut bytes);
+        }
+        let recorded = read_all(Bytes::from(golden.bytes(name, &bytes))).expect("changes");
+        assert!(recorded.iter().any(|change| is_deferred_write(change.into())), "{name}");
+
+        let mut loaded = Keyspace::new();
+        recorded.iter().for_each(|change| loaded.apply(change));
+        golden.bytes(&format!("{name}/digest"), &loaded.digest().to_be_bytes());
+        let read = |keyspace: &mut Keyspace| run(keyspace, 0, read, &mut Vec::new());
+        assert_eq!(read(&mut loaded), read(&mut keyspace), "{name}");
     }
     golden.finish();
 }

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use keyval_client::{Client, ClientError};
 use keyval_engine::commands::execute;
 use keyval_engine::keyspace::updates::{Changed, Cursor, Position, Reader, Response, Update};
-use keyval_engine::keyspace::{Keyspace, Kind};
+use keyval_engine::keyspace::{Amount, Keyspace, Kind};
 use keyval_engine::values::stream::StreamSnapshot;
 use keyval_engine::values::{StoredValue, Value};
 use keyval_messages::chain::{Change, ChangeRef};
@@ -93,6 +93,13 @@ impl Pair {
             self.writes.push(changes);
             self.source.note_write(Sequence(self.writes.len() as u64));
         }
+    }
+
+    fn sweep(&mut self, keys: usize) {
+        let changes = self.source.sweep(Amount { keys, bytes: usize::MAX });
+        changes.iter().for_each(|change| self.source.apply(change));
+        self.writes.push(changes);
+        self.source.note_write(Sequence(self.writes.len() as u64));
     }
 
     fn fill(&mut self, command: &str, element: &str, count: usize) {
@@ -192,6 +199,26 @@ fn a_collection_that_changes_during_its_copy_appears_only_when_it_is_whole() {
         assert!(pair.range.needs_page() && pair.target.peek(b"k").is_none(), "{command}");
         pair.write(&writes.join(";"));
         pair.sync();
+    }
+}
+
+#[test]
+fn a_removed_run_reaches_the_target_once_however_far_the_sweep_is() {
+    for (command, element, writes) in [
+        ("RPUSH k", "e#", ["LTRIM k 1000 -1001", "RPUSH k a;LPUSH k b", "RPOP k 1000;RPUSH k c"]),
+        ("ZADD k", "# m#", ["ZREMRANGEBYRANK k 10 2000", "ZADD k 500.5 m700", "ZPOPMIN k 1000"]),
+    ] {
+        // With one round, the copy is still in progress at the first write.
+        for rounds in [1, 9] {
+            let mut pair = Pair::new();
+            pair.fill(command, element, LARGE);
+            (0..rounds).for_each(|_| _ = pair.round());
+            for write in writes {
+                pair.write(write);
+                pair.sweep(300);
+                assert!(pair.sync() < 50_000 || rounds == 1, "{write}");
+            }
+        }
     }
 }
 
