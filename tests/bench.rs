@@ -57,6 +57,12 @@ fn a_single_cross_range_load_is_measured() {
 }
 
 #[test]
+fn both_layouts_are_measured_with_several_workers() {
+    let text = measure("layouts", "DEL of ten keys pipeline=1 connections=50 value=64 workers=4");
+    assert_has(&text, &["| DEL of ten keys |", "| packed, 4 workers |", "| spread, 4 workers |"]);
+}
+
+#[test]
 fn a_bulk_load_is_measured_in_both_orders() {
     let text = measure("ordering", "one node pipeline=500");
     assert_has(&text, &["relative to slot", "| HSET and LPUSH on one node | 500 |"]);

@@ -10,6 +10,7 @@
 //! To replay a seed: `KEYVAL_SEED=7 cargo test --lib actor_sim::tests::seeds_1_to_10 -- --nocapture`.
 
 mod client;
+mod costs;
 mod disk;
 mod forwarding;
 mod history;

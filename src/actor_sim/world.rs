@@ -54,6 +54,7 @@ pub struct Plan {
     pub on_term: OnTerm,
     pub read_any: bool,
     pub multi_key: MultiKey,
+    pub ranges: u16,
 }
 
 impl Plan {
@@ -66,6 +67,7 @@ impl Plan {
         on_term: OnTerm::Restart,
         read_any: false,
         multi_key: MultiKey::Atomic,
+        ranges: RANGES,
     };
 
     pub fn draw(random: &mut ChaCha8Rng) -> Self {
@@ -316,7 +318,7 @@ fn settings(plan: Plan, index: usize) -> AllSettings {
     settings.console.listen = at(index, 8234);
     settings.peer.listen = at(index, 16234);
     settings.client_multi_key = plan.multi_key;
-    settings.mesh.ranges = RANGES;
+    settings.mesh.ranges = plan.ranges;
     settings.mesh.found = index == 0;
     settings.mesh.join = (0..plan.servers).filter(|it| *it != index).map(|it| at(it, 16234).to_string()).collect();
     settings.replication.factor = plan.copies;

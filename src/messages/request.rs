@@ -73,7 +73,7 @@ impl RangeRequest {
     #[inline]
     pub fn contents(&self) -> &[Bytes] {
         match &self.operation {
-            RangeOperation::Participant(payload) => std::slice::from_ref(payload),
+            RangeOperation::Participant(payload) | RangeOperation::Batch(_, payload) => std::slice::from_ref(payload),
             RangeOperation::Pull(keys) => keys,
             _ => &self.words,
         }
@@ -120,7 +120,7 @@ pub enum RangeOperation {
     Blocking(WaiterId, BlockingStep),
     /// A request of a cross-range transaction's coordinator. Holds the engine's `ParticipantRequest` in CBOR.
     Participant(Bytes),
-    /// Runs a read, and also reports for how long its keys have been unchanged.
+    /// Runs a read, and also reports for how long its keys have been unchanged. Only nodes of feature level 9 send it.
     Aged {
         /// Only the first try of a read counts in the statistics of hits and misses.
         is_first: bool,
@@ -138,6 +138,25 @@ pub enum RangeOperation {
     Pull(Vec<Bytes>),
     /// For a coordinator: counts the keys of these sharded ranges' slots, in groups or not.
     CountSlots(Vec<RangeId>),
+    /// What a coordinator asks of the range's shard for any number of transactions, in the encoding of the engine's
+    /// `cross_range::batch`. Needs feature level 10.
+    Batch(BatchKind, Bytes),
+}
+
+/// What the items of a [`RangeOperation::Batch`] are. A coordinator sends its batches in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum BatchKind {
+    /// Ends transactions, or asks about them. It may be sent again.
+    Resolve,
+    /// Stores intents. It is sent at most once.
+    Prepare,
+    /// Reads keys without locks, and reports for how long they have been unchanged.
+    Snapshot,
+}
+
+impl BatchKind {
+    /// All kinds, indexed by their numbers.
+    pub const ALL: [Self; 3] = [Self::Resolve, Self::Prepare, Self::Snapshot];
 }
 
 /// Names one transaction among those that a node forwards.

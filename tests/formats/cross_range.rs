@@ -2,16 +2,24 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use keyval_engine::commands::ChangeLog;
-use keyval_engine::commands::cross_range::{Page, ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
+use bytes::{Bytes, BytesMut};
+use keyval_engine::commands::cross_range::batch::{
+    self, Action, Prepare, ReadOptions, Resolve, Share, Snapshot, Verdict,
+};
+use keyval_engine::commands::cross_range::{
+    Division, Draft, IntentHeader, Page, ParticipantReply, ParticipantRequest, Participants, Plan, Step, StepResult,
+    StoredIntent,
+};
+use keyval_engine::commands::{ChangeLog, KeyMap};
 use keyval_engine::keyspace::Keyspace;
 use keyval_engine::keyspace::Ledger;
 use keyval_messages::changes::{put_change, read_all};
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{AttemptId, Decision, Intent, LockSet, LockToken, REQUEST_NAME};
+use keyval_messages::node::DataLink;
 use keyval_messages::pubsub::Publication;
-use keyval_types::RangeId;
+use keyval_messages::request::RangeRequest;
+use keyval_types::{Database, RangeId};
 use keyval_wire::codec;
 
 use crate::golden::{Golden, case, wrap};
@@ -88,13 +96,90 @@ fn the_ledger_keeps_its_records() {
     let intents = wrap(variants!(LockSet: Keys([KEY].into()), All), intent);
     let mut golden = Golden::open("ledger.txt").cbor(intents).cbor(case("Decision", Decision { others: others() }));
     assert_eq!(AttemptId::from_name(&golden.bytes("attempt-name", &ID.to_name())), Some(ID));
-    for (name, table) in variants!(Ledger: Intents, Locks, Decisions) {
+    for (name, table) in variants!(Ledger: Intents, Locks, Decisions, Fences) {
         let (mut log, mut bytes, mut loaded) = (ChangeLog::default(), Vec::new(), Keyspace::new());
         log.put_ledger(table, &KEY, &DATA);
         log.to_changes().iter().for_each(|change| put_change(&mut bytes, change.into()));
         let recorded = read_all(Bytes::from(golden.bytes(&name, &bytes))).expect("changes");
         recorded.iter().for_each(|change| loaded.apply(change));
         assert_eq!((loaded.ledger_get(table, &KEY), loaded.len()), (Some(&DATA[..]), 0));
+    }
+    golden.finish();
+}
+
+fn participants() -> Vec<u8> {
+    let mut participants = Vec::new();
+    Participants::put(RANGE, [RANGE].into_iter(), &others(), &mut participants);
+    participants
+}
+
+#[test]
+fn an_intent_of_level_10_keeps_its_bytes_and_reads_like_an_older_one() {
+    let mut golden = Golden::open("parallel-commit-intent.txt");
+    let mut draft = Draft::default();
+    draft.lock(LockSet::Keys([KEY].into()), &Keyspace::new());
+    (draft.changes, draft.messages) = (all_changes(), messages());
+    let record = |participants| {
+        let mut record = Vec::new();
+        draft.put_intent(IntentHeader { parent: RANGE, participants }, &mut record);
+        record
+    };
+    let participants = participants();
+    let anchor = golden.bytes("anchor", &record(&participants));
+    let anchor = StoredIntent::parse(&anchor).expect("an intent");
+    assert_eq!((anchor.header.parent, anchor.locks()), (RANGE, draft.locks()));
+    assert_eq!(anchor.participants().expect("an anchor").ranges.iter().collect::<Vec<_>>(), others());
+    let older = Intent { primary: RANGE, locks: draft.locks(), changes: all_changes(), messages: messages() };
+    assert_eq!(StoredIntent::upgrade(&codec::encode(&older))[..], golden.bytes("other", &record(&[])));
+    golden.finish();
+}
+
+#[test]
+fn batches_keep_their_bytes() {
+    let mut golden =
+        Golden::open("parallel-commit.txt").cbor(variants!(DataLink: Shared, Worker { worker: 1, workers: 4 }));
+    let mut recorded = |name: &str, fill: &dyn Fn(&mut BytesMut)| {
+        let mut encoded = BytesMut::new();
+        batch::put_item(&mut encoded, fill);
+        let recorded = Bytes::from(golden.bytes(name, &encoded));
+        recorded.slice_ref(batch::items(&recorded).next().expect("an item"))
+    };
+    let divided = |words: &[&'static str], is_snapshot: bool| {
+        let words: Vec<Bytes> = words.iter().copied().map(Bytes::from).collect();
+        let request = RangeRequest::command(Database::ZERO.spanning_range(), words.into(), !is_snapshot);
+        Division::new([&request].into_iter(), is_snapshot, |_| KeyMap::Sharded(16).into(), |_| Some(RANGE))
+            .expect("parts")
+    };
+    let drafts = recorded("prepare-drafts", &|item| {
+        Prepare::put_header(ID, 5, &participants(), item);
+        Share::put_draft(RANGE, TOKEN, item);
+    });
+    let drafts = Prepare::parse(&drafts).expect("a prepare");
+    assert_eq!((drafts.id, drafts.groups, drafts.primary), (ID, 5, RANGE));
+    assert!(matches!(drafts.shares.iter().next(), Some((RANGE, Share::Draft(TOKEN)))));
+    let commands = recorded("prepare-commands", &|item| {
+        Prepare::put_header(ID, 0, &participants(), item);
+        divided(&["MSET", "a", "1", "b", "2"], false).put_shares(0, item);
+    });
+    assert_eq!(
+        Prepare::parse(&commands).expect("a prepare").shares.ranges().collect::<Vec<_>>(),
+        [RangeId(3), RangeId(15)]
+    );
+    let read = recorded("snapshot", &|item| {
+        Snapshot::put_header(5, ReadOptions { is_first: true, is_no_touch: false, waits: true }, item);
+        divided(&["MGET", "a", "b"], true).put_shares(0, item);
+    });
+    assert!(Snapshot::parse(&read).is_some_and(|read| read.options.waits && !read.options.is_no_touch));
+    for (name, action) in variants!(Action: Apply, Abort, Forget, Renew, Status, Probe, Cancel) {
+        let item = recorded(&name, &|item| Resolve::put(action, ID, &[RANGE], item));
+        assert!(Resolve::parse(&item).is_some_and(|it| (it.action, it.id) == (action, ID)));
+    }
+    let age = Duration::from_micros(1_500);
+    for (name, verdict) in
+        variants!(Verdict: Prepared(DATA), Read(age, DATA), Committed, Aborted, Pending, Declined, Paused, Elsewhere)
+    {
+        let item = recorded(&name, &|item| verdict.put(item));
+        assert_eq!(Verdict::parse(&item, &item), Some(verdict));
     }
     golden.finish();
 }

@@ -8,7 +8,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchReplies, MemoryMessage, ReplyInfo};
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{
-    BlockingStep, NotApplied, Outcome, RangeOperation, RangeRequest, RelayMessage, TransactionId, WaiterId,
+    BatchKind, BlockingStep, NotApplied, Outcome, RangeOperation, RangeRequest, RelayMessage, TransactionId, WaiterId,
 };
 use keyval_messages::response::Rejection;
 use keyval_messages::write_id::{Attempt, Sender, WriteId};
@@ -60,6 +60,7 @@ fn requests_and_outcomes_keep_their_bytes() {
         KeyCount,
         Pull(vec![KEY]),
         CountSlots(vec![RANGE]),
+        Batch(BatchKind::Prepare, DATA),
     );
     let operations = [operations, wrap(steps, |step| RangeOperation::Blocking(waiter, step))].concat();
     let command = RangeRequest { session: 17, ..RangeRequest::command(RANGE, vec!["GET".into(), KEY].into(), false) };

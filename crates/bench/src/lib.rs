@@ -17,6 +17,7 @@ mod failover;
 mod headline;
 mod http;
 mod instructions;
+mod layouts;
 mod load;
 mod machine;
 mod memory;
@@ -90,10 +91,10 @@ struct RunArguments {
     /// Run only cases whose title contains one of these texts, such as "GET pipeline=16".
     #[arg(long, value_name = "TEXT,...")]
     filter: Option<String>,
-    /// Rounds per server and case. Defaults to 5, or to 3 if cross-range, ordering or queues is the only part.
+    /// Rounds per server and case. Defaults to 5, or to 3 if cross-range, layouts, ordering or queues is the only part.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rounds: Option<u16>,
-    /// Length of a timed round. Defaults to 2, or to 1 if cross-range or ordering is the only part.
+    /// Length of a timed round. Defaults to 2, or to 1 if cross-range, layouts, ordering or queues is the only part.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     seconds: Option<f64>,
     /// Compare with this other keyval binary instead of Valkey and Redis, also by user-space instructions if perf can count them.
@@ -133,6 +134,8 @@ enum Part {
     CrossRange,
     /// A bulk load that alternates HSET and LPUSH on one connection, in causal order against the order by slot.
     Ordering,
+    /// Single and multi-key commands on a packed and a spread mesh with one and four workers, against Valkey with a replica.
+    Layouts,
 }
 
 /// A program and the process it ends with.
@@ -217,6 +220,7 @@ impl Part {
             Self::Failover => failover::run(stage, results),
             Self::CrossRange => cross_range::run(stage, results),
             Self::Ordering => ordering::run(stage, results),
+            Self::Layouts => layouts::run(stage, results),
         }
     }
 }

@@ -32,7 +32,7 @@ impl Stage {
     pub(super) fn new(arguments: &RunArguments) -> Result<Self, String> {
         let (rounds, seconds) = match arguments.parts[..] {
             _ if arguments.quick => (3, 0.1),
-            [Part::CrossRange | Part::Ordering | Part::Queues] => (3, 1.0),
+            [Part::CrossRange | Part::Layouts | Part::Ordering | Part::Queues] => (3, 1.0),
             _ => (5, 2.0),
         };
         let baseline = arguments.baseline.as_deref().map(|path| check_baseline(path, &arguments.parts)).transpose()?;

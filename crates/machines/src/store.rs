@@ -318,6 +318,11 @@ impl Store {
         self.shared.transactions.requests
     }
 
+    /// How many replicated writes this store's heads have made to prepare and end cross-range transactions.
+    pub fn transaction_writes(&self) -> u64 {
+        self.shared.transactions.writes
+    }
+
     /// The numbers of expired and evicted keys.
     pub fn removed_keys(&self) -> RemovedKeys {
         self.shared.memory.gone()

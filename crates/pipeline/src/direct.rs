@@ -169,7 +169,11 @@ impl<H: Host> Direct<'_, '_, H> {
         let Context { store, worker, client, .. } = self.context;
         // Without other replicas, a write is usually committed already, and no later command has to wait for it.
         let place = self.batch.add_direct_write(client.protocol, access, store.is_clean(range));
-        let writes = self.writes.get_or_insert_with(|| worker.spares.take(self.turn.now.instant));
+        let writes = self.writes.get_or_insert_with(|| {
+            let mut writes = worker.spares.direct_writes.take().unwrap_or_default();
+            writes.since = self.turn.now.instant;
+            writes
+        });
         writes.waiting += 1;
         self.turn.waiting_writes += 1;
         if let Some(id) = id {

@@ -31,6 +31,7 @@ mod resending;
 mod round;
 mod routes;
 mod shards;
+mod spares;
 mod worker;
 
 pub use batch::{Batch, Known};

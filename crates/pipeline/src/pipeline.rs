@@ -238,7 +238,8 @@ impl Pipeline {
                 None => self.batch.answer_later(place as usize, errors::uncertain()),
             }
         }
-        worker.spares.put(direct);
+        let bytes = direct.clear();
+        worker.spares.direct_writes.put(direct, bytes);
     }
 
     /// Whether the driver may parse and add one more command, as far as the size of the batch goes.

@@ -16,10 +16,6 @@ use keyval_types::{Instant, RangeId, Version};
 
 use crate::worker::WorkerState;
 
-/// A worker keeps this many unused [`DirectWrites`], unless their commands took more than [`MAX_SPARE_BYTES`].
-const MAX_SPARES: usize = 128;
-const MAX_SPARE_BYTES: usize = 128 << 10;
-
 /// The dictionary by which commands were routed. A worker shares one among its pipelines, because the dictionary's own reference count
 /// would bounce between the cores.
 #[derive(Debug)]
@@ -141,6 +137,15 @@ impl DirectWrites {
         &mut self.commands
     }
 
+    /// Forgets all writes. Returns the capacity that stays, in bytes.
+    pub fn clear(&mut self) -> usize {
+        self.numbering = None;
+        self.lost.clear();
+        self.kept.clear();
+        self.commands.clear();
+        self.commands.capacity()
+    }
+
     /// The request that repeats the write at a position of the batch. None if it has no number.
     pub fn resend(&self, place: u32) -> Option<Resend> {
         let (routing, first) = self.numbering.as_ref()?;
@@ -153,29 +158,4 @@ impl DirectWrites {
 pub(crate) fn encode(arguments: Args<'_>, output: &mut BytesMut) {
     resp::encode_array(arguments.len(), output);
     arguments.0.iter().for_each(|argument| resp::encode_bytes(Some(argument), Protocol::Resp2, output));
-}
-
-/// Unused [`DirectWrites`], so that an idle connection holds none and a busy one allocates none.
-#[derive(Debug, Default)]
-#[expect(clippy::vec_box, reason = "the boxes themselves are reused")]
-pub(crate) struct Spares(Vec<Box<DirectWrites>>);
-
-impl Spares {
-    #[inline]
-    pub fn take(&mut self, now: Instant) -> Box<DirectWrites> {
-        let mut writes = self.0.pop().unwrap_or_default();
-        writes.since = now;
-        writes
-    }
-
-    #[inline]
-    pub fn put(&mut self, mut writes: Box<DirectWrites>) {
-        if self.0.len() < MAX_SPARES && writes.commands.capacity() <= MAX_SPARE_BYTES {
-            writes.numbering = None;
-            writes.lost.clear();
-            writes.kept.clear();
-            writes.commands.clear();
-            self.0.push(writes);
-        }
-    }
 }

@@ -9,8 +9,8 @@ use keyval_types::RangeId;
 
 use crate::bundle::first_command;
 use crate::host::Client;
-use crate::resending::Spares;
 use crate::routes::Routes;
+use crate::spares::Spares;
 
 /// What the pipelines of one worker share.
 #[derive(Debug)]

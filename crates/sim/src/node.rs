@@ -250,7 +250,7 @@ impl Node {
             heartbeat: Heartbeat::new(me, incarnation, setup.seed ^ 1),
             ownership: Ownership::new(setup.candidate.clone(), setup.seed ^ 2),
             stores: (0..setup.workers).map(|worker| Store::with_limits(config(worker), setup.limits)).collect(),
-            routers: (0..setup.workers).map(router).collect(),
+            routers: (0..setup.workers).map(router).map(deferring).collect(),
             workers: (0..setup.workers).map(config).map(Worker::new).collect(),
             confinement,
             routes: RouteCounts::default(),
@@ -589,10 +589,19 @@ impl Node {
             self.routers[worker].step(now, input, &mut effects);
             effects.drain(..).for_each(|effect| self.route_router(worker, effect, out));
             self.buffers.router = effects;
+            if self.routers[worker].has_unsent_batches() {
+                self.post(NodeInput::Router(router::Input::Timer));
+            }
             _ = self.routers[worker].take_evidence();
             self.order_group_changes(worker);
         }
     }
+}
+
+/// Has a coordinator gather the batches of all inputs that are in the mail together, as in production.
+fn deferring(mut coordinator: Coordinator) -> Coordinator {
+    coordinator.defer_batches();
+    coordinator
 }
 
 impl fmt::Debug for Node {

@@ -82,6 +82,15 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const SHARDS: Self = Self::COMPATIBILITY;
 
+    /// Lets a cross-range transaction commit in one round, and a coordinator send each shard its requests in batches. It arrived
+    /// together with the levels above.
+    #[doc(hidden)]
+    pub const PARALLEL_COMMIT: Self = Self::COMPATIBILITY;
+
+    /// Lets each worker of a node have its own data connection to each peer. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const WORKER_LINKS: Self = Self::COMPATIBILITY;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::COMPATIBILITY;

@@ -135,6 +135,7 @@ impl Router {
             script_limits: node.script_limits(),
             confinement,
         });
+        machine.defer_batches();
         machine.list_long_scripts_in(node.scripts.long_scripts.clone());
         machine.set_server(ScriptServer::for_coordinator(&node));
         Self {
@@ -375,11 +376,15 @@ impl MachineActor for Router {
         }
     }
 
-    fn flush(&mut self, _context: &mut Context<Self>) {
-        self.busy_since = None;
-        for (ticket, answers) in std::mem::take(&mut self.answers) {
-            self.send_replies(ticket, answers);
+    fn flush(&mut self, context: &mut Context<Self>) {
+        // The end of a transaction leaves before its reply, and so ahead of the client's next command.
+        if self.driver.machine().has_unsent_batches() {
+            self.step(Input::Timer, context);
         }
+        self.busy_since = None;
+        let mut buffered = std::mem::take(&mut self.answers);
+        buffered.drain(..).for_each(|(ticket, answers)| self.send_replies(ticket, answers));
+        self.answers = buffered;
         for change in self.driver.machine_mut().take_group_changes() {
             // The coordinator repeats a change until it takes effect, so the answer is not needed.
             offer(&self.node.actors().orders, OrderRequest { order: change.to_order(), answer: oneshot::channel().0 });

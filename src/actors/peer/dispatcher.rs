@@ -50,11 +50,14 @@ impl Dispatcher {
     /// Tells all stores that a peer connection went up or down. The notice takes the same path as that connection's frames, so that
     /// it stays in order with them.
     pub fn notify_stores(&self, input: impl Fn() -> store::Input) {
-        for (number, store) in self.node.actors().stores.iter().enumerate() {
-            match Worker::on_this_thread(&self.node, self.worker, number) {
-                Some(worker) => worker.process([input()]),
-                None => deliver(store, input()),
-            }
+        (0..self.node.workers).for_each(|worker| self.notify_store(worker, input()));
+    }
+
+    /// The same for one worker's store.
+    pub fn notify_store(&self, number: usize, input: store::Input) {
+        match Worker::on_this_thread(&self.node, self.worker, number) {
+            Some(worker) => worker.process([input]),
+            None => deliver(&self.node.actors().stores[number], input),
         }
     }
 
@@ -105,8 +108,8 @@ impl Dispatcher {
         if frames.is_empty() {
             return true;
         }
-        if self.node.workers == 1
-            && let Some(worker) = Worker::on_this_thread(&self.node, self.worker, 0)
+        if let Some(worker) = self.worker.and_then(|number| Worker::find(&self.node, number))
+            && (self.node.workers == 1 || worker.has_ranges(frames.iter().map(|frame| frame.range)))
         {
             worker.process_frames(peer, incarnation, frames);
             return true;

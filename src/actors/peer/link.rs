@@ -5,7 +5,8 @@
 //! commands return to the routers, and the link retries with backoff. An inbound connection from the peer cuts the
 //! backoff short. It also restarts an unanswered dial, which TCP would retry only seconds after a partition heals.
 //!
-//! Stores and routers learn of every break and reconnection of the data lane, in order.
+//! Stores and routers learn of every break and reconnection of the data lane, in order. The link of a single worker concerns only that
+//! worker's store and sessions.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -13,17 +14,21 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use actix_rt::time::sleep;
+use bytes::BytesMut;
 use keyval_control::{election, heartbeat};
 use keyval_machines::broker::Broker;
 use keyval_machines::{router, store};
+use keyval_messages::node::DataLink;
 use keyval_messages::peer::Lane;
 use keyval_pipeline::sender_of;
 use keyval_types::{FeatureLevel, NodeId};
+use keyval_wire::frame;
+use tokio::io::AsyncWriteExt;
 use tokio::sync::Notify;
 
 use crate::actors::peer::connection::{CloseReason, Connection, Remote};
 use crate::actors::peer::dispatcher::Dispatcher;
-use crate::actors::peer::handshake::{ConnectError, Established, connect, connect_to_address};
+use crate::actors::peer::handshake::{ConnectError, Established, connect, connect_to_address, has_role};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::connections::LastReceived;
@@ -40,7 +45,7 @@ const REDIAL_AFTER: Duration = Duration::from_millis(100);
 /// A bulk connection, which carries snapshots and full syncs, is closed after this long without traffic.
 const BULK_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A peer's address on the roster, shared by the three outbound connections to it. They are woken in FIFO order when it changes.
+/// A peer's address on the roster, shared by the outbound connections to it. They are woken in FIFO order when it changes.
 #[derive(Debug)]
 pub struct PeerAddress {
     address: Mutex<Option<String>>,
@@ -90,6 +95,8 @@ pub struct Link {
     pub node: Arc<Node>,
     pub peer: NodeId,
     pub lane: Lane,
+    /// `Shared` for the other lanes too.
+    pub role: DataLink,
     pub address: Arc<PeerAddress>,
     pub outbox: Arc<Outbox>,
     /// Notified when the peer connects to this node or is found at another address.
@@ -105,6 +112,7 @@ impl Actor for Link {
             node: self.node.clone(),
             peer: self.peer,
             lane: self.lane,
+            role: self.role,
             address: self.address.clone(),
             dialled: String::new(),
             outbox: self.outbox.clone(),
@@ -122,6 +130,7 @@ struct LinkTask {
     node: Arc<Node>,
     peer: NodeId,
     lane: Lane,
+    role: DataLink,
     address: Arc<PeerAddress>,
     /// The address that was dialled last.
     dialled: String,
@@ -199,8 +208,22 @@ impl LinkTask {
         redial.await;
     }
 
-    /// Tries the address on the roster, then the one at which discovery found the peer.
+    /// Connects, and tells the peer which data connection this is.
     async fn dial(&self, address: &str) -> Result<Established, ConnectError> {
+        let mut established = self.connect(address).await?;
+        if has_role(self.lane, &established) {
+            let mut role = BytesMut::new();
+            frame::push(&self.role, frame::HANDSHAKE_LIMIT, &mut role).expect("a role fits in a frame");
+            established.stream.write_all_buf(&mut role).await?;
+            established.stream.flush().await?;
+        } else if self.role != DataLink::Shared {
+            return Err(ConnectError::Closed);
+        }
+        Ok(established)
+    }
+
+    /// Tries the address on the roster, then the one at which discovery found the peer.
+    async fn connect(&self, address: &str) -> Result<Established, ConnectError> {
         let error = match connect(&self.node, address, self.peer, self.lane).await {
             Ok(established) => return Ok(established),
             Err(error) => error,
@@ -320,6 +343,9 @@ impl LinkTask {
         if self.lane == Lane::Control {
             return;
         }
+        if let DataLink::Worker { worker, .. } = self.role {
+            return self.dispatcher.notify_store(worker, store::Input::LinkUp(self.peer));
+        }
         self.dispatcher.notify_stores(|| store::Input::LinkUp(self.peer));
         if self.lane == Lane::Data {
             self.node.lost_peers.link_up(self.peer);
@@ -331,6 +357,11 @@ impl LinkTask {
     }
 
     fn report_down(&self) {
+        if let DataLink::Worker { worker, .. } = self.role {
+            self.dispatcher.notify_sender(worker, BatchEvent::LinkDown(self.peer));
+            // The store resynchronises at once, over the shared connection.
+            return self.report_up();
+        }
         if self.lane == Lane::Control {
             // Invalidations from the peer may be lost, so flush the caches of `CLIENT TRACKING` clients. This is done for the control
             // connection because its heartbeats reveal a partition, which an idle data connection may never notice.

@@ -1,13 +1,16 @@
 //! Keeps three outbound connections (control, data and bulk) to each peer on the roster, and none to other nodes.
 //!
-//! Control links run on the control thread and the others on a worker, so that no heartbeat waits behind data.
+//! Control links run on the control thread and the others on a worker, so that no heartbeat waits behind data. From feature level 10,
+//! several workers also get a data connection each, which the peer serves on its worker with the same index. A shard has the same
+//! worker on both nodes, so its writes stay on one thread.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::{Actor, Context, Handler};
+use keyval_messages::node::DataLink;
 use keyval_messages::peer::Lane;
-use keyval_types::NodeId;
+use keyval_types::{FeatureLevel, NodeId};
 use tokio::sync::Notify;
 
 use crate::actors::peer::dispatcher::Dispatcher;
@@ -22,8 +25,16 @@ use crate::actors::store::addresses::Stores;
 pub struct LinkManager {
     node: Arc<Node>,
     stores: Stores,
-    /// The address of each peer that this node dials. Clearing an address stops the connections to that peer.
-    peers: BTreeMap<NodeId, Arc<PeerAddress>>,
+    peers: BTreeMap<NodeId, Peer>,
+}
+
+/// What the links to one peer share.
+struct Peer {
+    id: NodeId,
+    /// Clearing the address stops the links.
+    address: Arc<PeerAddress>,
+    seen: Arc<Notify>,
+    has_worker_links: bool,
 }
 
 impl LinkManager {
@@ -31,36 +42,50 @@ impl LinkManager {
         Self { node, stores, peers: BTreeMap::new() }
     }
 
-    fn start_links(&mut self, peer: NodeId, index: u16, address: &str) {
-        tracing::debug!(%peer, at = address, "starting links");
-        let shared_address = Arc::new(PeerAddress::new(address.to_string()));
-        let queue_bytes = keyval_settings::Buffers::of(&self.node.settings).peer_queue;
+    fn start_links(&self, id: NodeId, index: u16, address: &str) -> Peer {
+        tracing::debug!(peer = %id, at = address, "starting links");
+        let address = Arc::new(PeerAddress::new(address.to_string()));
+        let peer = Peer { id, address, seen: Arc::default(), has_worker_links: false };
+        let worker = Some(usize::from(index) % self.node.workers);
         let lanes = Lanes {
-            control: Outbox::for_lane(Lane::Control, LinkState::Down),
-            data: Outbox::within(queue_bytes, Lane::Data, LinkState::Down),
-            bulk: Outbox::for_lane(Lane::Bulk, LinkState::Down),
+            control: self.start_link(&peer, Lane::Control, None, DataLink::Shared),
+            data: self.start_link(&peer, Lane::Data, worker, DataLink::Shared),
+            bulk: self.start_link(&peer, Lane::Bulk, worker, DataLink::Shared),
         };
-        let peer_seen = Arc::new(Notify::new());
-        let threads = &self.node.actors().threads;
-        let thread = usize::from(index) % threads.len();
-        for lane in [Lane::Control, Lane::Data, Lane::Bulk] {
-            let worker = (lane != Lane::Control).then_some(thread);
-            let link = Link {
-                node: self.node.clone(),
-                peer,
-                lane,
-                address: shared_address.clone(),
-                outbox: lanes.of(lane).clone(),
-                peer_seen: peer_seen.clone(),
-                dispatcher: Dispatcher::new(self.node.clone(), self.stores.clone(), worker),
-            };
-            match worker {
-                None => drop(link.start()),
-                Some(thread) => drop(threads[thread].start(|_| link)),
+        self.node.connections.add_links(id, lanes, peer.seen.clone());
+        peer
+    }
+
+    fn start_worker_links(&self, peer: &mut Peer) {
+        let workers = self.node.workers;
+        let start = |worker| self.start_link(peer, Lane::Data, Some(worker), DataLink::Worker { worker, workers });
+        self.node.connections.add_worker_links(peer.id, (0..workers).map(start).collect());
+        peer.has_worker_links = true;
+    }
+
+    /// Starts a link on a worker, or on this thread. Returns its queue.
+    fn start_link(&self, peer: &Peer, lane: Lane, worker: Option<usize>, role: DataLink) -> Arc<Outbox> {
+        let max_bytes =
+            if lane == Lane::Data { keyval_settings::Buffers::of(&self.node.settings).peer_queue } else { usize::MAX };
+        let outbox = Outbox::within(max_bytes, lane, LinkState::Down);
+        let link = Link {
+            node: self.node.clone(),
+            peer: peer.id,
+            lane,
+            role,
+            address: peer.address.clone(),
+            outbox: outbox.clone(),
+            peer_seen: peer.seen.clone(),
+            dispatcher: Dispatcher::new(self.node.clone(), self.stores.clone(), worker),
+        };
+        match worker {
+            None => drop(link.start()),
+            Some(worker) => {
+                outbox.set_worker(worker);
+                drop(self.node.actors().threads[worker].start(|_| link));
             }
         }
-        self.node.connections.add_links(peer, lanes, peer_seen);
-        self.peers.insert(peer, shared_address);
+        outbox
     }
 }
 
@@ -74,17 +99,21 @@ impl Handler<RosterChanged> for LinkManager {
         let removed: Vec<NodeId> = self.peers.keys().filter(|peer| !roster.contains_key(peer)).copied().collect();
         for peer in removed {
             self.node.connections.remove_links(peer);
-            if let Some(address) = self.peers.remove(&peer) {
-                address.set(None);
+            if let Some(peer) = self.peers.remove(&peer) {
+                peer.address.set(None);
             }
         }
         let me = self.node.me.id;
-        for (peer, member) in roster.iter().filter(|(peer, _)| **peer != me) {
+        let needs_worker_links =
+            self.node.workers > 1 && published.dictionary.feature_level() >= FeatureLevel::WORKER_LINKS;
+        for (id, member) in roster.iter().filter(|(id, _)| **id != me) {
             let address = &member.node.addresses.peer;
-            match self.peers.get(peer) {
-                Some(shared_address) => shared_address.set(Some(address)),
-                None => self.start_links(*peer, member.index, address),
+            let mut peer = self.peers.remove(id).unwrap_or_else(|| self.start_links(*id, member.index, address));
+            peer.address.set(Some(address));
+            if needs_worker_links && !peer.has_worker_links {
+                self.start_worker_links(&mut peer);
             }
+            self.peers.insert(*id, peer);
         }
     }
 }

@@ -11,16 +11,18 @@ use actix_rt::time::timeout;
 use bytes::BytesMut;
 use keyval_machines::store;
 use keyval_messages::joining::{JoinAnswer, JoinMessage};
+use keyval_messages::node::DataLink;
 use keyval_messages::peer::{Lane, PeerRefusal};
 use keyval_types::FeatureLevel;
 use keyval_types::NodeId;
 use keyval_wire::frame::{self, Frames, HANDSHAKE_LIMIT};
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 
 use crate::actors::peer::connection::{CloseReason, Connection, Remote};
 use crate::actors::peer::dispatcher::Dispatcher;
-use crate::actors::peer::handshake::{ConnectError, Established, accept};
+use crate::actors::peer::handshake::{ConnectError, Established, accept, has_role};
 use crate::actors::runtime::accept::{Permit, accept_loop};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::state::connections::{Inbound, LastReceived};
@@ -34,7 +36,7 @@ use crate::io::streams::{Listener, Stream};
 /// The limit on concurrent handshakes.
 const MAX_HANDSHAKES: usize = 512;
 
-const JOIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(2);
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct PeerListener {
@@ -83,7 +85,10 @@ async fn on_handshake(node: Arc<Node>, stores: Stores, handshake: Result<Establi
                 tracing::debug!(%error, "cannot answer a join request");
             }
         }
-        Ok(inbound) => spawn_connection(node, stores, inbound),
+        Ok(mut inbound) => match read_role(&mut inbound).await {
+            Some(role) => spawn_connection(node, stores, inbound, role),
+            None => tracing::debug!("an inbound data connection has not said whose it is"),
+        },
         // A node of another mesh keeps redialling and logs the refusal itself, so log it here only at debug level.
         Err(ConnectError::Refused(refused)) if matches!(refused.why, PeerRefusal::WrongMesh { .. }) => {
             tracing::debug!("inbound peer handshake failed: {refused}");
@@ -97,9 +102,9 @@ async fn on_handshake(node: Arc<Node>, stores: Stores, handshake: Result<Establi
 async fn answer_join(node: &Arc<Node>, inbound: Established) -> Result<(), ConnectError> {
     let Established { peer, mut stream, mut input, .. } = inbound;
     let accepted = || node.known().versions;
-    let request = timeout(JOIN_REQUEST_TIMEOUT, read_join_request(&mut stream, &mut input))
+    let request = timeout(FIRST_FRAME_TIMEOUT, read_first_frame(&mut stream, &mut input))
         .await
-        .map_err(|_| ConnectError::Timeout(JOIN_REQUEST_TIMEOUT))?;
+        .map_err(|_| ConnectError::Timeout(FIRST_FRAME_TIMEOUT))?;
     let Some(JoinMessage::Ask(candidate)) = request? else { return Err(ConnectError::Closed) };
     let answer = if node.mesh().is_none() {
         let settings = &node.settings.mesh;
@@ -126,10 +131,21 @@ async fn answer_join(node: &Arc<Node>, inbound: Established) -> Result<(), Conne
     Ok(())
 }
 
-async fn read_join_request(stream: &mut Stream, input: &mut BytesMut) -> Result<Option<JoinMessage>, ConnectError> {
+async fn read_role(inbound: &mut Established) -> Option<DataLink> {
+    if !has_role(inbound.peer.lane, inbound) {
+        return Some(DataLink::Shared);
+    }
+    timeout(FIRST_FRAME_TIMEOUT, read_first_frame(&mut inbound.stream, &mut inbound.input)).await.ok()?.ok()?
+}
+
+/// None if the frame is malformed.
+async fn read_first_frame<T: DeserializeOwned>(
+    stream: &mut Stream,
+    input: &mut BytesMut,
+) -> Result<Option<T>, ConnectError> {
     loop {
         match Frames::new(HANDSHAKE_LIMIT).next(input) {
-            Ok(Some(frame)) => return Ok(frame::join_message(&frame).ok()),
+            Ok(Some(frame)) => return Ok(frame::value(&frame).ok()),
             Ok(None) => {}
             Err(_) => return Ok(None),
         }
@@ -139,26 +155,35 @@ async fn read_join_request(stream: &mut Stream, input: &mut BytesMut) -> Result<
     }
 }
 
+/// An inbound connection after its handshake.
+struct Caller {
+    remote: Remote,
+    role: DataLink,
+    shares_key: bool,
+    authentication: Authentication,
+}
+
 /// Serves a control connection on this thread, and any other on a worker.
-fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established) {
+fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established, role: DataLink) {
     let Established { peer, authentication, stream, input } = inbound;
     let level = FeatureLevel::of_protocol_version(peer.version);
     let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: peer.lane, level };
+    let caller = Caller { remote, role, shares_key: peer.shares_key, authentication };
     if remote.lane == Lane::Control {
-        let dispatcher = Dispatcher::new(node.clone(), stores, None);
-        actix_rt::spawn(serve(node, dispatcher, remote, peer.shares_key, authentication, stream, input));
+        actix_rt::spawn(serve(node, stores, None, caller, stream, input));
         return;
     }
     let stream = match stream.detach() {
         Ok(stream) => stream,
         Err(error) => return tracing::warn!(%error, "cannot move a peer connection to a worker"),
     };
-    let threads = &node.actors().threads;
-    let worker = (remote.node.0 % threads.len() as u64) as usize;
-    let dispatcher = Dispatcher::new(node.clone(), stores, Some(worker));
-    threads[worker].clone().spawn(async move {
+    let worker = match role {
+        DataLink::Shared => (remote.node.0 % node.workers as u64) as usize,
+        DataLink::Worker { worker, .. } => worker % node.workers,
+    };
+    node.actors().threads[worker].clone().spawn(async move {
         match stream.attach() {
-            Ok(stream) => serve(node, dispatcher, remote, peer.shares_key, authentication, stream, input).await,
+            Ok(stream) => serve(node, stores, Some(worker), caller, stream, input).await,
             Err(error) => tracing::warn!(%error, "cannot move a peer connection to a worker"),
         }
     });
@@ -166,20 +191,24 @@ fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established) {
 
 async fn serve(
     node: Arc<Node>,
-    dispatcher: Dispatcher,
-    remote: Remote,
-    shares_key: bool,
-    authentication: Authentication,
+    stores: Stores,
+    worker: Option<usize>,
+    caller: Caller,
     stream: Stream,
     input: BytesMut,
 ) {
+    let Caller { remote, role, shares_key, authentication } = caller;
+    let dispatcher = Dispatcher::new(node.clone(), stores, worker);
     let replies = Outbox::for_lane(remote.lane, LinkState::Up);
     replies.set_up(remote.level);
+    worker.into_iter().for_each(|worker| replies.set_worker(worker));
     let last_received = Arc::new(LastReceived::new(node.now().instant));
-    let entry =
-        Inbound { incarnation: remote.incarnation, replies: replies.clone(), last_received: last_received.clone() };
-    node.connections.add_inbound(remote.node, remote.lane, entry);
-    notify_stores(&dispatcher, remote, store::Input::LinkUp);
+    if role == DataLink::Shared {
+        let entry =
+            Inbound { incarnation: remote.incarnation, replies: replies.clone(), last_received: last_received.clone() };
+        node.connections.add_inbound(remote.node, remote.lane, entry);
+        notify_stores(&dispatcher, remote, store::Input::LinkUp);
+    }
     let connection = Connection { remote, stream, input, outbox: replies.clone(), last_received };
     let superseded = node.superseded(remote.node, remote.incarnation);
     let reason = tokio::select! {
@@ -200,8 +229,16 @@ async fn serve(
         }
         _ => tracing::warn!(peer, lane = ?remote.lane, "inbound peer connection closed: {reason}"),
     }
-    if node.connections.remove_inbound(remote.node, remote.lane, &replies) {
-        notify_stores(&dispatcher, remote, store::Input::LinkDown);
+    // A worker goes on over the shared connection, so the stores that had its frames resynchronise at once.
+    match role {
+        DataLink::Worker { worker, workers } if workers == node.workers => {
+            dispatcher.notify_store(worker % workers, store::Input::LinkUp(remote.node));
+        }
+        DataLink::Worker { .. } => notify_stores(&dispatcher, remote, store::Input::LinkUp),
+        DataLink::Shared if node.connections.remove_inbound(remote.node, remote.lane, &replies) => {
+            notify_stores(&dispatcher, remote, store::Input::LinkDown);
+        }
+        DataLink::Shared => {}
     }
 }
 

@@ -3,6 +3,9 @@
 //! Each peer has three outbound connections, called lanes: control, data and bulk. A sender encodes its frame on its own thread, into
 //! the outbox for that peer and lane. A peer that is not on the known roster has no outbound connection, as happens while a new node
 //! waits for the log. Messages to it use its inbound connection.
+//!
+//! On a node with several workers, each also has a data connection of its own to each peer, for its replication frames and its
+//! forwarded commands. While that is down, they use the shared one.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -83,6 +86,8 @@ pub struct ConnectionTable {
 #[derive(Debug)]
 struct Links {
     lanes: Lanes,
+    /// The data connection of each worker. Empty if they have none.
+    of_workers: Vec<Arc<Outbox>>,
     peer_seen: Arc<Notify>,
 }
 
@@ -94,16 +99,32 @@ impl ConnectionTable {
         push(&outbox, &message)
     }
 
-    /// Sends replication frames and leaves the list empty. The frames for one connection keep their order and are queued
+    /// The queue for a worker's replication frames and forwarded commands to a peer.
+    pub fn outbox_of_worker(&self, to: NodeId, worker: usize) -> Option<Arc<Outbox>> {
+        let link = read(&self.links).get(&to).map(|links| {
+            links.of_workers.get(worker).filter(|own| own.state() == LinkState::Up).unwrap_or(&links.lanes.data).clone()
+        });
+        link.or_else(|| self.inbound_outbox(to, Lane::Data))
+    }
+
+    /// Sends a worker's replication frames and leaves the list empty. The frames for one connection keep their order and are queued
     /// under one lock, because taking a lock stalls until the thread's pending memory writes have completed. If the
-    /// mesh's `level` allows it, consecutive acknowledgements share a frame.
-    pub fn send_frames(&self, frames: &mut Vec<(NodeId, ChainFrame)>, level: FeatureLevel) {
+    /// mesh's `level` allows it, consecutive acknowledgements share a frame. `on_send` sees each queue that is used.
+    pub fn send_frames(
+        &self,
+        frames: &mut Vec<(NodeId, ChainFrame)>,
+        (worker, level): (usize, FeatureLevel),
+        on_send: impl Fn(&Outbox),
+    ) {
         let is_joined = |(_, frame): &(NodeId, ChainFrame)| level >= FeatureLevel::KEY_GROUPS && acks::holds(frame);
         let connection = |(to, frame): &(NodeId, ChainFrame)| (*to, lane_of(frame));
         frames.sort_by_key(connection);
         for group in frames.chunk_by(|one, next| connection(one) == connection(next)) {
             let (to, lane) = connection(&group[0]);
-            let Some(outbox) = self.outbox_for(to, lane, false) else { continue };
+            let outbox =
+                if lane == Lane::Data { self.outbox_of_worker(to, worker) } else { self.outbox_for(to, lane, false) };
+            let Some(outbox) = outbox else { continue };
+            on_send(&outbox);
             let runs = group.chunk_by(|one, next| is_joined(one) && is_joined(next));
             outbox.push_chain_frames(runs.map(|run| {
                 let are_acks = is_joined(&run[0]);
@@ -136,7 +157,14 @@ impl ConnectionTable {
 
     /// Registers the outbound connections to a peer. `peer_seen` is notified when they should redial without delay.
     pub fn add_links(&self, peer: NodeId, lanes: Lanes, peer_seen: Arc<Notify>) {
-        write(&self.links).insert(peer, Links { lanes, peer_seen });
+        write(&self.links).insert(peer, Links { lanes, of_workers: Vec::new(), peer_seen });
+    }
+
+    /// Registers the data connection of each worker to a peer.
+    pub fn add_worker_links(&self, peer: NodeId, of_workers: Vec<Arc<Outbox>>) {
+        if let Some(links) = write(&self.links).get_mut(&peer) {
+            links.of_workers = of_workers;
+        }
     }
 
     pub fn remove_links(&self, peer: NodeId) {
@@ -302,7 +330,7 @@ mod tests {
             sent.push((NodeId(peer), ChainFrame { range: RangeId(1), epoch: Epoch(1), message }));
         }
         let mut left = sent.clone();
-        connections.send_frames(&mut left, FeatureLevel::HIGHEST);
+        connections.send_frames(&mut left, (0, FeatureLevel::HIGHEST), |_| {});
         assert!(left.is_empty());
         for (peer, lane, outbox) in outboxes {
             let (mut expected, mut buffer) = (BytesMut::new(), FrameBuffer::default());
@@ -328,10 +356,21 @@ mod tests {
         };
         for (level, frames) in [(FeatureLevel::BATCHED_FORWARDING, 6), (FeatureLevel::KEY_GROUPS, 3)] {
             let (mut sent, mut buffer) = ((0..6).map(to_peer).collect::<Vec<_>>(), FrameBuffer::default());
-            connections.send_frames(&mut sent, level);
+            connections.send_frames(&mut sent, (0, level), |_| {});
             actix_rt::System::new().block_on(data.take(&mut buffer));
             assert_eq!(buffer.kinds_from(0).count(), frames, "level {level}");
         }
+    }
+
+    #[test]
+    fn a_worker_uses_the_shared_connection_while_its_own_is_down() {
+        let (connections, peer) = (ConnectionTable::default(), NodeId(2));
+        let [control, data, bulk, up] = [(); 4].map(|()| Outbox::for_lane(Lane::Data, LinkState::Up));
+        connections.add_links(peer, Lanes { control, data: data.clone(), bulk }, Arc::default());
+        let is_used = |worker, outbox| Arc::ptr_eq(&connections.outbox_of_worker(peer, worker).unwrap(), outbox);
+        assert!(is_used(1, &data));
+        connections.add_worker_links(peer, vec![Outbox::for_lane(Lane::Data, LinkState::Dialling), up.clone()]);
+        assert!(is_used(0, &data) && is_used(1, &up));
     }
 
     fn raft_heartbeat() -> ElectionMessage {

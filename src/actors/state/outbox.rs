@@ -10,7 +10,7 @@
 //! - A reply is always accepted. Check [`Outbox::has_room`] before running its command.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::Poll;
 
 use bytes::BytesMut;
@@ -119,6 +119,8 @@ pub struct Outbox {
     limits: Limits,
     state: Mutex<State>,
     wake: Notify,
+    /// The worker whose thread writes the frames to the socket. Unset for the control thread.
+    worker: OnceLock<usize>,
 }
 
 #[derive(Debug)]
@@ -213,7 +215,17 @@ impl Outbox {
             wanted: false,
             busy: false,
         };
-        Self { limits, state: Mutex::new(state), wake: Notify::new() }
+        Self { limits, state: Mutex::new(state), wake: Notify::new(), worker: OnceLock::new() }
+    }
+
+    /// Records which worker serves the connection.
+    pub fn set_worker(&self, worker: usize) {
+        assert_eq!(*self.worker.get_or_init(|| worker), worker, "a connection stays on its thread");
+    }
+
+    #[inline]
+    pub fn worker(&self) -> Option<usize> {
+        self.worker.get().copied()
     }
 
     /// Queues a frame. Without a connection, `encode` is not called. After an error, no byte of the frame will be sent.

@@ -29,6 +29,10 @@ pub struct WorkerStats {
     pub lock_operations: AtomicU64,
     /// Requests that the heads have received from coordinators.
     pub transaction_requests: AtomicU64,
+    /// Replicated writes that the heads have made to prepare and end cross-range transactions.
+    pub transaction_writes: AtomicU64,
+    /// How often commands, replicated writes or replies have passed between this worker and another, outside the router.
+    pub thread_changes: AtomicU64,
     /// Forwarded writes that a replica of this node has answered in place of the head.
     pub tail_replies: AtomicU64,
     /// Bytes of changes that are not archived yet.

@@ -110,6 +110,7 @@ impl Handler<Execute> for Store {
     type Result = ();
 
     fn handle(&mut self, bundle: Execute, context: &mut Context<Self>) {
+        self.shared.count_thread_change();
         bundle.execute(&self.shared, self.node.now());
         self.yield_if_busy(context);
     }
@@ -119,6 +120,7 @@ impl Handler<BatchEvent> for Store {
     type Result = ();
 
     fn handle(&mut self, event: BatchEvent, context: &mut Context<Self>) {
+        self.shared.count_thread_change();
         self.shared.on_batch_event(event);
         self.yield_if_busy(context);
     }
@@ -149,6 +151,7 @@ impl Handler<PeerFrames> for Store {
     type Result = ();
 
     fn handle(&mut self, PeerFrames { from, incarnation, mut frames }: PeerFrames, context: &mut Context<Self>) {
+        self.shared.count_thread_change();
         self.shared.process_frames(from, incarnation, &mut frames);
         self.yield_if_busy(context);
     }

@@ -15,7 +15,6 @@ use keyval_wire::frame::DATA_LIMIT;
 
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::connections;
-use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{Outbox, SendError};
 use crate::actors::store::waiting::reply_too_long;
 use crate::actors::store::worker::Worker;
@@ -48,7 +47,7 @@ impl Execute {
     /// Executes the bundle on the worker of this thread, and sends it back. `now` was read after it arrived.
     pub fn execute(self, worker: &Worker, now: Now) {
         if let Some(done) = self.run(worker, now) {
-            done.send_back(&worker.node);
+            done.send_back(worker);
         }
     }
 
@@ -59,6 +58,7 @@ impl Execute {
         if matches!(&self.origin, Origin::Peer(outbox) if !outbox.has_room()) {
             return Some(self);
         }
+        self.bundle.borrow_buffers(&mut worker.pipelines.borrow_mut());
         let (ticket, mut store) = (worker.waiting.next_ticket(), worker.store());
         worker.collect_tally(&mut store);
         let waiting = self.bundle.execute(&mut store, now, ticket, &mut Stopwatch(worker));
@@ -67,6 +67,7 @@ impl Execute {
             worker.settle_soon();
         }
         if self.bundle.is_left_to_tail() {
+            self.bundle.recycle(&mut worker.pipelines.borrow_mut());
             return None;
         }
         if waiting == 0 {
@@ -79,15 +80,20 @@ impl Execute {
     }
 
     /// Sends the replies to the session or peer that sent the commands.
-    pub fn send_back(self, node: &Node) {
+    pub fn send_back(mut self, worker: &Worker) {
         match self.origin {
             // `deliver` ignores the mailbox capacity, but a session has one bundle out per destination, plus any that timed out.
-            Origin::Session(session) => deliver(&*session, Executed(self.bundle)),
+            Origin::Session(session) => {
+                worker.count_thread_change();
+                deliver(&*session, Executed(self.bundle));
+            }
             Origin::Peer(outbox) => {
-                let replies = self.bundle.into_replies();
+                let replies = self.bundle.take_replies();
                 // Copying large values into the frame takes time, so suspend the timeouts of the commands that wait for this node.
-                node.record_progress(replies.values.iter().map(|it| it.bulk_bytes().max(it.footprint())).sum());
+                worker.node.record_progress(replies.values.iter().map(|it| it.bulk_bytes().max(it.footprint())).sum());
+                worker.count_send(&outbox);
                 send_replies(&outbox, replies);
+                self.bundle.recycle(&mut worker.pipelines.borrow_mut());
             }
         }
     }

@@ -36,6 +36,7 @@ impl Worker {
         let (stats, store) = (&self.node.stats[self.number], self.store());
         stats.lock_waits.store(store.lock_waits(), Ordering::Relaxed);
         stats.lock_operations.store(store.lock_operations(), Ordering::Relaxed);
+        stats.transaction_writes.store(store.transaction_writes(), Ordering::Relaxed);
         stats.transaction_requests.store(store.transaction_requests(), Ordering::Relaxed);
     }
 

@@ -1,5 +1,6 @@
 //! Drives a worker's table of the bundles that its sessions have forwarded to other nodes (`keyval_pipeline::Forwarded`).
 
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use actix::Message;
@@ -13,7 +14,8 @@ use keyval_pipeline::{Bundle, Peer, Returned};
 use keyval_types::{Instant, NodeId};
 
 use crate::actors::runtime::mailbox::{deliver, offer};
-use crate::actors::store::bundle::{Executed, SessionAddress};
+use crate::actors::state::connections;
+use crate::actors::store::waiting::ReplyInbox;
 use crate::actors::store::worker::Worker;
 
 /// What a peer connection, or a store of this node, reports about batches of commands that were forwarded.
@@ -34,10 +36,13 @@ pub struct WatchForwarded;
 
 impl Worker {
     /// Sends a session's bundle to a peer, and tracks it until it is answered.
-    pub fn forward(&self, session: SessionAddress, bundle: Bundle, peer: Peer, now: Instant) {
+    pub fn forward(&self, session: Rc<ReplyInbox>, bundle: Bundle, peer: Peer, now: Instant) {
         let batch = self.forwarded.borrow_mut().forward((session, bundle), peer, now, self.store().version());
         let id = batch.id;
-        if self.node.connections.send(peer.node, NodeMessage::Batch(BatchMessage::Commands(batch))).is_err() {
+        let outbox =
+            self.node.connections.outbox_of_worker(peer.node, self.number).inspect(|outbox| self.count_send(outbox));
+        let message = NodeMessage::Batch(BatchMessage::Commands(batch));
+        if outbox.is_none_or(|outbox| connections::push(&outbox, &message).is_err()) {
             self.on_batch_event(BatchEvent::NotSent(id));
         } else if !self.is_watching_forwarded.replace(true) {
             deliver(&self.stores[self.number], WatchForwarded);
@@ -68,7 +73,7 @@ impl Worker {
         !forwarded.is_empty()
     }
 
-    fn send_back(&self, all: impl IntoIterator<Item = Returned<SessionAddress>>) {
+    fn send_back(&self, all: impl IntoIterator<Item = Returned<Rc<ReplyInbox>>>) {
         let mut unreachable = Vec::new();
         for returned in all {
             let peer = returned.peer;
@@ -79,7 +84,7 @@ impl Worker {
             if returned.has_invalid_replies() {
                 tracing::warn!(peer = %self.node.name_of(peer), "received invalid replies to forwarded commands");
             }
-            deliver(&*returned.to, Executed(returned.bundle));
+            returned.to.put_bundle(returned.bundle);
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Outcomes are buffered and delivered together, so that a client that wrote to many ranges is woken once.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,16 +14,17 @@ use keyval_machines::store::Outcomes;
 use keyval_messages::client::Reply;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{Outcome, RelayMessage};
+use keyval_pipeline::Bundle;
 use keyval_types::NodeId;
 use keyval_wire::frame::DATA_LIMIT;
 use rustc_hash::FxHashMap;
 
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::connections;
-use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{Outbox, SendError};
 use crate::actors::store::batches::Runs;
 use crate::actors::store::bundle::Execute;
+use crate::actors::store::worker::Worker;
 
 /// The router or peer that sent a batch of requests to a store, and receives the outcomes.
 #[derive(Clone, Debug)]
@@ -45,11 +47,12 @@ pub enum Requester {
     },
 }
 
-/// Receives the replies to the writes that a session ran on its own worker's store, once they are replicated. Both are on one
+/// Receives what a session's own worker has for it: the replies to its direct writes, and its forwarded bundles. Both are on one
 /// thread, so delivery needs no message.
 #[derive(Default)]
 pub struct ReplyInbox {
     runs: RefCell<Vec<Run>>,
+    bundles: RefCell<VecDeque<Bundle>>,
     session: RefCell<Option<Waker>>,
 }
 
@@ -121,18 +124,18 @@ impl Waiting {
     }
 
     /// Delivers all buffered outcomes to the sessions, routers and peers that wait for them.
-    pub fn answer_all(&self, node: &Node) {
+    pub fn answer_all(&self, worker: &Worker) {
         let mut runs = self.runs.borrow_mut();
         runs.sort_unstable_by_key(|(ticket, (from, _))| (*ticket, *from));
         for batch in runs.chunk_by_mut(|(one, _), (next, _)| one == next) {
-            self.answer(node, batch);
+            self.answer(worker, batch);
         }
         // Clear the list rather than replace it, to keep its allocation.
         runs.clear();
     }
 
     /// Delivers the buffered outcomes of one batch, and forgets the batch once all its commands are answered.
-    fn answer(&self, node: &Node, runs: &mut [(u64, Run)]) {
+    fn answer(&self, worker: &Worker, runs: &mut [(u64, Run)]) {
         let mut all = self.batches.borrow_mut();
         let Entry::Occupied(mut entry) = all.entry(runs[0].0) else { return };
         let PendingBatch { waiter, left } = entry.get_mut();
@@ -140,7 +143,7 @@ impl Waiting {
         if let Waiter::Requester(Requester::Peer { .. }, _) = waiter {
             // Copying large replies into the frame takes time. Report their size as progress, so that the nodes that forwarded commands to
             // this one extend their timeouts.
-            node.record_progress(runs.iter().flat_map(|(_, (_, outcomes))| outcomes).map(reply_bytes).sum());
+            worker.node.record_progress(runs.iter().flat_map(|(_, (_, outcomes))| outcomes).map(reply_bytes).sum());
         }
         let runs = runs.iter_mut().map(|(_, run)| std::mem::take(run));
         match waiter {
@@ -154,7 +157,7 @@ impl Waiting {
         if *left == 0
             && let Waiter::Bundle(bundle) = entry.remove().waiter
         {
-            bundle.send_back(node);
+            bundle.send_back(worker);
         }
     }
 }
@@ -163,6 +166,19 @@ impl ReplyInbox {
     fn put(&self, runs: impl Iterator<Item = Run>) {
         self.runs.borrow_mut().extend(runs);
         self.session.borrow().iter().for_each(Waker::wake_by_ref);
+    }
+
+    pub(super) fn put_bundle(&self, bundle: Bundle) {
+        let mut bundles = self.bundles.borrow_mut();
+        // The queue lasts as long as the connection, and most have one bundle at a time.
+        bundles.reserve_exact(1);
+        bundles.push_back(bundle);
+        self.session.borrow().iter().for_each(Waker::wake_by_ref);
+    }
+
+    /// The next bundle that has come back from a peer.
+    pub fn take_bundle(&self) -> Option<Bundle> {
+        self.bundles.borrow_mut().pop_front()
     }
 
     /// Takes the outcomes, each with the index of its command, and returns whether there were any. `session` is woken when more arrive.

@@ -20,7 +20,7 @@ use keyval_messages::batch::BatchMessage;
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::node::NodeMessage;
 use keyval_pipeline::{Forwarded, WorkerState};
-use keyval_types::{Database, FeatureLevel, Incarnation, Instant, NodeId, Now};
+use keyval_types::{Database, FeatureLevel, Incarnation, Instant, NodeId, Now, RangeId};
 
 use crate::actors::archive::reader;
 use crate::actors::runtime::machine_actor::step_all;
@@ -29,15 +29,15 @@ use crate::actors::runtime::read_batching;
 use crate::actors::state::archive::WriterMessage;
 use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::node::Node;
+use crate::actors::state::outbox::Outbox;
 use crate::actors::state::scripts::{ScriptServer, script_clock};
 use crate::actors::store::actor::{Batch, MemoryMail, Settle};
 use crate::actors::store::addresses::Stores;
-use crate::actors::store::bundle::SessionAddress;
 use crate::actors::store::counters::Counted;
 use crate::actors::store::forwarded::BatchEvent;
 use crate::actors::store::lag::Lags;
 use crate::actors::store::meter::CommandIds;
-use crate::actors::store::waiting::{Requester, Waiting};
+use crate::actors::store::waiting::{ReplyInbox, Requester, Waiting};
 
 /// Identifies a worker: node, incarnation and number.
 type Name = (NodeId, Incarnation, usize);
@@ -57,7 +57,7 @@ pub struct Worker {
     /// What the pipelines of this worker's sessions share.
     pub pipelines: RefCell<WorkerState>,
     /// The unanswered commands that this worker's sessions have forwarded to other nodes, and whether the store actor checks them.
-    pub(super) forwarded: RefCell<Forwarded<SessionAddress>>,
+    pub(super) forwarded: RefCell<Forwarded<Rc<ReplyInbox>>>,
     pub(super) is_watching_forwarded: Cell<bool>,
     pub(super) node: Arc<Node>,
     store: RefCell<Store>,
@@ -178,6 +178,15 @@ impl Worker {
         StoreGuard { store, steps }
     }
 
+    /// Whether all these ranges are this worker's, by its store's dictionary.
+    #[inline]
+    pub fn has_ranges(&self, mut ranges: impl Iterator<Item = RangeId>) -> bool {
+        let store = self.store.borrow();
+        store
+            .dictionary()
+            .is_some_and(|known| ranges.all(|range| known.worker_of(range, self.node.workers) == self.number))
+    }
+
     /// Steps the store's state machine and performs the effects. Wakes the store actor if its timer must fire earlier.
     pub fn process(&self, inputs: impl IntoIterator<Item = Input>) {
         self.step(inputs);
@@ -238,7 +247,7 @@ impl Worker {
         // Updated at every step, because transfer rates are computed from it over a few heartbeats.
         tally.bytes_streamed.store(self.store().transfers().bytes_streamed, Ordering::Relaxed);
         self.collect_tally(&mut self.store());
-        self.waiting.answer_all(&self.node);
+        self.waiting.answer_all(self);
     }
 
     /// Queues a key that a session is about to use, for prefetching into the CPU cache. Returns false if this store will not run the
@@ -315,7 +324,21 @@ impl Worker {
         self.node.stats[self.number].chain_messages.fetch_add(frames.len() as u64, Ordering::Relaxed);
         let level = self.store.borrow().dictionary().map_or(FeatureLevel::BASE, |it| it.feature_level());
         // Send errors need no handling: they mean that the connection is down or about to close, which the state machine is told.
-        self.node.connections.send_frames(&mut frames, level);
+        self.node.connections.send_frames(&mut frames, (self.number, level), |outbox| self.count_send(outbox));
+    }
+
+    /// Counts commands, writes or replies that this worker has got from another, or has passed to one.
+    #[inline]
+    pub(super) fn count_thread_change(&self) {
+        self.node.stats[self.number].thread_changes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts a change of thread if another worker writes this queue to its socket.
+    #[inline]
+    pub(super) fn count_send(&self, outbox: &Outbox) {
+        if outbox.worker() != Some(self.number) {
+            self.count_thread_change();
+        }
     }
 
     fn deliver_tail_replies(&self) {

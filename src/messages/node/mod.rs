@@ -60,6 +60,20 @@ impl NodeMessage {
     }
 }
 
+/// The first frame of a data connection whose ends both support `FeatureLevel::WORKER_LINKS`, from the node that has dialled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DataLink {
+    /// The connection that all workers of that node share.
+    Shared,
+    /// The connection of one worker, for its replication frames and its forwarded commands.
+    Worker {
+        /// The worker's index.
+        worker: usize,
+        /// The number of workers on its node.
+        workers: usize,
+    },
+}
+
 /// The connection on which a replication frame must be sent.
 pub fn lane_of(frame: &ChainFrame) -> Lane {
     if frame.is_bulk() { Lane::Bulk } else { Lane::Data }

@@ -5,7 +5,7 @@
 
 mod delay;
 mod large_copies;
-mod workloads;
+pub(super) mod workloads;
 
 use std::time::Duration;
 
@@ -33,24 +33,34 @@ const DELAY: Duration = Duration::from_millis(1);
 const DELAYED: &str = " at 1 ms";
 
 /// What the cases share.
-struct Bench<'a> {
+pub(super) struct Bench<'a> {
     stage: &'a Stage,
     folder: Folder,
     cores: Cores,
 }
 
 pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
-    let bench = Bench { stage, folder: Folder::new()?, cores: results.cores.clone() };
-    let valkey = with_replica("valkey", &bench.folder, &bench.cores)?;
-    match &valkey {
-        Some(valkey) => results.met(valkey),
-        None => results.lacks("valkey-server"),
-    }
+    let bench = Bench::new(stage, results)?;
+    let valkey = bench.start_valkey(results)?;
     bench.run_without_delay(valkey.as_ref(), results)?;
     bench.run_with_delay(valkey.as_ref(), results)
 }
 
-impl Bench<'_> {
+impl<'a> Bench<'a> {
+    pub(super) fn new(stage: &'a Stage, results: &Results) -> Result<Self, String> {
+        Ok(Self { stage, folder: Folder::new()?, cores: results.cores.clone() })
+    }
+
+    /// None if Valkey is not installed.
+    pub(super) fn start_valkey(&self, results: &mut Results) -> Result<Option<Peer>, String> {
+        let valkey = with_replica("valkey", &self.folder, &self.cores)?;
+        match &valkey {
+            Some(valkey) => results.met(valkey),
+            None => results.lacks("valkey-server"),
+        }
+        Ok(valkey)
+    }
+
     fn run_without_delay(&self, valkey: Option<&Peer>, results: &mut Results) -> Result<(), String> {
         let atomic = self.select([vec![workloads::msetnx()], workloads::scripts_and_transactions()].concat(), "");
         let splittable = self.select(workloads::splittable(), "");
@@ -92,18 +102,23 @@ impl Bench<'_> {
         workloads.into_iter().map(with_case).filter(|(_, case)| self.stage.wants(&case.title())).collect()
     }
 
-    fn lay_out(&self, settings: &[(&str, &str)]) -> Result<Vec<Node>, String> {
+    pub(super) fn lay_out(&self, settings: &[(&str, &str)]) -> Result<Vec<Node>, String> {
         // A learned key group would put the keys of a load into one range.
         let common = [("node.workers", "1"), ("archive.mode", "behind"), ("groups.auto", "false")];
         Mesh::lay_out(&self.folder, 3, &[&common[..], settings].concat())
     }
 
-    fn start(&self, nodes: Vec<Node>) -> Result<Peer, String> {
+    pub(super) fn start(&self, nodes: Vec<Node>) -> Result<Peer, String> {
         self.stage.progress("starting three nodes")?;
         Mesh::of_nodes(nodes, 3, 2, &self.cores).map(servers::by_client_port)
     }
 
-    fn measure_all(&self, cases: Vec<(Workload, Case)>, peers: &[&Peer], results: &mut Results) -> Result<(), String> {
+    pub(super) fn measure_all(
+        &self,
+        cases: Vec<(Workload, Case)>,
+        peers: &[&Peer],
+        results: &mut Results,
+    ) -> Result<(), String> {
         for (workload, case) in cases {
             results.cases.push(self.measure(&workload, case, peers)?);
         }
@@ -119,7 +134,11 @@ impl Bench<'_> {
         let span = Span { warm_up: self.stage.warm_up(), measured: self.stage.measured };
         let measure = |index: usize, round: usize| {
             let (peer, codec) = (peers[index], Codec::Template(workload.template(&sha, round).accepting_errors()));
-            Load::at(peer, workload.sequence(), codec, 1, workload.clients).run(span, &peer.cpu, &self.cores)
+            Load::at(peer, workload.sequence(), codec, workload.pipeline, workload.clients).run(
+                span,
+                &peer.cpu,
+                &self.cores,
+            )
         };
         let names: Vec<&str> = peers.iter().map(|peer| peer.name.as_str()).collect();
         contest_by(self.stage, &names, self.stage.rounds, case, measure)

@@ -5,9 +5,9 @@ use crate::load::sequence::Sequence;
 use crate::load::template::{Step, Template};
 
 /// How many values each number in a key takes.
-pub(super) const KEYS: u32 = 10_000;
+pub(crate) const KEYS: u32 = 10_000;
 
-pub(super) const VALUE_BYTES: usize = 64;
+pub(crate) const VALUE_BYTES: usize = 64;
 
 const CLIENTS: usize = 50;
 
@@ -26,10 +26,11 @@ redis.call('LPUSH', KEYS[3], id) redis.call('XADD', KEYS[4], '*', 'job', id) ret
 ///
 /// Besides the numbers of a [`Template`], its commands may contain `<value>`, `<sha>` for its script, and `<round>`.
 #[derive(Clone)]
-pub(super) struct Workload {
-    pub(super) name: &'static str,
-    pub(super) clients: usize,
-    pub(super) script: Option<&'static str>,
+pub(crate) struct Workload {
+    pub(crate) name: &'static str,
+    pub(crate) clients: usize,
+    pub(crate) pipeline: usize,
+    pub(crate) script: Option<&'static str>,
     /// Each command, and the beginning of its reply.
     steps: Vec<(String, &'static str)>,
     /// A command that runs beforehand, once for each number, and replies `OK`.
@@ -41,24 +42,24 @@ pub(super) struct Workload {
 impl Workload {
     fn new(name: &'static str, steps: &[Step<'static>]) -> Self {
         let steps = steps.iter().map(|(line, reply)| ((*line).to_owned(), *reply)).collect();
-        Self { name, clients: CLIENTS, script: None, steps, setup: None, needs_new_keys: false }
+        Self { name, clients: CLIENTS, pipeline: 1, script: None, steps, setup: None, needs_new_keys: false }
     }
 
-    pub(super) fn template(&self, sha: &str, round: usize) -> Template {
+    pub(crate) fn template(&self, sha: &str, round: usize) -> Template {
         let fill = |line: &str| with_values(line).replace("<sha>", sha).replace("<round>", &round.to_string());
         let lines: Vec<(String, &str)> = self.steps.iter().map(|(line, reply)| (fill(line), *reply)).collect();
         let steps: Vec<Step<'_>> = lines.iter().map(|(line, reply)| (line.as_str(), *reply)).collect();
         Template::new(&steps, if self.needs_new_keys { u32::MAX } else { KEYS })
     }
 
-    pub(super) fn sequence(&self) -> Sequence {
+    pub(crate) fn sequence(&self) -> Sequence {
         match self.needs_new_keys {
             true => Sequence::Each { verb: Verb::Set, first: 0, count: u32::MAX, step: 1 },
             false => Sequence::even(Verb::Set, KEYS * KEYS),
         }
     }
 
-    pub(super) fn setup(&self) -> Option<Template> {
+    pub(crate) fn setup(&self) -> Option<Template> {
         self.setup.as_ref().map(|line| Template::new(&[(&with_values(line), OK)], KEYS))
     }
 }
@@ -67,22 +68,26 @@ fn with_values(line: &str) -> String {
     line.replace("<value>", &"x".repeat(VALUE_BYTES))
 }
 
-pub(super) fn msetnx() -> Workload {
+pub(crate) fn msetnx() -> Workload {
     let step = ("MSETNX first:<round>:<n> <value> second:<round>:<n> <value>", ":1\r\n");
     Workload { needs_new_keys: true, ..Workload::new("MSETNX of two keys", &[step]) }
 }
 
-pub(super) fn scripts_and_transactions() -> Vec<Workload> {
-    let three_keys = |name, call| Workload {
-        script: Some(THREE_KEYS),
-        setup: Some("SET source:<n> <value>".to_owned()),
-        ..Workload::new(name, &[(call, INTEGER)])
-    };
+fn three_keys(name: &'static str, call: &'static str) -> Workload {
+    let setup = Some("SET source:<n> <value>".to_owned());
+    Workload { script: Some(THREE_KEYS), setup, ..Workload::new(name, &[(call, INTEGER)]) }
+}
+
+fn on_three_random_keys() -> Workload {
+    three_keys("script on three keys", "EVALSHA <sha> 3 source:<n> target:<m> count:<n>")
+}
+
+pub(crate) fn scripts_and_transactions() -> Vec<Workload> {
     let add_job = ("EVALSHA <sha> 4 jobs:id jobs:data jobs:wait jobs:events <value>", INTEGER);
     let enqueue = [("MULTI", OK), ("SADD queues a", QUEUED), ("LPUSH queue:a x", QUEUED), ("EXEC", "*2\r\n:")];
     let hot_queue = |clients| Workload { clients, ..Workload::new("MULTI on a hot queue", &enqueue) };
     vec![
-        three_keys("script on three keys", "EVALSHA <sha> 3 source:<n> target:<m> count:<n>"),
+        on_three_random_keys(),
         three_keys("script with a hot key", "EVALSHA <sha> 3 source:<n> target:<m> count"),
         Workload { script: Some(FOUR_KEYS), ..Workload::new("script on four shared keys", &[add_job]) },
         hot_queue(10),
@@ -90,10 +95,32 @@ pub(super) fn scripts_and_transactions() -> Vec<Workload> {
     ]
 }
 
-/// The commands that `client.multi_key` applies to.
-pub(super) fn splittable() -> Vec<Workload> {
+/// A command on ten keys that exist at first, each followed by `suffix`.
+fn on_ten_keys(name: &'static str, command: &str, suffix: &str, reply: &'static str) -> Workload {
     let keys = |suffix: &str| (0..10).map(|place| format!(" key{place}:<n>{suffix}")).collect::<String>();
-    let (mget, mset) = (format!("MGET{}", keys("")), format!("MSET{}", keys(" <value>")));
-    let workload = |name, step| Workload { steps: vec![step], setup: Some(mset.clone()), ..Workload::new(name, &[]) };
-    vec![workload("MGET of ten keys", (mget, "*10\r\n")), workload("MSET of ten keys", (mset.clone(), OK))]
+    let steps = vec![(format!("{command}{}", keys(suffix)), reply)];
+    Workload { steps, setup: Some(format!("MSET{}", keys(" <value>"))), ..Workload::new(name, &[]) }
+}
+
+/// The commands that `client.multi_key` applies to.
+pub(crate) fn splittable() -> Vec<Workload> {
+    vec![
+        on_ten_keys("MGET of ten keys", "MGET", "", "*10\r\n"),
+        on_ten_keys("MSET of ten keys", "MSET", " <value>", OK),
+    ]
+}
+
+/// The loads that compare a packed with a spread mesh.
+pub(crate) fn for_layouts() -> Vec<Workload> {
+    const SET: &str = "SET key:<n> <value>";
+    let plain =
+        |name, step, pipeline| Workload { pipeline, setup: Some(SET.to_owned()), ..Workload::new(name, &[step]) };
+    let get = ("GET key:<n>", "$64\r\n");
+    let mut workloads: Vec<Workload> = [1, 16]
+        .into_iter()
+        .flat_map(|pipeline| [plain("SET", (SET, OK), pipeline), plain("GET", get, pipeline)])
+        .collect();
+    workloads.extend(splittable());
+    workloads.extend([on_ten_keys("DEL of ten keys", "DEL", "", INTEGER), on_three_random_keys()]);
+    workloads
 }

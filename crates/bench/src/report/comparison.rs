@@ -118,7 +118,7 @@ impl Port {
         Section { text, chart }
     }
 
-    /// The set-up and the table of `GET` and `SET`, which the README repeats.
+    /// The set-up and the table of `GET` and `SET`.
     fn summary(&self, results: &Results) -> String {
         let table = rows_table("CPU of all servers, µs per command", &self.rows(results), results);
         format!("**{}.** {}\n\n{table}", self.name, self.setup)
@@ -133,12 +133,6 @@ impl Port {
         }
         rows
     }
-}
-
-/// The tables of the ports that have been measured, for the README.
-pub(super) fn ports_summary(runs: &[Results]) -> String {
-    let tables: String = PORTS.iter().filter_map(|port| Some(port.summary(newest_with(runs, port.part)?))).collect();
-    if tables.is_empty() { NOT_MEASURED.to_owned() } else { format!("{THREE_NODES}{tables}") }
 }
 
 /// The other cases on the client port.
@@ -178,18 +172,6 @@ pub(super) fn data_types(results: Option<&Results>) -> Section {
     );
     text += &chart.as_ref().map(Chart::link).unwrap_or_default();
     Section { text, chart }
-}
-
-/// One sentence for the README, on how often keyval takes less CPU than the reference on a single node.
-pub(super) fn data_types_summary(results: &Results) -> Option<String> {
-    let ratios = command_ratios(results);
-    let mean = short(geometric_mean(&ratios)?);
-    let (ahead, all) = (ratios.iter().filter(|ratio| **ratio < 1.0).count(), ratios.len());
-    Some(format!(
-        "On a single node at pipeline 16, keyval takes less CPU than {} for {ahead} of {all} common commands; the geometric \
-         mean of the ratios is {mean}.\n\n",
-        label(REFERENCE, results)
-    ))
 }
 
 /// The median ratio of each row to the reference.

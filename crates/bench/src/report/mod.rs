@@ -6,6 +6,7 @@ mod comparison;
 mod cross_range;
 mod failover;
 mod format;
+mod layouts;
 mod ordering;
 mod other_parts;
 mod queues;
@@ -18,7 +19,6 @@ use clap::Args;
 use super::data_types;
 use super::plot::{self, Group};
 use super::results::Results;
-use super::setups::WAITING;
 use keyval_os::output::say;
 
 pub(crate) use other_parts::distinct;
@@ -91,10 +91,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
 
 fn sections(runs: &[Results]) -> Vec<Section> {
     let mut sections = vec![Section::text(format!("## Three nodes, two copies\n\n{}", comparison::THREE_NODES))];
+    sections.push(Section::text(format!(
+        "{}The following tables show a spread mesh with one worker.\n\n",
+        layouts::section(runs)
+    )));
     sections.extend(comparison::PORTS.map(|port| port.section(runs)));
     sections.extend([
         Section::text(comparison::latency_and_loading(runs)),
-        Section::text(shortfalls("## Where keyval is behind", runs, &comparison::SERVERS[1..])),
+        Section::text(shortfalls(runs)),
         comparison::data_types(newest_with(runs, data_types::PART)),
         Section::text(queues::section(runs)),
         Section::text(cross_range::section(runs)),
@@ -106,20 +110,16 @@ fn sections(runs: &[Results]) -> Vec<Section> {
     sections
 }
 
+/// The README's table, and the time of a failover.
 fn summary(runs: &[Results]) -> String {
     let failover = newest(runs, |run| !run.failovers.is_empty()).and_then(failover::summary);
-    let data_types = newest_with(runs, data_types::PART).and_then(comparison::data_types_summary);
-    let behind = shortfalls("Where keyval is behind:", runs, &[comparison::REFERENCE, WAITING]);
-    [Some(comparison::ports_summary(runs)), data_types, queues::summary(runs), failover, Some(behind)]
-        .into_iter()
-        .flatten()
-        .collect()
+    layouts::section(runs) + &failover.unwrap_or_default()
 }
 
-/// The cases in which keyval is behind one of `servers`, under `heading`. Empty if there are none.
-fn shortfalls(heading: &str, runs: &[Results], servers: &[&str]) -> String {
-    let lines = comparison::shortfalls(runs, servers);
-    if lines.is_empty() { lines } else { format!("{heading}\n\n{lines}\n") }
+/// The cases in which keyval is behind another server. Empty if there are none.
+fn shortfalls(runs: &[Results]) -> String {
+    let lines = comparison::shortfalls(runs, &comparison::SERVERS[1..]);
+    if lines.is_empty() { lines } else { format!("## Where keyval is behind\n\n{lines}\n") }
 }
 
 /// The last of `runs`, which are sorted by time, that `is_wanted` accepts.
@@ -160,6 +160,7 @@ mod tests {
     use crate::contest::case;
     use crate::headline;
     use crate::results::{Case, Figures, LargeCopy, Ratios, Spread};
+    use crate::setups::WAITING;
 
     fn run_with(cases: &[Case], failovers: &Value) -> Results {
         let run = json!({
@@ -208,20 +209,32 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_has_both_ports_with_wait_and_says_where_keyval_is_behind() {
+    fn the_page_has_both_ports_with_wait_and_says_where_keyval_is_behind() {
         let mut set = measured("cluster", "SET", 16, 1.5);
         set.peers.insert(WAITING.into(), Figures { cpu_ns: Spread::of(vec![2e3]), ..Figures::default() });
         set.ratios.insert(WAITING.into(), Ratios { cpu: Spread::of(vec![0.75]), ..Ratios::default() });
         let cases = [set, measured("cluster", "GET", 16, 0.5), measured("headline", "GET", 1, 0.9)];
-        let text = summary(&[run_with(&cases, &json!([]))]);
         let expected = [
             "| keyval | Valkey 9.1 | Valkey 9.1 with WAIT 1 | Redis | keyval / Valkey | keyval / Valkey with WAIT 1 |\n",
             "| `SET`, pipeline 16 | 1.50 | 1.00 | 2.00 | – | 1.50 (1.50 to 1.50) | 0.75 (0.75 to 0.75) |\n",
             "| `GET`, pipeline 16 | 0.50 | 1.00 | – | – | 0.50 (0.50 to 0.50) | – |\n",
             "| `GET`, no pipeline | 0.90 | 1.00 | – | 0.90 (0.90 to 0.90) |\n",
-            "behind:\n\n- On the cluster port, keyval takes more CPU than Valkey 9.1 in 1 of 2 cases, by a factor of 1.50.\n\n",
+            "behind\n\n- On the cluster port, keyval takes more CPU than Valkey 9.1 in 1 of 2 cases, by a factor of 1.50.\n\n",
         ];
-        expected.iter().for_each(|part| assert!(text.contains(part), "{part} is not in:\n{text}"));
+        assert_page_has(&[run_with(&cases, &json!([]))], &expected);
+    }
+
+    #[test]
+    fn the_summary_is_one_table_with_a_row_for_each_mesh() {
+        let cases = [
+            measured("layouts", "packed: SET", 1, 1.25),
+            measured("layouts", "packed: SET", 16, 0.5),
+            Case { workers: 4, ..measured("layouts", "spread: SET", 16, 2.0) },
+            measured("headline", "GET", 1, 0.9),
+        ];
+        let expected = "| CPU, keyval / Valkey 9.1 | SET | SET, pipeline 16 |\n|---|--:|--:|\n\
+                        | packed, 1 worker | 1.25 | 0.50 |\n| spread, 4 workers | – | 2.00 |\n\n";
+        assert_eq!(summary(&[run_with(&cases, &json!([]))]), expected);
     }
 
     #[test]
@@ -235,15 +248,11 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_and_the_first_mean_cover_only_single_commands() {
+    fn the_first_mean_covers_only_single_commands() {
         let cases = [("GET key:N", 0.125), ("SET key:N value", 2.0), (data_types::SCRIPT, 4.0)];
         let run = run_with(&cases.map(|(what, ratio)| measured("types", what, 16, ratio)), &json!([]));
         let runs = [run];
         assert_page_has(&runs, &["ratios is 0.50. With the transaction and the script it is 1.00."]);
-        assert!(
-            summary(&runs)
-                .contains("than Valkey 9.1 for 1 of 2 common commands; the geometric mean of the ratios is 0.50.")
-        );
     }
 
     #[test]
@@ -273,7 +282,6 @@ mod tests {
             "For a job of a queue, keyval takes more time than Valkey 9.1 by a factor of 2.00.",
         ];
         assert_page_has(&runs, &expected);
-        assert!(summary(&runs).contains("relative to Valkey 9.1: BullMQ 0.50."));
     }
 
     #[test]

@@ -27,16 +27,6 @@ pub(super) fn section(runs: &[Results]) -> String {
     format!("{HEADING}{SETUP}{}", table(&head, run.cases_of(PART).map(row)))
 }
 
-/// One sentence for the README.
-pub(super) fn summary(runs: &[Results]) -> Option<String> {
-    let run = newest_with(runs, PART)?;
-    let ratio = |case: &Case| Some(format!("{} {}", plain(&case.what), short(case.ratios.get("valkey")?.rate.median)));
-    let ratios: Vec<String> = run.cases_of(PART).filter_map(ratio).collect();
-    let valkey = label("valkey", run);
-    (!ratios.is_empty())
-        .then(|| format!("Jobs per second in database 0, relative to {valkey}: {}.\n\n", ratios.join(", ")))
-}
-
 fn row(case: &Case) -> Vec<String> {
     let rate = |server| cell(case, server, |figures| short(figures.rate.median));
     vec![

@@ -13,7 +13,7 @@ use keyval_resp as resp;
 pub struct Args<'a>(pub &'a [&'a [u8]]);
 
 /// Storage for [`Args`].
-pub type ArgList<'a> = SmallVec<[&'a [u8]; 8]>;
+pub type ArgList<'a> = SmallVec<[&'a [u8]; 32]>;
 
 /// Borrows arguments that are owned.
 #[inline]

@@ -369,8 +369,14 @@ impl ChangeLog {
         self.delete_element(table.id(), name);
     }
 
+    /// On a shard: has the following changes belong to this range.
+    #[inline]
+    pub fn enter_range(&mut self, range: RangeId) {
+        self.range = range;
+    }
+
     /// Stages any change.
-    pub(super) fn push(&mut self, change: ChangeRef<'_>, keyspace: &mut Keyspace) {
+    pub(super) fn push(&mut self, change: ChangeRef<'_>, keyspaces: &mut impl Keyspaces) {
         let action = match change {
             ChangeRef::Put(_, data, expiry) => self.put_action(RecordKind::String, data, expiry),
             ChangeRef::PutCollection(_, data, expiry) => self.put_action(RecordKind::Collection, data, expiry),
@@ -378,10 +384,11 @@ impl ChangeLog {
             ChangeRef::Delete(_) => Action::Delete,
             ChangeRef::DeleteElement(_) => Action::DeleteElement,
             ChangeRef::Expire(_, expiry) => Action::Expire(expiry),
-            ChangeRef::Clear => return self.clear(keyspace),
+            ChangeRef::Clear => return self.clear(keyspaces),
         };
         let key = change.key().unwrap_or_default();
-        self.stage(if change.is_element() { Hint::default() } else { keyspace.hint(key) }, key, action);
+        let hint = if change.is_element() { Hint::default() } else { keyspaces.keyspace(self.range).hint(key) };
+        self.stage(hint, key, action);
     }
 
     #[inline]

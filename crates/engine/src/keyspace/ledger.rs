@@ -8,7 +8,7 @@ use keyval_messages::chain::ChangeRef;
 use super::Keyspace;
 use super::collection::CollectionId;
 
-/// One of the three tables in which a range stores the state of cross-range transactions.
+/// One of the tables in which a range stores the state of cross-range transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ledger {
     /// The locks and changes of transactions that are prepared but not yet applied or aborted, by attempt id.
@@ -17,10 +17,13 @@ pub enum Ledger {
     Locks,
     /// The commit records of transactions that some ranges may not have applied yet, by attempt id.
     Decisions,
+    /// The attempts that must not prepare here any more, because the range has reported them as aborted. The values are empty.
+    /// Needs feature level 10.
+    Fences,
 }
 
 impl Ledger {
-    pub(crate) const ALL: [Self; 3] = [Self::Intents, Self::Locks, Self::Decisions];
+    pub(crate) const ALL: [Self; 4] = [Self::Intents, Self::Locks, Self::Decisions, Self::Fences];
 
     pub(crate) const fn id(self) -> CollectionId {
         CollectionId::reserved(self as u8 + 1)

@@ -32,9 +32,7 @@ pub(super) use context::{Context, StoreContext};
 pub use context::{Limits, TransferCounters};
 use execution::Execution;
 pub(crate) use execution::{Allowance, Debt, Limit, Memory, Policies, Pool, Pressure, Quota, ScriptState, Usage};
-pub(super) use execution::{
-    DECISION_LIFETIME, Invocation, Operation, PendingRequest, ReplyTo, Status, split_aged_reply,
-};
+pub(super) use execution::{DECISION_LIFETIME, Invocation, Operation, PendingRequest, ReplyTo, Status};
 pub use execution::{FULL_LEVEL, RECEIPT_LIFETIME, RemovedKeys, ScriptJob, kill_request};
 use ranges::{Ranges, Siblings};
 pub(super) use replication::AccessKind;

@@ -1,133 +1,228 @@
-//! What follows a transaction's commit or abort: applying or dropping its prepared changes (*intents*), and then deleting its
-//! commit record (*decision*).
+//! What follows a transaction's commit or abort: applying or dropping its intents, and then deleting its decisions.
 //!
 //! A coordinator does this for its own transactions after it has replied, and for the overdue records that the heads of its node
-//! report. Every step is idempotent and is tried once. What is left over becomes overdue, and so is tried again.
+//! report. Every step is idempotent. What is left over becomes overdue, and so is tried again.
+//!
+//! # Recovery
+//!
+//! A head with an overdue intent asks the intent's parent: any range its anchor, and an anchor the primary range. It follows a parent
+//! that has committed or aborted, and otherwise waits. The primary range is its own parent, and decides (guard T19 in
+//! docs/internals/protocol.md): it asks all anchors, commits if they have prepared, and aborts if one has not.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest};
+use bytes::Bytes;
+use keyval_engine::commands::cross_range::Participants;
+use keyval_engine::commands::cross_range::batch::{Action, Verdict};
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{AttemptId, Overdue};
-use keyval_types::{Instant, RangeId};
+use keyval_types::RangeId;
+use smallvec::SmallVec;
 
-use super::links::{Links, Purpose};
+use super::commit::Committed;
+use super::links::{Answer, Links, Recipient};
+use super::parts::Parts;
 
-/// Commit records that are no longer needed are collected for this long, so that one write deletes many.
-const FORGET_DELAY: Duration = Duration::from_millis(100);
-
-/// The cleanup request that a reply belongs to.
+/// The cleanup request that a verdict belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Task {
-    /// An `Apply`, which makes a range apply the prepared changes of this committed transaction.
-    Apply(AttemptId),
-    /// A `Status`, which asks whether a transaction has committed that left prepared changes behind in this range.
-    Status(AttemptId, RangeId),
+    /// Applies or drops the intents of one part, for the [`Ending`] with this number.
+    End(u64),
+    /// Asks the parent of an overdue intent.
+    Status { id: AttemptId, range: RangeId, is_primary: bool },
+    /// Asks an anchor whether it has prepared.
+    Probe(AttemptId),
+    /// Commits or aborts a transaction in its primary range.
+    Decide(AttemptId),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Cleanup {
-    applying: BTreeMap<AttemptId, Applying>,
-    /// The transactions with prepared changes left behind, each with that range, for which a `Status` request is in flight.
+    endings: BTreeMap<u64, Ending>,
+    /// The overdue intents, each with its range, whose parent has not answered yet.
     asking: BTreeSet<(AttemptId, RangeId)>,
-    /// The commit records to delete, by the range that holds them.
-    forgettable: BTreeMap<RangeId, Vec<AttemptId>>,
-    forget_at: Option<Instant>,
+    recoveries: BTreeMap<AttemptId, Recovery>,
 }
 
+/// Applies or drops the intents of one attempt, one wave after the other.
 #[derive(Debug)]
-struct Applying {
-    primary: RangeId,
-    /// The ranges that have yet to be told, in the waves in which they will be.
-    waves: std::vec::IntoIter<Vec<RangeId>>,
+struct Ending {
+    id: AttemptId,
+    action: Action,
+    parts: Parts,
+    /// The ranges whose decisions are deleted afterwards.
+    deciders: SmallVec<[RangeId; 8]>,
+    next_wave: usize,
     outstanding: usize,
+    /// Whether a head has not had all ranges of a part, as after a split.
+    has_missed: bool,
     has_failed: bool,
+    /// Whether this is the second try, which sends each range a request of its own.
+    is_retry: bool,
 }
 
-impl Applying {
-    fn send_wave(&mut self, id: AttemptId, links: &mut Links) {
-        let wave = self.waves.next().unwrap_or_default();
+/// A transaction that the primary range on this node is deciding.
+#[derive(Debug)]
+struct Recovery {
+    primary: RangeId,
+    ranges: Vec<RangeId>,
+    /// How many anchors have not answered yet.
+    outstanding: usize,
+    is_missing: bool,
+    is_unknown: bool,
+}
+
+impl Ending {
+    fn send_wave(&mut self, number: u64, links: &mut Links) {
+        let wave = self.parts.wave(self.next_wave);
+        let recipient = Recipient::Cleanup(Task::End(number));
+        self.next_wave += 1;
         self.outstanding = wave.len();
-        links.send(
-            Purpose::Cleanup(Task::Apply(id)),
-            wave.into_iter().map(|range| (range, ParticipantRequest::Apply(id))),
-        );
+        for ranges in wave.map(|part| self.parts.part(part)) {
+            if self.is_retry {
+                links.resolve_alone(self.action, self.id, ranges[0], recipient);
+            } else {
+                links.resolve(self.action, self.id, ranges, recipient);
+            }
+        }
     }
+}
+
+fn parts_of(ranges: Vec<RangeId>, links: &Links) -> Parts {
+    Parts::by_shard(ranges.into_iter().map(|range| (range, 0)), |range| links.shard_of(range))
 }
 
 impl Cleanup {
-    pub fn deadline(&self) -> Option<Instant> {
-        self.forget_at
+    /// Has a committed transaction's intents applied, and then its decisions deleted.
+    pub fn apply(&mut self, Committed { id, parts, deciders }: Committed, links: &mut Links) {
+        self.end((id, Action::Apply), parts, deciders, links);
     }
 
-    /// Tells the `others` ranges, one wave after the other, to apply a committed transaction's prepared changes. Its commit record in
-    /// `primary` is deleted afterwards.
-    pub fn finish(&mut self, id: AttemptId, primary: RangeId, others: Vec<Vec<RangeId>>, links: &mut Links) {
-        if others.is_empty() || planted::is(Bug::DecisionForgotten) {
-            self.forget(id, primary, links);
+    /// Has an attempt's locks and intents dropped.
+    pub fn abort(&mut self, id: AttemptId, parts: Parts, links: &mut Links) {
+        self.end((id, Action::Abort), parts, SmallVec::new(), links);
+    }
+
+    fn end(
+        &mut self,
+        (id, action): (AttemptId, Action),
+        parts: Parts,
+        deciders: SmallVec<[RangeId; 8]>,
+        links: &mut Links,
+    ) {
+        if parts.waves() == 0 || planted::is(Bug::DecisionForgotten) {
+            deciders.iter().for_each(|range| links.forget(id, *range));
         }
-        if !others.is_empty() && !self.applying.contains_key(&id) {
-            let applying = Applying { primary, waves: others.into_iter(), outstanding: 0, has_failed: false };
-            self.applying.entry(id).or_insert(applying).send_wave(id, links);
+        if parts.waves() > 0 {
+            let ending = Ending {
+                id,
+                action,
+                parts,
+                deciders,
+                next_wave: 0,
+                outstanding: 0,
+                has_missed: false,
+                has_failed: false,
+                is_retry: false,
+            };
+            let number = links.next_number();
+            self.endings.entry(number).or_insert(ending).send_wave(number, links);
         }
     }
 
     pub fn on_overdue(&mut self, overdue: Overdue, links: &mut Links) {
         match overdue {
             Overdue::Decision { id, range, others } => {
-                self.finish(id, range, Vec::from_iter((!others.is_empty()).then_some(others)), links);
+                self.end((id, Action::Apply), parts_of(others, links), [range].into_iter().collect(), links);
             }
-            Overdue::Intent { id, range, primary } => {
-                if self.asking.insert((id, range)) {
-                    let request = ParticipantRequest::Status { id, is_final: false };
-                    links.send(Purpose::Cleanup(Task::Status(id, range)), [(primary, request)]);
+            Overdue::Intent { id, range, primary: parent } => {
+                if !self.recoveries.contains_key(&id) && self.asking.insert((id, range)) {
+                    let task = Task::Status { id, range, is_primary: parent == range };
+                    links.resolve_alone(Action::Status, id, parent, Recipient::Cleanup(task));
                 }
             }
         }
     }
 
-    pub fn on_reply(&mut self, task: Task, reply: Result<ParticipantReply, Reply>, links: &mut Links) {
+    pub fn on_answer(&mut self, task: Task, answer: Answer, links: &mut Links) {
         match task {
-            Task::Apply(id) => self.on_applied(id, reply == Ok(ParticipantReply::Done), links),
-            Task::Status(id, range) => {
+            Task::End(number) => self.on_ended(number, &answer, links),
+            Task::Status { id, range, is_primary } => {
                 self.asking.remove(&(id, range));
-                let request = match reply {
-                    Ok(ParticipantReply::Done) => ParticipantRequest::Apply(id),
-                    Ok(ParticipantReply::Lost) => ParticipantRequest::Abort(id),
-                    _ => return,
-                };
-                links.send(Purpose::Ignored, [(range, request)]);
+                match answer {
+                    Ok(Verdict::Committed) => links.resolve_alone(Action::Apply, id, range, Recipient::Nobody),
+                    Ok(Verdict::Aborted) => links.resolve_alone(Action::Abort, id, range, Recipient::Nobody),
+                    Ok(Verdict::Prepared(participants)) if is_primary => self.probe(id, &participants, links),
+                    _ => {}
+                }
+            }
+            Task::Probe(id) => self.on_probed(id, &answer, links),
+            Task::Decide(id) => {
+                let Recovery { ranges, .. } = self.recoveries.remove(&id).expect("it stays until its last verdict");
+                // The decisions stay until they are overdue, because the coordinator may still ask for them.
+                match answer {
+                    Ok(Verdict::Committed) => {
+                        self.end((id, Action::Apply), parts_of(ranges, links), SmallVec::new(), links)
+                    }
+                    Ok(Verdict::Aborted) => self.abort(id, parts_of(ranges, links), links),
+                    _ => {}
+                }
             }
         }
     }
 
-    /// Counts a reply to `Apply`. The commit record is deleted only when every range has applied its changes on all replicas
-    /// (guard T14 in docs/internals/protocol.md).
-    fn on_applied(&mut self, id: AttemptId, has_succeeded: bool, links: &mut Links) {
-        let applying = self.applying.get_mut(&id).expect("it stays until its last reply");
-        applying.outstanding -= 1;
-        applying.has_failed |= !has_succeeded;
-        if applying.outstanding == 0 {
-            applying.send_wave(id, links);
+    /// Counts a verdict. The decisions are deleted only when every range has applied its changes on all replicas (guard T14).
+    fn on_ended(&mut self, number: u64, answer: &Answer, links: &mut Links) {
+        let ending = self.endings.get_mut(&number).expect("it stays until its last verdict");
+        ending.outstanding -= 1;
+        ending.has_missed |= *answer == Ok(Verdict::Elsewhere);
+        ending.has_failed |= !matches!(answer, Ok(Verdict::Committed | Verdict::Aborted));
+        if ending.outstanding == 0 {
+            ending.send_wave(number, links);
         }
-        if applying.outstanding == 0
-            && let Some(Applying { primary, has_failed: false, .. }) = self.applying.remove(&id)
+        if ending.outstanding == 0 && ending.has_missed && !ending.is_retry {
+            ending.parts = ending.parts.apart();
+            (ending.next_wave, ending.has_failed, ending.is_retry) = (0, false, true);
+            ending.send_wave(number, links);
+        }
+        if ending.outstanding == 0
+            && let Some(Ending { id, deciders, has_failed: false, .. }) = self.endings.remove(&number)
         {
-            self.forget(id, primary, links);
+            deciders.into_iter().for_each(|range| links.forget(id, range));
         }
     }
 
-    fn forget(&mut self, id: AttemptId, primary: RangeId, links: &Links) {
-        self.forgettable.entry(primary).or_default().push(id);
-        self.forget_at.get_or_insert(links.now.instant + FORGET_DELAY);
+    fn probe(&mut self, id: AttemptId, participants: &Bytes, links: &mut Links) {
+        let Some(Participants { primary, anchors, ranges }) = Participants::parse(participants) else { return };
+        let recovery = Recovery {
+            primary,
+            ranges: ranges.iter().collect(),
+            outstanding: anchors.iter().len(),
+            is_missing: planted::is(Bug::RecoveryAborts),
+            is_unknown: false,
+        };
+        if recovery.outstanding > 0 && !self.recoveries.contains_key(&id) {
+            self.recoveries.insert(id, recovery);
+            anchors
+                .iter()
+                .for_each(|anchor| links.resolve_alone(Action::Probe, id, anchor, Recipient::Cleanup(Task::Probe(id))));
+        }
     }
 
-    pub fn on_timer(&mut self, links: &mut Links) {
-        if self.forget_at.take_if(|at| *at <= links.now.instant).is_some() {
-            let ranges = std::mem::take(&mut self.forgettable).into_iter();
-            links.send(Purpose::Ignored, ranges.map(|(range, ids)| (range, ParticipantRequest::Forget(ids))));
+    fn on_probed(&mut self, id: AttemptId, answer: &Answer, links: &mut Links) {
+        let recovery = self.recoveries.get_mut(&id).expect("it stays until its last verdict");
+        recovery.outstanding -= 1;
+        match answer {
+            Ok(Verdict::Prepared(_) | Verdict::Committed) => {}
+            Ok(Verdict::Aborted) => recovery.is_missing |= !planted::is(Bug::RecoveryCommits),
+            _ => recovery.is_unknown = true,
         }
+        let action = match recovery {
+            Recovery { outstanding: 1.., .. } => return,
+            Recovery { is_missing: true, .. } => Action::Cancel,
+            Recovery { is_unknown: false, .. } => Action::Apply,
+            _ => return drop(self.recoveries.remove(&id)),
+        };
+        links.resolve_alone(action, id, recovery.primary, Recipient::Cleanup(Task::Decide(id)));
     }
 }

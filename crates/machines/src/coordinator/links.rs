@@ -4,23 +4,27 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use keyval_engine::commands::blocking::WaiterId;
-use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest};
+use keyval_engine::commands::cross_range::batch::{Action, Resolve, Verdict, items};
+use keyval_engine::commands::cross_range::{Division, ParticipantReply, ParticipantRequest};
 use keyval_engine::commands::groups::Locator;
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::AttemptId;
-use keyval_messages::request::RangeOperation;
-use keyval_messages::request::RangeRequest;
-use keyval_types::{FeatureLevel, Now, RangeId, Timing};
+use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
+use keyval_types::{FeatureLevel, Instant, NodeId, Now, RangeId, Timing};
 use keyval_wire::codec;
+use smallvec::SmallVec;
 
-use super::Config;
-use super::cleanup::Task;
+use super::batches::{Batch, Batches};
+use super::cleanup::{Cleanup, Task};
+use super::commit::CommitStep;
 use super::fetches::Fetches;
 use super::pipeline::Origin;
 use super::program::Stacks;
 use super::sweep::TaskId;
 use super::transaction::Round;
+use super::{Config, two_phase};
 use crate::router::{Effect, Input};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::Evidence;
@@ -40,9 +44,8 @@ pub(super) enum Purpose {
         id: AttemptId,
         phase: Round,
     },
-    Cleanup(Task),
-    /// The parts of the reads without locks that have this number.
-    Snapshot(u64),
+    /// Below feature level 10: a request of its own in place of an item.
+    Item(Recipient),
     /// The requests of the coordinator's registration for a key that clients are blocked on.
     Join(WaiterId),
     Await(WaiterId),
@@ -59,10 +62,31 @@ pub(super) enum Purpose {
     Ignored,
 }
 
+/// What gets the verdict on an item of a batch.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Recipient {
+    /// The commit of this attempt.
+    Commit {
+        transaction: u64,
+        id: AttemptId,
+        step: CommitStep,
+    },
+    Cleanup(Task),
+    /// A part of the reads without locks that have this number.
+    Snapshot {
+        number: u64,
+        part: usize,
+    },
+    Nobody,
+}
+
+/// A head's verdict, or the router's error.
+pub(super) type Answer = Result<Verdict, Reply>;
+
 #[derive(Debug)]
 struct Submission {
     purpose: Purpose,
-    ranges: Vec<RangeId>,
+    ranges: SmallVec<[RangeId; 8]>,
     unanswered: usize,
 }
 
@@ -80,11 +104,17 @@ pub(super) struct Links {
     /// The keys of database 0 that clients have used together across ranges.
     pub evidence: Evidence,
     pub fetches: Fetches,
+    /// A reused buffer, with no meaning between calls.
+    pub scratch: Vec<u8>,
     /// A logical clock: the latest transaction start time (`priority`) that this coordinator has issued or learnt from a head.
     clock: u64,
     last_number: u64,
     unsubmitted: Vec<Input>,
     submissions: BTreeMap<u64, Submission>,
+    cleanup: Cleanup,
+    batches: Batches,
+    /// The recipients of each batch that has been submitted, by its ticket.
+    sent_batches: BTreeMap<u64, Vec<Recipient>>,
 }
 
 impl Links {
@@ -98,17 +128,25 @@ impl Links {
             has_queued_transaction: false,
             evidence: Evidence::default(),
             fetches: Fetches::default(),
+            scratch: Vec::new(),
             clock: 0,
             last_number: 0,
             unsubmitted: Vec::new(),
             submissions: BTreeMap::new(),
+            cleanup: Cleanup::default(),
+            batches: Batches::default(),
+            sent_batches: BTreeMap::new(),
         }
     }
 
     /// Whether the coordinator has no work of its own, so that the router's effects can pass through unexamined.
     #[inline]
     pub fn is_idle(&self) -> bool {
-        self.submissions.is_empty() && self.effects.is_empty() && !self.has_queued_transaction
+        self.submissions.is_empty()
+            && self.sent_batches.is_empty()
+            && self.batches.is_empty()
+            && self.effects.is_empty()
+            && !self.has_queued_transaction
     }
 
     pub fn owns(ticket: u64) -> bool {
@@ -130,6 +168,27 @@ impl Links {
             .as_ref()
             .expect("a dictionary is known")
             .locator(spanning.spanned_database().unwrap_or_default())
+    }
+
+    /// The id of a range's shard, or the range itself if it is unknown.
+    pub fn shard_of(&self, range: RangeId) -> RangeId {
+        let known = self.dictionary.as_deref().filter(|known| usize::from(range.0) < known.chains.len());
+        known.map_or(range, |known| known.shard_id(range))
+    }
+
+    /// Divides requests whose commands need no other range's data. None if they do, or if the mesh knows no batches.
+    pub fn divide<'r>(&self, requests: impl Iterator<Item = &'r RangeRequest>, is_snapshot: bool) -> Option<Division> {
+        let known =
+            self.dictionary.as_deref().filter(|known| known.feature_level() >= FeatureLevel::PARALLEL_COMMIT)?;
+        let shard_of = |range: RangeId| (usize::from(range.0) < known.chains.len()).then(|| known.shard_id(range));
+        Division::new(requests, is_snapshot, |database| known.locator(database), shard_of)
+    }
+
+    /// The node of a range's head, if it is up.
+    pub fn head_of(&self, range: RangeId) -> Option<NodeId> {
+        let known = self.dictionary.as_deref()?;
+        let head = known.chains.get(usize::from(range.0))?.head()?;
+        known.member(head.node).filter(|it| it.node.incarnation == head.incarnation && it.serves()).map(|_| head.node)
     }
 
     pub fn park(&self) -> Duration {
@@ -180,6 +239,92 @@ impl Links {
         self.submit(purpose, messages.into_iter().map(request).collect());
     }
 
+    /// Adds an item to the next batch for the shard of its first range.
+    pub fn add_item(
+        &mut self,
+        kind: BatchKind,
+        first: RangeId,
+        recipient: Recipient,
+        fill: impl FnOnce(&mut BytesMut),
+    ) {
+        if self.batches.is_full() {
+            self.submit_batches();
+        }
+        self.batches.add((kind, self.shard_of(first)), first, recipient, fill);
+    }
+
+    /// Has a head act on an attempt in some ranges of its shard. Below feature level 10, a shard has one range.
+    pub fn resolve(&mut self, action: Action, id: AttemptId, ranges: &[RangeId], recipient: Recipient) {
+        if self.has_level(FeatureLevel::PARALLEL_COMMIT) {
+            self.add_item(BatchKind::Resolve, ranges[0], recipient, |item| Resolve::put(action, id, ranges, item));
+        } else {
+            self.send(Purpose::Item(recipient), [(ranges[0], two_phase::request(action, id))]);
+        }
+    }
+
+    /// Like [`Links::resolve`], in a request that the router takes to this very range, whatever its shard is by then.
+    pub fn resolve_alone(&mut self, action: Action, id: AttemptId, range: RangeId, recipient: Recipient) {
+        if !self.has_level(FeatureLevel::PARALLEL_COMMIT) {
+            return self.resolve(action, id, &[range], recipient);
+        }
+        let mut batch = Batch::new(BatchKind::Resolve, range);
+        batch.add(recipient, |item| Resolve::put(action, id, &[range], item));
+        self.submit_batch(batch);
+    }
+
+    /// Has a decision or a fence deleted soon.
+    pub fn forget(&mut self, id: AttemptId, range: RangeId) {
+        if self.has_level(FeatureLevel::PARALLEL_COMMIT) {
+            self.batches.forget(id, (self.shard_of(range), range), self.now.instant);
+        } else {
+            self.resolve(Action::Forget, id, &[range], Recipient::Nobody);
+        }
+    }
+
+    /// Lends the cleanup, which sends its requests through these links too.
+    pub fn with_cleanup(&mut self, work: impl FnOnce(&mut Cleanup, &mut Self)) {
+        let mut cleanup = std::mem::take(&mut self.cleanup);
+        work(&mut cleanup, self);
+        self.cleanup = cleanup;
+    }
+
+    pub fn has_unsent_batches(&self) -> bool {
+        !self.batches.is_empty()
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.batches.deadline()
+    }
+
+    pub fn on_timer(&mut self) {
+        self.batches.on_timer(self.now.instant);
+    }
+
+    pub fn submit_batches(&mut self) {
+        while let Some(batch) = self.batches.pop() {
+            self.submit_batch(batch);
+        }
+    }
+
+    fn submit_batch(&mut self, batch: Batch) {
+        let (request, recipients) = batch.into_request();
+        let ticket = OWN_TICKET | self.next_number();
+        let session = self.next_own_id();
+        self.sent_batches.insert(ticket, recipients);
+        self.unsubmitted.push(Input::Submit {
+            ticket,
+            session,
+            requests: vec![request],
+            passes_on: true,
+            reads_here: false,
+        });
+    }
+
+    /// The recipients of the batch that was submitted with this ticket, if it was one.
+    pub fn take_recipients(&mut self, ticket: u64) -> Option<Vec<Recipient>> {
+        self.sent_batches.remove(&ticket)
+    }
+
     /// Submits requests in a router session of their own, so that they queue behind no others.
     pub fn submit(&mut self, purpose: Purpose, requests: Vec<RangeRequest>) {
         let session = self.next_own_id();
@@ -190,6 +335,8 @@ impl Links {
         if requests.is_empty() {
             return;
         }
+        // A request must not overtake the end of an earlier transaction on its keys.
+        self.submit_batches();
         let (ticket, ranges) = (OWN_TICKET | self.next_number(), requests.iter().map(|it| it.range).collect());
         self.submissions.insert(ticket, Submission { purpose, ranges, unanswered: requests.len() });
         self.unsubmitted.push(Input::Submit { ticket, session, requests, passes_on: true, reads_here: false });
@@ -200,8 +347,12 @@ impl Links {
         self.unsubmitted.push(Input::Withdraw(session));
     }
 
-    pub fn take_submissions(&mut self) -> Vec<Input> {
-        std::mem::take(&mut self.unsubmitted)
+    pub fn has_submissions(&self) -> bool {
+        !self.unsubmitted.is_empty()
+    }
+
+    pub fn take_submissions(&mut self) -> impl Iterator<Item = Input> {
+        self.unsubmitted.drain(..)
     }
 
     /// Counts request `place` of the batch `ticket` as answered. Returns why it was sent, and to which range.
@@ -223,4 +374,16 @@ pub(super) fn decode(reply: Reply) -> Result<ParticipantReply, Reply> {
         error @ Reply::Error(_) => Err(error),
         _ => Err(Reply::error("ERR a head sent an unexpected reply to a cross-range transaction")),
     }
+}
+
+/// The answer for each item of a batch, without end. An item whose verdict cannot be read has an unknown outcome.
+pub(super) fn answers(reply: &Reply) -> impl Iterator<Item = Answer> {
+    let payload = if let Reply::Bulk(payload) = reply { Some(payload) } else { None };
+    let verdicts =
+        payload.into_iter().flat_map(|payload| items(payload).map_while(|item| Verdict::parse(item, payload)));
+    let error = move || match reply {
+        Reply::Error(_) => Err(reply.clone()),
+        _ => Err(Reply::error("ERR a head sent an unexpected reply to a cross-range transaction")),
+    };
+    verdicts.map(Ok).chain(std::iter::repeat_with(error))
 }

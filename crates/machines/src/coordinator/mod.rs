@@ -7,21 +7,25 @@
 //!
 //! `pipeline` runs the transactions of a batch in order. `lines` gathers transactions on the same keys into groups.
 //! `transaction` takes a group from its first step to its replies, and `program` suspends its commands while they wait for a head.
-//! `cleanup` finishes committed transactions, also those of coordinators that have died. `snapshots` reads without locks. `waits` does
+//! `commit` commits an attempt, and `cleanup` applies it, also for coordinators that have died. `snapshots` reads without locks. Their
+//! requests for one shard travel together in `batches`. `waits` does
 //! for a blocking command over several ranges what a head does for one range. `sweep` moves the keys of key groups, and
 //! `fetches` moves those first that clients read.
 
+mod batches;
 mod cleanup;
+mod commit;
 mod fetches;
 mod lines;
 mod links;
+mod parts;
 mod pipeline;
 mod program;
 mod snapshots;
 mod sweep;
 mod transaction;
+mod two_phase;
 mod waits;
-mod waves;
 
 #[cfg(test)]
 mod tests;
@@ -32,7 +36,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use keyval_engine::commands::blocking::WaiterId;
-use keyval_engine::commands::cross_range::{Confinement, ParticipantReply, ParticipantRequest};
+use keyval_engine::commands::cross_range::batch::Action as Resolution;
+use keyval_engine::commands::cross_range::{Confinement, ParticipantReply};
 use keyval_engine::commands::scripting::{Clock, MAX_RUNNING_SCRIPTS, ScriptLimits};
 use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::Reply;
@@ -41,10 +46,9 @@ use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
 use keyval_types::{Database, FeatureLevel, Instant, Now, RangeId};
 
-use self::cleanup::Cleanup;
 use self::lines::{Lines, Turn};
-use self::links::{Links, Purpose, decode};
-use self::pipeline::{Origin, Owner, Pipeline};
+use self::links::{Answer, Links, Purpose, Recipient, answers, decode};
+use self::pipeline::{Group, Origin, Owner, Pipeline};
 use self::snapshots::Snapshots;
 use self::sweep::{Sweeps, Task};
 use self::transaction::{Member, Transaction};
@@ -91,7 +95,8 @@ pub struct Coordinator {
     waits: Waits,
     /// For each client whose blocking command a shard is trying: the router session of that try.
     tries: BTreeMap<u64, u64>,
-    cleanup: Cleanup,
+    /// Whether the batches wait for [`Input::Timer`].
+    defers_batches: bool,
     sweeps: Sweeps,
     /// The replies to diverted commands that have yet to be returned to the router.
     finished_runs: Vec<(RunId, Vec<(u32, Response)>)>,
@@ -133,26 +138,27 @@ impl Machine for Coordinator {
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.links.now = now;
         let start = effects.len();
+        let sends_batches = !self.defers_batches || matches!(input, Input::Timer);
         match input {
             Input::Submit { ticket, session, requests, .. }
                 if requests.first().is_some_and(RangeRequest::is_spanning) =>
             {
                 self.on_pipeline(Pipeline::new((Owner::Session(ticket), session), requests));
             }
-            Input::Overdue(overdue) => self.cleanup.on_overdue(overdue, &mut self.links),
+            Input::Overdue(overdue) => self.links.with_cleanup(|cleanup, links| cleanup.on_overdue(overdue, links)),
             input => {
                 self.observe(&input);
                 self.router.step(now, input, effects);
             }
         }
         if !self.links.is_idle() || self.router.has_runs() || !self.finished_runs.is_empty() || self.sweeps.is_due() {
-            self.exchange(start, effects);
+            self.exchange(start, sends_batches, effects);
         }
     }
 
     fn deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
-        [self.router.deadline(), timer, self.cleanup.deadline(), self.waits.deadline(), self.sweeps.deadline()]
+        [self.router.deadline(), timer, self.links.deadline(), self.waits.deadline(), self.sweeps.deadline()]
             .into_iter()
             .flatten()
             .min()
@@ -174,10 +180,21 @@ impl Coordinator {
             sessions: BTreeMap::new(),
             waits: Waits::default(),
             tries: BTreeMap::new(),
-            cleanup: Cleanup::default(),
+            defers_batches: false,
             sweeps: Sweeps::default(),
             finished_runs: Vec::new(),
         }
+    }
+
+    /// Lets the requests of several inputs share their batches. Once the driver has no further input at hand, it must pass
+    /// [`Input::Timer`] if [`Coordinator::has_unsent_batches`].
+    pub fn defer_batches(&mut self) {
+        self.defers_batches = true;
+    }
+
+    /// See [`Coordinator::defer_batches`].
+    pub fn has_unsent_batches(&self) -> bool {
+        self.links.has_unsent_batches()
     }
 
     /// The worker's router, through which the coordinator sends all requests.
@@ -279,17 +296,17 @@ impl Coordinator {
         for number in due.map(|(_, number)| *number).collect::<Vec<_>>() {
             self.with_transaction(number, Transaction::on_timer);
         }
-        self.cleanup.on_timer(&mut self.links);
+        self.links.on_timer();
         self.sweeps.on_timer(self.links.now.instant);
         self.with_waits(|waits, links| waits.on_timer(links.now.instant));
     }
 
     /// Submits the coordinator's requests to the router, and takes their answers out of the effects from `start` on, until nothing
     /// is left to do.
-    fn exchange(&mut self, mut start: usize, effects: &mut Vec<Effect>) {
+    fn exchange(&mut self, mut start: usize, sends_batches: bool, effects: &mut Vec<Effect>) {
         loop {
             let is_own = |effect: &mut Effect| matches!(effect, Effect::Answer { ticket, .. } if Links::owns(*ticket));
-            for effect in effects.extract_if(start.., is_own).collect::<Vec<_>>() {
+            for effect in effects.extract_if(start.., is_own) {
                 let Effect::Answer { ticket, place, reply } = effect else { unreachable!("only answers are taken") };
                 self.on_answer(ticket, place, reply);
             }
@@ -301,18 +318,27 @@ impl Coordinator {
             self.start_queued();
             effects.append(&mut self.links.effects);
             start = effects.len();
-            let submissions = self.links.take_submissions();
-            if submissions.is_empty() && self.finished_runs.is_empty() && !self.sweeps.is_due() {
+            if sends_batches {
+                self.links.submit_batches();
+            }
+            if !self.links.has_submissions() && self.finished_runs.is_empty() && !self.sweeps.is_due() {
                 return;
             }
             for (run, replies) in self.finished_runs.drain(..) {
                 self.router.finish_run(self.links.now.instant, &run, replies, effects);
             }
-            self.router.step_all(self.links.now, submissions, effects);
+            self.router.step_all(self.links.now, self.links.take_submissions(), effects);
         }
     }
 
     fn on_answer(&mut self, ticket: u64, place: u32, reply: Response) {
+        if let Some(recipients) = self.links.take_recipients(ticket) {
+            let reply = reply.into_reply();
+            return recipients
+                .into_iter()
+                .zip(answers(&reply))
+                .for_each(|(recipient, answer)| self.on_item(recipient, answer));
+        }
         let Some((purpose, range)) = self.links.take_answer(ticket, place) else { return };
         match purpose {
             Purpose::Attempt { transaction, id, phase } => {
@@ -324,11 +350,12 @@ impl Coordinator {
                 } else if let Ok(ParticipantReply::Ran { .. }) = reply {
                     // This `Run` took locks for an attempt that was already aborted, because the `Abort` arrived first. Abort again
                     // to free them.
-                    self.links.send(Purpose::Ignored, [(range, ParticipantRequest::Abort(id))]);
+                    self.links.resolve_alone(Resolution::Abort, id, range, Recipient::Nobody);
                 }
             }
-            Purpose::Cleanup(task) => self.cleanup.on_reply(task, decode(reply.into_reply()), &mut self.links),
-            Purpose::Snapshot(number) => self.on_snapshot_reply(number, place, reply),
+            Purpose::Item(recipient) => {
+                self.on_item(recipient, decode(reply.into_reply()).map(|reply| two_phase::verdict(reply, recipient)));
+            }
             Purpose::Join(waiter) => self.with_waits(|waits, links| waits.on_joined(waiter, reply, links)),
             Purpose::Await(waiter) => {
                 self.with_waits(|waits, links| waits.on_awaited(waiter, reply.into_reply(), links))
@@ -340,6 +367,21 @@ impl Coordinator {
             Purpose::Positions(query) => self.with_waits(|waits, links| waits.on_positions(query, place, reply, links)),
             Purpose::Listing(task) => self.sweeps.on_listed(self.links.now.instant, task, reply.into_reply()),
             Purpose::Ignored => {}
+        }
+    }
+
+    fn on_item(&mut self, recipient: Recipient, answer: Answer) {
+        match recipient {
+            Recipient::Commit { transaction, id, step } => {
+                if self.transactions.get(&transaction).is_some_and(|entry| entry.transaction.attempt() == Some(id)) {
+                    self.with_transaction(transaction, |it, links| it.on_answer(step, answer, links));
+                }
+            }
+            Recipient::Cleanup(task) => {
+                self.links.with_cleanup(|cleanup, links| cleanup.on_answer(task, answer, links))
+            }
+            Recipient::Snapshot { number, part } => self.on_snapshot_answer(number, part, answer),
+            Recipient::Nobody => {}
         }
     }
 
@@ -382,7 +424,7 @@ impl Coordinator {
     }
 
     /// Queues consecutive transactions of one pipeline.
-    fn begin_all(&mut self, requests: Vec<(Origin, RangeRequest)>) {
+    fn begin_all(&mut self, requests: Group) {
         let members = requests.into_iter().map(|(origin, request)| Member::new(request, origin, None, &self.links));
         let members = members.collect();
         self.enter_line(members);
@@ -469,10 +511,6 @@ impl Coordinator {
         if entry.transaction.is_over() {
             self.lanes[usize::from(entry.transaction.has_script())].running -= usize::from(!entry.is_queued);
             self.transactions.remove(&number);
-        }
-        // `Apply` goes first, so that the next group finds the keys free.
-        if let Some((id, primary, others)) = outcome.committed {
-            self.cleanup.finish(id, primary, others, &mut self.links);
         }
         self.separate(outcome.separated);
         for (member, reply, report) in outcome.replies {

@@ -15,17 +15,21 @@ use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
 use keyval_types::FeatureLevel;
+use smallvec::SmallVec;
 
 use super::Coordinator;
 use super::lines::MAX_GROUP_MEMBERS;
 use super::links::Links;
-use super::snapshots::{History, is_snapshot};
+use super::snapshots::is_snapshot;
 use super::sweep::TaskId;
 use crate::router::Effect;
 use crate::router::diversion::RunId;
 
 /// Where a reply belongs: the number of a pipeline, and the position of the command in it.
 pub(super) type Origin = (u64, u32);
+
+/// Consecutive requests of a pipeline that run together.
+pub(super) type Group = SmallVec<[(Origin, RangeRequest); 1]>;
 
 /// What has submitted a pipeline, and gets its replies.
 #[derive(Debug)]
@@ -43,7 +47,7 @@ pub(super) struct Pipeline {
     /// The commands that have not started yet, each with its position.
     queued: VecDeque<(u32, RangeRequest)>,
     /// Whether the command at each position is a write.
-    writes: Vec<bool>,
+    writes: SmallVec<[bool; 16]>,
     /// The position of the first write that has failed for lack of a head.
     failed: Option<u32>,
     /// How many commands have started and are not answered yet.
@@ -124,7 +128,8 @@ impl Coordinator {
         // A head that has diverted a read would not serve its part of a snapshot either.
         let is_of_session = matches!(pipeline.owner, Owner::Session(_));
         let kind = |request: &RangeRequest| (request.range, request.write, is_of_session && is_snapshot(request));
-        let (first, mut group) = (kind(&request), vec![((number, place), request)]);
+        let first = kind(&request);
+        let mut group = Group::from_buf([((number, place), request)]);
         while can_group
             && group.len() < MAX_GROUP_MEMBERS
             && let Some((place, next)) =
@@ -134,7 +139,7 @@ impl Coordinator {
         }
         pipeline.running = group.len();
         match first {
-            (.., true) if can_group => self.start_snapshot(group, History::default()),
+            (.., true) if can_group => self.start_snapshot(group),
             _ => self.begin_all(group),
         }
     }

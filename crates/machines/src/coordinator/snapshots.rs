@@ -1,54 +1,58 @@
-//! Runs `MGET`, `EXISTS` and `TOUCH` over several ranges as one atomic read, in one round trip and without locks.
+//! Runs `MGET`, `EXISTS` and `TOUCH` over several shards as one atomic read, in one round trip and without locks.
 //!
 //! Each head replies with its part and with the *age* of the keys: how long they had been unchanged. If every age exceeds the time
 //! from sending the requests to that reply, all values were current when the requests were sent (guard T16 in docs/internals/protocol.md).
-//! Otherwise the read is tried again, and runs as a transaction if its keys keep changing. So does a read of keys that are moving
-//! to another range.
+//!
+//! Otherwise all parts are read again. The newer value of a young key alone would not do, because the other keys may have changed
+//! before it did. But a part is read at one instant, so if only one part keeps changing, it stays and the others are read again: they
+//! agree with it if they are older than its request. A read runs as a transaction only if several of its parts keep changing.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use keyval_engine::commands::cross_range::{Failure, SplitCommand};
+use keyval_engine::commands::cross_range::Division;
+use keyval_engine::commands::cross_range::batch::{ReadOptions, Snapshot as Item, Verdict};
 use keyval_engine::commands::{Args, Call, Route, arg_list};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
-use keyval_messages::request::RangeOperation;
-use keyval_messages::request::RangeRequest;
-use keyval_messages::response::{Rejection, Response};
+use keyval_messages::request::{BatchKind, RangeRequest};
 use keyval_types::Instant;
+use smallvec::{SmallVec, smallvec};
 
 use super::Coordinator;
-use super::links::Purpose;
-use super::pipeline::Origin;
-use crate::chain::split_aged_reply;
+use super::links::{Answer, Links, Recipient};
+use super::pipeline::Group;
 
-/// A key that was written just before the first try is old enough by the third, unless the round trips keep getting longer.
-const MAX_TRIES: u32 = 8;
+/// Under writes that spoil half of all tries, one read in 4,096 needs more.
+const MAX_TRIES: u32 = 12;
+
+/// From this try on, a head waits for the replication of a key's last write. Before, that would delay the other reads of its batch.
+const FIRST_WAITING_TRY: u32 = 3;
+
+/// A part keeps changing if it was too young in this many tries in a row.
+const HOT_TRIES: u8 = 4;
 
 pub(super) type Snapshots = BTreeMap<u64, Snapshot>;
 
-/// One try of the consecutive reads of a pipeline.
+/// The consecutive reads of a pipeline.
 #[derive(Debug)]
 pub(super) struct Snapshot {
-    reads: Vec<(Origin, RangeRequest)>,
-    /// For each read, how to join the replies to its parts, and their number.
-    splits: Vec<(SplitCommand, usize)>,
-    /// The replies to the parts of all reads.
-    replies: Vec<Reply>,
-    outstanding: usize,
-    sent: Instant,
-    /// The lowest age among the replies that were too young.
-    youngest: Option<Duration>,
-    /// Whether a head has answered that the keys are moving.
-    is_relocated: bool,
-    history: History,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct History {
+    reads: Group,
+    division: Division,
+    /// The version of the key groups that has divided the reads.
+    groups: u64,
+    /// For each part: in how many tries in a row it was too young.
+    streaks: SmallVec<[u8; 16]>,
     tries: u32,
-    /// The lowest age in the last try.
-    youngest: Option<Duration>,
+    outstanding: usize,
+    /// The keys must have been unchanged since then.
+    since: Instant,
+    /// The part that the current try does not read again.
+    kept: Option<usize>,
+    /// Whether a head has sent values in the current try that may never have been current.
+    has_unsettled_part: bool,
+    /// The error of a router.
+    error: Option<Reply>,
+    needs_locks: bool,
 }
 
 /// Whether a request for a spanning range can run as a snapshot.
@@ -57,74 +61,90 @@ pub(super) fn is_snapshot(request: &RangeRequest) -> bool {
     !request.write && Call::new(Args(&arg_list(&request.words))).is_some_and(is_split)
 }
 
+impl Snapshot {
+    fn send(&mut self, number: u64, links: &mut Links) {
+        self.tries += 1;
+        self.has_unsettled_part = false;
+        if self.kept.is_none() {
+            self.since = links.now.instant;
+        }
+        let is_no_touch = self.reads[0].1.is_no_touch;
+        let options = ReadOptions { is_first: self.tries == 1, is_no_touch, waits: self.tries >= FIRST_WAITING_TRY };
+        for part in (0..self.division.parts()).filter(|part| Some(*part) != self.kept) {
+            let first = self.division.ranges(part).next().expect("a part has a range");
+            self.outstanding += 1;
+            links.add_item(BatchKind::Snapshot, first, Recipient::Snapshot { number, part }, |item| {
+                Item::put_header(self.groups, options, item);
+                self.division.put_shares(part, item);
+            });
+        }
+    }
+
+    fn take_answer(&mut self, part: usize, answer: Answer, links: &Links) {
+        self.outstanding -= 1;
+        match answer {
+            Ok(Verdict::Read(age, values)) => {
+                // The head's clock may run fast, and this node's may run slow.
+                let timing = links.timing();
+                let needed = timing.for_grantor(timing.for_grantor(links.now.instant.since(self.since)));
+                let is_young = age <= needed && !planted::is(Bug::SnapshotUnchecked);
+                self.has_unsettled_part |= age.is_zero();
+                self.streaks[part] = if is_young { self.streaks[part] + 1 } else { 0 };
+                self.needs_locks |= self.division.take_results(part, &values).is_none();
+            }
+            Ok(_) => self.needs_locks = true,
+            Err(error) => self.error = Some(error),
+        }
+    }
+}
+
 impl Coordinator {
-    pub(super) fn start_snapshot(&mut self, reads: Vec<(Origin, RangeRequest)>, history: History) {
-        if reads.iter().any(|(_, request)| self.has_moving_key(request)) {
+    pub(super) fn start_snapshot(&mut self, reads: Group) {
+        let Some(division) = self.links.divide(reads.iter().map(|(_, request)| request), true) else {
             return self.begin_all(reads);
-        }
-        let (mut splits, mut requests) = (Vec::new(), Vec::new());
-        for (_, request) in &reads {
-            let map = self.links.locator(request.range);
-            let (split, parts) =
-                SplitCommand::new(&request.words, |key| map.range_of(key)).expect("such a read has only keys");
-            splits.push((split, parts.len()));
-            requests.extend(parts.into_iter().map(|(range, part)| RangeRequest {
-                is_no_touch: request.is_no_touch,
-                ..RangeRequest::new(range, RangeOperation::Aged { is_first: history.tries == 0 }, part.into(), false)
-            }));
-        }
-        let (number, session, outstanding) = (self.links.next_number(), reads[0].1.session, requests.len());
-        let (replies, sent) = (vec![Reply::Null; outstanding], self.links.now.instant);
-        self.snapshots.insert(
-            number,
-            Snapshot { reads, splits, replies, outstanding, sent, youngest: None, is_relocated: false, history },
-        );
-        self.links.submit_as(session, Purpose::Snapshot(number), requests);
+        };
+        let snapshot = Snapshot {
+            reads,
+            groups: self.links.dictionary.as_ref().map_or(0, |known| known.groups().version()),
+            streaks: smallvec![0; division.parts()],
+            division,
+            tries: 0,
+            outstanding: 0,
+            since: self.links.now.instant,
+            kept: None,
+            has_unsettled_part: false,
+            error: None,
+            needs_locks: false,
+        };
+        let number = self.links.next_number();
+        self.snapshots.entry(number).or_insert(snapshot).send(number, &mut self.links);
     }
 
-    fn has_moving_key(&self, read: &RangeRequest) -> bool {
-        let map = self.links.locator(read.range);
-        map.is_moving() && read.words[1..].iter().any(|key| map.place_of(key).source.is_some())
-    }
-
-    pub(super) fn on_snapshot_reply(&mut self, number: u64, place: u32, reply: Response) {
+    pub(super) fn on_snapshot_answer(&mut self, number: u64, part: usize, answer: Answer) {
         let snapshot = self.snapshots.get_mut(&number).expect("a snapshot outlives its requests");
-        snapshot.is_relocated |= reply.is(Rejection::Relocated);
-        let (age, reply) = split_aged_reply(reply.into_reply());
-        // The head's clock may run fast, and this node's may run slow.
-        let (timing, elapsed) = (self.links.timing(), self.links.now.instant.since(snapshot.sent));
-        let is_young = |age: &Duration| *age <= timing.for_grantor(timing.for_grantor(elapsed));
-        let young = age.filter(is_young).filter(|_| !planted::is(Bug::SnapshotUnchecked));
-        snapshot.youngest = snapshot.youngest.into_iter().chain(young).min();
-        snapshot.replies[place as usize] = reply;
-        snapshot.outstanding -= 1;
-        if snapshot.outstanding == 0 {
-            let snapshot = self.snapshots.remove(&number).expect("it exists");
-            self.finish_snapshot(snapshot);
+        snapshot.take_answer(part, answer, &self.links);
+        if snapshot.outstanding > 0 {
+            return;
         }
-    }
-
-    fn finish_snapshot(&mut self, Snapshot { reads, splits, replies, youngest, is_relocated, history, .. }: Snapshot) {
-        let has_failed = replies.iter().any(|reply| matches!(reply, Reply::Error(_)));
-        let tries = history.tries + 1;
-        match youngest {
-            _ if is_relocated => self.begin_all(reads),
-            // The keys have aged since the last try, so they may not have been written again.
-            Some(_) if !has_failed && tries < MAX_TRIES && youngest > history.youngest => {
-                self.start_snapshot(reads, History { tries, youngest });
-            }
-            Some(_) => self.begin_all(reads),
-            None => {
-                let mut replies = replies.into_iter();
-                for ((origin, _), (split, count)) in reads.into_iter().zip(splits) {
-                    match split.join(replies.by_ref().take(count).collect()) {
-                        Ok(reply) | Err(Failure::Refused(reply) | Failure::Retry(reply)) => {
-                            self.complete(origin, reply)
-                        }
-                        Err(Failure::Abandoned) => unreachable!("joining replies waits for nothing"),
-                    }
-                }
-            }
+        let mut young =
+            (0..snapshot.streaks.len()).filter(|part| snapshot.streaks[*part] > 0 && Some(*part) != snapshot.kept);
+        let (first_young, has_several) = (young.next(), young.next().is_some());
+        let hot_parts = snapshot.streaks.iter().filter(|streak| **streak >= HOT_TRIES).count();
+        snapshot.needs_locks |= first_young.is_some() && (snapshot.tries == MAX_TRIES || hot_parts > 1);
+        if first_young.is_some() && !snapshot.needs_locks && snapshot.error.is_none() {
+            let may_keep = |part: &usize| snapshot.streaks[*part] > 1 && !has_several && !snapshot.has_unsettled_part;
+            snapshot.kept = first_young.filter(|_| snapshot.kept.is_none()).filter(may_keep);
+            return snapshot.send(number, &mut self.links);
+        }
+        let Snapshot { reads, mut division, error, needs_locks, .. } =
+            self.snapshots.remove(&number).expect("it exists");
+        match error {
+            Some(error) => reads.into_iter().for_each(|(origin, _)| self.complete(origin, error.clone())),
+            None if needs_locks => self.begin_all(reads),
+            None => reads
+                .into_iter()
+                .zip(division.take_replies())
+                .for_each(|((origin, _), reply)| self.complete(origin, reply)),
         }
     }
 }

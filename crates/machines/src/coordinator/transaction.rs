@@ -1,21 +1,22 @@
 //! One cross-range transaction, from its first attempt to its replies. Its *members* are the transactions of clients that commit together.
 //!
 //! ```text
-//!           ┌─ nothing changed ─> Validating ───────────────────────────────┐
-//! Running ──┤                                                               ├─> reply
-//!           └─> Preparing ─> Committing ─┬──────────────────────────────────┤
-//!                                        └─ outcome unknown ─> InDoubt ─────┘
+//! ┌─> Running ─┬─ nothing changed ─> Validating ─┐
+//! │            v                                 ├─> reply
+//! └───────> Committing ──────────────────────────┘
 //! ```
 //!
+//! - Commands that need no other range's data go straight to the commit, whose prepares run them. That is tried once, and never
+//!   waits for a lock. Any other attempt first runs in steps.
 //! - An attempt that has lost a lock or cannot reach a head is aborted, and the transaction restarts. After its first
 //!   conflict it yields to the others, and after later ones it has its old priority.
-//! - Once `Commit` is sent, only the *primary* range, which stores the commit record, can tell that the attempt has failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use keyval_engine::commands::blocking::WaiterId;
+use keyval_engine::commands::cross_range::batch::Verdict;
 use keyval_engine::commands::cross_range::{
     Executed, Failure, Finished, MAX_BYTES, ParticipantReply, ParticipantRequest, Results, Step, Work, may_escape,
     too_large,
@@ -28,11 +29,11 @@ use keyval_messages::cross_range::{AttemptId, Ending, LockToken, Report};
 use keyval_messages::request::RangeRequest;
 use keyval_types::{FeatureLevel, Instant, RangeId};
 
-use super::links::{Links, Purpose};
+use super::commit::{Commit, CommitStep, Progress as CommitProgress};
+use super::links::{Answer, Links, Purpose};
+use super::parts::{Parts, in_waves};
 use super::pipeline::Origin;
 use super::program::{Job, Program, Progress, Suspension};
-use super::waves::in_waves;
-use crate::chain::DECISION_LIFETIME;
 use keyval_control::dictionary::Dictionary;
 
 /// A transaction that has lost its locks this often is no longer restarted at once, and runs out of patience.
@@ -53,20 +54,12 @@ const SCRIPT_PAUSE: Duration = Duration::from_micros(100);
 /// For this many restarts, a script's overlong time slice is blamed on the host's load rather than on the script.
 const SLOW_SLICE_RESTARTS: u32 = 3;
 
-/// How long after `Commit` a missing commit record proves that the transaction aborted (guard T14 in docs/internals/protocol.md). A head
-/// keeps such a record for longer, even with clock drift.
-const DOUBT_WINDOW: Duration = Duration::from_secs(30);
-const _: () = assert!(DOUBT_WINDOW.as_secs() * 3 / 2 <= DECISION_LIFETIME.as_secs());
-
 /// The kind of request, sent by a transaction to the heads, that a reply belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Round {
     Run,
     Renew,
-    /// `Validate` for a read-only transaction, or else `Prepare`. Both check that a range still holds the locks.
-    Confirm,
-    Commit,
-    Status,
+    Validate,
 }
 
 /// A client's transaction.
@@ -107,16 +100,12 @@ impl Member {
     }
 }
 
-/// An attempt, the range with its commit record, and in waves the ranges that have yet to apply its changes.
-type Committed = (AttemptId, RangeId, Vec<Vec<RangeId>>);
-
 /// What has come of the members that have left a transaction.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub replies: Vec<(Member, Reply, Report)>,
     /// The members that must try again, apart from each other.
     pub separated: Vec<Member>,
-    pub committed: Option<Committed>,
 }
 
 #[derive(Debug)]
@@ -162,7 +151,7 @@ struct Attempt {
 
 #[derive(Debug, Default)]
 struct Participant {
-    /// Proof of the locks held in this range. None before the range's first reply, and once it has validated or prepared.
+    /// Proof of the locks held in this range. None before the range's first reply, and once it has validated.
     token: Option<LockToken>,
     writes: bool,
     /// The results of the commands last sent to this range, until the coroutine takes them.
@@ -175,10 +164,7 @@ struct Participant {
 enum Phase {
     Running(Program),
     Validating(Vec<Finished>),
-    /// The primary range, and the waves of other ranges that have yet to be asked.
-    Preparing(Vec<Finished>, RangeId, std::vec::IntoIter<Vec<RangeId>>),
-    /// `Commit` was sent to this range at this time. The clients get these replies if it succeeds.
-    Committing(Vec<Finished>, RangeId, Instant),
+    Committing(Box<Commit>),
 }
 
 impl Transaction {
@@ -250,11 +236,14 @@ impl Transaction {
         let has_lost_once = self.report.restarts == 1 && !self.has_waited;
         let priority = if has_lost_once { links.next_priority() } else { priority };
         let groups = dictionary.groups().version();
-        let Some(program) = Program::new(self.job(id, dictionary, links), &mut links.stacks) else {
+        let commit = self.commit_at_once(id, groups, links).map(|commit| Phase::Committing(Box::new(commit)));
+        let Some(phase) =
+            commit.or_else(|| Program::new(self.job(id, dictionary, links), &mut links.stacks).map(Phase::Running))
+        else {
             return self.fail(errors::busy(), links);
         };
         self.stalled_since = None;
-        self.attempt = Some(Attempt {
+        let attempt = self.attempt.insert(Attempt {
             id,
             priority,
             groups,
@@ -267,9 +256,21 @@ impl Transaction {
             outstanding: 0,
             received_bytes: 0,
             publisher: None,
-            phase: Phase::Running(program),
+            phase,
         });
-        self.resume(links);
+        match &mut attempt.phase {
+            Phase::Committing(commit) => commit.send_wave(links),
+            _ => self.resume(links),
+        }
+    }
+
+    /// The commit that runs the commands itself, for the first attempt of transactions that allow it (guard T18).
+    fn commit_at_once(&self, id: AttemptId, groups: u64, links: &Links) -> Option<Commit> {
+        if self.report.restarts > 0 || self.has_waited || self.has_script || !self.writes() {
+            return None;
+        }
+        let division = links.divide(self.members.iter().map(|member| &member.request), false)?;
+        Commit::of_commands((self.number, id), groups, division, links)
     }
 
     fn job(&self, id: AttemptId, dictionary: Arc<Dictionary>, links: &Links) -> Job {
@@ -306,8 +307,8 @@ impl Transaction {
     /// Ends the members of a session without effect, unless they may have committed.
     pub fn cancel(&mut self, session: u64, links: &mut Links) {
         self.members.iter_mut().for_each(|member| member.is_cancelled |= member.request.session == session);
-        match self.attempt {
-            Some(Attempt { phase: Phase::Committing(..), .. }) => {}
+        match &self.attempt {
+            Some(Attempt { phase: Phase::Committing(commit), .. }) if commit.may_have_committed() => {}
             Some(_) => self.restart_at_once(links),
             None => self.drop_cancelled(),
         }
@@ -323,7 +324,11 @@ impl Transaction {
         let now = links.now.instant;
         if let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.renew_at <= now) {
             attempt.renew_at = now + 2 * links.timing().heartbeat_interval();
-            let locked = attempt.participants.iter().filter(|(_, participant)| participant.token.is_some());
+            let commit = if let Phase::Committing(commit) = &attempt.phase { Some(commit) } else { None };
+            commit.into_iter().for_each(|commit| commit.renew(links));
+            let locked = attempt.participants.iter().filter(|(range, participant)| {
+                participant.token.is_some() && commit.is_none_or(|commit| commit.has_draft_in(**range))
+            });
             let due = locked.filter(|(range, _)| attempt.renewing.insert(**range));
             let renewals = due.map(|(range, _)| (*range, ParticipantRequest::Renew(attempt.id)));
             links.send(Purpose::Attempt { transaction: self.number, id: attempt.id, phase: Round::Renew }, renewals);
@@ -331,9 +336,9 @@ impl Transaction {
         if self.wake_at.take_if(|at| *at <= now).is_none() {
             return;
         }
-        match self.attempt {
+        match &self.attempt {
             None => self.start(links),
-            Some(Attempt { phase: Phase::Committing(_, primary, _), .. }) => self.ask_for_decision(primary, links),
+            Some(Attempt { phase: Phase::Committing(commit), .. }) => commit.cancel(links),
             Some(_) => self.resume(links),
         }
     }
@@ -352,7 +357,6 @@ impl Transaction {
         match (round, reply) {
             (Round::Renew, Ok(ParticipantReply::Lost)) if is_running => self.restart_at_once(links),
             (Round::Renew, _) => _ = attempt.renewing.remove(&range),
-            (Round::Commit | Round::Status, reply) => self.on_decision(round, reply, links),
             // Below feature level 9 each head limits only the size of its own reply, so the total over all ranges is checked here.
             (Round::Run, _) if attempt.received_bytes > MAX_BYTES => {
                 self.on_failure(Ok(ParticipantReply::Refused(too_large())), links);
@@ -366,11 +370,10 @@ impl Transaction {
                 self.report.waited += waited.unwrap_or_default();
                 self.count_reply(links);
             }
-            (Round::Confirm, Ok(ParticipantReply::Done)) => {
+            (Round::Validate, Ok(ParticipantReply::Done)) => {
                 attempt.participants.entry(range).or_default().token = None;
                 self.count_reply(links);
             }
-            (Round::Confirm, Err(_)) if planted::is(Bug::PrepareUnconfirmed) => self.count_reply(links),
             (_, reply) => self.on_failure(reply, links),
         }
     }
@@ -385,9 +388,9 @@ impl Transaction {
             Phase::Running(_) => self.resume(links),
             Phase::Validating(finished) => {
                 let finished = std::mem::take(finished);
-                self.finish(finished, None, links);
+                self.finish(finished, links);
             }
-            Phase::Preparing(..) | Phase::Committing(..) => self.prepare_or_commit(links),
+            Phase::Committing(_) => unreachable!("a commit follows the last step"),
         }
     }
 
@@ -432,81 +435,71 @@ impl Transaction {
         links.send(Purpose::Attempt { transaction: self.number, id: attempt.id, phase }, requests);
     }
 
-    /// Starts the commit once all commands have run. A read-only transaction asks every range to validate its locks (guard T4).
-    /// Otherwise one written range is chosen to store the commit record, and all others are asked to prepare (guard T6).
+    /// Ends the attempt once all commands have run. A read-only transaction asks every range to validate its locks (guard T4). Any other
+    /// commits.
     fn confirm(&mut self, Executed { transactions, unused }: Executed, links: &mut Links) {
-        let (may_write, attempt) = (self.writes(), self.attempt.as_mut().expect("an attempt is under way"));
+        let may_write = self.writes();
+        let attempt = self.attempt.as_mut().expect("an attempt is under way");
         let id = attempt.id;
         let unused = unused.into_iter().filter(|range| attempt.participants.remove(range).is_some());
-        links.send(Purpose::Ignored, unused.map(|range| (range, ParticipantRequest::Abort(id))));
-        let writers = attempt.participants.iter().filter(|(_, it)| it.writes && may_write);
-        // Prefer the range with the published messages as the primary one: it commits before the client gets its reply, so those
-        // messages precede the client's later ones.
-        let primary = writers.map(|(range, _)| *range).min_by_key(|range| Some(*range) != attempt.publisher);
-        let phase = match primary {
-            Some(primary) => Phase::Preparing(transactions, primary, attempt.waves(primary).into_iter()),
+        let unused = Parts::by_shard(unused.map(|range| (range, 0)), |range| links.shard_of(range));
+        links.with_cleanup(|cleanup, links| cleanup.abort(id, unused, links));
+        let writers = attempt.participants.iter().filter(|(_, it)| it.writes && may_write).map(|(range, _)| *range);
+        let phase = match writers.min_by_key(|range| Some(*range) != attempt.publisher) {
+            Some(writer) => {
+                let drafts = attempt.participants.iter().map(|(range, it)| (*range, attempt.token(*range), it.bytes));
+                let publisher = attempt.publisher.filter(|publisher| *publisher == writer);
+                let mut commit = Commit::of_drafts((self.number, id), drafts, (writer, publisher), transactions, links);
+                commit.send_wave(links);
+                Phase::Committing(Box::new(commit))
+            }
             None => Phase::Validating(transactions),
         };
         if let Phase::Running(program) = std::mem::replace(&mut attempt.phase, phase) {
             program.retire(&mut links.stacks);
         }
-        if primary.is_some() {
-            return self.prepare_or_commit(links);
+        if matches!(attempt.phase, Phase::Committing(_)) {
+            return;
         }
         let validate = |range: &RangeId| (*range, ParticipantRequest::Validate(id, attempt.token(*range)));
         let requests: Vec<_> = attempt.participants.keys().map(validate).collect();
         let is_confirmed = requests.is_empty() || planted::is(Bug::ReadUnvalidated);
-        self.send_round(Round::Confirm, requests, links);
+        self.send_round(Round::Validate, requests, links);
         if let Some(attempt) = self.attempt.as_mut().filter(|_| is_confirmed) {
             attempt.outstanding = 1;
             self.count_reply(links);
         }
     }
 
-    /// Asks the next wave of ranges to prepare. Once all have, sends `Commit` to the primary range, which stores the commit record
-    /// (guard T7).
-    fn prepare_or_commit(&mut self, links: &mut Links) {
-        let attempt = self.attempt.as_mut().expect("an attempt is under way");
-        let Phase::Preparing(finished, primary, waves) = &mut attempt.phase else {
-            unreachable!("a commit follows the prepares")
+    /// Takes a head's verdict, or the router's error, for the commit of the current attempt.
+    pub fn on_answer(&mut self, step: CommitStep, answer: Answer, links: &mut Links) {
+        let Some(Attempt { phase: Phase::Committing(commit), .. }) = &mut self.attempt else {
+            unreachable!("only a commit gets verdicts");
         };
-        let (id, primary) = (attempt.id, *primary);
-        if let Some(wave) = waves.next() {
-            let prepare = |range| (range, ParticipantRequest::Prepare { id, token: attempt.token(range), primary });
-            let requests = wave.into_iter().map(prepare).collect();
-            return self.send_round(Round::Confirm, requests, links);
-        }
-        attempt.phase = Phase::Committing(std::mem::take(finished), primary, links.now.instant);
-        let request =
-            ParticipantRequest::Commit { id, token: attempt.token(primary), others: attempt.waves(primary).concat() };
-        self.send_round(Round::Commit, vec![(primary, request)], links);
-    }
-
-    /// Handles the reply to `Commit`, or to the `Status` query that follows a `Commit` with an unknown outcome (guard T8).
-    fn on_decision(&mut self, round: Round, answer: Result<ParticipantReply, Reply>, links: &mut Links) {
-        let attempt = self.attempt.as_mut().expect("an attempt is under way");
-        let Phase::Committing(finished, primary, sent) = &mut attempt.phase else { unreachable!("a commit was sent") };
-        let (primary, age) = (*primary, links.now.instant.since(*sent));
-        match (round, answer) {
-            (_, Ok(ParticipantReply::Done)) => {
-                let finished = std::mem::take(finished);
-                let committed = (attempt.id, primary, attempt.waves(primary));
-                self.finish(finished, Some(committed), links);
-            }
-            (Round::Commit, Err(error)) if !is_unavailable(&error) && !planted::is(Bug::DoubtAborts) => {
-                self.ask_for_decision(primary, links);
-            }
-            (Round::Commit, answer) => self.on_failure(answer, links),
-            (_, Ok(ParticipantReply::Lost)) if age < DOUBT_WINDOW => self.restart_at_once(links),
-            (_, Err(_)) if age < (PATIENCE_PARKS * links.park()).min(DOUBT_WINDOW) => self.wait(links),
-            // The outcome stays unknown. The other heads finish or abort the transaction once the range with its commit record is back.
-            _ => self.end_all(&uncertain(), Ending::Uncertain),
+        match commit.on_answer(step, answer, PATIENCE_PARKS * links.park(), links) {
+            CommitProgress::Waiting => {}
+            CommitProgress::InDoubt => self.wait(links),
+            CommitProgress::Committed => self.finish_commit(links),
+            CommitProgress::Failed(Ok(Verdict::Paused)) => self.restart_later(paused(), links),
+            CommitProgress::Failed(Ok(Verdict::Elsewhere)) => self.restart_with_new_table(links),
+            CommitProgress::Failed(Ok(_)) => self.restart_at_once(links),
+            CommitProgress::Failed(Err(error)) => self.on_failure(Err(error), links),
+            CommitProgress::Unknown => self.end_all(&uncertain(), Ending::Uncertain),
         }
     }
 
-    fn ask_for_decision(&mut self, primary: RangeId, links: &mut Links) {
-        let id = self.attempt().expect("an attempt is under way");
-        self.send_round(Round::Status, vec![(primary, ParticipantRequest::Status { id, is_final: true })], links);
+    fn finish_commit(&mut self, links: &mut Links) {
+        let Some(Attempt { phase: Phase::Committing(commit), .. }) = self.attempt.take() else {
+            unreachable!("only a commit succeeds");
+        };
+        self.report.ranges = commit.ranges() as u32;
+        let (finished, committed) = commit.finish(links);
+        // This goes ahead of the next group's requests, so that those find the keys free.
+        links.with_cleanup(|cleanup, links| cleanup.apply(committed, links));
+        match finished {
+            Some(finished) => self.finish(finished, links),
+            None => self.end_all(&lost_results(), Ending::Uncertain),
+        }
     }
 
     /// Restarts or fails the transaction, after a reply which shows that this attempt has certainly not committed.
@@ -545,7 +538,7 @@ impl Transaction {
         }
     }
 
-    /// Restarts after a pause in which this node or the head adopts the newer key groups. That is no conflict, and it fails only if one
+    /// Restarts after a pause in which this node or the head adopts the newer key groups or shards. That is no conflict, and it fails only if one
     /// of them stays cut off from the commander.
     fn restart_with_new_table(&mut self, links: &mut Links) {
         // The pause doubles, because every attempt leaves requests at a head that may be too busy to drop them.
@@ -591,27 +584,34 @@ impl Transaction {
 
     fn abort(&mut self, links: &mut Links) {
         self.wake_at = None;
-        let Some(Attempt { id, participants, phase, .. }) = self.attempt.take() else { return };
-        self.report.ranges = participants.len() as u32;
-        links.send(Purpose::Ignored, participants.into_keys().map(|range| (range, ParticipantRequest::Abort(id))));
-        if let Phase::Running(program) = phase {
-            program.retire(&mut links.stacks);
-        }
+        let Some(attempt) = self.attempt.take() else { return };
+        self.report.ranges = attempt.ranges();
+        let locked =
+            || Parts::by_shard(attempt.participants.keys().map(|range| (*range, 0)), |range| links.shard_of(range));
+        let parts = match attempt.phase {
+            Phase::Committing(commit) => commit.into_parts(links),
+            Phase::Validating(_) => locked(),
+            Phase::Running(program) => {
+                let parts = locked();
+                program.retire(&mut links.stacks);
+                parts
+            }
+        };
+        links.with_cleanup(|cleanup, links| cleanup.abort(attempt.id, parts, links));
     }
 
     fn end_all(&mut self, error: &Reply, ending: Ending) {
-        let ranges = self.attempt.as_ref().map_or(self.report.ranges, |attempt| attempt.participants.len() as u32);
+        let ranges = self.attempt.as_ref().map_or(self.report.ranges, Attempt::ranges);
         self.end(std::iter::repeat_with(|| (error.clone(), ranges, ending)));
     }
 
-    fn finish(&mut self, finished: Vec<Finished>, committed: Option<Committed>, links: &mut Links) {
+    fn finish(&mut self, finished: Vec<Finished>, links: &mut Links) {
         // A blocking command is counted when it arrives, however often it is tried.
         let counted = self.members.iter().zip(&finished).filter(|(member, _)| member.waiter.is_none());
         for joined in counted.filter_map(|(_, it)| it.joined.as_ref()) {
             links.evidence.record(&joined.keys, joined.ranges);
         }
         finished.iter().for_each(|it| links.fetches.want(&it.unmoved));
-        self.outcome.committed = committed;
         let ending = |is_refused| if is_refused { Ending::Aborted } else { Ending::Committed };
         self.end(finished.into_iter().map(|it| (it.reply, it.ranges, ending(it.is_refused))));
     }
@@ -633,10 +633,12 @@ impl Attempt {
         self.participants[&range].token.expect("every participant has run its steps")
     }
 
-    /// All ranges but the primary one, in waves by the size of their changes.
-    fn waves(&self, primary: RangeId) -> Vec<Vec<RangeId>> {
-        let others = self.participants.iter().filter(|(range, _)| **range != primary);
-        in_waves(others.map(|(range, participant)| (participant.bytes, *range)))
+    fn ranges(&self) -> u32 {
+        if let Phase::Committing(commit) = &self.phase {
+            commit.ranges() as u32
+        } else {
+            self.participants.len() as u32
+        }
     }
 }
 
@@ -663,4 +665,8 @@ fn uncertain() -> Reply {
     Reply::error(
         "UNCERTAIN the range that decides the transaction did not reply in time; it will be applied completely or not at all",
     )
+}
+
+fn lost_results() -> Reply {
+    Reply::error("UNCERTAIN the transaction was applied completely, but a part of its reply was lost")
 }

@@ -25,8 +25,12 @@ use keyval_resp::{Protocol, borrow_arguments};
 use keyval_types::{Database, Now, RangeId, Version};
 
 use crate::shards::may_have_regrouped;
+use crate::worker::WorkerState;
 use peer::{MAX_ENCODED_BYTES, MAX_REPLY_BYTES, PeerPart};
 pub use peer::{PeerBundles, divide};
+
+/// The room with which the encoded replies of a bundle begin.
+const MIN_REPLY_BYTES: usize = 256;
 
 /// A pipeline's commands for one worker or node, and their replies.
 #[derive(Debug)]
@@ -139,10 +143,8 @@ pub trait Meter {
 }
 
 impl Bundle {
-    /// A bundle with room for `count` replies of `bytes` in total.
-    pub(crate) fn new(settings: Settings, commands: Bytes, (count, bytes): (usize, usize)) -> Self {
-        let (answers, encoded) = (VecDeque::with_capacity(count), BytesMut::with_capacity(bytes));
-        let contents = Contents::default();
+    /// A bundle without room for replies.
+    pub(crate) fn new(settings: Settings, commands: Bytes) -> Self {
         Self {
             round: 0,
             index: 0,
@@ -150,13 +152,35 @@ impl Bundle {
             commands,
             numbering: None,
             groups: 0,
-            contents,
-            answers,
-            encoded,
+            contents: Contents::default(),
+            answers: VecDeque::new(),
+            encoded: BytesMut::new(),
             loss: None,
             own_tail: None,
             peer: None,
         }
+    }
+
+    /// Gives the bundle buffers for its replies, unless it has them.
+    #[inline]
+    pub fn borrow_buffers(&mut self, worker: &mut WorkerState) {
+        if self.answers.capacity() == 0
+            && let Some(buffers) = worker.spares.replies.take()
+        {
+            (self.answers, self.encoded) = buffers;
+            // A peer's replies were split off, and have been sent by now.
+            self.encoded.reserve(MIN_REPLY_BYTES);
+        }
+    }
+
+    /// Ends a bundle whose replies are no longer needed.
+    #[inline]
+    pub fn recycle(self, worker: &mut WorkerState) {
+        let Self { mut answers, mut encoded, .. } = self;
+        answers.clear();
+        encoded.clear();
+        let bytes = answers.capacity() * size_of::<(Answer, Cost)>() + encoded.capacity();
+        worker.spares.replies.put((answers, encoded), bytes);
     }
 
     /// Executes the commands on a store. `now` was read after the bundle arrived. Returns how many writes wait for replication: the

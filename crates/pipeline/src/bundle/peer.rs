@@ -57,15 +57,8 @@ pub fn divide(
     let settings =
         Settings { protocol, replica_reads: false, database, spans_shards: true, counts_lookups: batch.counts_lookups };
     let bundle = |commands: Bytes, positions| {
-        // Guess the number and size of the replies from the commands' size, which usually avoids a reallocation.
-        let capacity = (MAX_BATCH_COMMANDS.min(commands.len() / 32 + 1), MAX_ENCODED_BYTES.min(3 * commands.len()));
         let part = PeerPart { id: batch.id, from, positions, is_left_to_tail: false };
-        Bundle {
-            peer: Some(part),
-            numbering: batch.numbering,
-            groups: batch.groups,
-            ..Bundle::new(settings, commands, capacity)
-        }
+        Bundle { peer: Some(part), numbering: batch.numbering, groups: batch.groups, ..Bundle::new(settings, commands) }
     };
     if workers == 1 {
         return Ok([(0, bundle(batch.commands.clone(), Bytes::new()))].into());
@@ -73,6 +66,11 @@ pub fn divide(
     let commands = &batch.commands;
     let locator = store.and_then(|store| store.locator_for(database, true)).filter(|_| !commands.is_empty());
     let dictionary = store.and_then(|store| store.dictionary());
+    if let Some(worker) =
+        locator.zip(dictionary).and_then(|(locator, known)| only_worker(commands, locator, known, workers))
+    {
+        return Ok([(worker, bundle(commands.clone(), Bytes::new()))].into());
+    }
     let parts = locator
         .zip(dictionary)
         .and_then(|(locator, dictionary)| sort_by_worker(commands, locator, dictionary, workers));
@@ -95,6 +93,20 @@ fn may_have_other_shards(batch: &CommandBatch, database: Database, store: &Store
     routed_by > dictionary.version || ranges_of(&batch.commands, dictionary.locator(database)).any(is_regrouped)
 }
 
+/// The worker of all commands. `None` if they have several, or if any of them needs the router.
+fn only_worker(mut input: &[u8], locator: Locator<'_>, dictionary: &Dictionary, workers: usize) -> Option<usize> {
+    let mut only = None;
+    while !input.is_empty() {
+        let (range, length) = first_command(input, locator)?;
+        let worker = dictionary.worker_of(range, workers);
+        if *only.get_or_insert(worker) != worker {
+            return None;
+        }
+        input = &input[length..];
+    }
+    only
+}
+
 /// Each worker's commands, with their positions in `input`. `None` if there are too many, or if any of them needs the router.
 fn sort_by_worker(
     mut input: &[u8],
@@ -115,12 +127,13 @@ fn sort_by_worker(
 
 impl Bundle {
     /// The message with the replies, for a bundle from [`divide`]. None of them may still be waiting for replication.
-    pub fn into_replies(self) -> BatchReplies {
-        let Self { answers, encoded, settings: Settings { protocol, .. }, peer, .. } = self;
-        let PeerPart { id, positions, .. } = peer.expect("a peer has sent the bundle");
-        let (mut replies, mut values) = (Vec::with_capacity(answers.len()), Vec::new());
-        let mut output = Interleaved { original: encoded, taken: 0, merged: BytesMut::new() };
-        for (answer, cost) in answers {
+    pub fn take_replies(&mut self) -> BatchReplies {
+        let protocol = self.settings.protocol;
+        let PeerPart { id, positions, .. } = self.peer.take().expect("a peer has sent the bundle");
+        let mut replies = Vec::with_capacity(self.answers.len());
+        let mut values = Vec::new();
+        let mut output = Interleaved { original: std::mem::take(&mut self.encoded), taken: 0, merged: BytesMut::new() };
+        for (answer, cost) in self.answers.drain(..) {
             let length = match answer {
                 Answer::Encoded(span) => output.take_until(span.end),
                 Answer::Value(reply) if is_relayed_as_bytes(&reply) => output.insert(&reply, protocol),
@@ -136,7 +149,8 @@ impl Bundle {
                 lookups: (cost.lookups.hits, cost.lookups.misses),
             });
         }
-        BatchReplies { id, positions, replies, encoded: output.finish(), values }
+        self.encoded = output.finish();
+        BatchReplies { id, positions, replies, encoded: self.encoded.split().freeze(), values }
     }
 }
 
@@ -176,7 +190,7 @@ impl Interleaved {
         self.merged.len() - start
     }
 
-    fn finish(self) -> Bytes {
-        if self.merged.is_empty() { self.original } else { self.merged }.freeze()
+    fn finish(self) -> BytesMut {
+        if self.merged.is_empty() { self.original } else { self.merged }
     }
 }

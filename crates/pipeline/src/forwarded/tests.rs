@@ -17,7 +17,7 @@ fn waiting(count: usize) -> Bundle {
         spans_shards: true,
         counts_lookups: false,
     };
-    let mut bundle = Bundle::new(settings, Bytes::new(), (count, 0));
+    let mut bundle = Bundle::new(settings, Bytes::new());
     bundle.answers.resize_with(count, || (Answer::Waiting, Cost::default()));
     bundle
 }

@@ -18,7 +18,6 @@ use keyval_messages::batch::Positions;
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 use keyval_resp::borrow_arguments;
 use keyval_types::{FeatureLevel, RangeId};
-use smallvec::SmallVec;
 
 use super::{Round, Sent, Share, ShareState, Source};
 use crate::batch::{Batch, CHUNK_BYTES};
@@ -52,7 +51,9 @@ struct Assembly<'a, H> {
     locator: Locator<'a>,
     stages: Stages,
     order: Vec<Source>,
-    shares: SmallVec<[Share; 2]>,
+    shares: Vec<Share>,
+    /// An unused round, from which `order` and `shares` have their buffers. Taken when the first command is added.
+    spare: Option<Box<Round>>,
     commands: usize,
     /// How many bytes of the input the commands take.
     consumed: usize,
@@ -104,7 +105,8 @@ fn assemble_for<H: Host>(
         locator,
         stages: batch.stages().clone(),
         order: Vec::new(),
-        shares: SmallVec::new(),
+        shares: Vec::new(),
+        spare: None,
         commands: 0,
         consumed: 0,
         last_command: "",
@@ -143,10 +145,12 @@ impl<H: Host> Assembly<'_, H> {
         if self.has_reads && routing.is_numbered && self.shares.iter().any(has_forwarded_writes) {
             self.number_reads();
         }
-        Box::new(Round {
+        let mut input = self.spare.as_mut().map(|spare| std::mem::take(&mut spare.input)).unwrap_or_default();
+        input.extend_from_slice(&self.input[..self.consumed]);
+        let round = Round {
             routing,
             client: self.client,
-            input: BytesMut::from(&self.input[..self.consumed]),
+            input,
             reply_bytes: turn.expected_reply_bytes.div_ceil(self.order.len()),
             order: self.order,
             unsent: self.shares.len(),
@@ -157,7 +161,10 @@ impl<H: Host> Assembly<'_, H> {
             sent_at: turn.now.instant,
             outstanding: 0,
             is_abandoned: false,
-        })
+        };
+        let Some(mut reused) = self.spare else { return Box::new(round) };
+        *reused = round;
+        reused
     }
 
     /// Marks the forwarded reads that a write to their range or shard follows (guard G28 in docs/internals/protocol.md). A range is known only modulo
@@ -286,6 +293,11 @@ impl<H: Host> Assembly<'_, H> {
     fn add_share(&mut self, stage: u16, route: u16) -> usize {
         let rest = self.input.len() - self.consumed;
         if self.order.is_empty() {
+            self.spare = self.worker.spares.rounds.take();
+            if let Some(spare) = &mut self.spare {
+                self.order = std::mem::take(&mut spare.order);
+                self.shares = std::mem::take(&mut spare.shares);
+            }
             self.order.reserve_exact(MAX_BATCH_COMMANDS.min(rest.div_ceil(SHORT_COMMAND_BYTES)));
         }
         let room = rest.min(if stage == 0 { CHUNK_BYTES / 4 } else { LATE_BUNDLE_BYTES });
@@ -296,7 +308,7 @@ impl<H: Host> Assembly<'_, H> {
             contents: Contents::default(),
             numbered_reads: Positions::default(),
             numbering: None,
-            state: ShareState::Unsent(BytesMut::with_capacity(room)),
+            state: ShareState::Unsent(self.worker.spares.block(room)),
         });
         self.shares.len() - 1
     }

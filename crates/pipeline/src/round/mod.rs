@@ -15,7 +15,6 @@ use keyval_machines::forwarding::is_tail_of_pair;
 use keyval_messages::batch::{Numbering, Positions};
 use keyval_messages::chain::MAX_COPIED_BYTES;
 use keyval_types::{Instant, RangeId};
-use smallvec::SmallVec;
 
 pub(crate) use assembly::assemble;
 pub use replies::{Replies, Unpacked};
@@ -91,7 +90,7 @@ pub(crate) struct Round {
     input: BytesMut,
     /// Where each reply comes from, in the client's order.
     order: Vec<Source>,
-    shares: SmallVec<[Share; 2]>,
+    shares: Vec<Share>,
     has_per_key_read: bool,
     /// The expected size of a reply.
     reply_bytes: usize,
@@ -158,8 +157,10 @@ impl Round {
             spans_shards: forwards,
             counts_lookups: self.has_per_key_read,
         };
-        let reply_bytes = count * self.reply_bytes.min(MAX_COPIED_BYTES);
-        let mut bundle = Bundle::new(settings, commands.freeze(), (count, reply_bytes));
+        let mut bundle = Bundle::new(settings, worker.spares.carve(commands));
+        bundle.borrow_buffers(worker);
+        bundle.answers.reserve(count);
+        bundle.encoded.reserve(count * self.reply_bytes.min(MAX_COPIED_BYTES));
         (bundle.index, bundle.contents, bundle.own_tail) = (index, share.contents, own_tail);
         bundle.numbering = share.numbering;
         bundle.groups = groups;
@@ -214,6 +215,21 @@ impl Round {
 
     pub fn abandon(&mut self) {
         self.is_abandoned = true;
+    }
+
+    /// Gives the round's buffers back to the worker.
+    fn recycle(mut self: Box<Self>, worker: &mut WorkerState) {
+        for share in self.shares.drain(..) {
+            if let ShareState::Returned(bundle) = share.state {
+                bundle.recycle(worker);
+            }
+        }
+        self.input.clear();
+        self.order.clear();
+        let bytes = self.input.capacity()
+            + self.order.capacity() * size_of::<Source>()
+            + self.shares.capacity() * size_of::<Share>();
+        worker.spares.rounds.put(self, bytes);
     }
 
     /// Ends the round. Lost commands are sent again if they were sent less than `park` ago.

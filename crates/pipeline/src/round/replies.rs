@@ -18,6 +18,7 @@ use crate::bundle::{Answer, Bundle, Cost, Loss};
 use crate::host::Summary;
 use crate::resending::parse;
 use crate::routes::Destination;
+use crate::worker::WorkerState;
 
 /// The RESP header of a one-element array. Each single-key part of a split read, such as `MGET`, has a reply that starts with it.
 const ONE_ELEMENT: &[u8] = b"*1\r\n";
@@ -49,6 +50,11 @@ pub enum Unpacked {
 impl Replies {
     pub(super) fn new(round: Box<Round>, may_resend: bool) -> Self {
         Self { round, may_resend, next: 0, is_joinable: None, repeated_from: None }
+    }
+
+    /// Ends the round once all replies are taken, and lets the worker reuse its buffers.
+    pub fn finish(self, worker: &mut WorkerState) {
+        self.round.recycle(worker);
     }
 
     /// When the first commands were sent.

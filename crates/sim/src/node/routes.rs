@@ -19,7 +19,7 @@ use keyval_types::{NodeId, RangeId};
 /// The requests that belong to cross-range transactions, or to cross-range reads without locks.
 fn of_coordinators(requests: &[RangeRequest]) -> impl Iterator<Item = RangeRequest> {
     let is_own = |request: &&RangeRequest| {
-        matches!(request.operation, RangeOperation::Participant(_) | RangeOperation::Aged { .. })
+        matches!(request.operation, RangeOperation::Participant(_) | RangeOperation::Batch(..))
     };
     requests.iter().filter(is_own).cloned()
 }

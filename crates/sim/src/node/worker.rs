@@ -354,13 +354,13 @@ impl Node {
         }
     }
 
-    fn send_back(&mut self, origin: Origin, bundle: Bundle, out: &mut Vec<Output>) {
+    fn send_back(&mut self, origin: Origin, mut bundle: Bundle, out: &mut Vec<Output>) {
         match origin {
             Origin::Session(id) => self.post_to_session(id, WorkerInput::Executed(id, bundle)),
             Origin::Peer(connection) => {
                 out.push(Output::SendBack(
                     connection,
-                    NodeMessage::Batch(BatchMessage::Replies(bundle.into_replies())),
+                    NodeMessage::Batch(BatchMessage::Replies(bundle.take_replies())),
                 ));
             }
         }

@@ -16,10 +16,10 @@ use crate::world::{Teller, Watch, WatchAction, WatchHit, World};
 
 /// The requests of the cross-range transaction protocol at which a fault can strike. Repeated entries are more likely.
 const STEPS: [&str; 12] =
-    ["run", "run", "run", "validate", "prepare", "prepare", "prepare", "commit", "commit", "apply", "abort", "forget"];
+    ["run", "run", "run", "validate", "prepare", "prepare", "prepare", "prepare", "apply", "apply", "abort", "forget"];
 
-/// The requests that a slow link may hold back. `aged` is a part of a read without locks.
-const DELAYED_STEPS: [&str; 7] = ["run", "aged", "aged", "validate", "prepare", "apply", "abort"];
+/// The requests that a slow link may hold back. `snapshot` is a part of a read without locks.
+const DELAYED_STEPS: [&str; 7] = ["run", "snapshot", "snapshot", "validate", "prepare", "apply", "abort"];
 
 /// A head gives up the locks of a silent coordinator within this many failure timeouts.
 const FENCED_WITHIN: u32 = 5;
@@ -39,7 +39,7 @@ impl Nemesis {
     /// Injects a fault at one step of a transaction.
     pub(super) fn disrupt_transaction(&mut self, world: &mut World) -> Option<()> {
         let (delay, timeout) = (world.network.weather.delay.1, world.current_settings().timing.failure_timeout);
-        match self.random.gen_range(0..9) {
+        match self.random.gen_range(0..11) {
             0 => {
                 let step = *DELAYED_STEPS.choose(&mut self.random)?;
                 let longest = *[delay * 30, timeout * 2].choose(&mut self.random)?;
@@ -47,9 +47,10 @@ impl Nemesis {
             }
             // The head must have time to find its intent overdue, and to ask the primary range.
             1 => self.delay_request(world, "apply", (timeout, timeout * 2)),
-            2 => self.overtake_commit(world),
-            3 => lose_commit_reply(world),
+            2 => self.fence_prepare(world),
+            3 => lose_prepare_reply(world),
             4 => overtake_prepare(world),
+            5 | 6 => self.strand_intents(world),
             _ => self.disrupt_steps(world),
         }
     }
@@ -63,21 +64,30 @@ impl Nemesis {
         Some(())
     }
 
-    /// Holds back a `Commit` until its head has been asked for the transaction's outcome (guard T9 in docs/internals/protocol.md). Either the
-    /// coordinator asks on a new connection, or it freezes and a head with an intent asks.
-    fn overtake_commit(&mut self, world: &mut World) -> Option<()> {
-        let (coordinator, head) = hold_next(world, "commit")?;
+    /// Holds back a prepare until recovery has asked for it (guard T9 in docs/internals/protocol.md). The coordinator cannot prevent
+    /// that, because its router stands still.
+    fn fence_prepare(&mut self, world: &mut World) -> Option<()> {
+        let (coordinator, head) = hold_next(world, "prepare")?;
         let timeout = world.current_settings().timing.failure_timeout;
-        if self.random.gen_ratio(2, 3) {
-            world.reset(coordinator, head);
-            world.network.exempt_new_connections(coordinator, head);
-        } else {
-            world.pause(coordinator);
-            let until = world.now() + between(&mut self.random, (timeout, timeout * FENCED_WITHIN));
-            self.wait(world, until);
-            self.undo.push((until + timeout, Undo::Resume(coordinator)));
+        let span = between(&mut self.random, (timeout, timeout * FENCED_WITHIN));
+        world.stall(coordinator, MachineId::Door, span);
+        let until = world.now() + (span - timeout / 2);
+        self.wait(world, until);
+        world.release(coordinator, head);
+        Some(())
+    }
+
+    /// Kills a coordinator whose prepare or apply has not reached one of its heads, so that recovery must finish the transaction
+    /// (guards T19 and T20).
+    fn strand_intents(&mut self, world: &mut World) -> Option<()> {
+        let step = *["prepare", "apply"].choose(&mut self.random)?;
+        let (coordinator, head) = hold_next(world, step)?;
+        world.advance(between(&mut self.random, (Duration::ZERO, world.network.weather.delay.1 * 4)));
+        if world.places[coordinator.0].runs() {
+            self.kill(world, coordinator, true);
         }
-        world.wait_for(Watch::anywhere(WatchAction::Hears, "status"), timeout);
+        let until = world.now() + world.current_settings().timing.failure_timeout * 3;
+        self.wait(world, until);
         world.release(coordinator, head);
         Some(())
     }
@@ -87,9 +97,10 @@ impl Nemesis {
     fn disrupt_steps(&mut self, world: &mut World) -> Option<()> {
         let step = *STEPS.choose(&mut self.random)?;
         self.disrupt_step(world, step)?;
-        // Sometimes also strike at the `status` request, which asks for the outcome of the interrupted transaction.
+        // Sometimes also strike at a request that asks for the outcome of the interrupted transaction.
         if self.random.gen_ratio(1, 3) {
-            self.disrupt_step(world, "status");
+            let step = *["status", "probe", "cancel"].choose(&mut self.random)?;
+            self.disrupt_step(world, step);
         }
         Some(())
     }
@@ -161,12 +172,12 @@ fn overtake_prepare(world: &mut World) -> Option<()> {
     Some(())
 }
 
-/// Breaks a coordinator's connection just after its `Commit` has arrived, so that it does not learn the outcome (guard T8 in
+/// Breaks a coordinator's connection just after its prepare has arrived, so that it does not learn the outcome (guard T8 in
 /// docs/internals/protocol.md).
-fn lose_commit_reply(world: &mut World) -> Option<()> {
-    let (coordinator, head) = hold_next(world, "commit")?;
+fn lose_prepare_reply(world: &mut World) -> Option<()> {
+    let (coordinator, head) = hold_next(world, "prepare")?;
     world.release(coordinator, head);
-    world.wait_for(Watch::anywhere(WatchAction::Hears, "commit"), STEP_WITHIN)?;
+    world.wait_for(Watch::anywhere(WatchAction::Hears, "prepare"), STEP_WITHIN)?;
     world.reset(coordinator, head);
     Some(())
 }
@@ -178,7 +189,8 @@ pub(super) fn check_released(world: &mut World, waits_for_decisions: bool) {
     let within = world.current_settings().timing.failure_timeout * UNLOCKED_WITHIN;
     check_gone(world, within, World::locks);
     if waits_for_decisions {
-        check_gone(world, FORGOTTEN_WITHIN, |world| world.ledger_records(Ledger::Decisions));
+        let tables = [Ledger::Decisions, Ledger::Fences];
+        check_gone(world, FORGOTTEN_WITHIN, |world| tables.into_iter().find_map(|table| world.ledger_records(table)));
     }
 }
 
@@ -200,7 +212,7 @@ mod tests {
         for is_stuck in [false, true] {
             let mut world = World::of_three_nodes();
             world.add_spanning_teller(Method::SPANNING);
-            world.wait_for(Watch::anywhere(WatchAction::Says, "commit"), Duration::from_secs(60)).expect("a commit");
+            world.wait_for(Watch::anywhere(WatchAction::Says, "apply"), Duration::from_secs(60)).expect("a commit");
             world.stop_clients();
             if is_stuck {
                 world.hosts().for_each(|host| world.pause(host));

@@ -4,13 +4,12 @@
 //! snapshot has no intents, because a paused head finishes them first (guard T13 in docs/internals/protocol.md). An export waits for the
 //! mesh to resolve them, and the readers of archives resolve them here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use keyval_engine::commands::{ChangeLog, cross_range};
+use keyval_engine::commands::ChangeLog;
+use keyval_engine::commands::cross_range::StoredIntent;
 use keyval_engine::keyspace::{Keyspace, Ledger};
-use keyval_messages::cross_range::Intent;
 use keyval_types::RangeId;
-use keyval_wire::codec;
 
 /// Identifies the cross-range transactions that have unapplied changes (intents) in this keyspace.
 pub fn names(keyspace: &Keyspace) -> BTreeSet<Vec<u8>> {
@@ -26,29 +25,93 @@ pub struct Resolution {
     pub undecidable: usize,
 }
 
-/// Applies the stored changes (intents) of each cross-range transaction that committed. The commit decision is in the
-/// transaction's primary range, which `read` loads, once for each such range.
-pub fn resolve(keyspace: &mut Keyspace, mut read: impl FnMut(RangeId) -> Option<Keyspace>) -> Resolution {
-    let decode = |(name, stored): (&[u8], &[u8])| Some((name.to_vec(), codec::decode::<Intent>(stored).ok()?));
-    let mut intents: Vec<_> = keyspace.ledger(Ledger::Intents).filter_map(decode).collect();
-    intents.sort_by_key(|(_, intent)| intent.primary);
-    let mut resolution = Resolution { applied: 0, undecidable: names(keyspace).len() - intents.len() };
-    for intents in intents.chunk_by(|(_, one), (_, next)| one.primary == next.primary) {
-        let Some(primary) = read(intents[0].1.primary) else {
-            resolution.undecidable += intents.len();
-            continue;
-        };
-        for (_, intent) in intents.iter().filter(|(name, _)| primary.ledger_get(Ledger::Decisions, name).is_some()) {
-            apply(intent, keyspace);
-            resolution.applied += 1;
+/// What a range has of one transaction.
+#[derive(Clone, Debug)]
+enum Record {
+    Decision,
+    /// With the range to ask next, and the anchors if this range is one.
+    Intent {
+        parent: RangeId,
+        anchors: Vec<RangeId>,
+    },
+    Damaged,
+}
+
+/// The records of the ranges that have been read, by the name of their transaction. None for a range that cannot be read.
+struct Ledgers<R> {
+    read: R,
+    ranges: BTreeMap<RangeId, Option<BTreeMap<Vec<u8>, Record>>>,
+}
+
+impl<R: FnMut(RangeId) -> Option<Keyspace>> Ledgers<R> {
+    fn record(&mut self, range: RangeId, name: &[u8]) -> Option<Record> {
+        match self.ranges.entry(range).or_insert_with(|| (self.read)(range).as_ref().map(records)) {
+            Some(records) => records.get(name).cloned(),
+            None => Some(Record::Damaged),
+        }
+    }
+
+    /// Whether a transaction has committed, as the mesh would decide it (guard T19). None if that cannot be known.
+    fn has_committed(&mut self, mut range: RangeId, name: &[u8]) -> Option<bool> {
+        // The parent of any range is an anchor, and that of an anchor is the primary range.
+        for _ in 0..2 {
+            match self.record(range, name) {
+                None => return Some(false),
+                Some(Record::Decision) => return Some(true),
+                Some(Record::Damaged) => return None,
+                Some(Record::Intent { parent, .. }) if parent != range => range = parent,
+                Some(Record::Intent { anchors, .. }) => return self.have_prepared(&anchors, name),
+            }
+        }
+        None
+    }
+
+    fn have_prepared(&mut self, anchors: &[RangeId], name: &[u8]) -> Option<bool> {
+        let records: Vec<_> = anchors.iter().map(|anchor| self.record(*anchor, name)).collect();
+        match () {
+            () if records.iter().any(|record| matches!(record, Some(Record::Decision))) => Some(true),
+            () if records.iter().any(Option::is_none) => Some(false),
+            () if records.iter().any(|record| matches!(record, Some(Record::Damaged))) => None,
+            () => Some(true),
+        }
+    }
+}
+
+fn records(keyspace: &Keyspace) -> BTreeMap<Vec<u8>, Record> {
+    let intent = |stored: &[u8]| {
+        StoredIntent::parse(&StoredIntent::upgrade(stored)).map_or(Record::Damaged, |intent| Record::Intent {
+            parent: intent.header.parent,
+            anchors: intent.participants().into_iter().flat_map(|it| it.anchors.iter()).collect(),
+        })
+    };
+    let intents = keyspace.ledger(Ledger::Intents).map(|(name, stored)| (name.to_vec(), intent(stored)));
+    intents.chain(keyspace.ledger(Ledger::Decisions).map(|(name, _)| (name.to_vec(), Record::Decision))).collect()
+}
+
+/// Applies the stored changes (intents) of each cross-range transaction that committed. The records that tell are in other
+/// ranges, which `read` loads, each at most once.
+pub fn resolve(keyspace: &mut Keyspace, read: impl FnMut(RangeId) -> Option<Keyspace>) -> Resolution {
+    let copy = |(name, stored): (&[u8], &[u8])| (name.to_vec(), StoredIntent::upgrade(stored).into_owned());
+    let intents: Vec<_> = keyspace.ledger(Ledger::Intents).map(copy).collect();
+    let mut ledgers = Ledgers { read, ranges: BTreeMap::new() };
+    let mut resolution = Resolution::default();
+    for (name, record) in &intents {
+        let intent = StoredIntent::parse(record);
+        match intent.and_then(|intent| Some((intent, ledgers.has_committed(intent.header.parent, name)?))) {
+            Some((intent, true)) => {
+                apply(intent, keyspace);
+                resolution.applied += 1;
+            }
+            Some((_, false)) => {}
+            None => resolution.undecidable += 1,
         }
     }
     resolution
 }
 
-fn apply(intent: &Intent, keyspace: &mut Keyspace) {
+fn apply(intent: StoredIntent<'_>, keyspace: &mut Keyspace) {
     let mut log = ChangeLog::default();
-    cross_range::apply(&intent.changes, &[], keyspace, &mut log);
+    intent.apply(keyspace, &mut log);
     let changes = log.to_changes();
     log.roll_back(keyspace);
     changes.iter().for_each(|change| keyspace.apply(change));
@@ -56,8 +119,10 @@ fn apply(intent: &Intent, keyspace: &mut Keyspace) {
 
 #[cfg(test)]
 mod tests {
+    use keyval_engine::commands::cross_range::{Draft, IntentHeader, Participants};
     use keyval_messages::chain::{Change, Value};
-    use keyval_messages::cross_range::LockSet;
+    use keyval_messages::cross_range::{Intent, LockSet};
+    use keyval_wire::codec;
 
     use super::*;
 
@@ -81,5 +146,37 @@ mod tests {
         let read = |range| (range == RangeId(1)).then(|| with_records(Ledger::Decisions, &[("committed", Vec::new())]));
         assert_eq!(resolve(&mut keyspace, read), Resolution { applied: 1, undecidable: 2 });
         assert_eq!(keyspace.keys().map(|entry| entry.to_key()).collect::<Vec<_>>(), ["committed"]);
+    }
+
+    /// An intent of the transaction "t", whose anchors are the ranges 1, which is the primary one, and 2.
+    fn prepared(parent: u16) -> Keyspace {
+        let anchors = [RangeId(1), RangeId(2)];
+        let mut participants = Vec::new();
+        Participants::put(anchors[0], anchors.into_iter(), &anchors, &mut participants);
+        let mut draft = Draft::default();
+        draft.changes.push(Change::Put("key".into(), Value { data: "v".into(), expires_ms: None }));
+        let mut record = Vec::new();
+        draft.put_intent(IntentHeader { parent: RangeId(parent), participants: &participants }, &mut record);
+        with_records(Ledger::Intents, &[("t", record)])
+    }
+
+    #[test]
+    fn an_intent_without_a_decision_is_applied_if_every_anchor_has_prepared() {
+        let decided = || Some(with_records(Ledger::Decisions, &[("t", Vec::new())]));
+        let cases = [
+            (1, [Some(prepared(1)), Some(prepared(1))], (1, 0)),
+            (2, [Some(prepared(1)), Some(prepared(1))], (1, 0)),
+            (1, [Some(prepared(1)), decided()], (1, 0)),
+            (2, [decided(), Some(prepared(1))], (1, 0)),
+            (1, [Some(prepared(1)), Some(Keyspace::new())], (0, 0)),
+            (2, [Some(Keyspace::new()), Some(prepared(1))], (0, 0)),
+            (1, [Some(prepared(1)), None], (0, 1)),
+        ];
+        for (index, (parent, anchors, (applied, undecidable))) in cases.into_iter().enumerate() {
+            let mut keyspace = prepared(parent);
+            let resolution = resolve(&mut keyspace, |range| anchors[usize::from(range.0) - 1].clone());
+            assert_eq!(resolution, Resolution { applied, undecidable }, "case {index}");
+            assert_eq!(keyspace.len(), applied, "case {index}");
+        }
     }
 }

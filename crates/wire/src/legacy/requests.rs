@@ -19,7 +19,7 @@ use bytes::Bytes;
 use keyval_messages::client::{self, CommandArgs, Reply, Request};
 use keyval_messages::cross_range::REQUEST_NAME;
 use keyval_messages::request::{
-    BlockingStep, NotApplied, Outcome, RangeOperation, RangeRequest, RelayMessage, TransactionId, WaiterId,
+    BatchKind, BlockingStep, NotApplied, Outcome, RangeOperation, RangeRequest, RelayMessage, TransactionId, WaiterId,
 };
 use keyval_messages::response::{Rejection, Response};
 use keyval_messages::write_id::WriteId;
@@ -116,6 +116,8 @@ fn header_of(operation: RangeOperation, command: &[Bytes]) -> Vec<Bytes> {
         RangeOperation::Participant(payload) => vec![REQUEST_NAME.into(), payload],
         RangeOperation::Aged { is_first } => vec!["AGED".into(), if is_first { "first" } else { "again" }.into()],
         RangeOperation::ListMoving { cursor, count } => vec!["MOVING".into(), decimal(cursor), decimal(count)],
+        // Only the adapters of the released types see this form.
+        RangeOperation::Batch(kind, payload) => vec!["BATCH".into(), decimal(kind as u8), payload],
         RangeOperation::KeyCount => vec!["KEYCOUNT".into()],
         RangeOperation::Pull(keys) => std::iter::once("PULL".into()).chain(keys).collect(),
         RangeOperation::CountSlots(ranges) => {
@@ -166,6 +168,9 @@ fn operation_of(words: &[Bytes]) -> Option<(RangeOperation, usize)> {
         (b"AGED", [which, ..]) => Some((RangeOperation::Aged { is_first: which == "first" }, 2)),
         (b"MOVING", [cursor, count]) => {
             Some((RangeOperation::ListMoving { cursor: parse(cursor)?, count: parse(count)? }, 3))
+        }
+        (b"BATCH", [kind, payload]) => {
+            Some((RangeOperation::Batch(*BatchKind::ALL.get(parse::<usize>(kind)?)?, payload.clone()), 3))
         }
         (b"KEYCOUNT", []) => Some((RangeOperation::KeyCount, 1)),
         (b"PULL", keys) => Some((RangeOperation::Pull(keys.to_vec()), words.len())),

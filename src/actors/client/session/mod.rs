@@ -63,6 +63,7 @@ use crate::actors::state::client_meter::Buffers;
 use crate::actors::state::clients::Client;
 use crate::actors::state::messages::Evict;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
+use crate::actors::store::bundle::SessionAddress;
 use crate::actors::store::waiting::ReplyInbox;
 use crate::actors::store::worker::{BufferKind, Worker};
 use crate::io::streams::{Reader, Stream, Writer};
@@ -159,6 +160,8 @@ pub struct Session {
     reply_cache: Rc<RefCell<ReplyCache>>,
     worker: Rc<Worker>,
     reply_inbox: Rc<ReplyInbox>,
+    /// Where other workers send its bundles back to. Made when it is first needed.
+    address: Option<SessionAddress>,
     output: BytesMut,
     /// The peak length of `output` since it was last empty. That memory is still allocated.
     longest: usize,
@@ -232,6 +235,7 @@ impl Session {
             reply_cache,
             worker,
             reply_inbox: Rc::default(),
+            address: None,
             output: BytesMut::new(),
             longest: 0,
             last_write_bytes: 0,
@@ -466,6 +470,10 @@ impl ActorFuture<Session> for Settling {
             session.advance(context);
             // While commands are out at other workers or nodes, these replies wait to be written together with theirs.
             session.answered |= !session.pipeline.has_round();
+        }
+        while let Some(bundle) = session.reply_inbox.take_bundle() {
+            session.pipeline.on_bundle(bundle);
+            session.advance(context);
         }
         if session.must_buffer_input() {
             return Poll::Pending;

@@ -13,7 +13,7 @@ use keyval_types::Now;
 use super::Session;
 use crate::actors::client::router::{Answers, Submit};
 use crate::actors::runtime::mailbox::deliver;
-use crate::actors::store::bundle::{Execute, Executed, Origin, SessionAddress};
+use crate::actors::store::bundle::{Execute, Executed, Origin};
 
 /// A batch with very many arguments goes to the router in parts, with this pause between them so that other clients are served.
 /// The runtime rounds it up to a millisecond.
@@ -23,15 +23,12 @@ impl Session {
     /// Does whatever the pipeline is ready for.
     pub(super) fn advance(&mut self, context: &mut Context<Self>) {
         self.statistics.note_submitted();
-        let (time, mut address) = (OnceCell::new(), None);
+        let time = OnceCell::new();
         loop {
             let now = || *time.get_or_init(|| self.node.now());
             let step = self.pipeline.next_step(|| now().instant, &mut self.worker.pipelines.borrow_mut());
             match step {
-                Some(Step::Send(to, bundle)) => {
-                    let address = address.get_or_insert_with(|| Arc::new(context.address().recipient()));
-                    self.send(bundle, to, address.clone(), now());
-                }
+                Some(Step::Send(to, bundle)) => self.send(bundle, to, now(), context),
                 Some(Step::Unpack(replies)) => self.unpack(replies, now(), context),
                 Some(Step::Submit(requests)) => self.submit(requests, context),
                 Some(Step::Replan(pause)) => Self::replan_after(pause, context),
@@ -40,11 +37,12 @@ impl Session {
         }
     }
 
-    fn send(&mut self, bundle: Bundle, to: Destination, session: SessionAddress, now: Now) {
+    fn send(&mut self, bundle: Bundle, to: Destination, now: Now, context: &mut Context<Self>) {
         match to {
-            Destination::Peer(peer) => self.worker.forward(session, bundle, peer, now.instant),
+            Destination::Peer(peer) => self.worker.forward(self.reply_inbox.clone(), bundle, peer, now.instant),
             Destination::Worker(worker) => {
-                let execute = Execute { origin: Origin::Session(session), bundle };
+                let session = self.address.get_or_insert_with(|| Arc::new(context.address().recipient()));
+                let execute = Execute { origin: Origin::Session(session.clone()), bundle };
                 if worker != self.worker.number {
                     deliver(&self.worker.stores[worker], execute);
                 } else if let Some(done) = execute.run(&self.worker, now) {
@@ -78,6 +76,7 @@ impl Session {
                 }
             }
         }
+        replies.finish(&mut self.worker.pipelines.borrow_mut());
         self.statistics.note_submitted();
         self.answered = true;
     }

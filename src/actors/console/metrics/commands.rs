@@ -21,6 +21,12 @@ pub fn encode(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Resu
     out.counter("keyspace_misses", "Reads that did not find their key.", facts.misses)?;
     let tail_replies = node.sum(|stats| &stats.tail_replies);
     out.counter("tail_replies", "Forwarded writes that this node answered from its own replica.", tail_replies)?;
+    let thread_changes = node.sum(|stats| &stats.thread_changes);
+    out.counter(
+        "thread_changes",
+        "Batches of commands, writes or replies passed between this node's workers.",
+        thread_changes,
+    )?;
 
     let commands = command_stats(node);
     let series = |count: fn(&CommandStats) -> u64| commands.iter().map(move |(name, stats)| (*name, count(stats)));

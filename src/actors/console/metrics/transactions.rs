@@ -24,6 +24,12 @@ pub fn encode(out: &mut Output<'_>, node: &Node) -> fmt::Result {
     out.counter("lock_operations", "Checks of a request against the locks of transactions on this node.", operations)?;
     let requests = node.sum(|stats| &stats.transaction_requests);
     out.counter("transaction_requests", "Requests of coordinators that this node's heads received.", requests)?;
+    let writes = node.sum(|stats| &stats.transaction_writes);
+    out.counter(
+        "transaction_writes",
+        "Replicated writes with which this node's heads prepared and ended them.",
+        writes,
+    )?;
     let delayed = node.sum(|stats| &stats.lock_waits);
     out.counter("cross_range_delayed_commands", "Other commands that waited for a transaction on this node.", delayed)
 }

@@ -9,12 +9,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{Change, ChangeRef, DataRef};
+use keyval_messages::changes::put_change;
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{LockSet, LockToken};
 use keyval_messages::pubsub::Publication;
 use keyval_types::{Now, RangeId};
 
 use super::failure::MAX_BYTES;
+use super::intent::IntentHeader;
 use super::pages::{Page, large_keys};
 use super::placeholders::{self, Base, id_of, size_of_changes, stage};
 use super::protocol::{Plan, Step, StepResult};
@@ -188,6 +190,13 @@ impl Draft {
     /// The keys that the draft depends on.
     pub fn locks(&self) -> LockSet {
         if self.locks_all { LockSet::All } else { LockSet::Keys(self.keys.clone()) }
+    }
+
+    /// Appends the record of the intent that the draft becomes.
+    pub fn put_intent(&self, header: IntentHeader<'_>, record: &mut Vec<u8>) {
+        let keys = (!self.locks_all).then(|| self.keys.iter().map(|key| &key[..]));
+        header.put(keys, &self.messages, record);
+        self.changes.iter().for_each(|change| put_change(record, change.into()));
     }
 
     /// Those of the keys that the draft does not depend on yet.

@@ -36,6 +36,17 @@ impl JoinedKeys {
         call.keys().take(MAX_OBSERVED_STEPS).for_each(|key| witness.add(key, map));
         witness.finish()
     }
+
+    /// The same for the keys of database 0 that a command or an `EXEC` has used, unless the request is no evidence.
+    pub(super) fn of_request<'k>(
+        request: Args<'_>,
+        keys: impl Iterator<Item = &'k [u8]>,
+        map: Locator<'_>,
+    ) -> Option<Self> {
+        let mut witness = Witness::of(request)?;
+        keys.take(MAX_OBSERVED_STEPS).for_each(|key| witness.add(key, map));
+        witness.finish()
+    }
 }
 
 /// Collects the keys of one run of a transaction.

@@ -11,21 +11,28 @@
 //! While key groups change, `pulls` brings each key to its new range before a step uses it, and `whereabouts` remembers what the attempt
 //! has found. `usage` carries a key's idle time along. `evidence` notes which keys would gain from a group.
 //!
-//! On each head, a [`Draft`] runs the steps and keeps their changes out of the keyspace until the commit. Locks and the commit protocol
-//! are in `keyval-machines`.
+//! On each head, a [`Draft`] runs the steps and keeps their changes out of the keyspace until they become an `intent`. Locks and the
+//! commit protocol are in `keyval-machines`, and [`batch`] has the requests of that protocol.
+//!
+//! Commands that need no other range's data take no steps. A [`Division`] assigns them to their ranges, where a [`Trial`] makes them
+//! an intent at once.
 //!
 //! Imports point one way: from the commands to `executor`, then to `lookahead`, `draft` and `protocol`, and last to `failure`. This file
 //! only exports.
 
 mod algebra;
+pub mod batch;
 mod compose;
 mod databases;
+mod division;
 mod documents;
 mod draft;
+mod encoding;
 mod evidence;
 mod executor;
 mod failure;
 mod gather;
+mod intent;
 mod job;
 mod layout;
 mod lookahead;
@@ -42,14 +49,18 @@ mod split;
 mod staging;
 #[cfg(test)]
 mod tests;
+mod trial;
 mod usage;
 mod whereabouts;
 mod whole;
 
+pub use division::Division;
 pub use draft::{Draft, Environment, locks_of, steps_to_run};
+pub use encoding::{Participants, RangeList};
 pub use evidence::JoinedKeys;
 pub use executor::execute;
 pub use failure::{Failure, MAX_BYTES, MAX_KEYS, too_large, too_many_keys};
+pub use intent::{IntentHeader, StoredIntent, has_lock, lock_name, put_locks, record_name};
 pub use job::{Executed, Finished, Job};
 pub use layout::Layout;
 pub use oversized::{is_oversized, is_oversized_by, may_be_oversized};
@@ -59,8 +70,8 @@ pub use placeholders::apply;
 pub use protocol::{ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
 pub use ranges::{Ranges, Results, Work};
 pub use reach::{Confinement, Footprint, any_range, exec_request, may_escape, watched_ranges, widen};
-pub use split::SplitCommand;
-pub use staging::{Garbage, release_staged};
+pub use staging::Garbage;
+pub use trial::Trial;
 
 pub(super) use databases::{COMMANDS, needs_client_port};
 pub(super) use oversized::is_too_large_to_copy;

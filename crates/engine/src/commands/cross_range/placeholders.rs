@@ -10,7 +10,7 @@ use keyval_messages::pubsub::Publication;
 
 use super::pages::put_element;
 use super::usage;
-use crate::commands::ChangeLog;
+use crate::commands::{ChangeLog, Keyspaces};
 use crate::keyspace::collection::{CollectionId, Stored};
 use crate::keyspace::{Entry, Keyspace, Kind};
 
@@ -43,19 +43,31 @@ impl Base {
         }
     }
 
-    /// The portable form of changes that follow those for which this base was returned. The ledger is left out.
+    /// The portable form of changes that follow those for which this base was returned.
     pub(super) fn capture<'a>(&mut self, changes: impl Iterator<Item = ChangeRef<'a>>) -> Vec<Change> {
-        let is_data = |change: &ChangeRef<'_>| id_of(*change).is_none_or(|id| !id.is_reserved());
-        let capture = |change: ChangeRef<'_>| match id_of(change).filter(|id| id.serial() >= self.0) {
-            Some(id) => with_id(change, CollectionId::placeholder(id.serial() - self.0, id.kind())),
-            None => {
-                if matches!(change, ChangeRef::Clear) {
-                    *self = Self::AFTER_FLUSH;
+        let mut captured = Vec::new();
+        self.for_each_portable(changes, |change| captured.push(change.to_change()));
+        captured
+    }
+
+    /// Like [`Base::capture`], without copying the changes. The ledger is left out.
+    pub(super) fn for_each_portable<'a>(
+        &mut self,
+        changes: impl Iterator<Item = ChangeRef<'a>>,
+        mut each: impl FnMut(ChangeRef<'_>),
+    ) {
+        for change in changes {
+            match id_of(change) {
+                Some(id) if id.is_reserved() => {}
+                Some(id) if id.serial() >= self.0 => {
+                    each((&with_id(change, CollectionId::placeholder(id.serial() - self.0, id.kind()))).into());
                 }
-                change.to_change()
+                _ => each(change),
             }
-        };
-        changes.filter(is_data).map(capture).collect()
+            if matches!(change, ChangeRef::Clear) {
+                *self = Self::AFTER_FLUSH;
+            }
+        }
     }
 }
 
@@ -68,16 +80,25 @@ pub fn apply(changes: &[Change], messages: &[Publication], keyspace: &mut Keyspa
 /// Adds portable changes to a transaction's log.
 pub(super) fn stage(changes: &[Change], keyspace: &mut Keyspace, log: &mut ChangeLog) -> Base {
     log.apply_early(keyspace);
-    let mut base = Base::of(keyspace);
-    for change in changes.iter().map(ChangeRef::from) {
+    stage_in(changes.iter().map(ChangeRef::from), keyspace, log)
+}
+
+/// Like [`stage`], in the range that `log` has entered. That range must reflect all earlier changes to its keys.
+pub(super) fn stage_in<'a>(
+    changes: impl Iterator<Item = ChangeRef<'a>>,
+    keyspaces: &mut impl Keyspaces,
+    log: &mut ChangeLog,
+) -> Base {
+    let mut base = Base::of(keyspaces.keyspace(log.range));
+    for change in changes {
         if usage::is_note(change) {
-            log.apply_early(keyspace);
-            usage::restore(change, keyspace);
+            log.apply_early(keyspaces);
+            usage::restore(change, keyspaces.keyspace_mut(log.range));
             continue;
         }
         match id_of(change).and_then(|id| id.resolve(base.0)) {
-            Some(id) => log.push((&with_id(change, id)).into(), keyspace),
-            None => log.push(change, keyspace),
+            Some(id) => log.push((&with_id(change, id)).into(), keyspaces),
+            None => log.push(change, keyspaces),
         }
         if matches!(change, ChangeRef::Clear) {
             base = Base::AFTER_FLUSH;

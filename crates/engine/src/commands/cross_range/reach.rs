@@ -12,6 +12,7 @@ use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
 use keyval_types::{Database, RangeId, Slot};
+use smallvec::SmallVec;
 use twox_hash::XxHash3_64;
 
 use crate::commands::generic::{CopyOptions, database_number};
@@ -176,7 +177,7 @@ const MAX_FOOTPRINT_KEYS: usize = 256;
 #[derive(Debug, Default)]
 pub struct Footprint {
     /// Hashes of the keys that it names. A script that names none counts as a key itself.
-    pub keys: Vec<u64>,
+    pub keys: SmallVec<[u64; 16]>,
     /// Whether it checks watched keys, which only the first transaction of a group can do.
     pub has_watches: bool,
 }
@@ -185,8 +186,9 @@ impl Footprint {
     /// The footprint of a request for a spanning range. A reader and a writer share no hashes.
     pub fn of(request: &RangeRequest) -> Self {
         let args = arg_list(&request.words);
-        let commands = transaction::queued_commands(Args(&args)).unwrap_or_else(|| vec![Args(&args)]);
-        let keys = commands.into_iter().filter_map(Call::new).flat_map(|call| {
+        let queued = transaction::queued_commands(Args(&args));
+        let single = queued.is_none().then_some(Args(&args));
+        let keys = queued.into_iter().flatten().chain(single).filter_map(Call::new).flat_map(|call| {
             let is_keyless_script = call.command.work.is_compound && call.first_key().is_none();
             call.keys().chain(is_keyless_script.then(|| call.args.0[1]))
         });

@@ -14,7 +14,7 @@ type Parts = Vec<(RangeId, Vec<Bytes>)>;
 
 /// What is needed to join the replies to the parts of a command.
 #[derive(Debug)]
-pub struct SplitCommand {
+pub(super) struct SplitCommand {
     join: Join,
     /// For each key of the command, the index of the part that has it.
     part_of_key: Vec<u16>,

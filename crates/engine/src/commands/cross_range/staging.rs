@@ -65,7 +65,7 @@ impl Staged {
 
     /// Records in the ledger which of the collections an intent with these changes refers to.
     pub fn protect(&self, changes: &[Change], log: &mut ChangeLog) {
-        for id in headers(changes).filter(|id| self.0.contains(id)) {
+        for id in headers(changes.iter().map(ChangeRef::from)).filter(|id| self.0.contains(id)) {
             log.put_ledger(Ledger::Locks, &ledger_name(id), b"");
         }
     }
@@ -76,8 +76,8 @@ fn elements(keyspace: &Keyspace, id: CollectionId) -> KeyedElements<'_> {
 }
 
 /// The large collections that changes give to keys.
-fn headers(changes: &[Change]) -> impl Iterator<Item = CollectionId> {
-    changes.iter().filter(|change| matches!(change, Change::PutCollection(..))).filter_map(|it| id_of(it.into()))
+fn headers<'a>(changes: impl Iterator<Item = ChangeRef<'a>>) -> impl Iterator<Item = CollectionId> {
+    changes.filter(|change| matches!(change, ChangeRef::PutCollection(..))).filter_map(id_of)
 }
 
 /// The name of a collection's record in [`Ledger::Locks`]. The names of locked keys have another prefix.
@@ -90,7 +90,11 @@ fn has_intent(keyspace: &Keyspace, id: CollectionId) -> bool {
 }
 
 /// Ends the protection of the collections that an intent with these changes has staged.
-pub fn release_staged(changes: &[Change], keyspace: &Keyspace, log: &mut ChangeLog) {
+pub(super) fn release_staged<'a>(
+    changes: impl Iterator<Item = ChangeRef<'a>>,
+    keyspace: &Keyspace,
+    log: &mut ChangeLog,
+) {
     for id in headers(changes).filter(|id| has_intent(keyspace, *id)) {
         log.delete_ledger(Ledger::Locks, &ledger_name(id));
     }

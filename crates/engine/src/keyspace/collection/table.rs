@@ -36,6 +36,8 @@ pub(in crate::keyspace) struct LargeTable {
     ledger: Usage,
     /// The sequence numbers of the first and the last write since the table stopped being empty. None until one is noted.
     writes: Option<(u64, u64)>,
+    /// The tables of the ledger that have become empty. Most hold one record at a time, and would be allocated anew for each.
+    emptied: Vec<(CollectionId, Box<Owned>)>,
 }
 
 #[derive(Clone, Debug)]
@@ -216,12 +218,15 @@ impl LargeTable {
     fn update(&mut self, id: CollectionId, change: impl FnOnce(&mut Owned)) {
         let mut before = Summary::default();
         let entry = self.collections.entry(id).and_modify(|owned| before = owned.summary());
-        let owned = entry
-            .or_insert_with(|| Box::new(Owned { large: Large::new(id.kind()), keys: SmallVec::new(), bound_by: 0 }));
+        let owned = entry.or_insert_with(|| match self.emptied.iter().position(|(emptied, _)| *emptied == id) {
+            Some(index) => self.emptied.swap_remove(index).1,
+            None => Box::new(Owned { large: Large::new(id.kind()), keys: SmallVec::new(), bound_by: 0 }),
+        });
         change(owned);
         let mut after = owned.summary();
         if after.is_orphan && after.usage.elements == 0 {
-            self.collections.remove(&id);
+            let removed = self.collections.remove(&id).filter(|_| id.is_reserved() && id != CollectionId::RECEIPTS);
+            self.emptied.extend(removed.map(|owned| (id, owned)));
             // Writes to an empty table are not noted.
             self.writes = self.writes.filter(|_| !self.collections.is_empty());
             after = Summary::default();

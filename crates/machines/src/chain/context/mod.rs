@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use super::alarms::Alarms;
 use super::execution::{
-    Cascades, Cleared, ExpiryScheduler, GroupView, KeyTimes, Listeners, Memory, ScriptState, TransactionCounters,
-    Watches,
+    Cascades, Cleared, CommitLeases, ExpiryScheduler, GroupView, KeyTimes, Listeners, Memory, ScriptState,
+    TransactionCounters, Watches,
 };
 use super::replication::replies::SharedReplies;
 use super::replication::{ArchiveQueue, Budget, ExtendedBacklogs, HeldLeases, ReplicaReads, Window};
@@ -112,6 +112,8 @@ pub struct StoreContext {
     pub waiter_bytes: usize,
     /// The logical clock and counters of cross-range transactions.
     pub(crate) transactions: TransactionCounters,
+    /// The commits that recovery must leave to their coordinators for now.
+    pub(crate) commit_leases: CommitLeases,
     /// When keys last changed, for reads across ranges.
     pub(crate) key_times: KeyTimes,
     /// The senders of numbered commands, and the size of the reply logs.
@@ -162,6 +164,7 @@ impl StoreContext {
             watches: Watches::default(),
             waiter_bytes: 0,
             transactions: TransactionCounters::default(),
+            commit_leases: CommitLeases::default(),
             key_times: KeyTimes::default(),
             replies: SharedReplies::default(),
             listeners: Listeners::default(),

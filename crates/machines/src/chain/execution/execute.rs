@@ -23,7 +23,7 @@ use keyval_messages::response::{Rejection, Response};
 use keyval_messages::writes::{Target, WriteRef};
 use keyval_types::{FeatureLevel, Instant};
 
-use crate::chain::context::Context;
+use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::Execution;
 use crate::chain::execution::command_replay::recipe;
 use crate::chain::execution::groups::object;
@@ -109,9 +109,9 @@ impl Handled {
 
 /// What `admit` found out about a command that may run.
 #[derive(Clone, Copy, Debug)]
-struct Admission {
+pub(super) struct Admission {
     /// The leases allow a reply at this instant. A new head may execute commands without them, and reply later.
-    may_reply: bool,
+    pub may_reply: bool,
     /// Whether the range has no other replica and no archive, so that a write is committed as soon as it is applied.
     is_unreplicated: bool,
 }
@@ -331,7 +331,7 @@ impl Execution {
 
     /// Checks role, leases, pauses, back pressure and memory. None if the command has to wait, or belongs to the head.
     #[inline(always)]
-    fn admit(
+    pub(super) fn admit(
         &mut self,
         replication: &mut Replication,
         invocation: &Invocation<'_>,
@@ -564,7 +564,7 @@ impl Execution {
     /// Makes the changes in the log the next write. Returns whether that has left work for `settle`
     /// in some range of `span`.
     #[inline(always)]
-    fn commit(
+    pub(super) fn commit(
         &mut self,
         replication: &mut Replication,
         span: Option<&mut Span<'_, '_>>,
@@ -577,7 +577,14 @@ impl Execution {
         // `NOLOOP` must not hide an expiry from the client that came across it.
         let requester = invocation.requester().filter(|_| log.expired() == 0);
         let has_touched = match span {
-            Some(span) => self.commit_on_shard(replication, span.siblings, (&log, requester), ctx),
+            Some(span) => {
+                // A transaction may delete a key because it moves it away, under an earlier table of groups.
+                if ctx.shared.groups.is_moving() && !matches!(invocation.operation, Operation::Participant) {
+                    let StoreContext { cleared, groups, .. } = &mut *ctx.shared;
+                    log.by_range().for_each(|part| cleared.note_deleted(part.range(), part.changes(), groups));
+                }
+                self.commit_on_shard(replication, span.siblings, (&log, requester), ctx)
+            }
             None => {
                 self.commit_in_range(replication, invocation, (&mut log, requester), ctx);
                 false

@@ -65,15 +65,15 @@ use std::mem::offset_of;
 
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::Reply;
-use keyval_messages::request::NotApplied;
+use keyval_messages::request::{BatchKind, NotApplied};
 use keyval_types::{Instant, RangeId, prefetch};
 
 pub(super) use announce::Listeners;
 use announce::{Announcements, Released};
 pub use blocking::RECEIPT_LIFETIME;
 use blocking::{Purge, Waiters};
-pub(crate) use cross_range::{DECISION_LIFETIME, split_aged_reply};
-pub(super) use cross_range::{KeyTimes, TransactionCounters};
+pub(crate) use cross_range::DECISION_LIFETIME;
+pub(super) use cross_range::{CommitLeases, KeyTimes, TransactionCounters};
 use cross_range::{Locks, RangeTimes};
 pub(crate) use execute::{Invocation, Operation, ReplyTo, Status};
 pub(super) use expiry::ExpiryScheduler;
@@ -211,7 +211,10 @@ impl Execution {
             return false;
         }
         let before = replication.applied();
-        let is_participant = matches!(pending.kind, RequestKind::Participant(_));
+        let is_participant = matches!(
+            pending.kind,
+            RequestKind::Participant(_) | RequestKind::Batch(BatchKind::Prepare | BatchKind::Resolve)
+        );
         ctx.shared.transactions.requests += u64::from(is_participant);
         // A cross-range transaction's request skips the queue, because the queued writes may be waiting for that transaction to finish.
         let is_behind_held = self.queue.holds_back(&pending) && !is_participant;
@@ -220,7 +223,11 @@ impl Execution {
         if let Err(pending) = blocked {
             self.queue.hold(pending, ctx);
         }
-        replication.applied() != before || self.has_waiting() || self.waiters.is_some() || self.locks.is_active()
+        replication.applied() != before
+            || self.has_waiting()
+            || self.waiters.is_some()
+            || self.locks.is_active()
+            || is_participant
     }
 
     /// Forgets the last waiting reply, which another replica will send.

@@ -4,7 +4,7 @@ use keyval_engine::commands::cross_range::ParticipantRequest;
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter, arg_list, errors};
 use keyval_messages::client::Reply;
-use keyval_messages::request::{BlockingStep, RangeOperation, RangeRequest, TransactionId, WaiterId};
+use keyval_messages::request::{BatchKind, BlockingStep, RangeOperation, RangeRequest, TransactionId, WaiterId};
 use keyval_wire::codec;
 
 use crate::chain::context::Context;
@@ -29,6 +29,8 @@ pub(crate) enum RequestKind {
     Blocking(WaiterId, BlockingStep),
     /// A request from the coordinator of a cross-range transaction. None if it is malformed.
     Participant(Option<Box<ParticipantRequest>>),
+    /// A coordinator's batch for the whole shard.
+    Batch(BatchKind),
     /// A read that also reports the age of its keys.
     Aged {
         command: &'static DataCommand,
@@ -63,6 +65,7 @@ impl RequestKind {
             RangeOperation::Once(id) => exec_call(args).map_or(Self::Unknown, |call| Self::Once(call.command, id)),
             RangeOperation::Blocking(waiter, step) => Self::Blocking(waiter, step),
             RangeOperation::Participant(ref payload) => Self::Participant(codec::decode(payload).ok().map(Box::new)),
+            RangeOperation::Batch(kind, _) => Self::Batch(kind),
             RangeOperation::Aged { is_first } => Call::new(args)
                 .filter(|call| call.command.is_keyed() && !call.command.writes())
                 .map_or(Self::Unknown, |call| Self::Aged { command: call.command, is_first }),
@@ -89,7 +92,10 @@ impl RequestKind {
 
     /// Whether the reply log serves such a request. The others have receipts or commit records, or read again on purpose.
     pub fn may_be_numbered(&self) -> bool {
-        !matches!(self, Self::Blocking(..) | Self::Participant(_) | Self::Aged { .. } | Self::Listing { .. })
+        !matches!(
+            self,
+            Self::Blocking(..) | Self::Participant(_) | Self::Batch(_) | Self::Aged { .. } | Self::Listing { .. }
+        )
     }
 
     /// Whether the request watches keys or releases them, once it has run.
@@ -175,6 +181,10 @@ impl Execution {
             ),
             RequestKind::Participant(ref request) => {
                 (self.execute_participant(replication, request.as_deref(), &invocation, reply, ctx), Handled::Done)
+            }
+            RequestKind::Batch(kind) => {
+                let batch = (kind, &pending.request.contents()[0][..]);
+                (self.execute_batch(replication, siblings, batch, &invocation, reply, ctx), Handled::Done)
             }
             RequestKind::Once(_, id) => self.execute_once(replication, (pending.from, id), &invocation, reply, ctx),
             RequestKind::Aged { command, is_first } => {

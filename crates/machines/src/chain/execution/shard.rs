@@ -53,6 +53,12 @@ pub(super) struct Span<'a, 's> {
     pub used: SmallVec<[RangeId; 16]>,
 }
 
+impl<'a, 's> Span<'a, 's> {
+    pub fn new(siblings: &'a mut Siblings<'s>) -> Self {
+        Self { siblings, saw_dirty_key: false, used: SmallVec::new() }
+    }
+}
+
 /// Why a command cannot use a key now. If there are several reasons, the last of these decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Obstacle {
@@ -74,12 +80,12 @@ pub(super) struct AllRanges<'a, 's> {
 
 impl AllRanges<'_, '_> {
     #[inline]
-    fn get(&self, range: RangeId) -> Option<&Execution> {
+    pub fn get(&self, range: RangeId) -> Option<&Execution> {
         if range == self.home.range { Some(self.home) } else { self.siblings.get(range) }
     }
 
     #[inline]
-    fn opened(&mut self, range: RangeId) -> &mut Execution {
+    pub fn opened(&mut self, range: RangeId) -> &mut Execution {
         if range == self.home.range { self.home } else { self.siblings.get_mut(range).expect("the range was opened") }
     }
 }
@@ -217,7 +223,7 @@ impl Execution {
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
     ) -> (Status, Handled) {
-        let span = &mut Span { siblings, saw_dirty_key: false, used: SmallVec::new() };
+        let span = &mut Span::new(siblings);
         self.execute_in(replication, Some(span), invocation, reply, ctx, |execution, replication, span, reply, ctx| {
             let span = span.expect("the command runs on a shard");
             let result = execution.run_on_shard(replication, span, invocation, reply, ctx);
@@ -440,9 +446,6 @@ impl Execution {
         ending: Ending,
         ctx: &mut Context,
     ) {
-        if ctx.shared.groups.is_moving() {
-            ctx.shared.cleared.note_deleted(self.range, part.changes(), &ctx.shared.groups);
-        }
         self.apply_changes(replication, write, ctx, |keyspace, ctx| {
             part.apply(keyspace, |cleared| ctx.shared.garbage.add_keyspace(cleared));
         });

@@ -1,9 +1,8 @@
 //! Visits every state of the transaction model: once with all safety rules (guards), and once without each of them.
 
-use std::collections::BTreeSet;
-
 use super::model::Step::{Guess, Read, Write};
-use super::model::{Event, Guard, Model, State, Step, Violation};
+use super::model::{Event, Guard, Model, Step};
+use super::search::Violation;
 
 type Programs = [&'static [Step]; 2];
 
@@ -15,25 +14,8 @@ const THREE_RANGES: Programs = [&[Write(0), Read(1), Write(2)], &[Write(1)]];
 const WRONG_GUESS: Programs = [&[Guess(1), Write(0)], &[Write(0), Write(1)]];
 const ONE_WRITER: Programs = [&[Write(0), Write(1)], &[]];
 
-/// Returns the number of states, or a violation with the shortest run that leads to it.
 fn search(model: Model) -> Result<usize, (Violation, Vec<Event>)> {
-    let (events, mut seen) = (model.events(), BTreeSet::from([State::default()]));
-    // Each state with its predecessor's index and the event between them.
-    let mut found = vec![(State::default(), None::<(usize, Event)>)];
-    let mut index = 0;
-    while let Some(&(state, origin)) = found.get(index) {
-        if let Err(violation) = model.check(&state) {
-            let mut run: Vec<Event> = std::iter::successors(origin, |(at, _)| found[*at].1).map(|it| it.1).collect();
-            run.reverse();
-            return Err((violation, run));
-        }
-        for event in &events {
-            let next = model.after(state, *event).filter(|next| *next != state && seen.insert(*next));
-            found.extend(next.map(|next| (next, Some((index, *event)))));
-        }
-        index += 1;
-    }
-    Ok(found.len())
+    super::search::search(&model.events(), |state, event| model.after(state, event), |state| model.check(state))
 }
 
 fn assert_no_violation(cases: &[Programs], has_snapshots: bool) {

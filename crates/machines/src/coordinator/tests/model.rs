@@ -1,4 +1,5 @@
-//! An abstract model of cross-range transactions: two transactions and a plain client, over ranges with one key each.
+//! An abstract model of cross-range transactions: two transactions and a plain client, over ranges with one key each. They end with the
+//! two-phase commit of the levels below 10. `parallel_commit` models the commit of later levels.
 //!
 //! - A request that was sent may arrive at any later time, or never. All but `Commit` may arrive repeatedly (guard G25 in
 //!   docs/internals/protocol.md). Any reply may
@@ -12,6 +13,7 @@
 //! last step if it only reads. Both instants lie between its request and its reply, so agreement with those values implies strict
 //! serializability.
 
+use super::search::{Violation, require};
 use super::snapshot::{self, Snapshot};
 
 const RANGES: usize = 3;
@@ -164,9 +166,6 @@ pub enum Fate {
     ReplyLost,
     HeadDies,
 }
-
-/// The description of an invariant that a state violates.
-pub type Violation = &'static str;
 
 impl RangeRequest {
     /// The outcomes worth exploring for a request. `Run` writes nothing that a dying head could lose, and no sender needs the reply
@@ -516,8 +515,4 @@ impl Attempt {
         self.has_taken_effect &= self.phase == Phase::Committing;
         (self.phase, self.is_abort_sent) = (Phase::Aborted, true);
     }
-}
-
-fn require(condition: bool) -> Option<()> {
-    condition.then_some(())
 }

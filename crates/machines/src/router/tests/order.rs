@@ -1,5 +1,7 @@
 //! Tests that no command runs behind a failed write, in the router and in the coordinator that wraps it.
 
+use keyval_engine::commands::cross_range::batch;
+use keyval_messages::request::BatchKind;
 use super::*;
 use crate::coordinator::{self, Coordinator};
 
@@ -55,7 +57,10 @@ fn the_coordinator_runs_consecutive_relocated_commands_in_one_transaction() {
     let outcomes = vec![Outcome::Rejected(Rejection::Relocated); 3];
     let effects = step(&mut coordinator, ms(1), Input::Carried { peer: TWO, id: 1, from: 0, outcomes });
     let [Effect::Carry { requests, .. }] = &effects[..] else { panic!("{effects:?}") };
-    assert!(matches!(requests[..], [RangeRequest { operation: RangeOperation::Participant(_), .. }]), "{requests:?}");
+    let [RangeRequest { operation: RangeOperation::Batch(BatchKind::Prepare, batch), .. }] = &requests[..] else {
+        panic!("{requests:?}")
+    };
+    assert_eq!(batch::items(batch).count(), 1);
 }
 
 #[test]

@@ -91,7 +91,7 @@ fn staged_elements_are_swept_only_when_no_draft_or_intent_refers_to_them() {
     draft.protect_staged(&mut log);
     log.commit_to(&mut keyspace);
     assert!(Garbage::of(&keyspace, std::iter::empty()).is_empty());
-    release_staged(&draft.changes, &keyspace, &mut log);
+    super::super::staging::release_staged(draft.changes.iter().map(Into::into), &keyspace, &mut log);
     log.commit_to(&mut keyspace);
     assert!(!Garbage::of(&keyspace, std::iter::empty()).is_empty());
     assert_eq!(keyspace.ledger_count(), 0);

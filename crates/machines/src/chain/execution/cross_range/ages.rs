@@ -1,9 +1,8 @@
 //! Tells how long keys have been unchanged, so that a coordinator can read several ranges atomically without locks (guard T16 in
 //! docs/internals/protocol.md).
 //!
-//! `RangeOperation::Aged` runs a read, and replies with an array of that *age* in nanoseconds and the read's reply. An age may
-//! be too low, and never too high. Each range knows when it was last written. While such reads meet recent writes, the store also
-//! keeps the times of writes by the hash of their keys.
+//! Such an *age* may be too low, and never too high. Each range knows when it was last written. While reads that need ages meet recent
+//! writes, the store also keeps the times of writes by the hash of their keys.
 
 use std::time::Duration;
 
@@ -24,17 +23,6 @@ const KEY_TIMES: usize = 16_384;
 /// Times are kept by key once a read has met a range that was written this recently, and for this long afterwards.
 const RECENT: Duration = Duration::from_millis(100);
 const KEPT_FOR: Duration = Duration::from_secs(10);
-
-/// The age and the read's reply. An error of the router has no age.
-pub(crate) fn split_aged_reply(reply: Reply) -> (Option<Duration>, Reply) {
-    match reply {
-        Reply::Array(pair) => match <[Reply; 2]>::try_from(pair) {
-            Ok([Reply::Integer(age), reply]) => (Some(Duration::from_nanos(age.try_into().unwrap_or(0))), reply),
-            _ => (None, Reply::error("ERR a head sent an unexpected reply to a cross-range read")),
-        },
-        error => (None, error),
-    }
-}
 
 /// When a range last changed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -96,7 +84,7 @@ impl KeyTimes {
 }
 
 impl Execution {
-    /// Executes the read of such a request. `reply` is as for [`Execution::execute`].
+    /// Executes a `RangeOperation::Aged`, whose reply is an array of the age in nanoseconds and the read's reply. `reply` is as for [`Execution::execute`].
     pub(in crate::chain::execution) fn execute_aged(
         &mut self,
         replication: &mut Replication,
@@ -116,13 +104,19 @@ impl Execution {
                 ctx.shared.change_log().tally.roll_back_to(tally);
             }
             let (age, value) =
-                (execution.age(replication, call, ctx), reply.take_value().expect("every handler replies"));
+                (execution.age(replication, call.keys(), ctx), reply.take_value().expect("every handler replies"));
             reply.replace(Reply::Array(vec![Reply::Integer(age.as_nanos().try_into().unwrap_or(i64::MAX)), value]));
             handled
         })
     }
 
-    fn age(&self, replication: &Replication, call: Call<'_>, ctx: &mut Context) -> Duration {
+    /// The age of keys that the running command has read.
+    pub(super) fn age<'k>(
+        &self,
+        replication: &Replication,
+        keys: impl Iterator<Item = &'k [u8]>,
+        ctx: &mut Context,
+    ) -> Duration {
         let now = ctx.instant();
         let RangeTimes { mut written, flushed } = self.times;
         // A key that the read has found expired changes now. Where replicas serve reads, so does one that they may not have yet.
@@ -131,7 +125,7 @@ impl Execution {
             return Duration::ZERO;
         }
         if now < written + RECENT {
-            written = written.min(ctx.shared.key_times.latest(call.keys(), now));
+            written = written.min(ctx.shared.key_times.latest(keys, now));
         }
         now.since(written.max(flushed).max(replication.stale_reads_until()))
     }

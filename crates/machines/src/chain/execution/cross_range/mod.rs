@@ -1,14 +1,18 @@
 //! The head's part in cross-range transactions. docs/internals/protocol.md has the guards.
 //!
-//! An *attempt* (one try of a transaction) first holds *locks*, which live in the head's memory together with its uncommitted
-//! changes (`locks`). The head may take them away at any time, and the transaction then restarts. `Prepare` turns them into an
-//! *intent*, which is replicated like any record and stays until the transaction commits or aborts. The commit record is called the
-//! *decision*. Commands that meet a lock or an intent wait in a queue of their own, so that they block no other
-//! commands. `overdue` finds the intents and decisions that their coordinator has left behind. `ages` serves reads that take no locks.
+//! An *attempt* (one try of a transaction) that runs in steps holds *locks*, which live in the head's memory together with its
+//! uncommitted changes (`locks`). The head may take them away at any time, and the transaction then restarts. Commands that meet a
+//! lock or an intent wait in a queue of their own, so that they block no other commands.
+//!
+//! The commit arrives in `batch`es for a whole shard. A prepare makes the changes an *intent*, which is replicated like any record and
+//! stays until the transaction commits or aborts. Below feature level 10, each range gets the requests of `two_phase` instead.
+//! `overdue` finds the records that their coordinator has left behind. `ages` serves reads that take no locks.
 
 mod ages;
+mod batch;
 mod locks;
 mod overdue;
+mod two_phase;
 
 use keyval_engine::commands::cross_range::{
     self, Environment, MAX_KEYS, ParticipantReply, ParticipantRequest, Plan, Step, StepResult, locks_of, steps_to_run,
@@ -18,15 +22,16 @@ use keyval_engine::commands::{KeyScope, ReplyWriter, errors};
 use keyval_engine::keyspace::{Keyspace, Ledger};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
-use keyval_messages::cross_range::{AttemptId, Decision, Intent, LockSet, LockToken};
+use keyval_messages::cross_range::{AttemptId, LockSet, LockToken};
 use keyval_types::{Now, RangeId};
 use keyval_wire::codec;
 
+pub(crate) use ages::KeyTimes;
 pub(super) use ages::RangeTimes;
-pub(crate) use ages::{KeyTimes, split_aged_reply};
+pub(crate) use batch::CommitLeases;
 pub(super) use locks::Locks;
 pub(crate) use locks::TransactionCounters;
-use locks::{Access, Claim, LockHolder, Rank, lock_names};
+use locks::{Access, Claim, LockHolder, Rank};
 pub(crate) use overdue::DECISION_LIFETIME;
 
 use crate::chain::context::Context;
@@ -240,31 +245,6 @@ impl Participant<'_> {
         holder.draft.run(steps, (&mut *self.keyspace, log), environment)
     }
 
-    /// Adds the attempt's locks and pending changes to the change log as a prepared record (an *intent*), so that they survive a
-    /// failover (guard T6). Returns false if the locks were lost.
-    fn prepare(&self, id: AttemptId, token: LockToken, primary: RangeId, ctx: &mut Context) -> bool {
-        let Some(LockHolder { draft, .. }) = self.locks.holder(id, token) else { return false };
-        let intent =
-            Intent { primary, locks: draft.locks(), changes: draft.changes.clone(), messages: draft.messages.clone() };
-        let log = ctx.shared.change_log();
-        draft.count_script_calls(log);
-        draft.protect_staged(log);
-        lock_names(&intent.locks).for_each(|name| log.put_ledger(Ledger::Locks, &name, b""));
-        log.put_ledger(Ledger::Intents, &id.to_name(), &codec::encode(&intent));
-        true
-    }
-
-    /// Commits the transaction: adds its changes and its commit record to the change log (guard T7). Returns false if the locks
-    /// were lost.
-    fn decide(&mut self, id: AttemptId, token: LockToken, others: &[RangeId], ctx: &mut Context) -> bool {
-        if !self.apply_draft(id, token, ctx) {
-            return self.has_decision(id);
-        }
-        let decision = codec::encode(&Decision { others: others.to_vec() });
-        ctx.shared.change_log().put_ledger(Ledger::Decisions, &id.to_name(), &decision);
-        true
-    }
-
     /// Adds a transaction attempt's changes to the change log. For a read-only transaction, those are the deletions of expired keys
     /// that it saw (guard G9). Returns false if the locks were lost.
     fn apply_draft(&mut self, id: AttemptId, token: LockToken, ctx: &mut Context) -> bool {
@@ -272,53 +252,6 @@ impl Participant<'_> {
         draft.count_script_calls(ctx.shared.change_log());
         cross_range::apply(&draft.changes, &draft.messages, self.keyspace, ctx.shared.change_log());
         true
-    }
-
-    fn has_decision(&self, id: AttemptId) -> bool {
-        self.keyspace.ledger_get(Ledger::Decisions, &id.to_name()).is_some()
-    }
-
-    /// Reports whether a transaction attempt has committed. If it has not and may be given up, makes sure that it never will (guard T9).
-    fn status(
-        &mut self,
-        replication: &Replication,
-        id: AttemptId,
-        is_final: bool,
-        ctx: &mut Context,
-    ) -> Option<ParticipantReply> {
-        if self.has_decision(id) {
-            // The coordinator tells its client of the commit on this reply, so like any write it needs the minimum number of replicas.
-            return (!is_final || replication.has_min_replicas(ctx)).then_some(ParticipantReply::Done);
-        }
-        if !is_final && self.locks.is_leased(id, ctx.instant()) {
-            return Some(ParticipantReply::Pending);
-        }
-        if !planted::is(Bug::CommitUnfenced) {
-            self.locks.release(id);
-        }
-        // This write changes nothing. It makes this copy newer than that of an earlier head which applied the commit but never
-        // replicated it, so that such a copy cannot win a recovery.
-        ctx.shared.change_log().delete_ledger(Ledger::Decisions, &id.to_name());
-        Some(ParticipantReply::Lost)
-    }
-
-    /// Removes a prepared transaction's record and locks, and applies its changes if it has committed (guard T10).
-    fn resolve(&mut self, id: AttemptId, has_committed: bool, ctx: &mut Context) -> ParticipantReply {
-        self.locks.release(id);
-        let name = id.to_name();
-        let Some(stored) = self.keyspace.ledger_get(Ledger::Intents, &name) else { return ParticipantReply::Done };
-        let intent: Intent = match codec::decode(stored) {
-            Ok(intent) => intent,
-            Err(error) => return ParticipantReply::Refused(Reply::error(format!("ERR a damaged intent: {error}"))),
-        };
-        let log = ctx.shared.change_log();
-        cross_range::release_staged(&intent.changes, self.keyspace, log);
-        if has_committed {
-            cross_range::apply(&intent.changes, &intent.messages, self.keyspace, log);
-        }
-        lock_names(&intent.locks).for_each(|name| log.delete_ledger(Ledger::Locks, &name));
-        log.delete_ledger(Ledger::Intents, &name);
-        ParticipantReply::Done
     }
 }
 

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use keyval_engine::commands::cross_range::{StoredIntent, has_lock, record_name};
 use keyval_engine::keyspace::{Keyspace, Ledger};
-use keyval_messages::cross_range::{AttemptId, Intent, LockSet};
+use keyval_messages::cross_range::{AttemptId, LockSet};
 use keyval_types::{Instant, RangeId};
-use keyval_wire::codec;
 
 use super::claims::{Obstacle, key_set};
 use super::lines::Lines;
@@ -20,30 +20,13 @@ use crate::chain::context::Context;
 /// An intent counts as stuck this long after it was indexed, even if all nodes that it depends on are up.
 const MAX_AGE: Duration = Duration::from_secs(30);
 
-/// The record name in [`Ledger::Locks`] for a lock on the whole range.
-const ALL_KEYS: &[u8] = b"";
-
-fn lock_name(key: &[u8]) -> Vec<u8> {
-    [b"k", key].concat()
-}
-
-/// The record names in [`Ledger::Locks`] under which a prepared transaction's locks are stored.
-pub(in crate::chain::execution) fn lock_names(locks: &LockSet) -> impl Iterator<Item = Vec<u8>> {
-    let keys = if let LockSet::Keys(keys) = locks { Some(keys) } else { None };
-    keys.into_iter().flatten().map(|key| lock_name(key)).chain(keys.is_none().then(|| ALL_KEYS.to_vec()))
-}
-
-fn has_lock(keyspace: &Keyspace, name: &[u8]) -> bool {
-    keyspace.ledger_get(Ledger::Locks, name).is_some()
-}
-
-pub(super) fn has_intent_on(keyspace: &Keyspace, key: &[u8]) -> bool {
-    keyspace.has_ledger(Ledger::Locks) && (has_lock(keyspace, ALL_KEYS) || has_lock(keyspace, &lock_name(key)))
+pub(in crate::chain::execution) fn has_intent_on(keyspace: &Keyspace, key: &[u8]) -> bool {
+    keyspace.has_ledger(Ledger::Locks) && (has_lock(keyspace, None) || has_lock(keyspace, Some(key)))
 }
 
 /// The keys that intents have locked, among those that `is_selected` accepts. All keys if an intent has locked the whole range.
 pub(super) fn locked_by_intents(keyspace: &Keyspace, is_selected: impl Fn(&[u8]) -> bool) -> LockSet {
-    if has_lock(keyspace, ALL_KEYS) {
+    if has_lock(keyspace, None) {
         return LockSet::All;
     }
     let keys = keyspace.ledger(Ledger::Locks).filter_map(|(name, _)| name.strip_prefix(b"k"));
@@ -54,14 +37,14 @@ pub(super) fn locked_by_intents(keyspace: &Keyspace, is_selected: impl Fn(&[u8])
 pub(super) fn has_intent(keyspace: &Keyspace, obstacle: &Obstacle) -> bool {
     keyspace.has_ledger(Ledger::Intents)
         && match obstacle {
-            Obstacle::Key(key) => has_lock(keyspace, &lock_name(key)),
-            Obstacle::WholeRange => has_lock(keyspace, ALL_KEYS),
+            Obstacle::Key(key) => has_lock(keyspace, Some(key)),
+            Obstacle::WholeRange => has_lock(keyspace, None),
             Obstacle::Any => true,
         }
 }
 
 fn is_stored(keyspace: &Keyspace, id: AttemptId) -> bool {
-    keyspace.ledger_get(Ledger::Intents, &id.to_name()).is_some()
+    keyspace.ledger_get(Ledger::Intents, &record_name(id)).is_some()
 }
 
 /// Those of a range's intents that were there when a request met one.
@@ -76,8 +59,8 @@ pub(super) struct Intents {
 
 #[derive(Clone, Debug)]
 struct Indexed {
-    /// None if the record is damaged.
-    primary: Option<RangeId>,
+    /// The range that is asked about the intent. None if the record is damaged.
+    parent: Option<RangeId>,
     locks: LockSet,
     since: Instant,
 }
@@ -98,15 +81,15 @@ impl Intents {
         }
         for (name, value) in keyspace.ledger(Ledger::Intents) {
             let Some(id) = AttemptId::from_name(name).filter(|id| !self.indexed.contains_key(id)) else { continue };
-            let (primary, locks) = match codec::decode::<Intent>(value) {
-                Ok(intent) => (Some(intent.primary), intent.locks),
-                Err(_) => (None, LockSet::Keys(BTreeSet::new())),
+            let (parent, locks) = match StoredIntent::parse(&StoredIntent::upgrade(value)) {
+                Some(intent) => (Some(intent.header.parent), intent.locks()),
+                None => (None, LockSet::Keys(BTreeSet::new())),
             };
             match &locks {
                 LockSet::Keys(keys) => self.by_key.extend(keys.iter().map(|key| (key.clone(), id))),
                 LockSet::All => self.whole_range = Some(id),
             }
-            self.indexed.insert(id, Indexed { primary, locks, since: now });
+            self.indexed.insert(id, Indexed { parent, locks, since: now });
         }
     }
 
@@ -145,14 +128,14 @@ impl Intents {
             _ if *obstacle == Obstacle::Any => self.indexed.iter().any(|(id, intent)| !intent.advances(*id, ctx)),
             Some(id) => !self.indexed[&id].advances(id, ctx),
             // A damaged intent may have locked any key.
-            None => self.indexed.values().any(|intent| intent.primary.is_none()),
+            None => self.indexed.values().any(|intent| intent.parent.is_none()),
         }
     }
 }
 
 impl Indexed {
     fn advances(&self, id: AttemptId, ctx: &Context) -> bool {
-        let chain = ctx.shared.mesh.dictionary().and_then(|it| it.chains.get(usize::from(self.primary?.0)));
+        let chain = ctx.shared.mesh.dictionary().and_then(|it| it.chains.get(usize::from(self.parent?.0)));
         let has_head = chain.and_then(|it| it.head()).is_some_and(|head| is_serving(head.node, head.incarnation, ctx));
         has_head && is_up(id, ctx) && ctx.instant() < self.since + MAX_AGE
     }

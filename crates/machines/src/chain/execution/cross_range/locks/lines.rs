@@ -59,6 +59,13 @@ impl Lines {
         self.reservations.get(obstacle).and_then(BTreeSet::first).is_some_and(|(oldest, _)| *oldest < rank)
     }
 
+    /// Whether any request that waits has reserved this key.
+    pub fn has_reserved(&self, key: &[u8]) -> bool {
+        !self.reservations.is_empty()
+            && (self.reservations.contains_key(&Obstacle::WholeRange)
+                || self.reservations.contains_key(&Obstacle::Key(Bytes::copy_from_slice(key))))
+    }
+
     pub fn insert(&mut self, number: WaiterNumber, blocked: Blocked) {
         let place = (blocked.rank, number);
         for obstacle in reserved(&blocked.claim.keys) {

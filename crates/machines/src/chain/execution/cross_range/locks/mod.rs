@@ -32,7 +32,6 @@ pub(super) use claims::{Access, Claim, Rank};
 use claims::{Blocked, Obstacle, key_set};
 use holders::Holders;
 pub(super) use holders::LockHolder;
-pub(super) use intents::lock_names;
 use intents::{Intents, has_intent, has_intent_on, locked_by_intents};
 use lines::Lines;
 use waiters::{KeptRanks, WaiterNumber, Waiters};
@@ -59,6 +58,8 @@ pub(crate) struct TransactionCounters {
     pub lock_operations: u64,
     /// How many requests of coordinators the store's heads have received.
     pub requests: u64,
+    /// How many replicated writes the batches among those requests have made.
+    pub writes: u64,
 }
 
 /// The locks of one range and the requests that wait for them. It allocates only while the range takes part in transactions.
@@ -98,7 +99,7 @@ fn is_serving(node: NodeId, incarnation: Incarnation, ctx: &Context) -> bool {
 }
 
 /// Whether the coordinator of an attempt is up, according to the dictionary.
-fn is_up(id: AttemptId, ctx: &Context) -> bool {
+pub(super) fn is_up(id: AttemptId, ctx: &Context) -> bool {
     is_serving(id.node, id.incarnation, ctx)
 }
 
@@ -229,6 +230,13 @@ impl Locks {
             table.holders.grant(id, rank, &claim.keys);
         }
         Some(claim.keys)
+    }
+
+    /// Whether a key has a lock or an intent, or a request that waits for one (guard T18).
+    pub(super) fn is_contended(&self, key: &[u8], keyspace: &Keyspace) -> bool {
+        let is_claimed = |table: &LockTable| table.holders.has_locked(key) || table.lines.has_reserved(key);
+        (self.0.as_deref().is_some_and(is_claimed) || has_intent_on(keyspace, key))
+            && !planted::is(Bug::PrepareOverLock)
     }
 
     /// Whether a command can run without waiting and without taking any locks away.

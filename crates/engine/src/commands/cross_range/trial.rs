@@ -1,0 +1,98 @@
+//! Runs a transaction's commands for one range in a single step, and turns their changes into an intent.
+
+use bytes::BytesMut;
+use keyval_messages::changes::put_change;
+use keyval_types::Now;
+
+use super::batch::{Commands, put_result};
+use super::failure::is_error;
+use super::intent::IntentHeader;
+use super::placeholders::Base;
+use crate::commands::{ArgList, Args, ChangeLog, Flags, Options, Route, Txn};
+use crate::keyspace::Keyspace;
+
+/// Commands with larger results are left to steps, which share a limit between all ranges.
+const MAX_RESULT_BYTES: usize = 4 << 20;
+
+/// What the commands run with.
+#[derive(Clone, Copy, Debug)]
+pub struct Trial<'a> {
+    /// The current time.
+    pub now: Now,
+    /// Those of the range.
+    pub options: Options,
+    /// See [`Txn::count_reads`].
+    pub counts_reads: bool,
+    /// Whether a command that may need memory would have to wait or fail.
+    pub is_full: bool,
+    /// That of the intent.
+    pub header: IntentHeader<'a>,
+    /// The most bytes in the buffer of intents.
+    pub max_record_bytes: usize,
+}
+
+impl Trial<'_> {
+    /// Appends the results of the commands to `results`, and their intent to `record`. Leaves `keyspace` as it was, and `log` empty.
+    ///
+    /// None if a key is locked, or if the transaction would have to fail as a whole. The buffers must then be discarded.
+    pub fn run(
+        self,
+        commands: Commands<'_>,
+        (keyspace, log): (&mut Keyspace, &mut ChangeLog),
+        is_locked: impl Fn(&Keyspace, &[u8]) -> bool,
+        (results, record): (&mut BytesMut, &mut Vec<u8>),
+    ) -> Option<()> {
+        let mut base = Base::of(keyspace);
+        let mut txn = Txn::new(keyspace, log, self.now);
+        txn.configure(self.options);
+        txn.count_reads(self.counts_reads);
+        txn.tally().is_step = true;
+        let keys = self.run_commands(commands, &mut txn, is_locked, results);
+        txn.tally().is_step = false;
+        if let Some(keys) = &keys {
+            self.header.put(Some(keys.iter().copied()), &log.outbox.take(), record);
+            base.for_each_portable(log.changes(), |change| put_change(record, change));
+        }
+        log.roll_back(keyspace);
+        (keys.is_some() && record.len() <= self.max_record_bytes).then_some(())
+    }
+
+    /// Returns the keys of the commands.
+    fn run_commands<'c>(
+        self,
+        mut commands: Commands<'c>,
+        txn: &mut Txn<'_>,
+        is_locked: impl Fn(&Keyspace, &[u8]) -> bool,
+        results: &mut BytesMut,
+    ) -> Option<ArgList<'c>> {
+        let mut keys = ArgList::new();
+        let mut arguments = ArgList::new();
+        let mut changed_bytes = 0;
+        let start = results.len();
+        while !commands.is_empty() {
+            commands.read(&mut arguments)?;
+            let call = txn.admit(Args(&arguments)).ok()?;
+            let command = call.command;
+            if !command.is_keyed() || command.work.is_compound || self.is_full && command.flags.has(Flags::DENYOOM) {
+                return None;
+            }
+            let savepoint = txn.savepoint();
+            if call.keys().any(|key| is_locked(txn.keyspace(), key)) {
+                return None;
+            }
+            let reply = txn.run(call);
+            changed_bytes += txn.changed_bytes_since(savepoint);
+            // The other parts of a split command have their effect, so this one must not fail alone.
+            let is_torn = matches!(command.work.route, Route::Split(_)) && is_error(&reply);
+            if is_torn
+                || changed_bytes > self.max_record_bytes
+                || results.len() - start + reply.bulk_bytes() > MAX_RESULT_BYTES
+            {
+                return None;
+            }
+            put_result(&reply, results);
+            keys.extend(command.key_places(&arguments).map(|index| arguments[index]));
+        }
+        Some(keys)
+    }
+}

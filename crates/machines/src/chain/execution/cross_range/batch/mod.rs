@@ -1,0 +1,128 @@
+//! Executes the batches of a coordinator, whose items may use every range of the shard.
+//!
+//! - An item never waits. If it cannot be carried out now, it has no effect and its verdict says so.
+//! - An item makes at most one write. The writes of a batch leave for the next replica together.
+//! - The reply waits until every write that it reflects is clean (guard G11 in docs/internals/protocol.md).
+
+mod prepare;
+mod resolve;
+mod snapshot;
+
+use bytes::BytesMut;
+use keyval_engine::commands::ReplyWriter;
+use keyval_engine::commands::cross_range::batch::{Verdict, items, put_item};
+use keyval_messages::client::Reply;
+use keyval_messages::request::BatchKind;
+use keyval_types::RangeId;
+
+pub(crate) use resolve::CommitLeases;
+
+use crate::chain::context::Context;
+use crate::chain::execution::Execution;
+use crate::chain::execution::execute::{Admission, Invocation, Operation, Status};
+use crate::chain::execution::queue::ReplyKind;
+use crate::chain::execution::shard::{AllRanges, Span};
+use crate::chain::ranges::Siblings;
+use crate::chain::replication::Replication;
+
+/// A batch that is being executed.
+struct Batch<'a, 's> {
+    ranges: AllRanges<'a, 's>,
+    replication: &'a mut Replication,
+    invocation: Invocation<'a>,
+    admission: Admission,
+    /// Whether the reply reflects a write that may not be clean.
+    saw_dirty: bool,
+}
+
+impl Execution {
+    /// `reply` is as for [`Execution::execute`].
+    pub(in crate::chain::execution) fn execute_batch(
+        &mut self,
+        replication: &mut Replication,
+        siblings: &mut Siblings<'_>,
+        (kind, payload): (BatchKind, &[u8]),
+        invocation: &Invocation<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Status {
+        // While writes are paused, a prepare is refused at once. Transactions that have prepared may finish (guard T13).
+        let is_paused = kind == BatchKind::Prepare && ctx.shared.mesh.paused().is_some();
+        let writes = kind == BatchKind::Prepare && !is_paused;
+        let invocation = Invocation { operation: Operation::Participant, writes, replica_reads: false, ..*invocation };
+        let Some(admission) = self.admit(replication, &invocation, ctx) else { return Status::Blocked };
+        if !self.queue.has_room(ctx) || kind == BatchKind::Resolve && !replication.accepts_writes(ctx) {
+            return Status::Blocked;
+        }
+        let ranges = AllRanges { home: self, siblings };
+        let mut batch = Batch { ranges, replication, invocation, admission, saw_dirty: kind != BatchKind::Snapshot };
+        let mut verdicts = BytesMut::with_capacity(if kind == BatchKind::Snapshot { 4 * payload.len() } else { 256 });
+        for item in items(payload) {
+            put_item(&mut verdicts, |output| batch.execute_item((kind, is_paused), item, output, ctx));
+        }
+        batch.commit(ctx);
+        let must_wait = batch.saw_dirty && !batch.replication.is_clean();
+        let verdicts = Reply::Bulk(verdicts.freeze());
+        if admission.may_reply && !must_wait {
+            reply.replace(verdicts);
+            return Status::RepliedWithExpiry;
+        }
+        let kind = if writes { ReplyKind::Write } else { ReplyKind::Read };
+        self.queue.wait(invocation.reply_to, verdicts.into(), replication.applied().sequence, kind, ctx);
+        Status::Waiting
+    }
+}
+
+impl Batch<'_, '_> {
+    /// Appends the item's verdict to `output`.
+    fn execute_item(
+        &mut self,
+        (kind, is_paused): (BatchKind, bool),
+        item: &[u8],
+        output: &mut BytesMut,
+        ctx: &mut Context,
+    ) {
+        let start = output.len();
+        let tally = ctx.shared.change_log().tally.mark();
+        let result = match kind {
+            _ if is_paused => Err(Verdict::Paused),
+            BatchKind::Prepare => self.prepare(item, output, ctx),
+            BatchKind::Resolve => self.resolve(item, ctx).map(|verdict| verdict.put(output)),
+            BatchKind::Snapshot => self.read(item, output, ctx),
+        };
+        if let Err(refusal) = result {
+            ctx.shared.change_log().tally.roll_back_to(tally);
+            output.truncate(start);
+            refusal.put(output);
+        }
+    }
+
+    /// Checks that the shard has these ranges at hand.
+    fn open(&self, mut ranges: impl Iterator<Item = RangeId>) -> Result<(), Verdict> {
+        let is_at_hand = |range| self.ranges.get(range).is_some_and(|execution| !execution.is_lent());
+        if ranges.all(is_at_hand) { Ok(()) } else { Err(Verdict::Elsewhere) }
+    }
+
+    /// Checks that the keys which a coordinator has assigned to a range by this version of the key groups belong there (guard K3).
+    fn check_groups(&self, range: RangeId, version: u64, ctx: &Context) -> Result<(), Verdict> {
+        let shared = &*ctx.shared;
+        let is_stale = self.ranges.get(range).is_none_or(|execution| execution.is_stale_coordinator(version, shared));
+        let is_unused = shared.groups.was_left_unversioned(range) || shared.databases.is_unused(range);
+        if is_stale || is_unused { Err(Verdict::Declined) } else { Ok(()) }
+    }
+
+    /// Makes the changes in the change log one write, if there are any, and has its messages follow it.
+    fn commit(&mut self, ctx: &mut Context) {
+        let log = ctx.shared.change_log();
+        let messages = log.outbox.take();
+        if !log.is_empty() {
+            log.sort_by_range();
+            let span = &mut Span::new(self.ranges.siblings);
+            self.ranges.home.commit(self.replication, Some(span), &self.invocation, self.admission, ctx);
+            ctx.shared.transactions.writes += 1;
+        }
+        if !messages.is_empty() {
+            self.ranges.home.announcements.hold_messages(self.replication.applied().sequence, messages);
+        }
+    }
+}

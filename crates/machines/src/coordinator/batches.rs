@@ -1,0 +1,133 @@
+//! Gathers what all transactions of a coordinator have for one shard, so that they share a request.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use keyval_engine::commands::cross_range::batch::{Action, Resolve, put_item};
+use keyval_messages::cross_range::AttemptId;
+use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
+use keyval_types::{Instant, RangeId};
+
+use super::links::Recipient;
+
+/// The room with which a batch begins.
+const INITIAL_BYTES: usize = 4 << 10;
+const INITIAL_ITEMS: usize = 32;
+
+/// A batch of this size takes no further items.
+const MAX_BYTES: usize = 256 << 10;
+
+/// How long the deletion of a decision waits for another write to its shard.
+const FORGET_DELAY: Duration = Duration::from_millis(500);
+
+#[derive(Debug)]
+pub(super) struct Batch {
+    kind: BatchKind,
+    /// The range to which the request is addressed.
+    home: RangeId,
+    payload: BytesMut,
+    /// What gets the verdict of each item.
+    recipients: Vec<Recipient>,
+}
+
+impl Batch {
+    pub fn new(kind: BatchKind, home: RangeId) -> Self {
+        Self {
+            kind,
+            home,
+            payload: BytesMut::with_capacity(INITIAL_BYTES),
+            recipients: Vec::with_capacity(INITIAL_ITEMS),
+        }
+    }
+
+    pub fn add(&mut self, recipient: Recipient, fill: impl FnOnce(&mut BytesMut)) {
+        put_item(&mut self.payload, fill);
+        self.recipients.push(recipient);
+    }
+
+    fn forget(&mut self, decisions: impl Iterator<Item = (RangeId, AttemptId)>) {
+        decisions.for_each(|(range, id)| {
+            self.add(Recipient::Nobody, |item| Resolve::put(Action::Forget, id, &[range], item))
+        });
+    }
+
+    pub fn into_request(self) -> (RangeRequest, Vec<Recipient>) {
+        let operation = RangeOperation::Batch(self.kind, self.payload.freeze());
+        // The router never sends a write twice. The other kinds are safe to resend.
+        (RangeRequest::without_command(self.home, operation, self.kind == BatchKind::Prepare), self.recipients)
+    }
+}
+
+/// The batches that have yet to be sent.
+#[derive(Debug, Default)]
+pub(super) struct Batches {
+    /// By kind and shard. Transactions end before the next ones prepare, so that those find the keys free.
+    open: BTreeMap<(BatchKind, RangeId), Batch>,
+    /// Whether a batch has reached its size.
+    is_full: bool,
+    /// The decisions that are no longer needed, by shard.
+    forgettable: BTreeMap<RangeId, Vec<(RangeId, AttemptId)>>,
+    forget_at: Option<Instant>,
+}
+
+impl Batches {
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Whether the batches must be sent before another item is added.
+    pub fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.forget_at
+    }
+
+    /// Adds an item for a shard, whose first range is `range`.
+    pub fn add(
+        &mut self,
+        (kind, shard): (BatchKind, RangeId),
+        range: RangeId,
+        recipient: Recipient,
+        fill: impl FnOnce(&mut BytesMut),
+    ) {
+        let batch = self.open.entry((kind, shard)).or_insert_with(|| {
+            let mut batch = Batch::new(kind, range);
+            // These go first, because a head adds them to the write of the next item.
+            if let Some(decisions) = self.forgettable.get_mut(&shard).filter(|_| kind == BatchKind::Resolve) {
+                batch.forget(decisions.drain(..));
+            }
+            batch
+        });
+        batch.add(recipient, fill);
+        self.is_full |= batch.payload.len() >= MAX_BYTES;
+    }
+
+    /// Has a decision deleted with the next write to its shard.
+    pub fn forget(&mut self, id: AttemptId, (shard, range): (RangeId, RangeId), now: Instant) {
+        if self.forgettable.values().all(Vec::is_empty) {
+            self.forget_at = Some(now + FORGET_DELAY);
+        }
+        self.forgettable.entry(shard).or_default().push((range, id));
+    }
+
+    /// Makes batches of the deletions that have found no other write in time.
+    pub fn on_timer(&mut self, now: Instant) {
+        if self.forget_at.take_if(|at| *at <= now).is_none() {
+            return;
+        }
+        for (shard, decisions) in std::mem::take(&mut self.forgettable) {
+            let Some(&(home, _)) = decisions.first() else { continue };
+            let batch = self.open.entry((BatchKind::Resolve, shard));
+            batch.or_insert_with(|| Batch::new(BatchKind::Resolve, home)).forget(decisions.into_iter());
+        }
+    }
+
+    /// The next batch to send.
+    pub fn pop(&mut self) -> Option<Batch> {
+        self.is_full = false;
+        self.open.pop_first().map(|(_, batch)| batch)
+    }
+}

@@ -1,0 +1,320 @@
+//! Commits one attempt in a single round: it has committed once every part has prepared (guard T7 in docs/internals/protocol.md).
+//!
+//! ```text
+//!            ┌─ all have prepared ──────────────────────> committed
+//! Preparing ─┼─ one has certainly not ──────────────────> aborted
+//!            └─ one may have ─> cancel at the primary ──> aborted, or committed by recovery
+//! ```
+//!
+//! A prepare is sent at most once, so one that was refused never happens. After an unknown outcome, recovery may find all intents and
+//! commit at any time. Only the primary range can then tell which has come first (guard T8).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use keyval_engine::commands::cross_range::batch::{Action, Prepare, Share, Verdict};
+use keyval_engine::commands::cross_range::{Division, Finished, ParticipantRequest, Participants};
+use keyval_engine::commands::signal::is_unavailable;
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::client::Reply;
+use keyval_messages::cross_range::{AttemptId, LockToken};
+use keyval_messages::request::BatchKind;
+use keyval_types::{Database, FeatureLevel, Instant, RangeId};
+use smallvec::SmallVec;
+
+use super::links::{Answer, Links, Purpose, Recipient};
+use super::parts::Parts;
+use crate::chain::DECISION_LIFETIME;
+
+/// For how long after the primary range was asked its missing decision proves an abort, and all intents prove a commit (guard T14).
+/// A head keeps decisions and fences for longer, even with clock drift.
+const DOUBT_WINDOW: Duration = Duration::from_secs(30);
+const _: () = assert!(DOUBT_WINDOW.as_secs() * 3 / 2 <= DECISION_LIFETIME.as_secs());
+
+/// The request of a commit that a verdict belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CommitStep {
+    /// That of the part with this index.
+    Prepare(usize),
+    /// The `Commit` of a mesh below feature level 10.
+    Decide,
+    Cancel,
+    /// Applies the intent with the published messages, so that they precede the client's later ones.
+    Publish,
+}
+
+/// What becomes the intents.
+#[derive(Debug)]
+pub(super) enum Content {
+    /// The changes of steps, which the heads hold under these tokens. A range leaves once it has prepared.
+    Drafts { tokens: BTreeMap<RangeId, LockToken>, finished: Vec<Finished>, publisher: Option<RangeId> },
+    /// Commands that the heads have yet to run. `missing` parts have not sent their results.
+    Commands { division: Division, missing: usize },
+}
+
+/// How a commit goes on after a verdict.
+#[derive(Debug)]
+pub(super) enum Progress {
+    Waiting,
+    /// Call [`Commit::cancel`] after a pause.
+    InDoubt,
+    Committed,
+    /// The attempt has certainly not committed, because of this answer. The caller aborts it.
+    Failed(Answer),
+    /// The heads finish or abort the transaction once its primary range is back.
+    Unknown,
+}
+
+/// A committed attempt whose intents have yet to be applied.
+#[derive(Debug)]
+pub(super) struct Committed {
+    pub id: AttemptId,
+    pub parts: Parts,
+    /// The ranges that have a decision afterwards.
+    pub deciders: SmallVec<[RangeId; 8]>,
+}
+
+#[derive(Debug)]
+pub(super) struct Commit {
+    transaction: u64,
+    id: AttemptId,
+    /// The version of the key groups by which the attempt has found its ranges.
+    groups: u64,
+    content: Content,
+    parts: Parts,
+    primary: RangeId,
+    /// Whether the primary range is not among the parts, and decides after them (`two_phase`).
+    is_two_phase: bool,
+    next_wave: usize,
+    /// How many prepares of the last wave have no verdict yet.
+    outstanding: usize,
+    /// When the primary range was asked to prepare or decide.
+    primary_asked: Option<Instant>,
+    /// The first answer by which a part has certainly not prepared.
+    refusal: Option<Answer>,
+    /// The first error after which a part may or may not have prepared.
+    loss: Option<Reply>,
+}
+
+impl Commit {
+    /// The commit of commands that have not run yet. None if a head is known to be down, for which the other intents would wait.
+    pub fn of_commands(
+        (transaction, id): (u64, AttemptId),
+        groups: u64,
+        division: Division,
+        links: &Links,
+    ) -> Option<Self> {
+        let parts = Parts::at_once((0..division.parts()).map(|part| division.ranges(part)));
+        let are_up = parts.anchors().all(|anchor| links.head_of(anchor).is_some());
+        let content = Content::Commands { missing: division.parts(), division };
+        are_up.then(|| Self::new((transaction, id), groups, content, parts, links))
+    }
+
+    /// The commit of an attempt that has run its steps. Each range is given with its token and the size of its changes. `writer`
+    /// is one that has changes, and the `publisher` if that has any.
+    pub fn of_drafts(
+        (transaction, id): (u64, AttemptId),
+        drafts: impl Iterator<Item = (RangeId, LockToken, usize)> + Clone,
+        (writer, publisher): (RangeId, Option<RangeId>),
+        finished: Vec<Finished>,
+        links: &Links,
+    ) -> Self {
+        let is_two_phase = !links.has_level(FeatureLevel::PARALLEL_COMMIT);
+        let prepared = drafts.clone().filter(|(range, ..)| !is_two_phase || *range != writer);
+        let parts = Parts::by_shard(prepared.map(|(range, _, bytes)| (range, bytes)), |range| links.shard_of(range));
+        let tokens = drafts.map(|(range, token, _)| (range, token)).collect();
+        let content = Content::Drafts { tokens, finished, publisher };
+        let commit = Self::new((transaction, id), 0, content, parts, links);
+        if is_two_phase { Self { primary: writer, is_two_phase, ..commit } } else { commit }
+    }
+
+    fn new((transaction, id): (u64, AttemptId), groups: u64, content: Content, parts: Parts, links: &Links) -> Self {
+        // Recovery may begin once the primary range has prepared, so that is in the last wave. On this node it can cancel the attempt
+        // whichever other node fails.
+        let last_wave = parts.wave(parts.waves().saturating_sub(1)).map(|part| parts.part(part)[0]);
+        let primary = last_wave.min_by_key(|anchor| links.head_of(*anchor) != Some(links.config.router.me));
+        Self {
+            transaction,
+            id,
+            groups,
+            content,
+            primary: primary.unwrap_or(RangeId(0)),
+            parts,
+            is_two_phase: false,
+            next_wave: 0,
+            outstanding: 0,
+            primary_asked: None,
+            refusal: None,
+            loss: None,
+        }
+    }
+
+    fn recipient(&self, step: CommitStep) -> Recipient {
+        Recipient::Commit { transaction: self.transaction, id: self.id, step }
+    }
+
+    /// The number of ranges.
+    pub fn ranges(&self) -> usize {
+        self.parts.ranges().len() + usize::from(self.is_two_phase)
+    }
+
+    /// Whether the attempt may have committed, so that its coordinator cannot simply abort it.
+    pub fn may_have_committed(&self) -> bool {
+        self.primary_asked.is_some()
+    }
+
+    /// Whether the attempt still holds locks in a range that has not prepared.
+    pub fn has_draft_in(&self, range: RangeId) -> bool {
+        matches!(&self.content, Content::Drafts { tokens, .. } if tokens.contains_key(&range))
+    }
+
+    /// Keeps recovery away from a commit that takes long (guard T11).
+    pub fn renew(&self, links: &mut Links) {
+        if self.may_have_committed() && !self.is_two_phase && self.outstanding > 0 {
+            links.resolve_alone(Action::Renew, self.id, self.primary, Recipient::Nobody);
+        }
+    }
+
+    /// Has the next wave of parts prepare.
+    pub fn send_wave(&mut self, links: &mut Links) {
+        let wave = self.parts.wave(self.next_wave);
+        self.next_wave += 1;
+        self.outstanding = wave.len();
+        if self.is_two_phase {
+            return self.send_two_phase(wave, links);
+        }
+        if self.next_wave == self.parts.waves() {
+            self.primary_asked = Some(links.now.instant);
+        }
+        let mut participants = std::mem::take(&mut links.scratch);
+        participants.clear();
+        Participants::put(self.primary, self.parts.anchors(), self.parts.ranges(), &mut participants);
+        for part in wave {
+            let ranges = self.parts.part(part);
+            links.add_item(BatchKind::Prepare, ranges[0], self.recipient(CommitStep::Prepare(part)), |item| {
+                Prepare::put_header(self.id, self.groups, &participants, item);
+                match &self.content {
+                    Content::Commands { division, .. } => division.put_shares(part, item),
+                    Content::Drafts { tokens, .. } => {
+                        ranges.iter().for_each(|range| Share::put_draft(*range, tokens[range], item));
+                    }
+                }
+            });
+        }
+        links.scratch = participants;
+    }
+
+    fn send_two_phase(&mut self, wave: std::ops::Range<usize>, links: &mut Links) {
+        let Self { id, primary, content: Content::Drafts { ref tokens, .. }, .. } = *self else {
+            unreachable!("commands are sent only in batches")
+        };
+        if wave.is_empty() {
+            let request =
+                ParticipantRequest::Commit { id, token: tokens[&primary], others: self.parts.ranges().to_vec() };
+            links.send(Purpose::Item(self.recipient(CommitStep::Decide)), [(primary, request)]);
+            self.primary_asked = Some(links.now.instant);
+            return;
+        }
+        for part in wave {
+            let range = self.parts.part(part)[0];
+            let request = ParticipantRequest::Prepare { id, token: tokens[&range], primary };
+            links.send(Purpose::Item(self.recipient(CommitStep::Prepare(part))), [(range, request)]);
+        }
+    }
+
+    /// Asks the primary range to abort the transaction, unless it has committed.
+    pub fn cancel(&self, links: &mut Links) {
+        links.resolve_alone(Action::Cancel, self.id, self.primary, self.recipient(CommitStep::Cancel));
+    }
+
+    /// `patience` is for how long the coordinator keeps asking about a commit in doubt.
+    pub fn on_answer(&mut self, step: CommitStep, answer: Answer, patience: Duration, links: &mut Links) -> Progress {
+        let age = self.primary_asked.map_or(Duration::ZERO, |asked| links.now.instant.since(asked));
+        match (step, answer) {
+            (CommitStep::Prepare(part), answer) => {
+                self.note_prepare(part, answer);
+                if self.outstanding > 0 { Progress::Waiting } else { self.end_wave(age, links) }
+            }
+            (CommitStep::Publish, _) => Progress::Committed,
+            (_, Ok(Verdict::Committed)) => self.publish(links),
+            (CommitStep::Decide, Err(error)) if !is_unavailable(&error) => self.doubt(error, links),
+            (CommitStep::Decide, answer) => Progress::Failed(answer),
+            (_, Ok(Verdict::Aborted)) if age < DOUBT_WINDOW => Progress::Failed(Ok(Verdict::Aborted)),
+            (_, Err(_) | Ok(Verdict::Pending)) if age < patience.min(DOUBT_WINDOW) => Progress::InDoubt,
+            _ => Progress::Unknown,
+        }
+    }
+
+    fn note_prepare(&mut self, part: usize, answer: Answer) {
+        self.outstanding -= 1;
+        match (answer, &mut self.content) {
+            (Ok(Verdict::Prepared(_)), Content::Drafts { tokens, .. }) => {
+                self.parts.part(part).iter().for_each(|range| _ = tokens.remove(range));
+            }
+            (Ok(Verdict::Prepared(results)), Content::Commands { division, missing }) => {
+                *missing -= usize::from(division.take_results(part, &results).is_some());
+            }
+            (Err(_), _) if planted::is(Bug::PrepareUnconfirmed) => {}
+            (Err(error), _) if !is_unavailable(&error) => _ = self.loss.get_or_insert(error),
+            (refusal, _) => _ = self.refusal.get_or_insert(refusal),
+        }
+    }
+
+    fn end_wave(&mut self, age: Duration, links: &mut Links) -> Progress {
+        match (self.refusal.take(), self.loss.take()) {
+            (Some(refusal), _) => Progress::Failed(refusal),
+            (None, Some(error)) if self.may_have_committed() => self.doubt(error, links),
+            (None, Some(error)) => Progress::Failed(Err(error)),
+            (None, None) if !self.may_have_committed() => {
+                self.send_wave(links);
+                Progress::Waiting
+            }
+            (None, None) if age < DOUBT_WINDOW => self.publish(links),
+            // A fence may have ended before the last prepare arrived.
+            (None, None) => {
+                self.cancel(links);
+                Progress::Waiting
+            }
+        }
+    }
+
+    fn doubt(&self, error: Reply, links: &mut Links) -> Progress {
+        if planted::is(Bug::DoubtAborts) {
+            return Progress::Failed(Err(error));
+        }
+        self.cancel(links);
+        Progress::Waiting
+    }
+
+    /// The attempt has committed.
+    fn publish(&self, links: &mut Links) -> Progress {
+        match self.content {
+            Content::Drafts { publisher: Some(range), .. } if !self.is_two_phase => {
+                links.resolve_alone(Action::Apply, self.id, range, self.recipient(CommitStep::Publish));
+                Progress::Waiting
+            }
+            _ => Progress::Committed,
+        }
+    }
+
+    /// The ranges to abort in.
+    pub fn into_parts(self, links: &Links) -> Parts {
+        if !self.is_two_phase {
+            return self.parts;
+        }
+        let ranges = self.parts.ranges().iter().chain([&self.primary]).map(|range| (*range, 0));
+        Parts::by_shard(ranges, |range| links.shard_of(range))
+    }
+
+    /// Ends a commit that has succeeded. There are no results if recovery has committed it, and a head's reply was lost.
+    pub fn finish(self, links: &Links) -> (Option<Vec<Finished>>, Committed) {
+        let finished = match self.content {
+            Content::Drafts { finished, .. } => Some(finished),
+            Content::Commands { division, missing } => (missing == 0 || division.needs_no_results())
+                .then(|| division.finish(links.locator(Database::ZERO.spanning_range()))),
+        };
+        let deciders =
+            if self.is_two_phase { [self.primary].into_iter().collect() } else { self.parts.anchors().collect() };
+        (finished, Committed { id: self.id, parts: self.parts, deciders })
+    }
+}
