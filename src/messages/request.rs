@@ -196,6 +196,18 @@ pub enum BlockingStep {
     Leave,
     /// Returns the result of the attempt with this number, and ensures that it does not run later.
     Recall(u64),
+    /// Like `Join`, at the place in line that the coordinator's first client would have. Needs feature level 10.
+    JoinFor(FirstClient),
+}
+
+/// The client that has waited longest among those that a coordinator has in line for a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FirstClient {
+    /// Tells the client from the coordinator's others.
+    pub number: u64,
+    /// For how long the client has waited.
+    #[serde(with = "keyval_types::span")]
+    pub waited: Duration,
 }
 
 /// Forwards requests from the node that a client is connected to, to the head of their range.

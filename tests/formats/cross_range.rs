@@ -64,6 +64,7 @@ fn requests_and_replies_keep_their_bytes() {
         Cleared(vec![KEY]),
         Inspect(KEY),
         CountSlots { sharded: 16, ranges: [RangeId(3)].into() },
+        CountKeys,
     );
     let replies = variants!(ParticipantReply:
         Ran { token: TOKEN, results: Vec::new(), writes: true, clock: 78, waited: Some(Duration::from_micros(1_500)), draft_bytes: None },

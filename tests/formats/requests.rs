@@ -8,7 +8,8 @@ use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchReplies, MemoryMessage, ReplyInfo};
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{
-    BatchKind, BlockingStep, NotApplied, Outcome, RangeOperation, RangeRequest, RelayMessage, TransactionId, WaiterId,
+    BatchKind, BlockingStep, FirstClient, NotApplied, Outcome, RangeOperation, RangeRequest, RelayMessage,
+    TransactionId, WaiterId,
 };
 use keyval_messages::response::Rejection;
 use keyval_messages::write_id::{Attempt, Sender, WriteId};
@@ -49,7 +50,8 @@ fn id() -> WriteId {
 #[test]
 fn requests_and_outcomes_keep_their_bytes() {
     let waiter = WaiterId { incarnation: LIFE, client: 17, first_attempt: 3 };
-    let steps = variants!(BlockingStep: Attempt(4), Join, Await(Duration::from_millis(1_500)), Leave, Recall(4));
+    let first = FirstClient { number: 5, waited: Duration::from_millis(1_500) };
+    let steps = variants!(BlockingStep: Attempt(4), Join, Await(Duration::from_millis(1_500)), Leave, Recall(4), JoinFor(first));
     let operations = variants!(RangeOperation:
         Command,
         Once(TransactionId { incarnation: LIFE, client: 17, number: 3, is_resent: true }),

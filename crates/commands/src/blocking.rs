@@ -19,8 +19,8 @@ mod tests;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_engine::commands::blocking::BlockingReply;
 pub use keyval_engine::commands::blocking::WaiterId;
+use keyval_engine::commands::blocking::{BlockingReply, hold};
 use keyval_engine::commands::signal::is_uncertain;
 use keyval_machines::Machine;
 use keyval_machines::store::RECEIPT_LIFETIME;
@@ -40,9 +40,6 @@ const _: () = assert!(RECALL_WINDOW.as_secs() * 3 / 2 <= RECEIPT_LIFETIME.as_sec
 
 /// The pause after a refusal.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-
-/// The shortest time for which a head is asked to hold an `Await`.
-const MIN_HOLD: Duration = Duration::from_millis(500);
 
 /// How long a cross-range attempt may go on after the timeout. Withdrawing it restarts the other pops of its group.
 const WITHDRAW_DELAY: Duration = Duration::from_millis(100);
@@ -106,7 +103,9 @@ pub struct BlockingCommand {
     range: RangeId,
     arguments: CommandArgs,
     writes: bool,
-    hold: Duration,
+    park: Duration,
+    /// How many `Await`s have ended without a turn.
+    idle_replies: u32,
     timeout_at: Option<Instant>,
     step: Step,
     /// When the request of `step` is sent. None while it is outstanding.
@@ -167,7 +166,8 @@ impl BlockingCommand {
             range: request.range,
             arguments: request.words,
             writes: request.write,
-            hold: park.max(MIN_HOLD),
+            park,
+            idle_replies: 0,
             timeout_at: (!timeout.is_zero() && timeout <= MAX_TIMEOUT).then(|| now + timeout),
             step: Step::Attempt,
             send_at: Some(now),
@@ -213,7 +213,10 @@ impl BlockingCommand {
     fn on_reply(&mut self, now: Instant, reply: BlockingReply, is_transient: bool) -> Option<Reply> {
         let may_recall = now < self.attempted_at + RECALL_WINDOW;
         let (step, pause) = match (self.step, reply) {
-            (Step::Await, BlockingReply::Idle) if self.is_confirmed => (Step::Await, Duration::ZERO),
+            (Step::Await, BlockingReply::Idle) if self.is_confirmed => {
+                self.idle_replies = self.idle_replies.saturating_add(1);
+                (Step::Await, Duration::ZERO)
+            }
             (Step::Await, BlockingReply::Result(error)) => {
                 self.refusal = Some(error);
                 (Step::Await, RETRY_PAUSE)
@@ -323,10 +326,11 @@ impl BlockingCommand {
 
     /// How long the next `Await` is held. A command that is not confirmed makes another attempt when its timeout has passed.
     fn hold(&self, now: Instant) -> Duration {
+        let longest = hold(self.park, self.idle_replies);
         match (self.is_confirmed, self.interruption, self.timeout_at) {
             (false, Some(_), _) => RETRY_PAUSE,
-            (false, None, Some(at)) => at.since(now).clamp(RETRY_PAUSE, self.hold),
-            _ => self.hold,
+            (false, None, Some(at)) => at.since(now).clamp(RETRY_PAUSE, longest),
+            _ => longest,
         }
     }
 

@@ -182,11 +182,11 @@ impl<'a> Planner<'a> {
         Ok(plan)
     }
 
-    /// Whether a key that moves could be counted twice, be missed, or survive a flush, of the whole database.
+    /// Whether a key that moves could be counted twice or not at all, or survive a flush of the whole database.
     fn needs_transaction(self, spec: &Spec, reach: Reach<'_>) -> bool {
         self.table.is_some_and(GroupTable::is_moving)
             && matches!(reach, Reach::Mesh)
-            && (spec.writes() || matches!(spec.name, "dbsize" | "keys"))
+            && (spec.writes() || spec.name == "dbsize")
     }
 
     pub(super) fn database_of(self, range: RangeId) -> Database {

@@ -1,7 +1,11 @@
 //! `KEYS` and `RANDOMKEY`. The session runs them as rounds of `SCAN` requests, so no store spends longer on them than on a scan.
+//!
+//! While keys move, `KEYS` visits each key's source before its destination, as `SCAN` does (guard K6 in docs/internals/protocol.md).
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use keyval_engine::commands::groups::Locator;
+use keyval_engine::commands::groups::{Locator, ScanOrder};
 use keyval_engine::keyspace::CURSOR_BITS;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
@@ -58,6 +62,10 @@ pub struct KeyWalk {
     /// Whether a range that this node no longer heads counts as empty.
     skips_moved: bool,
     unvisited: Vec<RangeId>,
+    /// The ranges to visit once all scans have ended, last stage first.
+    later_stages: Vec<Vec<RangeId>>,
+    /// The keys that were found, if one may be found in two ranges.
+    seen: Option<BTreeSet<Bytes>>,
     /// The scans of the current round.
     open: Vec<Cursor>,
     found: Vec<Reply>,
@@ -99,11 +107,14 @@ impl KeyWalk {
         }
         let skips_moved = reach.skips_moved();
         let may_miss = goal == Goal::Random && locator.is_moving() && !skips_moved;
+        let may_repeat = goal == Goal::Matching && locator.is_moving() && !skips_moved;
         Ok(Self {
             goal,
             pattern,
             skips_moved,
-            unvisited: locator.ranges().filter(|range| reach.covers(*range)).collect(),
+            unvisited: locator.ranges().filter(|range| !may_repeat && reach.covers(*range)).collect(),
+            later_stages: if may_repeat { stages(locator) } else { Vec::new() },
+            seen: may_repeat.then(BTreeSet::new),
             open: Vec::new(),
             found: Vec::new(),
             random_state: 0,
@@ -127,6 +138,8 @@ impl KeyWalk {
             pattern: None,
             skips_moved: true,
             unvisited: Vec::new(),
+            later_stages: Vec::new(),
+            seen: None,
             open: Vec::new(),
             found: Vec::new(),
             random_state: 0,
@@ -175,6 +188,7 @@ impl KeyWalk {
         if self.recheck == Recheck::Sent {
             return Step::Reply(replies.into_iter().next().unwrap_or(Reply::Null));
         }
+        let known = self.found.len();
         for (cursor, reply) in std::mem::take(&mut self.open).into_iter().zip(replies) {
             match reply {
                 Reply::Array(page) => match take_step(page, &mut self.found) {
@@ -186,6 +200,10 @@ impl KeyWalk {
                 error => return Step::Reply(error),
             }
         }
+        if let Some(seen) = &mut self.seen {
+            let is_repeated = |key: &mut Reply| matches!(key, Reply::Bulk(key) if !seen.insert(key.clone()));
+            self.found.extract_if(known.., is_repeated).for_each(drop);
+        }
         if self.goal == Goal::Random && !self.found.is_empty() {
             self.unvisited.clear();
             self.open.retain(|_| self.found.len() < SAMPLE_SIZE);
@@ -194,6 +212,9 @@ impl KeyWalk {
     }
 
     fn next_round(&mut self, ranges: usize) -> Step {
+        if self.open.is_empty() && self.unvisited.is_empty() {
+            self.unvisited = self.later_stages.pop().unwrap_or_default();
+        }
         while self.open.len() < ranges && !self.unvisited.is_empty() {
             let index = self.random_below(self.unvisited.len());
             let position = if self.goal == Goal::Random { self.random() >> (u64::BITS - CURSOR_BITS) } else { 0 };
@@ -243,10 +264,15 @@ impl KeyWalk {
     }
 }
 
+/// The groups that keys leave, the sharded ranges and all groups, in reverse order.
+fn stages(locator: Locator<'_>) -> Vec<Vec<RangeId>> {
+    let is_sharded = |range: &RangeId| locator.map().ids().contains(&range.0);
+    let order = ScanOrder::new(locator, 0);
+    order.ranges().chunk_by(|one, next| is_sharded(one) == is_sharded(next)).rev().map(<[RangeId]>::to_vec).collect()
+}
+
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use keyval_engine::commands::{KeyMap, errors, execute};
     use keyval_engine::keyspace::Keyspace;
     use keyval_messages::chain::{Change, Value};

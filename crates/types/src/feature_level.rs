@@ -91,6 +91,14 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const WORKER_LINKS: Self = Self::COMPATIBILITY;
 
+    /// Lets a coordinator take the place of its first blocked client in a head's line. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const ORDERED_WAITERS: Self = Self::COMPATIBILITY;
+
+    /// Lets a transaction count a range's keys without locking them. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const UNLOCKED_COUNTS: Self = Self::COMPATIBILITY;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::COMPATIBILITY;

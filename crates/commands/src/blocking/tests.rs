@@ -72,8 +72,17 @@ fn a_timeout_leaves_the_line_and_replies_with_a_null() {
     assert!(!case.command.is_blocked());
     case.reply(BlockingReply::Blocked(Vec::new()));
     assert!(case.command.is_blocked());
-    assert_eq!(case.reply(BlockingReply::Idle), "AWAIT 1-7-0 1000");
+    assert_eq!(case.reply(BlockingReply::Idle), "AWAIT 1-7-0 2000");
     assert_eq!(case.after(SECOND), "LEAVE 1-7-0; NullArray");
+}
+
+#[test]
+fn an_idle_client_soon_asks_only_twice_a_minute() {
+    let mut case = Case::start("BLPOP k 0", 0);
+    case.reply(BlockingReply::Blocked(Vec::new()));
+    for seconds in [2, 4, 8, 16].into_iter().chain([30; 40]) {
+        assert_eq!(case.reply(BlockingReply::Idle), format!("AWAIT 1-7-0 {seconds}000"));
+    }
 }
 
 #[test]

@@ -105,6 +105,8 @@ struct Member {
     /// The most keys of the next pull.
     pull_keys: usize,
     keys_moved: u64,
+    /// How many listed keys are no longer at their sources, including those that clients have moved.
+    keys_done: u64,
 }
 
 #[derive(Debug)]
@@ -224,6 +226,7 @@ impl Sweeps {
         };
         pass.backoff = Duration::ZERO;
         member.keys_moved += moved.unsigned_abs();
+        member.keys_done += if moved < 0 { 0 } else { keys.len() as u64 };
         // A negative count says that the transaction has stopped early. Pulls of as many keys would lock most of them again and again.
         if moved < 0 {
             member.pull_keys = (2 * moved.unsigned_abs() as usize).min(MAX_PULL_KEYS);
@@ -320,9 +323,16 @@ impl Pass {
             |source: &Source| source.cursor.map_or(1000, |at| ((u128::from(at) * 1000) >> CURSOR_BITS).min(999));
         let total: u128 = self.sources.iter().map(searched).sum();
         let permille = total.checked_div(self.sources.len() as u128).unwrap_or(1000) as u16;
-        self.members
-            .iter()
-            .map(move |(range, member)| (*range, MoveProgress { permille, keys_moved: member.keys_moved }))
+        self.members.iter().map(move |(range, member)| {
+            // The listings run ahead of the pulls.
+            let pulling = self.pulls.values().filter(|(group, _)| group == range).map(|(_, keys)| keys.len());
+            let listed = member.keys_done + (member.found.len() + pulling.sum::<usize>()) as u64;
+            let done = (u64::from(permille) * member.keys_done).checked_div(listed);
+            (
+                *range,
+                MoveProgress { permille: done.map_or(permille, |done| done as u16), keys_moved: member.keys_moved },
+            )
+        })
     }
 }
 
@@ -334,6 +344,7 @@ impl Member {
             found: VecDeque::new(),
             pull_keys: FIRST_PULL_KEYS,
             keys_moved: 0,
+            keys_done: 0,
         }
     }
 

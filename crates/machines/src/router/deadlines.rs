@@ -1,5 +1,5 @@
 //! Times out commands that are parked (held until their range has a reachable head) or sent, except while they wait behind the
-//! transfer of a large value that is making progress, or for a live transaction.
+//! transfer of a large value that is making progress, for a live transaction, or for the turn of a blocked client.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::state::{CommandId, Destination, Route, Sent};
 use super::{Effect, Router};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_messages::ownership::MemberState;
-use keyval_messages::request::RangeRequest;
+use keyval_messages::request::{BlockingStep, RangeOperation, RangeRequest};
 use keyval_types::{Instant, RangeId};
 
 /// How long beyond `client.park` the router waits for the reply to a sent command. The head may hold a command for all of
@@ -57,10 +57,10 @@ impl Router {
     }
 
     pub(super) fn next_timeout(&self) -> Option<Instant> {
-        let parked = self.parked.first().map(|(at, _)| *at);
-        let sent = self.sent.first_key_value().map(|(_, sent)| self.deadline_of(sent));
-        let first = parked.into_iter().chain(sent).min()?;
-        Some(self.recheck_at.unwrap_or(first))
+        let parked = self.parked.first().map(|(at, _)| self.recheck_at.unwrap_or(*at));
+        let sent = self.sent.range(self.first_unchecked..).next().map(|(_, sent)| self.deadline_of(sent));
+        let extended = self.extended.first().map(|(at, _)| *at);
+        [parked, sent, extended].into_iter().flatten().min()
     }
 
     fn deadline_of(&self, sent: &Sent) -> Instant {
@@ -80,14 +80,36 @@ impl Router {
                 self.refuse_parked(command, self.refusal(command), effects);
             }
         }
-        let overdue = self.sent.iter().take_while(|(_, sent)| self.deadline_of(sent) <= now);
-        for id in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
-            if self.may_be_answered(now, &self.sent[&id]) {
-                self.recheck_at = Some(now + RECHECK_INTERVAL);
-            } else {
-                self.give_up_waiting(now, id, effects);
+        let unchecked = self.sent.range(self.first_unchecked..);
+        let mut overdue: Vec<u64> =
+            unchecked.take_while(|(_, sent)| self.deadline_of(sent) <= now).map(|(id, _)| *id).collect();
+        self.first_unchecked = overdue.last().map_or(self.first_unchecked, |id| id + 1);
+        while let Some(&(at, id)) = self.extended.first()
+            && at <= now
+        {
+            self.extended.pop_first();
+            overdue.push(id);
+        }
+        overdue.sort_unstable();
+        for id in overdue {
+            let Some(sent) = self.sent.get(&id) else { continue };
+            match self.extension(now, sent) {
+                Some(until) => _ = self.extended.insert((until, id)),
+                None => self.give_up_waiting(now, id, effects),
             }
         }
+    }
+
+    /// When to look again at a message that is unanswered after `client.park`, if its reply may still come.
+    fn extension(&self, now: Instant, sent: &Sent) -> Option<Instant> {
+        let hold = |command: &CommandId| match self.request(*command).operation {
+            RangeOperation::Blocking(_, BlockingStep::Await(hold)) => hold,
+            _ => Duration::ZERO,
+        };
+        let held_until = sent.at + sent.slots.iter().flatten().map(hold).min().unwrap_or_default() + GRACE;
+        (now < held_until)
+            .then_some(held_until)
+            .or_else(|| self.may_be_answered(now, sent).then(|| now + RECHECK_INTERVAL))
     }
 
     /// Whether a held command may wait beyond its deadline, because it is only queued behind the transfer of a large value, or behind

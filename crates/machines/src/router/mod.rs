@@ -225,6 +225,10 @@ pub struct Router {
     large_transfers: Arc<LargeTransfers>,
     /// While overdue commands wait behind the transfer of a large value: when their deadlines are checked next.
     recheck_at: Option<Instant>,
+    /// The id of the first sent message that has not been overdue yet. The earlier ones are in `extended`.
+    first_unchecked: u64,
+    /// When to look again at the sent messages that got more time, with their ids. Some may have been answered since.
+    extended: BTreeSet<(Instant, u64)>,
     diversions: Diversions,
     /// The messages to send at the end of this step.
     outgoing: Vec<Outgoing>,
@@ -313,6 +317,8 @@ impl Router {
             redirects: RecentRedirects::default(),
             large_transfers: Arc::default(),
             recheck_at: None,
+            first_unchecked: 0,
+            extended: BTreeSet::new(),
             diversions: Diversions::default(),
             outgoing: Vec::new(),
         }

@@ -534,3 +534,19 @@ fn withdrawn_commands_are_refused_instead_of_sent_to_the_next_head() {
         matches!(&effects[..], [Effect::Carry { requests, .. }] if requests.len() == 1 && requests[0].session == 8)
     );
 }
+
+#[test]
+fn a_blocked_client_may_be_held_for_longer_than_other_commands() {
+    use keyval_messages::request::{BlockingStep, WaiterId};
+
+    let mut case = Case::new(Some(TWO));
+    let waiter = WaiterId { incarnation: INCARNATION, client: 1, first_attempt: 0 };
+    let hold = Duration::from_secs(30);
+    let start = case.now;
+    case.submit(1, &[RangeRequest::blocking(RangeId(0), waiter, BlockingStep::Await(hold))]);
+    case.submit(2, &[request("a", true)]);
+    let answered = |effects: Vec<Effect>| answers(&effects).into_iter().map(|(ticket, ..)| ticket).collect::<Vec<_>>();
+    assert_eq!(answered(case.until(start + PARK + GRACE)), [2]);
+    assert!(case.until(start + hold).is_empty());
+    assert_eq!(answered(case.until(start + hold + GRACE)), [1]);
+}

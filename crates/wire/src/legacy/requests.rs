@@ -107,7 +107,7 @@ fn header_of(operation: RangeOperation, command: &[Bytes]) -> Vec<Bytes> {
                 BlockingStep::Attempt(number) => {
                     vec!["ATTEMPT".into(), command.get(1).cloned().unwrap_or_default(), waiter, decimal(number)]
                 }
-                BlockingStep::Join => vec!["JOIN".into(), waiter],
+                BlockingStep::Join | BlockingStep::JoinFor(_) => vec!["JOIN".into(), waiter],
                 BlockingStep::Await(hold) => vec!["AWAIT".into(), waiter, decimal(hold.as_millis())],
                 BlockingStep::Leave => vec!["LEAVE".into(), waiter],
                 BlockingStep::Recall(number) => vec!["RECALL".into(), waiter, decimal(number)],

@@ -5,6 +5,7 @@
 //! two, and `condition` and `interest` say what a command waits for.
 
 mod condition;
+mod hold;
 mod interest;
 mod lists;
 mod reply;
@@ -14,6 +15,7 @@ mod tests;
 use std::time::Duration;
 
 pub use condition::{Condition, conditions};
+pub use hold::hold;
 pub use interest::{Interest, Waiting};
 pub use keyval_messages::request::WaiterId;
 pub(super) use lists::COMMANDS;

@@ -126,7 +126,7 @@ pub fn locks_of(steps: &[Step]) -> LockSet {
             | Step::ExportPage { key, .. }
             | Step::Inspect(key)
             | Step::Stage { key, .. } => _ = keys.insert(key.clone()),
-            Step::Cleared(_) => {}
+            Step::Cleared(_) | Step::CountKeys => {}
             Step::Read(read) => _ = keys.insert(read.key.clone()),
             Step::Adopt { header, .. } => keys.extend(ChangeRef::from(header).key().map(Bytes::copy_from_slice)),
             Step::ExportAll | Step::LargeKeys | Step::CountSlots { .. } => return LockSet::All,
@@ -430,6 +430,7 @@ pub(super) fn run_step(
         Step::LargeKeys => {
             Reply::Array(large_keys(txn.keyspace(), environment.page_elements).map(Reply::Bulk).collect())
         }
+        Step::CountKeys => Reply::Integer(txn.keyspace().len() as i64),
         Step::CountSlots { sharded, ranges } => {
             let is_counted = |key: &[u8]| ranges.contains(&RangeId::of_key(key, usize::from(*sharded)));
             Reply::Integer(txn.keyspace().count(is_counted) as i64)

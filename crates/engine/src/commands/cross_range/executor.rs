@@ -58,7 +58,8 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
             lookahead.borrow_mut().begin_run(reach::has_script(Args(&args)), requests.len() - index);
             let result = match &request.operation {
                 RangeOperation::Pull(keys) => executor.pull_listed(&arg_list(keys)),
-                RangeOperation::CountSlots(ranges) => executor.count_slots(ranges),
+                RangeOperation::CountSlots(ranges) => executor.count_keys(Some(ranges), requests.len() == 1),
+                _ if requests.len() == 1 && is_count_of_database_zero(request) => executor.count_keys(None, true),
                 _ => executor.transaction(Args(&args), request.range.spanned_database().unwrap_or_default()),
             };
             times_us[index] = scripting.time_us.get();
@@ -93,6 +94,11 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
     let mut unused = lookahead.finish()?;
     unused.extend(whereabouts.idle_sources());
     Ok(Executed { transactions, unused })
+}
+
+fn is_count_of_database_zero(request: &RangeRequest) -> bool {
+    request.range == Database::ZERO.spanning_range()
+        && matches!(&request.words[..], [name] if name.eq_ignore_ascii_case(b"dbsize"))
 }
 
 /// One run of one transaction.
@@ -211,7 +217,6 @@ impl Executor<'_> {
     }
 
     fn transaction(&self, args: Args<'_>, database: Database) -> Result<Reply, Failure> {
-        // The table of data commands lacks `KEYS`, which is a transaction while keys move.
         let call = Txn::lookup(args).filter(|command| command.takes(args.len())).map(|command| Call { command, args });
         match (transaction::queued_commands(args), call) {
             (Some(commands), _) => self.exec(args, &commands, database),

@@ -13,6 +13,10 @@ use crate::keyspace::{Collection, Keyspace};
 /// A head copies up to this many times the elements that it sweeps in one step.
 const STEPS_AT_ONCE: usize = 32;
 
+/// A copy up to these sizes costs about as much as any other command of an `EXEC`, and so does not count.
+const MAX_SMALL_ELEMENTS: usize = 16;
+const MAX_SMALL_BYTES: usize = 16 << 10;
+
 /// Whether a head may decline a request for its size. Later commands of its pipeline must then wait for its reply.
 #[inline]
 pub fn may_be_oversized(words: &[Bytes]) -> bool {
@@ -50,7 +54,10 @@ fn copies_too_much(args: Args<'_>, keyspace_of: KeyspaceOf<'_, '_>, max_elements
     let (mut elements, mut bytes) = (0, 0);
     any_copy(args, |call| {
         let size = copied_size(call, keyspace_of);
-        (elements, bytes) = (elements + size.0, bytes + size.1);
+        if size.0 > MAX_SMALL_ELEMENTS || size.1 > MAX_SMALL_BYTES {
+            elements += size.0;
+            bytes += size.1;
+        }
         elements > max_elements || bytes > MAX_WHOLE_STRING_BYTES
     })
 }

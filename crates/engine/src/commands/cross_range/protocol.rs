@@ -169,6 +169,8 @@ pub enum Step {
         /// The sharded ranges whose slots count.
         ranges: BTreeSet<RangeId>,
     },
+    /// Replies with the number of the range's keys. It waits for intents like a plain read, and locks nothing. Needs feature level 10.
+    CountKeys,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -184,7 +186,7 @@ impl Step {
             }
             Self::Unchanged(..) | Self::Export { .. } | Self::Read(_) | Self::Inspect(_) => true,
             Self::ExportAll | Self::ExportPage { .. } | Self::Stage { .. } | Self::Adopt { .. } => !self.is_bulk(),
-            Self::LargeKeys | Self::Cleared(_) | Self::CountSlots { .. } => false,
+            Self::LargeKeys | Self::Cleared(_) | Self::CountSlots { .. } | Self::CountKeys => false,
             Self::Write { changes, .. } => !changes.contains(&Change::Clear),
         }
     }
@@ -208,7 +210,7 @@ impl Step {
             }
             Self::Cleared(keys) => keys.iter().map(|key| key.len() + 8).sum(),
             Self::Read(read) => read.bytes(),
-            Self::ExportAll | Self::LargeKeys => 0,
+            Self::ExportAll | Self::LargeKeys | Self::CountKeys => 0,
             Self::CountSlots { ranges, .. } => 2 * ranges.len(),
             Self::Write { changes, .. } | Self::Stage { elements: changes, .. } => size_of_changes(changes),
             Self::Adopt { header, .. } => size_of_changes(std::slice::from_ref(header)),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use keyval_messages::client::Reply;
-use keyval_types::{Database, RangeId};
+use keyval_types::{Database, FeatureLevel, RangeId};
 use twox_hash::XxHash3_64;
 
 use super::executor::{Command, Executor};
@@ -11,7 +11,7 @@ use super::failure::{Failure, malformed};
 use super::parts::owned;
 use super::protocol::Step;
 use super::split::join_replies;
-use crate::commands::groups::{GroupTable, Locator, ScanOrder};
+use crate::commands::groups::{GroupTable, Locator, RuleState, ScanOrder};
 use crate::commands::scan::{Scan, parse_cursor};
 use crate::commands::{Join, Route, errors};
 
@@ -33,16 +33,36 @@ impl Executor<'_> {
         }
     }
 
-    /// `COUNTSLOTS ranges`, with two bytes for each sharded range.
-    pub(super) fn count_slots(&self, ranges: &[RangeId]) -> Result<Reply, Failure> {
-        let (sharded, map) = (self.layout.sharded, self.layout.locator(Database::ZERO));
-        let own: BTreeSet<RangeId> = ranges.iter().copied().collect();
-        let step = |range: RangeId| match usize::from(range.0) < sharded {
-            true => Step::Command { arguments: vec!["DBSIZE".into()], needs_memory: false, is_scripted: false },
-            false => Step::CountSlots { sharded: sharded as u16, ranges: own.clone() },
+    /// Counts the keys of database 0 while some move: all, or those in the slots of some sharded ranges.
+    ///
+    /// Every move of a key needs a lock in the range of its group. So a count that `is_alone` in its attempt locks only the groups
+    /// with moving rules. Like a `DBSIZE` at any other time, it then asks the other ranges one by one, and holds up no write to them.
+    pub(super) fn count_keys(&self, slots: Option<&[RangeId]>, is_alone: bool) -> Result<Reply, Failure> {
+        let sharded = self.layout.sharded;
+        let map = self.layout.locator(Database::ZERO);
+        let own: Option<BTreeSet<RangeId>> = slots.map(|ranges| ranges.iter().copied().collect());
+        let is_sharded = |range: RangeId| usize::from(range.0) < sharded;
+        let locks_all = !is_alone || self.layout.level < FeatureLevel::UNLOCKED_COUNTS;
+        let is_locked = |range: &RangeId| {
+            let group = map.groups().and_then(|table| table.of_range(*range));
+            locks_all || group.is_some_and(|group| group.rules.iter().any(|rule| rule.state != RuleState::Settled))
         };
-        let asked = map.ranges().filter(|range| usize::from(range.0) >= sharded || own.contains(range));
-        join_replies(self.replies(asked.map(|range| (range, step(range))).collect())?, Join::Sum)
+        let step = |range: RangeId| match &own {
+            Some(own) if !is_sharded(range) => Step::CountSlots { sharded: sharded as u16, ranges: own.clone() },
+            _ if is_locked(&range) => {
+                Step::Command { arguments: vec!["DBSIZE".into()], needs_memory: false, is_scripted: false }
+            }
+            _ => Step::CountKeys,
+        };
+        let asked =
+            map.ranges().filter(|range| !is_sharded(*range) || own.as_ref().is_none_or(|own| own.contains(range)));
+        let (locked, others): (Vec<RangeId>, Vec<RangeId>) = asked.partition(is_locked);
+        self.require_certainty()?;
+        let mut counts = Vec::new();
+        for ranges in [locked, others] {
+            counts.extend(self.replies(ranges.into_iter().map(|range| (range, step(range))).collect())?);
+        }
+        join_replies(counts, Join::Sum)
     }
 
     /// One of the keys that the ranges have chosen.

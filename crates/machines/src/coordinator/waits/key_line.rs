@@ -1,7 +1,8 @@
 //! This coordinator's clients that wait for one key, and their one *registration* in the line at the key's head.
 //!
 //! The reply to a `Join` (a *look*) grants the line a *supply* of elements. Each client that is woken *claims* a part of the supply.
-//! The registration keeps its place at the head until the first clients that it woke are done (its *turn*), and then leaves.
+//! The registration keeps its place at the head until the first clients that it woke are done (its *turn*), and then leaves. Each
+//! look moves it to the place of its first waiting client, so the head serves the clients of all nodes in the order of their arrival.
 //!
 //! - A line with clients and without supply has a `Join` or an `Await` under way, or a timer that leads to one. So no write is missed.
 //! - The supply is a hint. Too much costs tries that find nothing, and too little costs a look.
@@ -11,19 +12,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_engine::commands::blocking::{BlockingReply, Condition, Supply, WaiterId};
+use keyval_engine::commands::blocking::{BlockingReply, Condition, Supply, WaiterId, hold};
 use keyval_messages::client::Reply;
 use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
-use keyval_types::{Instant, RangeId};
+use keyval_types::{FeatureLevel, Instant, RangeId};
 
-use super::Arrival;
+use super::{Arrival, Arrivals};
 use crate::coordinator::lines::MAX_GROUP_MEMBERS;
 use crate::coordinator::links::{Links, Purpose};
-
-/// The shortest time for which a head is asked to hold an `Await`.
-const MIN_HOLD: Duration = Duration::from_millis(500);
 
 /// The pause after a request has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -102,6 +100,8 @@ struct Registration {
     /// While a `Join` is under way: the first arrival after it was sent.
     joining: Option<Arrival>,
     is_awaiting: bool,
+    /// How many `Await`s have ended without a turn.
+    idle_replies: u32,
     /// Whether the key may be ready, so that a `Join` must precede the next `Await`.
     needs_join: bool,
     /// A head of version 0.2.0 reports no supply, so its `WOKEN` stands for one element.
@@ -232,7 +232,7 @@ impl KeyLine {
         let Some(registration) = self.registration.as_mut().filter(|it| it.waiter == waiter) else { return };
         registration.is_awaiting = false;
         match reply {
-            BlockingReply::Idle => {}
+            BlockingReply::Idle => registration.idle_replies = registration.idle_replies.saturating_add(1),
             BlockingReply::Woken if !registration.reports_supply && registration.joining.is_none() => self.grant(1),
             BlockingReply::Woken => registration.needs_join = true,
             // A `Join` that is under way ends in the same failure, which its clients must learn of, or else it succeeds.
@@ -264,7 +264,7 @@ impl KeyLine {
     }
 
     /// Sends the requests that are due. Call it after waking the clients for which there are elements.
-    pub fn advance(&mut self, next_arrival: Arrival, links: &mut Links) {
+    pub fn advance(&mut self, arrivals: Arrivals, links: &mut Links) {
         let now = links.now.instant;
         self.retry_at.take_if(|at| *at <= now);
         self.look_at.take_if(|_| self.unconfirmed.is_empty());
@@ -280,13 +280,14 @@ impl KeyLine {
             self.leave(links);
         }
         if self.may_look() && (needs_join || self.registration.is_none() || self.look_at.is_some_and(|at| at <= now)) {
-            self.join(next_arrival, links);
+            self.join(arrivals, links);
         }
         if let Some(it) = self.registration.as_mut().filter(|it| !it.needs_join && !it.is_awaiting)
             && it.joining.is_none()
         {
             it.is_awaiting = true;
-            let request = RangeRequest::blocking(it.range, it.waiter, BlockingStep::Await(links.park().max(MIN_HOLD)));
+            let request =
+                RangeRequest::blocking(it.range, it.waiter, BlockingStep::Await(hold(links.park(), it.idle_replies)));
             links.submit(Purpose::Await(it.waiter), vec![request]);
         }
     }
@@ -306,22 +307,23 @@ impl KeyLine {
         self.members > 0 && self.supply == 0 && self.turn.is_none() && self.retry_at.is_none() && !self.is_joining()
     }
 
-    fn join(&mut self, next_arrival: Arrival, links: &mut Links) {
+    fn join(&mut self, arrivals: Arrivals, links: &mut Links) {
         let range = self.range(links);
         let registration = self.registration.get_or_insert_with(|| Registration {
             waiter: links.own_waiter(self.id),
             range,
             joining: None,
             is_awaiting: false,
+            idle_replies: 0,
             needs_join: false,
             reports_supply: false,
         });
-        (registration.joining, registration.needs_join, self.look_at) = (Some(next_arrival), false, None);
+        (registration.joining, registration.needs_join, self.look_at) = (Some(arrivals.next), false, None);
         let command = self.subject.condition.command(&self.subject.key);
-        links.submit(
-            Purpose::Join(registration.waiter),
-            vec![RangeRequest::join(registration.range, registration.waiter, command.into())],
-        );
+        let has_order = links.has_level(FeatureLevel::ORDERED_WAITERS);
+        let step = if has_order { BlockingStep::JoinFor(arrivals.first) } else { BlockingStep::Join };
+        let request = RangeRequest::blocking(registration.range, registration.waiter, step);
+        links.submit(Purpose::Join(registration.waiter), vec![RangeRequest { words: command.into(), ..request }]);
     }
 
     fn range(&self, links: &Links) -> RangeId {

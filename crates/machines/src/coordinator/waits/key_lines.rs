@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keyval_types::Instant;
 
-use super::Arrival;
+use super::Arrivals;
 use super::key_line::{KeyLine, Subject};
 use crate::coordinator::links::Links;
 
@@ -54,7 +54,7 @@ impl KeyLines {
     }
 
     /// Sends a changed line's requests and sets its timer, or drops the line.
-    pub fn advance(&mut self, id: u64, next_arrival: Arrival, links: &mut Links) {
+    pub fn advance(&mut self, id: u64, arrivals: Arrivals, links: &mut Links) {
         self.changed.remove(&id);
         let (now, is_crowded) = (links.now.instant, self.lines.len() > MAX_LINGERING);
         let line = self.lines.get_mut(&id).expect("a changed line exists");
@@ -63,7 +63,7 @@ impl KeyLines {
         let is_over = line.ends_at.is_some_and(|at| at <= now) && !line.is_joining();
         match is_over {
             true => line.reset(links),
-            false => line.advance(next_arrival, links),
+            false => line.advance(arrivals, links),
         }
         let deadline = line.deadline().filter(|_| !is_over);
         if line.timer != deadline {

@@ -26,7 +26,7 @@ use keyval_engine::commands::signal::{is_unavailable, is_uncertain};
 use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
-use keyval_messages::request::{BlockingStep, RangeOperation};
+use keyval_messages::request::{BlockingStep, FirstClient, RangeOperation};
 use keyval_messages::response::Response;
 use keyval_types::{Database, FeatureLevel, Instant};
 
@@ -41,6 +41,14 @@ const MAX_LOOK_DELAY: Duration = Duration::from_millis(500);
 
 /// A sequence number that orders the clients by their arrival.
 type Arrival = u64;
+
+/// What a line needs to know of the clients when it looks at its key.
+#[derive(Clone, Copy, Debug)]
+struct Arrivals {
+    /// The line's first waiting client, or else the next to arrive.
+    first: FirstClient,
+    next: Arrival,
+}
 
 /// What the coordinator must do for the blocked clients.
 #[derive(Debug)]
@@ -65,6 +73,7 @@ pub(super) struct Waits {
 #[derive(Debug)]
 struct Client {
     waiter: WaiterId,
+    since: Instant,
     command: RangeRequest,
     state: State,
     /// The client's lines in the order of its keys, each with the position of its key. Empty until the client enters them.
@@ -105,7 +114,10 @@ impl Waits {
     pub fn next_action(&mut self, links: &mut Links) -> Option<Action> {
         while let Some(id) = self.lines.first_changed() {
             self.wake_line(id, links.now.instant);
-            self.lines.advance(id, self.next_arrival, links);
+            let first = self.lines.get(id).waiting.first().map(|arrival| (*arrival, self.clients[arrival].since));
+            let (number, since) = first.unwrap_or((self.next_arrival, links.now.instant));
+            let first = FirstClient { number, waited: links.now.instant.since(since) };
+            self.lines.advance(id, Arrivals { first, next: self.next_arrival }, links);
         }
         self.actions.pop_front()
     }
@@ -153,7 +165,7 @@ impl Waits {
             // The session asks for a lost result. None is stored here, and the transaction has already tried for as long as it
             // could to learn its outcome.
             (BlockingStep::Recall(_), _) => self.answer(origin, Reply::from(BlockingReply::Forgotten)),
-            (BlockingStep::Join, _) => self.answer(origin, errors::syntax()),
+            (BlockingStep::Join | BlockingStep::JoinFor(_), _) => self.answer(origin, errors::syntax()),
         }
     }
 
@@ -173,6 +185,7 @@ impl Waits {
         self.sessions.insert(command.session, arrival);
         let client = Client {
             waiter,
+            since: links.now.instant,
             command,
             state: State::Asking(origin),
             lines: Vec::new(),

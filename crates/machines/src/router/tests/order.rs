@@ -1,9 +1,9 @@
 //! Tests that no command runs behind a failed write, in the router and in the coordinator that wraps it.
 
-use keyval_engine::commands::cross_range::batch;
-use keyval_messages::request::BatchKind;
 use super::*;
 use crate::coordinator::{self, Coordinator};
+use keyval_engine::commands::cross_range::batch;
+use keyval_messages::request::BatchKind;
 
 #[test]
 fn the_commands_behind_a_write_without_room_are_refused_in_its_range_only() {

@@ -57,6 +57,7 @@ impl Digest {
             }
             Step::ExportAll => buffer.push(4),
             Step::LargeKeys => buffer.push(9),
+            Step::CountKeys => buffer.push(18),
             Step::Cleared(keys) => {
                 buffer.push(10);
                 keys.iter().for_each(|key| put(buffer, key));

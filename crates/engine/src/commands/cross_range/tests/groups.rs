@@ -27,6 +27,8 @@ struct Grouped {
     cleared: RefCell<Vec<Bytes>>,
     /// The ranges that took part in the last commit.
     committed: RefCell<Vec<RangeId>>,
+    /// The ranges that were locked whole.
+    locked: RefCell<Vec<RangeId>>,
 }
 
 impl Ranges for Grouped {
@@ -36,6 +38,8 @@ impl Ranges for Grouped {
                 self.cleared.borrow_mut().extend(keys.iter().cloned());
             }
         }
+        let whole = work.iter().filter(|work| locks_of(&work.steps) == LockSet::All);
+        self.locked.borrow_mut().extend(whole.map(|work| work.range));
         self.mesh.run(work)
     }
 
@@ -176,6 +180,16 @@ fn commands_on_the_whole_database_see_each_key_once() {
     let found = grouped.transact(RuleState::Joining, &[command("DBSIZE"), command("KEYS a*")], false);
     assert_eq!(found[0].reply, Reply::Integer(2));
     assert_eq!(found[1].reply, Reply::Array(vec![Reply::Bulk("a".into())]));
+}
+
+#[test]
+fn a_count_during_a_move_is_exact_and_locks_only_the_moving_group() {
+    let grouped = Grouped::default();
+    grouped.mesh.exec(&["MSET a 1 b 2 c 3 d 4"]);
+    grouped.pull("a c");
+    grouped.locked.take();
+    assert_eq!(grouped.transact(RuleState::Joining, &[command("DBSIZE")], false)[0].reply, Reply::Integer(4));
+    assert_eq!(grouped.locked.take(), [group()]);
 }
 
 #[test]

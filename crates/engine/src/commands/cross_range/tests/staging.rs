@@ -117,4 +117,6 @@ fn a_head_declines_only_commands_that_copy_much() {
     let words = exec(&["SET a 1", "COPY list x"]);
     assert!(may_be_oversized(&words));
     assert!(is_oversized(exec_call(Args(&arg_list(&words))).expect("an EXEC"), &keyspace, 1));
+    let words = exec(&["COPY small x"; 5_000]);
+    assert!(!is_oversized(exec_call(Args(&arg_list(&words))).expect("an EXEC"), &keyspace, 1));
 }

@@ -17,10 +17,10 @@ use bytes::Bytes;
 use keyval_engine::commands::blocking::{BlockingReply, Condition, Supply, WaiterId, conditions};
 use keyval_engine::commands::{Args, Call, ReplyWriter, Txn, errors};
 use keyval_messages::client::Reply;
-use keyval_messages::request::BlockingStep;
+use keyval_messages::request::{BlockingStep, FirstClient};
 use keyval_messages::request::{NotApplied, Outcome};
 use keyval_messages::response::{Rejection, Response};
-use keyval_types::{FeatureLevel, Instant, NodeId};
+use keyval_types::{FeatureLevel, Instant, NodeId, Now};
 
 pub(super) use receipts::Purge;
 pub use receipts::RECEIPT_LIFETIME;
@@ -67,7 +67,8 @@ impl Execution {
     ) -> Status {
         match step {
             BlockingStep::Attempt(number) => self.attempt(replication, invocation, (caller, number), args, reply, ctx),
-            BlockingStep::Join => self.join(replication, invocation, caller, args, reply, ctx),
+            BlockingStep::Join => self.join(replication, invocation, (caller, None), args, reply, ctx),
+            BlockingStep::JoinFor(first) => self.join(replication, invocation, (caller, Some(first)), args, reply, ctx),
             BlockingStep::Await(hold) => {
                 let until = ctx.instant() + hold.min(MAX_HOLD);
                 if self.waiters.as_mut().is_some_and(|waiters| waiters.listen(caller, invocation.reply_to, until)) {
@@ -150,11 +151,12 @@ impl Execution {
         &mut self,
         replication: &mut Replication,
         invocation: &Invocation<'_>,
-        caller: Caller,
+        (caller, first): (Caller, Option<FirstClient>),
         command: Args<'_>,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
     ) -> Status {
+        let role = Role::Proxy(first.map(|first| (first.number, invocation.reply_to.since - first.waited)));
         let mut update = Update::None;
         let status = self.execute_step(replication, invocation, reply, ctx, |execution, _, ctx| {
             let moved = ctx.shared.databases.is_unused(execution.range).then_some(Rejection::DatabaseMoved);
@@ -167,9 +169,9 @@ impl Execution {
                 None => (errors::syntax(), Update::None),
                 // The command will fail, so nobody is queued. An `Await` then returns at once, and each client's try reports the error.
                 Some(conditions) if conditions.is_empty() => (Supply::Share(u32::MAX).reply(Vec::new()), Update::Leave),
-                Some(conditions) => match execution.enter_line((caller, Role::Proxy), conditions, ctx) {
+                Some(conditions) => match execution.enter_line((caller, role), conditions, ctx) {
                     (blocked, Update::Join(conditions, role)) => {
-                        let supply = execution.supply(caller, &conditions, ctx.now.wall_ms);
+                        let supply = execution.supply((caller, role), &conditions, ctx.now);
                         (
                             supply.map_or(blocked, |it| it.reply(resolved_ids(&conditions))),
                             Update::Join(conditions, role),
@@ -184,10 +186,11 @@ impl Execution {
     }
 
     /// What the key of a `Join` holds for the caller. None if there are several keys.
-    fn supply(&self, caller: Caller, conditions: &Conditions<'_>, wall_ms: u64) -> Option<Supply> {
+    fn supply(&self, caller: (Caller, Role), conditions: &Conditions<'_>, now: Now) -> Option<Supply> {
+        let Now { instant, wall_ms } = now;
         let [(key, condition)] = conditions.as_slice() else { return None };
         let elements = condition.elements(&self.keyspace, key, wall_ms);
-        let share = self.waiters.as_ref().map_or(elements, |it| it.share(caller, (key, condition), elements));
+        let share = self.waiters.as_ref().map_or(elements, |it| it.share(caller, (key, condition), elements, instant));
         Some(match elements {
             0 if matches!(condition, Condition::Holds(_)) && self.keyspace.get(key, wall_ms).is_some() => {
                 Supply::WrongType

@@ -37,8 +37,10 @@ const MAX_ENTITLED: usize = 128;
 /// The longest wait before a key with an alarm is checked again, which bounds the delay if the wall clock jumps.
 const MAX_ALARM_MS: u64 = 1_000;
 
-/// A sequence number that orders blocked clients by their arrival.
-type Arrival = u64;
+/// A place in line: when the blocked client arrived, and a sequence number.
+type Arrival = (Instant, u64);
+
+const LAST_PLACE: Arrival = (Instant(u64::MAX), u64::MAX);
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::chain::execution) struct Waiters {
@@ -49,7 +51,7 @@ pub(in crate::chain::execution) struct Waiters {
     /// The keys that may now have a blocked client to wake.
     changed: BTreeSet<Bytes>,
     alarms: Alarms,
-    next_arrival: Arrival,
+    next_number: u64,
 }
 
 /// When to check keys that become ready without a write, as a stream does whose pending entries grow idle.
@@ -96,8 +98,9 @@ struct Waiter {
 pub(super) enum Role {
     /// A client that takes up to this many elements.
     Client(u32),
-    /// A coordinator, which may have no client for the element that it is woken for.
-    Proxy,
+    /// A coordinator, which may have no client for the element that it is woken for. From feature level 10 it names its first
+    /// client and when that arrived, and so gets one turn for each of its clients.
+    Proxy(Option<(u64, Instant)>),
 }
 
 /// The approximate memory of a client that is blocked on these keys.
@@ -143,7 +146,7 @@ impl Waiters {
         keyspace: &Keyspace,
         wall_ms: u64,
     ) -> bool {
-        let arrival = self.arrivals.get(&caller).copied().unwrap_or(Arrival::MAX);
+        let arrival = self.arrivals.get(&caller).copied().unwrap_or(LAST_PLACE);
         self.is_behind(arrival, conditions, keyspace, wall_ms)
     }
 
@@ -151,18 +154,35 @@ impl Waiters {
     pub(super) fn is_offered_to_proxy(&self, conditions: &Conditions<'_>, keyspace: &Keyspace, wall_ms: u64) -> bool {
         conditions.iter().any(|(key, condition)| {
             let first = self.line(key, condition).and_then(BTreeSet::first);
-            first.is_some_and(|first| self.waiters[first].role == Role::Proxy)
+            first.is_some_and(|first| matches!(self.waiters[first].role, Role::Proxy(_)))
                 && condition.is_met(keyspace, key, wall_ms)
         })
     }
 
     /// How many of a key's elements the caller gets if they are dealt out to the line, which the caller is in or about to join.
-    pub(super) fn share(&self, caller: Caller, (key, condition): (&[u8], &Condition), elements: usize) -> usize {
+    pub(super) fn share(
+        &self,
+        (caller, role): (Caller, Role),
+        (key, condition): (&[u8], &Condition),
+        elements: usize,
+        now: Instant,
+    ) -> usize {
         let Some(line) = self.line(key, condition).filter(|_| condition.is_exclusive()) else { return elements };
-        let arrival = self.arrivals.get(&caller).copied().unwrap_or(Arrival::MAX);
-        let length = line.len() + usize::from(!line.contains(&arrival));
+        let own = self.arrivals.get(&caller);
+        let length = line.len() + usize::from(own.is_none_or(|own| !line.contains(own)));
         let rest = elements % length;
-        elements / length + usize::from(line.range(..arrival).take(rest).count() < rest)
+        let ahead = line.range(..self.place(caller, role, now)).filter(|other| Some(*other) != own);
+        elements / length + usize::from(ahead.take(rest).count() < rest)
+    }
+
+    /// The caller's place once it has joined. One that is in line keeps its place, unless it now stands for another client.
+    fn place(&self, caller: Caller, role: Role, now: Instant) -> Arrival {
+        let first = |role| if let Role::Proxy(first) = role { first } else { None };
+        let is_same_client = |arrival: &&Arrival| {
+            first(self.waiters[*arrival].role).map(|(number, _)| number) == first(role).map(|(number, _)| number)
+        };
+        let new = (first(role).map_or(now, |(_, since)| since), self.next_number);
+        self.arrivals.get(&caller).filter(is_same_client).copied().unwrap_or(new)
     }
 
     fn line(&self, key: &[u8], condition: &Condition) -> Option<&BTreeSet<Arrival>> {
@@ -194,31 +214,40 @@ impl Waiters {
             visit(*arrival);
             left = left.saturating_sub(match self.waiters[arrival].role {
                 Role::Client(demand) => demand as usize,
-                Role::Proxy => 1,
+                Role::Proxy(_) => 1,
             });
             left > 0 && place < places
         })
     }
 
-    /// Puts a blocked client at the end of the line of each of its keys. A client that is in line already keeps its place.
+    /// Puts a blocked client in the line of each of its keys.
     pub(super) fn join(&mut self, caller: Caller, conditions: Conditions<'_>, role: Role, ctx: &mut Context) {
+        let arrival = self.place(caller, role, ctx.instant());
         let known = self.arrivals.get(&caller).copied();
-        let arrival = known.unwrap_or_else(|| self.insert(caller, conditions, ctx));
+        if known != Some(arrival) {
+            let deadline = known.map(|old| self.waiters[&old].deadline);
+            let listener = self.remove(caller, ctx);
+            self.insert(caller, arrival, conditions, ctx);
+            if let Some((listener, deadline)) = listener.zip(deadline) {
+                self.listen(caller, listener, deadline);
+            }
+        }
         let waiter = self.waiters.get_mut(&arrival).expect("every arrival has its waiter");
         (waiter.is_woken, waiter.role) = (false, role);
         // A client that has to let another go first on one key may itself be first on another, so all its keys are checked again.
         // A reader lets nobody go first and has just found nothing, and a check for each would scan all the other readers.
-        let unchecked =
-            waiter.conditions.iter().filter(|(_, condition)| role == Role::Proxy || condition.is_exclusive());
+        let unchecked = waiter
+            .conditions
+            .iter()
+            .filter(|(_, condition)| matches!(role, Role::Proxy(_)) || condition.is_exclusive());
         self.changed.extend(unchecked.map(|(key, _)| key.clone()));
         if waiter.listener.is_none() {
             self.set_deadline(arrival, ctx.instant() + GRACE);
         }
     }
 
-    fn insert(&mut self, caller: Caller, conditions: Conditions<'_>, ctx: &mut Context) -> Arrival {
-        let arrival = self.next_arrival;
-        self.next_arrival += 1;
+    fn insert(&mut self, caller: Caller, arrival: Arrival, conditions: Conditions<'_>, ctx: &mut Context) {
+        self.next_number += 1;
         ctx.shared.waiter_bytes += footprint(&conditions);
         let own = |(key, condition)| (Bytes::copy_from_slice(key), condition);
         let conditions: Vec<_> = conditions.into_iter().map(own).collect();
@@ -228,9 +257,15 @@ impl Waiters {
         self.arrivals.insert(caller, arrival);
         self.waiters.insert(
             arrival,
-            Waiter { caller, conditions, role: Role::Proxy, is_woken: false, listener: None, deadline: Instant(0) },
+            Waiter {
+                caller,
+                conditions,
+                role: Role::Proxy(None),
+                is_woken: false,
+                listener: None,
+                deadline: Instant(0),
+            },
         );
-        arrival
     }
 
     /// Holds a blocked client's `Await` request until the client is woken, or until `until`. Returns false if the client must retry
@@ -335,7 +370,7 @@ impl Waiters {
             match condition.elements(keyspace, key, wall_ms) {
                 0 => {}
                 elements if condition.is_exclusive() => {
-                    _ = self.deal(line, Arrival::MAX, elements, |it| entitled.push(it))
+                    _ = self.deal(line, LAST_PLACE, elements, |it| entitled.push(it))
                 }
                 _ => entitled.extend(line),
             }

@@ -174,6 +174,10 @@ impl Execution {
             }
         };
         let rank = Rank::of_attempt(id, priority);
+        if steps.contains(&Step::CountKeys) {
+            let claim = Claim { keys: LockSet::All, access: Access::Read };
+            self.locks.acquire(claim, rank, &self.keyspace, ctx.instant())?;
+        }
         let claim = Claim { keys: missing, access: Access::Lock(id) };
         let missing = self.locks.acquire(claim, rank, &self.keyspace, ctx.instant())?;
         let token = ctx.shared.transactions.next_token(replication.epoch());

@@ -151,7 +151,7 @@ fn admits_request(fence: Fence<'_>, pending: &PendingRequest, keyspace: &Keyspac
     let arguments = &pending.request.words;
     match pending.kind {
         RequestKind::Watch => arguments[1..].iter().all(|key| fence.admits_key(key, keyspace)),
-        RequestKind::Blocking(_, BlockingStep::Attempt(_) | BlockingStep::Join) => {
+        RequestKind::Blocking(_, BlockingStep::Attempt(_) | BlockingStep::Join | BlockingStep::JoinFor(_)) => {
             let command = arg_list(arguments);
             Call::new(Args(&command)).is_none_or(|call| fence.admits(call, keyspace))
         }

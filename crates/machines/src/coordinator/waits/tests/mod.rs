@@ -2,6 +2,8 @@
 
 mod node;
 
+use std::collections::BTreeMap;
+
 use keyval_types::FeatureLevel;
 
 use self::node::Node;
@@ -74,14 +76,41 @@ fn keys_are_tried_in_the_order_of_the_command() {
 }
 
 #[test]
-fn coordinators_and_waiters_at_the_head_take_turns() {
+fn the_clients_of_all_coordinators_and_of_the_head_are_served_in_the_order_of_their_arrival() {
     let mut node = Node::new();
-    let (first, second) = (node.block(0, 3, POP), node.block(1, 3, POP));
-    let single = node.start_at_head("BRPOP a 0");
-    node.deliver();
-    (0..4).for_each(|_| push(&mut node, "a", 1));
-    let jobs = [first[0], first[1], second[0], single];
-    assert_eq!(served(&node), jobs);
+    let mut clients = Vec::new();
+    for worker in [Some(0), Some(0), Some(0), Some(1), None, Some(0), Some(1), Some(1)] {
+        clients.push(match worker {
+            Some(worker) => node.start(worker, POP),
+            None => node.start_at_head("BRPOP a 0"),
+        });
+        node.deliver();
+        node.pass(1);
+    }
+    for count in 1..=clients.len() {
+        push(&mut node, "a", 1);
+        assert_eq!(served(&node), clients[..count]);
+    }
+}
+
+#[test]
+fn ten_workers_on_one_node_get_ten_times_the_jobs_of_one_on_another() {
+    let mut node = Node::new();
+    let mut workers = BTreeMap::new();
+    for worker in [0; 10].into_iter().chain([1]) {
+        workers.insert(node.block(worker, 1, POP)[0], worker);
+        node.pass(1);
+    }
+    let mut jobs = [0, 0];
+    for _ in 0..110 {
+        push(&mut node, "c", 1);
+        let (client, _) = node.results.pop_first().expect("a client gets the job");
+        let worker = workers[&client];
+        jobs[worker] += 1;
+        node.pass(1);
+        workers.insert(node.block(worker, 1, POP)[0], worker);
+    }
+    assert_eq!(jobs, [100, 10]);
 }
 
 #[test]

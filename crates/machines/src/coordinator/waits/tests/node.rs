@@ -249,7 +249,7 @@ impl Node {
                 for request in &requests {
                     let name = match request.operation {
                         RangeOperation::Participant(_) => "TXN",
-                        RangeOperation::Blocking(_, BlockingStep::Join) => "JOIN",
+                        RangeOperation::Blocking(_, BlockingStep::Join | BlockingStep::JoinFor(_)) => "JOIN",
                         RangeOperation::Blocking(_, BlockingStep::Leave) => "LEAVE",
                         _ => "other",
                     };

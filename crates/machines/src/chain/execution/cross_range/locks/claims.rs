@@ -83,7 +83,7 @@ impl Claim {
     /// The keys that a request other than a plain data command needs. None if it does not depend on any key's value.
     pub(super) fn of_request(PendingRequest { request, kind, .. }: &PendingRequest, ctx: &Context) -> Option<Self> {
         match kind {
-            RequestKind::Blocking(_, BlockingStep::Attempt(_) | BlockingStep::Join) => {
+            RequestKind::Blocking(_, BlockingStep::Attempt(_) | BlockingStep::Join | BlockingStep::JoinFor(_)) => {
                 let command = arg_list(&request.words);
                 Call::new(Args(&command)).map(|call| Self::of_call(call, request.write))
             }
