@@ -8,6 +8,7 @@
 //! agree with it if they are older than its request. A read runs as a transaction only if several of its parts keep changing.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use keyval_engine::commands::cross_range::Division;
 use keyval_engine::commands::cross_range::batch::{ReadOptions, Snapshot as Item, Verdict};
@@ -78,6 +79,7 @@ impl Snapshot {
                 self.division.put_shares(part, item);
             });
         }
+        assert!(self.outstanding > 0, "a try reads some part");
     }
 
     fn take_answer(&mut self, part: usize, answer: Answer, links: &Links) {
@@ -87,6 +89,8 @@ impl Snapshot {
                 // The head's clock may run fast, and this node's may run slow.
                 let timing = links.timing();
                 let needed = timing.for_grantor(timing.for_grantor(links.now.instant.since(self.since)));
+                // A single part is read at one instant, so its values need only have been current then.
+                let needed = if self.division.parts() == 1 { Duration::ZERO } else { needed };
                 let is_young = age <= needed && !planted::is(Bug::SnapshotUnchecked);
                 self.has_unsettled_part |= age.is_zero();
                 self.streaks[part] = if is_young { self.streaks[part] + 1 } else { 0 };
