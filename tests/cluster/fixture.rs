@@ -134,6 +134,23 @@ fn assert_files_load(mesh: &Mesh, fixture: &str) {
     }
 }
 
+/// `tests/fixtures/generate-deferred.sh` made the fixture.
+#[test]
+fn a_tombstone_and_the_log_of_a_bloom_filter_open_from_a_data_directory_and_a_backup_of_format_4() {
+    let mut mesh = Mesh::without_nodes(pinned::plan(1, 1).with("KEYVAL__ARCHIVE__MODE", "through"));
+    unpack("deferred-10", mesh.folder());
+    mesh.add(0);
+    mesh.until_well(0, 1, TIMEOUT);
+    let mut client = connect(&mesh.nodes[0].client, 0);
+    let filter = [("BF.MEXISTS filter 1 100 200 absent", "[1 1 1 0]"), ("BF.CARD filter", "200")];
+    expect(&mut client, &filter);
+    expect(&mut client, &[("LRANGE list 0 -1", "[19997 19998 19999]"), ("FLUSHALL", "OK")]);
+    let backup = mesh.folder().join("backup");
+    keyval(&["restore", backup.to_str().expect("text"), "--at", &mesh.nodes[0].client]);
+    expect(&mut client, &filter);
+    expect(&mut client, &[("LLEN list", "20000")]);
+}
+
 /// Starts a node on a fixture of `tests/fixtures/generate-state.sh`, and checks the state that all of them have.
 fn open_state(fixture: &str) -> Mesh {
     let mut mesh = Mesh::without_nodes(pinned::plan(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind"));

@@ -51,7 +51,9 @@ fn id() -> WriteId {
 fn requests_and_outcomes_keep_their_bytes() {
     let waiter = WaiterId { incarnation: LIFE, client: 17, first_attempt: 3 };
     let first = FirstClient { number: 5, waited: Duration::from_millis(1_500) };
-    let steps = variants!(BlockingStep: Attempt(4), Join, Await(Duration::from_millis(1_500)), Leave, Recall(4), JoinFor(first));
+    let mut steps = variants!(BlockingStep: Attempt(4), Join, Await(Duration::from_millis(1_500)), Leave, Recall(4), JoinFor(first));
+    // No node sends this step below level 10, so it has no older form.
+    Golden::open("ordered-waiters.txt").cbor(steps.split_off(steps.len() - 1)).finish();
     let operations = variants!(RangeOperation:
         Command,
         Once(TransactionId { incarnation: LIFE, client: 17, number: 3, is_resent: true }),

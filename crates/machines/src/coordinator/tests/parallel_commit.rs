@@ -173,9 +173,9 @@ impl State {
 
     /// Replicates a write to the shard of `range`, whose ranges then are as in `written`.
     fn write(&mut self, range: usize, written: [Stored; RANGES]) {
-        for other in 0..RANGES {
+        for (other, stored) in written.into_iter().enumerate() {
             if self.share_shard(range, other) {
-                self.ranges[other] = written[other];
+                self.ranges[other] = stored;
             }
         }
         self.stray_copy = self.stray_copy.filter(|(stray, _)| !self.share_shard(range, usize::from(*stray)));
