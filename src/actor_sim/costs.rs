@@ -172,7 +172,8 @@ fn a_write_that_needs_no_other_shards_data_takes_one_round_and_two_writes_in_eac
         let mut connection = connect(world, 0).await;
         for (count, commands) in [(10, 20), (20_000, 4)] {
             let keys = keys("key", count);
-            let (mset, shards) = (command("MSET", &keys), shards_of(world, &keys));
+            let mset = command("MSET", &keys);
+            let shards = shards_of(world, &keys);
             let expire = |key: &String| vec!["EXPIRE".into(), key.clone().into(), "100".into()];
             let queued = [vec!["MULTI".into()], mset.clone()].into_iter().chain(keys[..5].iter().map(expire));
             let exec: Vec<_> = queued.chain([vec!["EXEC".into()]]).collect();

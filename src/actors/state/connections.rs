@@ -364,7 +364,8 @@ mod tests {
 
     #[test]
     fn a_worker_uses_the_shared_connection_while_its_own_is_down() {
-        let (connections, peer) = (ConnectionTable::default(), NodeId(2));
+        let connections = ConnectionTable::default();
+        let peer = NodeId(2);
         let [control, data, bulk, up] = [(); 4].map(|()| Outbox::for_lane(Lane::Data, LinkState::Up));
         connections.add_links(peer, Lanes { control, data: data.clone(), bulk }, Arc::default());
         let is_used = |worker, outbox| Arc::ptr_eq(&connections.outbox_of_worker(peer, worker).unwrap(), outbox);

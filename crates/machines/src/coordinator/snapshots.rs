@@ -132,7 +132,8 @@ impl Coordinator {
         }
         let mut young =
             (0..snapshot.streaks.len()).filter(|part| snapshot.streaks[*part] > 0 && Some(*part) != snapshot.kept);
-        let (first_young, has_several) = (young.next(), young.next().is_some());
+        let first_young = young.next();
+        let has_several = young.next().is_some();
         let hot_parts = snapshot.streaks.iter().filter(|streak| **streak >= HOT_TRIES).count();
         snapshot.needs_locks |= first_young.is_some() && (snapshot.tries == MAX_TRIES || hot_parts > 1);
         if first_young.is_some() && !snapshot.needs_locks && snapshot.error.is_none() {
