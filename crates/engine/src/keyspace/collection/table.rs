@@ -36,7 +36,8 @@ pub(in crate::keyspace) struct LargeTable {
     ledger: Usage,
     /// The sequence numbers of the first and the last write since the table stopped being empty. None until one is noted.
     writes: Option<(u64, u64)>,
-    /// The tables of the ledger that have become empty. Most hold one record at a time, and would be allocated anew for each.
+    /// Empty tables of transaction records, kept for reuse. Most hold one record at a time, so
+    /// without reuse each transaction would allocate them again.
     emptied: Vec<(CollectionId, Box<Owned>)>,
 }
 
