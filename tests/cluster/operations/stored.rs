@@ -62,19 +62,22 @@ fn a_stored_dictionary_keeps_its_failure_timeout_its_backups_and_its_incident() 
             assert_eq!(now["backup"][field], before["backup"][field], "{field}");
         }
 
-        let (before, mut now) = (recorded(mesh.folder(), "incidents.json"), Value::Null);
-        until("the incidents are listed", TIMEOUT, || {
-            now = mesh.ctl(0, &["incidents"]).unwrap_or_default();
-            now["incidents"][0]["state"] == "closed"
+        // Once a year has begun since the fixture was made, the failing backup is a further incident.
+        let before = recorded(mesh.folder(), "incidents.json")["incidents"][0].clone();
+        let mut now = Value::Null;
+        until("the stored incident is listed", TIMEOUT, || {
+            let list = mesh.ctl(0, &["incidents"]).unwrap_or_default();
+            let mut incidents = list["incidents"].as_array().into_iter().flatten();
+            now = incidents.find(|incident| incident["id"] == before["id"]).cloned().unwrap_or_default();
+            now["state"] == "closed"
         });
-        for field in ["/id", "/kind", "/began_ms", "/data", "/whole_mesh", "/nodes/0/id", "/nodes/0/cause"] {
-            let [before, now] =
-                [&before, &now].map(|list| list["incidents"][0].pointer(field).expect("the field exists"));
+        for field in ["/kind", "/began_ms", "/data", "/whole_mesh", "/nodes/0/id", "/nodes/0/cause"] {
+            let [before, now] = [&before, &now].map(|incident| incident.pointer(field).expect("the field exists"));
             assert_eq!(now, before, "{field}");
         }
         // This start joins the incident if the clock is within minutes of it.
         for field in ["/event_count", "/losses/from_archive", "/unserved/ms", "/nodes/0/absences"] {
-            let [before, now] = [&before, &now].map(|list| list["incidents"][0].pointer(field).and_then(Value::as_u64));
+            let [before, now] = [&before, &now].map(|incident| incident.pointer(field).and_then(Value::as_u64));
             assert!(before.is_some() && now >= before, "{field}: {now:?} after {before:?}");
         }
     }
