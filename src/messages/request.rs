@@ -134,13 +134,19 @@ pub enum RangeOperation {
     },
     /// Replies with the number of keys, and the number of those with an expiry. Needs feature level 7.
     KeyCount,
-    /// For a coordinator: moves these keys to their destinations, and replies with the number that it has moved.
+    /// Moves these keys to their destinations, and replies with the number that it has moved. A head
+    /// moves only keys within its shard, which needs feature level 10. A coordinator moves any.
     Pull(Vec<Bytes>),
     /// For a coordinator: counts the keys of these sharded ranges' slots, in groups or not.
     CountSlots(Vec<RangeId>),
     /// What a coordinator asks of the range's shard for any number of transactions, in the encoding of the engine's
     /// `cross_range::batch`. Needs feature level 10.
     Batch(BatchKind, Bytes),
+    /// Runs a read of one moving key, at its destination or at a source that still has it. Needs feature level 10.
+    ReadMoving {
+        /// The sender's version of the key groups.
+        groups: u64,
+    },
 }
 
 /// What the items of a [`RangeOperation::Batch`] are. A coordinator sends its batches in this order.

@@ -99,6 +99,10 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const UNLOCKED_COUNTS: Self = Self::COMPATIBILITY;
 
+    /// Lets a source serve reads of the keys that have yet to move. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const READS_AT_SOURCES: Self = Self::COMPATIBILITY;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::COMPATIBILITY;

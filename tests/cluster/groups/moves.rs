@@ -6,10 +6,11 @@ use super::{
     three_nodes, until_state,
 };
 use crate::client::Client;
-use crate::cross_range::{connect, expect, pipeline};
+use crate::cross_range::loads::{counter, fill, write_all};
+use crate::cross_range::{connect, expect, pipeline, plan};
 use crate::events::ask_json;
 use crate::mesh::{Mesh, until, until_every};
-use crate::pinned::{ask, show};
+use crate::pinned::{self, ask, show};
 
 const KEPT: usize = 3_000;
 const CHANNELS: &str = "__keyspace@0__:app:kept:*";
@@ -90,4 +91,50 @@ fn database_0_is_pinned_and_unpinned_with_its_keys_unnoticed() {
     });
     expect(&mut connect(&mesh, 2), &[("GETDEL {tag}key", "2")]);
     assert_unchanged(&mesh, subscriber);
+}
+
+#[test]
+fn keys_move_within_one_shard_without_transactions() {
+    let mesh = pinned::start(plan(2, 2).with_spread("never"));
+    fill_kept(&mesh, KEPT);
+    let mut client = connect(&mesh, 1);
+    fill(&mut client, "RPUSH app:list", 2_000, |number| number.to_string());
+    let before = counter(&mesh, "keyval_transaction_requests_total");
+    for (change, state) in [(ADD, "settled"), (REMOVE, "gone")] {
+        order(&mesh, 0, change);
+        expect(&mut client, &[("GET app:missing", "nil"), ("MGET app:kept:7 app:kept:8", "[7 8]")]);
+        expect(&mut client, &[("RPOPLPUSH app:list app:list", if change == ADD { "1999" } else { "1998" })]);
+        until_state(&mesh, 0, state);
+        assert_kept(&mesh, 1, KEPT);
+        expect(&mut client, &[("LLEN app:list", "2000")]);
+    }
+    assert_eq!(counter(&mesh, "keyval_transaction_requests_total"), before);
+    assert_replicas_agree(&mesh);
+}
+
+#[test]
+fn keys_that_have_yet_to_move_are_read_at_their_sources_without_transactions() {
+    let mesh = three_nodes();
+    fill_kept(&mesh, 200);
+    // A group at its memory limit takes no more keys from the sweep.
+    order(&mesh, 0, "GROUP ADD app PREFIX ballast:");
+    until_state(&mesh, 0, "settled");
+    let value = "v".repeat(100_000);
+    let mut client = connect(&mesh, 0);
+    write_all(&mut client, (0..20).map(|number| format!("SET ballast:{number} {value}")));
+    order(&mesh, 0, "MEMORY SET GROUP app POLICY noeviction LIMIT 1048576");
+    until("the group is full", PATIENCE, || ask(&mut client, "SET ballast:probe 1").contains("OOM"));
+    order(&mesh, 0, ADD);
+    (0..3).for_each(|node| until_state(&mesh, node, "joining"));
+
+    let transactions = || counter(&mesh, "keyval_cross_range_ranges_total");
+    let before = transactions();
+    (0..200).for_each(|it| expect(&mut client, &[(&format!("GET app:kept:{it}"), &it.to_string())]));
+    assert_eq!(transactions(), before);
+    expect(&mut client, &[("GET app:missing", "nil")]);
+    assert!(transactions() > before, "a missing key needs a transaction");
+
+    order(&mesh, 0, "MEMORY SET GROUP app LIMIT none");
+    until_state(&mesh, 0, "settled");
+    assert_kept(&mesh, 1, 200);
 }

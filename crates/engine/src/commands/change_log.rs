@@ -18,7 +18,7 @@ use super::Keyspaces;
 use super::outbox::{Mark, Outbox};
 use super::tally::Tally;
 use crate::keyspace::collection::{CollectionId, Stored};
-use crate::keyspace::{Element, Hint, Keyspace, Ledger};
+use crate::keyspace::{Collection, Element, Entry, Hint, Keyspace, Ledger};
 
 /// Buffers that grew beyond these sizes are freed instead of reused.
 const MAX_REUSED_BYTES: usize = 64 << 10;
@@ -349,6 +349,23 @@ impl ChangeLog {
     pub(super) fn put_element(&mut self, id: CollectionId, element: Element<'_>) {
         let action = self.put_action(RecordKind::Element, element.value, element.expires_ms);
         self.stage_element(id, element.subkey, action);
+    }
+
+    /// Gives a key of `target` the value and expiry of an entry. `elements` are those of a large collection, if they must be copied too.
+    pub(super) fn put_copy(
+        &mut self,
+        target: &Keyspace,
+        key: &[u8],
+        entry: Entry<'_>,
+        elements: Option<Collection<'_>>,
+    ) {
+        let Some(large) = elements else {
+            let kind = if entry.is_collection() { RecordKind::Collection } else { RecordKind::String };
+            return self.put(kind, target.hint(key), key, DataRef::Alone(&entry.to_data()), entry.expires_ms);
+        };
+        let id = target.unused_id(large.kind());
+        large.iter().keyed().for_each(|keyed| self.put_element(id, keyed.element()));
+        self.put_collection(target.hint(key), key, Stored::Header { id, meta: large.meta() }, entry.expires_ms);
     }
 
     /// Stages a receipt, which replaces one of the same name. See [`Keyspace::receipt`].

@@ -1,6 +1,6 @@
-//! Moves the keys that reads have found at their sources, ahead of the sweep.
+//! Moves the keys that read-only transactions have found at their sources, ahead of the sweep.
 //!
-//! A read does not move its keys itself, so that it cannot fail as a write can. Without a fetch, every read of a hot key would be a
+//! A read does not move its keys itself, so that it cannot fail as a write can. Without a fetch, every `MGET` of a hot key would be a
 //! transaction until the sweep reached that key. A coordinator runs one fetch at a time. Nothing relies on its success.
 
 use std::collections::BTreeSet;

@@ -59,6 +59,10 @@ pub(super) enum Purpose {
     Positions(u64),
     /// A sweep's request for the keys that must leave a range.
     Listing(TaskId),
+    /// A sweep's request to move keys within one shard.
+    LocalPull(TaskId),
+    /// The read of a moving key that has this number.
+    SourceRead(u64),
     Ignored,
 }
 

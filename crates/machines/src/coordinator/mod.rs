@@ -9,8 +9,8 @@
 //! `transaction` takes a group from its first step to its replies, and `program` suspends its commands while they wait for a head.
 //! `commit` commits an attempt, and `cleanup` applies it, also for coordinators that have died. `snapshots` reads without locks. Their
 //! requests for one shard travel together in `batches`. `waits` does
-//! for a blocking command over several ranges what a head does for one range. `sweep` moves the keys of key groups, and
-//! `fetches` moves those first that clients read.
+//! for a blocking command over several ranges what a head does for one range. `sweep` moves the keys of key groups,
+//! `source_reads` reads those that have yet to move, and `fetches` moves those first that transactions read.
 
 mod batches;
 mod cleanup;
@@ -22,6 +22,7 @@ mod parts;
 mod pipeline;
 mod program;
 mod snapshots;
+mod source_reads;
 mod sweep;
 mod transaction;
 mod two_phase;
@@ -50,7 +51,8 @@ use self::lines::{Lines, Turn};
 use self::links::{Answer, Links, Purpose, Recipient, answers, decode};
 use self::pipeline::{Group, Origin, Owner, Pipeline};
 use self::snapshots::Snapshots;
-use self::sweep::{Sweeps, Task};
+use self::source_reads::SourceReads;
+use self::sweep::{Sweeps, Task, TaskId};
 use self::transaction::{Member, Transaction};
 use self::waits::{Action, Waits};
 use crate::Machine;
@@ -90,6 +92,7 @@ pub struct Coordinator {
     lanes: [Lane; 2],
     lines: Lines,
     snapshots: Snapshots,
+    source_reads: SourceReads,
     /// How many transactions each session has in the lines and in groups, so that most withdrawals search neither.
     sessions: BTreeMap<u64, usize>,
     waits: Waits,
@@ -177,6 +180,7 @@ impl Coordinator {
             lanes: Default::default(),
             lines: Lines::default(),
             snapshots: Snapshots::new(),
+            source_reads: SourceReads::new(),
             sessions: BTreeMap::new(),
             waits: Waits::default(),
             tries: BTreeMap::new(),
@@ -260,11 +264,35 @@ impl Coordinator {
         for task in self.sweeps.advance(self.links.now.instant) {
             match task {
                 Task::List(id, request) => self.links.submit(Purpose::Listing(id), vec![request]),
-                Task::Pull(id, request) => {
-                    let session = self.links.next_own_id();
-                    self.on_pipeline(Pipeline::new((Owner::Sweep(id), session), vec![request]));
-                }
+                Task::Pull(id, request) => match self.within_shard(&request) {
+                    Some(local) => self.links.submit(Purpose::LocalPull(id), vec![local]),
+                    None => self.start_pull(id, request),
+                },
             }
+        }
+    }
+
+    /// A pull as a request for a head, if one shard has the sources and destinations of all its keys.
+    fn within_shard(&self, pull: &RangeRequest) -> Option<RangeRequest> {
+        let table = self.links.dictionary.as_ref()?.groups();
+        let range = table.find(pull.contents().first()?)?.0.range;
+        let locator = self.links.locator(pull.range);
+        let is_local = |other: RangeId| self.links.shard_of(other) == self.links.shard_of(range);
+        let mut places = pull.contents().iter().map(|key| locator.place_of(key));
+        let is_within = places.all(|place| is_local(place.range) && place.source.is_some_and(is_local));
+        is_within.then(|| RangeRequest { range, ..pull.clone() }.planned_by(table.version()))
+    }
+
+    fn start_pull(&mut self, id: TaskId, request: RangeRequest) {
+        let session = self.links.next_own_id();
+        self.on_pipeline(Pipeline::new((Owner::Sweep(id), session), vec![request]));
+    }
+
+    /// A transaction moves the keys that a head could not.
+    fn on_local_pull(&mut self, id: TaskId, response: Response) {
+        match response.rejection().and_then(|_| self.sweeps.running_pull(id)) {
+            Some(request) => self.start_pull(id, request),
+            None => self.sweeps.on_pulled(self.links.now.instant, id, &response.into_reply()),
         }
     }
 
@@ -366,6 +394,8 @@ impl Coordinator {
             }
             Purpose::Positions(query) => self.with_waits(|waits, links| waits.on_positions(query, place, reply, links)),
             Purpose::Listing(task) => self.sweeps.on_listed(self.links.now.instant, task, reply.into_reply()),
+            Purpose::LocalPull(task) => self.on_local_pull(task, reply),
+            Purpose::SourceRead(number) => self.on_source_read(number, place, reply),
             Purpose::Ignored => {}
         }
     }

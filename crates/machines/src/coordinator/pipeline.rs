@@ -127,6 +127,7 @@ impl Coordinator {
         let can_group = self.links.has_level(FeatureLevel::LARGE_TRANSACTIONS);
         // A head that has diverted a read would not serve its part of a snapshot either.
         let is_of_session = matches!(pipeline.owner, Owner::Session(_));
+        let is_diverted = matches!(pipeline.owner, Owner::Router(_));
         let kind = |request: &RangeRequest| (request.range, request.write, is_of_session && is_snapshot(request));
         let first = kind(&request);
         let mut group = Group::from_buf([((number, place), request)]);
@@ -140,6 +141,7 @@ impl Coordinator {
         pipeline.running = group.len();
         match first {
             (.., true) if can_group => self.start_snapshot(group),
+            _ if is_diverted => self.start_diverted(group),
             _ => self.begin_all(group),
         }
     }

@@ -35,9 +35,12 @@ const PAGE_KEYS: usize = 4096;
 const PAGE_REST: Duration = Duration::from_millis(4);
 const MAX_LISTINGS: usize = 16;
 
-/// A pull waits for several syncs of the archives (guard K5), whatever its size. So pulls double in size while their values are small.
-const FIRST_PULL_KEYS: usize = 128;
+/// A pull holds the clients of its keys while it runs. So pulls double in size while they are quick, and halve while they are slow.
+const FIRST_PULL_KEYS: usize = 32;
 const MAX_PULL_KEYS: usize = 1024;
+/// A pull is slow if it takes longer than this, and than twice the quickest one. Even the smallest waits for several syncs of the
+/// archives (guard K5), so on a slow disk smaller pulls would only prolong the move.
+const PULL_TIME: Duration = Duration::from_millis(10);
 /// The time that each key of a pull takes from the pace, counted from the pull's start. It limits a node's sweeps to 50,000 moves a second.
 const KEY_REST: Duration = Duration::from_micros(20);
 const MAX_PULLS: usize = 4;
@@ -58,7 +61,7 @@ pub(super) type TaskId = (u64, usize);
 pub(super) enum Task {
     /// A request for a head. Its reply goes to [`Sweeps::on_listed`].
     List(TaskId, RangeRequest),
-    /// A transaction. Its reply goes to [`Sweeps::on_pulled`].
+    /// A request for a coordinator. Its reply goes to [`Sweeps::on_pulled`].
     Pull(TaskId, RangeRequest),
 }
 
@@ -88,12 +91,19 @@ struct Pass {
     ready: VecDeque<usize>,
     /// How many listings are in flight.
     listings: usize,
-    /// The running pulls, each with the range of its group.
-    pulls: BTreeMap<usize, (RangeId, Vec<Bytes>)>,
+    pulls: BTreeMap<usize, RunningPull>,
     last_pull: usize,
     backoff: Duration,
     /// The end of the backoff, or when a finished pass next asks for its rules to be settled.
     not_before: Instant,
+}
+
+#[derive(Debug)]
+struct RunningPull {
+    /// The range of the keys' group.
+    group: RangeId,
+    keys: Vec<Bytes>,
+    started: Instant,
 }
 
 #[derive(Debug)]
@@ -104,6 +114,8 @@ struct Member {
     found: VecDeque<Bytes>,
     /// The most keys of the next pull.
     pull_keys: usize,
+    /// The shortest time of a pull that has moved keys.
+    quickest: Duration,
     keys_moved: u64,
     /// How many listed keys are no longer at their sources, including those that clients have moved.
     keys_done: u64,
@@ -180,7 +192,7 @@ impl Sweeps {
             if pass.is_idle() {
                 pass.settle(now, &mut self.changes);
             }
-            let keys = pass.start_pulls(*number, max_pulls, &mut tasks);
+            let keys = pass.start_pulls(now, *number, max_pulls, &mut tasks);
             if keys > 0 {
                 self.next_pull_at = self.next_pull_at.max(now) + KEY_REST * keys as u32;
             }
@@ -215,11 +227,16 @@ impl Sweeps {
         }
     }
 
+    /// The request of a pull that has not been answered yet, unless its pass has ended.
+    pub fn running_pull(&self, (number, pull): TaskId) -> Option<RangeRequest> {
+        Some(self.passes.get(&number)?.pulls.get(&pull)?.request())
+    }
+
     pub fn on_pulled(&mut self, now: Instant, (number, pull): TaskId, reply: &Reply) {
         let Some(pass) = self.passes.get_mut(&number) else { return };
         self.is_due = true;
-        let (range, keys) = pass.pulls.remove(&pull).expect("a pull is answered once");
-        let Some(member) = pass.members.get_mut(&range) else { return };
+        let RunningPull { group, keys, started } = pass.pulls.remove(&pull).expect("a pull is answered once");
+        let Some(member) = pass.members.get_mut(&group) else { return };
         let Reply::Integer(moved) = *reply else {
             member.found.extend(keys);
             return pass.back_off(now);
@@ -231,8 +248,8 @@ impl Sweeps {
         if moved < 0 {
             member.pull_keys = (2 * moved.unsigned_abs() as usize).min(MAX_PULL_KEYS);
             member.found.extend(keys);
-        } else if keys.len() >= member.pull_keys {
-            member.pull_keys = (2 * member.pull_keys).min(MAX_PULL_KEYS);
+        } else if moved > 0 {
+            member.resize_pulls(keys.len(), now.since(started));
         }
     }
 }
@@ -291,7 +308,7 @@ impl Pass {
     }
 
     /// Returns the number of keys in the new pulls.
-    fn start_pulls(&mut self, number: u64, limit: usize, tasks: &mut Vec<Task>) -> usize {
+    fn start_pulls(&mut self, now: Instant, number: u64, limit: usize, tasks: &mut Vec<Task>) -> usize {
         let mut started = 0;
         while self.pulls.len() < limit {
             let min_keys = if self.is_listing() && self.found_keys() < MAX_FOUND_KEYS { FIRST_PULL_KEYS } else { 1 };
@@ -299,12 +316,10 @@ impl Pass {
             let Some((range, member)) = fullest.filter(|(_, member)| member.found.len() >= min_keys) else { break };
             let count = member.found.len().min(member.pull_keys);
             started += count;
-            let keys: Vec<Bytes> = member.found.drain(..count).collect();
-            let pull = RangeOperation::Pull(keys.clone());
+            let pull = RunningPull { group: *range, keys: member.found.drain(..count).collect(), started: now };
             self.last_pull += 1;
-            self.pulls.insert(self.last_pull, (*range, keys));
-            let request = RangeRequest::without_command(Database::ZERO.spanning_range(), pull, true);
-            tasks.push(Task::Pull((number, self.last_pull), request));
+            tasks.push(Task::Pull((number, self.last_pull), pull.request()));
+            self.pulls.insert(self.last_pull, pull);
         }
         started
     }
@@ -325,7 +340,7 @@ impl Pass {
         let permille = total.checked_div(self.sources.len() as u128).unwrap_or(1000) as u16;
         self.members.iter().map(move |(range, member)| {
             // The listings run ahead of the pulls.
-            let pulling = self.pulls.values().filter(|(group, _)| group == range).map(|(_, keys)| keys.len());
+            let pulling = self.pulls.values().filter(|pull| pull.group == *range).map(|pull| pull.keys.len());
             let listed = member.keys_done + (member.found.len() + pulling.sum::<usize>()) as u64;
             let done = (u64::from(permille) * member.keys_done).checked_div(listed);
             (
@@ -336,6 +351,12 @@ impl Pass {
     }
 }
 
+impl RunningPull {
+    fn request(&self) -> RangeRequest {
+        RangeRequest::without_command(Database::ZERO.spanning_range(), RangeOperation::Pull(self.keys.clone()), true)
+    }
+}
+
 impl Member {
     fn new(group: &Group) -> Self {
         Self {
@@ -343,8 +364,19 @@ impl Member {
             rules: group.rules.clone(),
             found: VecDeque::new(),
             pull_keys: FIRST_PULL_KEYS,
+            quickest: Duration::MAX,
             keys_moved: 0,
             keys_done: 0,
+        }
+    }
+
+    /// Adapts the size of the next pulls to the time that one of this size has taken.
+    fn resize_pulls(&mut self, keys: usize, took: Duration) {
+        self.quickest = self.quickest.min(took);
+        if took > PULL_TIME.max(2 * self.quickest) {
+            self.pull_keys = self.pull_keys.min((keys / 2).max(FIRST_PULL_KEYS));
+        } else if keys >= self.pull_keys {
+            self.pull_keys = (2 * self.pull_keys).min(MAX_PULL_KEYS);
         }
     }
 

@@ -329,7 +329,10 @@ impl Transaction {
             let locked = attempt.participants.iter().filter(|(range, participant)| {
                 participant.token.is_some() && commit.is_none_or(|commit| commit.has_draft_in(**range))
             });
-            let due = locked.filter(|(range, _)| attempt.renewing.insert(**range));
+            // One request renews the locks in all ranges of its shard.
+            let mut shards = BTreeSet::new();
+            let firsts = locked.filter(|(range, _)| shards.insert(links.shard_of(**range))).collect::<Vec<_>>();
+            let due = firsts.into_iter().filter(|(range, _)| attempt.renewing.insert(**range));
             let renewals = due.map(|(range, _)| (*range, ParticipantRequest::Renew(attempt.id)));
             links.send(Purpose::Attempt { transaction: self.number, id: attempt.id, phase: Round::Renew }, renewals);
         }

@@ -41,7 +41,7 @@ pub enum ParticipantRequest {
         #[serde(default, skip_serializing_if = "is_default")]
         groups: u64,
     },
-    /// Extends the lease after which the head may release this transaction attempt's locks.
+    /// Extends the lease after which the head may release this transaction attempt's locks, in all ranges of the shard.
     Renew(AttemptId),
     /// Ends a read-only transaction: checks that it still holds its locks, releases them, and deletes the keys that it found expired.
     Validate(AttemptId, LockToken),

@@ -39,6 +39,12 @@ impl Fence<'_> {
             || planted::is(Bug::AbsentTrusted)
     }
 
+    /// Like [`Fence::admits_key`], but a source may also serve a key that it still has (guard K9).
+    pub fn admits_read(self, key: &[u8], keyspace: &Keyspace) -> bool {
+        let is_source = self.locator.place_of(key).source == Some(self.range);
+        self.admits_key(key, keyspace) || is_source && keyspace.get(key, self.wall_ms).is_some()
+    }
+
     /// Whether the range may start a command or an `EXEC`. The keys that a script does not declare are checked while it runs.
     pub fn admits(self, call: Call<'_>, keyspace: &Keyspace) -> bool {
         let Some((watched, _)) = split_exec(call.args) else { return self.admits_command(call, keyspace) };
@@ -75,6 +81,13 @@ impl Fence<'_> {
 }
 
 impl Call<'_> {
+    /// Whether the command only reads, and only the one key that it names.
+    pub fn reads_one_key(self) -> bool {
+        let command = self.command;
+        let is_plain = command.is_keyed() && !command.work.is_compound && !command.reads_unnamed_keys();
+        is_plain && !command.writes() && self.keys().count() == 1
+    }
+
     /// Whether this is a `SORT` of a key that has a rule, with patterns that name other keys. Those may be elsewhere even if they
     /// share its slot.
     pub(in crate::commands) fn has_grouped_patterns(self, locator: Locator<'_>) -> bool {

@@ -6,7 +6,8 @@
 //! - A rule is *joining*, *settled* or *leaving*. Until it is settled or gone, each of its keys is at its *source* or at its
 //!   *destination*, and never at both.
 //! - Commands go to the destination. Its head runs one if all its keys are there, or are known not to be at the source.
-//! - Otherwise the head answers that the command is *relocated*, and a coordinator runs it as a transaction that first *pulls* its keys.
+//! - A head that has both ranges moves the keys itself (`local_move`). Otherwise it answers that the command is *relocated*. A read of one
+//!   key is then served by its source. Any other command runs as a transaction that first *pulls* its keys.
 //! - Keys never move from one group straight to another. Those of an *absorbed* group first leave for their slots, and then join the
 //!   operator's group that has claimed them.
 //! - A head takes part in a transaction only under the coordinator's version of the table. From then on it creates no key of that rule
@@ -14,6 +15,7 @@
 
 mod fence;
 mod listing;
+mod local_move;
 mod scan;
 
 pub use fence::Fence;
@@ -22,4 +24,5 @@ pub use keyval_keymap::{
     group_range,
 };
 pub use listing::Listing;
+pub use local_move::{LocalMoves, Progress, for_each_named_key};
 pub use scan::ScanOrder;

@@ -1,6 +1,5 @@
 //! The methods of a transaction that read collections, begin to edit one, or work on a value of any type.
 
-use keyval_messages::chain::{DataRef, RecordKind};
 use keyval_types::{Database, RangeId};
 use smallvec::SmallVec;
 
@@ -135,16 +134,7 @@ impl<'a> Txn<'a> {
         let Some(entry) = origin.peek(from) else { return };
         match entry.collection_id().and(origin.collection(entry)) {
             Some(large) if keys_a_step.is_some_and(|limit| is_too_large_to_copy(large, limit)) => self.escape(),
-            Some(large) if !(is_move && is_same_range) => {
-                let id = target.unused_id(large.kind());
-                large.iter().keyed().for_each(|keyed| self.log.put_element(id, keyed.element()));
-                let header = Stored::Header { id, meta: large.meta() };
-                self.log.put_collection(target.hint(to), to, header, entry.expires_ms);
-            }
-            _ => {
-                let kind = if entry.is_collection() { RecordKind::Collection } else { RecordKind::String };
-                self.log.put(kind, target.hint(to), to, DataRef::Alone(&entry.to_data()), entry.expires_ms);
-            }
+            large => self.log.put_copy(target, to, entry, large.filter(|_| !(is_move && is_same_range))),
         }
     }
 

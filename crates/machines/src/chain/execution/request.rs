@@ -9,6 +9,7 @@ use keyval_wire::codec;
 
 use crate::chain::context::Context;
 use crate::chain::execution::Execution;
+use crate::chain::execution::cross_range::renew_in_siblings;
 use crate::chain::execution::execute::{Handled, Invocation, Operation, ReplyTo, Status, take_reply};
 use crate::chain::execution::follow::{follow_reply, stamps_reply};
 use crate::chain::execution::key_count::key_count_reply;
@@ -41,6 +42,13 @@ pub(crate) enum RequestKind {
         cursor: u64,
         count: usize,
     },
+    /// Moves keys within the shard.
+    Pull,
+    /// A read of a moving key, which its source may serve.
+    ReadMoving {
+        command: &'static DataCommand,
+        groups: u64,
+    },
     /// `SCRIPT KILL`.
     Kill,
     Watch,
@@ -71,7 +79,11 @@ impl RequestKind {
                 .map_or(Self::Unknown, |call| Self::Aged { command: call.command, is_first }),
             RangeOperation::ListMoving { cursor, count } => Self::Listing { cursor, count },
             RangeOperation::KeyCount => Self::KeyCount,
-            RangeOperation::Pull(_) | RangeOperation::CountSlots(_) => Self::Unknown,
+            RangeOperation::Pull(_) => Self::Pull,
+            RangeOperation::ReadMoving { groups } => Call::new(args)
+                .filter(|call| call.reads_one_key())
+                .map_or(Self::Unknown, |call| Self::ReadMoving { command: call.command, groups }),
+            RangeOperation::CountSlots(_) => Self::Unknown,
         }
     }
 
@@ -94,7 +106,13 @@ impl RequestKind {
     pub fn may_be_numbered(&self) -> bool {
         !matches!(
             self,
-            Self::Blocking(..) | Self::Participant(_) | Self::Batch(_) | Self::Aged { .. } | Self::Listing { .. }
+            Self::Blocking(..)
+                | Self::Participant(_)
+                | Self::Batch(_)
+                | Self::Aged { .. }
+                | Self::Listing { .. }
+                | Self::Pull
+                | Self::ReadMoving { .. }
         )
     }
 
@@ -160,9 +178,10 @@ impl Execution {
         let args = arg_list(&pending.request.words);
         let args = Args(&args);
         let operation = match pending.kind {
-            RequestKind::Data(command) | RequestKind::Exec(command) | RequestKind::Once(command, _) => {
-                Operation::Data(Call { command, args }, None)
-            }
+            RequestKind::Data(command)
+            | RequestKind::Exec(command)
+            | RequestKind::Once(command, _)
+            | RequestKind::ReadMoving { command, .. } => Operation::Data(Call { command, args }, None),
             _ => Operation::Other(pending),
         };
         let invocation = Invocation {
@@ -174,12 +193,18 @@ impl Execution {
             replica_reads: true,
             reply_to: ReplyTo { ticket: pending.ticket, place: pending.place, since: pending.since },
         };
+        if ctx.shared.groups.is_moving() {
+            self.move_named_keys(replication, siblings, (pending, args), &invocation, ctx);
+        }
         let (status, handled) = match pending.kind {
             RequestKind::Blocking(waiter, step) => (
                 self.execute_blocking(replication, (pending.from, waiter), (step, args), &invocation, reply, ctx),
                 Handled::Done,
             ),
             RequestKind::Participant(ref request) => {
+                if let Some(ParticipantRequest::Renew(id)) = request.as_deref() {
+                    renew_in_siblings(siblings, *id, pending.since, ctx);
+                }
                 (self.execute_participant(replication, request.as_deref(), &invocation, reply, ctx), Handled::Done)
             }
             RequestKind::Batch(kind) => {
@@ -194,6 +219,7 @@ impl Execution {
             RequestKind::Listing { cursor, count } => {
                 self.execute_listing(replication, (cursor, count), &invocation, reply, ctx)
             }
+            RequestKind::Pull => self.execute_pull(replication, siblings, pending, &invocation, reply, ctx),
             RequestKind::Data(_) | RequestKind::Exec(_) if pending.request.spans_shard => {
                 self.execute_on_shard(replication, siblings, &invocation, reply, ctx)
             }

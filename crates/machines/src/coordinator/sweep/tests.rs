@@ -129,7 +129,7 @@ fn nothing_is_swept_during_a_pause_or_by_another_node() {
 }
 
 /// Sweeps a source with this many keys, of which one pull moves at most `fitting`. Returns the number of keys in each pull.
-fn pull_sizes(keys: usize, fitting: usize) -> Vec<usize> {
+fn pull_sizes(keys: usize, fitting: usize, time_of: impl Fn(u32) -> Duration) -> Vec<usize> {
     let (mut sweeps, mut now, mut sizes) = (started(1, RuleState::Joining), NOW, Vec::new());
     let mut left: BTreeSet<Bytes> = (0..keys).map(|number| format!("a{number}").into()).collect();
     while sweeps.take_changes().is_empty() {
@@ -146,7 +146,8 @@ fn pull_sizes(keys: usize, fitting: usize) -> Vec<usize> {
                 Task::Pull(id, request) => {
                     let present: Vec<&Bytes> = request.contents().iter().filter(|key| left.contains(*key)).collect();
                     let moved = present.iter().take(fitting).filter(|key| left.remove(**key)).count() as i64;
-                    sweeps.on_pulled(now, id, &Reply::Integer(if present.len() > fitting { -moved } else { moved }));
+                    let end = now + time_of(present.len() as u32);
+                    sweeps.on_pulled(end, id, &Reply::Integer(if present.len() > fitting { -moved } else { moved }));
                     sizes.push(request.contents().len());
                 }
             }
@@ -158,12 +159,21 @@ fn pull_sizes(keys: usize, fitting: usize) -> Vec<usize> {
 
 #[test]
 fn small_values_move_in_large_pulls() {
-    let sizes = pull_sizes(20_000, usize::MAX);
-    assert!(sizes.len() <= 32 && sizes.iter().all(|size| *size <= MAX_PULL_KEYS), "{sizes:?}");
+    let sizes = pull_sizes(20_000, usize::MAX, |keys| keys * Duration::from_micros(5));
+    assert!(sizes.len() <= 40 && sizes.iter().all(|size| *size <= MAX_PULL_KEYS), "{sizes:?}");
+}
+
+#[test]
+fn pulls_stay_short_unless_a_slow_disk_makes_even_small_ones_long() {
+    let sizes = |sync_ms| {
+        pull_sizes(20_000, usize::MAX, |keys| Duration::from_millis(sync_ms) + keys * Duration::from_micros(100))
+    };
+    assert_eq!(sizes(1).into_iter().max(), Some(128));
+    assert_eq!(sizes(200).into_iter().max(), Some(MAX_PULL_KEYS));
 }
 
 #[test]
 fn a_key_with_a_large_value_is_locked_only_a_few_times() {
-    let locked: usize = pull_sizes(2_000, 2).into_iter().sum();
+    let locked: usize = pull_sizes(2_000, 2, |_| Duration::ZERO).into_iter().sum();
     assert!(locked <= 10 * 2_000, "{locked}");
 }

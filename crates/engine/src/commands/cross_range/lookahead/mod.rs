@@ -35,6 +35,10 @@ use crate::commands::transaction::MAX_TRANSACTION_BYTES;
 const WASTE_PER_TRANSACTION: usize = 512;
 const WASTE_PER_STEP: usize = 16;
 
+/// Beyond this many steps of a run, a round earns as much waste as a single step does. Guessing saves round trips, and a script
+/// that works in batches has few of those for the steps that it would repeat.
+const MAX_EARNING_STEPS: usize = 1_024;
+
 /// A run guesses up to this many steps for each transaction that is left, and twice as many as it has taken so far.
 const GUESSES_PER_TRANSACTION: usize = 64;
 
@@ -80,12 +84,20 @@ struct Run {
     /// The number of transactions that are not finished, including this one.
     remaining: usize,
     steps: usize,
+    rounds: usize,
     /// What it would cost to repeat the run so far, in steps. That includes long computations.
     cost: usize,
     /// Whether the run has dropped results, so that it cannot be repeated.
     is_last: bool,
     ranges: Vec<RangeId>,
     stopwatch: Stopwatch,
+}
+
+impl Run {
+    /// How many steps discarded runs may take for the sake of this one.
+    fn earned_waste(&self) -> usize {
+        WASTE_PER_STEP * self.steps.min(MAX_EARNING_STEPS + self.rounds)
+    }
 }
 
 impl<'a> Lookahead<'a> {
@@ -140,6 +152,7 @@ impl<'a> Lookahead<'a> {
     pub fn round(&mut self, steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure> {
         self.count_work(steps.len())?;
         self.run.steps += steps.len();
+        self.run.rounds += 1;
         self.run.stopwatch.charge(STEP_TIME * steps.len() as u32)?;
         if self.steps_since_suspension >= STEPS_PER_SLICE {
             self.suspend(|heads| heads.ranges.pause())?;
@@ -191,7 +204,7 @@ impl<'a> Lookahead<'a> {
             let log = self.heads.logs.get_mut(range).expect("the run has used the range");
             if is_refused { log.restart() } else { log.settle() }
         }
-        self.allowance = self.allowance.map(|steps| steps + WASTE_PER_STEP * self.run.steps);
+        self.allowance = self.allowance.map(|steps| steps + self.run.earned_waste());
         (self.obstacle, self.received_before) = (None, self.heads.received);
         Ok(Finished { reply, is_refused, ranges: self.run.ranges.len() as u32, joined: None, unmoved: Vec::new() })
     }
@@ -290,7 +303,7 @@ impl<'a> Lookahead<'a> {
     /// Decides whether the run goes on with guesses for these steps, and prepares for that.
     fn start_guessing(&mut self, missing: &[Missing]) -> bool {
         let Run { remaining, steps, cost, is_last, .. } = self.run;
-        let allowance = self.allowance.map_or(0, |allowance| allowance + WASTE_PER_STEP * steps);
+        let allowance = self.allowance.map_or(0, |allowance| allowance + self.run.earned_waste());
         let room = allowance.saturating_sub(self.waste + cost);
         let is_small = missing.len() <= MAX_SMALL_ROUND_STEPS
             && missing.iter().map(|it| it.step.bytes()).sum::<usize>() <= MAX_SMALL_ROUND_BYTES;

@@ -45,6 +45,20 @@ fn emptying_a_queue_of_jobs_needs_few_rounds() {
 }
 
 #[test]
+fn a_script_that_deletes_in_batches_is_rarely_repeated() {
+    let layout = Some(Layout { sharded: 1_024, total: 1_024, ..LAYOUT });
+    let mesh = Mesh { layout, is_undisturbed: true, ..Mesh::default() };
+    mesh.exec(&eval(
+        "local k={} for i=1,12000 do k[i%200+1]='k'..i if i%200==0 then redis.call('sadd','tag',unpack(k)) end end",
+    ));
+    mesh.runs.set(0);
+    let invalidate = "local c,n='0',0 repeat local r=redis.call('sscan','tag',c,'count',300) c=r[1] \
+                      n=n+#r[2] redis.call('del','none',unpack(r[2])) until c=='0' return n";
+    assert_eq!(mesh.exec(&eval(invalidate)), integer(12_000));
+    assert!(mesh.runs.get() <= 10, "{} runs", mesh.runs.get());
+}
+
+#[test]
 fn a_group_on_a_hot_key_needs_as_many_rounds_as_one_script() {
     let add =
         "local id=redis.call('incr','id') redis.call('hset','job'..id,'f',1) redis.call('lpush','wait',id) return id";

@@ -51,6 +51,10 @@ struct Mesh {
     largest_write: Cell<usize>,
     /// No other client writes between the steps.
     is_undisturbed: bool,
+    /// Replaces [`LAYOUT`].
+    layout: Option<Layout<'static>>,
+    /// How often a transaction has run, also in vain.
+    runs: Cell<usize>,
 }
 
 fn environment() -> Environment<'static> {
@@ -83,7 +87,8 @@ impl Ranges for Mesh {
             let (keyspace, draft) = (keyspaces.entry(range).or_default(), drafts.entry(range).or_default());
             draft.lock(draft.missing(locks_of(&steps)), keyspace);
             let (mut log, before) = (ChangeLog::default(), (keyspace.digest(), keyspace.record_count()));
-            let options = Options { pinned: range.pinned_database(RANGES), ..Options::default() };
+            let options =
+                Options { pinned: range.pinned_database(self.layout.unwrap_or(LAYOUT).sharded), ..Options::default() };
             let environment = Environment { options, ..environment() };
             let results = draft.run((&steps, plan.expect("a plan")), (keyspace, &mut log), environment);
             assert_eq!((keyspace.digest(), keyspace.record_count()), before, "a draft changed the keyspace");
@@ -113,8 +118,11 @@ impl Mesh {
     fn transact(&self, group: &[CommandArgs], now: Now, limits: ScriptLimits) -> Vec<Reply> {
         let range = Database::ZERO.spanning_range();
         let requests: Vec<_> = group.iter().map(|it| RangeRequest::command(range, it.clone(), true)).collect();
-        let scripting = &|| Scripting::on_coordinator(Arc::default(), None, false);
-        let job = Job { layout: LAYOUT, now, seed: 1, limits, clock: None, scripting };
+        let scripting = &|| {
+            self.runs.set(self.runs.get() + 1);
+            Scripting::on_coordinator(Arc::default(), None, false)
+        };
+        let job = Job { layout: self.layout.unwrap_or(LAYOUT), now, seed: 1, limits, clock: None, scripting };
         let Executed { transactions, unused } = execute(&requests, &job, self).expect("the attempt goes through");
         for (range, draft) in self.drafts.take().into_iter().filter(|(range, _)| !unused.contains(range)) {
             let (mut keyspaces, mut log) = (self.keyspaces.borrow_mut(), ChangeLog::default());

@@ -23,7 +23,7 @@ use keyval_engine::keyspace::{Keyspace, Ledger};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{AttemptId, LockSet, LockToken};
-use keyval_types::{Now, RangeId};
+use keyval_types::{Instant, Now, RangeId};
 use keyval_wire::codec;
 
 pub(crate) use ages::KeyTimes;
@@ -38,6 +38,7 @@ use crate::chain::context::Context;
 use crate::chain::execution::Execution;
 use crate::chain::execution::execute::{Handled, Invocation, Operation, Status};
 use crate::chain::execution::memory::{refuse_growth, waits_for_memory};
+use crate::chain::ranges::Siblings;
 use crate::chain::replication::Replication;
 
 /// The locks and records of a range, on which the steps of the commit protocol work. Each step leaves its changes in the change log.
@@ -256,6 +257,13 @@ impl Participant<'_> {
         draft.count_script_calls(ctx.shared.change_log());
         cross_range::apply(&draft.changes, &draft.messages, self.keyspace, ctx.shared.change_log());
         true
+    }
+}
+
+/// Extends an attempt's lease in the other ranges of a shard, so that one request renews all its locks there.
+pub(super) fn renew_in_siblings(siblings: &mut Siblings<'_>, id: AttemptId, since: Instant, ctx: &Context) {
+    for range in siblings.ranges().collect::<Vec<_>>() {
+        siblings.get_mut(range).expect("it is a sibling").locks.renew(id, since, ctx);
     }
 }
 

@@ -110,6 +110,7 @@ impl GroupFence<'_> {
                 differs || pending.is_cascaded || needs_keys && shared.groups.was_left_unversioned(self.range)
             }
             RequestKind::Listing { .. } => differs,
+            RequestKind::ReadMoving { groups, .. } => shared.groups.differs_from(groups, self.range),
             RequestKind::Data(_) | RequestKind::Exec(_) | RequestKind::Once(..) => {
                 pending.request.groups > 0 && (differs || pending.is_cascaded)
             }
@@ -120,7 +121,9 @@ impl GroupFence<'_> {
     fn passes_fence(&self, invocation: &Invocation<'_>, ctx: &Context) -> bool {
         let StoreContext { groups, cleared, .. } = &*ctx.shared;
         let Some(fence) = groups.fence(self.range, cleared.of(self.range), ctx.now.wall_ms) else { return true };
+        let is_for_source = invocation.request.is_some_and(|it| matches!(it.kind, RequestKind::ReadMoving { .. }));
         match invocation.operation {
+            Operation::Data(call, _) if is_for_source => call.keys().all(|key| fence.admits_read(key, self.keyspace)),
             Operation::Data(call, _) => !call.command.is_keyed() || fence.admits(call, self.keyspace),
             Operation::Other(pending) => admits_request(fence, pending, self.keyspace),
             Operation::Participant => true,

@@ -6,12 +6,14 @@
 //! - While keys move, the records of transactions are acknowledged only once they are durable (guard K5).
 //!
 //! `view` is the adopted table, and `cleared` the keys that are known to be absent at their sources. `fence` checks commands, `cascade`
-//! keeps a session in order behind a relocated command, and `listing` serves the sweep. The last two rules are replication's.
+//! keeps a session in order behind a relocated command, `listing` serves the sweep, and `local` moves keys within a shard.
+//! The last two rules are replication's.
 
 mod cascade;
 mod cleared;
 mod fence;
 mod listing;
+mod local;
 mod view;
 
 use keyval_engine::commands::cross_range::{Step, StepResult};

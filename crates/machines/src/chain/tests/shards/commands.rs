@@ -3,12 +3,15 @@
 use std::sync::atomic::AtomicBool;
 
 use keyval_engine::commands::ReplyWriter;
-use keyval_engine::commands::cross_range::exec_request;
+use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest, Step, exec_request};
 use keyval_engine::commands::transaction::{WatchToken, watch_request};
 use keyval_messages::config::ConfigChange;
+use keyval_messages::cross_range::AttemptId;
 use keyval_messages::pubsub::Announcement;
+use keyval_messages::request::RangeOperation;
 use keyval_messages::response::Rejection;
 use keyval_types::{Database, KeyspaceEvents};
+use keyval_wire::codec;
 
 use super::*;
 use crate::chain::tests::announcements::Nobody;
@@ -240,4 +243,28 @@ fn a_long_script_borrows_the_ranges_that_it_uses_and_then_all() {
     assert_eq!(mesh.outcome(script), Some(&Outcome::Replied(Reply::Integer(2))));
     assert_eq!(mesh.run_on_shard("MGET @0 @3 @4"), texts(&["", "2", "2"]));
     assert_eq!(mesh.digests(B), mesh.digests(A));
+}
+
+#[test]
+fn one_renewal_keeps_the_locks_of_an_attempt_in_all_ranges_of_the_shard() {
+    let mut mesh = shard_mesh();
+    let id = AttemptId { node: C, incarnation: Incarnation(1), worker: 0, serial: 1 };
+    let send = |mesh: &mut TestMesh, range: RangeId, message: ParticipantRequest| -> ParticipantReply {
+        let operation = RangeOperation::Participant(codec::encode(&message).into());
+        let reply = mesh.run_request(RangeRequest::without_command(range, operation, false));
+        let Reply::Bulk(payload) = reply else { panic!("{reply:?}") };
+        codec::decode(&payload).unwrap()
+    };
+    let [first, second] = [RANGES[0], RANGES[1]].map(|range| {
+        let steps = vec![Step::Inspect(key_in(range.0).into())];
+        let run = ParticipantRequest::Run { id, priority: 1, token: None, steps, plan: None, groups: 0 };
+        let ParticipantReply::Ran { token, .. } = send(&mut mesh, range, run) else { panic!("no locks") };
+        (range, token)
+    });
+    let timeout_ms = mesh.dictionary.settings.timing.failure_timeout.as_millis() as u64;
+    for _ in 0..12 {
+        mesh.advance(timeout_ms / 2);
+        assert_eq!(send(&mut mesh, first.0, ParticipantRequest::Renew(id)), ParticipantReply::Done);
+    }
+    assert_eq!(send(&mut mesh, second.0, ParticipantRequest::Validate(id, second.1)), ParticipantReply::Done);
 }
