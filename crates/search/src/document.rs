@@ -1,0 +1,92 @@
+//! How the library reads the server's keys.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+/// The value of a hash field, or one match of a JSONPath.
+#[derive(Clone, Debug, PartialEq)]
+pub enum FieldValue<'a> {
+    /// The bytes of a hash field, or a JSON string without its quotes and escapes.
+    Text(Cow<'a, [u8]>),
+    /// A JSON number.
+    Number(f64),
+    /// A JSON boolean.
+    Boolean(bool),
+    /// A JSON `null`.
+    Null,
+    /// A JSON array. Only two levels of arrays are read, so deeper ones may be left empty.
+    Array(Vec<FieldValue<'a>>),
+    /// A JSON object. Its members are read by their own paths.
+    Object,
+}
+
+/// A stored hash or JSON value. The server offers an index only keys of the type that it is `ON`.
+pub trait Document {
+    /// The value of a hash field, or the matches of a JSONPath in order. A missing or expired
+    /// field and an invalid path have none.
+    fn values(&self, identifier: &[u8]) -> Vec<FieldValue<'_>>;
+
+    /// The compact JSON text of each match of a path; `$` asks for the whole document. Only JSON
+    /// documents are asked.
+    fn json(&self, _path: &[u8]) -> Vec<Bytes> {
+        Vec::new()
+    }
+
+    /// All fields and their values. Only hashes are asked.
+    fn fields(&self) -> Vec<(Bytes, Bytes)> {
+        Vec::new()
+    }
+
+    /// The first instant at which the key no longer exists, on the clock of the queries' `now`.
+    fn expires_at(&self) -> Option<u64> {
+        None
+    }
+
+    /// The first instant at which one of the current fields of a hash no longer exists. See
+    /// [`Index::next_outdated`](crate::Index::next_outdated).
+    fn next_field_expiry(&self) -> Option<u64> {
+        None
+    }
+}
+
+/// The keys of a worker, from which a query reads what the index does not keep.
+pub trait Source {
+    /// The current document of a key.
+    fn document(&self, partition: u32, key: &[u8]) -> Option<Box<dyn Document + '_>>;
+}
+
+/// Returns the document that a query is looking at. Most queries never need it, so it is read from
+/// the [`Source`] on the first call.
+pub(crate) type LazyDocument<'a> = &'a dyn Fn() -> Option<&'a dyn Document>;
+
+/// A hash as plain data, for checkers and tests.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PlainHash {
+    /// The values by field name.
+    pub fields: BTreeMap<Bytes, Bytes>,
+    /// See [`Document::expires_at`].
+    pub expires_at: Option<u64>,
+}
+
+impl Document for PlainHash {
+    fn values(&self, identifier: &[u8]) -> Vec<FieldValue<'_>> {
+        self.fields.get(identifier).map(|value| FieldValue::Text(Cow::Borrowed(value))).into_iter().collect()
+    }
+
+    fn fields(&self) -> Vec<(Bytes, Bytes)> {
+        self.fields.clone().into_iter().collect()
+    }
+
+    fn expires_at(&self) -> Option<u64> {
+        self.expires_at
+    }
+}
+
+/// Plain hashes by key, whatever their partition.
+impl Source for BTreeMap<Bytes, PlainHash> {
+    fn document(&self, _partition: u32, key: &[u8]) -> Option<Box<dyn Document + '_>> {
+        Some(Box::new(self.get(key)?.clone()))
+    }
+}

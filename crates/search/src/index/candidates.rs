@@ -1,0 +1,203 @@
+//! Finds the documents that may match a condition, in slices.
+//!
+//! The result includes every matching document that has not been written since the first slice.
+//! It may include others, because each candidate is checked against its record later.
+
+use std::ops::Bound;
+use std::task::{Poll, ready};
+
+use roaring::RoaringBitmap;
+
+use super::postings::Posting;
+use super::{BLOCK_IDS, Index};
+use crate::budget::Budget;
+use crate::query::{Condition, Node, TermSet};
+use crate::record::term::Term;
+use crate::vector::Offsets;
+
+/// Checking a candidate costs about as much as reading this many terms of a range. An intersection
+/// that has few enough candidates skips its ranges and patterns.
+const TERMS_PER_CHECK: u64 = 16;
+/// The ids of postings up to this size are sorted in a buffer, which is cheaper than many unions.
+const SMALL_POSTING: u64 = 64;
+
+/// `None` stands for all documents.
+pub(super) type Candidates = Option<RoaringBitmap>;
+
+/// How far the candidates of one node have been gathered.
+#[derive(Debug, Default)]
+pub(crate) struct Gathering {
+    /// The next child, term, span or block.
+    next: usize,
+    /// The last term that was read from the current span.
+    last_term: Option<Term>,
+    /// `None` until there is a result.
+    found: Option<RoaringBitmap>,
+    child: Option<Box<Gathering>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    pub index: &'a Index,
+    pub condition: &'a Condition,
+    /// The documents that an enclosing intersection has left. Others need not be found.
+    pub within: Option<&'a RoaringBitmap>,
+}
+
+impl Gathering {
+    pub(super) fn node(&mut self, node: &Node, scope: Scope<'_>, budget: &mut Budget) -> Poll<Candidates> {
+        budget.spend(20);
+        let terms = match node {
+            Node::All | Node::Keys(_) | Node::Not(_) | Node::Optional(_) => return Poll::Ready(None),
+            Node::Weighted(_, inner) => return self.node(inner, scope, budget),
+            Node::And(children, _) => return self.intersection(children, scope, budget),
+            Node::Or(children) => return self.union(children, scope, budget),
+            Node::Within { clause, radius } => return self.near(*clause, *radius, scope, budget).map(Some),
+            Node::Terms(terms) => terms,
+            Node::Word(word) => &scope.condition.words[*word],
+        };
+        let are_few = scope.within.is_some_and(|ids| ids.len() * TERMS_PER_CHECK < u64::from(scope.index.next_id));
+        if are_few && !terms.spans.is_empty() {
+            return Poll::Ready(None);
+        }
+        self.terms(terms, scope.index, scope.within, budget).map(Some)
+    }
+
+    fn intersection(&mut self, children: &[Node], scope: Scope<'_>, budget: &mut Budget) -> Poll<Candidates> {
+        while let Some(child) = children.get(self.next) {
+            let narrowed = Scope { within: self.found.as_ref().or(scope.within), ..scope };
+            if let Some(ids) = ready!(self.child.get_or_insert_default().node(child, narrowed, budget)) {
+                budget.spend(bitmap_work(&ids));
+                self.found = Some(match self.found.take() {
+                    Some(found) => found & ids,
+                    None => ids,
+                });
+            }
+            if self.found.as_ref().is_some_and(RoaringBitmap::is_empty) {
+                break;
+            }
+            ready!(self.next_child(budget));
+        }
+        Poll::Ready(self.found.take())
+    }
+
+    fn union(&mut self, children: &[Node], scope: Scope<'_>, budget: &mut Budget) -> Poll<Candidates> {
+        while let Some(child) = children.get(self.next) {
+            let Some(ids) = ready!(self.child.get_or_insert_default().node(child, scope, budget)) else {
+                return Poll::Ready(None);
+            };
+            self.add(&ids, budget);
+            ready!(self.next_child(budget));
+        }
+        Poll::Ready(Some(self.found.take().unwrap_or_default()))
+    }
+
+    fn next_child(&mut self, budget: &Budget) -> Poll<()> {
+        self.next += 1;
+        self.child = None;
+        if budget.is_spent() { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    fn add(&mut self, ids: &RoaringBitmap, budget: &mut Budget) {
+        let found = self.found.get_or_insert_default();
+        *found |= ids;
+        budget.spend(bitmap_work(ids) + bitmap_work(found));
+    }
+
+    /// The documents that have one of the terms. Without `within`, the result is exact for those
+    /// that have not been written meanwhile.
+    pub fn terms(
+        &mut self,
+        terms: &TermSet,
+        index: &Index,
+        within: Option<&RoaringBitmap>,
+        budget: &mut Budget,
+    ) -> Poll<RoaringBitmap> {
+        let mut buffer = Vec::new();
+        let is_done = self.read_terms(terms, index, budget, |gathering, posting, budget| match (posting, within) {
+            (Posting::One(id), _) => {
+                buffer.push(*id);
+                budget.spend(60);
+            }
+            (Posting::Many(ids), _) if ids.len() <= SMALL_POSTING => {
+                buffer.extend(ids.iter());
+                budget.spend(200 + 80 * ids.len() as usize);
+            }
+            (Posting::Many(ids), Some(within)) => {
+                budget.spend(bitmap_work(within));
+                gathering.add(&(&**ids & within), budget);
+            }
+            (Posting::Many(ids), None) => gathering.add(ids, budget),
+        });
+        buffer.sort_unstable();
+        buffer.dedup();
+        self.add(&RoaringBitmap::from_sorted_iter(buffer).unwrap_or_default(), budget);
+        is_done.map(|()| self.found.take().unwrap_or_default())
+    }
+
+    fn read_terms(
+        &mut self,
+        terms: &TermSet,
+        index: &Index,
+        budget: &mut Budget,
+        mut visit: impl FnMut(&mut Self, &Posting, &mut Budget),
+    ) -> Poll<()> {
+        while let Some(term) = terms.exact.get(self.next) {
+            budget.spend(POSTING_LOOKUP);
+            if let Some(posting) = index.postings.get(term) {
+                visit(self, posting, budget);
+            }
+            ready!(self.next_child(budget));
+        }
+        while let Some(span) = terms.spans.get(self.next - terms.exact.len()) {
+            budget.spend(POSTING_LOOKUP);
+            let last_term = self.last_term.take();
+            let start = last_term.as_deref().map_or(Bound::Included(&span.start[..]), Bound::Excluded);
+            for (term, posting) in index.postings.range(start, &span.end) {
+                let mut work = 0;
+                if span.accepts(term, &mut work) {
+                    visit(self, posting, budget);
+                }
+                budget.spend(work);
+                if budget.is_spent() {
+                    self.last_term = Some(term.clone());
+                    return Poll::Pending;
+                }
+            }
+            ready!(self.next_child(budget));
+        }
+        Poll::Ready(())
+    }
+
+    /// The documents with a vector that may be within the radius.
+    fn near(&mut self, clause: usize, radius: f64, scope: Scope<'_>, budget: &mut Budget) -> Poll<RoaringBitmap> {
+        let clause = &scope.condition.vectors[clause];
+        while let Some(block) = scope.index.blocks.get(self.next) {
+            let first = self.next as u32 * BLOCK_IDS;
+            let wanted = offsets_from(scope.within, first);
+            budget.spend(50);
+            if let Some(column) = block.column(clause.field).filter(|_| wanted != Offsets::default()) {
+                let near = column.scan(&clause.probe, wanted, radius, budget);
+                self.found.get_or_insert_default().extend(near.iter().map(|(offset, _)| first + u32::from(*offset)));
+            }
+            ready!(self.next_child(budget));
+        }
+        Poll::Ready(self.found.take().unwrap_or_default())
+    }
+}
+
+/// The units of a [`Budget`] for finding a term in the inverted index.
+const POSTING_LOOKUP: usize = 500;
+
+/// The units of a [`Budget`] for one pass over a bitmap. Dense ones have a bit for each id.
+fn bitmap_work(ids: &RoaringBitmap) -> usize {
+    50 + 2 * ids.len().min(u64::from(ids.max().unwrap_or(0) / 16)) as usize
+}
+
+/// The candidates from the id `first` to the end of its block.
+pub(super) fn offsets_from(candidates: Option<&RoaringBitmap>, first: u32) -> Offsets {
+    let Some(candidates) = candidates else { return Offsets::starting_at(first as u8) };
+    let mut offsets = Offsets::default();
+    candidates.range(first..=first | (BLOCK_IDS - 1)).for_each(|id| offsets.insert(id as u8));
+    offsets
+}

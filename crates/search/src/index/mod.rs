@@ -1,0 +1,354 @@
+//! The index of one definition on one worker.
+
+mod block;
+mod candidates;
+mod postings;
+mod walk;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use roaring::RoaringBitmap;
+
+use block::{BLOCK_IDS, Block, Slot};
+pub(crate) use candidates::Gathering;
+use postings::{Posting, Postings};
+pub(crate) use walk::{View, Walk};
+
+use crate::budget::Budget;
+use crate::definition::{Definition, IndexStatistics};
+use crate::document::Document;
+use crate::record::term::{self, Kind};
+use crate::record::{Analysis, Record, analyze};
+
+/// Bytes of a key's entry in its partition, with the count of its references.
+const KEY_BYTES: usize = 100;
+/// The units of a [`Budget`] for adding or removing one term of one document.
+const POSTING_WORK: usize = 600;
+
+/// A set of partitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Partitions(RoaringBitmap);
+
+impl FromIterator<u32> for Partitions {
+    fn from_iter<I: IntoIterator<Item = u32>>(partitions: I) -> Self {
+        Self(partitions.into_iter().collect())
+    }
+}
+
+#[derive(Debug, Default)]
+struct Partition {
+    /// `None` once the partition has been removed.
+    number: Option<u32>,
+    /// The id of each key, or `None` if its document does not fit.
+    keys: BTreeMap<Bytes, Option<u32>>,
+    documents: u64,
+    words: u64,
+    records: u64,
+    failures: u64,
+    last_failure: Option<(Bytes, String)>,
+}
+
+/// The documents that one worker has for one [`Definition`], in all its partitions.
+///
+/// Writing or removing a document takes time in proportion to the document, whatever the size of
+/// the index. Dropping a large index takes long, so [`clear`](Self::clear) and
+/// [`reclaim`](Self::reclaim) it first.
+#[derive(Debug)]
+pub struct Index {
+    definition: Arc<Definition>,
+    /// Counts the writes, so that a running query can tell which documents have changed.
+    version: u64,
+    /// The position in `partitions` of each partition that has not been removed.
+    handles: BTreeMap<u32, u32>,
+    partitions: Vec<Partition>,
+    /// The handles of removed partitions that still have keys.
+    removed: Vec<u32>,
+    free_handles: Vec<u32>,
+    blocks: Vec<Block>,
+    /// All ids below this one are used or in `free_ids`.
+    next_id: u32,
+    free_ids: RoaringBitmap,
+    postings: Postings,
+    document_bytes: usize,
+    vector_bytes: usize,
+}
+
+impl Index {
+    /// An empty index.
+    pub fn new(definition: Arc<Definition>) -> Self {
+        Self {
+            definition,
+            version: 0,
+            handles: BTreeMap::new(),
+            partitions: Vec::new(),
+            removed: Vec::new(),
+            free_handles: Vec::new(),
+            blocks: Vec::new(),
+            next_id: 0,
+            free_ids: RoaringBitmap::new(),
+            postings: Postings::default(),
+            document_bytes: 0,
+            vector_bytes: 0,
+        }
+    }
+
+    /// What the index was made for.
+    pub fn definition(&self) -> &Arc<Definition> {
+        &self.definition
+    }
+
+    /// Indexes the current document of a key, in place of any earlier one, and spends the work from
+    /// `budget`. A document that does not fit the schema is left out, and counted as a failure.
+    pub fn upsert(&mut self, partition: u32, key: &[u8], document: &dyn Document, budget: &mut Budget) {
+        let Some(outcome) = analyze(&self.definition, key, document).transpose() else {
+            return self.remove(partition, key, budget);
+        };
+        let handle = self.handle(partition);
+        self.version += 1;
+        let known = self.partitions[handle as usize].keys.get_key_value(key).map(|(key, id)| (key.clone(), *id));
+        let (key, old_id) = match known {
+            Some((key, Some(id))) => (key, Some(id)),
+            Some((key, None)) => {
+                self.partitions[handle as usize].forget_failure();
+                (key, None)
+            }
+            None => {
+                self.document_bytes += KEY_BYTES + key.len();
+                (Bytes::copy_from_slice(key), None)
+            }
+        };
+        let id = match outcome {
+            Ok(analysis) => Some(self.write(handle, key.clone(), old_id, analysis, budget)),
+            Err(error) => {
+                // How far the analysis got is not known.
+                budget.spend(50_000);
+                if let Some(id) = old_id {
+                    self.erase(id, budget);
+                }
+                let partition = &mut self.partitions[handle as usize];
+                partition.failures += 1;
+                partition.last_failure = Some((key.clone(), error.to_string()));
+                None
+            }
+        };
+        if id.is_none() || id != old_id {
+            self.partitions[handle as usize].keys.insert(key, id);
+        }
+    }
+
+    /// Forgets a key, if the index has it.
+    pub fn remove(&mut self, partition: u32, key: &[u8], budget: &mut Budget) {
+        budget.spend(200);
+        if let Some(&handle) = self.handles.get(&partition)
+            && let Some(entry) = self.partitions[handle as usize].keys.remove_entry(key)
+        {
+            self.release(handle, entry, budget);
+        }
+    }
+
+    /// Hides all documents of a partition at once. The partition can be filled again right away.
+    /// [`reclaim`](Self::reclaim) frees the memory.
+    pub fn remove_partition(&mut self, partition: u32) {
+        if let Some(handle) = self.handles.remove(&partition) {
+            self.partitions[handle as usize].number = None;
+            self.removed.push(handle);
+        }
+    }
+
+    /// Removes all partitions.
+    pub fn clear(&mut self) {
+        while let Some((&partition, _)) = self.handles.first_key_value() {
+            self.remove_partition(partition);
+        }
+    }
+
+    /// Frees documents of removed partitions. Returns true once none is left.
+    pub fn reclaim(&mut self, budget: &mut Budget) -> bool {
+        while let Some(&handle) = self.removed.last() {
+            if let Some(entry) = self.partitions[handle as usize].keys.pop_last() {
+                self.release(handle, entry, budget);
+            } else {
+                self.removed.pop();
+                self.free_handles.push(handle);
+            }
+            if budget.is_spent() {
+                break;
+            }
+        }
+        self.removed.is_empty()
+    }
+
+    /// The partition and the key of a hash that has lost a field by `now` since it was indexed.
+    /// Before a slice of a query, the server upserts or removes such keys until there are none.
+    pub fn next_outdated(&self, now: u64) -> Option<(u32, Bytes)> {
+        let end = term::after(Kind::FieldExpiry.instant(now));
+        let outdated = self.postings.range(Bound::Included(&Kind::FieldExpiry.instant(0)), &end);
+        outdated.map(|(_, posting)| posting).find_map(|posting| {
+            let live = |id| {
+                let slot = self.slot(id)?;
+                Some((self.partitions[slot.handle as usize].number?, slot.key.clone()))
+            };
+            match posting {
+                Posting::One(id) => live(*id),
+                Posting::Many(ids) => ids.iter().find_map(live),
+            }
+        })
+    }
+
+    /// Bytes of memory, including those of removed partitions that are not reclaimed yet. It is an
+    /// estimate that costs nothing to read, and is 0 for an index without keys.
+    pub fn memory(&self) -> usize {
+        self.document_bytes + self.vector_bytes + self.postings.bytes()
+    }
+
+    /// The counts of these partitions, and the terms and the memory of the whole index.
+    pub fn statistics(&self, partitions: &Partitions) -> IndexStatistics {
+        let mut statistics = IndexStatistics {
+            terms: self.postings.len() as u64,
+            posting_bytes: self.postings.bytes() as u64,
+            vector_bytes: self.vector_bytes as u64,
+            document_bytes: self.document_bytes as u64,
+            ..IndexStatistics::default()
+        };
+        for partition in self.chosen(partitions) {
+            statistics.documents += partition.documents;
+            statistics.records += partition.records;
+            statistics.failures += partition.failures;
+            if partition.last_failure > statistics.last_failure {
+                statistics.last_failure.clone_from(&partition.last_failure);
+            }
+        }
+        statistics
+    }
+
+    fn chosen(&self, partitions: &Partitions) -> impl Iterator<Item = &Partition> {
+        self.partitions.iter().filter(|partition| partition.number.is_some_and(|number| partitions.0.contains(number)))
+    }
+
+    /// The documents of these partitions and the sum of their lengths, expired or not.
+    pub(crate) fn totals(&self, partitions: &Partitions) -> (u64, u64) {
+        self.chosen(partitions).fold((0, 0), |sums, partition| (sums.0 + partition.documents, sums.1 + partition.words))
+    }
+
+    pub(crate) fn slot(&self, id: u32) -> Option<&Slot> {
+        self.blocks.get((id / BLOCK_IDS) as usize)?.slot(id as u8)
+    }
+
+    fn handle(&mut self, partition: u32) -> u32 {
+        *self.handles.entry(partition).or_insert_with(|| {
+            let handle = self.free_handles.pop().unwrap_or_else(|| {
+                self.partitions.push(Partition::default());
+                self.partitions.len() as u32 - 1
+            });
+            self.partitions[handle as usize].number = Some(partition);
+            handle
+        })
+    }
+
+    /// Stores a document under its old id, or under a new one, which it returns.
+    fn write(&mut self, handle: u32, key: Bytes, old_id: Option<u32>, analysis: Analysis, budget: &mut Budget) -> u32 {
+        budget.spend(analysis.work());
+        let Analysis { record, vectors } = analysis;
+        let old = old_id.map(|id| self.take_slot(id));
+        let id = old_id.unwrap_or_else(|| self.new_id());
+        self.repost(id, old.as_ref().map(|slot| &slot.record), Some(&record), budget);
+
+        let partition = &mut self.partitions[handle as usize];
+        partition.documents += 1;
+        partition.words += u64::from(record.words);
+        partition.records += record.len() as u64;
+        self.document_bytes += record.size();
+        let created = old.map_or(self.version, |slot| slot.created);
+        let slot = Slot { key, record, handle, created, changed: self.version };
+        let definition = self.definition.clone();
+        self.edit_block(id, |block| {
+            block.put(id as u8, slot);
+            for (field, vector) in vectors {
+                let vector_type = definition.fields[field].vector().expect("only vector fields have vectors");
+                block.columns.entry(field).or_default().push(vector_type, id as u8, &vector);
+            }
+        });
+        id
+    }
+
+    /// The lowest free id, which keeps the blocks full.
+    fn new_id(&mut self) -> u32 {
+        if let Some(id) = self.free_ids.min() {
+            self.free_ids.remove(id);
+            return id;
+        }
+        if self.next_id.is_multiple_of(BLOCK_IDS) {
+            self.blocks.push(Block::default());
+        }
+        self.next_id += 1;
+        self.next_id - 1
+    }
+
+    /// Frees what belongs to a key that has left its partition.
+    fn release(&mut self, handle: u32, (key, id): (Bytes, Option<u32>), budget: &mut Budget) {
+        self.document_bytes -= KEY_BYTES + key.len();
+        budget.spend(500);
+        match id {
+            Some(id) => self.erase(id, budget),
+            None => self.partitions[handle as usize].forget_failure(),
+        }
+    }
+
+    fn erase(&mut self, id: u32, budget: &mut Budget) {
+        let slot = self.take_slot(id);
+        self.repost(id, Some(&slot.record), None, budget);
+        self.free_ids.insert(id);
+    }
+
+    fn take_slot(&mut self, id: u32) -> Slot {
+        let slot = self.edit_block(id, |block| block.take(id as u8));
+        let partition = &mut self.partitions[slot.handle as usize];
+        partition.documents -= 1;
+        partition.words -= u64::from(slot.record.words);
+        partition.records -= slot.record.len() as u64;
+        self.document_bytes -= slot.record.size();
+        slot
+    }
+
+    /// Changes the block of an id, and accounts for its memory.
+    fn edit_block<T>(&mut self, id: u32, edit: impl FnOnce(&mut Block) -> T) -> T {
+        let block = &mut self.blocks[(id / BLOCK_IDS) as usize];
+        self.document_bytes -= block.slot_bytes();
+        self.vector_bytes -= block.vector_bytes();
+        let result = edit(block);
+        self.document_bytes += block.slot_bytes();
+        self.vector_bytes += block.vector_bytes();
+        result
+    }
+
+    /// Updates the postings of the terms that only one of the two records has.
+    fn repost(&mut self, id: u32, old: Option<&Record>, new: Option<&Record>, budget: &mut Budget) {
+        let mut old = old.into_iter().flat_map(Record::posted_terms).peekable();
+        for term in new.into_iter().flat_map(Record::posted_terms) {
+            while let Some(gone) = old.next_if(|old| *old < term) {
+                self.postings.remove(gone, id);
+                budget.spend(POSTING_WORK);
+            }
+            if old.next_if_eq(&term).is_none() {
+                self.postings.insert(term, id);
+                budget.spend(POSTING_WORK);
+            }
+        }
+        for gone in old {
+            self.postings.remove(gone, id);
+            budget.spend(POSTING_WORK);
+        }
+    }
+}
+
+impl Partition {
+    fn forget_failure(&mut self) {
+        self.failures -= 1;
+        if self.failures == 0 {
+            self.last_failure = None;
+        }
+    }
+}

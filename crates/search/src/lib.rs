@@ -1,0 +1,79 @@
+//! Search indexes on hashes and JSON: what the `FT.*` commands mean. The crate knows nothing of
+//! replication, the keyspace or the network. It reads keys through [`Document`] and [`Source`].
+//!
+//! # Definitions and indexes
+//!
+//! [`Command`] tells the commands apart. `FT.CREATE` gives a [`Definition`], which the server stores
+//! as its canonical arguments. Each worker has an [`Index`] for each definition, with the documents
+//! of all its *partitions*, which are the server's ranges. An index is a function of the keyspace:
+//! the server calls [`Index::upsert`] or [`Index::remove`] for each written key that the definition
+//! [covers](Definition::covers), and never stores or sends an index.
+//!
+//! An index turns each document into a *record*, the sorted list of its words, tags and numbers,
+//! and lists the document under each of them. Those lists only narrow a query down. Whether a
+//! document matches, and its score, are decided on its record. A document without an index is
+//! turned into the same record and checked by the same code, so a *scan* gives the same result.
+//!
+//! # Queries
+//!
+//! The client's node and each worker parse the same arguments into a [`Query`]. The server assigns
+//! every partition to one worker, and then:
+//!
+//! 1. If the query [needs statistics](Query::needs_statistics), each worker does a
+//!    [`StatisticsRun`], and the client's node adds up their [`TermStatistics`]. So a score does
+//!    not depend on which worker has the document.
+//! 2. Each worker does a [`QueryRun`] with that sum. It *steps* through the index for the
+//!    partitions that are indexed, and *scans* the keys of the others. Its result is a few
+//!    [`Partial`]s: the count and the first rows, or the groups of the first `GROUPBY`.
+//! 3. The client's node puts all partials into a [`Merge`], which runs the rest of an aggregation.
+//!    The resulting [`Rows`] become a [`Reply`], or the pages of a cursor.
+//!
+//! All of this proceeds in slices, each of which does the work that a [`Budget`] allows. Between
+//! two slices the worker serves other clients, and the index may change. Before each slice, the
+//! server brings the index up to date with the keys, including those that
+//! [`Index::next_outdated`] names. A run cannot take a partition back, so the server discards the
+//! run if it has lost one of them.
+//!
+//! # Invariants
+//!
+//! - A run sees no key twice. It sees every key that exists and matches from its first step to its
+//!   last, and none that is removed or expired when the run reaches it.
+//! - A row has the values of one version of its document, and that version matched.
+//! - On keys that do not change, the reply does not depend on how they are divided among partitions
+//!   and workers, on the order of the writes, on the budgets, or on whether they are indexed. Ties
+//!   go to the lesser key, and sums are exact until their last rounding.
+//! - No document, definition or query causes a panic. What exceeds the [`limits`] is an [`Error`],
+//!   or for a document a failure that `FT.INFO` counts.
+//! - Nothing reads a clock. Times are numbers on any one clock of the caller's.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod arguments;
+mod budget;
+mod command;
+mod definition;
+mod document;
+mod error;
+pub mod fuzz;
+mod geo;
+mod index;
+pub mod limits;
+mod pipeline;
+mod query;
+mod record;
+mod reply;
+mod run;
+mod scanner;
+mod text;
+mod value;
+mod vector;
+
+pub use budget::Budget;
+pub use command::{Command, UNSUPPORTED_COMMANDS};
+pub use definition::{Definition, IndexStatistics, KeyType, PathCheck};
+pub use document::{Document, FieldValue, PlainHash, Source};
+pub use error::Error;
+pub use index::{Index, Partitions};
+pub use query::{CursorOptions, Query, QueryKind, TermStatistics};
+pub use reply::{Protocol, Reply};
+pub use run::{Merge, Partial, Partials, QueryRun, Rows, StatisticsRun};

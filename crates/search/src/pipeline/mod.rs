@@ -1,0 +1,148 @@
+//! What becomes of the documents that match: rows, which pass through stages.
+//!
+//! A stage computes and filters each row on its own, and then collects the rows in a sink, which
+//! sorts or groups them. Two sinks of the same stage can be merged. So every worker runs the first
+//! stage on its own documents, and the client's node merges those sinks and runs the other stages.
+//! `FT.SEARCH` is a plan with one stage. `KNN` puts another before all others.
+
+mod calendar;
+mod expression;
+mod functions;
+mod planner;
+mod reducer;
+mod sink;
+mod sum;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use expression::Expression;
+pub(crate) use planner::Planner;
+pub(crate) use reducer::Reducer;
+pub(crate) use sink::{Item, Rank, Sink};
+
+use crate::error::{Result, check_limit};
+use crate::limits::MAX_RESULT_BYTES;
+use crate::value::Value;
+
+#[derive(Debug)]
+pub(crate) struct Plan {
+    /// The columns that a worker fills from a document.
+    pub inputs: Vec<Input>,
+    /// `LOAD *`, or a search without `RETURN`.
+    pub loads_all: bool,
+    /// Dialect 3: a JSONPath gives the array of all its matches.
+    pub wraps_json: bool,
+    /// Never empty, and the last one arranges.
+    pub stages: Vec<Stage>,
+    /// The name and the column of each property in the reply.
+    pub outputs: Vec<(Bytes, usize)>,
+}
+
+impl Plan {
+    pub fn uses_scores(&self) -> bool {
+        self.inputs.iter().any(|input| input.origin == Origin::Score)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Input {
+    pub column: usize,
+    pub origin: Origin,
+    /// Whether the column is read from the document only for the rows that the first stage keeps.
+    pub is_deferred: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Key,
+    Score,
+    /// Of the vector clause at this position.
+    Distance(usize),
+    /// What `KNN` ranks by.
+    Rank,
+    /// Of the field at this position.
+    SortValue(usize),
+    /// A hash field or a JSONPath.
+    Stored {
+        identifier: Bytes,
+        is_number: bool,
+    },
+}
+
+#[derive(Debug)]
+pub(crate) struct Stage {
+    pub steps: Vec<Step>,
+    pub end: End,
+}
+
+#[derive(Debug)]
+pub(crate) enum Step {
+    Apply { expression: Expression, column: usize },
+    Filter(Expression),
+}
+
+#[derive(Debug)]
+pub(crate) enum End {
+    /// Sorts by the keys, skips `offset` rows and keeps `count`. Rows with equal keys keep their
+    /// order, which at first is that of the documents' keys.
+    Arrange { keys: Vec<SortKey>, offset: usize, count: Option<usize> },
+    /// Its rows have a column for each key, then one for each reducer.
+    Group { keys: Vec<usize>, reducers: Vec<Reducer> },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SortKey {
+    pub column: usize,
+    pub descending: bool,
+}
+
+impl Stage {
+    /// Runs the steps on a row, and returns whether it passes the filters.
+    pub fn process(&self, row: &mut Row, work: &mut usize) -> Result<bool> {
+        for step in &self.steps {
+            match step {
+                Step::Apply { expression, column } => {
+                    let value = expression.evaluate(&row.values, work)?;
+                    row.set(*column, value);
+                }
+                Step::Filter(expression) if !expression.evaluate(&row.values, work)?.is_true() => return Ok(false),
+                Step::Filter(_) => {}
+            }
+        }
+        Ok(true)
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Row {
+    /// Empty for a group.
+    pub key: Bytes,
+    /// Columns beyond the end are `Null`.
+    pub values: Vec<Value>,
+    /// The whole document, if the plan loads it.
+    pub fields: Vec<(Bytes, Bytes)>,
+}
+
+impl Row {
+    pub fn get(&self, column: usize) -> &Value {
+        self.values.get(column).unwrap_or(&Value::Null)
+    }
+
+    pub fn set(&mut self, column: usize, value: Value) {
+        if self.values.len() <= column {
+            self.values.resize(column + 1, Value::Null);
+        }
+        self.values[column] = value;
+    }
+
+    /// Bytes of memory.
+    pub fn size(&self) -> usize {
+        let fields = self.fields.iter().map(|(name, value)| 2 * size_of::<Bytes>() + name.len() + value.len());
+        self.key.len() + self.values.iter().map(Value::size).chain(fields).sum::<usize>()
+    }
+}
+
+pub(crate) fn check_result_size(bytes: usize) -> Result<()> {
+    check_limit("The size of the result in bytes", bytes, MAX_RESULT_BYTES)
+}

@@ -1,0 +1,213 @@
+//! The functions of `REDUCE`. Their results do not depend on the order of the rows, or on how the
+//! rows are divided among states that are then merged.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::expression::Resolve;
+use super::sink::Rank;
+use super::sum::Sum;
+use super::{Row, SortKey};
+use crate::arguments::{Arguments, bad_arguments, keyword};
+use crate::error::{Error, Result, check_limit};
+use crate::value::Value;
+
+const MAX_SAMPLE: usize = 1000;
+/// Distinct values that travel together, so that merging them is a short piece of work.
+const PIECE_VALUES: usize = 1024;
+/// Bytes of a tree's entry, apart from its values.
+const ENTRY_BYTES: usize = 48;
+
+#[derive(Debug)]
+pub(crate) struct Reducer {
+    function: Function,
+    column: usize,
+}
+
+#[derive(Debug)]
+enum Function {
+    Count,
+    Sum,
+    Average,
+    Min,
+    Max,
+    CountDistinct,
+    ToList,
+    StandardDeviation,
+    Quantile(f64),
+    FirstValue(Option<SortKey>),
+    Sample(usize),
+}
+
+/// What a reducer keeps for one group. The reducer decides which parts it uses.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct State {
+    count: u64,
+    sum: Sum,
+    extreme: Option<f64>,
+    /// How often each value has occurred.
+    values: BTreeMap<Value, u64>,
+    /// The values of the rows that rank first.
+    chosen: BTreeMap<Rank, Value>,
+}
+
+impl State {
+    /// Splits off a part of the values, if there are many. Merging it back restores the state.
+    pub fn split(&mut self) -> Option<Self> {
+        let boundary =
+            self.values.keys().nth_back(PIECE_VALUES - 1).filter(|_| self.values.len() > PIECE_VALUES)?.clone();
+        Some(Self { values: self.values.split_off(&boundary), ..Self::default() })
+    }
+
+    /// Bytes of memory.
+    pub fn size(&self) -> usize {
+        let values = self.values.keys().chain(self.chosen.values());
+        size_of::<Self>() + values.map(|value| ENTRY_BYTES + value.size()).sum::<usize>()
+    }
+
+    /// Returns the bytes by which the state has grown.
+    fn count_value(&mut self, value: Value, count: u64) -> usize {
+        let size = ENTRY_BYTES + value.size();
+        let total = self.values.entry(value).or_insert(0);
+        let is_new = *total == 0;
+        *total = total.saturating_add(count);
+        if is_new { size } else { 0 }
+    }
+
+    /// Returns the bytes by which the state has grown.
+    fn choose(&mut self, rank: Rank, value: Value, capacity: usize) -> usize {
+        let size = ENTRY_BYTES + value.size();
+        self.chosen.insert(rank, value);
+        let dropped = (self.chosen.len() > capacity).then(|| self.chosen.pop_last()).flatten();
+        size.saturating_sub(dropped.map_or(0, |(_, value)| ENTRY_BYTES + value.size()))
+    }
+
+    fn numbers(&self) -> impl Iterator<Item = (f64, f64)> {
+        self.values.iter().filter_map(|(value, count)| Some((value.to_number()?, *count as f64)))
+    }
+}
+
+impl Reducer {
+    pub fn parse(name: &[u8], mut arguments: Arguments<'_>, resolve: Resolve<'_>) -> Result<Self> {
+        let name = keyword(name);
+        let property = (name != "COUNT").then(|| arguments.value(&name));
+        let function = match name.as_str() {
+            "COUNT" => Function::Count,
+            "SUM" => Function::Sum,
+            "AVG" => Function::Average,
+            "MIN" => Function::Min,
+            "MAX" => Function::Max,
+            "COUNT_DISTINCT" | "COUNT_DISTINCTISH" => Function::CountDistinct,
+            "TOLIST" => Function::ToList,
+            "STDDEV" => Function::StandardDeviation,
+            "QUANTILE" => match arguments.number(&name)? {
+                share @ 0.0..=1.0 => Function::Quantile(share),
+                _ => return Err(Error::invalid("Percentage must be between 0.0 and 1.0")),
+            },
+            "FIRST_VALUE" if arguments.eat("BY") => {
+                let column = resolve(arguments.value(&name)?)?;
+                Function::FirstValue(Some(SortKey {
+                    column,
+                    descending: !arguments.eat("ASC") && arguments.eat("DESC"),
+                }))
+            }
+            "FIRST_VALUE" => Function::FirstValue(None),
+            "RANDOM_SAMPLE" => {
+                let size = arguments.number(&name)?;
+                check_limit("The size of a sample", size, MAX_SAMPLE)?;
+                Function::Sample(size)
+            }
+            _ => return Err(Error::invalid(format!("No such reducer: {name}"))),
+        };
+        if arguments.next().is_some() {
+            return Err(bad_arguments(&name, "Too many arguments"));
+        }
+        Ok(Self { function, column: property.map_or(Ok(0), |property| resolve(property?))? })
+    }
+
+    /// Adds the row that arrived at this position. Returns the bytes by which the state has grown.
+    pub fn add(&self, state: &mut State, row: &Row, sequence: u64) -> usize {
+        let value = row.get(self.column);
+        let numbers = value.items().iter().filter_map(Value::to_number).filter(|number| !number.is_nan());
+        match &self.function {
+            Function::Count => state.count += 1,
+            Function::Sum | Function::Average => {
+                for number in numbers {
+                    state.count += 1;
+                    state.sum.add(number);
+                }
+            }
+            Function::Min | Function::Max => numbers.for_each(|number| self.extend(state, number)),
+            Function::CountDistinct | Function::ToList => {
+                let items = value.items().iter().filter(|item| !item.is_null());
+                return items.map(|item| state.count_value(item.clone(), 1)).sum();
+            }
+            Function::StandardDeviation | Function::Quantile(_) => {
+                return numbers.map(|number| state.count_value(Value::number(number), 1)).sum();
+            }
+            Function::FirstValue(order) => {
+                return state.choose(Rank::new(order.as_slice(), row, sequence), value.clone(), 1);
+            }
+            Function::Sample(_) if value.is_null() => {}
+            Function::Sample(size) => {
+                return state.choose(Rank::new(&[], row, shuffle(&row.key, sequence)), value.clone(), *size);
+            }
+        }
+        0
+    }
+
+    fn extend(&self, state: &mut State, number: f64) {
+        let choose = if matches!(self.function, Function::Min) { f64::min } else { f64::max };
+        state.extreme = Some(state.extreme.map_or(number, |extreme| choose(extreme, number)));
+    }
+
+    /// Returns the bytes by which the state has grown.
+    pub fn merge(&self, state: &mut State, other: State) -> usize {
+        state.count = state.count.saturating_add(other.count);
+        state.sum.merge(&other.sum);
+        if let Some(number) = other.extreme {
+            self.extend(state, number);
+        }
+        let capacity = if let Function::Sample(size) = self.function { size } else { 1 };
+        let counted: usize = other.values.into_iter().map(|(value, count)| state.count_value(value, count)).sum();
+        counted + other.chosen.into_iter().map(|(rank, value)| state.choose(rank, value, capacity)).sum::<usize>()
+    }
+
+    pub fn finish(&self, state: State) -> Value {
+        let total = || state.numbers().map(|(_, count)| count).sum::<f64>();
+        Value::number(match self.function {
+            Function::Count => state.count as f64,
+            Function::Sum => state.sum.value(),
+            Function::Average => state.sum.value() / state.count as f64,
+            Function::Min => state.extreme.unwrap_or(f64::INFINITY),
+            Function::Max => state.extreme.unwrap_or(f64::NEG_INFINITY),
+            Function::CountDistinct => state.values.len() as f64,
+            Function::StandardDeviation => {
+                let total = total();
+                let mean = state.numbers().map(|(number, count)| number * count).sum::<f64>() / total;
+                let squares: f64 = state.numbers().map(|(number, count)| (number - mean).powi(2) * count).sum();
+                if total > 1.0 { (squares / (total - 1.0)).sqrt() } else { 0.0 }
+            }
+            Function::Quantile(share) => {
+                let mut remaining = (share * total()).ceil();
+                let found = state.numbers().find(|(_, count)| {
+                    remaining -= count;
+                    remaining <= 0.0
+                });
+                found.map_or(f64::NAN, |(number, _)| number)
+            }
+            Function::ToList => return Value::List(state.values.into_keys().collect()),
+            Function::FirstValue(_) => return state.chosen.into_values().next().unwrap_or_default(),
+            Function::Sample(size) => {
+                return Value::List(state.chosen.values().flat_map(Value::items).take(size).cloned().collect());
+            }
+        })
+    }
+}
+
+/// A hash that orders rows as if at random, but alike on every node.
+fn shuffle(key: &[u8], sequence: u64) -> u64 {
+    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+    key.iter().chain(&sequence.to_le_bytes()).fold(1, mix)
+}

@@ -1,0 +1,277 @@
+//! Makes the leaves of a condition from words, tags, ranges and vectors, within the limits.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::condition::{Condition, Nearest, Node, Proximity, Span, TermSet, Test, VectorClause};
+use crate::arguments::parse_float;
+use crate::definition::{Definition, FieldType};
+use crate::error::{Error, Result, check_limit, printable};
+use crate::geo::Circle;
+use crate::limits::{MAX_EXPANDING_TERMS, MAX_TERMS, MAX_VECTOR_CLAUSES};
+use crate::record::term::{self, Kind, Term};
+use crate::text::{self, Glob, Language};
+use crate::vector::Probe;
+
+const DEFAULT_EF_RUNTIME: u64 = 10;
+
+/// The options of a command that change what its query string means.
+#[derive(Debug, Default)]
+pub(crate) struct QueryOptions {
+    pub dialect: u8,
+    pub parameters: BTreeMap<Bytes, Bytes>,
+    pub language: Language,
+    /// No stemming.
+    pub verbatim: bool,
+    pub keeps_stop_words: bool,
+    pub proximity: Proximity,
+    /// `INFIELDS`.
+    pub fields: Option<Vec<Bytes>>,
+}
+
+pub(super) struct Builder<'a> {
+    pub definition: &'a Definition,
+    pub options: &'a QueryOptions,
+    words: Vec<TermSet>,
+    pub vectors: Vec<VectorClause>,
+    terms: usize,
+    expanding_terms: usize,
+}
+
+impl<'a> Builder<'a> {
+    pub fn new(definition: &'a Definition, options: &'a QueryOptions) -> Self {
+        Self { definition, options, words: Vec::new(), vectors: Vec::new(), terms: 0, expanding_terms: 0 }
+    }
+
+    pub fn finish(self, root: Node, nearest: Option<Nearest>) -> Condition {
+        Condition { root, words: self.words, vectors: self.vectors, nearest }
+    }
+
+    /// The fields that a word without `@field:` is looked for in.
+    pub fn default_fields(&self) -> Vec<usize> {
+        let is_chosen = |name| self.options.fields.as_ref().is_none_or(|names| names.contains(name));
+        let fields = self.definition.fields.iter().enumerate();
+        let chosen = fields.filter(|(_, field)| matches!(field.kind, FieldType::Text { .. }) && is_chosen(&field.name));
+        chosen.map(|(position, _)| position).collect()
+    }
+
+    pub fn parameter(&self, name: &[u8]) -> Result<&'a Bytes> {
+        let missing = || Error::invalid(format!("No such parameter `{}`", printable(name)));
+        self.options.parameters.get(name).ok_or_else(missing)
+    }
+
+    /// Counts a term of so many bytes, once for each of `fields` fields.
+    pub fn count(&mut self, fields: usize, bytes: usize) -> Result<()> {
+        self.terms += fields.max(1) * (1 + bytes / 64);
+        check_limit("The number of terms in the query", self.terms, MAX_TERMS)
+    }
+
+    fn count_expansion(&mut self) -> Result<()> {
+        self.expanding_terms += 1;
+        check_limit("The number of prefix, wildcard and fuzzy terms", self.expanding_terms, MAX_EXPANDING_TERMS)
+    }
+
+    /// A normalized word, or `None` for a stop word. Unless it is `exact`, its other forms match too.
+    pub fn word(&mut self, fields: &[usize], word: &[u8], exact: bool) -> Result<Option<Node>> {
+        self.count(fields.len(), word.len())?;
+        if word.is_empty() {
+            self.check_empty(fields)?;
+        } else if !self.options.keeps_stop_words && self.definition.is_stop_word(word) {
+            return Ok(None);
+        }
+        let expands = !exact && !self.options.verbatim;
+        let stem = expands.then(|| self.options.language.stem(word)).flatten();
+        let stem = stem.as_deref().unwrap_or(word);
+        let mut terms = Vec::new();
+        for &position in fields {
+            let field = &self.definition.fields[position];
+            terms.push(Kind::Word.term(position, word));
+            if expands && field.is_stemmed() {
+                terms.extend([Kind::Word.term(position, stem), Kind::Stem.term(position, stem)]);
+            }
+            if expands && field.is_phonetic() {
+                terms.extend(text::sound(word).map(|sound| Kind::Sound.term(position, &sound)));
+            }
+        }
+        Ok(Some(self.add_word(TermSet::new(terms, Vec::new()))))
+    }
+
+    pub fn phrase(&mut self, fields: &[usize], text: &[u8]) -> Result<Option<Node>> {
+        let mut words = Vec::new();
+        for word in text::words(text).chain(text.is_empty().then(Vec::new)) {
+            words.extend(self.word(fields, &word, true)?);
+        }
+        Ok(intersection(words, Proximity::PHRASE))
+    }
+
+    /// A word that may have wildcards.
+    pub fn pattern(&mut self, fields: &[usize], glob: Glob) -> Result<Option<Node>> {
+        let glob = glob.normalized(false);
+        if !glob.has_wildcards() {
+            return self.word(fields, glob.prefix(), false);
+        }
+        self.expanding_word(fields, glob.len(), glob.prefix(), &Test::Glob(glob.clone())).map(Some)
+    }
+
+    pub fn fuzzy(&mut self, fields: &[usize], word: &[u8], edits: usize) -> Result<Node> {
+        let word = text::normalize(word, false);
+        let test = Test::Fuzzy { word: String::from_utf8_lossy(&word).chars().collect(), edits };
+        self.expanding_word(fields, word.len(), &[], &test)
+    }
+
+    fn expanding_word(&mut self, fields: &[usize], bytes: usize, prefix: &[u8], test: &Test) -> Result<Node> {
+        self.count(fields.len(), bytes)?;
+        self.count_expansion()?;
+        let spans = fields.iter().map(|field| Span::with_prefix(Kind::Word.term(*field, prefix), test.clone()));
+        Ok(self.add_word(TermSet::new(Vec::new(), spans.collect())))
+    }
+
+    fn add_word(&mut self, terms: TermSet) -> Node {
+        self.words.push(terms);
+        Node::Word(self.words.len() - 1)
+    }
+
+    pub fn word_count(&self) -> usize {
+        self.words.len()
+    }
+
+    /// `$phonetic: false`, for the words from `first` on.
+    pub fn forget_sounds(&mut self, first: usize) {
+        for word in &mut self.words[first..] {
+            word.exact.retain(|term| !Kind::Sound.is_kind_of(term));
+        }
+    }
+
+    /// Any of the tags, which the caller has counted.
+    pub fn tags(&mut self, field: usize, tags: Vec<Glob>) -> Result<Node> {
+        let mut exact = Vec::new();
+        let mut spans = Vec::new();
+        for tag in tags {
+            let tag = tag.normalized(self.definition.fields[field].is_case_sensitive());
+            let prefix = Kind::Tag.term(field, tag.prefix());
+            if tag.has_wildcards() {
+                self.count_expansion()?;
+                spans.push(Span::with_prefix(prefix, Test::Glob(tag)));
+                continue;
+            }
+            if tag.prefix().is_empty() {
+                self.check_empty(&[field])?;
+            }
+            exact.push(prefix);
+        }
+        Ok(Node::Terms(TermSet::new(exact, spans)))
+    }
+
+    fn check_empty(&self, fields: &[usize]) -> Result<()> {
+        if fields.is_empty() || fields.iter().any(|field| self.definition.fields[*field].indexes_empty()) {
+            return Ok(());
+        }
+        Err(Error::invalid("Use `INDEXEMPTY` in field creation in order to index and query for empty strings"))
+    }
+
+    pub fn range(&mut self, field: usize, min: Bound<f64>, max: Bound<f64>) -> Result<Node> {
+        self.count(1, 0)?;
+        let at = |number| Kind::Number.term(field, &term::encode_number(number));
+        let start = match min {
+            Bound::Included(number) => at(number),
+            Bound::Excluded(number) => term::after(at(number)),
+            Bound::Unbounded => at(f64::NEG_INFINITY),
+        };
+        let end = match max {
+            Bound::Included(number) => term::after(at(number)),
+            Bound::Excluded(number) => at(number),
+            Bound::Unbounded => term::after(at(f64::INFINITY)),
+        };
+        Ok(span(start, end, Test::Always))
+    }
+
+    pub fn circle(&mut self, field: usize, circle: Circle) -> Result<Node> {
+        self.count(1, 0)?;
+        let [south, north] = circle.latitudes().map(|latitude| Kind::Point.term(field, &term::encode_number(latitude)));
+        Ok(span(south, north, Test::Inside(circle)))
+    }
+
+    pub fn missing(&mut self, field: usize) -> Result<Node> {
+        self.count(1, 0)?;
+        if !self.definition.fields[field].indexes_missing() {
+            let name = printable(&self.definition.fields[field].name);
+            return Err(Error::invalid(format!(
+                "'ismissing' requires field '{name}' to be defined with 'INDEXMISSING'"
+            )));
+        }
+        Ok(Node::Terms(TermSet::new(vec![Kind::Missing.term(field, &[])], Vec::new())))
+    }
+
+    /// Adds a clause that measures the distance from `blob`, and returns its position.
+    pub fn vector(&mut self, field: usize, blob: &[u8]) -> Result<usize> {
+        check_limit("The number of vector clauses", self.vectors.len() + 1, MAX_VECTOR_CLAUSES)?;
+        let vector_type = *self.definition.fields[field].vector().expect("the parser has checked the type");
+        if blob.len() != vector_type.blob_bytes() {
+            return Err(Error::invalid(format!(
+                "Error parsing vector similarity query: query vector blob size ({}) does not match index's expected size ({}).",
+                blob.len(),
+                vector_type.blob_bytes()
+            )));
+        }
+        let probe = Probe::exact(vector_type, vector_type.decode_blob(blob)?);
+        self.vectors.push(VectorClause { field, probe, name: None });
+        Ok(self.vectors.len() - 1)
+    }
+
+    /// Makes the last clause that of `KNN`.
+    pub fn make_nearest(&mut self, ef_runtime: Option<u64>) {
+        let VectorClause { field, probe, name } = self.vectors.pop().expect("the parser has added the clause");
+        let definition = &self.definition.fields[field];
+        let ef_runtime = ef_runtime.or(definition.tuning("EF_RUNTIME")).unwrap_or(DEFAULT_EF_RUNTIME);
+        let name = name.unwrap_or_else(|| [b"__", &definition.name[..], b"_score"].concat().into());
+        self.vectors.push(VectorClause { field, probe: probe.approximate(ef_runtime), name: Some(name) });
+    }
+}
+
+fn span(start: Term, end: Term, test: Test) -> Node {
+    if start < end { Node::Terms(TermSet::new(Vec::new(), vec![Span { start, end, test }])) } else { Node::NOTHING }
+}
+
+/// Reads a bound of a numeric range, in which a leading `(` excludes the number.
+pub(super) fn parse_bound(text: &[u8]) -> Option<Bound<f64>> {
+    match text.strip_prefix(b"(") {
+        Some(number) => parse_float(number).map(Bound::Excluded),
+        None => parse_float(text).map(Bound::Included),
+    }
+}
+
+/// `None` stands for a part of the query that has only stop words, and is left out.
+pub(super) fn intersection(mut nodes: Vec<Node>, proximity: Proximity) -> Option<Node> {
+    if nodes.len() < 2 { nodes.pop() } else { Some(Node::And(nodes, proximity)) }
+}
+
+pub(super) fn union(mut nodes: Vec<Node>) -> Option<Node> {
+    if nodes.len() < 2 { nodes.pop() } else { Some(Node::Or(nodes)) }
+}
+
+/// Puts the cheap and selective parts of each intersection first, unless their order has a meaning.
+pub(super) fn reorder(node: &mut Node) {
+    fn cost(node: &Node) -> u8 {
+        match node {
+            Node::Terms(terms) if terms.spans.is_empty() => 0,
+            Node::Word(_) | Node::Keys(_) | Node::All => 1,
+            Node::Terms(_) => 2,
+            Node::Within { .. } => 3,
+            Node::And(children, _) | Node::Or(children) => children.iter().map(cost).max().unwrap_or(0),
+            Node::Not(inner) | Node::Optional(inner) | Node::Weighted(_, inner) => cost(inner),
+        }
+    }
+    match node {
+        Node::And(children, proximity) => {
+            children.iter_mut().for_each(reorder);
+            if !proximity.in_order {
+                children.sort_by_cached_key(cost);
+            }
+        }
+        Node::Or(children) => children.iter_mut().for_each(reorder),
+        Node::Not(inner) | Node::Optional(inner) | Node::Weighted(_, inner) => reorder(inner),
+        Node::All | Node::Terms(_) | Node::Word(_) | Node::Within { .. } | Node::Keys(_) => {}
+    }
+}

@@ -1,0 +1,364 @@
+//! The grammar of the leaves of a query string: words, tags, ranges, vectors and attributes.
+
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+use bytes::Bytes;
+
+use super::builder::Builder;
+use super::condition::{Nearest, Node};
+use crate::arguments::{keyword, lookup, parse, parse_float};
+use crate::error::{Error, Result, check_limit, printable};
+use crate::geo::Circle;
+use crate::limits::{MAX_ROWS, MAX_TERM_BYTES};
+use crate::scanner::Scanner;
+use crate::text::{Glob, Piece, is_word_byte};
+
+const MAX_EDITS: usize = 3;
+const BOOLEANS: &[(&str, bool)] = &[("true", true), ("1", true), ("false", false), ("0", false)];
+
+/// The name of a field, after its offset in the query string.
+type Name = (usize, Vec<u8>);
+
+pub(super) struct Clauses<'p, 'a, 'b> {
+    pub scanner: &'p mut Scanner<'a>,
+    pub builder: &'p mut Builder<'b>,
+}
+
+impl<'b> Clauses<'_, '_, 'b> {
+    fn is_dialect_1(&self) -> bool {
+        self.builder.options.dialect == 1
+    }
+
+    pub fn field_name(&mut self) -> Result<Name> {
+        self.scanner.expect("@")?;
+        Ok((self.scanner.offset - 1, self.scanner.word()?))
+    }
+
+    /// The position of a field of this type. In dialect 1, any other field matches nothing.
+    pub fn field(&mut self, (offset, name): &Name, type_name: &str) -> Result<Option<usize>> {
+        let problem = match self.builder.definition.field(name) {
+            Some((position, field)) if field.type_name() == type_name || type_name.is_empty() => {
+                return Ok(Some(position));
+            }
+            _ if self.is_dialect_1() => return self.builder.count(1, 0).map(|()| None),
+            Some(_) => format!("Expected a {type_name} field"),
+            None => "Unknown field".to_owned(),
+        };
+        Err(Error::invalid(format!("{problem} at offset {offset} near {}", printable(name))))
+    }
+
+    /// Like [`Clauses::field`], for the syntax that dialect 1 does not have.
+    fn required_field(&mut self, name: &Name, type_name: &str) -> Result<usize> {
+        let field = self.field(name, type_name)?;
+        field.filter(|_| !self.is_dialect_1()).ok_or_else(|| self.scanner.error())
+    }
+
+    /// The value of the parameter that comes next, if one does.
+    fn parameter(&mut self) -> Result<Option<&'b Bytes>> {
+        if self.is_dialect_1() || !self.scanner.eat_adjacent("$") {
+            return Ok(None);
+        }
+        self.builder.parameter(&self.scanner.word()?).map(Some)
+    }
+
+    /// A parameter, or the text up to the next space or delimiter.
+    fn argument(&mut self) -> Result<Vec<u8>> {
+        self.scanner.take_while(|byte| byte.is_ascii_whitespace() || byte == b',');
+        if let Some(value) = self.parameter()? {
+            return Ok(value[..value.len().min(MAX_TERM_BYTES)].to_vec());
+        }
+        let text = self.scanner.unescaped(|byte| !byte.is_ascii_whitespace() && !b",;|()[]{}$@".contains(&byte));
+        if text.is_empty() { Err(self.scanner.error()) } else { Ok(text) }
+    }
+
+    fn number(&mut self) -> Result<f64> {
+        self.scanner.take_while(|byte| byte.is_ascii_whitespace() || byte == b',');
+        let start = *self.scanner;
+        let sign = if self.scanner.eat_adjacent("-") { -1.0 } else { 1.0 };
+        self.scanner.eat_adjacent("+");
+        let is_parameter = self.scanner.rest().starts_with(b"$");
+        let text = self.argument()?;
+        match parse_float(&text) {
+            Some(number) => Ok(sign * number),
+            None if is_parameter => Err(Error::invalid(format!("Invalid numeric value ({})", printable(&text)))),
+            None => Err(start.error()),
+        }
+    }
+
+    /// Adds the stars, parameters and words that come next, up to a byte that `accept` refuses.
+    /// Returns whether there were any.
+    fn extend_pattern(&mut self, glob: &mut Glob, accept: impl Fn(u8) -> bool) -> Result<bool> {
+        let start = self.scanner.offset;
+        loop {
+            let before = self.scanner.offset;
+            if self.scanner.eat_adjacent("*") {
+                self.builder.count(1, 0)?;
+                glob.push_wildcard(Piece::Any);
+            } else if let Some(value) = self.parameter()? {
+                let value = &value[..value.len().min(MAX_TERM_BYTES)];
+                self.builder.count(1, value.len())?;
+                glob.push_bytes(value);
+            } else {
+                glob.push_bytes(&self.scanner.unescaped(|byte| byte != b'*' && accept(byte)));
+            }
+            if self.scanner.offset == before {
+                return Ok(before > start);
+            }
+        }
+    }
+
+    /// `w'a?b*'`, if it comes next.
+    fn wildcard(&mut self) -> Result<Option<Glob>> {
+        if self.is_dialect_1() || !matches!(self.scanner.rest(), [b'w', b'\'' | b'"', ..]) {
+            return Ok(None);
+        }
+        self.scanner.offset += 1;
+        let mut text = self.scanner.quoted()?;
+        if let Some(name) = text.strip_prefix(b"$") {
+            text = self.builder.parameter(name)?;
+        }
+        check_limit("The length of a wildcard pattern", text.len(), MAX_TERM_BYTES)?;
+        let mut glob = Glob::default();
+        while let Some(byte) = text.split_off_first() {
+            match byte {
+                b'*' => glob.push_wildcard(Piece::Any),
+                b'?' => glob.push_wildcard(Piece::One),
+                b'\\' => glob.push_bytes(text.split_off(..1).unwrap_or_default()),
+                _ => glob.push_bytes(&[*byte]),
+            }
+        }
+        Ok(Some(glob))
+    }
+
+    /// A word, with or without wildcards, or a lone `*`.
+    pub fn word(&mut self, fields: &[usize]) -> Result<Option<Node>> {
+        if let Some(glob) = self.wildcard()? {
+            return self.builder.pattern(fields, glob);
+        }
+        let mut glob = Glob::default();
+        if !self.extend_pattern(&mut glob, is_word_byte)? {
+            return Err(self.scanner.error());
+        }
+        if glob.matches_everything() { Ok(Some(Node::All)) } else { self.builder.pattern(fields, glob) }
+    }
+
+    /// `%word%`, with one `%` on each side for each edit.
+    pub fn fuzzy(&mut self, fields: &[usize]) -> Result<Node> {
+        let edits = (0..MAX_EDITS).take_while(|_| self.scanner.eat("%")).count();
+        self.scanner.peek();
+        let word = match self.parameter()? {
+            Some(value) => value.clone(),
+            None => self.scanner.word()?.into(),
+        };
+        (0..edits).try_for_each(|_| self.scanner.expect("%"))?;
+        self.builder.fuzzy(fields, &word, edits)
+    }
+
+    /// `{a | b*}`.
+    pub fn tags(&mut self, name: &Name) -> Result<Node> {
+        let field = self.field(name, "TAG")?;
+        self.scanner.expect("{")?;
+        let mut tags = Vec::new();
+        while tags.is_empty() || self.scanner.eat("|") {
+            let tag = self.tag()?;
+            self.builder.count(1, tag.len().min(MAX_TERM_BYTES))?;
+            tags.push(tag);
+        }
+        self.scanner.expect("}")?;
+        field.map_or(Ok(Node::NOTHING), |field| self.builder.tags(field, tags))
+    }
+
+    fn tag(&mut self) -> Result<Glob> {
+        if matches!(self.scanner.peek(), Some(b'"' | b'\'')) {
+            return Ok(Glob::literal(&self.scanner.string()?));
+        }
+        if let Some(glob) = self.wildcard()? {
+            return Ok(glob);
+        }
+        let accept = |byte: u8| !byte.is_ascii_whitespace() && !b"{|}".contains(&byte);
+        let mut glob = Glob::default();
+        if !self.extend_pattern(&mut glob, accept)? {
+            return Err(self.scanner.error());
+        }
+        while !matches!(self.scanner.peek(), None | Some(b'|' | b'}')) {
+            glob.push_bytes(b" ");
+            if !self.extend_pattern(&mut glob, accept)? {
+                return Err(self.scanner.error());
+            }
+        }
+        Ok(glob)
+    }
+
+    /// A numeric range, a circle or a vector range.
+    pub fn bracket(&mut self, name: &Name) -> Result<Node> {
+        self.scanner.expect("[")?;
+        let inside = self.scanner.rest().split(|byte| *byte == b']').next().unwrap_or_default();
+        let items = inside.split(|byte| byte.is_ascii_whitespace() || b",(".contains(byte));
+        let node = if self.scanner.eat("VECTOR_RANGE") {
+            self.vector_range(name)?
+        } else if ["WITHIN", "CONTAINS", "INTERSECTS", "DISJOINT"].iter().any(|word| self.scanner.eat(word)) {
+            return Err(Error::unsupported("GEOSHAPE (shapes)"));
+        } else if items.filter(|item| !item.is_empty()).count() == 4 {
+            let circle = Circle::parse([&self.argument()?, &self.argument()?, &self.argument()?, &self.argument()?])?;
+            self.field(name, "GEO")?.map_or(Ok(Node::NOTHING), |field| self.builder.circle(field, circle))?
+        } else {
+            let min = self.bound()?;
+            let is_single = matches!(min, Included(_)) && !self.is_dialect_1() && self.scanner.peek() == Some(b']');
+            let max = if is_single { min } else { self.bound()? };
+            self.field(name, "NUMERIC")?.map_or(Ok(Node::NOTHING), |field| self.builder.range(field, min, max))?
+        };
+        self.scanner.expect("]")?;
+        Ok(node)
+    }
+
+    fn bound(&mut self) -> Result<std::ops::Bound<f64>> {
+        self.scanner.eat(",");
+        if self.scanner.eat("(") { self.number().map(Excluded) } else { self.number().map(Included) }
+    }
+
+    /// What follows the field in `@price <= 10`.
+    pub fn comparison(&mut self, names: &[Name]) -> Result<Node> {
+        let operator = ["==", "!=", "<=", ">=", "<", ">"].into_iter().find(|operator| self.scanner.eat(operator));
+        let ([name], Some(operator)) = (names, operator) else { return Err(self.scanner.error()) };
+        let field = self.required_field(name, "NUMERIC")?;
+        let number = self.number()?;
+        let node = match operator {
+            "<=" => self.builder.range(field, Unbounded, Included(number)),
+            ">=" => self.builder.range(field, Included(number), Unbounded),
+            "<" => self.builder.range(field, Unbounded, Excluded(number)),
+            ">" => self.builder.range(field, Excluded(number), Unbounded),
+            _ => self.builder.range(field, Included(number), Included(number)),
+        }?;
+        Ok(if operator == "!=" { Node::Not(Box::new(node)) } else { node })
+    }
+
+    /// What follows `ismissing(`.
+    pub fn missing(&mut self) -> Result<Node> {
+        let name = self.field_name()?;
+        let field = self.required_field(&name, "")?;
+        self.scanner.expect(")")?;
+        self.builder.missing(field)
+    }
+
+    /// Adds a clause for the field and for the parameter that comes next.
+    fn vector(&mut self, name: &Name) -> Result<usize> {
+        let field = self.required_field(name, "VECTOR")?;
+        self.scanner.peek();
+        let blob = self.parameter()?.ok_or_else(|| self.scanner.error())?;
+        self.builder.vector(field, blob)
+    }
+
+    fn vector_range(&mut self, name: &Name) -> Result<Node> {
+        let radius = self.number()?;
+        if radius < 0.0 {
+            let reason = format!("negative radius ({radius}) given in a range query");
+            return Err(Error::invalid(format!("Error parsing vector similarity query: {reason}")));
+        }
+        Ok(Node::Within { clause: self.vector(name)?, radius })
+    }
+
+    /// What follows the `=>` of `[KNN 10 @field $blob AS name]`.
+    pub fn nearest(&mut self) -> Result<Nearest> {
+        self.scanner.expect("[")?;
+        self.scanner.expect("KNN")?;
+        let start = *self.scanner;
+        let count = parse(&self.argument()?).ok_or_else(|| start.error())?;
+        check_limit("KNN K", count, MAX_ROWS)?;
+        let name = self.field_name()?;
+        let clause = self.vector(&name)?;
+        let mut attributes = Vec::new();
+        while !self.scanner.eat("]") {
+            self.builder.count(1, 0)?;
+            attributes.push((keyword(&self.argument()?), self.argument()?));
+        }
+        if self.eat_attribute_arrow() {
+            attributes.extend(self.attribute_list()?);
+        }
+        let mut ef_runtime = None;
+        for (name, value) in attributes {
+            if name == "EF_RUNTIME" {
+                ef_runtime = Some(parse(&value).ok_or_else(|| invalid_attribute(&name, &value))?);
+            } else {
+                self.vector_attribute(clause, &name, value)?;
+            }
+        }
+        self.builder.make_nearest(ef_runtime);
+        Ok(Nearest { clause, count })
+    }
+
+    /// The attributes that tune Redis's graph search are checked, and have no effect.
+    fn vector_attribute(&mut self, clause: usize, name: &str, value: Vec<u8>) -> Result<()> {
+        let is_valid = match name {
+            "AS" | "YIELD_DISTANCE_AS" => {
+                self.builder.vectors[clause].name = Some(value.into());
+                return Ok(());
+            }
+            "HYBRID_POLICY" => ["ADHOC_BF", "BATCHES"].contains(&keyword(&value).as_str()),
+            "BATCH_SIZE" | "EPSILON" | "SHARD_K_RATIO" => parse_float(&value).is_some_and(|number| number > 0.0),
+            _ => return Err(Error::invalid("Error parsing vector similarity parameters: Invalid option")),
+        };
+        if is_valid { Ok(()) } else { Err(invalid_attribute(name, &value)) }
+    }
+
+    /// Consumes `=> {`, if it comes next.
+    pub fn eat_attribute_arrow(&mut self) -> bool {
+        let mut ahead = *self.scanner;
+        let found = ahead.eat("=>") && ahead.eat("{");
+        if found {
+            *self.scanner = ahead;
+        }
+        found
+    }
+
+    /// `$name: value; ...}`, with the names in upper case.
+    fn attribute_list(&mut self) -> Result<Vec<(String, Vec<u8>)>> {
+        let mut attributes = Vec::new();
+        while !self.scanner.eat("}") {
+            self.builder.count(1, 0)?;
+            self.scanner.expect("$")?;
+            let name = keyword(&self.scanner.word()?);
+            self.scanner.expect(":")?;
+            attributes.push((name, self.argument()?));
+            self.scanner.eat(";");
+        }
+        Ok(attributes)
+    }
+
+    /// Applies a list of attributes to a node, whose words are those from `first_word` on.
+    pub fn attributes(&mut self, node: Option<Node>, first_word: usize) -> Result<Option<Node>> {
+        let attributes = self.attribute_list()?;
+        let Some(mut node) = node else { return Ok(None) };
+        let mut weight = None;
+        for (name, value) in attributes {
+            let invalid = || invalid_attribute(&name, &value);
+            match (name.as_str(), &mut node) {
+                ("WEIGHT", _) => {
+                    weight =
+                        Some(parse_float(&value).filter(|weight| (0.0..=1e9).contains(weight)).ok_or_else(invalid)?);
+                }
+                ("SLOP", Node::And(_, proximity)) => {
+                    proximity.slop = parse::<i64>(&value).ok_or_else(invalid)?.try_into().ok();
+                }
+                ("INORDER", Node::And(_, proximity)) => {
+                    proximity.in_order = lookup(BOOLEANS, &value).ok_or_else(invalid)?;
+                }
+                ("SLOP" | "INORDER", _) => {}
+                ("PHONETIC", _) => {
+                    if !lookup(BOOLEANS, &value).ok_or_else(invalid)? {
+                        self.builder.forget_sounds(first_word);
+                    }
+                }
+                (_, Node::Within { clause, .. }) => self.vector_attribute(*clause, &name, value)?,
+                _ => return Err(Error::invalid(format!("Invalid attribute {}", name.to_lowercase()))),
+            }
+        }
+        Ok(Some(match weight {
+            Some(weight) => Node::Weighted(weight, Box::new(node)),
+            None => node,
+        }))
+    }
+}
+
+fn invalid_attribute(name: &str, value: &[u8]) -> Error {
+    Error::invalid(format!("Invalid value ({}) for `{}`", printable(value), name.to_lowercase()))
+}

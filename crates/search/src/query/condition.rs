@@ -1,0 +1,150 @@
+//! What a query string means: a tree of conditions on terms and vectors.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::geo::Circle;
+use crate::record::Record;
+use crate::record::term::{self, Term};
+use crate::text::{Glob, is_within_edits};
+use crate::vector::Probe;
+
+/// A parsed query string.
+#[derive(Debug)]
+pub(crate) struct Condition {
+    pub root: Node,
+    /// The words of the query, in the order of the frequencies in
+    /// [`TermStatistics`](crate::TermStatistics).
+    pub words: Vec<TermSet>,
+    pub vectors: Vec<VectorClause>,
+    pub nearest: Option<Nearest>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Node {
+    All,
+    /// A tag, a range or a missing field: the document has one of these terms.
+    Terms(TermSet),
+    /// A word in all its forms, by its position in [`Condition::words`].
+    Word(usize),
+    /// `VECTOR_RANGE`, by its position in [`Condition::vectors`].
+    Within {
+        clause: usize,
+        radius: f64,
+    },
+    Keys(BTreeSet<Bytes>),
+    And(Vec<Node>, Proximity),
+    Or(Vec<Node>),
+    Not(Box<Node>),
+    /// Matches every document, and adds to the score of those that match the inner node.
+    Optional(Box<Node>),
+    Weighted(f64, Box<Node>),
+}
+
+impl Node {
+    pub const NOTHING: Self = Self::Or(Vec::new());
+}
+
+/// How the words of an intersection must be placed. The default allows anything.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Proximity {
+    /// The most other words between them, in total.
+    pub slop: Option<u32>,
+    pub in_order: bool,
+}
+
+impl Proximity {
+    pub const PHRASE: Self = Self { slop: Some(0), in_order: true };
+}
+
+#[derive(Debug)]
+pub(crate) struct VectorClause {
+    pub field: usize,
+    pub probe: Probe,
+    /// The property that gets the distance.
+    pub name: Option<Bytes>,
+}
+
+/// `KNN`: of the documents that match the root, the result has the `count` nearest.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Nearest {
+    pub clause: usize,
+    pub count: usize,
+}
+
+/// A set of terms, which can be looked for both in a record and in the inverted index.
+#[derive(Debug, Default)]
+pub(crate) struct TermSet {
+    /// Sorted and distinct.
+    pub exact: Vec<Term>,
+    pub spans: Vec<Span>,
+}
+
+/// The terms from `start` to just before `end` that pass a test.
+#[derive(Debug)]
+pub(crate) struct Span {
+    pub start: Term,
+    pub end: Term,
+    pub test: Test,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Test {
+    Always,
+    Glob(Glob),
+    Fuzzy { word: Vec<char>, edits: usize },
+    Inside(Circle),
+}
+
+impl Span {
+    pub fn with_prefix(prefix: Term, test: Test) -> Self {
+        Self { start: prefix.clone(), end: term::after(prefix), test }
+    }
+
+    /// Tests a term between `start` and `end`, and adds the cost to `work`.
+    pub fn accepts(&self, term: &[u8], work: &mut usize) -> bool {
+        *work += 20;
+        match &self.test {
+            Test::Always => true,
+            Test::Glob(glob) => glob.matches(term::value(term), work),
+            Test::Fuzzy { word, edits } => {
+                *work += 15 * term.len();
+                is_within_edits(word, term::value(term), *edits)
+            }
+            Test::Inside(circle) => {
+                *work += 100;
+                term::decode_point(term::value(term)).is_some_and(|point| circle.contains(point))
+            }
+        }
+    }
+}
+
+impl TermSet {
+    pub fn new(mut exact: Vec<Term>, spans: Vec<Span>) -> Self {
+        exact.sort_unstable();
+        exact.dedup();
+        Self { exact, spans }
+    }
+
+    /// Calls `visit` with each term of the record that is in the set, and its payload, until it
+    /// returns true. Returns whether it did.
+    pub fn find(&self, record: &Record, work: &mut usize, mut visit: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
+        *work += 80 * (self.exact.len().min(record.len()) + self.spans.len());
+        let found = if self.exact.len() <= record.len() {
+            self.exact.iter().any(|term| record.payload(term).is_some_and(|payload| visit(term, payload)))
+        } else {
+            let is_listed = |term: &[u8]| self.exact.binary_search_by(|listed| listed[..].cmp(term)).is_ok();
+            record.entries_from(&[]).any(|(term, payload)| is_listed(term) && visit(term, payload))
+        };
+        found
+            || self.spans.iter().any(|span| {
+                let mut entries = record.entries_from(&span.start).take_while(|(term, _)| *term < &span.end[..]);
+                entries.any(|(term, payload)| span.accepts(term, work) && visit(term, payload))
+            })
+    }
+
+    pub fn is_in(&self, record: &Record, work: &mut usize) -> bool {
+        self.find(record, work, |_, _| true)
+    }
+}

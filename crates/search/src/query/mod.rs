@@ -1,0 +1,215 @@
+//! `FT.SEARCH` and `FT.AGGREGATE`, parsed: a condition on documents, and a plan for the matches.
+
+mod aggregate;
+mod builder;
+mod clauses;
+mod condition;
+mod evaluation;
+mod parser;
+mod score;
+mod search;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use builder::{Builder, QueryOptions};
+pub(crate) use condition::{Condition, Node, Span, TermSet, Test};
+pub(crate) use evaluation::Evaluation;
+pub use score::TermStatistics;
+pub(crate) use score::{Scorer, Scoring};
+
+use crate::arguments::{Arguments, keyword};
+use crate::definition::Definition;
+use crate::error::{Error, Result, check_limit, printable};
+use crate::limits::{MAX_ROWS, MAX_TERMS};
+use crate::pipeline::Plan;
+use crate::text::Language;
+
+/// The command that a query comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum QueryKind {
+    /// `FT.SEARCH`.
+    Search,
+    /// `FT.AGGREGATE`.
+    Aggregate,
+}
+
+/// What `WITHCURSOR` asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CursorOptions {
+    /// The rows of a page, unless `FT.CURSOR READ` gives another count.
+    pub count: usize,
+    /// How long the server keeps the cursor between two reads.
+    pub max_idle_ms: u64,
+}
+
+/// The shape of the reply.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Layout {
+    /// The numbers are columns.
+    Search {
+        has_content: bool,
+        score: Option<usize>,
+        sort_key: Option<usize>,
+    },
+    Aggregate {
+        cursor: Option<CursorOptions>,
+    },
+}
+
+/// A parsed `FT.SEARCH` or `FT.AGGREGATE`. Every node that parses the same arguments with the same
+/// definition gets the same query.
+#[derive(Debug)]
+pub struct Query {
+    pub(crate) definition: Arc<Definition>,
+    pub(crate) condition: Condition,
+    pub(crate) scorer: Scorer,
+    pub(crate) plan: Plan,
+    pub(crate) layout: Layout,
+}
+
+impl Query {
+    /// Reads the arguments that follow the name of the index, beginning with the query string.
+    pub fn parse(definition: &Arc<Definition>, kind: QueryKind, arguments: &[Bytes]) -> Result<Arc<Self>> {
+        let mut arguments = Arguments(arguments);
+        let text = arguments.value("the query")?;
+        let options = QueryOptions { dialect: 1, language: definition.language, ..QueryOptions::default() };
+        let common = Common { text, options, scorer: Scorer::default(), arguments: arguments.0.len() };
+        let parse = if kind == QueryKind::Search { search::parse } else { aggregate::parse };
+        parse(definition, common, arguments).map(Arc::new)
+    }
+
+    /// Whether the workers need the sum of their [`TermStatistics`] before they run the query.
+    pub fn needs_statistics(&self) -> bool {
+        self.plan.uses_scores() && self.scorer.needs_statistics() && !self.condition.words.is_empty()
+    }
+
+    /// The options of `WITHCURSOR`, if the query has it.
+    pub fn cursor(&self) -> Option<CursorOptions> {
+        if let Layout::Aggregate { cursor } = self.layout { cursor } else { None }
+    }
+
+    /// The words whose documents must be counted. If the client sees no score and every match has
+    /// the query's only word, the word's rarity scales all scores alike, and the order needs no count.
+    pub(crate) fn counted_words(&self) -> &[TermSet] {
+        fn is_conjunction(node: &Node) -> bool {
+            match node {
+                Node::And(children, _) => children.iter().all(is_conjunction),
+                Node::Word(_) | Node::Terms(_) | Node::All => true,
+                _ => false,
+            }
+        }
+        let hides_scores = matches!(self.layout, Layout::Search { score: None, .. });
+        let is_plain = self.definition.score_field.is_none() && is_conjunction(&self.condition.root);
+        if hides_scores && is_plain && self.condition.words.len() == 1 { &[] } else { &self.condition.words }
+    }
+}
+
+/// The options that both commands have.
+struct Common<'a> {
+    text: &'a Bytes,
+    options: QueryOptions,
+    scorer: Scorer,
+    /// The number of arguments after the query string.
+    arguments: usize,
+}
+
+impl Common<'_> {
+    /// Reads the option that begins with `argument`, which the command itself does not know.
+    fn parse_option(&mut self, argument: &[u8], rest: &mut Arguments<'_>) -> Result<()> {
+        let option = keyword(argument);
+        match option.as_str() {
+            "VERBATIM" => self.options.verbatim = true,
+            "NOSTOPWORDS" => self.options.keeps_stop_words = true,
+            "INORDER" => self.options.proximity.in_order = true,
+            "SLOP" => self.options.proximity.slop = rest.number::<i64>("SLOP")?.try_into().ok(),
+            "LANGUAGE" => self.options.language = Language::parse(rest.value("LANGUAGE")?)?,
+            "SCORER" => self.scorer = Scorer::parse(rest.value("SCORER")?)?,
+            "PARAMS" => self.parse_parameters(rest.list("PARAMS")?)?,
+            "DIALECT" => {
+                let dialect = rest.number("DIALECT").ok().filter(|dialect| (1..=4).contains(dialect));
+                let message = "DIALECT requires a non negative integer >=1 and <= 4";
+                self.options.dialect = dialect.ok_or_else(|| Error::invalid(message))?;
+            }
+            // A result is always complete and counted.
+            "TIMEOUT" => _ = rest.number::<u64>("TIMEOUT")?,
+            "WITHCOUNT" | "WITHOUTCOUNT" => {}
+            "FORMAT" if rest.eat("STRING") => {}
+            "HIGHLIGHT" | "SUMMARIZE" => return Err(Error::unsupported(format!("{option} (highlighting)"))),
+            "FORMAT" | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD" | "WITHPAYLOADS" => {
+                return Err(Error::unsupported(option));
+            }
+            _ => {
+                let position = self.arguments - rest.0.len();
+                let argument = printable(argument);
+                return Err(Error::invalid(format!("Unknown argument `{argument}` at position {position} for <main>")));
+            }
+        }
+        Ok(())
+    }
+
+    fn parse_parameters(&mut self, list: &[Bytes]) -> Result<()> {
+        let (pairs, []) = list.as_chunks() else {
+            return Err(Error::invalid("Parameters must be specified in PARAM VALUE pairs"));
+        };
+        check_limit("The number of parameters", self.options.parameters.len() + pairs.len(), MAX_TERMS)?;
+        for [name, value] in pairs {
+            if self.options.parameters.insert(name.clone(), value.clone()).is_some() {
+                return Err(Error::invalid(format!("Duplicate parameter `{}`", printable(name))));
+            }
+        }
+        Ok(())
+    }
+
+    /// The condition of the query string, and of the nodes that `filters` makes from other options.
+    fn condition(
+        &self,
+        definition: &Definition,
+        filters: impl FnOnce(&mut Builder<'_>) -> Result<Vec<Node>>,
+    ) -> Result<Condition> {
+        let mut builder = Builder::new(definition, &self.options);
+        let (mut root, nearest) = parser::parse(self.text, &mut builder)?;
+        let filters = filters(&mut builder)?;
+        if !filters.is_empty() {
+            // These options add nothing to the score.
+            let filters = filters.into_iter().map(|filter| Node::Weighted(0.0, Box::new(filter)));
+            root = Node::And(filters.chain([root]).collect(), condition::Proximity::default());
+        }
+        builder::reorder(&mut root);
+        Ok(builder.finish(root, nearest))
+    }
+}
+
+/// Reads the offset and the count of `LIMIT`.
+fn parse_limit(arguments: &mut Arguments<'_>) -> Result<(usize, usize)> {
+    let mut number =
+        || arguments.number::<usize>("LIMIT").map_err(|_| Error::invalid("LIMIT needs two numeric arguments"));
+    let offset = number()?;
+    let count = number()?;
+    check_limit("LIMIT", offset.saturating_add(count), MAX_ROWS)?;
+    Ok((offset, count))
+}
+
+/// Reads the list of `RETURN` or `LOAD`: each field or path, with its name in the result.
+fn parse_projection<'a>(option: &str, list: &'a [Bytes]) -> Result<Vec<(&'a [u8], &'a [u8])>> {
+    check_limit("The number of properties", list.len() / 3, crate::limits::MAX_PROPERTIES)?;
+    let mut list = Arguments(list);
+    let mut projection = Vec::new();
+    while let Some(source) = list.next() {
+        let source = if option == "LOAD" { property_name(source) } else { &source[..] };
+        let name = if list.eat("AS") {
+            list.next()
+                .ok_or_else(|| Error::invalid(format!("{option} path AS name - must be accompanied with NAME")))?
+        } else {
+            source
+        };
+        projection.push((source, name));
+    }
+    Ok(projection)
+}
+
+/// A property without its `@`.
+fn property_name(argument: &[u8]) -> &[u8] {
+    argument.strip_prefix(b"@").unwrap_or(argument)
+}

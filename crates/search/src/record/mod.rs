@@ -1,0 +1,135 @@
+//! A document as a query sees it: its terms, in order.
+//!
+//! Whether a document matches is always decided on its record, with or without an index.
+
+mod analysis;
+pub(crate) mod term;
+
+use std::collections::BTreeMap;
+
+pub(crate) use analysis::{Analysis, analyze, sort_value, vectors};
+use term::{Kind, Term};
+
+use crate::value::Value;
+
+/// The terms of a document, each with a payload: the positions of a word, or a sort value.
+#[derive(Debug)]
+pub(crate) struct Record {
+    /// One allocation: the offset of each entry and of the end, as `u32`, then the entries. An
+    /// entry is the length of its term as `u16`, the term, and the payload.
+    table: Box<[u8]>,
+    /// The length of the document, without stop words.
+    pub words: u32,
+    /// The greatest weighted frequency of a word in one field.
+    pub top_frequency: f32,
+    pub score: f64,
+    /// `u64::MAX` if the key does not expire.
+    pub expires_at: u64,
+}
+
+impl Record {
+    fn table(entries: &BTreeMap<Term, Vec<u8>>) -> Box<[u8]> {
+        let mut offset = 4 * (entries.len() + 1);
+        let size: usize = entries.iter().map(|(term, payload)| 2 + term.len() + payload.len()).sum();
+        let mut table = Vec::with_capacity(offset + size);
+        for (term, payload) in entries {
+            table.extend((offset as u32).to_le_bytes());
+            offset += 2 + term.len() + payload.len();
+        }
+        table.extend((offset as u32).to_le_bytes());
+        for (term, payload) in entries {
+            table.extend((term.len() as u16).to_le_bytes());
+            table.extend_from_slice(term);
+            table.extend_from_slice(payload);
+        }
+        table.into()
+    }
+
+    fn offset(&self, position: usize) -> usize {
+        u32::from_le_bytes(self.table.as_chunks().0[position]) as usize
+    }
+
+    /// The number of terms.
+    pub fn len(&self) -> usize {
+        self.offset(0) / 4 - 1
+    }
+
+    fn entry(&self, position: usize) -> (&[u8], &[u8]) {
+        let entry = &self.table[self.offset(position)..self.offset(position + 1)];
+        entry[2..].split_at(usize::from(u16::from_le_bytes([entry[0], entry[1]])))
+    }
+
+    /// The terms from `start` on, with their payloads.
+    pub fn entries_from(&self, start: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> + use<'_> {
+        let mut unknown = 0..self.len();
+        while !unknown.is_empty() {
+            let middle = unknown.start.midpoint(unknown.end);
+            if self.entry(middle).0 < start {
+                unknown.start = middle + 1;
+            } else {
+                unknown.end = middle;
+            }
+        }
+        (unknown.start..self.len()).map(|position| self.entry(position))
+    }
+
+    pub fn payload(&self, term: &[u8]) -> Option<&[u8]> {
+        self.entries_from(term).next().filter(|(found, _)| *found == term).map(|(_, payload)| payload)
+    }
+
+    /// The terms under which the inverted index lists the document.
+    pub fn posted_terms(&self) -> impl Iterator<Item = &[u8]> {
+        self.entries_from(&[]).map(|(term, _)| term).filter(|term| !Kind::SortValue.is_kind_of(term))
+    }
+
+    /// The value of a `SORTABLE` field.
+    pub fn sort_value(&self, field: usize) -> Value {
+        match self.payload(&Kind::SortValue.term(field, &[])) {
+            Some([b'$', text @ ..]) => Value::copy_of(text),
+            Some([b'#', number @ ..]) => number.try_into().map(term::decode_number).map_or(Value::Null, Value::Number),
+            _ => Value::Null,
+        }
+    }
+
+    /// Bytes on the heap.
+    pub fn size(&self) -> usize {
+        self.table.len()
+    }
+}
+
+fn encode_sort_value(value: &Value) -> Option<Vec<u8>> {
+    match value {
+        Value::Text(text) => Some([b"$", &text[..]].concat()),
+        Value::Number(number) => Some([&b"#"[..], &term::encode_number(*number)].concat()),
+        Value::List(_) | Value::Null => None,
+    }
+}
+
+/// Encodes ascending positions as their differences, seven bits to a byte.
+fn encode_positions(positions: &[u32]) -> Vec<u8> {
+    let mut payload = Vec::with_capacity(positions.len() + 1);
+    let mut previous = 0;
+    for position in positions {
+        let mut difference = position - previous;
+        while difference >= 0x80 {
+            payload.push(difference as u8 | 0x80);
+            difference >>= 7;
+        }
+        payload.push(difference as u8);
+        previous = *position;
+    }
+    payload
+}
+
+/// The positions in the payload of a word.
+pub(crate) fn positions(payload: &[u8]) -> impl Iterator<Item = u32> {
+    payload.split_inclusive(|byte| *byte < 0x80).scan(0, |position, bytes| {
+        *position += bytes.iter().rev().fold(0, |difference, byte| difference << 7 | u32::from(byte & 0x7f));
+        Some(*position)
+    })
+}
+
+/// The number of positions in the payload of a word.
+pub(crate) fn frequency(payload: &[u8]) -> usize {
+    payload.iter().filter(|byte| **byte < 0x80).count()
+}

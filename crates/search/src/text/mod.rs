@@ -1,0 +1,98 @@
+//! Turns text into words, and words into the forms that are compared.
+
+mod pattern;
+mod phonetic;
+
+use frostem::{Algorithm, Stemmer};
+
+pub(crate) use pattern::{Glob, Piece, is_within_edits};
+pub(crate) use phonetic::sound;
+
+use crate::error::{Error, Result};
+use crate::limits::MAX_TERM_BYTES;
+
+/// Shorter words are their own stems, and longer ones are no words of a language.
+const STEMMED_BYTES: std::ops::RangeInclusive<usize> = 4..=64;
+
+/// The language whose Snowball stemmer is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Language(Algorithm);
+
+impl Default for Language {
+    fn default() -> Self {
+        Self(Algorithm::English)
+    }
+}
+
+impl Language {
+    pub fn parse(name: &[u8]) -> Result<Self> {
+        if name.eq_ignore_ascii_case(b"chinese") {
+            return Err(Error::unsupported("LANGUAGE chinese"));
+        }
+        let algorithm = Algorithm::all().iter().find(|known| name.eq_ignore_ascii_case(known.name().as_bytes()));
+        algorithm.copied().map(Self).ok_or_else(|| Error::invalid("Invalid language"))
+    }
+
+    pub fn name(self) -> &'static str {
+        self.0.name()
+    }
+
+    /// The stem of a word in lower case, if it differs from the word.
+    pub fn stem(self, word: &[u8]) -> Option<Vec<u8>> {
+        let word = std::str::from_utf8(word).ok().filter(|word| STEMMED_BYTES.contains(&word.len()))?;
+        let stem = Stemmer::new(self.0).stem(word);
+        (stem != word && !stem.is_empty()).then(|| stem.into_owned().into_bytes())
+    }
+}
+
+pub(crate) fn is_default_stop_word(word: &[u8]) -> bool {
+    const SORTED: [&str; 33] = [
+        "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it", "no", "not",
+        "of", "on", "or", "such", "that", "the", "their", "then", "there", "these", "they", "this", "to", "was",
+        "will", "with",
+    ];
+    word.len() <= 5 && SORTED.binary_search_by(|known| known.as_bytes().cmp(word)).is_ok()
+}
+
+/// Whether a byte belongs to a word without being escaped.
+pub(crate) fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+}
+
+/// Lower case, one character at a time, so that a prefix folds like the words that begin with it.
+pub(crate) fn fold(text: &[u8]) -> Vec<u8> {
+    if text.is_ascii() {
+        return text.to_ascii_lowercase();
+    }
+    let mut folded = Vec::with_capacity(text.len());
+    for chunk in text.utf8_chunks() {
+        folded.extend(chunk.valid().chars().flat_map(char::to_lowercase).collect::<String>().bytes());
+        folded.extend(chunk.invalid());
+    }
+    folded
+}
+
+/// A word or a tag in the form that is indexed.
+pub(crate) fn normalize(term: &[u8], is_case_sensitive: bool) -> Vec<u8> {
+    let term = &term[..term.len().min(MAX_TERM_BYTES)];
+    if is_case_sensitive { term.to_vec() } else { fold(term) }
+}
+
+/// The normalized words of a text. A backslash makes the next byte part of the word.
+pub(crate) fn words(text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let mut bytes = text.iter().copied();
+    let mut word = Vec::new();
+    std::iter::from_fn(move || {
+        word.clear();
+        while let Some(byte) = bytes.next() {
+            if byte == b'\\' {
+                word.extend(bytes.next());
+            } else if is_word_byte(byte) {
+                word.push(byte);
+            } else if !word.is_empty() {
+                break;
+            }
+        }
+        (!word.is_empty()).then(|| normalize(&word, false))
+    })
+}

@@ -1,0 +1,182 @@
+//! Inexact terms: wildcards and edit distances.
+
+use smallvec::SmallVec;
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Piece {
+    Literal(Vec<u8>),
+    /// `?`: one character.
+    One,
+    /// `*`: any characters.
+    Any,
+}
+
+/// A term with wildcards. Prefixes, suffixes and infixes are such terms too.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Glob(Vec<Piece>);
+
+impl Glob {
+    pub fn literal(text: &[u8]) -> Self {
+        let mut glob = Self::default();
+        glob.push_bytes(text);
+        glob
+    }
+
+    pub fn push_bytes(&mut self, bytes: &[u8]) {
+        match self.0.last_mut() {
+            _ if bytes.is_empty() => {}
+            Some(Piece::Literal(literal)) => literal.extend(bytes),
+            _ => self.0.push(Piece::Literal(bytes.to_vec())),
+        }
+    }
+
+    pub fn push_wildcard(&mut self, wildcard: Piece) {
+        if wildcard != Piece::Any || self.0.last() != Some(&Piece::Any) {
+            self.0.push(wildcard);
+        }
+    }
+
+    pub fn normalized(mut self, is_case_sensitive: bool) -> Self {
+        for piece in &mut self.0 {
+            if let Piece::Literal(literal) = piece {
+                *literal = super::normalize(literal, is_case_sensitive);
+            }
+        }
+        self
+    }
+
+    /// The bytes before the first wildcard.
+    pub fn prefix(&self) -> &[u8] {
+        if let Some(Piece::Literal(literal)) = self.0.first() { literal } else { &[] }
+    }
+
+    pub fn has_wildcards(&self) -> bool {
+        !matches!(self.0[..], [] | [Piece::Literal(_)])
+    }
+
+    pub fn matches_everything(&self) -> bool {
+        self.0 == [Piece::Any]
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.iter().map(|piece| if let Piece::Literal(literal) = piece { literal.len() } else { 1 }).sum()
+    }
+
+    /// Adds the number of comparisons to `work`.
+    pub fn matches(&self, term: &[u8], work: &mut usize) -> bool {
+        let mut pieces = &self.0[..];
+        let mut rest = term;
+        // What follows the latest `*`, and the text at which it was last tried.
+        let mut retry = None;
+        loop {
+            *work += 5;
+            let after = match pieces.split_off_first() {
+                None if rest.is_empty() => return true,
+                None => None,
+                Some(Piece::Any) if pieces.is_empty() => return true,
+                Some(Piece::Any) => {
+                    retry = Some((pieces, rest));
+                    Some(rest)
+                }
+                Some(Piece::One) => skip_character(rest),
+                Some(Piece::Literal(literal)) => rest.strip_prefix(&literal[..]),
+            };
+            if let Some(after) = after {
+                rest = after;
+                continue;
+            }
+            retry = retry.and_then(|(pieces, tried)| Some((pieces, skip_character(tried)?)));
+            let Some(next_try) = retry else { return false };
+            (pieces, rest) = next_try;
+        }
+    }
+}
+
+fn skip_character(text: &[u8]) -> Option<&[u8]> {
+    let rest = text.get(1..)?;
+    Some(&rest[rest.iter().take(3).take_while(|byte| **byte & 0xc0 == 0x80).count()..])
+}
+
+/// Whether the Levenshtein distance of two words is at most `edits`. Only the cells of the matrix
+/// within `edits` of its diagonal are computed, so the time is linear.
+pub(crate) fn is_within_edits(word: &[char], term: &[u8], edits: usize) -> bool {
+    if term.len() + edits < word.len() {
+        return false;
+    }
+    let term: SmallVec<[char; 32]> = String::from_utf8_lossy(term).chars().collect();
+    if term.len().abs_diff(word.len()) > edits {
+        return false;
+    }
+    let mut row: SmallVec<[usize; 32]> = (0..=word.len()).collect();
+    for (done, character) in term.iter().enumerate() {
+        let first = done.saturating_sub(edits);
+        let last = word.len().min(done + 1 + edits);
+        let mut diagonal = std::mem::replace(&mut row[first], done + 1);
+        for column in first..last {
+            let replaced = diagonal + usize::from(word[column] != *character);
+            diagonal = row[column + 1];
+            row[column + 1] = replaced.min(diagonal + 1).min(row[column] + 1);
+        }
+        if row[first..=last].iter().all(|distance| *distance > edits) {
+            return false;
+        }
+    }
+    row[word.len()] <= edits
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// All strings of up to `length` characters.
+    fn strings(alphabet: &str, length: usize) -> Vec<Vec<char>> {
+        let shorter = if length == 0 { Vec::new() } else { strings(alphabet, length - 1) };
+        let longer = shorter.iter().flat_map(|tail| alphabet.chars().map(move |head| [&[head], &tail[..]].concat()));
+        longer.chain([Vec::new()]).collect()
+    }
+
+    fn distance(left: &[char], right: &[char]) -> usize {
+        let ([a, left_rest @ ..], [b, right_rest @ ..]) = (left, right) else { return left.len() + right.len() };
+        let replaced = distance(left_rest, right_rest) + usize::from(a != b);
+        replaced.min(1 + distance(left_rest, right)).min(1 + distance(left, right_rest))
+    }
+
+    fn fits(pattern: &[char], text: &[char]) -> bool {
+        match pattern {
+            [] => text.is_empty(),
+            ['*', rest @ ..] => (0..=text.len()).any(|skipped| fits(rest, &text[skipped..])),
+            [first, rest @ ..] => {
+                text.first().is_some_and(|next| [*next, '?'].contains(first)) && fits(rest, &text[1..])
+            }
+        }
+    }
+
+    #[test]
+    fn the_banded_edit_distance_agrees_with_its_definition() {
+        for word in strings("aé", 5) {
+            for term in strings("aé", 5) {
+                let expected = distance(&word, &term);
+                for edits in 1..=3 {
+                    assert_eq!(is_within_edits(&word, String::from_iter(&term).as_bytes(), edits), expected <= edits);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn wildcards_agree_with_their_definition() {
+        for pattern in strings("aé*?", 4) {
+            let mut glob = Glob::default();
+            for character in &pattern {
+                match character {
+                    '*' => glob.push_wildcard(Piece::Any),
+                    '?' => glob.push_wildcard(Piece::One),
+                    other => glob.push_bytes(other.to_string().as_bytes()),
+                }
+            }
+            for text in strings("aé", 4) {
+                assert_eq!(glob.matches(String::from_iter(&text).as_bytes(), &mut 0), fits(&pattern, &text));
+            }
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Nearest neighbours without a graph.
+//!
+//! The index keeps a byte for each dimension, and the length of the rounding error. Together they
+//! give a lower bound of a vector's distance from the query. Only a vector whose bound is close
+//! enough is read from the keyspace and measured, so the result is exact.
+//!
+//! An `HNSW` field also keeps a *sketch* of one bit for each dimension. It gives a much cheaper
+//! bound, which holds with high probability. `KNN` ranks such a vector by the greater of that bound
+//! and its distance. A vector is missed only where the bound fails, and the rank depends only on
+//! the vector and the query, not on the order of the scan or on which worker has the vector.
+
+mod column;
+mod probe;
+mod sketch;
+
+pub(crate) use column::{Column, Offsets};
+pub(crate) use probe::Probe;
+
+use crate::document::FieldValue;
+use crate::error::{Error, Result};
+
+/// Elements beyond this size are refused, and those below its inverse count as zero. Then no
+/// product of two squared lengths overflows or underflows. Only `FLOAT64` has such elements.
+const MAX_ELEMENT: f64 = 1e70;
+/// With fewer dimensions, a sketch excludes too little to pay for itself.
+const MIN_SKETCHED_DIMENSIONS: usize = 128;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Algorithm {
+    Flat,
+    Hnsw,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Element {
+    Float16,
+    BFloat16,
+    Float32,
+    Float64,
+    Int8,
+    Uint8,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Metric {
+    /// The square of the Euclidean distance.
+    L2,
+    /// One minus the inner product.
+    InnerProduct,
+    /// One minus the cosine. A zero vector has the distance 1 from all vectors.
+    Cosine,
+}
+
+pub(crate) const ALGORITHMS: &[(&str, Algorithm)] = &[("FLAT", Algorithm::Flat), ("HNSW", Algorithm::Hnsw)];
+pub(crate) const METRICS: &[(&str, Metric)] =
+    &[("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
+pub(crate) const ELEMENTS: &[(&str, Element)] = &[
+    ("FLOAT16", Element::Float16),
+    ("BFLOAT16", Element::BFloat16),
+    ("FLOAT32", Element::Float32),
+    ("FLOAT64", Element::Float64),
+    ("INT8", Element::Int8),
+    ("UINT8", Element::Uint8),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct VectorType {
+    pub algorithm: Algorithm,
+    pub element: Element,
+    pub dimensions: usize,
+    pub metric: Metric,
+}
+
+impl VectorType {
+    pub fn blob_bytes(&self) -> usize {
+        self.dimensions
+            * match self.element {
+                Element::Int8 | Element::Uint8 => 1,
+                Element::Float16 | Element::BFloat16 => 2,
+                Element::Float32 => 4,
+                Element::Float64 => 8,
+            }
+    }
+
+    /// Reads little-endian elements.
+    pub fn decode_blob(&self, blob: &[u8]) -> Result<Vec<f64>> {
+        fn each<const N: usize>(blob: &[u8], decode: impl Fn([u8; N]) -> f64) -> Vec<f64> {
+            blob.as_chunks().0.iter().map(|bytes| decode(*bytes)).collect()
+        }
+        let expected = self.blob_bytes();
+        if blob.len() != expected {
+            let size = blob.len();
+            return Err(Error::invalid(format!(
+                "Could not add vector with blob size {size} (expected size {expected})"
+            )));
+        }
+        checked(match self.element {
+            Element::Float16 => each(blob, |bytes| decode_float16(u16::from_le_bytes(bytes))),
+            Element::BFloat16 => each(blob, |[low, high]| f32::from_le_bytes([0, 0, low, high]).into()),
+            Element::Float32 => each(blob, |bytes| f32::from_le_bytes(bytes).into()),
+            Element::Float64 => each(blob, f64::from_le_bytes),
+            Element::Int8 => each(blob, |bytes| i8::from_le_bytes(bytes).into()),
+            Element::Uint8 => each(blob, |[byte]| byte.into()),
+        })
+    }
+
+    /// Rounds JSON numbers to the element type, so that they equal a query's blob of the same numbers.
+    pub fn decode_numbers(&self, items: &[FieldValue<'_>]) -> Result<Vec<f64>> {
+        if items.len() != self.dimensions {
+            return Err(Error::invalid(format!(
+                "Invalid vector length. Expected {}, got {}",
+                self.dimensions,
+                items.len()
+            )));
+        }
+        let round = |item: &FieldValue<'_>| match (item, self.element) {
+            (FieldValue::Number(number), Element::Float16) if number.abs() < 65_520.0 => round_to(*number, 10, -14),
+            (FieldValue::Number(number), Element::BFloat16) => f64::from(round_to(*number, 7, -126) as f32),
+            (FieldValue::Number(number), Element::Float32) => f64::from(*number as f32),
+            (FieldValue::Number(number), Element::Float64) => *number,
+            (FieldValue::Number(number), Element::Int8) if f64::from(*number as i8) == *number => *number,
+            (FieldValue::Number(number), Element::Uint8) if f64::from(*number as u8) == *number => *number,
+            _ => f64::NAN,
+        };
+        checked(items.iter().map(round).collect())
+    }
+
+    /// The exact distance, in the precision that Redis replies with.
+    fn distance(&self, left: &[f64], right: &[f64]) -> f64 {
+        let distance = match self.metric {
+            Metric::L2 => sum_pairs(left, right, |a, b| (a - b) * (a - b)),
+            Metric::InnerProduct => 1.0 - dot(left, right),
+            Metric::Cosine => {
+                let lengths = (dot(left, left) * dot(right, right)).sqrt();
+                if lengths == 0.0 { 1.0 } else { (1.0 - dot(left, right) / lengths).clamp(0.0, 2.0) }
+            }
+        };
+        if self.element == Element::Float64 { distance } else { f64::from(distance as f32) }
+    }
+
+    fn is_sketched(&self) -> bool {
+        self.algorithm == Algorithm::Hnsw && self.dimensions >= MIN_SKETCHED_DIMENSIONS
+    }
+}
+
+fn checked(mut vector: Vec<f64>) -> Result<Vec<f64>> {
+    let mut is_valid = true;
+    for element in &mut vector {
+        is_valid &= element.abs() <= MAX_ELEMENT;
+        *element = if element.abs() < 1.0 / MAX_ELEMENT { 0.0 } else { *element };
+    }
+    if is_valid {
+        Ok(vector)
+    } else {
+        Err(Error::invalid("Invalid vector element: not a number in the range of its type"))
+    }
+}
+
+fn power_of_two(exponent: i32) -> f64 {
+    f64::from_bits(((exponent + 1023) as u64) << 52)
+}
+
+fn decode_float16(bits: u16) -> f64 {
+    let fraction = f64::from(bits & 0x3ff);
+    let magnitude = match i32::from(bits >> 10 & 0x1f) {
+        0 => fraction * power_of_two(-24),
+        31 => f64::NAN,
+        exponent => (1024.0 + fraction) * power_of_two(exponent - 25),
+    };
+    if bits >> 15 == 0 { magnitude } else { -magnitude }
+}
+
+/// Rounds to the nearest number of a narrower floating-point type.
+fn round_to(number: f64, fraction_bits: i32, min_exponent: i32) -> f64 {
+    let exponent = (number.to_bits() >> 52 & 0x7ff) as i32 - 1023;
+    let step = power_of_two(exponent.max(min_exponent) - fraction_bits);
+    (number / step).round_ties_even() * step
+}
+
+/// Sums in eight lanes, which the compiler vectorizes. The order is fixed, so that every processor
+/// computes the same distance.
+fn sum_pairs(left: &[f64], right: &[f64], term: impl Fn(f64, f64) -> f64) -> f64 {
+    let (left_chunks, left_rest) = left.as_chunks::<8>();
+    let (right_chunks, right_rest) = right.as_chunks::<8>();
+    let mut sums = [0.0; 8];
+    for (a, b) in left_chunks.iter().zip(right_chunks) {
+        for lane in 0..8 {
+            sums[lane] += term(a[lane], b[lane]);
+        }
+    }
+    left_rest.iter().zip(right_rest).map(|(a, b)| term(*a, *b)).chain(sums).sum()
+}
+
+fn dot(left: &[f64], right: &[f64]) -> f64 {
+    sum_pairs(left, right, |a, b| a * b)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_numbers_round_to_the_nearest_half_precision_number() {
+        assert_eq!([0x3c00, 0xc000, 0x7bff, 0x0001].map(decode_float16), [1.0, -2.0, 65_504.0, power_of_two(-24)]);
+        for bits in 0..0x7bff {
+            let low = decode_float16(bits);
+            let high = decode_float16(bits + 1);
+            assert_eq!(round_to(low + 0.4 * (high - low), 10, -14), low);
+            assert_eq!(round_to(low.midpoint(high), 10, -14), if bits % 2 == 0 { low } else { high });
+        }
+    }
+}
