@@ -6,6 +6,21 @@ use crate::arguments::{Arguments, keyword};
 use crate::error::{Error, Result};
 use crate::query::QueryKind;
 
+/// The names of the commands that [`Command::parse`] reads.
+pub const COMMANDS: &[&str] = &[
+    "FT.CREATE",
+    "FT.ALTER",
+    "FT.DROPINDEX",
+    "FT.INFO",
+    "FT._LIST",
+    "FT.ALIASADD",
+    "FT.ALIASUPDATE",
+    "FT.ALIASDEL",
+    "FT.SEARCH",
+    "FT.AGGREGATE",
+    "FT.CURSOR",
+];
+
 /// The commands of Redis that keyval leaves out, each with the feature that its error names.
 pub const UNSUPPORTED_COMMANDS: &[(&str, &str)] = &[
     ("FT.SUGADD", "suggestions"),
@@ -79,7 +94,8 @@ impl<'a> Command<'a> {
                 Self::Query { kind: QueryKind::Aggregate, index, arguments: &arguments[1..] }
             }
             ("FT.CURSOR", [action, index, _, ..]) => Self::parse_cursor(action, index, Arguments(&arguments[2..]))?,
-            _ => return Err(Error::Arity(name)),
+            (known, _) if COMMANDS.contains(&known) => return Err(Error::Arity(name.to_lowercase())),
+            _ => return Err(Error::unsupported(name)),
         })
     }
 

@@ -69,7 +69,7 @@ mod value;
 mod vector;
 
 pub use budget::Budget;
-pub use command::{Command, UNSUPPORTED_COMMANDS};
+pub use command::{COMMANDS, Command, UNSUPPORTED_COMMANDS};
 pub use definition::{Definition, IndexStatistics, KeyType, PathCheck};
 pub use document::{Document, FieldValue, PlainHash, Source};
 pub use error::Error;

@@ -10,6 +10,7 @@ use crate::error::{Error, Result, check_limit, printable};
 use crate::limits::MAX_DIMENSIONS;
 use crate::vector::{ALGORITHMS, Algorithm, ELEMENTS, METRICS, VectorType};
 
+const TYPE_NAMES: [&str; 5] = ["TEXT", "TAG", "NUMERIC", "GEO", "VECTOR"];
 const PHONETIC_MATCHERS: [&str; 4] = ["dm:en", "dm:fr", "dm:pt", "dm:es"];
 
 /// The options without a value, in an order that Redis accepts in `FT.CREATE`.
@@ -96,6 +97,11 @@ impl Field {
     fn parse_option(&mut self, arguments: &mut Arguments<'_>) -> Result<bool> {
         let Some(option) = arguments.peek() else { return Ok(false) };
         let mut rest = Arguments(&arguments.0[1..]);
+        // `FT.ALTER` can add a field that is named like an option. Its canonical form has `AS`.
+        if matches!(rest.0, [word, _, kind, ..] if keyword(word) == "AS" && TYPE_NAMES.contains(&keyword(kind).as_str()))
+        {
+            return Ok(false);
+        }
         match (option.as_str(), &mut self.kind) {
             ("WEIGHT", FieldType::Text { weight, .. }) => {
                 let parsed = parse_float(rest.value("weight")?).filter(|weight| (0.0..=1e9).contains(weight));
@@ -142,7 +148,9 @@ impl Field {
 
     pub(super) fn write_arguments(&self, arguments: &mut Vec<Bytes>) {
         arguments.push(self.identifier.clone());
-        if self.name != self.identifier {
+        let is_option = lookup(FLAGS, &self.identifier).is_some()
+            || ["WEIGHT", "PHONETIC", "SEPARATOR"].contains(&keyword(&self.identifier).as_str());
+        if self.name != self.identifier || is_option {
             arguments.extend(["AS".into(), self.name.clone()]);
         }
         arguments.push(self.type_name().into());

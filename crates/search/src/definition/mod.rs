@@ -64,6 +64,10 @@ pub(crate) struct Filter {
 impl Definition {
     /// Reads the arguments of `FT.CREATE`, beginning with the name of the index.
     pub fn parse(arguments: &[Bytes], is_valid_path: PathCheck<'_>) -> Result<Self> {
+        Self::read(arguments, is_valid_path)?.checked()
+    }
+
+    fn read(arguments: &[Bytes], is_valid_path: PathCheck<'_>) -> Result<Self> {
         let arguments = detach(arguments)?;
         let mut arguments = Arguments(&arguments);
         let name = arguments.value("FT.CREATE")?.clone();
@@ -92,7 +96,18 @@ impl Definition {
         }
         let mut altered = self.clone();
         altered.add_fields(arguments, is_valid_path)?;
-        Ok(altered)
+        altered.checked()
+    }
+
+    /// Refuses a definition whose canonical form is too long, or means something else, as it can
+    /// if fields are named like keywords.
+    fn checked(self) -> Result<Self> {
+        let arguments = self.to_arguments();
+        check_size(&arguments)?;
+        match Self::read(&arguments, &|_| true) {
+            Ok(reread) if reread == self => Ok(self),
+            _ => Err(Error::invalid("The schema is ambiguous: rename the fields that are named like keywords")),
+        }
     }
 
     /// The canonical arguments of `FT.CREATE`, from which [`Definition::parse`] returns an equal
@@ -200,8 +215,7 @@ impl Definition {
             self.fields.push(field);
             check_limit("The number of fields", self.fields.len(), MAX_FIELDS)?;
         }
-        // The canonical form may be longer than the client's, and must be readable too.
-        check_size(&self.to_arguments())
+        Ok(())
     }
 }
 

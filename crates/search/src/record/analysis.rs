@@ -14,7 +14,7 @@ use crate::text::{self, Language};
 use crate::value::Value;
 use crate::vector::VectorType;
 
-/// Positions left free after each text value, so that no phrase continues into the next one.
+/// Positions left free between the texts of an array, so that a small slop does not join them.
 const POSITION_GAP: u32 = 100;
 /// What a value counts for against [`MAX_DOCUMENT_BYTES`], apart from its text.
 const VALUE_BYTES: usize = 8;
@@ -155,13 +155,14 @@ impl Analyzer {
         if !field.is_indexed() {
             return;
         }
+        // Between two fields, one free position keeps a phrase from continuing.
+        self.next_position += if words.is_empty() { 1 } else { POSITION_GAP };
         let empty = (text.is_empty() && field.indexes_empty()).then(Vec::new);
         for word in text::words(text).filter(|word| !definition.is_stop_word(word)).chain(empty) {
             words.entry(word).or_default().push(self.next_position);
             self.next_position += 1;
             self.words += 1;
         }
-        self.next_position += POSITION_GAP;
     }
 
     /// Adds the words of a field, with their stems and sounds.

@@ -1,0 +1,99 @@
+//! JSON documents: their types, their arrays, and what a query returns of them.
+
+use bytes::Bytes;
+use keyval_search::{
+    Budget, Document, FieldValue, Index, Protocol, Query, QueryKind, QueryRun, Source, TermStatistics,
+};
+use serde_json::{Value, json};
+
+use crate::mesh::{arguments, blob, definition, merge, show};
+
+/// Knows the paths `$`, `$.name` and `$.name[*]`.
+#[derive(Clone)]
+struct Json(Value);
+
+impl Json {
+    fn matches(&self, path: &[u8]) -> Vec<&Value> {
+        let Some(name) = std::str::from_utf8(path).unwrap().strip_prefix("$.") else { return vec![&self.0] };
+        match name.strip_suffix("[*]") {
+            Some(name) => self.0[name].as_array().into_iter().flatten().collect(),
+            None => self.0.get(name).into_iter().collect(),
+        }
+    }
+}
+
+fn convert(value: &Value) -> FieldValue<'_> {
+    match value {
+        Value::Null => FieldValue::Null,
+        Value::Bool(truth) => FieldValue::Boolean(*truth),
+        Value::Number(number) => FieldValue::Number(number.as_f64().unwrap()),
+        Value::String(text) => FieldValue::Text(text.as_bytes().into()),
+        Value::Array(items) => FieldValue::Array(items.iter().map(convert).collect()),
+        Value::Object(_) => FieldValue::Object,
+    }
+}
+
+impl Document for Json {
+    fn values(&self, path: &[u8]) -> Vec<FieldValue<'_>> {
+        self.matches(path).into_iter().map(convert).collect()
+    }
+
+    fn json(&self, path: &[u8]) -> Vec<Bytes> {
+        self.matches(path).iter().map(|value| value.to_string().into()).collect()
+    }
+}
+
+/// The key of a document is the byte of the digit of its position.
+struct Documents(Vec<Value>);
+
+impl Source for Documents {
+    fn document(&self, _: u32, key: &[u8]) -> Option<Box<dyn Document + '_>> {
+        Some(Box::new(Json(self.0[usize::from(key[0] - b'0')].clone())))
+    }
+}
+
+fn search(text: &str) -> String {
+    let schema = "i ON JSON SCHEMA $.tags[*] AS tags TAG INDEXMISSING $.new AS new TAG $.n AS n NUMERIC $.t AS t TEXT \
+        $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
+    let documents = Documents(vec![
+        json!({"tags": ["a,b", "c"], "new": false, "n": [1, 9], "t": ["red fox", "den"], "v": [0.1, 2]}),
+        json!({"new": true, "n": 5, "t": "fox \"den\"", "v": [[9, 9], [0.1, 1]], "more": {"x": null}}),
+        json!({"n": null}),
+        json!({"n": "5"}),
+        json!({"t": 5}),
+        json!({"v": [1, 2, 3]}),
+    ]);
+    let mut index = Index::new(definition(schema).unwrap());
+    for (key, document) in (b'0'..).zip(&documents.0) {
+        index.upsert(0, &[key], &Json(document.clone()), &mut Budget::slice());
+    }
+    let mut arguments = arguments(&format!("{text} PARAMS 2 v"));
+    arguments.push(blob(&[0.1, 1.0]));
+    let query = Query::parse(index.definition(), QueryKind::Search, &arguments).unwrap();
+    let mut run = QueryRun::new(query.clone(), [0].into_iter().collect(), &TermStatistics::default());
+    while !run.step(&index, &documents, 0, &mut Budget::slice()).unwrap() {}
+    show(&merge(&query, [run], 1000).unwrap().into_reply(Protocol::Resp2))
+}
+
+#[test]
+fn a_value_of_the_wrong_type_leaves_its_document_out() {
+    assert_eq!(search("* NOCONTENT"), "[3 0 1 2]");
+}
+
+#[test]
+fn each_item_of_an_array_is_indexed() {
+    assert_eq!(search(r"`@tags:{a\,b} @new:{false} @n:[8 10]` NOCONTENT"), "[1 0]");
+    assert_eq!(search("ismissing(@tags) NOCONTENT DIALECT 2"), "[2 1 2]");
+    assert_eq!(search(r#"`"fox den"` NOCONTENT"#), "[1 1]");
+    assert_eq!(search("`*=>[KNN 5 @v $v AS d]` RETURN 1 d DIALECT 2"), "[2 1 [d 0] 0 [d 1]]");
+}
+
+#[test]
+fn a_path_returns_its_first_match_or_in_dialect_3_all() {
+    assert_eq!(search("-@n:[0,9]"), r#"[1 2 [$ {"n":null}]]"#);
+    assert_eq!(
+        search("@new:{true|false} RETURN 5 tags new t $.more more"),
+        r#"[2 0 [tags a,b new 0 t ["red fox","den"]] 1 [new 1 t fox "den" $.more {"x":null}]]"#
+    );
+    assert_eq!(search("@new:{false} RETURN 1 tags DIALECT 3"), r#"[1 0 [tags ["a,b","c"]]]"#);
+}

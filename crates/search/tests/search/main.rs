@@ -1,0 +1,10 @@
+//! Tests of the search library through its public interface.
+
+mod aggregations;
+mod definitions;
+mod equivalence;
+mod hostile;
+mod json;
+mod mesh;
+mod queries;
+mod vectors;

@@ -1,0 +1,159 @@
+//! Workers with indexes, driven through the phases of a query as a server does.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use keyval_search::{
+    Budget, Definition, Error, Index, Merge, Partitions, PlainHash, Protocol, Query, QueryKind, QueryRun, Reply, Rows,
+    StatisticsRun, TermStatistics,
+};
+
+/// Splits at spaces, except between backticks.
+pub fn arguments(text: &str) -> Vec<Bytes> {
+    let parts = text.split('`').enumerate();
+    let words =
+        parts.flat_map(|(number, part)| if number % 2 == 0 { part.split_whitespace().collect() } else { vec![part] });
+    words.map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
+}
+
+pub fn definition(text: &str) -> Result<Arc<Definition>, Error> {
+    Definition::parse(&arguments(text), &|path| path.starts_with(b"$")).map(Arc::new)
+}
+
+/// A hash from alternating names and values.
+pub fn hash(text: &str) -> PlainHash {
+    let fields = arguments(text).chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
+    PlainHash { fields, expires_at: None }
+}
+
+pub fn blob(vector: &[f32]) -> Bytes {
+    vector.iter().flat_map(|element| element.to_le_bytes()).collect()
+}
+
+/// A reply on one line, with arrays in brackets and maps in braces.
+pub fn show(reply: &Reply) -> String {
+    match reply {
+        Reply::Null => "nil".to_owned(),
+        Reply::Integer(number) => number.to_string(),
+        Reply::Double(number) => format!("{number:?}"),
+        Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Reply::Array(items) => format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(" ")),
+        Reply::Map(pairs) => {
+            let pairs: Vec<_> = pairs.iter().map(|(name, value)| format!("{}: {}", show(name), show(value))).collect();
+            format!("{{{}}}", pairs.join(", "))
+        }
+    }
+}
+
+/// Merges the results of the runs, which travel as they would between nodes.
+pub fn merge(query: &Arc<Query>, runs: impl IntoIterator<Item = QueryRun>, slice: u64) -> Result<Rows, Error> {
+    let mut merge = Merge::new(query.clone());
+    for partial in runs.into_iter().flat_map(QueryRun::finish) {
+        merge.add(serde_cbor::from_slice(&serde_cbor::to_vec(&partial).unwrap()).unwrap());
+    }
+    loop {
+        if let Some(rows) = merge.step(&mut Budget::new(slice))? {
+            return Ok(rows);
+        }
+    }
+}
+
+/// Every worker indexes all keys, as replicas do, and answers for its share of the partitions.
+pub struct Mesh {
+    pub definition: Arc<Definition>,
+    pub documents: BTreeMap<Bytes, PlainHash>,
+    pub workers: Vec<Index>,
+    pub partitions: u32,
+    /// The partitions from this one on are scanned.
+    pub indexed_partitions: u32,
+    pub slice: u64,
+    pub now: u64,
+}
+
+impl Mesh {
+    pub fn new(text: &str, workers: usize, partitions: u32) -> Self {
+        let definition = definition(text).unwrap();
+        let workers = (0..workers).map(|_| Index::new(definition.clone())).collect();
+        Self {
+            definition,
+            documents: BTreeMap::new(),
+            workers,
+            partitions,
+            indexed_partitions: partitions,
+            slice: 2000,
+            now: 0,
+        }
+    }
+
+    /// The documents get the keys 1, 2 and so on.
+    pub fn with(text: &str, documents: &[&str]) -> Self {
+        let mut mesh = Self::new(text, 2, 5);
+        for (number, document) in (1..).zip(documents) {
+            mesh.put(&format!("{number}"), hash(document));
+        }
+        mesh
+    }
+
+    pub fn partition(&self, key: &[u8]) -> u32 {
+        key.iter().map(|byte| u32::from(*byte)).sum::<u32>() % self.partitions
+    }
+
+    pub fn put(&mut self, key: &str, document: PlainHash) {
+        let partition = self.partition(key.as_bytes());
+        for index in &mut self.workers {
+            index.upsert(partition, key.as_bytes(), &document, &mut Budget::slice());
+        }
+        self.documents.insert(key.to_owned().into(), document);
+    }
+
+    pub fn delete(&mut self, key: &str) {
+        let partition = self.partition(key.as_bytes());
+        self.workers.iter_mut().for_each(|index| index.remove(partition, key.as_bytes(), &mut Budget::slice()));
+        self.documents.remove(key.as_bytes());
+    }
+
+    fn share(&self, worker: usize) -> Partitions {
+        (0..self.indexed_partitions).filter(|partition| *partition as usize % self.workers.len() == worker).collect()
+    }
+
+    fn unindexed(&self, worker: usize) -> impl Iterator<Item = (&Bytes, &PlainHash)> {
+        self.documents.iter().filter(move |(key, _)| {
+            let partition = self.partition(key);
+            partition >= self.indexed_partitions && partition as usize % self.workers.len() == worker
+        })
+    }
+
+    pub fn run(&self, kind: QueryKind, arguments: &[Bytes]) -> Result<Rows, Error> {
+        let query = Query::parse(&self.definition, kind, arguments)?;
+        let budget = || Budget::new(self.slice);
+        let mut statistics = TermStatistics::default();
+        for (worker, index) in self.workers.iter().enumerate().filter(|_| query.needs_statistics()) {
+            let mut run = StatisticsRun::new(query.clone(), self.share(worker));
+            while !run.step(index, self.now, &mut budget()) {}
+            self.unindexed(worker).for_each(|(key, document)| run.scan(key, document, self.now, &mut budget()));
+            statistics.add(&run.finish());
+        }
+        let mut runs = Vec::new();
+        for (worker, index) in self.workers.iter().enumerate() {
+            let mut run = QueryRun::new(query.clone(), self.share(worker), &statistics);
+            while !run.step(index, &self.documents, self.now, &mut budget())? {}
+            self.unindexed(worker).try_for_each(|(key, document)| run.scan(key, document, self.now, &mut budget()))?;
+            runs.push(run);
+        }
+        merge(&query, runs, self.slice)
+    }
+
+    /// The reply in RESP2, or the error.
+    pub fn answer(&self, kind: QueryKind, arguments: &[Bytes]) -> String {
+        self.run(kind, arguments).map_or_else(|error| error.to_string(), |rows| show(&rows.into_reply(Protocol::Resp2)))
+    }
+
+    pub fn search(&self, text: &str) -> String {
+        self.answer(QueryKind::Search, &arguments(text))
+    }
+
+    pub fn aggregate(&self, text: &str) -> String {
+        self.answer(QueryKind::Aggregate, &arguments(text))
+    }
+}
