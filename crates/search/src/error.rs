@@ -1,6 +1,6 @@
 //! The errors of the `FT.*` commands.
 
-/// An error reply. Its text is the whole line: as in Redis, no code such as `ERR` precedes it.
+/// An error reply. Its text is the whole line, and as in Redis most have no code such as `ERR`.
 /// Clients compare the texts of the errors about names, which the server raises.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -31,6 +31,9 @@ pub enum Error {
     /// An index has [`MAX_CURSORS`](crate::limits::MAX_CURSORS) already.
     #[error("Too many cursors allocated for index")]
     TooManyCursors,
+    /// A query has met an index, or the result of a query, with another definition than its own.
+    #[error("The index was changed while the query was running")]
+    IndexChanged,
     /// A command has too few or too many arguments.
     #[error("ERR wrong number of arguments for '{0}' command")]
     Arity(String),

@@ -29,11 +29,15 @@ pub const MAX_PROPERTIES: usize = 1024;
 pub const MAX_STEPS: usize = 256;
 /// Bytes of a string that an expression computes.
 pub const MAX_STRING_BYTES: usize = 1 << 20;
+/// Bytes of all the values that the expressions of one stage read and compute for one row.
+pub const MAX_COMPUTED_BYTES: usize = 16 << 20;
 
 /// The offset plus the count of `LIMIT`, the `k` of `KNN`, and the rows or groups of a result.
 pub const MAX_ROWS: usize = 1_000_000;
 /// Rows of one reply. A cursor reads more.
 pub const MAX_REPLY_ROWS: usize = 100_000;
+/// Rows of one page of a cursor. A greater `COUNT` gets this many.
+pub const MAX_PAGE_ROWS: usize = 10_000;
 /// Bytes of the rows or groups that one step of a query holds.
 pub const MAX_RESULT_BYTES: usize = 256 << 20;
 /// Open cursors of one index on one node. The server enforces this limit.

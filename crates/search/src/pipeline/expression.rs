@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::functions::Function;
 use crate::arguments::parse_float;
 use crate::error::{Result, check_limit};
-use crate::limits::MAX_TERMS;
+use crate::limits::{MAX_COMPUTED_BYTES, MAX_TERMS};
 use crate::scanner::Scanner;
 use crate::text::is_word_byte;
 use crate::value::Value;
@@ -69,7 +69,7 @@ impl Expression {
         if parser.scanner.peek().is_some() { Err(parser.scanner.error()) } else { Ok(expression) }
     }
 
-    /// Adds its cost to `work`.
+    /// Adds its cost to `work`, which counts for one row and is limited.
     pub fn evaluate(&self, columns: &[Value], work: &mut usize) -> Result<Value> {
         let value = match self {
             Self::Constant(value) => value.clone(),
@@ -92,6 +92,7 @@ impl Expression {
             }
         };
         *work += value.size();
+        check_limit("The number of bytes computed for one row", *work, MAX_COMPUTED_BYTES)?;
         Ok(value)
     }
 }

@@ -8,7 +8,6 @@
 mod calendar;
 mod expression;
 mod functions;
-mod planner;
 mod reducer;
 mod sink;
 mod sum;
@@ -17,7 +16,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use expression::Expression;
-pub(crate) use planner::Planner;
 pub(crate) use reducer::Reducer;
 pub(crate) use sink::{Item, Rank, Sink};
 
@@ -100,17 +98,20 @@ pub(crate) struct SortKey {
 impl Stage {
     /// Runs the steps on a row, and returns whether it passes the filters.
     pub fn process(&self, row: &mut Row, work: &mut usize) -> Result<bool> {
+        let mut computed = 0;
+        let mut passes = true;
         for step in &self.steps {
             match step {
+                _ if !passes => break,
                 Step::Apply { expression, column } => {
-                    let value = expression.evaluate(&row.values, work)?;
+                    let value = expression.evaluate(&row.values, &mut computed)?;
                     row.set(*column, value);
                 }
-                Step::Filter(expression) if !expression.evaluate(&row.values, work)?.is_true() => return Ok(false),
-                Step::Filter(_) => {}
+                Step::Filter(expression) => passes = expression.evaluate(&row.values, &mut computed)?.is_true(),
             }
         }
-        Ok(true)
+        *work += computed;
+        Ok(passes)
     }
 }
 

@@ -52,6 +52,19 @@ pub(crate) struct State {
     chosen: BTreeMap<Rank, Value>,
 }
 
+/// What the distinct values of a state come to, as far as they have been read in their order.
+#[derive(Debug, Default)]
+pub(crate) struct Summary {
+    distinct: u64,
+    /// With repetitions.
+    count: f64,
+    mean: f64,
+    /// The sum of the squared differences from the mean.
+    squares: f64,
+    /// The list, or the quantile alone.
+    kept: Vec<Value>,
+}
+
 impl State {
     /// Splits off a part of the values, if there are many. Merging it back restores the state.
     pub fn split(&mut self) -> Option<Self> {
@@ -81,10 +94,6 @@ impl State {
         self.chosen.insert(rank, value);
         let dropped = (self.chosen.len() > capacity).then(|| self.chosen.pop_last()).flatten();
         size.saturating_sub(dropped.map_or(0, |(_, value)| ENTRY_BYTES + value.size()))
-    }
-
-    fn numbers(&self) -> impl Iterator<Item = (f64, f64)> {
-        self.values.iter().filter_map(|(value, count)| Some((value.to_number()?, *count as f64)))
     }
 }
 
@@ -144,6 +153,7 @@ impl Reducer {
                 return items.map(|item| state.count_value(item.clone(), 1)).sum();
             }
             Function::StandardDeviation | Function::Quantile(_) => {
+                state.count += numbers.clone().count() as u64;
                 return numbers.map(|number| state.count_value(Value::number(number), 1)).sum();
             }
             Function::FirstValue(order) => {
@@ -174,31 +184,42 @@ impl Reducer {
         counted + other.chosen.into_iter().map(|(rank, value)| state.choose(rank, value, capacity)).sum::<usize>()
     }
 
-    pub fn finish(&self, state: State) -> Value {
-        let total = || state.numbers().map(|(_, count)| count).sum::<f64>();
+    /// Moves a piece of the state's values into the summary. Returns the result once none is left.
+    pub fn finish(&self, state: &mut State, summary: &mut Summary, work: &mut usize) -> Option<Value> {
+        for (value, count) in std::iter::from_fn(|| state.values.pop_first()).take(PIECE_VALUES) {
+            *work += 200;
+            summary.distinct += 1;
+            summary.count += count as f64;
+            match self.function {
+                Function::ToList => summary.kept.push(value),
+                Function::Quantile(share) if summary.kept.is_empty() && summary.count >= share * state.count as f64 => {
+                    summary.kept.push(value);
+                }
+                Function::StandardDeviation => {
+                    let number = value.to_number().unwrap_or(f64::NAN);
+                    let difference = (number - summary.mean) * count as f64;
+                    summary.mean += difference / summary.count;
+                    summary.squares += difference * (number - summary.mean);
+                }
+                _ => {}
+            }
+        }
+        state.values.is_empty().then(|| self.result(state, std::mem::take(summary)))
+    }
+
+    fn result(&self, state: &State, mut summary: Summary) -> Value {
         Value::number(match self.function {
             Function::Count => state.count as f64,
             Function::Sum => state.sum.value(),
             Function::Average => state.sum.value() / state.count as f64,
             Function::Min => state.extreme.unwrap_or(f64::INFINITY),
             Function::Max => state.extreme.unwrap_or(f64::NEG_INFINITY),
-            Function::CountDistinct => state.values.len() as f64,
-            Function::StandardDeviation => {
-                let total = total();
-                let mean = state.numbers().map(|(number, count)| number * count).sum::<f64>() / total;
-                let squares: f64 = state.numbers().map(|(number, count)| (number - mean).powi(2) * count).sum();
-                if total > 1.0 { (squares / (total - 1.0)).sqrt() } else { 0.0 }
-            }
-            Function::Quantile(share) => {
-                let mut remaining = (share * total()).ceil();
-                let found = state.numbers().find(|(_, count)| {
-                    remaining -= count;
-                    remaining <= 0.0
-                });
-                found.map_or(f64::NAN, |(number, _)| number)
-            }
-            Function::ToList => return Value::List(state.values.into_keys().collect()),
-            Function::FirstValue(_) => return state.chosen.into_values().next().unwrap_or_default(),
+            Function::CountDistinct => summary.distinct as f64,
+            Function::StandardDeviation if summary.count > 1.0 => (summary.squares / (summary.count - 1.0)).sqrt(),
+            Function::StandardDeviation => 0.0,
+            Function::Quantile(_) => return summary.kept.pop().unwrap_or(Value::number(f64::NAN)),
+            Function::ToList => return Value::List(summary.kept),
+            Function::FirstValue(_) => return state.chosen.values().next().cloned().unwrap_or_default(),
             Function::Sample(size) => {
                 return Value::List(state.chosen.values().flat_map(Value::items).take(size).cloned().collect());
             }

@@ -2,12 +2,14 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::task::Poll;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::reducer::State;
+use super::reducer::{State, Summary};
 use super::{End, Reducer, Row, SortKey, check_result_size};
+use crate::budget::Budget;
 use crate::error::{Error, Result, check_limit};
 use crate::limits::{MAX_ROWS, MAX_TERMS};
 use crate::value::Value;
@@ -74,6 +76,9 @@ pub(crate) struct Sink {
     rows: BTreeMap<Rank, Row>,
     groups: BTreeMap<Vec<Value>, Vec<State>>,
     bytes: usize,
+    /// The results of the first group's reducers that have finished, and the progress of the next.
+    reduced: Vec<Value>,
+    summary: Summary,
 }
 
 impl End {
@@ -90,6 +95,11 @@ impl End {
 impl Sink {
     pub fn rows(&self) -> usize {
         self.rows.len()
+    }
+
+    /// Bytes of memory, for a sink without groups.
+    pub fn row_bytes(&self) -> usize {
+        self.bytes + self.rows.len() * size_of::<(Rank, Row)>()
     }
 
     /// The first sort value of the last row, once the sink is full.
@@ -178,13 +188,19 @@ impl Sink {
                 self.bytes += merged.map(|((reducer, own), other)| reducer.merge(own, other)).sum::<usize>();
                 self.check()
             }
-            _ => Err(Error::invalid("A node has answered another query")),
+            _ => Err(Error::IndexChanged),
         }
+    }
+
+    fn pop_first_row(&mut self) -> Option<Row> {
+        let (_, row) = self.rows.pop_first()?;
+        self.bytes -= row.size();
+        Some(row)
     }
 
     /// Takes out the next item for another sink. A large group leaves in pieces.
     pub fn pop_item(&mut self) -> Option<Item> {
-        if let Some((_, row)) = self.rows.pop_first() {
+        if let Some(row) = self.pop_first_row() {
             return Some(Item::Row(row));
         }
         let mut group = self.groups.first_entry()?;
@@ -197,14 +213,29 @@ impl Sink {
         Some(Item::Group { key, states })
     }
 
-    /// Takes out the next finished row.
-    pub fn pop_row(&mut self, end: &End, work: &mut usize) -> Option<Row> {
-        *work += 200;
-        let End::Group { reducers, .. } = end else { return self.rows.pop_first().map(|(_, row)| row) };
-        let (mut values, states) = self.groups.pop_first()?;
-        *work += states.iter().map(State::size).sum::<usize>();
-        values.extend(reducers.iter().zip(states).map(|(reducer, state)| reducer.finish(state)));
-        Some(Row { values, ..Row::default() })
+    /// Takes out the next finished row. A large group takes several calls.
+    pub fn pop_row(&mut self, end: &End, work: &mut usize) -> Poll<Option<Row>> {
+        *work += 300;
+        let End::Group { reducers, .. } = end else { return Poll::Ready(self.pop_first_row()) };
+        let Some(mut group) = self.groups.first_entry() else { return Poll::Ready(None) };
+        if let Some((reducer, state)) = reducers.iter().zip(group.get_mut()).nth(self.reduced.len()) {
+            self.reduced.extend(reducer.finish(state, &mut self.summary, work));
+            return Poll::Pending;
+        }
+        let (mut values, _) = group.remove_entry();
+        values.append(&mut self.reduced);
+        Poll::Ready(Some(Row { values, ..Row::default() }))
+    }
+
+    /// Frees some items. Returns true once none is left.
+    pub fn reclaim(&mut self, budget: &mut Budget) -> bool {
+        while let Some(item) = self.pop_item() {
+            budget.spend(2 * item.size());
+            if budget.is_spent() {
+                return false;
+            }
+        }
+        true
     }
 }
 

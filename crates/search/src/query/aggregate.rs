@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::planner::Planner;
 use super::{Common, CursorOptions, Layout, Query, parse_limit, parse_projection, property_name};
 use crate::arguments::{Arguments, bad_arguments, keyword};
 use crate::definition::Definition;
 use crate::error::{Error, Result, check_limit, printable};
-use crate::limits::{MAX_CURSOR_IDLE_MS, MAX_PROPERTIES, MAX_QUERY_BYTES, MAX_REPLY_ROWS, MAX_ROWS, MAX_STEPS};
-use crate::pipeline::{Planner, Reducer, SortKey};
+use crate::limits::{MAX_CURSOR_IDLE_MS, MAX_PAGE_ROWS, MAX_PROPERTIES, MAX_QUERY_BYTES, MAX_ROWS, MAX_STEPS};
+use crate::pipeline::{Reducer, SortKey};
 
 /// The rows that `SORTBY` keeps without `MAX` or `LIMIT`.
 const DEFAULT_SORTED_ROWS: usize = 10;
@@ -101,7 +102,7 @@ fn parse_cursor(arguments: &mut Arguments<'_>) -> Result<CursorOptions> {
     let mut cursor = CursorOptions { count: DEFAULT_PAGE_ROWS, max_idle_ms: MAX_CURSOR_IDLE_MS };
     loop {
         if arguments.eat("COUNT") {
-            cursor.count = arguments.number::<usize>("COUNT")?.clamp(1, MAX_REPLY_ROWS);
+            cursor.count = arguments.number::<usize>("COUNT")?.clamp(1, MAX_PAGE_ROWS);
         } else if arguments.eat("MAXIDLE") {
             // redis-py multiplies seconds by 1000.0, and sends the fraction.
             cursor.max_idle_ms = (arguments.number::<f64>("MAXIDLE")? as u64).clamp(1, MAX_CURSOR_IDLE_MS);

@@ -329,6 +329,7 @@ impl<'b> Clauses<'_, '_, 'b> {
         let attributes = self.attribute_list()?;
         let Some(mut node) = node else { return Ok(None) };
         let mut weight = None;
+        let mut is_phonetic = true;
         for (name, value) in attributes {
             let invalid = || invalid_attribute(&name, &value);
             match (name.as_str(), &mut node) {
@@ -343,14 +344,13 @@ impl<'b> Clauses<'_, '_, 'b> {
                     proximity.in_order = lookup(BOOLEANS, &value).ok_or_else(invalid)?;
                 }
                 ("SLOP" | "INORDER", _) => {}
-                ("PHONETIC", _) => {
-                    if !lookup(BOOLEANS, &value).ok_or_else(invalid)? {
-                        self.builder.forget_sounds(first_word);
-                    }
-                }
+                ("PHONETIC", _) => is_phonetic = lookup(BOOLEANS, &value).ok_or_else(invalid)?,
                 (_, Node::Within { clause, .. }) => self.vector_attribute(*clause, &name, value)?,
                 _ => return Err(Error::invalid(format!("Invalid attribute {}", name.to_lowercase()))),
             }
+        }
+        if !is_phonetic {
+            self.builder.forget_sounds(first_word);
         }
         Ok(Some(match weight {
             Some(weight) => Node::Weighted(weight, Box::new(node)),

@@ -16,6 +16,8 @@ pub(crate) struct Evaluation<'a> {
     pub key: &'a [u8],
     pub record: &'a Record,
     pub document: LazyDocument<'a>,
+    /// With `KNN` on an index, the lower bound of the rank that the scan of the vectors gave.
+    pub rank_bound: Option<f64>,
     /// The distance of each vector clause that the document has matched, after the clause's position.
     pub distances: SmallVec<[(usize, f64); 2]>,
     /// In the units of a [`Budget`](crate::Budget).
@@ -35,7 +37,12 @@ impl Evaluation<'_> {
         let vectors = self.vectors(clause);
         let distances: SmallVec<[f64; 1]> = vectors.iter().map(|vector| probe.distance(vector)).collect();
         let near = vectors.iter().zip(&distances).filter(|(_, distance)| **distance <= limit);
-        let rank = near.map(|(vector, distance)| probe.rank(vector, *distance)).reduce(f64::min)?;
+        let ranks = near.map(|(vector, distance)| match self.rank_bound {
+            // The index's bound is either the sketch's, or no more than the distance.
+            Some(bound) if vectors.len() == 1 => distance.max(bound),
+            _ => probe.rank(vector, *distance),
+        });
+        let rank = ranks.reduce(f64::min)?;
         self.distances.push((clause, distances.into_iter().fold(f64::INFINITY, f64::min)));
         Some(rank)
     }

@@ -6,6 +6,7 @@ mod clauses;
 mod condition;
 mod evaluation;
 mod parser;
+mod planner;
 mod score;
 mod search;
 

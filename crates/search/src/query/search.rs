@@ -5,13 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::builder::{Builder, parse_bound};
+use super::planner::Planner;
 use super::{Common, Condition, Layout, Node, Query, parse_limit, parse_projection, property_name};
 use crate::arguments::{Arguments, bad_arguments, keyword};
 use crate::definition::{Definition, KeyType};
 use crate::error::{Error, Result, check_limit, printable};
 use crate::geo::Circle;
 use crate::limits::{MAX_FIELDS, MAX_TERMS};
-use crate::pipeline::{Origin, Plan, Planner, SortKey};
+use crate::pipeline::{Origin, Plan, SortKey};
 
 const DEFAULT_LIMIT: (usize, usize) = (0, 10);
 

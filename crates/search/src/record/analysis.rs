@@ -33,6 +33,14 @@ impl Analysis {
     }
 }
 
+impl Definition {
+    /// Whether an index has this document: its key is covered, it passes the filter, and it fits
+    /// the schema. `FT.DROPINDEX ... DD` deletes those.
+    pub fn admits(&self, key: &[u8], document: &dyn Document) -> bool {
+        matches!(analyze(self, key, document), Ok(Some(_)))
+    }
+}
+
 /// Returns `None` for a key that the prefixes or the filter exclude.
 pub(crate) fn analyze(definition: &Definition, key: &[u8], document: &dyn Document) -> Result<Option<Analysis>> {
     if !definition.covers(key) {

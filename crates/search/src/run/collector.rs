@@ -11,7 +11,7 @@ use crate::budget::Budget;
 use crate::definition::KeyType;
 use crate::document::{Document, FieldValue, LazyDocument};
 use crate::error::Result;
-use crate::pipeline::{End, Origin, Rank, Row, Sink};
+use crate::pipeline::{End, Origin, Rank, Row, Sink, check_result_size};
 use crate::query::{Evaluation, Query, Scoring, TermStatistics};
 use crate::record::{self, Record};
 use crate::value::Value;
@@ -71,9 +71,11 @@ impl Collector {
         key: &Bytes,
         record: &Record,
         document: LazyDocument<'_>,
+        rank_bound: Option<f64>,
         budget: &mut Budget,
     ) -> Result<()> {
         let query = &*self.query;
+        // The closure shortens the lifetime of the document to that of the other references.
         let document = &|| document();
         let mut evaluation = Evaluation {
             definition: &query.definition,
@@ -82,10 +84,11 @@ impl Collector {
             key,
             record,
             document,
+            rank_bound,
             distances: SmallVec::new(),
             work: 60,
         };
-        let is_match = fill_row(query, &mut evaluation, self.rank_limit(), &mut self.row);
+        let is_match = fill_row(query, &mut evaluation, self.rank_limit(), &mut self.row)?;
         let mut work = evaluation.work;
         drop(evaluation);
         let stage = &query.plan.stages[0];
@@ -130,13 +133,14 @@ impl Collector {
 }
 
 /// Returns whether the document matches, and if so sets the columns that the first stage needs.
-fn fill_row(query: &Query, evaluation: &mut Evaluation<'_>, rank_limit: f64, row: &mut Row) -> bool {
-    let Some(score) = evaluation.score() else { return false };
+fn fill_row(query: &Query, evaluation: &mut Evaluation<'_>, rank_limit: f64, row: &mut Row) -> Result<bool> {
+    let Some(score) = evaluation.score() else { return Ok(false) };
     let rank = match query.condition.nearest.map(|nearest| evaluation.rank(nearest.clause, rank_limit)) {
-        Some(None) => return false,
+        Some(None) => return Ok(false),
         rank => rank.flatten(),
     };
     row.values.clear();
+    let mut bytes = 0;
     for input in query.plan.inputs.iter().filter(|input| !input.is_deferred) {
         let value = match &input.origin {
             Origin::Key => Value::copy_of(evaluation.key),
@@ -151,20 +155,28 @@ fn fill_row(query: &Query, evaluation: &mut Evaluation<'_>, rank_limit: f64, row
                 evaluation.record.sort_value(*field)
             }
             origin => {
-                let Some(document) = (evaluation.document)() else { return false };
+                let Some(document) = (evaluation.document)() else { return Ok(false) };
                 evaluation.work += READ_WORK;
                 read_value(query, origin, document)
             }
         };
-        evaluation.work += value.size();
+        bytes += value.size();
+        check_result_size(bytes)?;
         row.set(input.column, value);
     }
-    true
+    evaluation.work += bytes;
+    Ok(true)
 }
 
+/// Stops once the row is too large for a result, which the sink then refuses.
 fn load_row(query: &Query, document: &dyn Document, row: &mut Row) {
+    let mut bytes = 0;
     for input in query.plan.inputs.iter().filter(|input| input.is_deferred) {
         row.set(input.column, read_value(query, &input.origin, document));
+        bytes += row.get(input.column).size();
+        if check_result_size(bytes).is_err() {
+            return;
+        }
     }
     if query.plan.loads_all {
         row.fields = match query.definition.key_type {

@@ -3,10 +3,12 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::task::Poll;
 
 use super::{Partial, Rows};
 use crate::budget::Budget;
-use crate::error::Result;
+use crate::error::{Result, check_limit};
+use crate::limits::MAX_REPLY_ROWS;
 use crate::pipeline::{End, Item, Sink};
 use crate::query::Query;
 
@@ -54,13 +56,27 @@ impl Merge {
         loop {
             let mut work = 0;
             if !self.advance(&mut work)? {
-                return Rows::new(self.query.clone(), std::mem::take(&mut self.full), self.count).map(Some);
+                if self.query.cursor().is_none() {
+                    check_limit("The number of rows in a reply without a cursor", self.full.rows(), MAX_REPLY_ROWS)?;
+                }
+                return Ok(Some(Rows::new(self.query.clone(), std::mem::take(&mut self.full), self.count)));
             }
             budget.spend(work);
             if budget.is_spent() {
                 return Ok(None);
             }
         }
+    }
+
+    /// Frees a part of a merge that has failed or is abandoned. Returns true once nothing is left.
+    pub fn reclaim(&mut self, budget: &mut Budget) -> bool {
+        while let Some(items) = self.unmerged.pop_front() {
+            budget.spend(items.map(|item| item.size()).sum());
+            if budget.is_spent() {
+                return false;
+            }
+        }
+        self.full.reclaim(budget) && self.next.reclaim(budget)
     }
 
     /// Moves one item or row. Returns false if `full` is the result.
@@ -75,7 +91,7 @@ impl Merge {
             return Ok(true);
         }
         let skips = matches!(end, End::Arrange { offset, .. } if self.taken < *offset);
-        if skips && self.full.pop_row(end, work).is_some() {
+        if skips && matches!(self.full.pop_row(end, work), Poll::Ready(Some(_))) {
             self.taken += 1;
             return Ok(true);
         }
@@ -86,7 +102,8 @@ impl Merge {
             }
             return Ok(false);
         };
-        if let Some(mut row) = self.full.pop_row(end, work) {
+        let Poll::Ready(row) = self.full.pop_row(end, work) else { return Ok(true) };
+        if let Some(mut row) = row {
             if stage.process(&mut row, work)? {
                 self.next_count += 1;
                 self.next.add(&stage.end, row, self.next_count, work)?;

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use crate::budget::Budget;
-use crate::error::{Result, check_limit};
-use crate::limits::MAX_REPLY_ROWS;
+use crate::limits::MAX_PAGE_ROWS;
 use crate::pipeline::{End, Item, Row, Sink};
 use crate::query::{Layout, Query};
 use crate::reply::{Protocol, Reply};
@@ -18,14 +17,25 @@ pub struct Rows {
     sink: Sink,
     /// The rows before the last `LIMIT`.
     total: u64,
+    /// The results of the next reply, as far as they are built.
+    results: Vec<Reply>,
 }
 
 impl Rows {
-    pub(super) fn new(query: Arc<Query>, sink: Sink, total: u64) -> Result<Self> {
-        if query.cursor().is_none() {
-            check_limit("The number of rows in a reply without a cursor", sink.rows(), MAX_REPLY_ROWS)?;
+    pub(super) fn new(query: Arc<Query>, sink: Sink, total: u64) -> Self {
+        Self { query, sink, total, results: Vec::new() }
+    }
+
+    /// Builds a part of [`into_reply`](Self::into_reply) ahead, so that a long reply takes several
+    /// slices. Returns true once all is built.
+    pub fn prepare(&mut self, protocol: Protocol, budget: &mut Budget) -> bool {
+        while let Some(size) = self.add_result(protocol) {
+            budget.spend(500 + size);
+            if budget.is_spent() {
+                break;
+            }
         }
-        Ok(Self { query, sink, total })
+        self.is_empty()
     }
 
     /// The reply of a query without a cursor.
@@ -37,7 +47,7 @@ impl Rows {
     /// remain, and else 0.
     pub fn page(&mut self, count: Option<usize>, cursor: u64, protocol: Protocol) -> Reply {
         let count = count.filter(|count| *count > 0).or(self.query.cursor().map(|options| options.count));
-        let page = self.take(count.unwrap_or(MAX_REPLY_ROWS).min(MAX_REPLY_ROWS), protocol);
+        let page = self.take(count.unwrap_or(MAX_PAGE_ROWS).min(MAX_PAGE_ROWS), protocol);
         Reply::Array(vec![page, Reply::count(if self.is_empty() { 0 } else { cursor })])
     }
 
@@ -46,40 +56,43 @@ impl Rows {
         self.sink.rows() == 0
     }
 
+    /// Bytes of the rows that remain.
+    pub fn memory(&self) -> usize {
+        self.sink.row_bytes()
+    }
+
     /// Frees some rows of an abandoned cursor. Returns true once none is left.
     pub fn reclaim(&mut self, budget: &mut Budget) -> bool {
-        while self.sink.pop_item().is_some() {
-            budget.spend(300);
-            if budget.is_spent() {
-                break;
-            }
+        self.sink.reclaim(budget)
+    }
+
+    /// Moves the next row into `results`, and returns its size.
+    fn add_result(&mut self, protocol: Protocol) -> Option<usize> {
+        let Item::Row(row) = self.sink.pop_item()? else { return None };
+        let size = row.size();
+        let parts = describe(&self.query, row, protocol).into_iter();
+        match protocol {
+            Protocol::Resp2 => self.results.extend(parts.map(|(_, part)| part)),
+            Protocol::Resp3 => self.results.push(protocol.record(parts.chain([("values", Reply::Array(Vec::new()))]))),
         }
-        self.is_empty()
+        Some(size)
     }
 
     fn take(&mut self, count: usize, protocol: Protocol) -> Reply {
-        let query = &self.query;
-        let rows = std::iter::from_fn(|| self.sink.pop_item()).take(count).filter_map(|item| match item {
-            Item::Row(row) => Some(describe(query, row, protocol)),
-            Item::Group { .. } => None,
-        });
-        let total = Reply::count(self.total);
+        (0..count).map_while(|_| self.add_result(protocol)).for_each(drop);
+        let mut results = std::mem::take(&mut self.results);
         match protocol {
             Protocol::Resp2 => {
-                let parts = rows.flatten().map(|(_, part)| part);
-                Reply::Array([total].into_iter().chain(parts).collect())
+                results.insert(0, Reply::count(self.total));
+                Reply::Array(results)
             }
-            Protocol::Resp3 => {
-                let results =
-                    rows.map(|parts| protocol.record(parts.into_iter().chain([("values", Reply::Array(Vec::new()))])));
-                protocol.record([
-                    ("attributes", Reply::Array(Vec::new())),
-                    ("total_results", total),
-                    ("format", Reply::text("STRING")),
-                    ("results", Reply::Array(results.collect())),
-                    ("warning", Reply::Array(Vec::new())),
-                ])
-            }
+            Protocol::Resp3 => protocol.record([
+                ("attributes", Reply::Array(Vec::new())),
+                ("total_results", Reply::count(self.total)),
+                ("format", Reply::text("STRING")),
+                ("results", Reply::Array(results)),
+                ("warning", Reply::Array(Vec::new())),
+            ]),
         }
     }
 }

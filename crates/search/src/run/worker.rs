@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::collector::Collector;
 use crate::budget::Budget;
 use crate::document::{Document, Source};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::index::{Index, Partitions, View, Walk};
 use crate::pipeline::{Item, Sink};
 use crate::query::{Query, TermStatistics};
@@ -58,6 +58,9 @@ impl QueryRun {
     /// Every step must get the same index, made for the query's definition. The index may change
     /// between steps, but during one it must agree with `source` at the time `now`.
     pub fn step(&mut self, index: &Index, source: &dyn Source, now: u64, budget: &mut Budget) -> Result<bool> {
+        if !Arc::ptr_eq(index.definition(), &self.query.definition) && *index.definition() != self.query.definition {
+            return Err(Error::IndexChanged);
+        }
         let read = |partition: u32, key: &[u8], visit: &mut dyn FnMut(&dyn Document)| {
             if let Some(document) = source.document(partition, key) {
                 visit(&*document);
@@ -87,7 +90,7 @@ impl QueryRun {
                 {
                     let document = OnceCell::new();
                     let lazy = || document.get_or_init(|| source.document(partition, &slot.key)).as_deref();
-                    collector.offer(partition, &slot.key, &slot.record, &lazy, budget)?;
+                    collector.offer(partition, &slot.key, &slot.record, &lazy, Some(bound), budget)?;
                     if collector.unloaded_rows() >= MAX_UNLOADED_ROWS {
                         collector.load(read, budget)?;
                     }
@@ -113,12 +116,20 @@ impl QueryRun {
         let Ok(Some(analysis)) = analyze(&self.query.definition, key, document) else { return Ok(()) };
         budget.spend(analysis.work());
         if analysis.record.expires_at > now {
-            self.collector.offer(0, &Bytes::copy_from_slice(key), &analysis.record, &|| Some(document), budget)?;
+            self.collector.offer(
+                0,
+                &Bytes::copy_from_slice(key),
+                &analysis.record,
+                &|| Some(document),
+                None,
+                budget,
+            )?;
         }
         self.collector.load(|_, _, visit| visit(document), budget)
     }
 
-    /// The result of the stepped and the scanned partitions.
+    /// The result of the stepped and the scanned partitions. To free a large run that has failed
+    /// in slices, take the parts and drop them.
     pub fn finish(self) -> Partials {
         Partials { count: Some(self.collector.count), sink: self.collector.sink }
     }

@@ -81,14 +81,13 @@ fn a_cursor_returns_each_row_once_and_then_ends() {
     let mut rows = sales().run(QueryKind::Aggregate, &arguments("* LOAD 1 amount WITHCURSOR COUNT 2")).unwrap();
     let pages = [None, Some(1), None].map(|count| show(&rows.page(count, 7, Protocol::Resp2)));
     assert_eq!(pages, ["[[4 [amount 3] [amount 10]] 7]", "[[4 [amount 8]] 7]", "[[4 [amount 1]] 0]"]);
+    assert_eq!(rows.memory(), 0);
 }
 
 #[test]
-fn a_large_group_is_merged_from_pieces() {
+fn a_large_group_is_merged_and_reduced_in_pieces() {
     let mut mesh = Mesh::new("i SCHEMA n NUMERIC", 1, 1);
     (0..3000).for_each(|number| mesh.put(&number.to_string(), hash(&format!("n {}", number % 2500))));
-    assert_eq!(
-        mesh.aggregate("* GROUPBY 0 REDUCE COUNT_DISTINCT 1 @n AS d REDUCE COUNT 0 AS c"),
-        "[1 [d 2500 c 3000]]"
-    );
+    let reducers = "REDUCE COUNT_DISTINCT 1 @n AS d REDUCE QUANTILE 2 @n 0.9 AS q REDUCE COUNT 0 AS c";
+    assert_eq!(mesh.aggregate(&format!("* GROUPBY 0 {reducers}")), "[1 [d 2500 q 2199 c 3000]]");
 }

@@ -61,6 +61,13 @@ fn an_added_field_may_be_named_like_an_option() {
 }
 
 #[test]
+fn a_query_refuses_the_index_of_another_definition() {
+    let mut mesh = Mesh::with("i SCHEMA t TEXT", &["t dog"]);
+    mesh.definition = definition("i SCHEMA t TEXT u TEXT").unwrap();
+    assert_eq!(mesh.search("dog"), "The index was changed while the query was running");
+}
+
+#[test]
 fn bad_definitions_get_the_errors_of_redis() {
     let cases = [
         ("i PREFIX 1 a", "No schema found"),
@@ -103,6 +110,8 @@ fn only_keys_with_a_prefix_that_pass_the_filter_are_indexed() {
         mesh.put(key, hash(&format!("age {age}")));
     }
     assert_eq!(mesh.search("* NOCONTENT"), "[2 a:1 b:1]");
+    let admitted = mesh.documents.iter().filter(|(key, document)| mesh.definition.admits(key, *document));
+    assert!(admitted.map(|(key, _)| key).eq(["a:1", "b:1"]));
 }
 
 #[test]

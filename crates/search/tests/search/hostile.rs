@@ -81,7 +81,12 @@ fn commands_beyond_a_limit_are_refused() {
     assert_eq!(mesh.aggregate(&format!("* APPLY {}0 AS x", "1+".repeat(10_000))), "[1 [x 10000]]");
 
     let doubling = "APPLY format('%s%s',@t,@t) AS t ".repeat(40);
+    let copying = format!("{} FILTER {}1", &doubling[..doubling.len() / 40 * 17], "upper(@t)&&".repeat(100));
     let cases = [
+        (
+            mesh.aggregate(&format!("* {copying}")),
+            "The number of bytes computed for one row exceeds maximum of 16777216",
+        ),
         (mesh.search(&nested(100_000)), "The nesting depth of the query exceeds maximum of 128"),
         (mesh.search(&"-".repeat(100_000)), "The nesting depth of the query exceeds maximum of 128"),
         (mesh.search(&"@t:".repeat(100_000)), "The nesting depth of the query exceeds maximum of 128"),

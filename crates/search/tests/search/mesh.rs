@@ -146,7 +146,13 @@ impl Mesh {
 
     /// The reply in RESP2, or the error.
     pub fn answer(&self, kind: QueryKind, arguments: &[Bytes]) -> String {
-        self.run(kind, arguments).map_or_else(|error| error.to_string(), |rows| show(&rows.into_reply(Protocol::Resp2)))
+        self.run(kind, arguments).map_or_else(
+            |error| error.to_string(),
+            |mut rows| {
+                while !rows.prepare(Protocol::Resp2, &mut Budget::new(self.slice)) {}
+                show(&rows.into_reply(Protocol::Resp2))
+            },
+        )
     }
 
     pub fn search(&self, text: &str) -> String {

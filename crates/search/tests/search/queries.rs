@@ -24,6 +24,14 @@ fn assert_matches(mesh: &Mesh, options: &str, cases: &[(&str, &str)]) {
 }
 
 #[test]
+fn the_examples_of_the_manual_have_the_replies_that_it_shows() {
+    let mut mesh = Mesh::new("books ON HASH PREFIX 1 book: SCHEMA title TEXT genre TAG year NUMERIC SORTABLE", 2, 3);
+    mesh.put("book:1", hash("title `Sailing alone` genre travel year 1900"));
+    assert_eq!(mesh.search("`sail @year:[1800 1950]` RETURN 1 title"), "[1 book:1 [title Sailing alone]]");
+    assert_eq!(mesh.aggregate("* GROUPBY 1 @genre REDUCE COUNT 0 AS books"), "[1 [genre travel books 1]]");
+}
+
+#[test]
 fn words_match_by_stem_sound_pattern_and_position() {
     let cases = [
         ("dog", "1 2"),

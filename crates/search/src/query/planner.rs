@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{End, Expression, Input, Origin, Plan, Reducer, SortKey, Stage, Step};
+use super::Condition;
 use crate::definition::{Definition, FieldType, KeyType};
 use crate::error::{Error, Result, check_limit, printable};
 use crate::limits::MAX_PROPERTIES;
-use crate::query::Condition;
+use crate::pipeline::{End, Expression, Input, Origin, Plan, Reducer, SortKey, Stage, Step};
 
 const KEY_PROPERTY: &[u8] = b"__key";
 const SCORE_PROPERTY: &[u8] = b"__score";
 
-pub(crate) struct Planner<'a> {
+pub(super) struct Planner<'a> {
     definition: &'a Definition,
     plan: Plan,
     /// The steps of the stage that has no end yet.
