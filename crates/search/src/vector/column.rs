@@ -4,8 +4,12 @@ use fearless_simd::{Level, Simd, dispatch};
 
 use super::VectorType;
 use super::probe::{LANES, Probe, Rounding, quantize};
-use super::sketch::{sketch, sketch_words};
+use super::sketch::sketch;
 use crate::budget::Budget;
+
+/// A scan waits for memory more than it computes, so it asks for the codes of later rows early.
+const PREFETCHED_ROWS: usize = 8;
+const CACHE_LINE_BYTES: usize = 64;
 
 /// A set of documents within a block.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,47 +83,59 @@ impl Column {
     /// Those of the `wanted` documents that may rank within `limit`, in order, each with a lower
     /// bound of its rank.
     pub fn scan(&self, probe: &Probe, wanted: Offsets, limit: f64, budget: &mut Budget) -> Vec<(u8, f64)> {
-        let mut found = Vec::new();
-        let compared = dispatch!(Level::new(), simd => self.scan_rows(simd, probe, wanted, limit, &mut found));
-        let width = probe.vector_type().dimensions;
-        budget.spend(50 + self.owners.len() * (2 + 2 * probe.sketch.len()) + compared * (10 + width / 5));
+        let level = Level::new();
+        let rows = dispatch!(level, _ => self.likely_rows(probe, wanted, limit));
+        let mut found = dispatch!(level, simd => self.possible_owners(simd, probe, &rows, limit));
+        let dimensions = probe.vector_type().dimensions;
+        budget.spend(50 + self.owners.len() * (2 + 2 * probe.sketch.len()) + rows.len() * (10 + dimensions / 5));
         found.sort_unstable_by(|left, right| left.0.cmp(&right.0).then(left.1.total_cmp(&right.1)));
         found.dedup_by_key(|(owner, _)| *owner);
         found
     }
 
-    /// Returns the number of rows whose codes were compared.
+    /// The wanted rows that their sketches do not exclude, each with the sketch's bound.
     #[inline(always)]
-    fn scan_rows<S: Simd>(
-        &self,
-        simd: S,
-        probe: &Probe,
-        wanted: Offsets,
-        limit: f64,
-        found: &mut Vec<(u8, f64)>,
-    ) -> usize {
-        let dimensions = probe.vector_type().dimensions;
-        let width = dimensions.next_multiple_of(LANES);
-        let words = sketch_words(dimensions);
-        let mut compared = 0;
+    fn likely_rows(&self, probe: &Probe, wanted: Offsets, limit: f64) -> Vec<(usize, f64)> {
+        let words = probe.sketch.len();
+        let mut rows = Vec::with_capacity(self.owners.len());
         for (row, owner) in self.owners.iter().enumerate() {
             if !wanted.contains(*owner) {
                 continue;
             }
-            let mut bound = f64::NEG_INFINITY;
-            if !probe.sketch.is_empty() {
-                bound = probe.likely_bound(&self.sketches[row * words..][..words], || self.roundings[row].length);
-                if bound > limit {
-                    continue;
-                }
-            }
-            compared += 1;
-            bound = bound.max(probe.certain_bound(simd, &self.codes[row * width..][..width], &self.roundings[row]));
+            let bound = match words {
+                0 => f64::NEG_INFINITY,
+                _ => probe.likely_bound(&self.sketches[row * words..][..words], || self.roundings[row].length),
+            };
             if bound <= limit {
-                found.push((*owner, bound));
+                rows.push((row, bound));
             }
         }
-        compared
+        rows
+    }
+
+    /// The owners of those rows that their codes do not exclude either.
+    #[inline(always)]
+    fn possible_owners<S: Simd>(&self, simd: S, probe: &Probe, rows: &[(usize, f64)], limit: f64) -> Vec<(u8, f64)> {
+        let width = probe.vector_type().dimensions.next_multiple_of(LANES);
+        let codes = |row: usize| &self.codes[row * width..][..width];
+        let prefetch = |row: usize| {
+            branches::prefetch_read_data::<_, 0>(&self.roundings[row]);
+            for line in codes(row).chunks(CACHE_LINE_BYTES) {
+                branches::prefetch_read_data::<_, 0>(line.as_ptr());
+            }
+        };
+        rows.iter().take(PREFETCHED_ROWS).for_each(|(row, _)| prefetch(*row));
+        let mut found = Vec::new();
+        for (position, &(row, likely)) in rows.iter().enumerate() {
+            if let Some((ahead, _)) = rows.get(position + PREFETCHED_ROWS) {
+                prefetch(*ahead);
+            }
+            let bound = likely.max(probe.certain_bound(simd, codes(row), &self.roundings[row]));
+            if bound <= limit {
+                found.push((self.owners[row], bound));
+            }
+        }
+        found
     }
 }
 

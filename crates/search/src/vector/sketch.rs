@@ -7,7 +7,7 @@ use std::f64::consts::PI;
 
 use super::dot;
 
-pub(super) fn sketch_words(dimensions: usize) -> usize {
+fn sketch_words(dimensions: usize) -> usize {
     dimensions.div_ceil(64)
 }
 
