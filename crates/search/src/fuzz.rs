@@ -10,8 +10,9 @@ use crate::{
     StatisticsRun,
 };
 
-const SCHEMA: &str = "fuzz LANGUAGE_FIELD l SCORE_FIELD s SCHEMA t TEXT SORTABLE INDEXEMPTY u TEXT PHONETIC dm:en WEIGHT 2 \
-    g TAG INDEXMISSING n NUMERIC SORTABLE p GEO v VECTOR FLAT 6 TYPE FLOAT16 DIM 2 DISTANCE_METRIC COSINE";
+const SCHEMA: &str = "fuzz LANGUAGE_FIELD l SCORE_FIELD s SCHEMA t TEXT SORTABLE INDEXEMPTY \
+    u TEXT PHONETIC dm:en WEIGHT 2 g TAG INDEXMISSING n NUMERIC SORTABLE p GEO \
+    v VECTOR FLAT 6 TYPE FLOAT16 DIM 2 DISTANCE_METRIC COSINE";
 const FIELDS: [&str; 8] = ["t", "u", "g", "n", "p", "v", "l", "s"];
 const DOCUMENTS: [&str; 4] = [
     "running dogs and cats\nJohn\na,b c\n1\n1,2\nabcd",
@@ -70,7 +71,8 @@ fn documents(extra: Option<&[u8]>) -> BTreeMap<Bytes, PlainHash> {
     texts.enumerate().map(|(number, text)| (number.to_string().into(), hash(text))).collect()
 }
 
-/// Asserts that the index and the scan give the same reply, and that the index frees all its memory.
+/// Asserts that the index and the scan give the same reply, and that the index frees all its
+/// memory.
 fn compare(documents: &BTreeMap<Bytes, PlainHash>, kind: QueryKind, arguments: &[Bytes]) {
     let schema: Vec<_> = words(SCHEMA).collect();
     let definition = Arc::new(Definition::parse(&schema, &|_| true).expect("the schema is valid"));

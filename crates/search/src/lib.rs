@@ -3,11 +3,11 @@
 //!
 //! # Definitions and indexes
 //!
-//! [`Command`] tells the commands apart. `FT.CREATE` gives a [`Definition`], which the server stores
-//! as its canonical arguments. Each worker has an [`Index`] for each definition, with the documents
-//! of all its *partitions*, which are the server's ranges. An index is a function of the keyspace:
-//! the server calls [`Index::upsert`] or [`Index::remove`] for each written key that the definition
-//! [covers](Definition::covers), and never stores or sends an index.
+//! [`Command`] tells the commands apart. `FT.CREATE` gives a [`Definition`], which the server
+//! stores as its canonical arguments. Each worker has an [`Index`] for each definition, with the
+//! documents of all its *partitions*, which are the server's ranges. An index is a function of the
+//! keyspace: the server calls [`Index::upsert`] or [`Index::remove`] for each written key that the
+//! definition [covers](Definition::covers), and never stores or sends an index.
 //!
 //! An index turns each document into a *record*, the sorted list of its words, tags and numbers,
 //! and lists the document under each of them. Those lists only narrow a query down. Whether a

@@ -98,7 +98,9 @@ impl Field {
         let Some(option) = arguments.peek() else { return Ok(false) };
         let mut rest = Arguments(&arguments.0[1..]);
         // `FT.ALTER` can add a field that is named like an option. Its canonical form has `AS`.
-        if matches!(rest.0, [word, _, kind, ..] if keyword(word) == "AS" && TYPE_NAMES.contains(&keyword(kind).as_str()))
+        if let [word, _, kind, ..] = rest.0
+            && keyword(word) == "AS"
+            && TYPE_NAMES.contains(&keyword(kind).as_str())
         {
             return Ok(false);
         }

@@ -10,8 +10,9 @@ use crate::reply::{Protocol, Reply};
 use crate::text::Language;
 use crate::vector::{ALGORITHMS, Algorithm, ELEMENTS, METRICS};
 
-/// The figures of an index, which add up over workers. [`Index::statistics`](crate::Index::statistics)
-/// counts most of them, and the server sets the last three.
+/// The figures of an index, which add up over workers.
+/// [`Index::statistics`](crate::Index::statistics) counts most of them, and the server sets the
+/// last three.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexStatistics {
     /// Indexed documents, including expired ones that the server has not removed yet.

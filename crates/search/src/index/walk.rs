@@ -2,8 +2,8 @@
 //!
 //! A document keeps its id, and the walk never goes back, so it sees no document twice. It skips
 //! those that were added after its start, because such a key may have had another id before. It
-//! visits the candidates that the postings gave, and also every document that has been written since
-//! its start, because that one may have moved between postings while they were read.
+//! visits the candidates that the postings gave, and also every document that has been written
+//! since its start, because that one may have moved between postings while they were read.
 
 use std::task::{Poll, ready};
 

@@ -145,7 +145,8 @@ fn split(values: &[Value]) -> Option<Value> {
     Some(Value::List(parts.take(MAX_TERMS + 1).collect()))
 }
 
-/// Each of the two points is one string, or two numbers. The result is in metres, to the centimetre.
+/// Each of the two points is one string, or two numbers. The result is in metres, to the
+/// centimetre.
 fn geo_distance(mut values: &[Value]) -> Option<Value> {
     let mut point = || {
         let first = values.split_off_first()?;

@@ -73,7 +73,8 @@ impl<'a> Builder<'a> {
         check_limit("The number of prefix, wildcard and fuzzy terms", self.expanding_terms, MAX_EXPANDING_TERMS)
     }
 
-    /// A normalized word, or `None` for a stop word. Unless it is `exact`, its other forms match too.
+    /// A normalized word, or `None` for a stop word. Unless it is `exact`, its other forms match
+    /// too.
     pub fn word(&mut self, fields: &[usize], word: &[u8], exact: bool) -> Result<Option<Node>> {
         self.count(fields.len(), word.len())?;
         if word.is_empty() {
@@ -210,7 +211,8 @@ impl<'a> Builder<'a> {
         let vector_type = *self.definition.fields[field].vector().expect("the parser has checked the type");
         if blob.len() != vector_type.blob_bytes() {
             return Err(Error::invalid(format!(
-                "Error parsing vector similarity query: query vector blob size ({}) does not match index's expected size ({}).",
+                "Error parsing vector similarity query: query vector blob size ({}) \
+                does not match index's expected size ({}).",
                 blob.len(),
                 vector_type.blob_bytes()
             )));

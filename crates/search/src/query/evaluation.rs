@@ -18,7 +18,8 @@ pub(crate) struct Evaluation<'a> {
     pub document: LazyDocument<'a>,
     /// With `KNN` on an index, the lower bound of the rank that the scan of the vectors gave.
     pub rank_bound: Option<f64>,
-    /// The distance of each vector clause that the document has matched, after the clause's position.
+    /// The distance of each vector clause that the document has matched, after the clause's
+    /// position.
     pub distances: SmallVec<[(usize, f64); 2]>,
     /// In the units of a [`Budget`](crate::Budget).
     pub work: usize,

@@ -92,7 +92,8 @@ impl Query {
     }
 
     /// The words whose documents must be counted. If the client sees no score and every match has
-    /// the query's only word, the word's rarity scales all scores alike, and the order needs no count.
+    /// the query's only word, the word's rarity scales all scores alike, and the order needs no
+    /// count.
     pub(crate) fn counted_words(&self) -> &[TermSet] {
         fn is_conjunction(node: &Node) -> bool {
             match node {

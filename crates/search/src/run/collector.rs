@@ -28,8 +28,8 @@ pub(super) struct Collector {
     pub count: u64,
     /// Whether the plan reads anything from the documents of the rows that the sink keeps.
     has_deferred_inputs: bool,
-    /// The partition of each row in the sink that still lacks those inputs. Most rows are pushed out
-    /// again, so they are loaded late, but always within the slice in which they matched.
+    /// The partition of each row in the sink that still lacks those inputs. Most rows are pushed
+    /// out again, so they are loaded late, but always within the slice in which they matched.
     unloaded: BTreeMap<Rank, u32>,
     /// Reused for the next document unless the sink takes it.
     row: Row,
@@ -108,8 +108,8 @@ impl Collector {
         Ok(())
     }
 
-    /// Loads the deferred inputs of the rows that lack them. `read` calls its last argument with the
-    /// document of a partition and a key, if there is one.
+    /// Loads the deferred inputs of the rows that lack them. `read` calls its last argument with
+    /// the document of a partition and a key, if there is one.
     pub fn load(
         &mut self,
         read: impl Fn(u32, &[u8], &mut dyn FnMut(&dyn Document)),

@@ -51,7 +51,8 @@ impl Merge {
         self.unmerged.push_back(partial.items.into_iter());
     }
 
-    /// Does some of the work, and returns the result once it is complete. The merge is then used up.
+    /// Does some of the work, and returns the result once it is complete. The merge is then used
+    /// up.
     pub fn step(&mut self, budget: &mut Budget) -> Result<Option<Rows>> {
         loop {
             let mut work = 0;

@@ -14,7 +14,8 @@ use crate::record::term::{self, Kind};
 
 /// Counts one worker's [`TermStatistics`] for a query.
 ///
-/// A document that is written between two slices may be miscounted, which moves the scores a little.
+/// A document that is written between two slices may be miscounted, which moves the scores a
+/// little.
 #[derive(Debug)]
 pub struct StatisticsRun {
     query: Arc<Query>,

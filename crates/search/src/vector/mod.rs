@@ -104,7 +104,8 @@ impl VectorType {
         })
     }
 
-    /// Rounds JSON numbers to the element type, so that they equal a query's blob of the same numbers.
+    /// Rounds JSON numbers to the element type, so that they equal a query's blob of the same
+    /// numbers.
     pub fn decode_numbers(&self, items: &[FieldValue<'_>]) -> Result<Vec<f64>> {
         if items.len() != self.dimensions {
             return Err(Error::invalid(format!(
