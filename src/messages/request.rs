@@ -73,7 +73,9 @@ impl RangeRequest {
     #[inline]
     pub fn contents(&self) -> &[Bytes] {
         match &self.operation {
-            RangeOperation::Participant(payload) | RangeOperation::Batch(_, payload) => std::slice::from_ref(payload),
+            RangeOperation::Participant(payload)
+            | RangeOperation::Batch(_, payload)
+            | RangeOperation::Search(payload) => std::slice::from_ref(payload),
             RangeOperation::Pull(keys) => keys,
             _ => &self.words,
         }
@@ -147,6 +149,8 @@ pub enum RangeOperation {
         /// The sender's version of the key groups.
         groups: u64,
     },
+    /// A shard's part of a search, as the machines' `search::ShardRequest` in CBOR. Needs feature level 10.
+    Search(Bytes),
 }
 
 /// What the items of a [`RangeOperation::Batch`] are. A coordinator sends its batches in this order.

@@ -156,6 +156,15 @@ impl Selector {
         self.all_keys || self.keys.iter().any(|(access, pattern)| access.covers(needed) && matches(pattern, key))
     }
 
+    /// Whether one pattern allows this access to every key that begins with a prefix.
+    #[doc(hidden)]
+    pub fn allows_prefix(&self, prefix: &[u8], needed: KeyAccess) -> bool {
+        // A pattern that ends with a wildcard matches every extension of a key that it matches.
+        let is_open = |pattern: &[u8]| pattern.ends_with(b"*") && !pattern.ends_with(b"\\*");
+        let covers = |pattern: &Bytes| pattern == "*" || is_open(pattern) && matches(pattern, prefix);
+        self.all_keys || self.keys.iter().any(|(access, pattern)| access.covers(needed) && covers(pattern))
+    }
+
     /// Whether it allows reading every key.
     pub fn reads_all_keys(&self) -> bool {
         self.all_keys || self.keys.iter().any(|(access, pattern)| access.read && pattern == "*")

@@ -3,9 +3,9 @@
 use keyval_messages::client::Reply;
 
 /// The name of each module, and how the names of its commands begin.
-const MODULES: [(&str, &str); 2] = [("ReJSON", "json."), ("bf", "bf.")];
+const MODULES: [(&str, &str); 3] = [("ReJSON", "json."), ("bf", "bf."), ("search", "ft.")];
 
-/// The version of both modules in Redis 8.8.0.
+/// The version of these modules in Redis 8.8.0.
 const VERSION: i64 = 80_800;
 
 /// The reply to `MODULE LIST`.

@@ -13,7 +13,7 @@ use keyval_messages::client::Reply;
 use keyval_types::Database;
 
 use super::errors;
-use super::spec::{Flags, Spec, Work, movable_keys};
+use super::spec::{Flags, Spec, Work, is_search, movable_keys};
 use super::view::{ConnectionState, View};
 
 impl View {
@@ -69,7 +69,7 @@ pub(super) fn is_refused_in_transaction(spec: &Spec, arguments: &[Bytes]) -> boo
 /// Whether a command reads or changes what the mesh shares, or controls the node, so that a node must know the mesh's users before it runs it.
 pub fn reaches_mesh(spec: &Spec) -> bool {
     match spec.work {
-        Work::Connection(_) => {
+        Work::Connection(_) if !is_search(spec) => {
             // These two only read, and help to find out why a node does not join.
             let is_admin = spec.flags.has(Flags::ADMIN) && !matches!(spec.name, "config|get" | "client|list");
             is_admin || runs_alone(spec) || matches!(spec.name, "config|set" | "save" | "bgsave" | "bgrewriteaof")

@@ -11,6 +11,14 @@ use super::work::{Command, Control};
 /// A command or subcommand.
 pub type Spec = CommandSpec<Work>;
 
+pub(super) const SEARCH_GROUP: &str = "search";
+
+/// Whether a command is one of `FT.*`.
+#[inline]
+pub fn is_search(spec: &Spec) -> bool {
+    spec.group == SEARCH_GROUP
+}
+
 /// The defaults of an entry.
 pub(super) const DEFAULTS: Spec = Spec::new(Work::Subcommands);
 

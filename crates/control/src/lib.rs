@@ -21,6 +21,7 @@ pub mod groups;
 pub mod heartbeat;
 pub mod history;
 pub mod incidents;
+pub mod indexes;
 pub mod joining;
 pub mod log_entry;
 #[cfg(feature = "actix")]

@@ -4,6 +4,7 @@
 
 pub mod commands;
 pub mod deprecated;
+pub mod documents;
 pub mod keyspace;
 pub mod rdb;
 pub mod values;

@@ -19,6 +19,7 @@ mod mailbox;
 pub mod own_limits;
 pub mod router;
 pub mod scripts;
+pub mod search;
 pub mod store;
 
 /// The fast path, on which a client session executes commands directly on its worker's store, bypassing the router.

@@ -7,7 +7,7 @@
 //! value at that instant, and leases that are valid at `now` cover it however long the reply takes (guard G11 in docs/internals/protocol.md).
 //!
 //! `direct` executes commands between steps, and `frames` takes replication frames there. `prefetch` warms the CPU cache, `eviction` frees
-//! memory, `recovery` loads the archive, and `shards` follows splits and merges.
+//! memory, `recovery` loads the archive, `search` runs queries, and `shards` follows splits and merges.
 
 mod config;
 mod databases;
@@ -20,6 +20,7 @@ mod prefetch;
 mod recovery;
 mod replicas;
 mod scripts;
+pub(crate) mod search;
 mod shards;
 mod statistics;
 mod tail_replies;
@@ -40,12 +41,13 @@ use keyval_messages::chain::Change;
 use keyval_messages::changes::Changes;
 use keyval_messages::ownership::Chain;
 use keyval_messages::pool::Pool;
-use keyval_messages::request::RangeRequest;
+use keyval_messages::request::{RangeOperation, RangeRequest};
 use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, Stamp, Version};
 pub use prefetch::{KeyLocation, PREFETCH_GROUP};
 pub use recovery::Lookup;
 use recovery::{PendingLoads, SharedLookup};
 use replicas::Replicas;
+use search::Searches;
 use shards::Custody;
 pub use shards::Handoff;
 
@@ -92,6 +94,8 @@ pub struct Store {
     archive_buffers: Pool,
     /// Inputs that wait for a long script to return the keyspace that it has borrowed.
     deferred: Vec<Input>,
+    /// The running queries on the search indexes.
+    searches: Searches,
 }
 
 impl Machine for Store {
@@ -156,7 +160,13 @@ impl Machine for Store {
         self.read_archive(effects);
         self.fire_timers(now);
         self.drop_obsolete_copies(now, effects);
+        if self.has_search_work() {
+            self.advance_searches(now, effects);
+        }
         self.settle_within_limits(now, effects);
+        if self.has_search_work() {
+            self.schedule_searches(now.instant);
+        }
         if self.shared.replies.is_sweep_due() {
             let mut logs: Vec<_> = self.replicas.shards_mut().map(|replica| &mut replica.replication).collect();
             self.shared.replies.sweep(&mut logs);
@@ -173,7 +183,11 @@ impl Machine for Store {
         let evictor = self.evictor.deadline();
         let others =
             [garbage.deadline(), budget.deadline(), archive.deadline(), *retain_until, self.pending_loads.deadline()];
-        others.into_iter().chain([alarm, evictor, self.shared.watches.deadline()]).flatten().min()
+        others
+            .into_iter()
+            .chain([alarm, evictor, self.shared.watches.deadline(), self.search_deadline()])
+            .flatten()
+            .min()
     }
 }
 
@@ -201,6 +215,7 @@ impl Store {
             shared_lookups: BTreeMap::new(),
             archive_buffers: Pool::new(ARCHIVE_BUFFER_BYTES),
             deferred: Vec::new(),
+            searches: Searches::default(),
         }
     }
 
@@ -337,7 +352,7 @@ impl Store {
     pub fn dataset(&self) -> usize {
         let keyspaces = self.replicas.ranges().map(RangeRef::keyspace);
         let held = keyspaces.map(|keyspace| keyspace.bytes() + keyspace.orphan_bytes()).sum::<usize>();
-        held + self.shared.garbage.bytes()
+        held + self.shared.garbage.bytes() + self.shared.indexes.memory()
     }
 
     /// The approximate memory of all ranges, including the backlogs and what is still to be freed.
@@ -439,6 +454,8 @@ impl Store {
                     refused.extend((!is_refused).then_some(session));
                 }
                 self.touched.extend(execution.has_announcements().then_some(range));
+            } else if matches!(pending.request.operation, RangeOperation::Search(_)) {
+                self.on_search(now, pending, effects);
             } else if execution.submit(replication, &mut siblings, pending, &mut ctx)
                 && self.touched.last() != Some(&range)
             {

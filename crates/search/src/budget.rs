@@ -25,6 +25,11 @@ impl Budget {
         self.left == 0
     }
 
+    /// The units that are left.
+    pub fn left(&self) -> u64 {
+        self.left
+    }
+
     /// Counts work that has been done.
     pub fn spend(&mut self, units: usize) {
         self.left = self.left.saturating_sub(units as u64);

@@ -55,6 +55,11 @@ pub trait Document {
 pub trait Source {
     /// The current document of a key.
     fn document(&self, partition: u32, key: &[u8]) -> Option<Box<dyn Document + '_>>;
+
+    /// Whether the query is to look at a key of the index. It asks at most once for each key.
+    fn includes(&self, _partition: u32, _key: &Bytes) -> bool {
+        true
+    }
 }
 
 /// Returns the document that a query is looking at. Most queries never need it, so it is read from

@@ -4,9 +4,6 @@
 /// Clients compare the texts of the errors about names, which the server raises.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// `FT.CREATE` names an index that exists.
-    #[error("Index already exists")]
-    IndexExists,
     /// `FT.INFO`, `FT.ALTER` or an alias command names no index.
     #[error("Unknown index name")]
     UnknownIndex,
@@ -16,12 +13,6 @@ pub enum Error {
     /// A query names no index. See [`Error::no_such_index`].
     #[error("{0}: no such index")]
     NoSuchIndex(String),
-    /// `FT.ALIASADD` names an alias that exists.
-    #[error("Alias already exists")]
-    AliasExists,
-    /// `FT.ALIASDEL` names no alias.
-    #[error("Alias does not exist")]
-    UnknownAlias,
     /// `FT.CURSOR READ` names no cursor.
     #[error("Cursor not found, id: {0}")]
     UnknownCursor(u64),

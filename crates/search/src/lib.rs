@@ -13,6 +13,7 @@
 //! and lists the document under each of them. Those lists only narrow a query down. Whether a
 //! document matches, and its score, are decided on its record. A document without an index is
 //! turned into the same record and checked by the same code, so a *scan* gives the same result.
+//! Tests compare the two.
 //!
 //! # Queries
 //!
@@ -22,9 +23,8 @@
 //! 1. If the query [needs statistics](Query::needs_statistics), each worker does a
 //!    [`StatisticsRun`], and the client's node adds up their [`TermStatistics`]. So a score does
 //!    not depend on which worker has the document.
-//! 2. Each worker does a [`QueryRun`] with that sum. It *steps* through the index for the
-//!    partitions that are indexed, and *scans* the keys of the others. Its result is a few
-//!    [`Partial`]s: the count and the first rows, or the groups of the first `GROUPBY`.
+//! 2. Each worker does a [`QueryRun`] with that sum, which *steps* through the index. Its result is a
+//!    few [`Partial`]s: the count and the first rows, or the groups of the first `GROUPBY`.
 //! 3. The client's node puts all partials into a [`Merge`], which runs the rest of an aggregation.
 //!    The resulting [`Rows`] become a [`Reply`], or the pages of a cursor.
 //!

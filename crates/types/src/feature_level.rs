@@ -103,6 +103,10 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const READS_AT_SOURCES: Self = Self::COMPATIBILITY;
 
+    /// Adds search indexes. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const SEARCH: Self = Self::COMPATIBILITY;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::COMPATIBILITY;

@@ -10,6 +10,7 @@ mod mesh_clients;
 mod pin_zero;
 pub mod router;
 pub mod script_orders;
+mod search;
 mod sentinel;
 mod server_actions;
 mod session;

@@ -9,6 +9,7 @@ use keyval_control::dictionary::scripts::is_loaded;
 use keyval_control::ownership::OrderError;
 use keyval_engine::commands::scripting::Sha;
 use keyval_messages::client::Reply;
+use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Order;
 use keyval_messages::scripts::{ScriptChange, Scripts};
 use keyval_messages::tasks::Task;
@@ -103,7 +104,7 @@ async fn order(node: &Node, change: Option<ScriptChange>) -> Result<(), Reply> {
 }
 
 /// Asks the commander for a change, and returns the revision or dictionary version that it replies with.
-pub(super) async fn send_order(node: &Node, order: Order) -> Result<u64, Reply> {
+pub(super) async fn send_order(node: &Node, order: impl Into<MeshOrder>) -> Result<u64, Reply> {
     let (_permit, (answer, result)) = (node.scripts.orders.acquire().await, oneshot::channel());
     if !offer(&node.actors().orders, OrderRequest { order: order.into(), answer }) {
         return Err(Reply::error("TRYAGAIN this node is overloaded"));

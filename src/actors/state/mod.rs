@@ -15,6 +15,7 @@ pub mod client_requests;
 pub mod client_waits;
 pub mod clients;
 pub mod connections;
+pub mod cursors;
 pub mod groups;
 pub mod health;
 pub mod inbox;

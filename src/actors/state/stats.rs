@@ -31,6 +31,12 @@ pub struct WorkerStats {
     pub transaction_requests: AtomicU64,
     /// Replicated writes that the heads have made to prepare and end cross-range transactions.
     pub transaction_writes: AtomicU64,
+    /// The memory of the search indexes.
+    pub index_bytes: AtomicU64,
+    /// Written keys that are still to be indexed.
+    pub index_queue: AtomicU64,
+    /// The parts of searches that are running.
+    pub search_jobs: AtomicU64,
     /// How often commands, replicated writes or replies have passed between this worker and another, outside the router.
     pub thread_changes: AtomicU64,
     /// Forwarded writes that a replica of this node has answered in place of the head.

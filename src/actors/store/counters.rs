@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyval_engine::keyspace::Keyspace;
+use keyval_machines::search::index_usage;
 use keyval_machines::store::{RemovedKeys, Store, TransferCounters};
 use keyval_types::{Database, Instant, RangeId};
 
@@ -29,7 +30,16 @@ impl Worker {
     pub fn count_if_due(&self) {
         self.count_transfers();
         self.count_transactions();
+        self.count_indexes();
         self.count_if_older_than(MAX_AGE);
+    }
+
+    fn count_indexes(&self) {
+        let stats = &self.node.stats[self.number];
+        let usage = index_usage(&self.store());
+        stats.index_bytes.store(usage.bytes as u64, Ordering::Relaxed);
+        stats.index_queue.store(usage.queued_keys as u64, Ordering::Relaxed);
+        stats.search_jobs.store(usage.jobs as u64, Ordering::Relaxed);
     }
 
     fn count_transactions(&self) {

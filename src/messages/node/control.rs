@@ -3,6 +3,7 @@
 pub mod backup_change;
 pub mod footprints;
 pub mod group_change;
+pub mod index_change;
 mod liveness;
 mod log;
 mod regroup;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use self::backup_change::BackupChange;
 use self::group_change::GroupChange;
+use self::index_change::IndexChange;
 pub use self::liveness::{HealthProblem, HeartbeatBody, LivenessMessage};
 pub use self::log::{LogEntry, Proposal};
 pub use self::regroup::{Regroup, ShardMessage};
@@ -70,6 +72,8 @@ pub enum MeshOrder {
     Groups(GroupChange),
     /// Changes the state of the scheduled backups. Needs feature level 9.
     Backups(BackupChange),
+    /// Changes the search indexes or, with None, nothing. The reply is their revision. Needs feature level 10.
+    Indexes(Option<IndexChange>),
 }
 
 impl From<Order> for MeshOrder {

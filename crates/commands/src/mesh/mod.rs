@@ -11,6 +11,7 @@ mod dropping;
 mod explain;
 mod groups;
 mod incidents;
+mod indexes;
 mod memory;
 mod problems;
 mod reports;
@@ -150,6 +151,8 @@ const HELP: &[&str] = &[
     "    Override the zone of a node. With own, the node's own setting applies again.",
     "CONFIGURE <key> <value>",
     "    Change a mesh-wide setting, if it can be changed at runtime.",
+    "INDEXES",
+    "    Return the database, definition and aliases of every search index.",
     "SETTINGS",
     "    Return the mesh-wide settings, memory rules and key groups that a backup includes.",
     "GROUP ADD <name> <PREFIX <prefix>|KEY <key>> [...]",
@@ -251,6 +254,10 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
         },
         (b"CONFIGURE", [key, value]) => configure(key, value).map_or_else(|why| refusal(&why), Answer::Order),
         (b"SETTINGS", []) => or_refusal(settings::report(view)),
+        (b"INDEXES", []) => match view.published {
+            Some(published) => Answer::Reply(indexes::list(published.dictionary.indexes())),
+            None => refusal(describe::NO_MESH),
+        },
         (b"DEMOTE", [node]) => order(view, node, |node| Order::Demote { node }),
         (b"REBALANCE", []) => Answer::Order(Order::Rebalance),
         (b"REBALANCE", [word]) if is_dry_run(word) => Answer::Order(Order::Preview { drain: None }),

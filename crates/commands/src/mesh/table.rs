@@ -91,6 +91,14 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
             ..REVEALING
         },
         Spec {
+            name: "mesh|indexes",
+            arity: 2,
+            since: "0.4.0",
+            summary: "Returns the database, definition and aliases of every search index.",
+            complexity: "O(N) in the size of the definitions",
+            ..REVEALING
+        },
+        Spec {
             name: "mesh|group",
             arity: -3,
             since: "0.3.0",

@@ -14,7 +14,7 @@ use crate::spec::{DEFAULTS, Flags, Spec, Work, data_command};
 use crate::view::ConnectionState;
 use crate::{
     about, cluster, configuration, connection, diagnostics, discovery, errors, info, key_walk, mesh, pubsub, scripting,
-    server, streams, transaction, usage, wait,
+    search, server, streams, transaction, usage, wait,
 };
 
 /// The families, in the order in which `COMMAND` lists them.
@@ -32,6 +32,7 @@ const FAMILIES: &[&[Spec]] = &[
     usage::COMMANDS,
     streams::COMMANDS,
     crate::json::COMMANDS,
+    search::COMMANDS,
     key_walk::COMMANDS,
     wait::COMMANDS,
     transaction::COMMANDS,
@@ -76,7 +77,11 @@ pub fn resolve(arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
 /// # Errors
 /// The error reply for an unknown command.
 pub fn find(arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
-    let mut spec = arguments.first().and_then(|name| lookup(name)).ok_or_else(|| errors::unknown_command(arguments))?;
+    let unknown = || {
+        let unsupported = arguments.first().and_then(|name| search::refuse_unsupported(name));
+        unsupported.unwrap_or_else(|| errors::unknown_command(arguments))
+    };
+    let mut spec = arguments.first().and_then(|name| lookup(name)).ok_or_else(unknown)?;
     if let (false, Some(name)) = (spec.subcommands.is_empty(), arguments.get(1)) {
         spec = spec.subcommand(name).ok_or_else(|| errors::unknown_subcommand(spec, name))?;
     }

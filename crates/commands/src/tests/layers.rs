@@ -18,7 +18,7 @@ const LAYERS: &[&str] = &[
     "blocking", "cluster", "topology", "discovery", "pubsub", "client_filter", "client_list", "client_control", "connection",
     "server", "info",
     "configuration", "diagnostics", "keyspace_census", "memory_doctor", "usage", "mesh", "scripting", "streams", "transaction",
-    "wait", "about", "json",
+    "wait", "about", "json", "search",
     // The table, and its readers.
     "table", "acl", "sentinel", "statistics", "deprecated",
 ];

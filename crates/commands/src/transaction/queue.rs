@@ -12,7 +12,7 @@ use keyval_types::{Database, RangeId, Slot};
 
 use super::Routing;
 use crate::errors;
-use crate::spec::{Flags, Route, Spec, Work, keys};
+use crate::spec::{Flags, Route, Spec, Work, is_search, keys};
 use crate::work::Command;
 
 /// The limit on the memory that a transaction takes while it runs, which includes an overhead for each argument. It also bounds the one
@@ -30,6 +30,8 @@ pub(super) struct Queue {
     pub scripts: BTreeMap<Sha, Bytes>,
     /// Whether a `CLIENT TRACKING ON` is queued. It runs after the data commands, so it could not track the reads that follow it.
     starts_tracking: bool,
+    /// Whether a search command is queued. It runs after the data commands, so it would see the writes that follow it.
+    has_search: bool,
     arguments: usize,
     bytes: usize,
 }
@@ -52,6 +54,10 @@ impl Queue {
         if self.starts_tracking && may_be_tracked(spec) {
             return Err(Reply::error("ERR a transaction cannot read after CLIENT TRACKING ON; send that before MULTI"));
         }
+        if self.has_search && spec.writes() && !is_local(spec) {
+            return Err(Reply::error("ERR a transaction cannot write after a search; send the search last"));
+        }
+        self.has_search |= is_search(spec) && !spec.writes();
         if self.is_aborted {
             return Ok(());
         }
@@ -85,6 +91,7 @@ pub(super) fn may_wait(spec: &Spec) -> bool {
         spec.work,
         Work::Scripting(_) | Work::PubSub(Command::Subscribe(_) | Command::Unsubscribe(_) | Command::Tracking)
     ) || spec.name == "config|set"
+        || is_search(spec)
 }
 
 fn may_be_tracked(spec: &Spec) -> bool {

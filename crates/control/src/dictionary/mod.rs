@@ -17,6 +17,7 @@ mod config;
 mod databases;
 mod feature_level;
 mod groups;
+mod indexes;
 mod lease_terms;
 mod memory_rules;
 mod peer_key;
@@ -61,6 +62,7 @@ use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId,
 use crate::backups::Backups;
 use crate::compatibility::Compatibility;
 use crate::groups::{Affinities, Footprints};
+use crate::indexes::Indexes;
 use crate::memory_rules::MemoryRules;
 use lease_terms::LeaseTerms;
 use shards::Shards;
@@ -111,6 +113,8 @@ pub struct Dictionary {
     lease_terms: LeaseTerms,
     /// The plans and outcomes of the scheduled backups.
     backups: Arc<Backups>,
+    /// The definitions of the search indexes.
+    indexes: Arc<Indexes>,
     /// Derived from `chains` and updated with each change, so that queries need no scan.
     counts: Counts,
     /// The committed feature level. It never falls.
@@ -223,6 +227,7 @@ impl Dictionary {
             memory_rules: Arc::default(),
             lease_terms: LeaseTerms::default(),
             backups: Arc::default(),
+            indexes: Arc::default(),
             feature_level,
             compatibility: Compatibility::of_level(feature_level),
             reported: ReportedLevels::default(),
@@ -263,6 +268,7 @@ impl Dictionary {
             memory_rules: Arc::default(),
             lease_terms: LeaseTerms::default(),
             backups: Arc::default(),
+            indexes: Arc::default(),
             feature_level,
             compatibility: Compatibility::of_level(feature_level),
             reported,
@@ -280,6 +286,7 @@ impl Dictionary {
             Proposal::EndTransition(began) => self.end_transition(*began),
             Proposal::Regroup(change) => self.regroup(change),
             Proposal::Workers(reports) => self.set_workers(reports),
+            Proposal::Indexes(change) => self.change_indexes(change),
         };
         assert!(self.version == version, "only apply raises the version");
         match outcome {

@@ -19,6 +19,7 @@ use crate::dictionary::spread::Layout;
 use crate::dictionary::{Counts, Dictionary, RemovedNode, ReportedLevels, check_supported};
 use crate::groups::{Affinities, Footprints};
 use crate::history::History;
+use crate::indexes::Indexes;
 use crate::memory_rules::{MemoryRule, MemoryRules, Scope};
 use keyval_acl::Users;
 use keyval_keymap::{GroupTable, MAX_GROUPS};
@@ -96,6 +97,9 @@ pub(super) struct Snapshot {
     /// feature level 10.
     #[serde(default, skip_serializing_if = "Layout::is_unused")]
     layout: Arc<Layout>,
+    /// Present once a search index was created, which needs feature level 10.
+    #[serde(default, skip_serializing_if = "Indexes::is_unused")]
+    indexes: Arc<Indexes>,
 }
 
 /// Encodes the dictionary and the event history as the data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the
@@ -180,6 +184,7 @@ impl From<Dictionary> for Snapshot {
             compatibility: (level >= FeatureLevel::COMPATIBILITY).then_some(dictionary.compatibility),
             shards: dictionary.shards.records(),
             layout: dictionary.layout,
+            indexes: dictionary.indexes,
             history: None,
             incarnations: incarnations.list,
             causes,
@@ -241,6 +246,9 @@ impl TryFrom<Snapshot> for Dictionary {
         if feature_level < FeatureLevel::SHARDS && !snapshot.shards.is_empty() {
             return Err("the shards contradict the feature level".into());
         }
+        if feature_level < FeatureLevel::SEARCH && !snapshot.indexes.is_unused() {
+            return Err("the search indexes contradict the feature level".into());
+        }
         let shards = Arc::new(Shards::restore(snapshot.shards, &mut chains)?);
         Ok(Self {
             mesh,
@@ -267,6 +275,7 @@ impl TryFrom<Snapshot> for Dictionary {
             memory_rules: Arc::new(memory_rules),
             lease_terms: snapshot.lease_terms,
             backups: snapshot.backups,
+            indexes: snapshot.indexes,
         })
     }
 }

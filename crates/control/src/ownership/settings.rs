@@ -1,11 +1,12 @@
-//! Commits the changes to mesh-wide settings, key groups, memory rules and scheduled backups, one at a
-//! time, and answers each once it is applied.
+//! Commits the changes to mesh-wide settings, key groups, memory rules, search indexes and scheduled backups,
+//! one at a time, and answers each once it is applied.
 
 use std::collections::VecDeque;
 
 use crate::backups::BackupChange;
 use crate::dictionary::Dictionary;
 use crate::groups::GroupChange;
+use crate::indexes::IndexChange;
 use keyval_messages::node::Proposal;
 use keyval_messages::ownership::Command;
 
@@ -32,9 +33,14 @@ pub(super) struct SettingOrders(VecDeque<(Requester, Change)>);
 
 #[derive(Debug)]
 pub(super) enum Change {
-    Setting { key: String, value: String },
+    Setting {
+        key: String,
+        value: String,
+    },
     Groups(GroupChange),
     Backups(BackupChange),
+    /// None only waits for the earlier changes.
+    Indexes(Option<IndexChange>),
 }
 
 impl Change {
@@ -47,11 +53,14 @@ impl Change {
             Self::Setting { key, value } => dictionary.would_configure(key, value),
             Self::Groups(change) => dictionary.would_change_groups(change),
             Self::Backups(change) => dictionary.would_change_backups(change),
+            Self::Indexes(Some(change)) => dictionary.would_change_indexes(change),
+            Self::Indexes(None) => Ok(false),
         };
         let describe = || match self {
             Self::Setting { key, value } => dictionary.describe_setting(key, value),
             Self::Groups(change) => dictionary.describe_group_change(change),
             Self::Backups(_) => Vec::new(),
+            Self::Indexes(_) => vec![dictionary.indexes().revision().to_string()],
         };
         is_pending.map(|is_pending| (!is_pending).then(describe)).transpose()
     }
@@ -61,6 +70,7 @@ impl Change {
             Self::Setting { key, .. } => key,
             Self::Groups(_) => "a key group or memory rule",
             Self::Backups(_) => "the state of the scheduled backups",
+            Self::Indexes(_) => "a search index",
         }
     }
 }
@@ -98,6 +108,7 @@ impl SettingOrders {
             Change::Setting { key, value } => Command::Configure { key: key.clone(), value: value.clone() }.into(),
             Change::Groups(change) => change.to_proposal(),
             Change::Backups(change) => Proposal::Backups(change.clone()),
+            Change::Indexes(change) => Proposal::Indexes(change.clone()?),
         })
     }
 }

@@ -265,7 +265,7 @@ pub fn category_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// ACL categories, and the flag that implies them.
-const CATEGORIES: [(&str, Option<Flags>); 23] = [
+const CATEGORIES: [(&str, Option<Flags>); 24] = [
     ("keyspace", None),
     ("read", Some(Flags::READONLY)),
     ("write", Some(Flags::WRITE)),
@@ -289,4 +289,5 @@ const CATEGORIES: [(&str, Option<Flags>); 23] = [
     ("scripting", None),
     ("json", None),
     ("bloom", None),
+    ("search", None),
 ];

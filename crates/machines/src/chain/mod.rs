@@ -10,6 +10,7 @@
 mod alarms;
 mod context;
 mod execution;
+pub(crate) mod indexes;
 mod ranges;
 pub(crate) mod replication;
 mod watches;
@@ -24,6 +25,7 @@ use keyval_control::dictionary::Shard;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::ChainFrame;
+use keyval_messages::client::Reply;
 use keyval_messages::ownership::Chain;
 use keyval_messages::watches::WatchHandover;
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
@@ -122,6 +124,7 @@ impl ShardReplica {
     /// Adds a fragment that has come from another worker to this store's accounts.
     pub fn enter_store(&mut self, ctx: &mut Context) {
         self.replication.enter_store(ctx);
+        ctx.shared.indexes.may_lack_ranges = true;
         self.for_each_range(|range| range.execution.update_memory_use(range.replication, ctx.shared));
     }
 
@@ -265,6 +268,11 @@ impl RangeMut<'_> {
             self.execution.forget_last_reply(ctx);
         }
         is_left
+    }
+
+    /// Sends a reply that may reflect any write so far, once those are clean (guard G11). The caller must have the shard settled.
+    pub fn reply_when_clean(&mut self, to: ReplyTo, reply: Reply, ctx: &mut Context) {
+        self.execution.reply_when_clean(self.replication, to, reply, ctx);
     }
 
     /// Whether this replica can evict keys now.

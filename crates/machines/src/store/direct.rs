@@ -242,6 +242,9 @@ impl Store {
     /// Whether fast-path commands have left work, such as writes to forward. The store must then get an input, at least
     /// [`Input::Timer`](super::Input::Timer).
     pub fn is_unsettled(&self) -> bool {
-        !self.touched.is_empty() || self.shared.memory.is_due() || self.shared.replies.is_sweep_due()
+        !self.touched.is_empty()
+            || self.shared.indexes.queued() > 0
+            || self.shared.memory.is_due()
+            || self.shared.replies.is_sweep_due()
     }
 }

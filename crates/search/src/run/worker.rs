@@ -87,6 +87,7 @@ impl QueryRun {
                     && bound <= collector.rank_limit()
                     && slot.record.expires_at > now
                     && let Some(partition) = view.partition(slot)
+                    && source.includes(partition, &slot.key)
                 {
                     let document = OnceCell::new();
                     let lazy = || document.get_or_init(|| source.document(partition, &slot.key)).as_deref();

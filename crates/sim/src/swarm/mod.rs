@@ -187,6 +187,9 @@ fn run(seed: u64, plan: &Plan, world: &mut World, nemesis: &mut Nemesis, options
     if world.checkers.violation().is_none() && plan.has_groups {
         moves::await_settled(world);
     }
+    if world.checkers.violation().is_none() {
+        recovery::finish_searches(world);
+    }
     if world.checkers.violation().is_none() && world.job_queue.is_used() {
         recovery::drain_job_queue(world);
     }
@@ -255,6 +258,10 @@ fn start_workloads(seed: u64, plan: &Plan, spans: bool, world: &mut World, nemes
     if plan.has_pipelines {
         world.start_pipelines();
         nemesis.aim_at_pipelines(only);
+    }
+    // Evictions would take the indexed keys away.
+    if options.clients > 0 && !plan.has_pressure && one_in(2, seed ^ 0x5EA2) {
+        world.start_searches();
     }
     if plan.changes_spread {
         nemesis.aim_at_regroups(only);

@@ -160,6 +160,18 @@ pub(super) fn check_writable(world: &mut World) {
     }
 }
 
+/// Checks that searches succeed in a healed mesh, and stops them.
+pub(super) fn finish_searches(world: &mut World) {
+    if let Some(before) = world.completed_searches()
+        && !world.until_each(POLL_INTERVAL, HEALED_WITHIN, |world| world.completed_searches() > Some(before))
+    {
+        let now = world.now();
+        world.checkers.violate(now, "search", "no search succeeds after the faults have ended".into());
+    }
+    world.stop_searches();
+    world.until_each(POLL_INTERVAL, HEALED_WITHIN, |world| !world.is_searching());
+}
+
 /// Retries a command until it succeeds, with a `FLUSHALL` after each failure. Returns the last outcome on timeout.
 fn retry_with_flush(world: &mut World, command: &[&str]) -> Result<(), String> {
     let until = world.now() + HEALED_WITHIN;

@@ -72,6 +72,8 @@ pub(super) enum Event {
     Backup,
     /// A client lists the untouched keys.
     ListKeys,
+    /// The clients of the search index act.
+    Searcher,
     /// The client of the caches sends its next command, and their operator may change a memory rule.
     Pressure,
     /// A blocked client cancels the requests that still wait in its node's router. The last field is the client's id.
@@ -110,6 +112,7 @@ impl Event {
             | Self::ExtraRound
             | Self::Backup
             | Self::ListKeys
+            | Self::Searcher
             | Self::Pressure
             | Self::Pipeline(..)
             | Self::Producer
@@ -207,6 +210,7 @@ impl World {
             Event::ExtraRound => self.on_extra_round(),
             Event::Pipeline(round, pipeline) => self.on_pipeline_due(round, *pipeline),
             Event::Backup => self.on_backup(),
+            Event::Searcher => self.on_searcher(),
             Event::ListKeys => self.on_list_keys(),
             Event::Pressure => self.on_pressure(),
             Event::Producer => self.on_producer(),

@@ -18,6 +18,7 @@ mod pipelines;
 mod pressure;
 mod requests;
 mod rounds;
+mod search;
 mod shards;
 mod tellers;
 mod watch;
@@ -108,6 +109,8 @@ pub struct World {
     next_affinity: Option<Time>,
     /// The caches that put the mesh under memory pressure, and the checks of eviction.
     pressure: pressure::Pressure,
+    /// The clients that write and search indexed keys.
+    searches: search::Searches,
     /// The string and collection keys that the clients currently use. They rotate, so that each history stays short.
     eras: KeyRotation,
     /// The scheduled events, and the current simulation time.
@@ -171,6 +174,7 @@ impl World {
             groups: groups::Groups::default(),
             next_affinity: None,
             pressure: pressure::Pressure::default(),
+            searches: search::Searches::default(),
             eras: KeyRotation::default(),
             queue: Queue::default(),
             names: BTreeMap::new(),

@@ -249,6 +249,7 @@ impl World {
                 self.on_untouched_outcome(first, &outcome);
                 self.on_listing_outcome(first, &outcome);
                 self.on_probe_outcome(first, &outcome);
+                self.on_search_outcome(first, &outcome);
                 self.on_cache_outcome(first, &outcome);
                 self.on_backup_outcome(first, &news, &outcome);
             }

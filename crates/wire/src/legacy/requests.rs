@@ -116,7 +116,8 @@ fn header_of(operation: RangeOperation, command: &[Bytes]) -> Vec<Bytes> {
         RangeOperation::Participant(payload) => vec![REQUEST_NAME.into(), payload],
         RangeOperation::Aged { is_first } => vec!["AGED".into(), if is_first { "first" } else { "again" }.into()],
         RangeOperation::ListMoving { cursor, count } => vec!["MOVING".into(), decimal(cursor), decimal(count)],
-        // Only the adapters of the released types see these two forms.
+        // Only the adapters of the released types see these three forms.
+        RangeOperation::Search(payload) => vec!["SEARCH".into(), payload],
         RangeOperation::ReadMoving { groups } => vec!["READMOVING".into(), decimal(groups)],
         RangeOperation::Batch(kind, payload) => vec!["BATCH".into(), decimal(kind as u8), payload],
         RangeOperation::KeyCount => vec!["KEYCOUNT".into()],
@@ -174,6 +175,7 @@ fn operation_of(words: &[Bytes]) -> Option<(RangeOperation, usize)> {
             Some((RangeOperation::Batch(*BatchKind::ALL.get(parse::<usize>(kind)?)?, payload.clone()), 3))
         }
         (b"READMOVING", [groups, ..]) => Some((RangeOperation::ReadMoving { groups: parse(groups)? }, 2)),
+        (b"SEARCH", [payload]) => Some((RangeOperation::Search(payload.clone()), 2)),
         (b"KEYCOUNT", []) => Some((RangeOperation::KeyCount, 1)),
         (b"PULL", keys) => Some((RangeOperation::Pull(keys.to_vec()), words.len())),
         (b"COUNTSLOTS", [ranges]) => {

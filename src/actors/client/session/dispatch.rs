@@ -4,7 +4,7 @@ use actix::{AsyncContext, Context};
 use bytes::Bytes;
 use keyval_commands::connection::{self as connection_commands, Need};
 use keyval_commands::server::runs_alone;
-use keyval_commands::{Flags, Route, Spec, Work, acl, admit, sentinel};
+use keyval_commands::{Flags, Route, Spec, Work, acl, admit, is_search, sentinel};
 use keyval_engine::commands::scripting::time_reply;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_resp as resp;
@@ -44,6 +44,7 @@ impl Session {
         {
             return self.refuse(&arguments, refusal);
         }
+        let Some(arguments) = self.drop_flushed_indexes(spec, arguments, context) else { return };
         let Some(arguments) = self.order_messages(spec, arguments, context) else { return };
         let arguments = match spec.work {
             Work::Data(_, command) if command.work.is_compound => self.prepare_script(command, arguments, context),
@@ -72,6 +73,7 @@ impl Session {
                 self.on_data(spec, may_lack_keys || matches!(route, Route::Every(_) | Route::Scan), arguments);
             }
             Work::Walk(_) => self.on_data(spec, true, arguments),
+            Work::Connection(_) if is_search(spec) => self.on_search(arguments, context),
             Work::Connection(_) if acl::login_name(spec, &arguments).is_some() => {
                 self.on_login(spec, arguments, context)
             }

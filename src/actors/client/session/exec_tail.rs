@@ -13,7 +13,7 @@ use keyval_commands::client_control::{Action, ReplyMode};
 use keyval_commands::connection::{self, CommandOutcome};
 use keyval_commands::pubsub::{Command, Subscriptions, encode_push};
 use keyval_commands::transaction::Remainder;
-use keyval_commands::{Spec, Work};
+use keyval_commands::{Spec, Work, is_search};
 use keyval_machines::broker::{Effect, Push};
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
@@ -100,6 +100,10 @@ impl Session {
                 Work::PubSub(Command::Tracking) => {
                     tail.is_unconfirmed = true;
                     self.apply_tracking(&arguments).err().unwrap_or_else(Reply::ok)
+                }
+                _ if is_search(spec) => {
+                    let reply = self.start_search(arguments);
+                    return Some(Box::pin(async move { Some(reply.await) }));
                 }
                 _ if spec.name == "config|set" => return Some(self.configure_queued(spec, &arguments)),
                 _ => self.run_locally(spec, &arguments),

@@ -26,6 +26,7 @@ use super::connection::Connection;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::acl_actions::AclCommand;
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::clients::Client;
 use crate::actors::state::messages::UsersChanged;
 use crate::actors::state::node::Node;
 use crate::actors::state::users::{FAILED_LOGIN_DELAY, Knowledge};
@@ -65,6 +66,10 @@ impl Login {
     #[inline(always)]
     pub fn allows(&self, call: Call<'_>, database: Database) -> bool {
         self.restrictions.as_ref().is_none_or(|restrictions| restrictions.allows(call, database))
+    }
+
+    pub fn user(&self) -> Arc<User> {
+        self.user.clone()
     }
 
     /// Whether the user may do everything.
@@ -275,13 +280,24 @@ impl Session {
         self.log_refusal(Refusal::new(reason, context, object, self.connection.state.user_name()));
     }
 
-    fn log_refusal(&self, refusal: Refusal) {
-        let wall_ms = self.node.now().wall_ms;
-        self.connection.record_activity(&self.client, wall_ms);
-        let client = self.client.describe(wall_ms);
-        *lock(&self.node.activity.acl_denials).entry(refusal.reason).or_default() += 1;
-        lock(&self.node.users.log).record(refusal, client.trim_end().into(), wall_ms);
+    /// Lets a command in the background record that the user lacks access to a key.
+    pub(super) fn key_denial_logger(&self) -> impl Fn(&[u8]) + use<> {
+        let node = self.node.clone();
+        let client = self.client.clone();
+        let user = Bytes::copy_from_slice(self.connection.state.user_name());
+        move |key| record_refusal(&node, &client, Refusal::new("key", "toplevel", key, &user))
     }
+
+    fn log_refusal(&self, refusal: Refusal) {
+        self.connection.record_activity(&self.client, self.node.now().wall_ms);
+        record_refusal(&self.node, &self.client, refusal);
+    }
+}
+
+fn record_refusal(node: &Node, client: &Client, refusal: Refusal) {
+    let wall_ms = node.now().wall_ms;
+    *lock(&node.activity.acl_denials).entry(refusal.reason).or_default() += 1;
+    lock(&node.users.log).record(refusal, client.describe(wall_ms).trim_end().into(), wall_ms);
 }
 
 /// Waits until the node knows the current users, or until the deadline.

@@ -29,6 +29,7 @@ mod read_ahead;
 mod reading;
 mod reply_cache;
 mod scripting;
+mod search;
 mod server;
 mod statistics;
 mod steps;

@@ -9,6 +9,7 @@ mod mesh;
 mod output;
 mod process;
 mod scopes;
+mod search;
 mod transactions;
 
 use std::fmt;
@@ -40,6 +41,7 @@ impl Collector for NodeCollector {
         transactions::encode(out, node)?;
         groups::encode(out, node)?;
         scopes::encode(out, node)?;
+        search::encode(out, node)?;
         backups::encode(out, node)?;
         mesh::encode(out, node, &facts)
     }

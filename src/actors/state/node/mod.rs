@@ -35,6 +35,7 @@ use crate::actors::state::addresses::{Actors, GatewayAddress, for_client};
 use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
 use crate::actors::state::clients::Clients;
 use crate::actors::state::connections::ConnectionTable;
+use crate::actors::state::cursors::Cursors;
 use crate::actors::state::groups::NodeGroups;
 use crate::actors::state::health::Health;
 use crate::actors::state::large_keys::LargeKeys;
@@ -77,6 +78,7 @@ pub struct Node {
     pub clients: Clients,
     pub users: NodeUsers,
     pub scripts: NodeScripts,
+    pub cursors: Mutex<Cursors>,
     pub pubsub: Arc<PubSub>,
     pub sentinel: SentinelQueries,
     pub server: ServerState,
@@ -118,6 +120,7 @@ impl Node {
         let workers = settings.workers();
         Self {
             scripts: NodeScripts::default(),
+            cursors: Mutex::default(),
             pubsub: Arc::new(PubSub::new(me.id, settings.client.output_limit)),
             sentinel: SentinelQueries::default(),
             server: ServerState::new(&settings, environment.now()),

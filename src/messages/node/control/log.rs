@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup_change::BackupChange;
 use super::group_change::GroupChange;
+use super::index_change::IndexChange;
 use super::regroup::Regroup;
 use crate::events::Observations;
 use crate::ownership::Command;
@@ -24,6 +25,8 @@ pub enum Proposal {
     Regroup(Regroup),
     /// Records how many workers these drones have. Needs feature level 10.
     Workers(Vec<(NodeId, u16)>),
+    /// Changes the search indexes. Needs feature level 10.
+    Indexes(IndexChange),
 }
 
 impl Proposal {

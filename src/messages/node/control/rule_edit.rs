@@ -54,7 +54,7 @@ pub enum Scope {
     Group(RangeId),
 }
 
-mod database_number {
+pub(super) mod database_number {
     use keyval_types::Database;
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};

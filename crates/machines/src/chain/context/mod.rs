@@ -14,6 +14,7 @@ use super::execution::{
     Cascades, Cleared, CommitLeases, ExpiryScheduler, GroupView, KeyTimes, Listeners, Memory, ScriptState,
     TransactionCounters, Watches,
 };
+use super::indexes::Indexes;
 use super::replication::replies::SharedReplies;
 use super::replication::{ArchiveQueue, Budget, ExtendedBacklogs, HeldLeases, ReplicaReads, Window};
 use crate::large_transfers::LargeTransfers;
@@ -120,6 +121,8 @@ pub struct StoreContext {
     pub(crate) replies: SharedReplies,
     /// The pub/sub subscribers and tracking clients that must be told of writes.
     pub(crate) listeners: Listeners,
+    /// The search indexes of all ranges.
+    pub(crate) indexes: Indexes,
     /// The state of running scripts.
     pub scripts: ScriptState,
     /// The ranges' timers.
@@ -168,6 +171,7 @@ impl StoreContext {
             key_times: KeyTimes::default(),
             replies: SharedReplies::default(),
             listeners: Listeners::default(),
+            indexes: Indexes::default(),
             scripts: ScriptState::default(),
             alarms: Alarms::default(),
             settling: Vec::new(),
@@ -185,6 +189,7 @@ impl StoreContext {
             self.cleared = Cleared::default();
         }
         self.groups = GroupView::new(dictionary);
+        self.indexes.adopt(dictionary);
         self.replica_reads.adopt(now, &dictionary.settings);
         self.leases.invalidate_caches();
     }

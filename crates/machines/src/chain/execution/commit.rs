@@ -1,5 +1,5 @@
 //! The commit hook. Every write passes through here on every replica, and from here to the memory accounting, the watched and tracked
-//! keys, and the blocked clients.
+//! keys, the blocked clients and the search indexes.
 
 use keyval_engine::commands::Outbox;
 use keyval_engine::keyspace::Keyspace;
@@ -51,6 +51,9 @@ impl Execution {
         if let Some(waiters) = &mut self.waiters {
             waiters.note_write(write);
         }
+        if ctx.shared.indexes.is_active() {
+            ctx.shared.indexes.note_write(self.range, write);
+        }
         self.times.note_write(write, replication.is_head(), ctx);
     }
 
@@ -75,6 +78,7 @@ impl Execution {
             || !ctx.shared.watches.is_empty()
             || self.waiters.is_some()
             || ctx.shared.key_times.is_active()
+            || ctx.shared.indexes.is_active()
             || ctx.shared.listeners.has_trackers()
     }
 

@@ -359,7 +359,7 @@ impl Execution {
             let is_fenced = invocation.request.is_some_and(|pending| !pending.request.spans_shard);
             return (is_fenced && self.fence().will_relocate(invocation, ctx)).then_some(admission);
         }
-        if invocation.writes && replication.writes_wait(ctx) {
+        if invocation.writes && (replication.writes_wait(ctx) || self.waits_for_indexes(invocation, ctx.shared)) {
             return None;
         }
         // A script that has finished on its own thread was admitted when it began.
@@ -370,6 +370,15 @@ impl Execution {
             return None;
         }
         Some(Admission { may_reply, is_unreplicated: may_reply && replication.is_unreplicated(ctx) })
+    }
+
+    /// Whether a write may add to the queues of the search indexes, and must wait until those are shorter.
+    #[inline(always)]
+    fn waits_for_indexes(&self, invocation: &Invocation<'_>, shared: &StoreContext) -> bool {
+        let is_indexed = |call: Call<'_>| call.keys().any(|key| shared.indexes.covers(self.range, key));
+        shared.indexes.holds_writes
+            && !shared.scripts.has_finished()
+            && matches!(invocation.operation, Operation::Data(call, _) if invocation.is_compound() || is_indexed(call))
     }
 
     /// Runs the command, and leaves its changes in the store's change log.

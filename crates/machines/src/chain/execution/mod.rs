@@ -324,6 +324,7 @@ impl Execution {
     pub fn leave_store(&mut self, replication: &Replication, ctx: &mut Context) {
         self.abandon(replication, ctx);
         self.release_memory(ctx.shared);
+        ctx.shared.indexes.reset(self.range);
         self.expiry_turn = None;
         self.sweep = Sweep::default();
     }
@@ -332,6 +333,7 @@ impl Execution {
     pub fn free(mut self, ctx: &mut Context) {
         assert!(self.queue.is_empty(), "{}: freed while clients wait", self.range);
         self.release_memory(ctx.shared);
+        ctx.shared.indexes.reset(self.range);
         ctx.shared.garbage.add_keyspace(self.keyspace);
     }
 

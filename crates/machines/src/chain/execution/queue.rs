@@ -20,6 +20,7 @@ use crate::chain::execution::request::RequestKind;
 use crate::chain::ranges::Siblings;
 use crate::chain::replication::Replication;
 use keyval_faults::planted::{self, Bug};
+use keyval_messages::client::Reply;
 use keyval_messages::request::{NotApplied, Outcome, RangeRequest};
 use keyval_messages::response::Response;
 use keyval_types::{Epoch, Instant, NodeId, Sequence, prefetch};
@@ -362,6 +363,15 @@ impl Execution {
         let is_waiting =
             !replication.is_clean() || self.is_lent() || archive.is_full(limits) || memory.is_waiting_for_spread();
         Some(large_transfers.until_in(replication.chain())).filter(|until| is_waiting && now < *until)
+    }
+
+    /// Queues the reply to a read that has run outside the range. Without room for it, the router sends the read again.
+    pub fn reply_when_clean(&mut self, replication: &Replication, to: ReplyTo, reply: Reply, ctx: &mut Context) {
+        if !self.queue.has_room(ctx) {
+            return ctx.answer(to.ticket, to.place, Outcome::NotApplied(NotApplied::Busy));
+        }
+        let to = ReplyTo { since: ctx.instant(), ..to };
+        self.queue.wait(to, reply.into(), replication.applied().sequence, ReplyKind::Read, ctx);
     }
 
     /// Sends the waiting replies whose writes are on all replicas, if the leases are valid.

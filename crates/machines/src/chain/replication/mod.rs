@@ -488,6 +488,7 @@ impl Replication {
     fn drop_copy(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
         for range in self.ranges.ranges() {
             discard(dataset.keyspace_mut(*range), ctx);
+            ctx.shared.indexes.reset(*range);
         }
         self.ranges.values_mut().iter_mut().for_each(|log| log.begin_at(Stamp::default()));
         self.inexact = None;

@@ -44,9 +44,9 @@ const MOVE_DELAYS: u32 = 40;
 
 /// The name of each group, and the patterns that it may get. A pattern that ends with `*` is a prefix.
 const GROUPS: [(&str, &[&str]); 3] = [
-    ("first", &["kept:a:*", "key:1*", "key:0", "counter:1*", "queue:a", "bank:a:*", "bank:b:*", "pipe:a:*"]),
-    ("second", &["kept:b:*", "key:2*", "key:3", "object:*", "queue:b", "bank:c:*", "pipe:b:*"]),
-    ("third", &["kept:c:*", "key:4", "key:5", "counter:0", "counter:2*", "other:*", "pipe:c:*"]),
+    ("first", &["kept:a:*", "key:1*", "key:0", "counter:1*", "queue:a", "bank:a:*", "bank:b:*", "pipe:a:*", "doc:a:*"]),
+    ("second", &["kept:b:*", "key:2*", "key:3", "object:*", "queue:b", "bank:c:*", "pipe:b:*", "doc:b:*"]),
+    ("third", &["kept:c:*", "key:4", "key:5", "counter:0", "counter:2*", "other:*", "pipe:c:*", "doc:c:*"]),
 ];
 
 /// What a run knows about its key groups.

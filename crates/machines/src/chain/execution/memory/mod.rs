@@ -6,7 +6,7 @@
 //! `store::eviction` has the arbiter and frees memory. Below feature level 9, heads know only which nodes are full, from `heartbeat`,
 //! and evict as much as they add (`debt`).
 //!
-//! Keys and values count toward a limit, with the pages that hold them. Temporary memory does not: backlogs (at most an eighth of
+//! Keys and values count toward a limit, with the pages that hold them, and search indexes toward `memory.max`. Temporary memory does not: backlogs (at most an eighth of
 //! `memory.max`), copies and elements that are being freed, the records of transactions, and connection buffers.
 
 mod account;
@@ -41,6 +41,8 @@ const ROOM_LEVEL: u16 = 980;
 pub(crate) struct Memory {
     /// Bytes of keys and values, with the pages that hold them.
     held: usize,
+    /// The part of `held` that the search indexes take.
+    index_bytes: usize,
     /// Whether a change in size concerns more than `held`.
     is_tracking: bool,
     /// False only if every range may grow.
@@ -133,6 +135,7 @@ impl Memory {
             self.awaits_allowance = false;
         }
         self.accounts.iter_mut().for_each(Account::clear);
+        self.charge_node(0, self.index_bytes);
         // The next group in the same range must not inherit a count.
         self.evicted.retain(|scope, _| {
             matches!(scope, Scope::Database(_)) || policies.groups_with_rules().any(|group| group == *scope)
@@ -253,6 +256,22 @@ impl Memory {
             self.is_due |= !self.awaits_allowance && account.is_report_due();
             self.is_restricted |= account.pressure() != Pressure::Open;
         }
+    }
+
+    /// Records the size of the search indexes.
+    pub fn set_index_bytes(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.index_bytes, bytes);
+        self.held = self.held + bytes - before;
+        self.charge_node(before, bytes);
+    }
+
+    /// Charges memory that belongs to no range to `memory.max`.
+    fn charge_node(&mut self, before: usize, after: usize) {
+        let Some(account) = self.accounts.first_mut().filter(|account| account.quota() == Quota::Node) else { return };
+        let [before, after] = [before, after].map(|bytes| Usage { bytes, has_candidates: false });
+        account.charge(before, after);
+        self.is_due |= !self.awaits_allowance && account.is_report_due();
+        self.is_restricted |= account.pressure() != Pressure::Open;
     }
 
     /// The highest memory use among a shard's serving replicas, in thousandths of the limit, and the node that has it.

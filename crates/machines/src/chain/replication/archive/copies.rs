@@ -52,6 +52,7 @@ impl Replication {
         for (range, archived, keyspace) in copies {
             discard(dataset.keyspace_mut(range), ctx);
             *dataset.keyspace_mut(range) = keyspace;
+            ctx.shared.indexes.reset(range);
             self.ranges[range].begin_at(archived.applied);
             self.rearchive(dataset, range, ctx);
         }

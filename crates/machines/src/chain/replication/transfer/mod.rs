@@ -288,6 +288,10 @@ impl Replication {
     fn finish_records(&mut self, range: RangeId, complete: Option<Stamp>, ctx: &mut Context) {
         if let Some(stamp) = complete {
             self.ranges[range].begin_at(stamp);
+            // The range is indexed while the later ones arrive.
+            if !planted::is(Bug::CopyNotIndexed) {
+                ctx.shared.indexes.reset(range);
+            }
         }
         let is_last = complete.is_some() && self.ranges().last() == Some(&range);
         if is_last {
@@ -345,6 +349,7 @@ impl Replication {
             let mut last = previous;
             for (stamp, target, write) in writes.entries_after(previous, self.id) {
                 apply_changes(dataset.keyspace_mut(target.range), write, ctx);
+                ctx.shared.indexes.note_write(target.range, write);
                 write.changes().for_each(|change| self.archive_change(target.range, change, ctx));
                 self.note_entry(std::mem::replace(&mut last, stamp), stamp, target, ctx);
             }

@@ -1,0 +1,165 @@
+//! Runs the `FT.*` commands for a session, which is suspended meanwhile.
+//!
+//! `definitions` has the commander change the indexes, `queries` asks the heads, and `cursors` keeps the rows of an aggregation.
+
+mod cursors;
+pub mod definitions;
+mod queries;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix::Addr;
+use bytes::Bytes;
+use keyval_acl::{KeyAccess, User};
+use keyval_commands::errors;
+use keyval_control::dictionary::Dictionary;
+use keyval_control::indexes::{IndexEdit, OUTDATED, StoredIndex};
+use keyval_engine::documents::{is_valid_path, parse_definition};
+use keyval_machines::search::protocol::QueryText;
+use keyval_machines::search::to_reply;
+use keyval_messages::client::Reply;
+use keyval_search::{Command, Definition, Error, Protocol};
+use keyval_types::{Database, FeatureLevel};
+
+use super::router::Router;
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::node::Node;
+
+/// How often a command starts over because other clients keep altering its index.
+const MAX_TRIES: usize = 16;
+
+/// The client for which a command runs.
+pub struct Searcher {
+    pub node: Arc<Node>,
+    pub router: Addr<Router>,
+    pub client: u64,
+    pub database: Database,
+    pub protocol: Protocol,
+    pub user_name: Bytes,
+    pub user: Arc<User>,
+    /// Records in `ACL LOG` that the user lacks access to the keys with this prefix.
+    pub log_denial: Rc<dyn Fn(&[u8])>,
+}
+
+/// An index that the client may use.
+struct OpenIndex {
+    stored: Arc<StoredIndex>,
+    definition: Arc<Definition>,
+}
+
+fn refusal(error: &Error) -> Reply {
+    Reply::error(error.to_string())
+}
+
+/// The error that makes a command look its index up again.
+fn outdated() -> Reply {
+    Reply::error(OUTDATED)
+}
+
+impl Searcher {
+    /// Runs a command, and returns its reply.
+    pub async fn run(&self, arguments: &[Bytes]) -> Reply {
+        let command = match Command::parse(&arguments[0], &arguments[1..]) {
+            Ok(command) => command,
+            Err(error) => return refusal(&error),
+        };
+        for _ in 0..MAX_TRIES {
+            match self.try_once(command).await {
+                Err(error) if error == outdated() => definitions::catch_up(&self.node).await,
+                Ok(reply) | Err(reply) => return reply,
+            }
+        }
+        outdated()
+    }
+
+    async fn try_once(&self, command: Command<'_>) -> Result<Reply, Reply> {
+        let level = self.dictionary()?.require_feature_level(FeatureLevel::SEARCH);
+        level.map_err(|why| Reply::error(format!("ERR search {why}")))?;
+        let edit = match command {
+            Command::List => return self.list().await,
+            Command::Info { index } => return self.info(index).await,
+            Command::Query { kind, index, arguments } => {
+                let index = self.open(index, KeyAccess::READ, Error::no_such_index(index)).await?;
+                return self.answer_query(&index, QueryText { kind, arguments: arguments.to_vec() }).await;
+            }
+            Command::ReadCursor { cursor, count, .. } => return self.read_cursor(cursor, count),
+            Command::DeleteCursor { cursor, .. } => return self.delete_cursor(cursor),
+            Command::Create { arguments } => {
+                let definition = parse_definition(arguments).map_err(|error| refusal(&error))?;
+                self.check_access(&definition, KeyAccess::READ)?;
+                IndexEdit::Create(definition.to_arguments())
+            }
+            Command::Alter { index, arguments } => {
+                let index = self.open(index, KeyAccess::READ, Error::UnknownIndex).await?;
+                let altered = index.definition.alter(arguments, &is_valid_path).map_err(|error| refusal(&error))?;
+                IndexEdit::Alter(index.stored.id, altered.to_arguments())
+            }
+            Command::Drop { index, delete_documents } => {
+                let access = if delete_documents { KeyAccess::FULL } else { KeyAccess::READ };
+                let index = self.open(index, access, Error::UnknownIndexToDrop).await?;
+                if delete_documents {
+                    self.delete_documents(&index).await?;
+                }
+                IndexEdit::Drop(index.stored.id)
+            }
+            Command::SetAlias { alias, index, replace } => {
+                let index = self.open(index, KeyAccess::READ, Error::UnknownIndex).await?;
+                self.check_alias(alias)?;
+                IndexEdit::SetAlias { alias: Bytes::copy_from_slice(alias), index: index.stored.id, replaces: replace }
+            }
+            Command::DeleteAlias { alias } => {
+                self.check_alias(alias)?;
+                IndexEdit::DeleteAlias(Bytes::copy_from_slice(alias))
+            }
+        };
+        definitions::commit(&self.node, self.database, edit).await.map(|()| Reply::ok())
+    }
+
+    fn dictionary(&self) -> Result<Arc<Dictionary>, Reply> {
+        self.node.adopted().map(|published| published.dictionary.clone()).ok_or_else(errors::joining)
+    }
+
+    fn find(&self, name: &[u8], access: KeyAccess) -> Result<Option<OpenIndex>, Reply> {
+        let Some(stored) = self.dictionary()?.indexes().find(self.database, name).cloned() else { return Ok(None) };
+        let definition = parse_definition(&stored.arguments).map_err(|error| refusal(&error))?;
+        self.check_access(&definition, access)?;
+        Ok(Some(OpenIndex { stored, definition: Arc::new(definition) }))
+    }
+
+    /// Fails with `missing` only if the commander does not know the name either.
+    async fn open(&self, name: &[u8], access: KeyAccess, missing: Error) -> Result<OpenIndex, Reply> {
+        if let Some(index) = self.find(name, access)? {
+            return Ok(index);
+        }
+        definitions::catch_up(&self.node).await;
+        self.find(name, access)?.ok_or_else(|| refusal(&missing))
+    }
+
+    /// A user may change only the aliases of indexes that it may read.
+    fn check_alias(&self, alias: &[u8]) -> Result<(), Reply> {
+        self.find(alias, KeyAccess::READ).map(drop)
+    }
+
+    fn check_access(&self, definition: &Definition, access: KeyAccess) -> Result<(), Reply> {
+        let selectors = || self.user.selectors().filter(|selector| selector.allows_database(self.database));
+        let is_denied = |prefix: &&Bytes| !selectors().any(|selector| selector.allows_prefix(prefix, access));
+        let Some(prefix) = definition.prefixes().iter().find(is_denied) else { return Ok(()) };
+        (self.log_denial)(prefix);
+        Err(Reply::error("NOPERM User does not have the required permissions to query the index"))
+    }
+
+    async fn list(&self) -> Result<Reply, Reply> {
+        definitions::catch_up(&self.node).await;
+        let dictionary = self.dictionary()?;
+        let own = dictionary.indexes().iter().filter(|(database, _)| *database == self.database);
+        Ok(Reply::Set(own.map(|(_, index)| Reply::Bulk(index.name())).collect()))
+    }
+
+    async fn info(&self, name: &[u8]) -> Result<Reply, Reply> {
+        let index = self.open(name, KeyAccess::READ, Error::UnknownIndex).await?;
+        let mut statistics = self.ask_heads(&index, None).await?.statistics;
+        statistics.cursors = lock(&self.node.cursors).count(index.stored.id) as u64;
+        Ok(to_reply(index.definition.info(&statistics, self.protocol)))
+    }
+}

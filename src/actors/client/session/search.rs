@@ -1,0 +1,80 @@
+//! The session's part of search: it starts an `FT.*` command once the earlier commands are answered, and drops the indexes for a flush.
+
+use std::rc::Rc;
+
+use actix::Context;
+use bytes::Bytes;
+use keyval_commands::Spec;
+use keyval_control::indexes::IndexEdit;
+use keyval_engine::commands::{Args, arg_list, flush};
+use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_resp::Protocol;
+use keyval_types::Database;
+
+use super::Session;
+use super::scripting::{Resume, Suspension};
+use crate::actors::client::search::{Searcher, definitions};
+
+impl Session {
+    pub(super) fn on_search(&mut self, arguments: CommandArgsVec, context: &mut Context<Self>) {
+        if !self.pipeline.batch.is_done() {
+            self.suspension = Suspension::AfterBatch(Box::new(arguments));
+            return;
+        }
+        let reply = self.start_search(arguments);
+        self.suspend(async { Resume::Reply(reply.await) }, context);
+    }
+
+    /// The reply to a search command.
+    pub(super) fn start_search(&self, arguments: CommandArgsVec) -> impl Future<Output = Reply> + use<> {
+        let searcher = Searcher {
+            node: self.node.clone(),
+            router: self.router.clone(),
+            client: self.client.id,
+            database: self.connection.database(),
+            protocol: match self.connection.protocol() {
+                Protocol::Resp2 => keyval_search::Protocol::Resp2,
+                Protocol::Resp3 => keyval_search::Protocol::Resp3,
+            },
+            user_name: Bytes::copy_from_slice(self.connection.state.user_name()),
+            user: self.login.user(),
+            log_denial: Rc::new(self.key_denial_logger()),
+        };
+        async move { searcher.run(&arguments).await }
+    }
+
+    /// Returns the arguments if the command may start. As in Redis, a flush drops the indexes of its databases, which it does first.
+    #[inline]
+    pub(super) fn drop_flushed_indexes(
+        &mut self,
+        spec: &Spec,
+        arguments: CommandArgsVec,
+        context: &mut Context<Self>,
+    ) -> Option<CommandArgsVec> {
+        let is_flush =
+            matches!(spec.name, "flushall" | "flushdb") && !self.transaction.is_open() && !self.has_caught_up;
+        let Some(dictionary) = self.connection.dictionary().filter(|_| is_flush) else { return Some(arguments) };
+        let is_flushed = |database: &Database| spec.name == "flushall" || *database == self.connection.database();
+        let mut databases: Vec<_> =
+            dictionary.indexes().iter().map(|(database, _)| database).filter(is_flushed).collect();
+        databases.dedup();
+        if databases.is_empty() || flush::check_options(Args(&arg_list(&arguments))).is_err() {
+            return Some(arguments);
+        }
+        if !self.pipeline.batch.is_done() {
+            self.suspension = Suspension::AfterBatch(Box::new(arguments));
+            return None;
+        }
+        let node = self.node.clone();
+        let dropped = async move {
+            for database in databases {
+                if let Err(error) = definitions::commit(&node, database, IndexEdit::DropAll).await {
+                    return Resume::Reply(error);
+                }
+            }
+            Resume::CaughtUp(arguments)
+        };
+        self.suspend(dropped, context);
+        None
+    }
+}
