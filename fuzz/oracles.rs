@@ -123,6 +123,13 @@ pub fn dump_payloads(data: &[u8]) {
     }
 }
 
+/// No query, expression, document or definition makes the search library panic. The first byte chooses among them.
+pub fn search(data: &[u8]) {
+    use keyval_search::fuzz::{definition, document, expression, query};
+    let Some((choice, input)) = data.split_first() else { return };
+    [query, expression, document, definition][usize::from(*choice) % 4](input);
+}
+
 /// Any path and any value leave a document the same in each stored form, and one that `RESTORE` accepts. The first line is the
 /// path after `$`, and the rest is the value, which is also read as the CBOR of a dump.
 pub fn json_commands(data: &[u8]) {

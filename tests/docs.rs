@@ -19,7 +19,7 @@ const COMMON_OPTIONS: [&str; 11] =
     ["--at", "--json", "--user", "--password", "--tls", "--tls-name", "--cacert", "--cert", "--key", "-h,", "-V,"];
 
 /// The groups of `COMMAND DOCS` and their headings, in the order of the page.
-const COMMAND_GROUPS: [(&str, &str); 20] = [
+const COMMAND_GROUPS: [(&str, &str); 21] = [
     ("string", "Strings"),
     ("hash", "Hashes"),
     ("list", "Lists"),
@@ -31,6 +31,7 @@ const COMMAND_GROUPS: [(&str, &str); 20] = [
     ("geo", "Geo"),
     ("json", "JSON"),
     ("bloom", "Bloom filters"),
+    ("search", "Search"),
     ("generic", "Keys"),
     ("transactions", "Transactions"),
     ("scripting", "Scripts"),

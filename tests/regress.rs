@@ -45,6 +45,11 @@ fn dump_payloads() {
 }
 
 #[test]
+fn search() {
+    play(oracles::search, "search", 500, 40);
+}
+
+#[test]
 fn json_commands() {
     play(oracles::json_commands, "json_commands", 500, 40);
 }

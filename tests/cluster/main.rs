@@ -76,6 +76,7 @@ mod ruler;
 mod s3;
 mod script_errors;
 mod scripts;
+mod search;
 mod security;
 mod sentinel;
 mod shards;

@@ -51,9 +51,10 @@ fn info(server: &mut dyn Speaker, name: &str) -> Option<String> {
 #[test]
 fn command_info_agrees_with_valkey() {
     let Some(valkey) = Valkey::start() else { return };
-    // Valkey has SENTINEL only in its Sentinel mode, and JSON and Bloom filters only with modules.
+    // Valkey has SENTINEL only in its Sentinel mode, and JSON, Bloom filters and search only with modules.
     let is_in_valkey = |spec: &&Spec| {
-        !matches!(spec.group, "mesh" | "sentinel" | "json" | "bloom") && spec.name != "client|maint_notifications"
+        !matches!(spec.group, "mesh" | "sentinel" | "json" | "bloom" | "search")
+            && spec.name != "client|maint_notifications"
     };
     assert_same_info(
         valkey,

@@ -32,12 +32,12 @@ fn shared_commands() -> impl Iterator<Item = &'static Spec> {
     let all = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
     // Valkey has SENTINEL only in sentinel mode, and then no data commands.
     let is_ours = |name: &str| name.starts_with("mesh") || name.starts_with("sentinel") || REDIS_ONLY.contains(&name);
-    let all = all.filter(|spec| !spec.name.starts_with("json.") && !spec.name.starts_with("bf."));
+    let all = all.filter(|spec| !["json.", "bf.", "ft."].iter().any(|prefix| spec.name.starts_with(prefix)));
     all.filter(move |spec| !is_ours(spec.name) && spec.name != "client|maint_notifications")
 }
 
 /// Valkey has these categories and their commands only with modules.
-const MODULE_CATEGORIES: [&str; 2] = ["json", "bloom"];
+const MODULE_CATEGORIES: [&str; 3] = ["json", "bloom", "search"];
 
 fn shared_categories(mut names: Vec<String>) -> Vec<String> {
     names.retain(|name| !MODULE_CATEGORIES.contains(&name.as_str()));

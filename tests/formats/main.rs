@@ -18,5 +18,6 @@ mod peer;
 mod raft;
 mod requests;
 mod samples;
+mod search;
 mod shards;
 mod storage;

@@ -21,7 +21,11 @@ require_set() { [ -f "$installed/$1/pins" ] || missing "run tests/programs/insta
 case $program in
   *.py)
     module=$(basename "$program" .py)
-    if [[ $module == arq_* ]]; then libraries=arq; else libraries=python; fi
+    case $module in
+      arq_*) libraries=arq ;;
+      search_*) libraries=search ;;
+      *) libraries=python ;;
+    esac
     require_set $libraries
     export PATH=$installed/$libraries/bin:$PATH PYTHONPATH=${program%/*} PYTHONPYCACHEPREFIX=$installed/pycache PYTHONUNBUFFERED=1
     # Without cached bytecode, RQ compiles some of its modules for every job.
@@ -33,6 +37,11 @@ case $program in
     require_set browser
     CHROMIUM=$(command -v chromium || command -v chromium-browser) || missing "install Chromium (apt-get install chromium)"
     export CHROMIUM NODE_PATH=$installed/browser/node_modules
+    $launch node "$program" "$@"
+    ;;
+  */redis-om/*.js)
+    require_set redis-om
+    export NODE_PATH=$installed/redis-om/node_modules
     $launch node "$program" "$@"
     ;;
   *.js)

@@ -75,7 +75,8 @@ fn the_table_is_consistent() {
         assert_eq!(has_keys, !spec.key_flags.is_empty(), "{}", spec.name);
         let needs_keys = matches!(spec.work, Work::Data(Route::Keys | Route::Split(_), _));
         assert_eq!(has_keys, needs_keys || spec.name == "watch" || spec.key_flags == ["not_key"], "{}", spec.name);
-        let is_replicated = matches!(spec.work, Work::Data(..) | Work::Scripting(_) | Work::PubSub(_));
+        let is_replicated =
+            matches!(spec.work, Work::Data(..) | Work::Scripting(_) | Work::PubSub(_)) || is_search(spec);
         assert!(is_replicated || !spec.writes(), "{} writes, so a head or the commander must do it", spec.name);
         for sub in spec.subcommands {
             assert!(sub.name.starts_with(&format!("{}|", spec.name)), "{}", sub.name);

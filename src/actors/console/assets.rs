@@ -55,6 +55,7 @@ pub const ALL: &[Asset] = assets![
     "views/overview.js",
     "views/range-styles.js",
     "views/ranges.js",
+    "views/search.js",
 ];
 
 impl Asset {

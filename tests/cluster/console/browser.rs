@@ -12,6 +12,7 @@ fn a_browser_shows_a_failure_and_its_history_drains_and_drops_nodes_and_keeps_ma
     let Some(program) = Program::find("browser/console.js") else { return };
     let mesh = start(plan(4));
     assert_eq!(mesh.ask(0, &["HSET", MARKUP, MARKUP, MARKUP]).expect("a reply"), Reply::Integer(1));
+    mesh.ask(0, &["FT.CREATE", MARKUP, "PREFIX", "1", "<", "SCHEMA", MARKUP, "TEXT"]).expect("a reply");
     run(&mesh, &[&format!("SET large {}end", "x".repeat(20_000)), "SELECT 1", "RPUSH queue job"]);
 
     let url = format!("http://{}/", mesh.nodes[0].console);

@@ -7,7 +7,8 @@ use keyval_messages::client::Reply;
 use serde_json::json;
 
 use super::{Tool, mock, sources};
-use crate::mesh::{binary, until};
+use crate::mesh::{Mesh, binary, until};
+use crate::pinned;
 use crate::rdb::data::run;
 use crate::rdb::server::Program;
 use crate::rdb::{TIMEOUT, connect, start_mesh};
@@ -91,6 +92,36 @@ fn search_indexes_modules_and_scripts_are_named_by_the_check_the_run_and_the_cut
     let output = Command::new(binary()).args(arguments).output().expect("keyval starts");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.ends_with(&format!("Switch only the clients that do not need {}.\n", indexes.join(" or "))), "{text}");
+}
+
+#[test]
+fn the_indexes_of_the_source_are_created_and_followed() {
+    let Some(path) = Program::Valkey.find() else { return };
+    // The source's search module is played by another mesh.
+    let [module, mesh] = [(); 2].map(|()| start_mesh(1, 1));
+    let server = sources::start(&path, &["--enable-debug-command", "yes"]);
+    let module_address = module.nodes[0].client.clone();
+    let from = mock::start(&server.address, move |arguments, forward| match arguments[0].starts_with(b"FT.") {
+        true => Client::connect(&module_address, None, TIMEOUT)
+            .and_then(|mut client| client.send(&keyval_client::command(arguments)).and_then(|()| client.receive()))
+            .expect("the module replies"),
+        false => forward(arguments),
+    });
+    let ask = |mesh: &Mesh, line: &str| pinned::ask(&mut pinned::connect(&mesh.nodes[0].client, 0), line);
+    let schema =
+        "t AS title TEXT WEIGHT 2 NOSTEM g TAG SEPARATOR | v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
+    assert_eq!(ask(&module, &format!("FT.CREATE products PREFIX 1 p: STOPWORDS 1 of SCHEMA {schema}")), "OK");
+    assert_eq!(ask(&module, "FT.CREATE old SCHEMA n NUMERIC SORTABLE"), "OK");
+    run(&mut server.client(), "HSET p:1 t kettle");
+    let at = &mesh.nodes[0].client;
+    Tool::start(&from, at, &["--check"]).succeeds();
+
+    let tool = Tool::follow(&from, at, &[]);
+    assert_eq!([ask(&module, "FT.DROPINDEX old"), ask(&module, "FT.CREATE orders SCHEMA a TEXT")], ["OK", "OK"]);
+    run(&mut server.client(), "DEBUG REPLICATE FT.CREATE orders SCHEMA a TEXT");
+    tool.cut_over();
+    assert_eq!(ask(&mesh, "MESH INDEXES"), ask(&module, "MESH INDEXES"));
+    assert_eq!(ask(&mesh, "FT.SEARCH products kettle NOCONTENT"), "[1 p:1]");
 }
 
 #[test]

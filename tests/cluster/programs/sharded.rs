@@ -27,6 +27,14 @@ const OTHER_PROGRAMS: [&str; 6] = [
     "javascript/socket_io.js",
 ];
 
+const SEARCH_PROGRAMS: [&str; 5] = [
+    "python/search_langgraph.py",
+    "python/search_redisvl.py",
+    "python/search_langchain.py",
+    "python/search_redis_om.py",
+    "redis-om/search_entities.js",
+];
+
 fn run_all(mesh: &Mesh, files: &[&str]) {
     for (file, node) in files.iter().zip((0..3).cycle()) {
         let Some(program) = Program::find(file) else { continue };
@@ -94,4 +102,11 @@ fn all_programs_work_while_the_mesh_spreads_and_packs() {
         outcome.expect("the programs work");
         eprintln!("the mesh has spread and packed {} times", operator.join().expect("the mesh changes"));
     });
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn search_programs_work_on_a_packed_and_on_a_spread_mesh() {
+    run_all(&packed_mesh(), &SEARCH_PROGRAMS);
+    assert_all_work_spread(&SEARCH_PROGRAMS);
 }

@@ -145,6 +145,20 @@ async function keepInputDuringUpdates(page) {
   assert.deepEqual(state, [true, "onerror", 6, 7]);
 }
 
+async function runQuery(page) {
+  await open(page, "Search");
+  await see(page, "Ready");
+  await press(page, MARKUP);
+  await see(page, "1 found");
+  assert.equal(await page.locator("main img").count(), 0);
+  await page.getByRole("searchbox").fill("absent");
+  await page.keyboard.press("Enter");
+  await see(page, "No document matches.");
+  await page.getByRole("searchbox").fill("@nothing:{");
+  await page.keyboard.press("Enter");
+  await see(page, /Syntax error|Unknown field/);
+}
+
 async function browseKeys(page) {
   await open(page, "Keys");
   await press(page, /string large/);
@@ -276,7 +290,7 @@ async function main() {
   const problems = watchForProblems(page);
   try {
     await page.goto(url);
-    const steps = [seeNodePage, seeFailureAndRepair, readExplanation, drainNode, browseKeys, seeHotSpots];
+    const steps = [seeNodePage, seeFailureAndRepair, readExplanation, drainNode, runQuery, browseKeys, seeHotSpots];
     steps.push(seeHistoryOfDeadNode, choosePeriod, keepNamesAsText, seeBackup, dropDeadNode, loseNode);
     for (const step of steps) {
       await step(page);

@@ -218,7 +218,9 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
     match (&name[..], arguments) {
         (b"STATUS", []) => {
             let shards = view.published.map(|published| ShardsStatus::of(&published.dictionary));
-            json(&FullStatus { status: status(view), backup: backup_status(view), shards })
+            let index_count = view.published.map(|published| published.dictionary.indexes().iter().count());
+            let search_indexes = index_count.filter(|count| *count > 0);
+            json(&FullStatus { status: status(view), backup: backup_status(view), shards, search_indexes })
         }
         (b"NODES", []) => json(&describe::nodes_with_shards(view)),
         (b"MAP", []) => or_refusal(describe::map_with_groups(view)),

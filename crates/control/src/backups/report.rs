@@ -32,6 +32,9 @@ pub struct FullStatus {
     /// Absent before the node has joined a mesh, and before release 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shards: Option<ShardsStatus>,
+    /// The number of search indexes in all databases. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub search_indexes: Option<usize>,
 }
 
 /// The state of the scheduled backups. Times are Unix milliseconds.

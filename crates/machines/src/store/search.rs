@@ -11,7 +11,7 @@ use std::time::Duration;
 
 pub use check::find_divergence;
 use job::{Job, Turn};
-use keyval_messages::request::Outcome;
+use keyval_messages::request::{NotApplied, Outcome};
 use keyval_search::Budget;
 use keyval_types::{Instant, Now};
 
@@ -127,14 +127,14 @@ impl Store {
         let jobs = &mut self.searches.jobs;
         let mut job = match job {
             Ok(job) => job,
-            Err(reply) => return pending.answer(reply.encode(Vec::new()), &mut ctx),
+            Err(reply) => {
+                let mut home = self.replicas.range_mut(pending.request.range).expect("the store heads the range");
+                home.reply_when_clean(waiter, reply.encode(Vec::new()), &mut ctx);
+                return self.touched.push(pending.request.range);
+            }
         };
         if let Some(running) = jobs.iter_mut().find(|running| running.id == job.id) {
-            running
-                .waiter
-                .replace(waiter)
-                .into_iter()
-                .for_each(|earlier| answer(earlier, ShardReply::Running, &mut ctx));
+            running.waiter.replace(waiter).into_iter().for_each(|earlier| send_back(earlier, &mut ctx));
         } else if jobs.len() < MAX_JOBS {
             ctx.shared.indexes.enroll(job.ranges().iter().copied());
             job.waiter = Some(waiter);
@@ -212,7 +212,7 @@ impl Store {
                 return now.instant < job.asked_at + ctx.shared.write_timeout() + 2 * park;
             };
             if !job.is_at_head(&self.replicas) {
-                answer(waiter, ShardReply::Again, &mut ctx);
+                send_back(waiter, &mut ctx);
                 return false;
             }
             if let Some(result) = job.take_result() {
@@ -222,7 +222,9 @@ impl Store {
                 return false;
             }
             if now.instant >= waiter.since + park / 4 {
-                answer(waiter, ShardReply::Running, &mut ctx);
+                let mut home = self.replicas.range_mut(job.home).expect("the store heads the range");
+                home.reply_when_clean(waiter, ShardReply::Running.encode(Vec::new()), &mut ctx);
+                self.touched.push(job.home);
                 job.waiter = None;
                 job.asked_at = now.instant;
             }
@@ -231,7 +233,7 @@ impl Store {
     }
 }
 
-/// Sends a reply that reflects no key.
-fn answer(to: ReplyTo, reply: ShardReply, ctx: &mut Context) {
-    ctx.answer(to.ticket, to.place, Outcome::Replied(reply.encode(Vec::new())));
+/// Has the router send a request again, to the head that it knows by then.
+fn send_back(to: ReplyTo, ctx: &mut Context) {
+    ctx.answer(to.ticket, to.place, Outcome::NotApplied(NotApplied::Held));
 }

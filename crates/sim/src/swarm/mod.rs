@@ -259,8 +259,7 @@ fn start_workloads(seed: u64, plan: &Plan, spans: bool, world: &mut World, nemes
         world.start_pipelines();
         nemesis.aim_at_pipelines(only);
     }
-    // Evictions would take the indexed keys away.
-    if options.clients > 0 && !plan.has_pressure && one_in(2, seed ^ 0x5EA2) {
+    if plan.has_searches {
         world.start_searches();
     }
     if plan.changes_spread {

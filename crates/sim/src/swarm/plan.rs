@@ -96,6 +96,8 @@ pub(super) struct Plan {
     pub(super) has_job_queue: bool,
     /// Whether rounds of pipelines check exactly-once and the order of commands.
     pub(super) has_pipelines: bool,
+    /// Whether clients write indexed keys and search them.
+    pub(super) has_searches: bool,
     /// Whether key groups change.
     pub(super) has_groups: bool,
     /// Whether heads are told to follow their clients to random nodes.
@@ -147,6 +149,8 @@ impl Plan {
             announces: is_long && one_in(2, seed ^ 0x9B5B),
             has_job_queue: has_clients && generator(seed ^ 0xB10C).gen_ratio(2, 3),
             has_pipelines: has_clients && !one_in(3, seed ^ 0x919E),
+            // Evictions would take the indexed keys away.
+            has_searches: has_clients && !has_pressure && one_in(2, seed ^ 0x5EA2),
             has_groups,
             moves_heads: (has_groups || is_pinned) && one_in(2, seed ^ 0xF011),
             changes_settings: has_room && options.harm >= MIN_FAULT_TIME_FOR_SETTINGS && one_in(3, seed ^ 0x5E7),

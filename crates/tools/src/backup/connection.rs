@@ -139,6 +139,20 @@ impl Connection {
         }
     }
 
+    /// Like [`Self::call`], in any database. The connection is in database 0 again afterwards.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub fn call_in(&mut self, database: u64, args: &[Bytes]) -> Result<Reply, ClientError> {
+        if database == 0 {
+            return self.call(args);
+        }
+        self.call(&["SELECT", &database.to_string()])?;
+        let reply = self.call(args);
+        self.client = None;
+        reply
+    }
+
     /// Like [`Self::call`], but retries transient errors, such as those of a failover.
     ///
     /// # Errors

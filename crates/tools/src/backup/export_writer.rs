@@ -11,6 +11,7 @@ use super::folder::{self, Sum};
 use super::import::EARLIEST_EXPIRY_MS;
 use super::value::{Key, Part};
 use super::{Failure, extract, items, lines};
+use crate::transfer::indexes::IndexDefinition;
 
 /// A file that keys are written to.
 pub struct ExportWriter<'a> {
@@ -59,6 +60,18 @@ impl<'a> ExportWriter<'a> {
         let written = sources.iter().try_for_each(|source| match self.cbor {
             true => self.out.write_all(&items::library_item(source)),
             false => writeln!(self.out, "{}", lines::library_line(source)),
+        });
+        written.map_err(|error| unwritten(self.file, &error))
+    }
+
+    /// Writes the definitions of search indexes.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn put_indexes(&mut self, definitions: &[IndexDefinition]) -> Result<(), Failure> {
+        let written = definitions.iter().try_for_each(|index| match self.cbor {
+            true => self.out.write_all(&items::index_item(index)),
+            false => writeln!(self.out, "{}", lines::index_line(index)),
         });
         written.map_err(|error| unwritten(self.file, &error))
     }

@@ -18,6 +18,7 @@ use super::rdb::{Imported, RdbOptions, import_rdb};
 use super::value::Part;
 use super::writing::Writer;
 use super::{Failure, items, lines};
+use crate::transfer::indexes::IndexDefinition;
 use crate::transfer::losses::{CacheFlag, Losses};
 
 /// 1971-01-01. An earlier expiry time is in the wrong unit, and its key would be skipped as expired.
@@ -32,6 +33,7 @@ pub enum Entry {
     Key(Part),
     /// The source of a function library.
     Library(Bytes),
+    Index(IndexDefinition),
 }
 
 /// The file to import.
@@ -180,6 +182,11 @@ fn write_all(records: impl Iterator<Item = Record>, writer: &mut Writer<'_>, uni
             Ok(Entry::Library(source)) => {
                 let first = if writer.is_flushed() { key_start.unwrap_or(number) } else { batch_start };
                 writer.put_library(source).map_err(unwritten(first))?;
+                continue;
+            }
+            Ok(Entry::Index(index)) => {
+                let first = if writer.is_flushed() { key_start.unwrap_or(number) } else { batch_start };
+                writer.put_index(index).map_err(unwritten(first))?;
                 continue;
             }
             Ok(Entry::Key(part)) => Ok(part),

@@ -2,7 +2,7 @@
 //!
 //! A string is `[key, value, expires_ms]`. A part of a collection is `[key, elements, expires_ms, type, part, parts]`, which release
 //! 0.1.0 refuses for its length. A key outside database 0 has that form whatever its type, with the database as a seventh item.
-//! A function library is `[source]`.
+//! A function library is `[source]`, and a search index `["index", [database, arguments, aliases]]`.
 
 use std::io::Read;
 
@@ -14,6 +14,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use super::import::Entry;
 use super::scalars::{self, Blob};
 use super::value::{EncodedValue, Key, Part, Value};
+use crate::transfer::indexes::IndexDefinition;
 
 /// The minimum size of a read. For an incomplete item that is larger, each read doubles the buffer.
 const MIN_READ_BYTES: usize = 1 << 20;
@@ -23,6 +24,10 @@ const ARRAY: u8 = 4;
 
 /// The first byte of a function library's item: a CBOR array of length 1.
 const LIBRARY: u8 = ARRAY << 5 | 1;
+
+/// The first byte of a search index's item: a CBOR array of length 2. Its first item is [`INDEX_LABEL`].
+const INDEX: u8 = ARRAY << 5 | 2;
+const INDEX_LABEL: &str = "index";
 
 /// The first byte of a collection's item: a CBOR array of length 6.
 const COLLECTION: u8 = ARRAY << 5 | 6;
@@ -45,6 +50,16 @@ pub fn item(Part { key, number, count, database }: &Part) -> Vec<u8> {
 /// Encodes the source of a function library as an item.
 pub fn library_item(source: &Bytes) -> Vec<u8> {
     codec::encode(&(source,))
+}
+
+/// Encodes the definition of a search index as an item.
+pub fn index_item(IndexDefinition { db, arguments, aliases }: &IndexDefinition) -> Vec<u8> {
+    codec::encode(&(INDEX_LABEL, (db, arguments, aliases)))
+}
+
+fn parse_index(item: &[u8]) -> Option<IndexDefinition> {
+    let (label, (db, arguments, aliases)): (String, _) = decode(item).ok()?;
+    (label == INDEX_LABEL).then_some(IndexDefinition { db, arguments, aliases })
 }
 
 /// The bytes of a collection's item.
@@ -75,6 +90,7 @@ fn decode<T: DeserializeOwned>(item: &[u8]) -> Result<T, String> {
 fn parse_entry(item: &[u8]) -> Result<Entry, String> {
     match item[0] {
         LIBRARY => decode(item).map(|(source,)| Entry::Library(source)),
+        INDEX => parse_index(item).map(Entry::Index).map_or_else(|| parse_item(item).map(Entry::Key), Ok),
         _ => parse_item(item).map(Entry::Key),
     }
 }

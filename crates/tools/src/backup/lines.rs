@@ -2,6 +2,7 @@
 //!
 //! A collection has a `type`, and its `value` is an array of elements. Release 0.1.0 refuses such a line for its unknown field. The same
 //! holds for `db`, which is left out for database 0, and for a function library: `{"library":"#!lua name=..."}`.
+//! A search index is `{"index":{"db":0,"arguments":[...],"aliases":[...]}}`.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead};
@@ -15,6 +16,7 @@ use serde_json::value::RawValue;
 use super::import::{Entry, Record};
 use super::scalars::{Blob, database, message, parse_bytes, parse_expiry};
 use super::value::{EncodedValue, Key, Part, Value};
+use crate::transfer::indexes::IndexDefinition;
 
 #[derive(Serialize)]
 struct OutputLine<'a> {
@@ -58,6 +60,12 @@ struct LibraryLine {
     library: Blob,
 }
 
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct IndexLine {
+    index: IndexDefinition,
+}
+
 /// The unparsed `value` of a line.
 struct LineValue<'a>(&'a RawValue);
 
@@ -86,6 +94,11 @@ pub fn library_line(source: &Bytes) -> String {
     printable_json(&LibraryLine { library: Blob(source.clone()) })
 }
 
+/// Formats the definition of a search index as a line.
+pub fn index_line(index: &IndexDefinition) -> String {
+    printable_json(&IndexLine { index: index.clone() })
+}
+
 fn printable_json(line: &impl Serialize) -> String {
     let json = serde_json::to_string(line).expect("plain data always has an encoding");
     match escape_controls(&json) {
@@ -96,9 +109,10 @@ fn printable_json(line: &impl Serialize) -> String {
 
 /// Parses one line that is not blank.
 fn parse_entry(line: &str) -> Result<Entry, String> {
-    parse_line(line).map(Entry::Key).or_else(|why| match serde_json::from_str(line) {
-        Ok(LibraryLine { library }) if line.trim_start().starts_with('{') => Ok(Entry::Library(library.0)),
-        _ => Err(why),
+    parse_line(line).map(Entry::Key).or_else(|why| {
+        let library = serde_json::from_str(line).map(|LibraryLine { library }| Entry::Library(library.0));
+        let other = library.or_else(|_| serde_json::from_str(line).map(|IndexLine { index }| Entry::Index(index)));
+        other.ok().filter(|_| line.trim_start().starts_with('{')).ok_or(why)
     })
 }
 

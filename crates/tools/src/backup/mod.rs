@@ -23,6 +23,7 @@ mod folder;
 mod format;
 pub(super) mod heads;
 mod import;
+mod indexes;
 mod input;
 mod inspect;
 pub mod intents;
@@ -321,7 +322,13 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
     }
     let mut data = Source::open(&arguments.target, arguments.mesh.as_deref(), arguments.before, &mut connection)?;
     let includes = arguments.parts.names();
-    let state = if includes.is_empty() { data.state().unwrap_or_default() } else { data.state()? };
+    let state = match data.state() {
+        Err(damage) if includes.is_empty() => {
+            complain(format_args!("warning: {damage}; no search index is restored"));
+            MeshState::default()
+        }
+        state => state?,
+    };
     let mut rest = StateRestore::plan(arguments.parts, &state, &mut connection)?;
     // A limit can evict the keys that the mesh already has, so the watch begins before it is set.
     let watch = connection.watch();
@@ -336,6 +343,7 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
     // The last of the remaining steps may end this user's login.
     let losses = writer.losses(&watch);
     let cut_ms = data.finish(&sum)?;
+    indexes::load(&mut connection, &state.indexes)?;
     let finished = rest.finish(&mut connection);
     let mut done = Done { cut_ms, sum, paused_ms: None, over, includes, warnings: Vec::new(), losses };
     if !done.losses.are_accepted(arguments.cache) {
@@ -487,6 +495,8 @@ pub(super) fn export(
     }
     reader.finish(&mut connection)?;
     outlet.put_libraries(&libraries::fetch(&mut connection)?)?;
+    let unlisted = |why| Failure::Input(format!("cannot list the search indexes: {why}"));
+    outlet.put_indexes(&indexes::fetch(&mut connection)?.map_err(unlisted)?)?;
     let sum = outlet.finish()?;
     drop(line);
     report_export(&sum, file, json, output);

@@ -1,4 +1,4 @@
-//! What a backup holds besides keys and function libraries: users, mesh-wide settings and key groups.
+//! What a backup holds besides keys and function libraries: users, mesh-wide settings, key groups and search indexes.
 //!
 //! They are one more field of the manifest, which earlier releases ignore. So they need no new backup format.
 
@@ -12,6 +12,7 @@ use twox_hash::XxHash3_64;
 use super::Failure;
 use super::connection::{Connection, is_transient};
 use super::scalars::Blob;
+use crate::transfer::indexes::IndexDefinition;
 
 /// The users, settings and key groups of a mesh, read just after the snapshot of its keys.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -24,7 +25,10 @@ pub struct MeshState {
     /// The release whose defaults the mesh used. Release 0.3.0 stores settings without it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compatibility: Option<String>,
-    /// Why the users or the settings are missing.
+    /// The definitions of the search indexes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub indexes: Vec<IndexDefinition>,
+    /// Why any of these are missing.
     pub warnings: Vec<String>,
 }
 
@@ -52,6 +56,10 @@ impl MeshState {
             Ok(other) => return Err(Failure::BadReply(format!("{other:?}"))),
             Err(why) => state.warnings.push(warning("settings or key groups", "+mesh|settings", &why)),
         }
+        match super::indexes::fetch(connection)? {
+            Ok(indexes) => state.indexes = indexes,
+            Err(why) => state.warnings.push(warning("search indexes", "+mesh|indexes", &why)),
+        }
         Ok(state)
     }
 
@@ -72,7 +80,9 @@ impl MeshState {
         let Some(stored) = stored else { return Ok(Self::default()) };
         let state = serde_json::from_str(&stored.json).ok().filter(|_| checksum(&stored.json) == stored.checksum);
         state.ok_or_else(|| {
-            Failure::Input("BackupDamaged: the users, settings and key groups in the manifest are damaged".into())
+            Failure::Input(
+                "BackupDamaged: the users, settings, key groups and search indexes in the manifest are damaged".into(),
+            )
         })
     }
 }

@@ -71,7 +71,7 @@ fn import(text: &str) -> Result<Vec<Key>, String> {
     let mut assembler = Assembler::default();
     let keys = lines::Lines::new(text.as_bytes(), usize::MAX).map(|(_, entry)| match entry? {
         Entry::Key(part) => assembler.add(part),
-        Entry::Library(_) => Ok(None),
+        Entry::Library(_) | Entry::Index(_) => Ok(None),
     });
     let keys = keys.filter_map(Result::transpose).collect::<Result<_, _>>()?;
     assembler.finish().map(|()| keys)

@@ -18,6 +18,7 @@ use super::heads::{Heads, Outcome};
 use super::staging::{Collection, Staging, Step};
 use super::value::Key;
 use super::written::WrittenKeys;
+use crate::transfer::indexes::IndexDefinition;
 use crate::transfer::losses::Losses;
 use crate::transfer::watch::TargetWatch;
 
@@ -123,6 +124,15 @@ impl<'a> Writer<'a> {
     pub fn put_library(&mut self, source: Bytes) -> Result<(), Failure> {
         self.flush()?;
         super::libraries::load(self.heads.connection(), &[source])
+    }
+
+    /// Writes the queued keys, then creates a search index.
+    ///
+    /// # Errors
+    /// As [`Self::put`], or when the definition is invalid.
+    pub fn put_index(&mut self, index: IndexDefinition) -> Result<(), Failure> {
+        self.flush()?;
+        super::indexes::load(self.heads.connection(), &[index])
     }
 
     /// The connections to the heads, for commands other than the replacement of a key.

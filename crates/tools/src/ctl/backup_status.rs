@@ -6,7 +6,7 @@ use keyval_control::backups::{Attempt, BackupStatus, Completed, FullStatus, desc
 use super::render;
 
 /// The status, with the backups after its other facts and before its problems.
-pub(super) fn render(FullStatus { status, backup, shards }: &FullStatus) -> String {
+pub(super) fn render(FullStatus { status, backup, shards, .. }: &FullStatus) -> String {
     let text = render::status(status, shards.as_ref());
     match backup {
         Some(backup) => text.replacen("\n\n", &format!("\nbackup     {}\n\n", lines(backup).join("\n           ")), 1),

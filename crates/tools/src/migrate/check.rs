@@ -151,7 +151,7 @@ impl Findings {
 
     fn inspect_left_behind(&mut self, source: &mut Source) {
         self.left_behind = LeftBehind::of(source);
-        self.search_indexes = self.left_behind.indexes.iter().cloned().map(Blob).collect();
+        self.search_indexes = self.left_behind.index_names().cloned().map(Blob).collect();
         self.not_copied.extend(self.left_behind.notes.iter().cloned());
         self.not_checked.extend(self.left_behind.unknown.iter().cloned());
     }

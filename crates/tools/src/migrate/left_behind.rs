@@ -1,15 +1,14 @@
-//! Finds what a source keeps outside its keys and a migration cannot copy: search indexes, other
+//! Finds what a source keeps outside its keys and a migration cannot copy: some search indexes, other
 //! modules' state, and cached scripts.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use keyval_client::command;
-use keyval_messages::client::Reply;
 
+use super::Result;
+use super::indexes::{self, SourceIndexes, text};
+use super::source::Source;
 use super::source::info::item;
-use super::source::{Source, items};
-use super::{Error, Result};
 use crate::backup::scalars::Blob;
 
 /// The modules that need no mention. Their data is in keys, whose types are checked, or in search
@@ -18,8 +17,7 @@ const KNOWN_MODULES: [&str; 7] = ["rejson", "json", "bf", "timeseries", "vectors
 
 #[derive(Default)]
 pub struct LeftBehind {
-    /// The names of the search indexes, without which the programs that query them fail.
-    pub indexes: BTreeSet<Bytes>,
+    indexes: SourceIndexes,
     /// What programs may or may not rely on.
     pub notes: BTreeSet<String>,
     /// What the source did not reveal.
@@ -44,21 +42,22 @@ impl LeftBehind {
     }
 
     fn list_indexes(&mut self, source: &mut Source, primary: &str) -> Result<()> {
-        // Valkey's module has indexes in every database. Redis's has them only in database 0.
-        let mut databases = source.databases()?;
-        databases.insert(0);
-        for database in databases {
-            match source.pipeline(primary, database, &[command(&["FT._LIST"])])?.remove(0) {
-                Reply::Error(why) if why.starts_with("ERR unknown command") => break,
-                Reply::Error(why) if database == 0 => return Err(Error::refusal(&why)),
-                reply => self.indexes.extend(items(reply).into_iter().filter_map(text)),
-            }
+        self.indexes.extend(indexes::of_primary(source, primary)?);
+        if self.indexes.values().any(Result::is_ok) {
+            self.notes.insert(
+                "the aliases and PHONETIC options of indexes are not copied, because FT.INFO omits them".into(),
+            );
         }
         Ok(())
     }
 
+    /// The names of all search indexes.
+    pub fn index_names(&self) -> impl Iterator<Item = &Bytes> {
+        self.indexes.keys().map(|(_, name)| name)
+    }
+
     fn list_modules_and_scripts(&mut self, source: &mut Source, primary: &str) -> Result<()> {
-        let info = text(source.call(primary, 0, &["INFO"])?).unwrap_or_default();
+        let info = text(&source.call(primary, 0, &["INFO"])?).unwrap_or_default();
         for line in String::from_utf8_lossy(&info).lines() {
             match line.split_once(':') {
                 Some(("module", details)) => {
@@ -78,16 +77,17 @@ impl LeftBehind {
     /// What clients must do without, each as the object of a sentence.
     pub fn not_copied(&self) -> Vec<String> {
         let unlisted = self.may_have_other_indexes.then(|| "search indexes, if the source has any".to_owned());
-        self.index_descriptions().into_iter().chain(unlisted).collect()
+        self.refused_indexes().map(|(index, _)| index).chain(unlisted).collect()
     }
 
-    /// Each index, as the subject of a sentence.
-    fn index_descriptions(&self) -> Vec<String> {
-        self.indexes.iter().map(|name| format!("the search index {}", Blob(name.clone()))).collect()
+    /// Each index that keyval cannot create, as the subject of a sentence, with the reason.
+    fn refused_indexes(&self) -> impl Iterator<Item = (String, &String)> {
+        let refused = self.indexes.iter().filter_map(|((_, name), rebuilt)| Some((name, rebuilt.as_ref().err()?)));
+        refused.map(|(name, why)| (format!("the search index {}", Blob(name.clone())), why))
     }
 
     pub fn problems(&self) -> impl Iterator<Item = String> {
-        self.index_descriptions().into_iter().map(|index| format!("{index} is not copied: keyval has no FT.* commands"))
+        self.refused_indexes().map(|(index, why)| format!("{index} is not copied: {}", why.escape_debug()))
     }
 
     /// Everything that a running migration prints.
@@ -95,14 +95,5 @@ impl LeftBehind {
         let problems = self.problems().map(|problem| format!("warning: {problem}"));
         let unknown = self.unknown.iter().map(|what| format!("warning: could not look for {what}"));
         problems.chain(unknown).chain(self.notes.iter().cloned()).collect()
-    }
-}
-
-/// Redis's module replies with simple strings, and Valkey's with bulk strings.
-fn text(reply: Reply) -> Option<Bytes> {
-    match reply {
-        Reply::Bulk(name) => Some(name),
-        Reply::Simple(name) => Some(name.into_owned().into()),
-        _ => None,
     }
 }

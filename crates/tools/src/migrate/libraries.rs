@@ -1,4 +1,4 @@
-//! Keeps the mesh's function libraries equal to the source's. Those of a cluster are the union over its primaries.
+//! Keeps the mesh's function libraries and search indexes equal to the source's. Those of a cluster are the union over its primaries.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +7,9 @@ use keyval_types::Database;
 
 use super::source::Source;
 use super::target::Target;
-use super::{Error, Result};
+use super::{Error, Result, indexes};
 use crate::backup::scalars::Blob;
+use crate::transfer::indexes::IndexDefinition;
 use crate::transfer::libraries::{Code, decode};
 
 pub struct Libraries {
@@ -16,6 +17,8 @@ pub struct Libraries {
     owned: BTreeSet<Bytes>,
     /// Whether the migration may also overwrite libraries outside `owned` (`--replace`).
     replace: bool,
+    /// The search indexes that the migration has created.
+    indexes: Vec<IndexDefinition>,
 }
 
 impl Libraries {
@@ -23,7 +26,8 @@ impl Libraries {
     pub fn new(source: &mut Source, target: &mut Target, replace: bool) -> Result<Self> {
         let (theirs, ours) = (of_source(source)?, of_mesh(target)?);
         let replaces_all = replace && target.selection.is_whole_mesh();
-        let mut libraries = Self { owned: ours.keys().filter(|_| replaces_all).cloned().collect(), replace };
+        let mut libraries =
+            Self { owned: ours.keys().filter(|_| replaces_all).cloned().collect(), replace, indexes: Vec::new() };
         libraries.claim(&theirs, &ours).map(|()| libraries)
     }
 
@@ -50,7 +54,7 @@ impl Libraries {
             let name = Blob(name.clone());
             loaded.map_err(|why| Error::Input(format!("cannot migrate the function library {name}: {why}")))?;
         }
-        Ok(())
+        indexes::copy(source, target, &mut self.indexes)
     }
 }
 

@@ -7,6 +7,7 @@
 mod check;
 mod dump;
 mod error;
+mod indexes;
 mod left_behind;
 mod libraries;
 mod live;

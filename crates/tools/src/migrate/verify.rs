@@ -8,7 +8,7 @@ use keyval_types::Database;
 
 use super::source::Source;
 use super::target::Target;
-use super::{Result, libraries};
+use super::{Result, indexes, libraries};
 use crate::transfer::Side;
 use crate::transfer::verify::{Comparison, Listing, Sides};
 
@@ -16,6 +16,10 @@ use crate::transfer::verify::{Comparison, Listing, Sides};
 pub fn run(source: &mut Source, target: &mut Target, json: bool) -> Result<bool> {
     let mut comparison = compare_keys(source, target, Listing::of(json))?;
     comparison.compare_libraries(libraries::of_source(source)?, &libraries::of_mesh(target)?);
+    let theirs = indexes::of_source(source, target)?;
+    if !theirs.is_empty() {
+        comparison.compare_indexes(&theirs, &indexes::of_mesh(target)?);
+    }
     Ok(comparison.finish() == 0)
 }
 

@@ -26,7 +26,9 @@ use super::sweep::{Schedule, Sweep};
 use super::target::{Doubt, Target};
 use super::verify::{self, Extent};
 use super::{Error, Result};
+use crate::transfer::Side;
 use crate::transfer::cut_over::{CutOverError, Following};
+use crate::transfer::indexes::{self, IndexDefinition};
 use crate::transfer::libraries::Code;
 use crate::transfer::progress::Progress;
 use crate::transfer::watch::{self, TargetWatch};
@@ -35,7 +37,7 @@ use crate::transfer::watch::{self, TargetWatch};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the checkpoint's time is advanced while nothing is written.
 const IDLE_COMMIT_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the function libraries and the addresses of the nodes are looked at.
+/// How often the function libraries, the search indexes and the addresses of the nodes are looked at.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How many ranges send a page in one round.
@@ -67,6 +69,8 @@ pub struct Follower<'a> {
     refusals: BTreeMap<(RangeId, Bytes), u32>,
     /// The libraries that the target is known to have.
     libraries: Option<Code>,
+    /// The search indexes that the target was last given.
+    indexes: Vec<IndexDefinition>,
     client_writes: u64,
     /// Why a part of the last round failed.
     trouble: Option<Error>,
@@ -101,6 +105,7 @@ impl<'a> Follower<'a> {
             unconfirmed: Keys::new(),
             refusals: BTreeMap::new(),
             libraries: None,
+            indexes: Vec::new(),
             client_writes: 0,
             trouble: None,
             timers: Timers { started: now, next_poll: now, next_commit: now, next_refresh: now, next_notice: now },
@@ -383,6 +388,16 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
+    fn copy_indexes(&mut self) -> Result<()> {
+        let theirs = self.source.server.indexes()?.unwrap_or_default();
+        let target = &mut self.target.server;
+        let ours = target.indexes()?.unwrap_or_else(|| self.indexes.clone());
+        let copied = indexes::synchronize(&theirs, &ours, &mut |database, command| target.try_call(database, command))?;
+        copied.map_err(|why| Error::Refused(Side::Target, why))?;
+        self.indexes = theirs;
+        Ok(())
+    }
+
     fn notice(&mut self, error: &Error) {
         if Instant::now() >= self.timers.next_notice {
             self.progress.notice(format_args!("{error}; retrying"));
@@ -431,8 +446,8 @@ impl Following for Follower<'_> {
             self.timers.next_refresh = Instant::now() + REFRESH_INTERVAL;
             self.source.server.refresh_addresses();
             self.target.server.refresh_addresses();
-            // A library that the target refuses must not stop the copy of the keys. It fails the cut-over.
-            if let Err(error) = self.copy_libraries() {
+            // A library or an index that the target refuses must not stop the copy of the keys. It fails the cut-over.
+            if let Err(error) = self.copy_libraries().and(self.copy_indexes()) {
                 self.notice(&error);
             }
         }
@@ -450,7 +465,9 @@ impl Following for Follower<'_> {
 
     fn repair(&mut self) -> Result<()> {
         self.libraries = None;
-        self.copy_libraries().map_err(|error| Error::CutOver(format!("cannot copy the function libraries: {error}")))
+        self.copy_libraries()
+            .map_err(|error| Error::CutOver(format!("cannot copy the function libraries: {error}")))?;
+        self.copy_indexes().map_err(|error| Error::CutOver(format!("cannot copy the search indexes: {error}")))
     }
 
     fn check_ready(&mut self) -> Result<()> {

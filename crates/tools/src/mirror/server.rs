@@ -12,6 +12,7 @@ use keyval_os::output::complain;
 
 use super::{Error, Result};
 pub use crate::transfer::Side;
+use crate::transfer::indexes::{self, IndexDefinition};
 use crate::transfer::libraries::{self, Code};
 use crate::transfer::login::with_flags_of;
 
@@ -180,6 +181,23 @@ impl Server {
             })?;
         }
         Ok(absent)
+    }
+
+    /// Like [`Server::call`]. The inner error is a permanent refusal.
+    pub fn try_call(&mut self, database: u64, arguments: &[Bytes]) -> Result<Result<Reply, String>> {
+        match self.call(database, arguments) {
+            Err(Error::Refused(_, why)) => Ok(Err(why)),
+            other => other.map(Ok),
+        }
+    }
+
+    /// The search indexes. None for a server that is no mesh, because it does not reveal their definitions.
+    pub fn indexes(&mut self) -> Result<Option<Vec<IndexDefinition>>> {
+        if self.mesh.is_none() {
+            return Ok(None);
+        }
+        let listed = indexes::fetch(&mut |database, command| self.try_call(database, command))?;
+        listed.map(Some).map_err(|why| Error::Refused(self.side, why))
     }
 
     pub fn libraries(&mut self) -> Result<Code> {

@@ -30,6 +30,10 @@ pub fn run(source: &mut Server, target: &mut Server, json: bool) -> Result<bool>
     let mut comparison = compare_keys(source, target, Extent::All, Listing::of(json))?;
     let theirs = source.retry(PATIENCE, Server::libraries)?;
     comparison.compare_libraries(theirs, &target.retry(PATIENCE, Server::libraries)?);
+    if let Some((theirs, ours)) = source.retry(PATIENCE, Server::indexes)?.zip(target.retry(PATIENCE, Server::indexes)?)
+    {
+        comparison.compare_indexes(&theirs, &ours);
+    }
     Ok(comparison.finish() == 0)
 }
 

@@ -2,6 +2,7 @@
 //! compare the two sides. Restores and imports use `watch` and `losses` too.
 
 pub mod cut_over;
+pub mod indexes;
 pub mod libraries;
 pub mod login;
 pub mod losses;

@@ -42,6 +42,10 @@ impl ApiError {
     /// Converts the text of a RESP error reply. Its first word becomes the error code, and selects the HTTP status.
     pub fn from_text(text: &str) -> Self {
         let (code, message) = text.split_once(' ').unwrap_or((text, ""));
+        // As in Redis, the errors of the search commands begin with no code.
+        if !code.bytes().all(|byte| byte.is_ascii_uppercase()) {
+            return Self::invalid(text);
+        }
         let status = match code {
             "ERR" if message.starts_with("max number of clients") => StatusCode::SERVICE_UNAVAILABLE,
             "ERR" => StatusCode::BAD_REQUEST,
@@ -50,6 +54,11 @@ impl ApiError {
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
         Self::new(status, code, message)
+    }
+
+    /// Whether the same request may succeed later.
+    pub fn is_temporary(&self) -> bool {
+        self.status.is_server_error()
     }
 }
 

@@ -188,6 +188,10 @@ pub async fn set_ttl(caller: Caller, change: Json<TtlChange>) -> ApiResult<Json<
     Ok(Json(json!({ "changed": session.call(command).await? == Reply::Integer(1) })))
 }
 
+pub fn database_of(number: i64) -> ApiResult<Database> {
+    Database::new(number).ok_or_else(|| ApiError::invalid("db must be from 0 to 15"))
+}
+
 pub fn no_such_key() -> ApiError {
     ApiError::not_found("the key does not exist")
 }
@@ -195,7 +199,7 @@ pub fn no_such_key() -> ApiError {
 /// Validates a database number. Returns `None` for a pinned (single-range) database that has never been used, because any command
 /// would create its range.
 fn used_database(caller: &Caller, number: i64) -> ApiResult<Option<Database>> {
-    let database = Database::new(number).ok_or_else(|| ApiError::invalid("db must be from 0 to 15"))?;
+    let database = database_of(number)?;
     let is_unused = caller.node().observed().is_some_and(|published| {
         let dictionary = &published.dictionary;
         matches!(dictionary.key_map(database), KeyMap::Pinned(range) if usize::from(range.0) >= dictionary.chains.len())

@@ -7,6 +7,7 @@ mod error;
 mod history;
 mod keys;
 mod mesh;
+mod search;
 mod session;
 mod values;
 
@@ -72,6 +73,8 @@ pub fn configure(config: &mut ServiceConfig) {
         .service(readable("/key", keys::describe))
         .service(readable("/value", values::page))
         .service(readable("/element", values::element))
+        .service(readable("/indexes", search::indexes))
+        .service(readable("/search", search::search))
         .service(web::resource("/key/delete").post(keys::delete))
         .service(web::resource("/key/ttl").post(keys::set_ttl))
         .service(web::resource("/actions/preview").post(actions::preview))

@@ -17,6 +17,7 @@ import { memory } from "./views/memory.js";
 import { nodePage } from "./views/node.js";
 import { overview } from "./views/overview.js";
 import { ranges } from "./views/ranges.js";
+import { search } from "./views/search.js";
 
 const VIEWS = {
   overview: { title: "Overview", describe: overview },
@@ -26,6 +27,7 @@ const VIEWS = {
   events: { title: "Events", describe: timeline },
   hotspots: { title: "Hot spots", describe: hotspots },
   keys: { title: "Keys", describe: keys },
+  search: { title: "Search", describe: search },
   node: { title: "Node", describe: nodePage, parent: "overview" },
 };
 

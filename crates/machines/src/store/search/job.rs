@@ -101,7 +101,7 @@ impl Job {
         }
         // The intents of a range cannot be listed while a script has its keys.
         if ranges.iter().any(|range| shared.scripts.lent.contains(range)) {
-            return Err(ShardReply::Running);
+            return Err(ShardReply::Again);
         }
         let parse = |QueryText { kind, arguments }| {
             Query::parse(index.index.definition(), kind, &arguments).map_err(|error| failed(&error))

@@ -16,7 +16,7 @@ use crate::backup::copying::Progress;
 use crate::backup::folder::Sum;
 use crate::backup::reading::MeshReader;
 use crate::backup::scalars::Blob;
-use crate::backup::{Failure, ProgressLine, extract, is_stdout, libraries, report_export};
+use crate::backup::{Failure, ProgressLine, extract, indexes, is_stdout, libraries, report_export};
 
 /// The server that an RDB file is for.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -86,6 +86,9 @@ fn write_mesh(connection: &mut Connection, format: Format, output: &mut dyn Writ
     let reader = MeshReader::open(connection)?;
     let (mut writer, mut sum) = (Writer::new(BufWriter::new(output), format)?, Sum::default());
     libraries::fetch(connection)?.iter().try_for_each(|source| writer.library(source))?;
+    if !indexes::fetch(connection)?.is_ok_and(|indexes| indexes.is_empty()) {
+        complain("warning: an RDB file holds no search index; create them again where you load it");
+    }
     let line = ProgressLine::new(reader.ranges(), "exporting");
     for range in (0..reader.ranges() as u16).map(RangeId) {
         let (database, keyspace) = reader.read(connection, range)?;

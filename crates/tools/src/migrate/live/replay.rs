@@ -53,12 +53,7 @@ impl Follower<'_> {
             }
             Action::Write(writes) => writes,
             Action::Unknown => vec![Write::recopy(self.keys_of_unknown(shard, arguments)?)],
-            Action::Index => {
-                let command = Blob(arguments[0].clone());
-                self.progress.notice(format_args!("warning: ignored {command}; search indexes are not copied"));
-                return Ok(());
-            }
-            Action::Libraries => {
+            Action::Libraries | Action::Index => {
                 (self.are_libraries_stale, self.writes) = (true, self.writes + 1);
                 return Ok(());
             }
@@ -183,6 +178,8 @@ impl Follower<'_> {
     fn flush(&mut self, shard: usize, database: Option<u64>, slots: Option<&[RangeInclusive<u64>]>) -> Result<()> {
         let is_flushed = |from: u64| database.is_none_or(|database| database == from);
         self.writes += 1;
+        // A flush also drops the search indexes, which are copied together with the libraries.
+        self.are_libraries_stale = true;
         self.settle();
         self.marks.mark_ahead(|from, _| is_flushed(from));
         // Reading a skipped key again shows whether the flush has deleted it.

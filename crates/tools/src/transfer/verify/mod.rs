@@ -24,6 +24,7 @@ use serde_json::json;
 use self::reading::Reading;
 use self::summary::KeyState;
 use super::Side;
+use super::indexes::IndexDefinition;
 use super::libraries::Code;
 use crate::backup::scalars::Blob;
 
@@ -136,6 +137,20 @@ impl Comparison {
     pub fn report_extra(&mut self, database: u64, key: Bytes) {
         let what = format!("only in {}", self.sides.target_name);
         self.report(database, key, &what);
+    }
+
+    pub fn compare_indexes(&mut self, source: &[IndexDefinition], target: &[IndexDefinition]) {
+        let what = format!("missing or different in {}", self.sides.target_name);
+        let is_copy = |index: &IndexDefinition, other: &IndexDefinition| {
+            index.db == other.db
+                && index.arguments == other.arguments
+                && index.aliases.iter().all(|alias| other.aliases.contains(alias))
+        };
+        for index in source.iter().filter(|index| !target.iter().any(|other| is_copy(index, other))) {
+            let json = json!({ "db": index.db, "index": index.name(), "difference": what });
+            self.differences += 1;
+            self.listing.print(format_args!("search index {}: {what}", index.name()), json);
+        }
     }
 
     pub fn compare_libraries(&mut self, source: Code, target: &Code) {

@@ -11,6 +11,7 @@ const PATHS = {
   memory: "M3 7h18v9H3zM7 16v3M12 16v3M17 16v3M8 10v3M12 10v3M16 10v3",
   events: `${CIRCLE}M12 7v5l3 2`,
   hotspots: "M13 3 5 14h6l-1 7 8-11h-6z",
+  search: "M10.5 4a6.5 6.5 0 1 0 0 13 6.5 6.5 0 0 0 0-13zM15.2 15.2 20 20",
   keys: "M8 11a4.5 4.5 0 1 0 0 9 4.5 4.5 0 0 0 0-9zM11.3 12.3 20 4M16 8l3 3",
   good: `${CIRCLE}M8 12.5l3 3 5-6.5`,
   busy: "M20 12a8 8 0 1 1-2.6-5.9M20 4v4h-4",

@@ -1,0 +1,136 @@
+//! What a client sees of the `FT.*` commands, whichever node it asks.
+
+use super::{CREATE, PATIENCE, count, single_node, spread_mesh, write_books};
+use crate::cross_range::loads::{counter, write_all};
+use crate::cross_range::{connect, expect, pipeline};
+use crate::mesh::until;
+use crate::pinned::{self, ask};
+
+#[test]
+fn a_search_on_any_node_sees_existing_keys_and_every_earlier_write() {
+    let mesh = spread_mesh();
+    let [mut first, mut second] = [0, 1].map(|node| connect(&mesh, node));
+    write_books(&mut first, 0..600);
+    expect(&mut first, &[(CREATE, "OK")]);
+    expect(&mut second, &[(CREATE, "-Index already exists"), ("FT._LIST", "[books]")]);
+    assert_eq!(count(&mut second, "@genre:{novel}"), "[200]");
+    for round in 0..30 {
+        let writes = format!("MULTI;HSET book:a{round} genre new;HSET book:b{round} genre new;DEL book:{round};EXEC");
+        assert_eq!(pipeline(&mut first, &writes), "OK QUEUED QUEUED QUEUED [1 1 1]");
+        assert_eq!(count(&mut second, "@genre:{new}"), format!("[{}]", 2 * (round + 1)));
+    }
+    let in_one_pipeline =
+        "HSET book:x genre last;FT.SEARCH books @genre:{last};RENAME book:x other;FT.SEARCH books @genre:{last}";
+    assert_eq!(pipeline(&mut first, in_one_pipeline), "1 [1 book:x [genre last]] OK [0]");
+    expect(
+        &mut second,
+        &[
+            ("FT.SEARCH books word31|word32 NOCONTENT SORTBY number DESC LIMIT 1 2", "[12 book:531 book:432]"),
+            (
+                "FT.AGGREGATE books * GROUPBY 1 @genre REDUCE COUNT 0 AS n SORTBY 2 @n DESC",
+                "[3 [genre manual n 380] [genre novel n 190] [genre new n 60]]",
+            ),
+        ],
+    );
+    let scores =
+        [0, 1, 2].map(|node| ask(&mut connect(&mesh, node), "FT.SEARCH books word7|word48 WITHSCORES NOCONTENT"));
+    assert!(scores[0].starts_with("[11 ") && scores.iter().all(|it| *it == scores[0]), "{scores:?}");
+
+    expect(&mut first, &[("HSET book:bad number many", "1"), ("FT.ALTER books SCHEMA ADD pages NUMERIC", "OK")]);
+    assert_eq!(count(&mut second, "*"), "[630]");
+    let info = ask(&mut second, "FT.INFO books");
+    assert!(
+        ["num_docs 630 ", "hash_indexing_failures 1 ", "indexing 0 ", "pages"].iter().all(|it| info.contains(it)),
+        "{info}"
+    );
+    expect(&mut first, &[("FT.ALIASADD current books", "OK")]);
+    expect(&mut second, &[("FT.DROPINDEX current DD", "OK"), ("DBSIZE", "2")]);
+    expect(&mut first, &[("FT.SEARCH current *", "-current: no such index"), ("FT.INFO books", "-Unknown index name")]);
+}
+
+#[test]
+fn json_expiry_databases_and_flushes_reach_the_index() {
+    let mesh = single_node();
+    let mut client = pinned::connect(&mesh.nodes[0].client, 2);
+    expect(
+        &mut client,
+        &[
+            ("FT.CREATE books ON JSON SCHEMA $.tags[*] AS tag TAG $.ok AS ok TAG $.n AS n NUMERIC", "OK"),
+            (r#"JSON.SET a $ {"tags":["x","y"],"ok":true,"n":1}"#, "OK"),
+            ("JSON.NUMINCRBY a $.n 4", "[5]"),
+            ("FT.SEARCH books @tag:{y}@ok:{true} RETURN 1 n", "[1 a [n 5]]"),
+            ("FT.CREATE bad ON JSON SCHEMA $[ TAG", "-Invalid JSONPath '$[' in attribute '$[' in index 'bad'"),
+            ("PEXPIREAT a 1", "1"),
+            ("FT.SEARCH books *", "[0]"),
+            ("SELECT 0", "OK"),
+            ("FT.SEARCH books *", "-books: no such index"),
+            (CREATE, "OK"),
+            ("HSET book:1 genre novel number 1", "2"),
+            ("HPEXPIRE book:1 100 FIELDS 1 genre", "[1]"),
+        ],
+    );
+    until("the field has expired", PATIENCE, || count(&mut client, "@genre:{novel}") == "[0]");
+    assert_eq!(count(&mut client, "*"), "[1]");
+    assert_eq!(
+        pipeline(&mut client, "MULTI;HSET book:2 number 2;FT.SEARCH books * NOCONTENT;EXEC"),
+        "OK QUEUED QUEUED [1 [2 book:1 book:2]]"
+    );
+    assert!(pipeline(&mut client, "MULTI;FT.SEARCH books *;DEL book:1;EXEC").contains("cannot write after a search"));
+    assert!(ask(&mut client, "FT.SUGADD a b 1").contains("suggestions"));
+    expect(
+        &mut client,
+        &[
+            ("FLUSHDB NOW", "-ERR syntax error"),
+            ("FT._LIST", "[books]"),
+            ("FLUSHDB", "OK"),
+            ("FT._LIST", "[]"),
+            ("SELECT 2", "OK"),
+            ("FT._LIST", "[books]"),
+            ("FLUSHALL", "OK"),
+            ("FT._LIST", "[]"),
+        ],
+    );
+}
+
+#[test]
+fn a_user_needs_access_to_the_prefixes_and_reads_only_its_own_cursors() {
+    let mesh = single_node();
+    let mut admin = connect(&mesh, 0);
+    write_books(&mut admin, 0..3);
+    expect(&mut admin, &[(CREATE, "OK"), ("ACL SETUSER reader on nopass +@search %R~bo*", "OK")]);
+    expect(&mut admin, &[("ACL SETUSER narrow on nopass +@search ~book:1* ~book:", "OK")]);
+    let first_page = ask(&mut admin, "FT.AGGREGATE books * SORTBY 1 @number MAX 9 WITHCURSOR COUNT 2");
+    let cursor = first_page.strip_prefix("[[3 [number 0] [number 1]] ").expect(&first_page).trim_end_matches(']');
+    let read = format!("FT.CURSOR READ books {cursor}");
+
+    const DENIED: &str = "-NOPERM User does not have the required permissions to query the index";
+    expect(
+        &mut connect(&mesh, 0),
+        &[
+            ("AUTH narrow x", "OK"),
+            ("FT.SEARCH books *", DENIED),
+            ("FT.CREATE all SCHEMA title TEXT", DENIED),
+            ("AUTH reader x", "OK"),
+            ("FT.SEARCH books * LIMIT 0 0", "[3]"),
+            ("FT.DROPINDEX books DD", DENIED),
+            (&read, &format!("-Cursor not found, id: {cursor}")),
+        ],
+    );
+    assert!(ask(&mut admin, "ACL LOG").contains("object book:"));
+    expect(&mut admin, &[(&read, "[[3 [number 2]] 0]"), (&read, &format!("-Cursor not found, id: {cursor}"))]);
+}
+
+#[test]
+fn an_index_counts_toward_the_memory_limit_and_is_freed_with_it() {
+    let plan = pinned::plan(1, 1).with("KEYVAL__MEMORY__MAX", "8MiB").with("KEYVAL__MEMORY__POLICY", "noeviction");
+    let mesh = pinned::start(plan);
+    let mut client = connect(&mesh, 0);
+    let words = |book: usize| (0..40).map(|word| format!("w{book}x{word}")).collect::<Vec<_>>().join(",");
+    write_all(&mut client, (0..3_000).map(|book| format!("HSET book:{book} title {}", words(book))));
+    expect(&mut client, &[("SET probe 1", "OK"), (CREATE, "OK")]);
+    assert_eq!(count(&mut client, "w7x7"), "[1]");
+    until("the node is full", PATIENCE, || ask(&mut client, "SET probe 1").starts_with("-OOM"));
+    until("the index is reported", PATIENCE, || counter(&mesh, "keyval_search_index_bytes") > 4e6);
+    expect(&mut client, &[("FT.DROPINDEX books", "OK")]);
+    until("the node has room", PATIENCE, || ask(&mut client, "SET probe 1") == "OK");
+}
