@@ -119,9 +119,9 @@ fn keys_that_have_yet_to_move_are_read_at_their_sources_without_transactions() {
     // A group at its memory limit takes no more keys from the sweep.
     order(&mesh, 0, "GROUP ADD app PREFIX ballast:");
     until_state(&mesh, 0, "settled");
-    let value = "v".repeat(100_000);
+    let value = "v".repeat(25_000);
     let mut client = connect(&mesh, 0);
-    write_all(&mut client, (0..20).map(|number| format!("SET ballast:{number} {value}")));
+    write_all(&mut client, (0..80).map(|number| format!("SET ballast:{number} {value}")));
     order(&mesh, 0, "MEMORY SET GROUP app POLICY noeviction LIMIT 1048576");
     until("the group is full", PATIENCE, || ask(&mut client, "SET ballast:probe 1").contains("OOM"));
     order(&mesh, 0, ADD);

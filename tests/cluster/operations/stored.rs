@@ -48,12 +48,17 @@ fn start_mirror_target(fixture: &str) -> Mesh {
 #[test]
 fn a_stored_dictionary_keeps_its_failure_timeout_its_backups_and_its_incident() {
     for fixture in FIXTURES {
-        let mesh = unpacked(fixture);
+        let mut mesh = unpacked(fixture);
         // No backup can succeed under a file, so the stored one stays the last in any year.
         let target = mesh.folder().join("status.json/backups");
         let schedule =
             [("KEYVAL__BACKUP__SCHEDULE", "@yearly"), ("KEYVAL__BACKUP__TARGET", target.to_str().expect("text"))];
-        let mesh = started(mesh, &schedule);
+        mesh.add_with(0, &schedule);
+        until("nothing is wrong but an overdue backup", TIMEOUT, || {
+            let status = mesh.ctl(0, &["status"]).unwrap_or_default();
+            let is_harmless = |problem: &Value| problem["grave"] == false || problem["code"] == "backup-overdue";
+            status["problems"].as_array().is_some_and(|problems| problems.iter().all(is_harmless))
+        });
         assert_eq!(mesh.ctl(0, &["config", "get", "failure_timeout"]), Some(json!({ "failure_timeout": "2s" })));
 
         let (before, now) = (recorded(mesh.folder(), "status.json"), mesh.ctl(0, &["status"]).expect("a status"));

@@ -2,9 +2,9 @@
 
 use super::{CREATE, PATIENCE, count, single_node, spread_mesh, write_books};
 use crate::cross_range::loads::{counter, write_all};
-use crate::cross_range::{connect, expect, pipeline};
+use crate::cross_range::{connect, pipeline};
 use crate::mesh::until;
-use crate::pinned::{self, ask};
+use crate::pinned::{self, ask, expect};
 
 #[test]
 fn a_search_on_any_node_sees_existing_keys_and_every_earlier_write() {
@@ -16,7 +16,7 @@ fn a_search_on_any_node_sees_existing_keys_and_every_earlier_write() {
     assert_eq!(count(&mut second, "@genre:{novel}"), "[200]");
     for round in 0..30 {
         let writes = format!("MULTI;HSET book:a{round} genre new;HSET book:b{round} genre new;DEL book:{round};EXEC");
-        assert_eq!(pipeline(&mut first, &writes), "OK QUEUED QUEUED QUEUED [1 1 1]");
+        assert_eq!(pipeline(&mut first, &writes), "[1 1 1]");
         assert_eq!(count(&mut second, "@genre:{new}"), format!("[{}]", 2 * (round + 1)));
     }
     let in_one_pipeline =
@@ -73,9 +73,10 @@ fn json_expiry_databases_and_flushes_reach_the_index() {
     assert_eq!(count(&mut client, "*"), "[1]");
     assert_eq!(
         pipeline(&mut client, "MULTI;HSET book:2 number 2;FT.SEARCH books * NOCONTENT;EXEC"),
-        "OK QUEUED QUEUED [1 [2 book:1 book:2]]"
+        "[1 [2 book:1 book:2]]"
     );
-    assert!(pipeline(&mut client, "MULTI;FT.SEARCH books *;DEL book:1;EXEC").contains("cannot write after a search"));
+    let replies = ["MULTI", "FT.SEARCH books *", "DEL book:1", "EXEC"].map(|line| ask(&mut client, line));
+    assert!(replies.concat().contains("cannot write after a search"), "{replies:?}");
     assert!(ask(&mut client, "FT.SUGADD a b 1").contains("suggestions"));
     expect(
         &mut client,

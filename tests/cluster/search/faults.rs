@@ -53,7 +53,7 @@ fn during_searches(mesh: &Mesh, books: usize, events: impl FnOnce(&dyn Fn())) {
 
 fn assert_complete_throughout(books: usize) {
     let plan = pinned::plan(3, 2).with_spread("never").without_learning();
-    let mut mesh = pinned::start(plan.with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__CLIENT__PARK", "10s"));
+    let mut mesh = pinned::start(plan.with("KEYVAL__ARCHIVE__MODE", "behind"));
     let mut client = connect(&mesh, 0);
     write_books(&mut client, 0..books);
     expect(&mut client, &[(CREATE, "OK")]);
