@@ -38,6 +38,7 @@ build_tarball() {
     install -D -m 640 "$root/packaging/keyval.toml" "$tree/etc/keyval/keyval.toml"
     mkdir -p "$tree/lib/systemd/system"
     sed 's|=/usr/bin/keyval|=/usr/local/bin/keyval|; s|:/usr/share/|:/usr/local/share/|' "$root/packaging/keyval.service" >"$tree/lib/systemd/system/keyval.service"
+    sed 's|=/usr/bin/keyval|=/usr/local/bin/keyval|; s|:/usr/share/|:/usr/local/share/|' "$root/packaging/keyval-mirror.service" >"$tree/lib/systemd/system/keyval-mirror.service"
     tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -c "$tarball_name" |
         gzip -n >"$output/$tarball_name.tar.gz"
 }
@@ -88,6 +89,7 @@ build_deb() {
     install -D -m 644 "$root/packaging/debian/lintian-overrides" "$tree/usr/share/lintian/overrides/keyval"
     install -D -m 640 "$root/packaging/keyval.toml" "$tree/etc/keyval/keyval.toml"
     install -D -m 644 "$root/packaging/keyval.service" "$tree/lib/systemd/system/keyval.service"
+    install -D -m 644 "$root/packaging/keyval-mirror.service" "$tree/lib/systemd/system/keyval-mirror.service"
     write_deb_metadata "$tree"
     dpkg-deb --root-owner-group -Zgzip -z6 --build "$tree" "$output/$deb_name" >/dev/null
 }

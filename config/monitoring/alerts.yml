@@ -61,6 +61,18 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A scheduled backup of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} is overdue. Run keyval ctl status."
+      - alert: KeyvalBackupLogBehind
+        expr: min by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (keyval_backup_log_behind) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The continuous backup of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} is behind. Run keyval ctl status."
+      - alert: KeyvalMirrorBehind
+        expr: min by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh, mirror) (keyval_mirror_behind) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The mirror {{ $labels.mirror }} of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} is behind. Check its output."
 
   - name: keyval-node
     rules:

@@ -181,7 +181,7 @@ impl Server {
         let journal = Journal::open_simulated(self.disk.clone(), new, wall_ms).map_err(|error| error.to_string())?;
         let listen = |at| self.network.listen(self.host, at);
         let listeners = Listeners {
-            client: listen(self.settings.client.listen),
+            client: Some(listen(self.settings.client.listen)),
             cluster: listen(self.settings.cluster.listen),
             peer: listen(self.settings.peer.listen),
             console: listen(self.settings.console.listen),

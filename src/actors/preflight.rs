@@ -34,7 +34,9 @@ pub fn check(mut settings: AllSettings) -> Result<(), String> {
         return Ok(());
     }
     let is_running = journal::may_be_in_use(&settings.node.data_dir);
-    check_port("client.listen", settings.client.listen, is_running)?;
+    if !settings.is_client_port_off {
+        check_port("client.listen", settings.client.listen, is_running)?;
+    }
     check_port("cluster.listen", settings.cluster.listen, is_running)?;
     settings.peer.listen = keyval_settings::peer_listen_address(&settings);
     check_port("peer.listen", settings.peer.listen, is_running)?;

@@ -84,7 +84,7 @@ fn open(mut settings: AllSettings) -> Result<Resources, String> {
     settings.peer.listen = keyval_settings::peer_listen_address(&settings);
     let tls = Tls::open(&settings.tls).map_err(|error| error.to_string())?;
     let mut listeners = Listeners {
-        client: bind("client.listen", settings.client.listen)?,
+        client: (!settings.is_client_port_off).then(|| bind("client.listen", settings.client.listen)).transpose()?,
         cluster: bind("cluster.listen", settings.cluster.listen)?,
         peer: bind("peer.listen", settings.peer.listen)?,
         console: bind("console.listen", settings.console.listen)?,

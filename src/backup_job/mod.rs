@@ -1,8 +1,9 @@
-//! Takes one scheduled backup on a low-priority thread. This is the only place where a node runs the code of the tools.
+//! Takes one scheduled backup on a low-priority thread, and a continuous one on another (`log`). This is the only place where a node runs the code of the tools.
 //!
 //! The thread is a client of its own node, which forwards its commands to the other heads over the peer links. Nothing waits for the
 //! thread, so a target that hangs delays neither clients nor a shutdown.
 
+pub(crate) mod log;
 mod panics;
 
 use std::os::unix::fs::MetadataExt;
@@ -14,9 +15,10 @@ use std::{fs, io, thread};
 
 use keyval_client::{Client, ClientError};
 use keyval_control::backups::{Completed, Plan};
+use keyval_settings::BackupSettings;
 use keyval_tools::backup::Target;
 pub(crate) use keyval_tools::backup::scheduled::Cancellation;
-use keyval_tools::backup::scheduled::{self, Job};
+use keyval_tools::backup::scheduled::{self, Connect, Job, Retention};
 use keyval_types::MeshId;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -35,13 +37,16 @@ pub(crate) struct Request {
     pub number: u64,
     pub scheduled_ms: u64,
     pub plan: Plan,
+    pub retention: Retention,
     pub mesh: MeshId,
     pub data_dir: PathBuf,
     /// The last complete backup, if another node took it.
     pub foreign: Option<Completed>,
     /// Opens a session that may run every command.
-    pub connect: Arc<dyn Fn() -> io::Result<UnixStream> + Send + Sync>,
+    pub connect: Open,
 }
+
+pub(crate) type Open = Arc<dyn Fn() -> io::Result<UnixStream> + Send + Sync>;
 
 /// The end of a job. Each job sends one.
 pub(crate) struct Ending {
@@ -84,12 +89,12 @@ fn run(request: &Request, cancellation: Cancellation) -> Result<Completed, Strin
         warnings = folder_warnings(request, folder);
         if taken.is_err() {
             // A directory may be full of backups beyond a lowered `backup.keep`.
-            let _ = prune(&job, request.plan.keep);
+            let _ = prune(&job, request.retention);
         }
     }
     let outcome = taken.map_err(|failure| failure.to_string())?;
     warnings.extend(outcome.warnings);
-    let retention_error = prune(&job, request.plan.keep).map(|held| warnings.extend(held)).err();
+    let retention_error = prune(&job, request.retention).map(|held| warnings.extend(held)).err();
     Ok(Completed {
         location: outcome.location,
         cut_ms: outcome.cut_ms,
@@ -102,17 +107,24 @@ fn run(request: &Request, cancellation: Cancellation) -> Result<Completed, Strin
     })
 }
 
-fn job(request: &Request, cancellation: Cancellation) -> Result<Job, String> {
-    let open = request.connect.clone();
-    let connect = move || match open() {
+pub(crate) fn retention(settings: &BackupSettings) -> Retention {
+    let BackupSettings { keep, keep_hourly, keep_daily, keep_weekly, time_zone, .. } = *settings;
+    Retention { last: keep, hourly: keep_hourly, daily: keep_daily, weekly: keep_weekly, time_zone }
+}
+
+fn connector(open: Open) -> Connect {
+    Arc::new(move || match open() {
         Ok(socket) => Ok(Client::over(socket, OWN_NODE, REPLY_TIMEOUT)),
         Err(error) => Err(ClientError::Io { at: OWN_NODE.into(), error }),
-    };
+    })
+}
+
+fn job(request: &Request, cancellation: Cancellation) -> Result<Job, String> {
     Ok(Job {
         target: Target::of(PathBuf::from(&request.plan.target))?,
         mesh: request.mesh,
         staging: staging_folder(&request.data_dir),
-        connect: Arc::new(connect),
+        connect: connector(request.connect.clone()),
         cancellation,
     })
 }
@@ -136,10 +148,10 @@ fn folder_warnings(request: &Request, folder: &Path) -> Vec<String> {
 }
 
 /// Returns the warnings about the backups that are held.
-fn prune(job: &Job, keep: usize) -> Result<Vec<String>, String> {
-    let pruned = scheduled::prune(job, keep).map_err(|failure| failure.to_string())?;
+fn prune(job: &Job, retention: Retention) -> Result<Vec<String>, String> {
+    let pruned = scheduled::prune(job, retention).map_err(|failure| failure.to_string())?;
     for name in &pruned.deleted {
-        tracing::info!("deleted the backup {name} (backup.keep = {keep})");
+        tracing::info!("deleted the backup {name} (backup.keep = {})", retention.last);
     }
     for warning in &pruned.warnings {
         tracing::warn!("{warning}");

@@ -15,13 +15,14 @@ use keyval_messages::ownership::Member;
 use keyval_os::output::{complain, say, table};
 use keyval_storage::archive::{Archive, Embedded};
 use keyval_storage::journal::{self, JournalContents};
-use keyval_tools::backup::{ExportFormat, ExportOptions, ExportWriter, intents};
+use keyval_tools::backup::{ExportFormat, ExportOptions, ExportWriter};
 use keyval_types::{Instant, RangeId};
 use serde::Serialize;
 
 use crate::actors::archive::directory::ARCHIVE_DIR;
 use crate::actors::archive::reader;
 use crate::actors::control::recovery::committed_dictionary;
+use keyval_engine::intents;
 
 /// The most characters of a log entry in the text output. An entry that moves many ranges lists all of them.
 const MAX_ENTRY_CHARS: usize = 160;

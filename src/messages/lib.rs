@@ -14,6 +14,7 @@ pub mod cross_range;
 mod deprecated;
 pub mod election;
 pub mod events;
+pub mod flushes;
 pub mod follow;
 #[doc(hidden)]
 pub mod forwarding;
@@ -31,6 +32,7 @@ pub mod replies;
 pub mod request;
 pub mod response;
 pub mod scripts;
+pub mod shard_log;
 mod shared_causes;
 #[doc(hidden)]
 pub mod statistics;

@@ -75,7 +75,8 @@ impl RangeRequest {
         match &self.operation {
             RangeOperation::Participant(payload)
             | RangeOperation::Batch(_, payload)
-            | RangeOperation::Search(payload) => std::slice::from_ref(payload),
+            | RangeOperation::Search(payload)
+            | RangeOperation::Log(payload) => std::slice::from_ref(payload),
             RangeOperation::Pull(keys) => keys,
             _ => &self.words,
         }
@@ -151,6 +152,8 @@ pub enum RangeOperation {
     },
     /// A shard's part of a search, as the machines' `search::ShardRequest` in CBOR. Needs feature level 10.
     Search(Bytes),
+    /// A [`LogRequest`](crate::shard_log::LogRequest) for the range's shard, in CBOR. Needs feature level 10.
+    Log(Bytes),
 }
 
 /// What the items of a [`RangeOperation::Batch`] are. A coordinator sends its batches in this order.

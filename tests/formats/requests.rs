@@ -67,6 +67,7 @@ fn requests_and_outcomes_keep_their_bytes() {
         Batch(BatchKind::Prepare, DATA),
         ReadMoving { groups: 7 },
         Search(DATA),
+        Log(DATA),
     );
     let operations = [operations, wrap(steps, |step| RangeOperation::Blocking(waiter, step))].concat();
     let command = RangeRequest { session: 17, ..RangeRequest::command(RANGE, vec!["GET".into(), KEY].into(), false) };

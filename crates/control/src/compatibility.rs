@@ -278,6 +278,14 @@ pub const CHANGED_DEFAULTS: &[ChangedDefault] = &[
         effect: "JuiceFS finds a standalone server on the client port. A volume that it formatted there before has the key \
                  names of a cluster: give it the cluster port first.",
     },
+    ChangedDefault {
+        release: Compatibility::V0_4,
+        subject: Subject::Setting,
+        name: "recovery.keep_flushed",
+        before: "0s",
+        after: "10m",
+        effect: "Flushed keys stay in spare memory for ten minutes, so that `keyval restore --flushed` can bring them back.",
+    },
 ];
 
 /// The parameters of `CONFIG SET`, with the mesh's old defaults for those that are not set.

@@ -19,6 +19,8 @@ use crate::event_log::RecordedEvent;
 use crate::incidents::Incidents;
 use keyval_messages::events::{Event, EventKind, Observations};
 use keyval_messages::node::Proposal;
+use keyval_messages::node::backup_change::BackupChange;
+use keyval_messages::node::report::Disturbance;
 use keyval_messages::ownership::{Cause, Chain, Command, Replica};
 use keyval_types::{FeatureLevel, Incarnation, NodeId, Term};
 
@@ -27,6 +29,9 @@ const MAX_TEXT_BYTES: usize = 1024;
 
 /// The size charged for an event in addition to its text and ranges.
 const EVENT_OVERHEAD_BYTES: usize = 128;
+
+/// How many events of completed backups are kept.
+const MAX_ROUTINE_EVENTS: usize = 16;
 
 /// The category of an event. Each has its own size limit in the history, so an event displaces only older ones of the same
 /// category.
@@ -121,6 +126,9 @@ pub struct History {
     /// Empty below feature level 9, where a snapshot may come from a node that does not keep them.
     #[serde(default, skip_serializing_if = "Incidents::is_empty")]
     incidents: Incidents,
+    /// The numbers of the events of completed backups, which displace each other. Empty below feature level 10.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    routine: VecDeque<u64>,
 }
 
 impl History {
@@ -184,12 +192,37 @@ impl History {
         dictionary: &Dictionary,
     ) {
         let first = self.last + 1;
+        if matches!(proposal, Proposal::Backups(BackupChange::Complete { .. }))
+            && dictionary.feature_level() >= FeatureLevel::OPERATIONS
+        {
+            self.add_routine(first);
+        }
         match proposal.command() {
             Some(command) => self.record_applied(wall_ms, command, events),
             None => events.iter().for_each(|event| self.push(wall_ms, Topic::of(event.kind), event.clone())),
         }
         if dictionary.feature_level() >= FeatureLevel::KEY_GROUPS {
             self.incidents.on_applied(wall_ms, proposal, first, events, dictionary);
+        }
+    }
+
+    fn add_routine(&mut self, number: u64) {
+        self.routine.push_back(number);
+        let displaced = (self.routine.len() > MAX_ROUTINE_EVENTS).then(|| self.routine.pop_front()).flatten();
+        if let Some(index) = self.events.iter().position(|old| Some(old.number) == displaced)
+            && let Some(old) = self.events.remove(index)
+        {
+            self.bytes.entry(old.topic).and_modify(|bytes| *bytes = bytes.saturating_sub(size(&old.event)));
+        }
+    }
+
+    /// Adds a node's report to its incident. One that opens an incident also makes an event.
+    pub(crate) fn track_disturbance(&mut self, term: Term, report: &Disturbance, dictionary: &Dictionary) {
+        if let Some(text) = self.incidents.on_disturbance(self.last + 1, report, dictionary.name_of(report.node)) {
+            let node = Some(report.node);
+            let event =
+                Event { kind: EventKind::Noticed, term, version: dictionary.version, node, ranges: Vec::new(), text };
+            self.push(report.began_ms, Topic::Notice, event);
         }
     }
 

@@ -27,6 +27,7 @@ pub mod log_entry;
 #[cfg(feature = "actix")]
 mod mailbox;
 pub mod memory_rules;
+pub mod operations;
 pub mod ownership;
 pub mod placement;
 pub mod preview;

@@ -5,6 +5,7 @@
 pub mod commands;
 pub mod deprecated;
 pub mod documents;
+pub mod intents;
 pub mod keyspace;
 pub mod rdb;
 pub mod values;

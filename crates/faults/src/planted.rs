@@ -112,6 +112,7 @@ bugs! {
     SearchSkipsBackfill "search-skips-backfill" "Q1: a search runs before the existing keys are indexed",
     CopyNotIndexed "copy-not-indexed" "Q1: a replica does not index the keys of a full copy",
     SearchRepeatsMoved "search-repeats-moved" "Q4: a search visits a moving key at both of its ranges",
+    CutUnheld "cut-unheld" "L2: the heads go on writing during the cut of a continuous backup",
 }
 
 impl std::str::FromStr for Bug {

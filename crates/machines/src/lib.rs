@@ -10,9 +10,11 @@ pub use keyval_control::Machine;
 pub mod broker;
 pub mod chain;
 pub mod coordinator;
+pub mod cuts;
 pub mod deprecated;
 pub mod exactly_once;
 pub mod group_size;
+pub mod inspection;
 pub mod large_transfers;
 #[cfg(feature = "actix")]
 mod mailbox;

@@ -16,6 +16,7 @@ mod eviction;
 mod frames;
 mod interface;
 mod listeners;
+mod log;
 mod prefetch;
 mod recovery;
 mod replicas;
@@ -25,7 +26,7 @@ mod shards;
 mod statistics;
 mod tail_replies;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use fixedbitset::FixedBitSet;
@@ -77,7 +78,7 @@ pub struct Store {
     /// The number of sharded ranges, cached because every key needs it.
     ranges: Option<usize>,
     /// The state that the ranges share.
-    shared: StoreContext,
+    pub(crate) shared: StoreContext,
     /// The node's own limits, without overrides by `CONFIG SET`.
     limits: Limits,
     /// This store's part in keeping nodes within their memory limits.
@@ -96,6 +97,8 @@ pub struct Store {
     deferred: Vec<Input>,
     /// The running queries on the search indexes.
     searches: Searches,
+    /// When the holds for the cuts of a continuous backup run out, in order.
+    hold_ends: VecDeque<Instant>,
 }
 
 impl Machine for Store {
@@ -106,6 +109,7 @@ impl Machine for Store {
         self.shared.load.start_step();
         self.shared.cascades.start_step();
         let input = if self.shared.scripts.lent.is_empty() { input } else { self.unless_deferred(input) };
+        self.shared.delays.is_after_archive = matches!(input, Input::Archived(_));
         match input {
             Input::Timer => self.shared.watches.trim(now.instant),
             Input::Adopt(adoption) => self.on_adopt(now, adoption, effects),
@@ -159,6 +163,7 @@ impl Machine for Store {
         }
         self.read_archive(effects);
         self.fire_timers(now);
+        self.end_holds(now);
         self.drop_obsolete_copies(now, effects);
         if self.has_search_work() {
             self.advance_searches(now, effects);
@@ -185,7 +190,13 @@ impl Machine for Store {
             [garbage.deadline(), budget.deadline(), archive.deadline(), *retain_until, self.pending_loads.deadline()];
         others
             .into_iter()
-            .chain([alarm, evictor, self.shared.watches.deadline(), self.search_deadline()])
+            .chain([
+                alarm,
+                evictor,
+                self.shared.watches.deadline(),
+                self.search_deadline(),
+                self.hold_ends.front().copied(),
+            ])
             .flatten()
             .min()
     }
@@ -216,6 +227,7 @@ impl Store {
             archive_buffers: Pool::new(ARCHIVE_BUFFER_BYTES),
             deferred: Vec::new(),
             searches: Searches::default(),
+            hold_ends: VecDeque::new(),
         }
     }
 
@@ -456,6 +468,8 @@ impl Store {
                 self.touched.extend(execution.has_announcements().then_some(range));
             } else if matches!(pending.request.operation, RangeOperation::Search(_)) {
                 self.on_search(now, pending, effects);
+            } else if matches!(pending.request.operation, RangeOperation::Log(_)) {
+                self.on_log_request(now, &pending, effects);
             } else if execution.submit(replication, &mut siblings, pending, &mut ctx)
                 && self.touched.last() != Some(&range)
             {

@@ -52,6 +52,12 @@ pub struct AllSettings {
     pub scripts: ScriptSettings,
     /// `[backup]`.
     pub backup: BackupSettings,
+    /// `[recovery]`.
+    pub recovery: RecoverySettings,
+    /// `alerts.webhook`.
+    pub alerts_webhook: Secret,
+    /// `client.listen` is "off". The address in `client` is then unused.
+    pub is_client_port_off: bool,
     /// The memory limit that the settings were fitted into, if there is one. It is no setting.
     pub container: Option<Container>,
     /// The release whose defaults these settings have. The mesh decides it, so it is no setting of a node.
@@ -65,6 +71,12 @@ impl AllSettings {
     pub fn entries(&self) -> Vec<(&'static str, String)> {
         let shown = |key: &Key| if key.secret { "(hidden)".to_owned() } else { (key.show)(self) };
         keys().iter().map(|key| (key.name, shown(key))).collect()
+    }
+
+    /// Replaces one setting with the value that an operator has set for all nodes.
+    pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+        let key = keys().iter().find(|key| key.name == name).ok_or("there is no such setting")?;
+        (key.read)(self, value)
     }
 }
 
@@ -153,6 +165,19 @@ impl GroupSettings {
 impl Default for GroupSettings {
     fn default() -> Self {
         Self { auto: true, max_learned: 32, max_bytes: 0 }
+    }
+}
+
+/// `[recovery]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecoverySettings {
+    /// How long flushed keys are kept. Zero: not at all.
+    pub keep_flushed: Duration,
+}
+
+impl Default for RecoverySettings {
+    fn default() -> Self {
+        Self { keep_flushed: Duration::from_secs(600) }
     }
 }
 

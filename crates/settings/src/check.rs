@@ -38,6 +38,7 @@ pub(super) fn check(settings: &AllSettings, explicit: &[&str]) -> Verdict {
     check_groups(settings)?;
     check_scripts(settings)?;
     check_backup(settings)?;
+    check_alerts(settings)?;
     check_tls(settings)?;
     check_ports(settings)
 }
@@ -178,7 +179,17 @@ fn check_backup(settings: &AllSettings) -> Verdict {
     settings.backup.fault().map_or(Ok(()), |(key, why)| require(settings, false, &[key], || why))
 }
 
+fn check_alerts(settings: &AllSettings) -> Verdict {
+    let url = settings.alerts_webhook.0.to_ascii_lowercase();
+    let is_url =
+        ["http://", "https://"].iter().any(|scheme| url.strip_prefix(scheme).is_some_and(|rest| !rest.is_empty()));
+    require(settings, url.is_empty() || is_url, &["alerts.webhook"], || "expected an http:// or https:// URL".into())
+}
+
 fn check_ports(settings: &AllSettings) -> Verdict {
+    require(settings, !settings.is_client_port_off || settings.client_socket.is_some(), &["client.listen"], || {
+        "needs client.socket, or no client could connect".into()
+    })?;
     let doors: [(&str, &str, SocketAddr, &str); 4] = [
         ("client.listen", "client.announce", settings.client.listen, &settings.client.announce),
         ("cluster.listen", "cluster.announce", settings.cluster.listen, &settings.cluster.announce),
@@ -186,7 +197,8 @@ fn check_ports(settings: &AllSettings) -> Verdict {
         ("peer.listen", "peer.announce", settings.peer.listen, &settings.peer.announce),
     ];
     let mut taken: BTreeMap<u16, Vec<(&str, SocketAddr)>> = BTreeMap::new();
-    for (listen_key, announce_key, listen, announce) in doors {
+    for (listen_key, announce_key, listen, announce) in doors.into_iter().skip(usize::from(settings.is_client_port_off))
+    {
         require(settings, listen.port() != 0, &[listen_key], || {
             "needs a fixed port, because other nodes must know it in advance".into()
         })?;

@@ -40,12 +40,25 @@ macro_rules! keys {
             secret: keys!(@secret $($place).+),
             list: keys!(@list $($place).+),
             read: |settings, text| {
+                if let Some(is_off) = keys!(@off settings $($place).+) {
+                    *is_off = text::clean(text).eq_ignore_ascii_case("off");
+                    if *is_off {
+                        return Ok(());
+                    }
+                }
                 settings.$($place).+ = keys!(@read settings.$($place).+, text $(, $wrap)?)?;
                 Ok(())
             },
-            show: |settings| keys!(@show settings.$($place).+ $(, $wrap)?),
+            show: |settings| match keys!(@is_off settings $($place).+) {
+                true => "off".into(),
+                false => keys!(@show settings.$($place).+ $(, $wrap)?),
+            },
         }),*];
     };
+    (@off $settings:ident client.listen) => { Some(&mut $settings.is_client_port_off) };
+    (@off $settings:ident $($other:ident).+) => { None::<&mut bool> };
+    (@is_off $settings:ident client.listen) => { $settings.is_client_port_off };
+    (@is_off $settings:ident $($other:ident).+) => { false };
     (@read $default:expr, $text:ident) => { Text::read_with_default($text, &$default) };
     (@read $default:expr, $text:ident, $wrap:ident) => { $wrap::read($text).map($wrap::into) };
     (@show $value:expr) => { Text::show(&$value) };
@@ -55,8 +68,10 @@ macro_rules! keys {
     (@secret mesh_next_secret) => { true };
     (@secret mesh_previous_secret) => { true };
     (@secret archive.url) => { true };
+    (@secret alerts_webhook) => { true };
     (@secret $($other:ident).+) => { false };
     (@list mesh.join) => { true };
+    (@list backup.skip) => { true };
     (@list sentinel.names) => { true };
     (@list $($other:ident).+) => { false };
 }
@@ -143,6 +158,14 @@ keys! {
     Node "backup.schedule" backup.schedule,
     Node "backup.target" backup.target,
     Node "backup.keep" backup.keep,
+    Node "backup.keep_hourly" backup.keep_hourly,
+    Node "backup.keep_daily" backup.keep_daily,
+    Node "backup.keep_weekly" backup.keep_weekly,
+    Node "backup.time_zone" backup.time_zone,
+    Node "backup.continuous" backup.continuous,
+    Node "backup.skip" backup.skip,
+    Node "recovery.keep_flushed" recovery.keep_flushed,
+    Node "alerts.webhook" alerts_webhook,
     Node "placement.budget" placement.budget as Bytes,
     Node "placement.follow_clients" placement_follow_clients.is_on,
     Mesh "placement.spread" placement_spread,
@@ -174,7 +197,9 @@ pub fn check_value(name: &str, value: &str) -> Result<(), String> {
 
 /// A value of a mesh-wide setting in the lower case that a running mesh expects. An invalid value is left for the mesh to refuse.
 pub fn normalize(name: &str, value: &str) -> String {
-    let is_valid = KEYS.iter().any(|key| key.name == name && (key.read)(&mut AllSettings::default(), value).is_ok());
+    let is_valid = KEYS.iter().any(|key| {
+        key.name == name && key.scope != Scope::Node && (key.read)(&mut AllSettings::default(), value).is_ok()
+    });
     if is_valid { text::clean(value).to_lowercase() } else { value.to_owned() }
 }
 

@@ -42,8 +42,10 @@ use keyval_control::spread::Spread;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
 use keyval_types::{Incarnation, NodeId, Timing, Version};
 
-pub use all::{AllSettings, GroupSettings, ListScope, MultiKey, OnByDefault, Ordering, ScriptSettings};
-pub use backup::BackupSettings;
+pub use all::{
+    AllSettings, GroupSettings, ListScope, MultiKey, OnByDefault, Ordering, RecoverySettings, ScriptSettings,
+};
+pub use backup::{BackupSettings, Skipped};
 pub use check::MIN_MEMORY;
 pub use compatibility::park_for_failover;
 pub use container::{Container, MemoryWarning};

@@ -73,7 +73,11 @@ fn from_written(
             continue;
         }
         // Unlike a password, a URL cannot begin or end with white space.
-        let written = if key.name == "archive.url" { text::clean(&text.written) } else { &text.written };
+        let written = if matches!(key.name, "archive.url" | "alerts.webhook") {
+            text::clean(&text.written)
+        } else {
+            &text.written
+        };
         if key.secret && written.ends_with(['\r', '\n']) {
             warnings.push(format!("{name} ({}) ends with a line break, which counts as part of it", text.origin));
         }

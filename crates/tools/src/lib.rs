@@ -7,3 +7,4 @@ mod mesh_settings;
 pub mod migrate;
 pub mod mirror;
 mod transfer;
+pub mod webhook;

@@ -107,6 +107,11 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const SEARCH: Self = Self::COMPATIBILITY;
 
+    /// Adds the shards' logs for continuous backups, overrides of node settings, and the reports of
+    /// nodes and mirrors. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const OPERATIONS: Self = Self::COMPATIBILITY;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::COMPATIBILITY;

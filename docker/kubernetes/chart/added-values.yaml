@@ -21,3 +21,8 @@ zone:
   from: none
   image: curlimages/curl:8.11.1
   createRole: true
+mirror:
+  to: ""
+  existingSecret: ""
+  flags: []
+  resources: {}

@@ -74,6 +74,16 @@ backup:
   # A ReadWriteMany PersistentVolumeClaim, which is mounted at /var/backups/keyval.
   existingClaim: ""
 
+# A pod that runs `keyval mirror` from this mesh to another site (docs/mirror.md).
+mirror:
+  # The target, with further nodes after commas. Empty: no mirror.
+  to: ""
+  # A Secret whose keys become environment variables, such as KEYVAL_TO_PASSWORD.
+  existingSecret: ""
+  # For example, ["--read-only"].
+  flags: []
+  resources: {}
+
 # Any settings of config/default.toml, nested or with dotted keys. They override those that the chart derives. Example:
 #   settings:
 #     memory.policy: allkeys-lru

@@ -8,16 +8,21 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use bytes::Bytes;
+use keyval_acl::User;
 use keyval_commands::mesh::{self, Action};
+use keyval_commands::{acl, resolve};
 use keyval_control::compatibility::Compatibility;
+use keyval_engine::commands::{Args, arg_list, errors};
 use keyval_messages::client::Reply;
+use keyval_messages::monitoring::ReportRequest;
 use keyval_messages::node::MeshOrder;
+use keyval_messages::node::report::{Follower, FollowerProgress, Report};
 use keyval_messages::status::ArchiveCheck;
-use keyval_types::RangeId;
+use keyval_types::{Database, RangeId};
 use tokio::sync::oneshot;
 
 use crate::actors::archive::reader;
-use crate::actors::client::{group_orders, setting_orders};
+use crate::actors::client::{group_orders, setting_orders, shard_log};
 use crate::actors::control::{groups, reports};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
@@ -25,6 +30,7 @@ use crate::actors::state::backups;
 use crate::actors::state::messages::{OrderRequest, VerifyRequest};
 use crate::actors::state::node::Node;
 use crate::actors::state::security;
+use crate::actors::store::flushed;
 
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -34,7 +40,58 @@ pub enum Answer {
     Later(Pin<Box<dyn Future<Output = Reply>>>),
 }
 
-pub fn mesh(node: &Arc<Node>, arguments: &[Bytes]) -> Answer {
+/// Runs a command that `user` is allowed.
+pub fn mesh(node: &Arc<Node>, user: &User, arguments: &[Bytes]) -> Answer {
+    let rest = || arguments[2..].to_vec();
+    match &arguments.get(1).map(|name| name.to_ascii_uppercase()).unwrap_or_default()[..] {
+        b"LOG" => Answer::Later(Box::pin(shard_log::run(node.clone(), rest()))),
+        b"FLUSHED" => Answer::Later(Box::pin(flushed::run(node.clone(), rest()))),
+        b"MIRROR" => match mirror_report(node, &arguments[2..]) {
+            Some(report) => Answer::Later(Box::pin(send_order(node.clone(), MeshOrder::Report(Box::new(report))))),
+            None => Answer::Now(errors::syntax()),
+        },
+        b"SLOWLOG" if arguments[arguments.len() - 1].eq_ignore_ascii_case(b"slowest") => {
+            match with_view(node, |view| mesh::answer(view, &arguments[..arguments.len() - 1])) {
+                mesh::Answer::Collect(ReportRequest::SlowCommands { count }) => {
+                    Answer::Later(Box::pin(reports::collect_slowest(node.clone(), count)))
+                }
+                _ => Answer::Now(errors::syntax()),
+            }
+        }
+        b"INCIDENTS" if !may_read_slow_log(user) => match answer(node, arguments) {
+            Answer::Now(reply) => Answer::Now(mesh::without_worst(reply)),
+            Answer::Later(_) => unreachable!("incidents are listed from local state"),
+        },
+        _ => answer(node, arguments),
+    }
+}
+
+/// Whether this is `MESH MIRROR WRITE`, which concerns only the session.
+pub fn asks_to_write(arguments: &[Bytes]) -> bool {
+    matches!(arguments, [_, name, action] if name.eq_ignore_ascii_case(b"mirror") && action.eq_ignore_ascii_case(b"write"))
+}
+
+fn may_read_slow_log(user: &User) -> bool {
+    let command = [Bytes::from_static(b"MESH"), Bytes::from_static(b"SLOWLOG")];
+    resolve(&command).is_ok_and(|spec| acl::check(user, spec, Args(&arg_list(&command)), Database::ZERO).is_ok())
+}
+
+/// Parses the arguments of `MESH MIRROR REPORT` or `FORGET`. A mirror reports its lag, because its clock may differ from the nodes'.
+fn mirror_report(node: &Node, arguments: &[Bytes]) -> Option<Report> {
+    let text = |argument: &[u8]| String::from_utf8(argument.to_vec()).ok();
+    let (name, progress) = match arguments {
+        [action, name] if action.eq_ignore_ascii_case(b"forget") => (name, None),
+        [action, name, lag] if action.eq_ignore_ascii_case(b"report") => {
+            let reported_ms = node.now().wall_ms;
+            let lag_ms = if lag.eq_ignore_ascii_case(b"none") { reported_ms } else { text(lag)?.parse().ok()? };
+            (name, Some(FollowerProgress { as_of_ms: reported_ms.saturating_sub(lag_ms), reported_ms }))
+        }
+        _ => return None,
+    };
+    Some(Report::Progress(Follower::Mirror(text(name)?), progress))
+}
+
+fn answer(node: &Arc<Node>, arguments: &[Bytes]) -> Answer {
     if mesh::lists_groups(arguments) {
         let node = node.clone();
         return Answer::Later(Box::pin(async move { mesh::groups_reply(groups::report(&node).await) }));
@@ -93,7 +150,8 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
     })
 }
 
-async fn send_order(node: Arc<Node>, order: MeshOrder) -> Reply {
+/// Sends an order to the commander, and returns the reply for its result.
+pub async fn send_order(node: Arc<Node>, order: MeshOrder) -> Reply {
     let change = group_orders::change_of(&node, &order);
     let checked = match &change {
         Some(change) => group_orders::check(&node, change).await,

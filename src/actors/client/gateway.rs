@@ -91,7 +91,7 @@ impl Gateway {
     pub fn start_all(
         node: &Arc<Node>,
         routers: &[Addr<Router>],
-        client: Listener,
+        client: Option<Listener>,
         cluster: Listener,
         socket: Option<UnixSocket>,
     ) -> Vec<Addr<Self>> {
@@ -115,7 +115,8 @@ impl Gateway {
             users_changed: gateway.clone().recipient(),
         };
         node.set_gateways(gateways.iter().map(address).collect());
-        let listeners = vec![(client, PortKind::Plain), (cluster, PortKind::Cluster)];
+        let listeners =
+            client.map(|it| (it, PortKind::Plain)).into_iter().chain([(cluster, PortKind::Cluster)]).collect();
         deliver(&gateways[0], Open { listeners, socket, gateways: gateways.clone() });
         gateways
     }

@@ -15,4 +15,5 @@ mod sentinel;
 mod server_actions;
 mod session;
 mod setting_orders;
+mod shard_log;
 mod slot_map_delay;

@@ -10,6 +10,7 @@ use keyval_messages::ownership::Order;
 use super::pin_zero;
 use crate::actors::control::groups::{check_packed_fit, check_room};
 use crate::actors::state::node::Node;
+use keyval_control::operations::{DEFAULT, OVERRIDABLE};
 
 /// How long a reply waits for the change to show on this node.
 const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -18,6 +19,9 @@ const MAX_WAIT: Duration = Duration::from_secs(2);
 /// may be behind.
 pub(super) async fn check(node: &Node, order: &MeshOrder) -> Result<(), String> {
     let MeshOrder::Admin(Order::Configure { key, value }) = order else { return Ok(()) };
+    if OVERRIDABLE.contains(&key.as_str()) && value != DEFAULT {
+        return check_override(node, key, value);
+    }
     pin_zero::check(node, key, value).await?;
     let Some(published) = node.published() else { return Ok(()) };
     let dictionary = &*published.dictionary;
@@ -32,6 +36,13 @@ pub(super) async fn check(node: &Node, order: &MeshOrder) -> Result<(), String> 
         }
         _ => Ok(()),
     }
+}
+
+/// The dictionary stores such a value as text, so this node checks it, together with its other settings.
+fn check_override(node: &Node, key: &str, value: &str) -> Result<(), String> {
+    let mut settings = node.effective_settings();
+    settings.set(key, value).map_err(|why| format!("{key}: {why}"))?;
+    settings.backup.fault().map_or(Ok(()), |(key, why)| Err(format!("{key}: {why}")))
 }
 
 /// Waits briefly until this node has adopted a committed change, so that the client's next command sees it.

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::actors::runtime::sync::lock;
 use keyval_commands::mesh::{self, MAX_REPORT_ENTRIES};
-use keyval_messages::activity::{KeyReport, SlowCommand};
+use keyval_messages::activity::KeyReport;
 use keyval_messages::client::Reply;
 use keyval_messages::monitoring::ReportRequest;
 use keyval_messages::node::ServiceResponse;
+use keyval_messages::node::traces::{GetSlowest, TracedCommand};
 use keyval_messages::status::NodeName;
 use keyval_types::{FeatureLevel, NodeId};
 
@@ -24,18 +26,47 @@ const MAX_SLOW_LOG_BYTES: usize = 256 << 10;
 
 /// Requests a report from all nodes on the roster at once, and combines them into one reply. Without a roster, only this node reports.
 pub async fn collect(node: Arc<Node>, request: ReportRequest) -> Reply {
+    let results = ask_all(&node, |target| report_of(node.clone(), target, request)).await;
+    mesh::reports_reply(request, results)
+}
+
+/// Like [`collect`], for the slowest commands of the last day.
+pub async fn collect_slowest(node: Arc<Node>, count: u16) -> Reply {
+    let results = ask_all(&node, |target| slowest_of(node.clone(), target, count)).await;
+    mesh::reports_reply(ReportRequest::SlowCommands { count }, results)
+}
+
+async fn ask_all<F>(node: &Node, ask: impl Fn(NodeId) -> F) -> Vec<(NodeName, Result<String, String>)>
+where
+    F: Future<Output = Result<String, String>> + 'static,
+{
     let members = match node.published() {
         Some(published) => published.dictionary.roster.values().map(|member| member.node.clone()).collect(),
         None => vec![node.me.clone()],
     };
-    let asked = members.iter().map(|member| actix_rt::spawn(report_of(node.clone(), member.id, request)));
-    let asked: Vec<_> = asked.collect();
+    let asked: Vec<_> = members.iter().map(|member| actix_rt::spawn(ask(member.id))).collect();
     let mut results = Vec::new();
     for (member, result) in members.into_iter().zip(asked) {
         let result = result.await.unwrap_or_else(|_| Err("the asked node is shutting down".into()));
         results.push((NodeName { id: member.id.to_string(), name: member.name }, result));
     }
-    mesh::reports_reply(request, results)
+    results
+}
+
+async fn slowest_of(node: Arc<Node>, target: NodeId, count: u16) -> Result<String, String> {
+    let Some(published) = node.published().filter(|_| target != node.me.id) else {
+        return Ok(own_slowest(&node, count));
+    };
+    let level = published.dictionary.require_feature_level(FeatureLevel::OPERATIONS);
+    level.map_err(|too_low| format!("this report from another node {too_low}"))?;
+    node.call(target, GetSlowest { count }, TIMEOUT).await.map_err(|error| error.to_string())
+}
+
+/// This node's slowest commands of the last day, in JSON.
+pub fn own_slowest(node: &Node, count: u16) -> String {
+    let count = usize::from(count.min(MAX_REPORT_ENTRIES));
+    let entries = lock(&node.activity.traces.slowest).entries().iter().take(count).cloned().collect();
+    serde_json::to_string(&within_limit(entries)).expect("plain data always has an encoding")
 }
 
 /// Sends this node's report (activity, slow log or keys) to the node that asked for it.
@@ -70,10 +101,10 @@ async fn own_report(node: &Arc<Node>, request: ReportRequest) -> String {
     json.expect("plain data always has an encoding")
 }
 
-/// Drops the oldest commands that exceed [`MAX_SLOW_LOG_BYTES`].
-fn within_limit(mut commands: Vec<SlowCommand>) -> Vec<SlowCommand> {
+/// Drops the last commands that exceed [`MAX_SLOW_LOG_BYTES`].
+fn within_limit(mut commands: Vec<TracedCommand>) -> Vec<TracedCommand> {
     let mut bytes = 0;
-    commands.retain(|command| {
+    commands.retain(|TracedCommand { command, .. }| {
         bytes += command.arguments.iter().map(String::len).sum::<usize>() + command.client_name.len();
         bytes <= MAX_SLOW_LOG_BYTES
     });

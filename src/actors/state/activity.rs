@@ -4,8 +4,11 @@
 //! - Hits, misses, hot keys, the load of ranges and the calls inside scripts are counted on the node that runs the command.
 
 mod counters;
+mod executions;
 mod hot_keys;
 mod logs;
+mod samples;
+mod traces;
 mod transactions;
 
 use std::collections::BTreeMap;
@@ -15,19 +18,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use keyval_commands::keyspace_census::KeyCounts;
 use keyval_commands::statistics::{CommandId, CommandStats, Config, Histogram, LogEntry, LogKind};
 use keyval_messages::activity::{Activity, HotKey, KeyName, LatencyBucket, RangeActivity, SlowCommand, escape};
+use keyval_messages::node::traces::TracedCommand;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;
 
 pub use counters::WorkerActivity;
+pub use executions::Executions;
 pub use logs::Logs;
+pub use samples::{SLOW_NS, Samples};
+pub use traces::{Traces, Untraced};
 pub use transactions::TransactionCounters;
 
 pub struct NodeActivity {
     /// The command counters and hot keys of each worker.
     pub workers: Vec<WorkerActivity>,
     pub logs: Logs,
+    pub samples: Samples,
+    pub traces: Traces,
     pub transactions: TransactionCounters,
     /// Denied logins and commands, by the reason in `ACL LOG`.
     pub acl_denials: Mutex<BTreeMap<&'static str, u64>>,
@@ -41,6 +50,8 @@ impl NodeActivity {
         Self {
             workers: (0..workers).map(|_| WorkerActivity::default()).collect(),
             logs: Logs::new(config),
+            samples: Samples::default(),
+            traces: Traces::default(),
             transactions: TransactionCounters::default(),
             acl_denials: Mutex::default(),
             key_counts: Mutex::default(),
@@ -100,16 +111,23 @@ pub fn command_stats(node: &Node) -> BTreeMap<&'static str, CommandStats> {
 }
 
 /// The newest entries of the slow log, newest first.
-pub fn slow_commands(node: &Node, count: usize) -> Vec<SlowCommand> {
-    let describe = |(id, entry): (u64, &LogEntry)| SlowCommand {
+pub fn slow_commands(node: &Node, count: usize) -> Vec<TracedCommand> {
+    let describe = |(id, entry): (u64, &LogEntry)| TracedCommand {
+        command: slow_command(id, entry),
+        trace: node.activity.traces.get(id),
+    };
+    node.activity.logs.command_log(LogKind::Slow).entries().take(count).map(describe).collect()
+}
+
+pub fn slow_command(id: u64, entry: &LogEntry) -> SlowCommand {
+    SlowCommand {
         id,
         at_ms: entry.at_ms,
         duration_us: entry.value,
         arguments: entry.arguments.iter().map(|argument| escape(argument)).collect(),
         client: entry.client.clone(),
         client_name: entry.client_name.clone(),
-    };
-    node.activity.logs.command_log(LogKind::Slow).entries().take(count).map(describe).collect()
+    }
 }
 
 /// The keys on which this node has recently run the most commands, the most used first. A key is cut off after 256 bytes.

@@ -9,7 +9,7 @@ use crate::actors::state::node::Node;
 
 /// A problem if this node has a schedule, and the mesh takes no backups all the same.
 pub fn unscheduled(node: &Node) -> Option<Problem> {
-    let published = node.observed().filter(|_| !node.settings.backup.schedule.is_empty())?;
+    let published = node.observed().filter(|_| !node.effective_settings().backup.schedule.is_empty())?;
     let doing = match published.dictionary.require_feature_level(FeatureLevel::KEY_GROUPS) {
         Err(why) => format!("a scheduled backup {why}"),
         Ok(()) if node.me.role == Role::Witness && BackupStatus::of(&published, node.now().wall_ms).is_none() => {

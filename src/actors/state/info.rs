@@ -107,7 +107,7 @@ pub fn reset_stats(node: &Node) {
 }
 
 /// The memory of the host, from `/proc`. Zero on other systems.
-static SYSTEM_BYTES: LazyLock<u64> = LazyLock::new(|| {
+pub static SYSTEM_BYTES: LazyLock<u64> = LazyLock::new(|| {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let kib =
         text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());

@@ -19,6 +19,8 @@ pub struct WorkerStats {
     pub dataset: AtomicU64,
     /// Bytes that count toward `memory.max`.
     pub held: AtomicU64,
+    /// The memory of the flushed keys that are kept. It is no part of `bytes` or `held`.
+    pub flushed_bytes: AtomicU64,
     /// Keys in all replicas on this worker.
     pub held_keys: AtomicU64,
     pub expired: AtomicU64,

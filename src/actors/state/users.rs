@@ -38,7 +38,9 @@ pub struct NodeUsers {
     pub turn: tokio::sync::Mutex<()>,
     /// Whether the log has reported that `client.password` has no effect. Cleared when it has one again.
     pub(super) has_logged_unused_password: AtomicBool,
-    /// Rises whenever `known` changes.
+    /// The mesh's `read_only`, which sessions apply together with their permissions.
+    is_read_only: AtomicBool,
+    /// Rises whenever `known` or `is_read_only` changes.
     generation: AtomicU64,
     /// How up to date this node's users are, and their revision.
     known: Mutex<(Knowledge, u64)>,
@@ -59,11 +61,12 @@ impl NodeUsers {
         lock(&self.known).0
     }
 
-    /// Records the revision of the users and how up to date they are. Returns whether either has advanced.
-    pub(super) fn update(&self, knowledge: Knowledge, revision: u64) -> bool {
+    /// Records the revision of the users and how up to date they are. Returns whether sessions must look again.
+    pub(super) fn update(&self, knowledge: Knowledge, revision: u64, is_read_only: bool) -> bool {
         let mut known = lock(&self.known);
         let updated = (knowledge.max(known.0), revision.max(known.1));
         let is_new = std::mem::replace(&mut *known, updated) != updated;
+        let is_new = self.is_read_only.swap(is_read_only, Ordering::Relaxed) != is_read_only || is_new;
         if is_new {
             lock(&self.permissions).clear();
             self.generation.fetch_add(1, Ordering::Release);

@@ -14,6 +14,7 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;
 use crate::actors::state::sentinel::discovery_state;
+use keyval_control::operations::READ_ONLY;
 
 /// The view for a command of the client with this id. `published` is the caller's snapshot of the mesh.
 pub fn view_for(node: &Node, spec: &Spec, client: u64, port: PortKind, published: Option<&Arc<Published>>) -> View {
@@ -56,6 +57,7 @@ fn identity(node: &Node, published: Option<&Arc<Published>>) -> Identity {
         let of_mesh = Settings::mesh_entries(&published.dictionary.settings).into_iter();
         identity.settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));
         identity.settings.insert(Compatibility::KEY.to_owned(), Compatibility::of(&published.dictionary).to_string());
+        identity.settings.insert(READ_ONLY.to_owned(), published.dictionary.operations().is_read_only().to_string());
         identity.settings.insert(Spread::KEY.to_owned(), published.dictionary.spread().to_string());
     }
     identity

@@ -91,6 +91,7 @@ impl Handler<HealthCheck> for Store {
 
     fn handle(&mut self, _: HealthCheck, _context: &mut Context<Self>) {
         self.shared.count_if_due();
+        self.shared.trim_flushed();
         self.shared.publish_activity();
         offer(&self.node.actors().health_reports, Healthy { worker: self.worker });
     }
@@ -100,8 +101,10 @@ impl Handler<Batch> for Store {
     type Result = ();
 
     fn handle(&mut self, batch: Batch, context: &mut Context<Self>) {
+        let started = self.node.environment.instant();
         let input = self.shared.register_batch(batch);
         self.step(input, context);
+        self.shared.activity().executions.note(started, self.node.environment.instant());
         self.yield_if_busy(context);
     }
 }

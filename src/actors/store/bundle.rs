@@ -112,7 +112,10 @@ impl Meter for Stopwatch<'_> {
 
     #[inline]
     fn finish(&mut self, start: Option<Instant>, _: &DirectCall<'_>, _: Execution) -> u64 {
-        start.map_or(0, |start| self.0.node.environment.instant().0.saturating_sub(start.0))
+        let Some(start) = start else { return 0 };
+        let end = self.0.node.environment.instant();
+        self.0.activity().executions.note(start, end);
+        end.0.saturating_sub(start.0)
     }
 }
 

@@ -6,6 +6,7 @@ pub mod addresses;
 pub mod batches;
 pub mod bundle;
 mod counters;
+pub mod flushed;
 pub mod forwarded;
 mod lag;
 pub mod large_keys;

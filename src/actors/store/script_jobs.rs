@@ -24,7 +24,13 @@ impl Worker {
     pub(super) fn start_script_jobs(&self) {
         while let Some(job) = self.next_script_job() {
             let (node, store) = (self.node.clone(), self.stores[self.number].clone());
-            actix_rt::spawn(async move { deliver(&store, Input::ScriptFinished(Box::new(run(node, job).await))) });
+            let number = self.number;
+            actix_rt::spawn(async move {
+                let started = node.now().instant;
+                let job = run(node.clone(), job).await;
+                node.activity.workers[number].executions.note(started, node.now().instant);
+                deliver(&store, Input::ScriptFinished(Box::new(job)));
+            });
         }
     }
 

@@ -165,6 +165,20 @@ impl Worker {
         WORKERS.with_borrow(|workers| workers.get(&name(node, number))?.upgrade())
     }
 
+    /// Calls a function on a worker's own thread. `None` once its store has stopped.
+    pub async fn visit<T: Send + 'static>(
+        node: &Arc<Node>,
+        number: usize,
+        visit: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (done, result) = tokio::sync::oneshot::channel();
+        let owner = node.clone();
+        node.actors().threads[number].spawn(async move {
+            let _ = done.send(Self::find(&owner, number).map(|worker| visit(&worker)));
+        });
+        result.await.ok()?
+    }
+
     /// The worker with index `store`, if it runs on the current thread. `own` is this thread's worker index, if it has one.
     pub fn on_this_thread(node: &Node, own: Option<usize>, store: usize) -> Option<Rc<Self>> {
         if own == Some(store) { Self::find(node, store) } else { None }
@@ -291,8 +305,10 @@ impl Worker {
 
     /// Executes a batch of requests at once, without the store actor's mailbox. Only for callers on this worker's thread.
     pub fn execute_batch(&self, batch: Batch) {
+        let started = self.node.environment.instant();
         let input = self.register_batch(batch);
         self.process([input]);
+        self.activity().executions.note(started, self.node.environment.instant());
     }
 
     /// Records who waits for the batch's outcomes, and returns the input that makes the state machine run it.

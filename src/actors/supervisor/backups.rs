@@ -5,14 +5,17 @@ use std::sync::Arc;
 
 use actix::Addr;
 use actix_rt::time::sleep;
-use keyval_control::backups::{BackupChange, Effect, Input, Plan, Scheduler};
+use keyval_control::backups::{BackupChange, Effect, Input, Scheduler};
 use keyval_machines::Machine;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::ownership::Role;
+use keyval_settings::BackupSettings;
 use keyval_types::Instant;
 use tokio::sync::mpsc::{self, UnboundedSender};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+use super::backup_log;
 use super::shutdown::order;
 use crate::actors::client::gateway::{self, Gateway};
 use crate::actors::state::node::Node;
@@ -29,7 +32,7 @@ enum Job {
 struct Runner {
     node: Arc<Node>,
     gateways: Vec<Addr<Gateway>>,
-    plan: Option<Plan>,
+    settings: BackupSettings,
     job: Job,
     endings: UnboundedSender<Ending>,
 }
@@ -37,20 +40,30 @@ struct Runner {
 /// Runs until the node closes its client ports. An attempt that this cuts short is repeated by the next runner.
 pub async fn run(node: Arc<Node>, gateways: Vec<Addr<Gateway>>) {
     discard_staged(&node).await;
-    // A witness is sized for no data, and often shares the drones' settings.
-    let plan = node.settings.backup.plan().filter(|_| node.me.role == Role::Drone);
-    let mut scheduler = Scheduler::new((node.me.id, node.me.incarnation), plan.clone());
+    let mut scheduler = Scheduler::new((node.me.id, node.me.incarnation), None);
     let (endings, mut ended) = mpsc::unbounded_channel();
-    let mut runner = Runner { node: node.clone(), gateways, plan, job: Job::Idle, endings };
+    let (wanted_log, log_settings) = watch::channel(None);
+    actix_rt::spawn(backup_log::run(node.clone(), gateways.clone(), log_settings));
+    let settings = node.settings.backup.clone();
+    let mut runner = Runner { node: node.clone(), gateways, settings, job: Job::Idle, endings };
     let mut input = Input::Timer;
     while !node.is_closing() {
         let changed = node.changed();
         let mesh =
             node.published().map(|it| Input::Mesh { dictionary: it.dictionary.clone(), commander: it.commander });
+        if let Some(published) = node.published() {
+            runner.settings = node.settings.with_overrides_of(&published.dictionary).backup.clone();
+        }
+        // A witness is sized for no data, and often shares the drones' settings.
+        let plan = runner.settings.plan().filter(|_| node.me.role == Role::Drone);
+        let has_plan = plan.is_some();
+        scheduler.set_plan(plan);
         let mut effects = Vec::new();
         for input in mesh.into_iter().chain([input]) {
             scheduler.step(node.now(), input, &mut effects);
         }
+        let wanted = (has_plan && scheduler.is_runner()).then(|| runner.settings.clone());
+        wanted_log.send_if_modified(|current| std::mem::replace(current, wanted.clone()) != wanted);
         let mut refusal = None;
         for effect in effects {
             refusal = runner.perform(effect).await.or(refusal);
@@ -111,7 +124,7 @@ impl Runner {
             }
             Job::Panicked => return Err("an earlier attempt hit an internal error; restart this node".into()),
         }
-        let (Some(plan), Some(published)) = (self.plan.clone(), self.node.published()) else {
+        let (Some(plan), Some(published)) = (self.settings.plan(), self.node.published()) else {
             return Err("this node has no backup.schedule".into());
         };
         let (node, gateways, dictionary) = (self.node.clone(), self.gateways.clone(), &published.dictionary);
@@ -120,6 +133,7 @@ impl Runner {
             number,
             scheduled_ms,
             plan,
+            retention: backup_job::retention(&self.settings),
             mesh: dictionary.mesh,
             data_dir: node.settings.node.data_dir.clone(),
             foreign: dictionary.backups().last().filter(|last| last.node != name).cloned(),

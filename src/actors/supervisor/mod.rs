@@ -1,5 +1,6 @@
 //! The root of the actor tree. Starts the other actors, takes the node into a mesh, and exits the process.
 
+mod backup_log;
 mod backups;
 mod failover_drill;
 #[cfg(test)]
@@ -22,7 +23,9 @@ use keyval_storage::journal::Journal;
 use keyval_types::MeshId;
 
 use crate::actors::control::joining::{Joined, Joining};
-use crate::actors::control::{discovery, founder, groups, recovery, secret_rotation, timeseries, transfer_notices};
+use crate::actors::control::{
+    diagnosis, discovery, founder, groups, recovery, secret_rotation, timeseries, transfer_notices,
+};
 use crate::actors::runtime::environment::{Environment, Thread};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::state::markers::Marker;
@@ -48,7 +51,8 @@ pub struct Resources {
 
 /// The node's four ports, and its Unix socket.
 pub struct Listeners {
-    pub client: Listener,
+    /// None if `client.listen` is off.
+    pub client: Option<Listener>,
     pub cluster: Listener,
     pub peer: Listener,
     pub console: Listener,
@@ -135,6 +139,7 @@ impl Supervisor {
         self.control.spawn(founder::run(node.clone(), mesh));
         self.control.spawn(secret_rotation::run(node.clone()));
         self.control.spawn(transfer_notices::run(node.clone()));
+        diagnosis::start(node);
         groups::start(node);
         timeseries::start(node, mesh);
         let max_heartbeats = node.settings.chaos.commander_max_beacons;

@@ -7,6 +7,7 @@ pub mod index_change;
 mod liveness;
 mod log;
 mod regroup;
+pub mod report;
 pub mod rule_edit;
 mod trigger;
 
@@ -19,6 +20,7 @@ use self::index_change::IndexChange;
 pub use self::liveness::{HealthProblem, HeartbeatBody, LivenessMessage};
 pub use self::log::{LogEntry, Proposal};
 pub use self::regroup::{Regroup, ShardMessage};
+use self::report::Report;
 pub use self::trigger::Trigger;
 use crate::election::ElectionMessage;
 use crate::events::Observations;
@@ -74,6 +76,8 @@ pub enum MeshOrder {
     Backups(BackupChange),
     /// Changes the search indexes or, with None, nothing. The reply is their revision. Needs feature level 10.
     Indexes(Option<IndexChange>),
+    /// Records a report. Needs feature level 10.
+    Report(Box<Report>),
 }
 
 impl From<Order> for MeshOrder {

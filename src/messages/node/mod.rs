@@ -53,8 +53,14 @@ impl NodeMessage {
         !matches!(
             self,
             Self::Control(ControlMessage::Shards(_))
-                | Self::Service(ServiceMessage::Request { request: ServiceRequest::KeyUses, .. })
-                | Self::Service(ServiceMessage::Response { response: ServiceResponse::KeyUses(_), .. })
+                | Self::Service(ServiceMessage::Request {
+                    request: ServiceRequest::KeyUses | ServiceRequest::Trace(_),
+                    ..
+                })
+                | Self::Service(ServiceMessage::Response {
+                    response: ServiceResponse::KeyUses(_) | ServiceResponse::Phases(_),
+                    ..
+                })
                 | Self::Watches(_)
         )
     }

@@ -8,6 +8,7 @@ pub mod evidence;
 pub mod load;
 pub mod secrets;
 pub mod timeseries;
+pub mod traces;
 
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,7 @@ use self::evidence::{GetKeyUses, KeyUse};
 use self::load::{GetGroupsReport, GetLoad, GroupsRequest, GroupsStatus, NodeLoad};
 use self::secrets::SecretProofs;
 use self::timeseries::{Batch, BlockKey, GetBlocks, GetDetails, GetDigests, TimeseriesRequest};
+use self::traces::{GetSlowest, Phase, TraceCommand, TraceRequest};
 use super::NodeMessage;
 use crate::monitoring::ReportRequest;
 use crate::tasks::Task;
@@ -56,6 +58,8 @@ pub enum ServiceRequest {
     Timeseries(TimeseriesRequest),
     /// See [`GetKeyUses`]. Needs feature level 10.
     KeyUses,
+    /// Needs feature level 10.
+    Trace(TraceRequest),
 }
 
 /// The result of a call. What operators get as JSON is JSON here too, so that a newer node may add
@@ -85,6 +89,8 @@ pub enum ServiceResponse {
     Undecoded(String),
     /// A sample of the keys of the sender's plain commands.
     KeyUses(Vec<KeyUse>),
+    /// The microseconds that a slow command spent in each phase at the sender.
+    Phases(Vec<(Phase, u64)>),
 }
 
 /// A message without a response. All need feature level 9.
@@ -140,6 +146,8 @@ calls! {
     GetGroupsReport => GroupsReport(Option<String>), |_| ServiceRequest::Groups(GroupsRequest::Report);
     GetLoad => Load(NodeLoad), |_| ServiceRequest::Groups(GroupsRequest::Load);
     GetKeyUses => KeyUses(Vec<KeyUse>), |_| ServiceRequest::KeyUses;
+    TraceCommand => Phases(Vec<(Phase, u64)>), |call| ServiceRequest::Trace(TraceRequest::Command(call));
+    GetSlowest => Report(String), |call| ServiceRequest::Trace(TraceRequest::Slowest(call));
     SelectClients => ClientPage(ClientPage), |call| ServiceRequest::Clients(ClientsRequest::Select(call));
     ActOnClients => ClientCount(u64), |call| ServiceRequest::Clients(ClientsRequest::Act(call));
     GetDigests => Digests(Vec<(BlockKey, u64)>), |call| ServiceRequest::Timeseries(TimeseriesRequest::Digests(call));

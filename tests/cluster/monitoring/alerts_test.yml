@@ -35,6 +35,19 @@ tests:
           - exp_labels: { severity: critical, job: mesh }
             exp_annotations: { summary: A scheduled backup of mesh is overdue. Run keyval ctl status. }
 
+  - name: each mirror that is behind is reported once
+    interval: 1m
+    input_series:
+      - { series: 'keyval_mirror_behind{job="mesh", instance="a", mirror="east"}', values: "1x10" }
+      - { series: 'keyval_mirror_behind{job="mesh", instance="b", mirror="east"}', values: "1x10" }
+      - { series: 'keyval_mirror_behind{job="mesh", instance="a", mirror="west"}', values: "0x10" }
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: KeyvalMirrorBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, job: mesh, mirror: east }
+            exp_annotations: { summary: The mirror east of mesh is behind. Check its output. }
+
   - name: only secret files that stay unusable are reported
     interval: 1m
     input_series:

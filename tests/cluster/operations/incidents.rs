@@ -21,7 +21,13 @@ fn start() -> Mesh {
 
 fn failures(mesh: &Mesh, node: usize) -> Vec<Value> {
     let reply = ask_json(mesh, node, &["MESH", "INCIDENTS"]);
-    reply["incidents"].as_array().into_iter().flatten().filter(|it| it["kind"] == "failure").cloned().collect()
+    reply["incidents"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|it| it["kind"] == "failure" && it["symptom"].is_null())
+        .cloned()
+        .collect()
 }
 
 /// Waits until the newest failure is in this state, and returns it.

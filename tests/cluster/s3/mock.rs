@@ -14,6 +14,8 @@ pub struct State {
     pub unavailable: usize,
     pub denies_list: bool,
     pub denies_get: bool,
+    /// Refuses `If-None-Match`, as Backblaze does, and a write without a checksum, as a bucket with Object Lock does.
+    pub is_strict: bool,
     pub metadata_requests: usize,
     /// The Authorization header of the last S3 request.
     pub authorization: String,
@@ -76,6 +78,23 @@ fn read_request(stream: &TcpStream) -> io::Result<Request> {
 }
 
 impl State {
+    fn list(&self, query: &str) -> String {
+        let prefix =
+            query.split('&').find_map(|pair| pair.strip_prefix("prefix=")).unwrap_or_default().replace("%2F", "/");
+        let entry = |(path, object): (&String, &Vec<u8>)| {
+            let rest = path.strip_prefix("/bucket/")?.strip_prefix(&prefix)?;
+            Some(match rest.split_once('/') {
+                Some((folder, _)) => format!("<CommonPrefixes><Prefix>{prefix}{folder}/</Prefix></CommonPrefixes>"),
+                None => format!(
+                    "<Contents><Key>{prefix}{rest}</Key><Size>{}</Size><LastModified>2024-01-01T00:00:00Z</LastModified></Contents>",
+                    object.len()
+                ),
+            })
+        };
+        let entries: std::collections::BTreeSet<String> = self.objects.iter().filter_map(entry).collect();
+        format!("<ListBucketResult>{}</ListBucketResult>", String::from_iter(entries))
+    }
+
     fn answer(&mut self, request: &Request) -> (u16, Vec<u8>) {
         if request.path.starts_with("/latest/") {
             self.metadata_requests += 1;
@@ -90,6 +109,10 @@ impl State {
         }
         let Request { method, path, query, headers, body } = request;
         match (method.as_str(), self.objects.get(path)) {
+            ("PUT", _) if self.is_strict && headers.contains_key("if-none-match") => (501, Vec::new()),
+            ("PUT", _) if self.is_strict && !headers.contains_key("x-amz-checksum-sha256") => (400, Vec::new()),
+            ("GET", _) if query.contains("list-type") => (200, self.list(query).into()),
+            ("GET", Some(object)) if object == b"archived" => (403, Vec::new()),
             ("GET" | "HEAD", Some(_)) if self.denies_get => (403, Vec::new()),
             ("GET" | "HEAD", Some(object)) => (if headers.contains_key("range") { 206 } else { 200 }, object.clone()),
             ("GET" | "HEAD", None) => (if self.denies_list { 403 } else { 404 }, Vec::new()),

@@ -126,3 +126,16 @@ fn credentials_and_region_come_from_the_profile() {
     setup.assert_signed_with("Credential=printed/");
     assert_eq!(setup.mock.state().metadata_requests, 0);
 }
+
+#[test]
+fn a_store_may_demand_checksums_lack_conditional_writes_and_hold_an_unreadable_manifest() {
+    let setup = Setup::new();
+    setup.mock.state().is_strict = true;
+    // Without this permission, the manifest is written with a condition.
+    setup.mock.state().denies_list = true;
+    assert_eq!(setup.back_up("new", &KEYS), Ok(()));
+    setup.mock.state().objects.insert("/bucket/old/manifest.json".into(), b"archived".into());
+    assert_eq!(setup.keyval(&["ctl", "backup", "list", "s3://bucket"], &KEYS), Ok(()));
+    assert_eq!(setup.keyval(&["restore", "--over", "--before", "now", "s3://bucket"], &KEYS), Ok(()));
+    assert_fails(setup.keyval(&["ctl", "backup", "s3:/bucket/x"], &KEYS), "s3://BUCKET");
+}

@@ -35,6 +35,9 @@ class Customer(HashModel, index=True):
 class Address(EmbeddedJsonModel, index=True):
     city: str = Field(index=True)
 
+    class Meta:
+        database = client
+
 
 class Shop(JsonModel, index=True):
     name: str

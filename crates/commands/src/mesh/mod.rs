@@ -47,6 +47,8 @@ pub use explain::explain;
 #[doc(hidden)]
 pub use groups::{groups_reply, lists_groups};
 #[doc(hidden)]
+pub use incidents::without_worst;
+#[doc(hidden)]
 pub use memory::{lists_memory, memory_reply};
 pub use reports::{MAX_REPORT_ENTRIES, reports_reply};
 #[doc(hidden)]
@@ -177,14 +179,20 @@ const HELP: &[&str] = &[
     "    Return the next piece of a slot's range and the writes since a position, as CBOR.",
     "STAMPS",
     "    Return the last write of each range, and whether its writes are paused.",
+    "LOG <READ <cursors>|CUT>",
+    "    Return the writes of all shards after these cursors, or their last writes at one instant, as CBOR.",
+    "FLUSHED <LIST|ERASE|READ <worker> <range> <id> [KEY|ELEMENT <key>]>",
+    "    List the flushes that this node remembers, erase their keys, or return a piece of them as CBOR.",
+    "MIRROR <REPORT <name> <lag in milliseconds|none>|FORGET <name>|WRITE>",
+    "    Record or remove the progress of a mirror, or let this connection write although read_only is set.",
     "WATCH [<after>]",
     "    Return the events after this event number. Waits up to a second for one.",
     "INCIDENTS [<id>]",
     "    Return each failure or planned change with its cause, duration and repair, or one of them with its events.",
     "TOP",
     "    Return every node's counters: commands, errors, hits, latency, clients, memory, CPU and traffic.",
-    "SLOWLOG [<count>]",
-    "    Return the newest entries of every node's slow log (default 10, at most 128 per node).",
+    "SLOWLOG [<count>] [SLOWEST]",
+    "    Return the newest entries of every node's slow log (default 10, at most 128 per node), or the slowest of a day.",
     "HOTKEYS [<count>] [RESCAN]",
     "    Return every node's most used and largest keys. RESCAN looks for large keys even if a recent result exists.",
     "Specify a node by name or id. Replies are JSON.",
@@ -220,7 +228,9 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
             let shards = view.published.map(|published| ShardsStatus::of(&published.dictionary));
             let index_count = view.published.map(|published| published.dictionary.indexes().iter().count());
             let search_indexes = index_count.filter(|count| *count > 0);
-            json(&FullStatus { status: status(view), backup: backup_status(view), shards, search_indexes })
+            let followers = view.published.map(|it| it.dictionary.operations().followers(view.now.wall_ms));
+            let followers = followers.unwrap_or_default();
+            json(&FullStatus { status: status(view), backup: backup_status(view), shards, search_indexes, followers })
         }
         (b"NODES", []) => json(&describe::nodes_with_shards(view)),
         (b"MAP", []) => or_refusal(describe::map_with_groups(view)),

@@ -5,9 +5,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Answer, json_reply, refusal, text};
-use keyval_messages::activity::{Activity, KeyReport, NodeReport, Reports, SlowCommand};
+use keyval_messages::activity::{Activity, KeyReport, NodeReport, Reports};
 use keyval_messages::client::Reply;
 use keyval_messages::monitoring::ReportRequest;
+use keyval_messages::node::traces::TracedCommand;
 use keyval_messages::status::NodeName;
 
 /// A larger count is lowered to this.
@@ -41,7 +42,7 @@ fn with_count(arguments: &[Bytes], request: impl FnOnce(u16) -> ReportRequest) -
 pub fn reports_reply(request: ReportRequest, results: Vec<(NodeName, Result<String, String>)>) -> Reply {
     match request {
         ReportRequest::Activity => join::<Activity>(results),
-        ReportRequest::SlowCommands { .. } => join::<Vec<SlowCommand>>(results),
+        ReportRequest::SlowCommands { .. } => join::<Vec<TracedCommand>>(results),
         ReportRequest::Keys { .. } => join::<KeyReport>(results),
     }
 }

@@ -130,6 +130,27 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
             work: Work::Head(Route::Every(Join::Each)),
             ..COPY
         },
+        Spec {
+            name: "mesh|log",
+            arity: -3,
+            since: "0.4.0",
+            summary: "Returns the recent writes of all shards, or their positions at one instant.",
+            ..REVEALING
+        },
+        Spec {
+            name: "mesh|flushed",
+            arity: -3,
+            since: "0.4.0",
+            summary: "Lists, reads or erases the flushed keys that this node keeps.",
+            ..REVEALING
+        },
+        Spec {
+            name: "mesh|mirror",
+            arity: -3,
+            since: "0.4.0",
+            summary: "Records the progress of a mirror, or lets its connection write to a read-only mesh.",
+            ..ORDER
+        },
         Spec { name: "mesh|pause", arity: -2, summary: "Pauses client writes. Reads continue.", ..ORDER },
         Spec { name: "mesh|resume", arity: -2, summary: "Resumes client writes.", ..ORDER },
         Spec { name: "mesh|help", arity: 2, summary: "Lists the subcommands.", ..QUERY },

@@ -19,6 +19,6 @@ mod tests;
 
 pub use keyval_messages::node::backup_change::{Attempt, BackupChange, Completed, Failure, Plan};
 pub use report::{BackupStatus, FullStatus, describe_span, describe_time};
-pub use schedule::Schedule;
+pub use schedule::{Schedule, TimeZone};
 pub use scheduler::{Effect, Input, Scheduler};
 pub use state::Backups;

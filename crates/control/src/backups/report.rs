@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Attempt, Completed, Failure, Plan, Schedule};
 use crate::dictionary::Dictionary;
 use crate::election::Published;
+use crate::operations::FollowerStatus;
 use crate::spread::ShardsStatus;
 
 /// A backup may be late by one period of its schedule, within these bounds, plus twice the duration of the last one.
@@ -35,6 +36,9 @@ pub struct FullStatus {
     /// The number of search indexes in all databases. Absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub search_indexes: Option<usize>,
+    /// The continuous backup and the mirrors.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub followers: Vec<FollowerStatus>,
 }
 
 /// The state of the scheduled backups. Times are Unix milliseconds.

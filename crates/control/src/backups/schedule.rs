@@ -1,15 +1,18 @@
-//! The value of `backup.schedule`: a cron expression in UTC, or an interval.
+//! The value of `backup.schedule`: a cron expression, or an interval. As in a crontab, `CRON_TZ=ZONE` may precede it.
 
 use std::str::FromStr;
 use std::time::Duration;
 
-use chrono::{DateTime, Utc};
+use chrono::DateTime;
+use chrono_tz::Tz;
 use croner::Cron;
 
 const MAX_INTERVAL: Duration = Duration::from_secs(366 * 86_400);
 
 /// A seventh field would be the year, with which a schedule could run out unnoticed.
 const MAX_CRON_FIELDS: usize = 6;
+
+const ZONE_PREFIX: &str = "CRON_TZ=";
 
 const EXPECTED: &str = "expected an interval such as \"6h\", or a cron expression such as \"30 2 * * *\"";
 
@@ -18,8 +21,46 @@ const EXPECTED: &str = "expected an interval such as \"6h\", or a cron expressio
 pub enum Schedule {
     /// The multiples of this many milliseconds since 1970, so that restarts do not shift them.
     Interval(u64),
-    /// The times that match the expression.
-    Cron(Box<Cron>),
+    /// The times that match the expression in this zone.
+    Cron(Box<Cron>, TimeZone),
+}
+
+/// A zone of the IANA database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeZone(Tz);
+
+impl Default for TimeZone {
+    fn default() -> Self {
+        Self(Tz::UTC)
+    }
+}
+
+impl TimeZone {
+    /// The hours since 1970 that the zone's clocks show at a Unix time.
+    pub fn local_hours(self, wall_ms: u64) -> i64 {
+        to_date(wall_ms, self).map_or(0, |date| date.naive_local().and_utc().timestamp() / 3600)
+    }
+
+    /// The text of a schedule in this zone, unless it names one itself.
+    pub fn apply_to(self, schedule: &str) -> String {
+        let is_unchanged = self == Self::default() || schedule.starts_with(ZONE_PREFIX);
+        if is_unchanged { schedule.to_owned() } else { format!("{ZONE_PREFIX}{self} {schedule}") }
+    }
+}
+
+impl FromStr for TimeZone {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let zone = chrono_tz::TZ_VARIANTS.iter().find(|zone| zone.name().eq_ignore_ascii_case(text));
+        zone.map(|zone| Self(*zone)).ok_or_else(|| "expected a time zone such as \"Europe/Oslo\" or \"UTC\"".into())
+    }
+}
+
+impl std::fmt::Display for TimeZone {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.0.name())
+    }
 }
 
 impl Schedule {
@@ -27,8 +68,8 @@ impl Schedule {
     pub fn next_after(&self, wall_ms: u64) -> u64 {
         match self {
             Self::Interval(step) => (wall_ms - wall_ms % step).saturating_add(*step),
-            Self::Cron(cron) => {
-                let next = to_date(wall_ms).and_then(|date| cron.find_next_occurrence(&date, false).ok());
+            Self::Cron(cron, zone) => {
+                let next = to_date(wall_ms, *zone).and_then(|date| cron.find_next_occurrence(&date, false).ok());
                 next.and_then(to_wall_ms).unwrap_or(u64::MAX)
             }
         }
@@ -38,19 +79,19 @@ impl Schedule {
     pub fn latest(&self, wall_ms: u64) -> u64 {
         match self {
             Self::Interval(step) => wall_ms - wall_ms % step,
-            Self::Cron(cron) => {
-                let latest = to_date(wall_ms).and_then(|date| cron.find_previous_occurrence(&date, true).ok());
+            Self::Cron(cron, zone) => {
+                let latest = to_date(wall_ms, *zone).and_then(|date| cron.find_previous_occurrence(&date, true).ok());
                 latest.and_then(to_wall_ms).unwrap_or(0)
             }
         }
     }
 }
 
-fn to_date(wall_ms: u64) -> Option<DateTime<Utc>> {
-    DateTime::from_timestamp(i64::try_from(wall_ms / 1000).ok()?, 0)
+fn to_date(wall_ms: u64, zone: TimeZone) -> Option<DateTime<Tz>> {
+    Some(DateTime::from_timestamp(i64::try_from(wall_ms / 1000).ok()?, 0)?.with_timezone(&zone.0))
 }
 
-fn to_wall_ms(date: DateTime<Utc>) -> Option<u64> {
+fn to_wall_ms(date: DateTime<Tz>) -> Option<u64> {
     u64::try_from(date.timestamp_millis()).ok()
 }
 
@@ -58,6 +99,10 @@ impl FromStr for Schedule {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        let (zone, text) = match text.strip_prefix(ZONE_PREFIX).and_then(|rest| rest.split_once(' ')) {
+            Some((zone, rest)) => (zone.parse()?, rest.trim_start()),
+            None => (TimeZone::default(), text),
+        };
         let fields = text.split_whitespace().count();
         if fields < 5 && !text.starts_with('@') {
             return parse_interval(text).map(Self::Interval);
@@ -66,7 +111,7 @@ impl FromStr for Schedule {
             return Err("a cron expression has five fields, or six with the seconds first".into());
         }
         let cron = Cron::from_str(text).map_err(|error| format!("{EXPECTED}: {error}"))?;
-        let schedule = Self::Cron(Box::new(cron));
+        let schedule = Self::Cron(Box::new(cron), zone);
         if schedule.next_after(0) == u64::MAX { Err("no date matches this expression".into()) } else { Ok(schedule) }
     }
 }

@@ -107,6 +107,23 @@ impl Scheduler {
         }
     }
 
+    /// Replaces the plan, because a setting has changed. It takes effect in the next step.
+    pub fn set_plan(&mut self, plan: Option<Plan>) {
+        if plan != self.plan {
+            let Self { plan, schedule, .. } = Self::new(self.me, plan);
+            self.plan = plan;
+            self.schedule = schedule;
+        }
+    }
+
+    /// Whether this node takes the next backup, and so follows the logs for a continuous one.
+    pub fn is_runner(&self) -> bool {
+        self.dictionary.as_ref().is_some_and(|dictionary| {
+            let is_admitted = dictionary.member(self.me.0).is_some_and(|member| member.node.incarnation == self.me.1);
+            is_admitted && dictionary.backups().next_runner(dictionary, self.commander) == Some(self.me.0)
+        })
+    }
+
     fn decide(&mut self, now: Now, dictionary: &Dictionary, effects: &mut Vec<Effect>) {
         let backups = dictionary.backups();
         let is_admitted = dictionary.member(self.me.0).is_some_and(|member| member.node.incarnation == self.me.1);

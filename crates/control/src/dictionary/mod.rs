@@ -20,6 +20,7 @@ mod groups;
 mod indexes;
 mod lease_terms;
 mod memory_rules;
+mod operations;
 mod peer_key;
 mod roster;
 pub mod scripts;
@@ -64,6 +65,7 @@ use crate::compatibility::Compatibility;
 use crate::groups::{Affinities, Footprints};
 use crate::indexes::Indexes;
 use crate::memory_rules::MemoryRules;
+use crate::operations::Operations;
 use lease_terms::LeaseTerms;
 use shards::Shards;
 use spread::Layout;
@@ -115,6 +117,8 @@ pub struct Dictionary {
     backups: Arc<Backups>,
     /// The definitions of the search indexes.
     indexes: Arc<Indexes>,
+    /// The overrides of node settings, and the progress of the followers.
+    operations: Arc<Operations>,
     /// Derived from `chains` and updated with each change, so that queries need no scan.
     counts: Counts,
     /// The committed feature level. It never falls.
@@ -228,6 +232,7 @@ impl Dictionary {
             lease_terms: LeaseTerms::default(),
             backups: Arc::default(),
             indexes: Arc::default(),
+            operations: Arc::default(),
             feature_level,
             compatibility: Compatibility::of_level(feature_level),
             reported: ReportedLevels::default(),
@@ -269,6 +274,7 @@ impl Dictionary {
             lease_terms: LeaseTerms::default(),
             backups: Arc::default(),
             indexes: Arc::default(),
+            operations: Arc::default(),
             feature_level,
             compatibility: Compatibility::of_level(feature_level),
             reported,
@@ -287,6 +293,7 @@ impl Dictionary {
             Proposal::Regroup(change) => self.regroup(change),
             Proposal::Workers(reports) => self.set_workers(reports),
             Proposal::Indexes(change) => self.change_indexes(change),
+            Proposal::Report(report) => self.record_report(report),
         };
         assert!(self.version == version, "only apply raises the version");
         match outcome {

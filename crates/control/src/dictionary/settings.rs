@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::compatibility::Compatibility;
 use crate::dictionary::Dictionary;
+use crate::operations::Operations;
 use crate::spread::Spread;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Chain, GiveUp, Member, MeshSettings, OnTotalLoss, Pause, Replica, ReplicationMode};
@@ -21,6 +22,8 @@ pub const MAX_VOTERS: u8 = 15;
 
 /// The longest duration setting. Small multiples of it must not overflow when added to an instant.
 const MAX_DURATION: Duration = Duration::from_secs(10 * 366 * 86_400);
+
+const MAX_UNRECORDED_PAUSE_MS: u64 = 1_000;
 
 const FAILURE_TIMEOUT: &str = "failure_timeout";
 
@@ -41,6 +44,9 @@ impl Dictionary {
         }
         if key == Spread::KEY {
             return self.change_spread(value);
+        }
+        if Operations::has_setting(key) {
+            return self.override_setting(key, value);
         }
         let changed = self.changed_settings(key, value)?;
         if changed == self.wanted_settings() {
@@ -103,6 +109,9 @@ impl Dictionary {
         if key == Spread::KEY {
             return self.changed_spread(value).map(|changed| changed.is_some());
         }
+        if Operations::has_setting(key) {
+            return self.overridden(key, value).map(|changed| changed.is_some());
+        }
         if LEVEL_9_SETTINGS.contains(&key) {
             self.require_feature_level(FeatureLevel::KEY_GROUPS).map_err(|why| format!("changing {key} {why}"))?;
         }
@@ -148,7 +157,12 @@ impl Dictionary {
         if !self.would_pause(pause) {
             return Err(self.describe_pause().into());
         }
-        self.paused = pause;
+        let before = std::mem::replace(&mut self.paused, pause);
+        // The pauses of backups would displace the operators' changes from the history.
+        let is_brief = pause.or(before).and_then(|pause| pause.for_ms).is_some_and(|ms| ms <= MAX_UNRECORDED_PAUSE_MS);
+        if is_brief && self.feature_level() >= FeatureLevel::OPERATIONS {
+            return Ok(Vec::new());
+        }
         Ok(vec![self.event(
             EventKind::SettingChanged,
             pause.map(|pause| pause.by),

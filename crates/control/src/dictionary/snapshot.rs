@@ -21,6 +21,7 @@ use crate::groups::{Affinities, Footprints};
 use crate::history::History;
 use crate::indexes::Indexes;
 use crate::memory_rules::{MemoryRule, MemoryRules, Scope};
+use crate::operations::Operations;
 use keyval_acl::Users;
 use keyval_keymap::{GroupTable, MAX_GROUPS};
 use keyval_messages::config::RuntimeConfig;
@@ -100,6 +101,9 @@ pub(super) struct Snapshot {
     /// Present once a search index was created, which needs feature level 10.
     #[serde(default, skip_serializing_if = "Indexes::is_unused")]
     indexes: Arc<Indexes>,
+    /// Present after an override or a report, which need feature level 10.
+    #[serde(default, skip_serializing_if = "Operations::is_unused")]
+    operations: Arc<Operations>,
 }
 
 /// Encodes the dictionary and the event history as the data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the
@@ -185,6 +189,7 @@ impl From<Dictionary> for Snapshot {
             shards: dictionary.shards.records(),
             layout: dictionary.layout,
             indexes: dictionary.indexes,
+            operations: dictionary.operations,
             history: None,
             incarnations: incarnations.list,
             causes,
@@ -276,6 +281,7 @@ impl TryFrom<Snapshot> for Dictionary {
             lease_terms: snapshot.lease_terms,
             backups: snapshot.backups,
             indexes: snapshot.indexes,
+            operations: snapshot.operations,
         })
     }
 }

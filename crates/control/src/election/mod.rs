@@ -295,6 +295,8 @@ pub struct Election {
     removed: bool,
     /// Whether `Effect::End` or `Effect::Removed` has been emitted.
     exit_reported: bool,
+    /// The last index and term of the log with which the process started.
+    recovered: (u64, u64),
     /// The highest feature level that this build supports.
     supported_level: FeatureLevel,
     /// The highest feature level of each peer, as learned from handshakes.
@@ -353,6 +355,7 @@ impl Election {
         let node = new_raft_node(&config, storage);
         Self {
             writes: PendingWrites::new(term, commit),
+            recovered: (node.raft.raft_log.last_index(), node.raft.raft_log.last_term()),
             timer: ElectionTimer::new(config.seed),
             config,
             node,

@@ -13,6 +13,7 @@ use crate::event_log::{RecordedEvent, UnrecordedEvent};
 use crate::history::{self, History};
 use crate::log_entry;
 use keyval_messages::events::{Event, Observation, Observations};
+use keyval_messages::node::report::Report;
 use keyval_messages::node::{LogEntry, Proposal};
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, Term};
 
@@ -187,6 +188,12 @@ impl Election {
             }
             _ if self.leads_in(term) => events.iter().for_each(|event| self.observe(event)),
             _ => {}
+        }
+    }
+
+    pub(super) fn record_report(&mut self, term: Term, report: &Report) {
+        if let (Report::Disturbance(report), Some(dictionary)) = (report, self.dictionary().cloned()) {
+            self.node.mut_store().history_mut().track_disturbance(term, report, &dictionary);
         }
     }
 

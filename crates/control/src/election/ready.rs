@@ -22,6 +22,7 @@ use keyval_faults::sites::{self, Site};
 use keyval_messages::election::{JournalWrite, MembershipChange, MessageKind, Snapshot};
 use keyval_messages::events::EventKind;
 use keyval_messages::node::Proposal;
+use keyval_messages::ownership::Applied;
 use keyval_messages::ownership::Command;
 use keyval_types::{Instant, NodeId, Term, Timing};
 
@@ -282,7 +283,13 @@ impl Election {
         let (applied, mut events) = dictionary.apply_proposal(proposal);
         events.iter_mut().for_each(|event| event.term = Term(entry.term));
         self.record_applied(entry.term, decoded.wall_ms, proposal, &events);
-        effects.extend(events.into_iter().map(Effect::Note));
+        if let (Applied::Changed(_), Proposal::Report(report)) = (&applied, proposal) {
+            self.record_report(Term(entry.term), report);
+        }
+        // An earlier process has logged these events, and the history has them.
+        let is_replayed =
+            decoded.wall_ms.is_some() && entry.index <= self.recovered.0 && entry.term <= self.recovered.1;
+        effects.extend(events.into_iter().filter(|_| !is_replayed).map(Effect::Note));
         // The entry is this node's proposal only if both its index and its term match.
         let ours = self.leader_state.as_mut().filter(|leader_state| leader_state.term == entry.term);
         if let Some(request) = ours.and_then(|leader_state| leader_state.proposals.remove(&entry.index)) {

@@ -8,11 +8,14 @@
 //! - A node that fails again within ten minutes joins its earlier incident.
 //! - Exposure is measured for the whole mesh, and counts for one incident at a time.
 //! - An event belongs to at most one incident.
+//! - From feature level 10, what clients suffer without a failure is a `disturbance`, which each node's `detector` reports.
 //! - Failures and changes each have their own size limit, and events displace neither.
 //!
 //! These rules are part of the state machine: builds that differ in them show different incidents.
 
 mod coverage;
+mod detector;
+mod disturbance;
 mod incident;
 mod report;
 #[cfg(test)]
@@ -28,12 +31,15 @@ use crate::dictionary::Dictionary;
 use crate::event_log::RecordedEvent;
 use crate::log_entry::evidence;
 use coverage::Coverage;
+use disturbance::Disturbances;
 use incident::{Incident, SIMULTANEOUS_MS, Subject};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::Proposal;
+use keyval_messages::node::report::{Disturbance, Symptom};
 use keyval_messages::ownership::{Cause, Command, MemberState, SetChain};
 use keyval_types::{FeatureLevel, NodeId, Term};
 
+pub use detector::{Detector, Reading, Sample};
 pub use incident::{Kind, Losses, Outcome};
 pub use keyval_messages::node::Trigger;
 pub use report::{Data, IncidentDetails, IncidentList, IncidentStatus, NodePart, RangeTime, Reporter, State};
@@ -62,6 +68,8 @@ pub struct Incidents {
     is_moving: bool,
     /// The nodes that have restarted since ranges became exposed.
     restarted: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "Disturbances::is_empty")]
+    disturbances: Disturbances,
 }
 
 /// An event of a committed entry, with what is known when it is recorded.
@@ -80,7 +88,20 @@ struct Step<'a> {
 
 impl Incidents {
     pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.all.is_empty() && self.disturbances.is_empty()
+    }
+
+    /// Takes the report of the node `name`. If it opens an incident, that gets the id `number`, and its title is returned.
+    pub(crate) fn on_disturbance(&mut self, number: u64, report: &Disturbance, name: String) -> Option<String> {
+        // A failover makes commands slow, and has an incident already.
+        let explains = |it: &Incident| {
+            it.is_failure()
+                && it.began_ms.abs_diff(report.began_ms).min(it.triggered_ms.abs_diff(report.began_ms))
+                    <= SIMULTANEOUS_MS
+        };
+        let is_brief = report.last_ms.saturating_sub(report.began_ms) <= SIMULTANEOUS_MS;
+        let is_explained = report.symptom == Symptom::Latency && is_brief && self.newest(explains).is_some();
+        self.disturbances.add((!is_explained).then_some(number), report, name)
     }
 
     /// Takes the events that applying `proposal` produced, numbered from `first`. `dictionary` is the result.

@@ -11,6 +11,7 @@ use crate::election::Published;
 use crate::event_log::{EventLog, RecordedEvent};
 use keyval_messages::events::EventKind;
 use keyval_messages::node::HealthProblem;
+use keyval_messages::node::report::{Symptom, Worst};
 use keyval_messages::status::EventStatus;
 use keyval_types::{FeatureLevel, NodeId, Now};
 
@@ -75,6 +76,12 @@ pub struct IncidentStatus {
     pub nodes: Vec<NodePart>,
     /// How many events it has had.
     pub event_count: u64,
+    /// Present if no node has failed, but clients have suffered in this way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub symptom: Option<Symptom>,
+    /// With a symptom, the commands, keys and clients involved. Only users who may read the slow log get them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worst: Option<Worst>,
 }
 
 /// How far an incident is.
@@ -147,7 +154,7 @@ impl<'a> Reporter<'a> {
     /// All incidents that are kept.
     pub fn list(&self) -> IncidentList {
         let recorded = self.recorded().map(|incident| self.status(incident));
-        let mut incidents: Vec<_> = recorded.chain(self.outage()).collect();
+        let mut incidents: Vec<_> = recorded.chain(self.disturbances()).chain(self.outage()).collect();
         incidents.sort_by_key(|incident| incident.began_ms);
         IncidentList { recording: self.published.dictionary.feature_level() >= FeatureLevel::KEY_GROUPS, incidents }
     }
@@ -158,6 +165,10 @@ impl<'a> Reporter<'a> {
             let events = self.log.unrecorded(self.now.instant).map(|it| describe(&it.entry)).collect();
             return Some(IncidentDetails { incident: self.outage()?, events, missed: 0 });
         }
+        if let Some(incident) = self.disturbances().find(|incident| incident.id == id) {
+            let events: Vec<_> = self.log.events().filter(|it| it.number == id).map(describe).collect();
+            return Some(IncidentDetails { incident, missed: u64::from(events.is_empty()), events });
+        }
         let incident = self.recorded().find(|incident| incident.id == id)?;
         let events: Vec<_> = self.log.events().filter(|it| incident.has_event(it.number)).map(describe).collect();
         let missed = incident.event_count.saturating_sub(events.len() as u64);
@@ -167,6 +178,10 @@ impl<'a> Reporter<'a> {
     fn recorded(&self) -> impl Iterator<Item = &'a Incident> + use<'a> {
         let log: &'a EventLog = self.log;
         log.incidents().into_iter().flat_map(|incidents| &incidents.all).map(|incident| &**incident)
+    }
+
+    fn disturbances(&self) -> impl Iterator<Item = IncidentStatus> {
+        self.log.incidents().into_iter().flat_map(|incidents| incidents.disturbances.statuses(self.now.wall_ms))
     }
 
     /// The loss of the commander, while there is no other that could record it.
@@ -223,6 +238,8 @@ impl<'a> Reporter<'a> {
             whole_mesh: incident.is_whole_mesh,
             nodes: incident.subjects.iter().filter_map(node_part).collect(),
             event_count: incident.event_count,
+            symptom: None,
+            worst: None,
         }
     }
 

@@ -5,7 +5,7 @@ use super::reports::NodeIncarnation;
 use super::settings::Change;
 use super::{Effect, Ownership};
 use crate::election::Published;
-use keyval_messages::node::MeshOrder::{self, Admin, Backups, Groups, Indexes};
+use keyval_messages::node::MeshOrder::{self, Admin, Backups, Groups, Indexes, Report};
 use keyval_messages::ownership::{Order, Pause, Role, VoterPreference};
 use keyval_types::{Instant, NodeId, Version};
 
@@ -61,6 +61,7 @@ impl Ownership {
             Groups(change) => leader.requests.configure(requester, Change::Groups(change), &published.dictionary),
             Backups(change) => leader.requests.configure(requester, Change::Backups(change), &published.dictionary),
             Indexes(change) => leader.requests.configure(requester, Change::Indexes(change), &published.dictionary),
+            Report(report) => leader.requests.configure(requester, Change::Report(report), &published.dictionary),
             Admin(Order::Scripts(change)) => leader.requests.change_scripts(requester, change, &published.dictionary),
             Admin(Order::Config(changes)) => leader.requests.change_config(requester, changes),
             Admin(Order::Users(change)) => leader.requests.change_users(requester, change, &published.dictionary),

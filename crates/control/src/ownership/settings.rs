@@ -7,7 +7,9 @@ use crate::backups::BackupChange;
 use crate::dictionary::Dictionary;
 use crate::groups::GroupChange;
 use crate::indexes::IndexChange;
+use crate::operations::{OVERRIDABLE, Operations, READ_ONLY};
 use keyval_messages::node::Proposal;
+use keyval_messages::node::report::Report;
 use keyval_messages::ownership::Command;
 
 use super::roster::{Reply, Requester};
@@ -41,25 +43,28 @@ pub(super) enum Change {
     Backups(BackupChange),
     /// None only waits for the earlier changes.
     Indexes(Option<IndexChange>),
+    Report(Box<Report>),
 }
 
 impl Change {
     /// The answer to the request. None while the change still has to be committed.
     fn outcome(&self, dictionary: &Dictionary) -> Option<Result<Vec<String>, String>> {
         let is_pending = match self {
-            Self::Setting { key, .. } if !CHANGEABLE.contains(&key.as_str()) => {
-                Err(format!("{key} cannot be changed at runtime; only {} can", CHANGEABLE.join(", ")))
+            Self::Setting { key, .. } if !CHANGEABLE.contains(&key.as_str()) && !Operations::has_setting(key) => {
+                let changeable = [CHANGEABLE, &[READ_ONLY], OVERRIDABLE].concat().join(", ");
+                Err(format!("{key} cannot be changed at runtime by MESH CONFIGURE; only {changeable} can"))
             }
             Self::Setting { key, value } => dictionary.would_configure(key, value),
             Self::Groups(change) => dictionary.would_change_groups(change),
             Self::Backups(change) => dictionary.would_change_backups(change),
             Self::Indexes(Some(change)) => dictionary.would_change_indexes(change),
             Self::Indexes(None) => Ok(false),
+            Self::Report(report) => dictionary.is_new_report(report),
         };
         let describe = || match self {
             Self::Setting { key, value } => dictionary.describe_setting(key, value),
             Self::Groups(change) => dictionary.describe_group_change(change),
-            Self::Backups(_) => Vec::new(),
+            Self::Backups(_) | Self::Report(_) => Vec::new(),
             Self::Indexes(_) => vec![dictionary.indexes().revision().to_string()],
         };
         is_pending.map(|is_pending| (!is_pending).then(describe)).transpose()
@@ -71,6 +76,7 @@ impl Change {
             Self::Groups(_) => "a key group or memory rule",
             Self::Backups(_) => "the state of the scheduled backups",
             Self::Indexes(_) => "a search index",
+            Self::Report(_) => "a report",
         }
     }
 }
@@ -109,6 +115,7 @@ impl SettingOrders {
             Change::Groups(change) => change.to_proposal(),
             Change::Backups(change) => Proposal::Backups(change.clone()),
             Change::Indexes(change) => Proposal::Indexes(change.clone()?),
+            Change::Report(report) => Proposal::Report(report.clone()),
         })
     }
 }

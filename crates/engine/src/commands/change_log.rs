@@ -194,12 +194,12 @@ impl ChangeLog {
         }
     }
 
-    /// The second half of a commit: empties the log. `discard` is as for [`ChangeLog::apply`].
+    /// The second half of a commit: empties the log. `discard` is as for [`ChangeLog::apply`], and also gets the range.
     #[inline]
-    pub fn finish(&mut self, mut discard: impl FnMut(Keyspace)) {
+    pub fn finish(&mut self, mut discard: impl FnMut((RangeId, Keyspace))) {
         while let Some(undo) = self.undo.pop() {
             if let Undo::Keyspace(cleared) = undo {
-                discard(*cleared);
+                discard((self.staged[self.undo.len()].range, *cleared));
             }
         }
         self.reset();

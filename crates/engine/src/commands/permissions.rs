@@ -126,9 +126,9 @@ impl<'a, W> Request<'a, W> {
 
     /// What a selector lacks, apart from databases.
     fn denial(&self, selector: &Selector, categories: &[&str]) -> Option<Denial<'a>> {
-        // `MESH FOLLOW` returns the data of any range.
+        // These commands return the data of any range.
         let is_allowed = selector.allows_command(self.spec.name, categories, self.args.0.get(1).copied())
-            && (self.spec.name != "mesh|follow" || selector.reads_all_keys());
+            && (!matches!(self.spec.name, "mesh|follow" | "mesh|log" | "mesh|flushed") || selector.reads_all_keys());
         if !is_allowed {
             return Some(Denial::Command(self.spec.name));
         }
@@ -145,7 +145,7 @@ impl<'a, W> Request<'a, W> {
         let allows_selected = selector.allows_database(self.database);
         match self.spec.name {
             "select" => allows_named(1),
-            "flushall" | "mesh|follow" => allows_all(),
+            "flushall" | "mesh|follow" | "mesh|log" | "mesh|flushed" => allows_all(),
             "move" => allows_selected && allows_named(2),
             "swapdb" => allows_named(1) && allows_named(2),
             "copy" => allows_selected && (3..self.args.len()).all(|at| !self.args.is(at, "DB") || allows_named(at + 1)),

@@ -8,7 +8,7 @@
 //! that the shards of a store share.
 
 mod alarms;
-mod context;
+pub(crate) mod context;
 mod execution;
 pub(crate) mod indexes;
 mod ranges;

@@ -15,6 +15,7 @@ use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition, follow_
 use keyval_types::{RangeId, Sequence, Slot, Stamp};
 use keyval_wire::codec;
 
+use crate::client::backup_log::BackupLog;
 use crate::clock::Time;
 use crate::world::RequestOutcome;
 
@@ -125,6 +126,13 @@ impl Backup {
 
     pub fn keyspaces(&self) -> impl Iterator<Item = (RangeId, &Keyspace)> {
         self.copies.iter().enumerate().map(|(range, copy)| (RangeId(range as u16), &copy.keyspace))
+    }
+
+    /// Goes on from a backup that has finished.
+    pub fn to_log(&self) -> BackupLog {
+        BackupLog::new(
+            self.copies.iter().map(|copy| (copy.keyspace.clone(), copy.stamp().expect("the copy is complete"))),
+        )
     }
 
     /// Whether the next action is to pause client writes.

@@ -6,6 +6,7 @@
 //! recreates keys whose history is not recorded, which only the comparison of replicas checks.
 
 pub(crate) mod backup;
+pub(crate) mod backup_log;
 mod collections;
 pub(crate) mod commands;
 pub mod lists;

@@ -7,9 +7,10 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_storage::archive::{ArchiveError, Database, StoredMesh};
 use keyval_types::{MeshId, RangeId};
 
+use super::Failure;
 use super::folder::Sum;
 use super::ranges::MAX_UNSHARDED;
-use super::{Failure, intents};
+use keyval_engine::intents;
 
 /// How often a range is read again after a database error, and the pause before each attempt.
 const MAX_RETRIES: u32 = 5;

@@ -4,7 +4,7 @@
 //! the mesh. So an interrupted backup resumes after its last complete record. The manifest describes the cut, the consistent snapshot:
 //! the file's length and each range's contents. Nothing is restored if the manifest is missing or does not match the data.
 
-mod space;
+pub mod space;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Read};
@@ -237,6 +237,11 @@ impl Manifest {
     /// The length of the data file in bytes.
     pub fn length(&self) -> u64 {
         self.length
+    }
+
+    /// The last write of each range.
+    pub fn stamps(&self) -> Vec<Stamp> {
+        self.ranges_held.iter().map(|cut| cut.applied).collect()
     }
 
     /// The mesh that was backed up.

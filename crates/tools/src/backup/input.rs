@@ -13,6 +13,24 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// Enough of an RDB file to hold the auxiliary fields that servers write first.
 const RDB_START_BYTES: u64 = 512;
 
+const TAR_BLOCK_BYTES: u64 = 512;
+
+/// The name of an archive or compression format that an import does not read, and the command that does.
+fn foreign_format(start: &[u8]) -> Option<(&'static str, &'static str)> {
+    let formats: [(usize, &[u8], &str, &str); 7] = [
+        (0, b"\xfd7zXZ\0", "an xz file", "xz -d"),
+        (0, b"\x28\xb5\x2f\xfd", "a Zstandard file", "zstd -d"),
+        (0, b"\x04\x22\x4d\x18", "an LZ4 file", "lz4 -d"),
+        (0, b"BZh", "a bzip2 file", "bzip2 -d"),
+        (0, b"PK\x03\x04", "a ZIP archive", "unzip"),
+        (257, b"ustar\x0000", "a tar archive", "tar -xf"),
+        (257, b"ustar  \0", "a tar archive", "tar -xf"),
+    ];
+    let found =
+        formats.into_iter().find(|(offset, magic, ..)| start.get(*offset..).is_some_and(|it| it.starts_with(magic)));
+    found.map(|(_, _, format, command)| (format, command))
+}
+
 pub struct Input {
     file: File,
     /// The first bytes, decompressed, by which the format is detected.
@@ -42,6 +60,14 @@ impl Input {
         let is_gzip = magic == GZIP_MAGIC;
         let raw = Cursor::new(magic).chain(file.try_clone()?);
         let mut rest: Box<dyn Read> = if is_gzip { Box::new(MultiGzDecoder::new(raw)) } else { Box::new(raw) };
+        let mut first_block = Vec::new();
+        (&mut rest).take(TAR_BLOCK_BYTES).read_to_end(&mut first_block)?;
+        if let Some((format, command)) = foreign_format(&first_block) {
+            return Err(io::Error::other(format!(
+                "this is {format}; unpack it with `{command}`, and import its content"
+            )));
+        }
+        rest = Box::new(Cursor::new(first_block).chain(rest));
         let mut start = Vec::new();
         (&mut rest).take(HEADER_BYTES as u64).read_to_end(&mut start)?;
         let is_valkey_compressed = is_compressed(&start);

@@ -5,11 +5,13 @@ use std::io::Write;
 use clap::Subcommand;
 use indicatif::HumanBytes;
 use keyval_os::output::{escape_field, say_to, table};
-use keyval_types::RangeId;
+use keyval_types::{MeshId, RangeId};
 use serde::Serialize;
 
+use super::cancellation::Cancellation;
 use super::catalog::{self, Condition, Entry};
 use super::folder::Sum;
+use super::log::{self, Span, Store};
 use super::scheduled::{self, Hold};
 use super::state::MeshState;
 use super::{Failure, ProgressLine, Target, extract, source, time};
@@ -17,13 +19,13 @@ use super::{Failure, ProgressLine, Target, extract, source, time};
 /// The subcommands of `keyval ctl backup`.
 #[derive(Debug, Subcommand)]
 pub enum Inspection {
-    /// List the backups in a directory or under an S3 prefix, the oldest first.
+    /// List the backups in a directory or under an S3 prefix, the oldest first, and the spans that a continuous backup can restore.
     List {
         /// A directory or `s3://BUCKET/PREFIX`, such as backup.target.
         #[arg(value_parser = super::target())]
         target: Target,
     },
-    /// Read backups as a restore would, and check every checksum. Exits with 1 if one is damaged, or none is complete.
+    /// Read backups as a restore would, check every checksum, and replay the log of a continuous backup. Exits with 1 if one is damaged, or none is complete.
     Verify {
         /// One backup, or a directory or `s3://BUCKET/PREFIX` with several.
         #[arg(value_parser = super::target())]
@@ -117,10 +119,59 @@ impl Inspection {
             Row { held: holds.iter().find(|hold| hold.name() == entry.name).map(Hold::to_string), ..row }
         };
         let rows: Vec<Row> = entries.iter().map(row).collect();
-        let text = if json { serde_json::json!({ "backups": rows }).to_string() } else { render(target, &rows) };
-        say_to(output, text);
+        let log = |mesh| LogRow::of(target, mesh, &entries, verifies);
+        let logs: Vec<LogRow> = Store::meshes(target)?.into_iter().map(log).collect();
+        if json {
+            say_to(output, serde_json::json!({ "backups": rows, "logs": logs }));
+        } else {
+            say_to(output, render(target, &rows));
+            logs.iter().for_each(|log| say_to(output, log));
+        }
         let has = |state: &str| rows.iter().any(|row| row.state == state);
-        Ok(!verifies || (has("verified") && !has("damaged")))
+        let has_verified = has("verified") || logs.iter().any(|log| log.keys.is_some());
+        Ok(!verifies || (has_verified && !has("damaged") && logs.iter().all(|log| log.error.is_none())))
+    }
+}
+
+/// The log of a continuous backup.
+#[derive(Debug, Serialize)]
+struct LogRow {
+    mesh: String,
+    spans: Vec<Span>,
+    /// The number of keys at its end, if it was replayed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keys: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+impl LogRow {
+    fn of(target: &Target, mesh: MeshId, backups: &[Entry], verifies: bool) -> Self {
+        let mut row = Self { mesh: mesh.to_string(), spans: Vec::new(), keys: None, error: None };
+        let inspected = Store::open(target, mesh, &Cancellation::default()).and_then(|store| {
+            row.spans = log::restorable_spans(&store, mesh, backups)?;
+            row.keys = verifies.then(|| log::verify(&store, mesh, backups)).transpose()?;
+            Ok(())
+        });
+        Self { error: inspected.err().map(|failure| failure.to_string()), ..row }
+    }
+}
+
+impl std::fmt::Display for LogRow {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "log of mesh {}:", self.mesh)?;
+        for (index, span) in self.spans.iter().enumerate() {
+            if let Some(earlier) = self.spans[..index].last() {
+                write!(f, "\n  gap         {} to {}", time(earlier.to_ms), time(span.from_ms))?;
+            }
+            write!(f, "\n  restorable  {} to {}", time(span.from_ms), time(span.to_ms))?;
+        }
+        match (&self.error, self.keys) {
+            (Some(error), _) => write!(f, "\n  {}", escape_field(error)),
+            (None, Some(keys)) => write!(f, "\n  verified    {keys} keys at its end"),
+            (None, None) if self.spans.is_empty() => write!(f, " nothing can be restored from it yet"),
+            (None, None) => Ok(()),
+        }
     }
 }
 

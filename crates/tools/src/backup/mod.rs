@@ -6,7 +6,8 @@
 //! (`writing`). `rdb` does both for the files of Redis and Valkey, and `aof` imports their append-only files.
 //!
 //! A backup also has users, settings and key groups (`state`, `restore_state`). `catalog` finds the backups under a target, for `inspect`,
-//! for `restore --before` and for the retention of those that nodes take (`scheduled`).
+//! for `restore --before` and for the retention of those that nodes take (`scheduled`). `restore` also reads the
+//! `log` of a continuous backup, and the `flushed` keys that nodes keep.
 
 pub(super) mod aof;
 mod assembly;
@@ -19,6 +20,7 @@ mod database;
 mod digest;
 mod export_writer;
 mod extract;
+pub(super) mod flushed;
 mod folder;
 mod format;
 pub(super) mod heads;
@@ -26,15 +28,16 @@ mod import;
 mod indexes;
 mod input;
 mod inspect;
-pub mod intents;
 mod items;
 pub(super) mod libraries;
 mod lines;
+pub mod log;
 mod moment;
 mod objects;
 mod ranges;
 pub(super) mod rdb;
 mod reading;
+mod restore;
 mod restore_state;
 pub(super) mod scalars;
 pub mod scheduled;
@@ -50,13 +53,11 @@ mod written;
 
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
-use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
-use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use indicatif::{ProgressBar, ProgressStyle};
-use keyval_client::{ClientError, Endpoint, TlsArguments};
+use keyval_client::ClientError;
 use keyval_messages::client::Reply;
 use keyval_messages::status::{Map, Status};
 use keyval_os::clock::wall_ms;
@@ -74,16 +75,14 @@ pub use self::import::{ImportFile, import};
 pub use self::inspect::Inspection;
 use self::libraries::Libraries;
 pub use self::objects::Target;
-pub(super) use self::objects::temporary_folder;
 use self::objects::{Objects, Place};
+pub(super) use self::objects::{install_tls_provider, temporary_folder};
 use self::ranges::Ranges;
 pub use self::ranges::database_of;
 pub use self::rdb::{RdbOptions, Server, export_rdb};
 use self::reading::MeshReader;
-use self::restore_state::{Parts, StateRestore};
-use self::source::{Location, Source};
+pub use self::restore::{Arguments, run};
 use self::state::MeshState;
-use self::writing::Writer;
 pub use crate::transfer::losses::CacheFlag;
 use crate::transfer::losses::Losses;
 
@@ -162,42 +161,6 @@ impl Failure {
     }
 }
 
-/// Arguments of `keyval restore`.
-#[derive(Clone, Debug, Args)]
-pub struct Arguments {
-    /// The backup's directory, `s3://BUCKET/NAME`, or the `postgres://` URL of a lost mesh's archive.
-    #[arg(value_name = "TARGET", value_parser = PathBufValueParser::new().try_map(Location::of))]
-    target: Location,
-    /// Restore the newest backup under TARGET from before this time: "2026-03-01 14:30" (local), 2026-03-01T14:30:00Z,
-    /// "yesterday 18:00", "2h ago" or now.
-    #[arg(long, value_name = "TIME", value_parser = moment::parse, allow_hyphen_values = true)]
-    before: Option<u64>,
-    #[command(flatten)]
-    parts: Parts,
-    /// The id of the lost mesh, or its first digits, if the database or the backups for --before have several.
-    #[arg(long, value_name = "ID")]
-    mesh: Option<String>,
-    /// Client address of any node of the mesh to restore into, a Unix socket's path, or a redis://, rediss:// or unix:// URL.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", hide_env_values = true)]
-    at: String,
-    /// The user to log in as, instead of the default user.
-    #[arg(long, env = keyval_client::USER_VARIABLE, hide_env_values = true)]
-    user: Option<String>,
-    /// The client password, if one is set.
-    #[arg(long, env = keyval_client::password_variable(), hide_env_values = true)]
-    password: Option<String>,
-    #[command(flatten)]
-    tls: TlsArguments,
-    /// Restore even if the mesh is not empty, overwriting keys of the same name.
-    #[arg(long)]
-    over: bool,
-    #[command(flatten)]
-    cache: CacheFlag,
-    /// Print the result as JSON.
-    #[arg(long)]
-    json: bool,
-}
-
 /// The command-line parser for a backup's location.
 pub fn target() -> impl TypedValueParser<Value = Target> {
     PathBufValueParser::new().try_map(Target::of)
@@ -216,6 +179,9 @@ struct Done {
     /// How many keys were skipped because they had expired.
     #[serde(skip_serializing_if = "Option::is_none")]
     over: Option<u64>,
+    /// How many keys were left as they are in the mesh.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    existing: Option<u64>,
     /// Which of users, settings and groups were backed up or restored.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     includes: Vec<&'static str>,
@@ -236,7 +202,11 @@ impl Done {
         let (paused, over) = (paused.unwrap_or_default(), over.unwrap_or_default());
         let includes =
             if self.includes.is_empty() { String::new() } else { format!("; with {}", self.includes.join(", ")) };
-        say_to(output, format_args!("{}, as of {}{includes}{paused}{over}", self.sum, time(self.cut_ms)));
+        let existing = self
+            .existing
+            .map(|count| format!("; {count} of them existed, and were left as they are"))
+            .unwrap_or_default();
+        say_to(output, format_args!("{}, as of {}{includes}{paused}{existing}{over}", self.sum, time(self.cut_ms)));
     }
 }
 
@@ -288,111 +258,6 @@ impl Drop for ProgressLine {
     }
 }
 
-/// `keyval restore`.
-pub fn run(arguments: &Arguments) -> ExitCode {
-    keyval_client::log_in_as(arguments.user.as_deref(), &arguments.at);
-    let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input);
-    let resolved =
-        endpoint.map(|Endpoint { address, password, .. }| Arguments { at: address, password, ..arguments.clone() });
-    match resolved.and_then(|arguments| restore(&arguments)) {
-        Ok(done) => {
-            done.print(arguments.json, &mut io::stdout());
-            ExitCode::SUCCESS
-        }
-        Err(failure) => {
-            if arguments.json {
-                say_to(&mut io::stdout(), failure.to_json());
-            }
-            complain(failure);
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn restore(arguments: &Arguments) -> Result<Done, Failure> {
-    let mut connection = Connection::new(&arguments.at, arguments.password.as_deref());
-    match count_keys(&mut connection)? {
-        keys if keys > 0 && !arguments.over => {
-            let at = &arguments.at;
-            return Err(Failure::Input(format!(
-                "the mesh at {at} already has {keys} keys; use --over to overwrite keys of the same name"
-            )));
-        }
-        _ => {}
-    }
-    let mut data = Source::open(&arguments.target, arguments.mesh.as_deref(), arguments.before, &mut connection)?;
-    let includes = arguments.parts.names();
-    let state = match data.state() {
-        Err(damage) if includes.is_empty() => {
-            complain(format_args!("warning: {damage}; no search index is restored"));
-            MeshState::default()
-        }
-        state => state?,
-    };
-    let mut rest = StateRestore::plan(arguments.parts, &state, &mut connection)?;
-    // A limit can evict the keys that the mesh already has, so the watch begins before it is set.
-    let watch = connection.watch();
-    rest.begin(&mut connection)?;
-    libraries::load(&mut connection, data.libraries())?;
-    let mut writer = Writer::recording(&mut connection);
-    let sum = write_ranges(&mut data, &mut writer).map_err(|failure| {
-        watch.warn();
-        rest.explain(failure)
-    })?;
-    let over = Some(writer.expired);
-    // The last of the remaining steps may end this user's login.
-    let losses = writer.losses(&watch);
-    let cut_ms = data.finish(&sum)?;
-    indexes::load(&mut connection, &state.indexes)?;
-    let finished = rest.finish(&mut connection);
-    let mut done = Done { cut_ms, sum, paused_ms: None, over, includes, warnings: Vec::new(), losses };
-    if !done.losses.are_accepted(arguments.cache) {
-        finished.err().into_iter().for_each(complain);
-        let why = done.losses.explain("restore again with --over");
-        return Err(Failure::Incomplete { why, summary: serde_json::json!(done) });
-    }
-    done.warnings = finished?;
-    let omits_users = !done.includes.contains(&"users") && state.users.is_some_and(|users| users.len() > 1);
-    done.warnings.extend(omits_users.then(|| "the backup's users were not restored; --users restores them".to_owned()));
-    Ok(done)
-}
-
-/// Writes all keys of a backup, and returns their sum.
-fn write_ranges(data: &mut Source, writer: &mut Writer<'_>) -> Result<Sum, Failure> {
-    let line = ProgressLine::new(data.ranges(), "restoring");
-    let mut sum = Sum::default();
-    for range in 0..data.ranges() {
-        let (keyspace, wall_ms) = (data.read(RangeId(range as u16))?, wall_ms());
-        writer.select(database_of(RangeId(range as u16), data.sharded_ranges()))?;
-        for key in extract::keys(&keyspace) {
-            // A key that has expired is neither written nor counted in `sum`.
-            let Some(key) = key.without_expired(wall_ms) else {
-                writer.expired += 1;
-                continue;
-            };
-            sum.add(&key);
-            writer.put(key)?;
-        }
-        line.copied(range + 1, sum.bytes);
-    }
-    writer.flush().map(|()| sum)
-}
-
-/// The number of keys in all databases.
-fn count_keys(connection: &mut Connection) -> Result<i64, Failure> {
-    let size = |connection: &mut Connection| match connection.call_with_retry(&["DBSIZE"])? {
-        Reply::Integer(keys) => Ok(keys),
-        other => Err(Failure::BadReply(format!("{other:?}"))),
-    };
-    let mut keys = size(connection)?;
-    for pinned in json::<Map>(connection, "MAP")?.databases.iter().filter(|pinned| pinned.database != 0) {
-        let mut connection = Connection::new(connection.address(), connection.connect_options().password.as_deref());
-        connection.call(&["SELECT", &pinned.database.to_string()])?;
-        keys += size(&mut connection)?;
-    }
-    Ok(keys)
-}
-
 /// `keyval ctl backup`.
 pub(super) fn back_up(
     at: &str,
@@ -411,8 +276,17 @@ pub(super) fn back_up(
     let state = MeshState::decode(manifest.state.as_ref())?;
     let (includes, warnings) = (state.parts(), state.warnings);
     let losses = Losses::default();
-    Done { cut_ms: manifest.cut_ms, sum: manifest.sum, paused_ms, over: None, includes, warnings, losses }
-        .print(json, output);
+    Done {
+        cut_ms: manifest.cut_ms,
+        sum: manifest.sum,
+        paused_ms,
+        over: None,
+        existing: None,
+        includes,
+        warnings,
+        losses,
+    }
+    .print(json, output);
     Ok(())
 }
 

@@ -65,16 +65,18 @@ pub struct Place {
 }
 
 impl Target {
-    /// Parses a path or `s3://BUCKET/NAME`.
+    /// Parses a path, `s3://BUCKET` or `s3://BUCKET/NAME`.
     ///
     /// # Errors
-    /// When the text is a URL of another kind, or lacks the bucket or name.
+    /// When the text is a URL of another kind, or a mistyped one.
     pub fn of(path: PathBuf) -> Result<Self, String> {
-        let Some(text) = path.to_str().filter(|text| text.contains("://")) else { return Ok(Self::Folder(path)) };
-        let place = text.strip_prefix(SCHEME).and_then(|place| place.split_once('/'));
-        match place.map(|(bucket, name)| (bucket, name.trim_matches('/'))) {
-            Some((bucket, name)) if !bucket.is_empty() && !name.is_empty() => {
-                Ok(Self::Objects(Place { bucket: bucket.into(), name: name.into() }))
+        let is_url =
+            |text: &&str| text.contains("://") || text.get(..3).is_some_and(|it| it.eq_ignore_ascii_case("s3:"));
+        let Some(text) = path.to_str().filter(is_url) else { return Ok(Self::Folder(path)) };
+        let place = text.split_at_checked(SCHEME.len()).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(SCHEME));
+        match place.map(|(_, place)| place.split_once('/').unwrap_or((place, ""))) {
+            Some((bucket, name)) if !bucket.is_empty() => {
+                Ok(Self::Objects(Place { bucket: bucket.into(), name: name.trim_matches('/').into() }))
             }
             _ => Err("expected a directory or s3://BUCKET/NAME".into()),
         }
@@ -101,7 +103,7 @@ impl std::fmt::Display for Target {
 impl Place {
     /// An empty name stands for this place itself.
     fn child(&self, name: &str) -> Self {
-        Self { bucket: self.bucket.clone(), name: format!("{}/{name}", self.name).trim_end_matches('/').to_owned() }
+        Self { bucket: self.bucket.clone(), name: format!("{}/{name}", self.name).trim_matches('/').to_owned() }
     }
 
     /// The prefixes that a backup here may have. New backups use the first: the name as typed, if S3 can address it.
@@ -141,13 +143,16 @@ pub fn temporary_folder() -> PathBuf {
 
 impl std::fmt::Display for Place {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{SCHEME}{}/{}", self.bucket, self.name)
+        let slash = if self.name.is_empty() { "" } else { "/" };
+        write!(f, "{SCHEME}{}{slash}{}", self.bucket, self.name)
     }
 }
 
 /// A client for the object store that holds a backup.
 pub struct Objects {
     store: AmazonS3,
+    /// The same with few retries, for requests that a store may refuse with a status that looks temporary.
+    impatient: AmazonS3,
     place: Place,
     runtime: Runtime,
     cancellation: Cancellation,
@@ -168,12 +173,7 @@ impl Objects {
     }
 
     fn open(place: &Place, cancellation: &Cancellation, notify: fn(&str)) -> Result<Self, Failure> {
-        // The HTTP client uses the process-wide TLS provider, which may already be installed.
-        #[expect(
-            deprecated,
-            reason = "the other one takes minutes to build: docs/internals/decisions/0002-dependencies.md"
-        )]
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        install_tls_provider();
         let variables = Variables::of_process();
         let Config { builder, retry, is_signed } =
             Config::load(&variables).map_err(|why| Failure::Input(format!("{place}: {why}")))?;
@@ -189,6 +189,7 @@ impl Objects {
         let store = builder.with_credentials(probe.credentials().clone()).with_retry(retry).build();
         Ok(Self {
             store: store.map_err(|error| failure(place, &error))?,
+            impatient: probe,
             place: place.clone(),
             runtime,
             cancellation: cancellation.clone(),
@@ -289,13 +290,31 @@ impl Objects {
                 return Err(failure);
             }
             let (name, text) = (self.place.object(MANIFEST), manifest.written());
-            match self.store.put_opts(&name, text.clone().into(), mode.into()).await {
+            let is_conditional = matches!(mode, PutMode::Create);
+            let written = match is_conditional {
+                true => self.put_unless_exists(&name, text.clone().into()).await,
+                false => self.store.put(&name, text.clone().into()).await.map(drop),
+            };
+            match written {
                 // If only the reply to the first attempt was lost, the retry finds our own manifest, which is a success.
                 Err(Error::AlreadyExists { .. }) if self.get(&name).await.is_ok_and(|found| found == text) => Ok(()),
                 Err(Error::AlreadyExists { .. }) => Err(self.exists()),
-                written => written.map(drop).map_err(lost),
+                written => written.map_err(lost),
             }
         })
+    }
+
+    /// Writes an object with `If-None-Match`, or without it for a store that lacks that.
+    async fn put_unless_exists(&self, name: &Name, content: Bytes) -> Result<(), Error> {
+        let lacks_condition = |error: &Error| {
+            matches!(error, Error::NotImplemented { .. }) || error.to_string().contains("501 Not Implemented")
+        };
+        let written = match self.impatient.put_opts(name, content.clone().into(), PutMode::Create.into()).await {
+            Err(error) if lacks_condition(&error) => self.store.put(name, content.into()).await,
+            Err(Error::Generic { .. }) => self.store.put_opts(name, content.into(), PutMode::Create.into()).await,
+            written => written,
+        };
+        written.map(drop)
     }
 
     /// Sends a file as the parts of a multipart upload, and completes that.
@@ -346,6 +365,15 @@ impl Objects {
         (&file).rewind().map_err(unwritten)?;
         Ok((Data::read_whole(file, Path::new(&self.place.to_string()).join(DATA), &manifest)?, manifest))
     }
+}
+
+/// The HTTP client uses the process-wide TLS provider, which may already be installed.
+pub fn install_tls_provider() {
+    #[expect(
+        deprecated,
+        reason = "the other one takes minutes to build: docs/internals/decisions/0002-dependencies.md"
+    )]
+    let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
 /// A temporary file that is deleted when it is closed.
@@ -405,7 +433,8 @@ mod tests {
         assert_eq!(place("/backups/monday"), Ok(Target::Folder("/backups/monday".into())));
         assert_eq!(place("s3://backups/monday"), objects("backups", "monday"));
         assert_eq!(place("s3://backups/mesh/monday/"), objects("backups", "mesh/monday"));
-        for odd in ["s3://backups", "s3://backups/", "s3:///monday", "ftp://backups/monday"] {
+        assert_eq!([place("s3://backups"), place("S3://backups/")], [objects("backups", ""), objects("backups", "")]);
+        for odd in ["s3:/backups/monday", "s3:backups", "s3://", "s3:///monday", "ftp://backups/monday"] {
             assert!(place(odd).is_err(), "{odd}");
         }
     }

@@ -22,7 +22,8 @@ use super::connection::{Connection, is_denied};
 use super::copying::Copier;
 use super::folder::{Data, FolderError};
 use super::ranges::{Ranges, database_of};
-use super::{Failure, ProgressLine, describe_mesh, intents, json, temporary_folder};
+use super::{Failure, ProgressLine, describe_mesh, json, temporary_folder};
+use keyval_engine::intents;
 
 /// How long an export waits for a range's pending cross-range transactions to finish, and the pause between its checks.
 const INTENT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -152,7 +153,7 @@ fn without_cut(problem: &str, advice: &str) -> Failure {
 }
 
 /// A data file whose folder is removed at once, so that nothing stays behind however the process ends.
-fn unnamed_data(mesh: MeshId, ranges: Ranges) -> Result<Data, FolderError> {
+pub fn unnamed_data(mesh: MeshId, ranges: Ranges) -> Result<Data, FolderError> {
     let path = temporary_folder();
     let folder = tempfile::tempdir_in(&path).map_err(|error| FolderError::Io { path, error })?;
     Data::begin(folder.path(), mesh, ranges.sharded)

@@ -1,4 +1,4 @@
-//! What `keyval restore` reads: a backup, or the PostgreSQL archive of a lost mesh.
+//! What `keyval restore` reads: a backup, the log of a continuous one, the PostgreSQL archive of a lost mesh, or flushed keys.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,9 @@ use keyval_types::RangeId;
 use super::catalog;
 use super::connection::Connection;
 use super::database::LostMesh;
+use super::flushed::Flushed;
 use super::folder::{Data, FolderError, Manifest, Sum};
+use super::log::{Replay, Store};
 use super::objects::Objects;
 use super::state::MeshState;
 use super::{Failure, ProgressLine, Target, describe_mesh, time};
@@ -38,9 +40,53 @@ impl Location {
 pub enum Source {
     Backup(Data, Manifest),
     Database(LostMesh),
+    Log(Box<Replay>),
+    Flushed(Flushed),
 }
 
 impl Source {
+    /// Opens the log of a continuous backup at a time, or with None at its end.
+    pub fn replay(
+        location: &Location,
+        mesh: Option<&str>,
+        time_ms: Option<u64>,
+        accepts_gaps: bool,
+    ) -> Result<Self, Failure> {
+        let Location::Backup(target) = location else {
+            return Err(Failure::Input("--to does not apply to an archive, which has only the latest data".into()));
+        };
+        let mut meshes = Store::meshes(target)?;
+        meshes.retain(|id| id.to_string().starts_with(mesh.unwrap_or("")));
+        let why = match meshes[..] {
+            [mesh] => {
+                return Ok(Self::Log(Box::new(Replay::open(
+                    target,
+                    mesh,
+                    &catalog::list(target)?,
+                    time_ms,
+                    accepts_gaps,
+                )?)));
+            }
+            [] => "there is no such log; backup.continuous writes one, and --before restores a backup",
+            _ => "there are logs of several meshes; see `keyval ctl backup list`, and choose one with --mesh ID",
+        };
+        Err(Failure::Input(format!("{target}: {why}")))
+    }
+
+    /// The warnings, and what is known to be missing.
+    pub fn take_findings(&mut self) -> (Vec<String>, Option<String>) {
+        match self {
+            Self::Backup(..) | Self::Database(_) => (Vec::new(), None),
+            Self::Log(replay) => (std::mem::take(&mut replay.warnings), None),
+            Self::Flushed(flushed) => (std::mem::take(&mut flushed.warnings), flushed.shortfall.take()),
+        }
+    }
+
+    /// How many states of each range there are, the newest first. Only repeated flushes leave several.
+    pub fn layers(&self) -> usize {
+        if let Self::Flushed(flushed) = self { flushed.layers.len() } else { 1 }
+    }
+
     /// Opens the data to restore. `before_ms` selects one of several backups, and `mesh` the mesh of those or of a PostgreSQL
     /// archive. `connection` leads to the destination mesh.
     pub fn open(
@@ -60,7 +106,9 @@ impl Source {
             }
             (Location::Backup(target), Some(before_ms)) => open_backup(&choose(target, before_ms, mesh)?)?,
             _ if mesh.is_some() => {
-                return Err(Failure::Input("--mesh applies only to a postgres:// URL, or with --before".into()));
+                return Err(Failure::Input(
+                    "--mesh applies only to a postgres:// URL, or with --before or --to".into(),
+                ));
             }
             (Location::Backup(target), None) => open_backup(target)?,
         };
@@ -71,6 +119,8 @@ impl Source {
     pub fn state(&self) -> Result<MeshState, Failure> {
         match self {
             Self::Backup(_, manifest) => MeshState::decode(manifest.state.as_ref()),
+            Self::Log(replay) => MeshState::decode(replay.state.as_ref()),
+            Self::Flushed(_) => Ok(MeshState::default()),
             Self::Database(_) => {
                 Ok(MeshState { warnings: vec!["an archive has only keys".into()], ..MeshState::default() })
             }
@@ -81,6 +131,8 @@ impl Source {
         match self {
             Self::Backup(data, _) => data.ranges(),
             Self::Database(mesh) => mesh.ranges(),
+            Self::Log(replay) => replay.ranges(),
+            Self::Flushed(flushed) => flushed.layers.iter().map(Data::ranges).max().unwrap_or(0),
         }
     }
 
@@ -89,6 +141,8 @@ impl Source {
         match self {
             Self::Backup(data, _) => data.sharded_ranges(),
             Self::Database(mesh) => mesh.sharded_ranges(),
+            Self::Log(replay) => replay.sharded,
+            Self::Flushed(flushed) => flushed.layers.first().map_or(0, Data::sharded_ranges),
         }
     }
 
@@ -96,14 +150,18 @@ impl Source {
     pub fn libraries(&self) -> &[Bytes] {
         match self {
             Self::Backup(_, manifest) => &manifest.libraries.0,
-            Self::Database(_) => &[],
+            Self::Log(replay) => &replay.libraries.0,
+            Self::Database(_) | Self::Flushed(_) => &[],
         }
     }
 
-    pub fn read(&mut self, range: RangeId) -> Result<Keyspace, Failure> {
+    pub fn read(&mut self, layer: usize, range: RangeId) -> Result<Keyspace, Failure> {
         match self {
             Self::Backup(data, manifest) => Ok(data.read_cut(range, manifest)?),
             Self::Database(mesh) => mesh.read(range),
+            Self::Log(replay) => replay.read(range),
+            Self::Flushed(flushed) if usize::from(range.0) >= flushed.layers[layer].ranges() => Ok(Keyspace::new()),
+            Self::Flushed(flushed) => Ok(flushed.layers[layer].read(range)?),
         }
     }
 
@@ -113,6 +171,8 @@ impl Source {
         match self {
             Self::Backup(_, manifest) => Ok(manifest.cut_ms),
             Self::Database(mesh) => mesh.finish(restored),
+            Self::Log(replay) => Ok(replay.cut_ms),
+            Self::Flushed(flushed) => Ok(flushed.newest_ms),
         }
     }
 }

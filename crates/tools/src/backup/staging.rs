@@ -91,6 +91,8 @@ pub enum Step {
     /// Send the next batch after a pause.
     Wait(ClientError),
     Written,
+    /// The key was to be written only if absent.
+    Exists,
     /// The key expired before it was complete.
     Expired,
     Failed(Failure),
@@ -101,6 +103,7 @@ pub struct Staging<'a> {
     key: &'a dyn Collection,
     temporary: Bytes,
     attempt: u32,
+    keeps_existing: bool,
     phase: Phase,
     batch: Vec<Command>,
     unsent: Peekable<Commands<'a>>,
@@ -111,19 +114,27 @@ enum Phase {
     /// The last batch is being sent. It ends by asking for the temporary key's length, to check that nothing is missing.
     Counting,
     Renaming,
+    /// The temporary key is being deleted, because the destination exists.
+    Yielding,
     /// The temporary key is being deleted. Afterwards the write fails with this error, or starts again if there is none.
     Discarding(Option<Failure>),
 }
 
 impl<'a> Staging<'a> {
     pub fn new(key: &'a dyn Collection) -> Self {
-        Self::start(key, 1)
+        Self::start(key, 1, false)
     }
 
-    fn start(key: &'a dyn Collection, attempt: u32) -> Self {
+    /// A write that leaves the key as it is if it exists.
+    pub fn unless_exists(key: &'a dyn Collection) -> Self {
+        Self::start(key, 1, true)
+    }
+
+    fn start(key: &'a dyn Collection, attempt: u32, keeps_existing: bool) -> Self {
         let temporary = temporary_name(Slot::of_key(key.name()));
         let unsent = key.commands(temporary.clone()).peekable();
-        let mut staging = Self { key, temporary, attempt, phase: Phase::Building, batch: Vec::new(), unsent };
+        let mut staging =
+            Self { key, temporary, attempt, keeps_existing, phase: Phase::Building, batch: Vec::new(), unsent };
         staging.build();
         staging
     }
@@ -137,7 +148,7 @@ impl<'a> Staging<'a> {
     pub fn advance(&mut self, outcomes: Vec<Outcome>) -> Step {
         let applied = outcomes.iter().take_while(|outcome| matches!(outcome, Outcome::Done(_))).count();
         let is_resumable = outcomes[applied..].iter().all(|outcome| matches!(outcome, Outcome::NotApplied(_)));
-        let is_discarding = matches!(self.phase, Phase::Discarding(_));
+        let is_discarding = matches!(self.phase, Phase::Discarding(_) | Phase::Yielding);
         match outcomes.into_iter().take(applied + 1).next_back().expect("a batch is not empty") {
             Outcome::Done(last_reply) => self.finish_batch(&last_reply),
             Outcome::NotApplied(cause) | Outcome::Uncertain(cause) if is_resumable || is_discarding => {
@@ -168,10 +179,15 @@ impl<'a> Staging<'a> {
         match &mut self.phase {
             Phase::Building => self.build(),
             Phase::Counting => return self.rename_if_complete(last_reply),
+            Phase::Renaming if *last_reply == Reply::Integer(0) => {
+                self.batch = vec![command(&[b"DEL", &self.temporary[..]])];
+                self.phase = Phase::Yielding;
+            }
             Phase::Renaming => return Step::Written,
+            Phase::Yielding => return Step::Exists,
             Phase::Discarding(failure) => match failure.take() {
                 Some(failure) => return Step::Failed(failure),
-                None => *self = Self::start(self.key, self.attempt + 1),
+                None => *self = Self::start(self.key, self.attempt + 1, self.keeps_existing),
             },
         }
         Step::Continue
@@ -188,7 +204,8 @@ impl<'a> Staging<'a> {
             Some(time) => command(&[b"PEXPIREAT", temporary, time.to_string().as_bytes()]),
             None => command(&[b"PERSIST", temporary]),
         };
-        self.batch = vec![set_expiry, command(&[b"RENAME", temporary, self.key.name()])];
+        let rename: &[u8] = if self.keeps_existing { b"RENAMENX" } else { b"RENAME" };
+        self.batch = vec![set_expiry, command(&[rename, temporary, self.key.name()])];
         self.phase = Phase::Renaming;
         Step::Continue
     }

@@ -21,6 +21,7 @@ use super::written::WrittenKeys;
 use crate::transfer::indexes::IndexDefinition;
 use crate::transfer::losses::Losses;
 use crate::transfer::watch::TargetWatch;
+use keyval_messages::client::Reply;
 
 /// The queue is flushed when it reaches any of these.
 const MAX_QUEUED_KEYS: usize = 16_000;
@@ -38,6 +39,10 @@ pub struct Writer<'a> {
     pub written_by_type: BTreeMap<&'static str, u64>,
     /// Keys that were skipped because they, or all their fields, had expired.
     pub expired: u64,
+    /// Whether a key that exists is left as it is. It does not apply to payloads.
+    pub keeps_existing: bool,
+    /// Keys that were left.
+    pub existing: u64,
     /// None for a migration, which can ask its source for the names.
     names: Option<WrittenKeys>,
 }
@@ -52,6 +57,8 @@ impl<'a> Writer<'a> {
             written: 0,
             written_by_type: BTreeMap::new(),
             expired: 0,
+            keeps_existing: false,
+            existing: 0,
             names: None,
         }
     }
@@ -155,7 +162,7 @@ impl<'a> Writer<'a> {
         let (now, count) = (wall_ms(), queue.len());
         let keys: Vec<Queued> = queue.into_iter().filter_map(|key| key.without_expired(now)).collect();
         self.expired += (count - keys.len()) as u64;
-        self.complete(keys.iter().map(Queued::start).collect())
+        self.complete(keys.iter().map(|key| key.start(self.keeps_existing)).collect())
     }
 
     fn complete(&mut self, mut writes: Vec<Pending<'_>>) -> Result<(), Failure> {
@@ -189,6 +196,7 @@ impl<'a> Writer<'a> {
                         names.add(self.heads.database(), name, *ends_ms);
                     }
                 }
+                Step::Exists => self.existing += 1,
                 Step::Expired => self.expired += 1,
                 Step::Failed(cause) => *failure = failure.take().or(Some(cause)),
             }
@@ -229,8 +237,9 @@ impl Queued {
         }
     }
 
-    fn start(&self) -> Pending<'_> {
+    fn start(&self, keeps_existing: bool) -> Pending<'_> {
         match self {
+            Self::Key(key) if keeps_existing => Pending::new(key, Write::unless_exists(key)),
             Self::Key(key) => Pending::new(key, Write::new(key)),
             Self::Payload(payload) => Pending {
                 name: &payload.name,
@@ -269,10 +278,19 @@ pub enum Write<'a> {
 impl<'a> Write<'a> {
     pub fn new(key: &'a Key) -> Self {
         let Some(string) = key.value.as_string() else { return Self::Staged(Box::new(Staging::new(key))) };
-        Self::Single(match key.expires_ms {
-            Some(time) => command(&[b"SET", &key.name[..], string, b"PXAT", time.to_string().as_bytes()]),
-            None => command(&[b"SET", &key.name[..], string]),
-        })
+        Self::set(key, string, None)
+    }
+
+    fn unless_exists(key: &'a Key) -> Self {
+        let Some(string) = key.value.as_string() else { return Self::Staged(Box::new(Staging::unless_exists(key))) };
+        Self::set(key, string, Some(b"NX"))
+    }
+
+    fn set(key: &Key, string: &[u8], condition: Option<&[u8]>) -> Self {
+        let time = key.expires_ms.map(|time| time.to_string());
+        let mut arguments = vec![&b"SET"[..], &key.name[..], string];
+        arguments.extend(time.iter().flat_map(|time| [&b"PXAT"[..], time.as_bytes()]).chain(condition));
+        Self::Single(command(&arguments))
     }
 
     fn restore(Payload { name, expires_ms, dump, .. }: &Payload) -> Self {
@@ -290,6 +308,7 @@ impl<'a> Write<'a> {
     pub fn advance(&mut self, mut outcomes: Vec<Outcome>) -> Step {
         match self {
             Self::Single(_) => match outcomes.pop().expect("a command has an outcome") {
+                Outcome::Done(Reply::Null) => Step::Exists,
                 Outcome::Done(_) => Step::Written,
                 Outcome::NotApplied(cause) | Outcome::Uncertain(cause) => Step::Wait(cause),
                 Outcome::Refused(cause) => Step::Failed(cause.into()),

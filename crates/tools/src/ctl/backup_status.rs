@@ -1,13 +1,17 @@
-//! The lines of `keyval ctl status` about the scheduled backups.
+//! The lines of `keyval ctl status` about the backups and the mirrors.
 
 use indicatif::HumanBytes;
 use keyval_control::backups::{Attempt, BackupStatus, Completed, FullStatus, describe_span, describe_time};
 
 use super::render;
+use keyval_os::output::escape_field;
 
 /// The status, with the backups after its other facts and before its problems.
-pub(super) fn render(FullStatus { status, backup, shards, .. }: &FullStatus) -> String {
+pub(super) fn render(FullStatus { status, backup, shards, followers, .. }: &FullStatus) -> String {
     let text = render::status(status, shards.as_ref());
+    let following: String =
+        followers.iter().map(|it| format!("\nfollower   {}", escape_field(&it.describe()))).collect();
+    let text = text.replacen("\n\n", &format!("{following}\n\n"), 1);
     match backup {
         Some(backup) => text.replacen("\n\n", &format!("\nbackup     {}\n\n", lines(backup).join("\n           ")), 1),
         None => text,

@@ -6,17 +6,22 @@ use std::time::{Duration, Instant};
 
 use keyval_client::{Client, ClientError};
 use keyval_control::compatibility::Compatibility;
+use keyval_control::operations::READ_ONLY;
 use keyval_control::ownership::CHANGEABLE;
 use keyval_messages::client::Reply;
 use keyval_messages::status::OrderDone;
 use keyval_os::output::{complain, say_to, table};
-use keyval_settings::{Scope, keys, park_for_failover};
+use keyval_settings::{AllSettings, Scope, keys, park_for_failover};
 
 use super::{POLL_INTERVAL, Session, render, to_json};
 use crate::mesh_settings;
 
 /// A shorter value of this setting takes effect only once the leases of the longer one have expired.
 const FAILURE_TIMEOUT: &str = "failure_timeout";
+
+/// The node settings that a parameter of `CONFIG SET` overrides.
+const PARAMETERS: [(&str, &str); 3] =
+    [("memory.max", "maxmemory"), ("memory.policy", "maxmemory-policy"), ("client.max_clients", "maxclients")];
 
 const PARK: &str = "client.park";
 
@@ -38,6 +43,9 @@ pub(super) fn get(session: &mut Session<'_>, pattern: Option<&str>) -> Result<bo
 
 /// Changes a setting. With `waits`, it returns once the new value is in effect, and fails if that takes unusually long.
 pub(super) fn set(session: &mut Session<'_>, key: &str, value: &str, waits: bool) -> Result<bool, ClientError> {
+    if let Some((_, parameter)) = PARAMETERS.iter().find(|(name, _)| *name == key) {
+        return set_parameter(session, key, parameter, value);
+    }
     let before = if key == FAILURE_TIMEOUT && waits { Some(fetch(session.client, &[key])?) } else { None };
     let done: OrderDone = session.client.json(&["MESH", "CONFIGURE", key, value])?;
     say_to(session.output, if session.json { to_json(&done) } else { render::done(&done) });
@@ -60,6 +68,22 @@ pub(super) fn set(session: &mut Session<'_>, key: &str, value: &str, waits: bool
         "{key} is still changing to {value} after {}s. The change goes on, and `keyval ctl status` shows what it waits for",
         limit.as_secs()
     )))
+}
+
+/// Changes a node setting for all nodes, as `CONFIG SET` does.
+fn set_parameter(session: &mut Session<'_>, key: &str, parameter: &str, value: &str) -> Result<bool, ClientError> {
+    let mut settings = AllSettings::default();
+    settings.set(key, value).map_err(|why| ClientError::Refused(format!("{key}: {why}")))?;
+    let shown =
+        settings.entries().into_iter().find(|(name, _)| *name == key).map(|(_, value)| value).unwrap_or_default();
+    let argument = match key {
+        "memory.max" => settings.memory.max.to_string(),
+        _ => shown.clone(),
+    };
+    session.client.call(&["CONFIG", "SET", parameter, &argument])?;
+    let done = OrderDone { lines: vec![format!("{key} is {shown} on every node")] };
+    say_to(session.output, if session.json { to_json(&done) } else { render::done(&done) });
+    Ok(true)
 }
 
 /// Warns if the asked node's `client.park` has not followed the failure timeout, because it is set or the mesh keeps an old default.
@@ -94,7 +118,7 @@ pub(super) fn fetch(client: &mut Client, patterns: &[&str]) -> Result<BTreeMap<S
 
 fn list(values: &BTreeMap<String, String>) -> String {
     let scope = |name: &str| match keys().iter().find(|key| key.name == name).map(|key| key.scope) {
-        _ if CHANGEABLE.contains(&name) => "mesh",
+        _ if CHANGEABLE.contains(&name) || name == READ_ONLY => "mesh",
         Some(Scope::Mesh | Scope::Founding) => "mesh, fixed",
         Some(Scope::Node) => "node",
         None => "Redis parameter",

@@ -7,6 +7,7 @@ use keyval_control::incidents::{IncidentDetails, IncidentList, IncidentStatus, K
 use keyval_os::output::escape_field;
 
 use super::{Session, render};
+use keyval_messages::node::report::Worst;
 
 pub(super) fn run(session: &mut Session<'_>, id: Option<u64>) -> Result<bool, ClientError> {
     let Some(id) = id else {
@@ -18,7 +19,7 @@ pub(super) fn run(session: &mut Session<'_>, id: Option<u64>) -> Result<bool, Cl
 }
 
 fn is_open_failure(incident: &IncidentStatus) -> bool {
-    incident.kind == Kind::Failure && incident.state == State::Open
+    incident.kind == Kind::Failure && incident.symptom.is_none() && incident.state == State::Open
 }
 
 fn list(list: &IncidentList) -> String {
@@ -61,13 +62,18 @@ fn heading(incident: &IncidentStatus) -> String {
     format!("{began}  {kind} {}: {} ({state})", incident.id, escape_field(&incident.title))
 }
 
-fn facts(incident: &IncidentStatus) -> [String; 4] {
-    [
-        fact("cause", &incident.cause),
-        fact("impact", &incident.impact),
-        fact("repair", &incident.repair),
-        fact("data", &incident.data_text),
-    ]
+fn facts(incident: &IncidentStatus) -> Vec<String> {
+    let mut lines =
+        vec![fact("cause", &incident.cause), fact("impact", &incident.impact), fact("repair", &incident.repair)];
+    let Some(Worst { commands, keys, clients }) = &incident.worst else {
+        lines.push(fact("data", &incident.data_text));
+        return lines;
+    };
+    for (name, offenders) in [("command", commands), ("key", keys), ("client", clients)] {
+        let names: Vec<&str> = offenders.iter().map(|offender| offender.name.as_str()).collect();
+        lines.extend((!names.is_empty()).then(|| fact(name, &names.join(", "))));
+    }
+    lines
 }
 
 fn fact(name: &str, text: &str) -> String {

@@ -19,6 +19,7 @@ mod recover;
 mod render;
 mod reports;
 mod rolling;
+mod slowlog;
 mod top;
 
 use std::io::{self, IsTerminal, Write};
@@ -91,6 +92,8 @@ enum Config {
     Set {
         /// archive.wait_for_members, compatibility, databases.pin_zero, failure_timeout, node_expiry, placement.spread,
         /// replication.factor, replication.min_copies, replication.on_total_loss, replication.read_any or replication.repair_after.
+        /// Also read_only, memory.max, memory.policy, recovery.keep_flushed, and the keys of backup but its target; for the last two,
+        /// the value "default" returns to the nodes' own.
         key: String,
         /// The value as in config/default.toml, without quotes.
         value: String,
@@ -259,6 +262,14 @@ enum Verb {
     Top(top::Options),
     /// List the most used and the largest keys of the mesh. Exits with 1 if a node does not answer.
     Hotkeys(hotkeys::Options),
+    /// List the slow commands of all nodes, with where their time went. Exits with 1 if a node does not answer.
+    Slowlog(slowlog::Options),
+    /// List the flushed keys that the nodes keep for `keyval restore --flushed`. Exits with 1 if a node does not answer.
+    Flushed {
+        /// Erase them now.
+        #[arg(long)]
+        erase: bool,
+    },
     /// List the failures and planned changes, each with its cause, duration and repair. Exits with 1 if a listed failure is open.
     Incidents {
         /// Show only this incident, with its events.
@@ -382,6 +393,8 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         Verb::Health => asked.query(&["MESH", "STATUS"], render::health, |status: &Status| status.commander.is_some()),
         Verb::Top(options) => top::run(asked.client, options, json, asked.output),
         Verb::Hotkeys(options) => hotkeys::run(asked.client, options, json, asked.output),
+        Verb::Slowlog(options) => slowlog::run(&mut asked, options),
+        Verb::Flushed { erase } => return backup::flushed::list(at, password, *erase, json, asked.output),
         Verb::Ready => asked.query(&["MESH", "STATUS"], ready::render, |status| ready::obstacles(status).is_empty()),
         Verb::Incidents { id } => incidents::run(&mut asked, *id),
         Verb::Watch { after, once } => asked.watch(*after, *once),

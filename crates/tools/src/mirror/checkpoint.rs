@@ -23,11 +23,13 @@ use crate::backup::staging::tag_of;
 pub const KEY: &str = "keyval-mirror:{state}";
 /// Marks a target whose mirror was started with `--replace`. It outlasts the mirror, so that the same command cannot empty the target again.
 pub const REPLACED_KEY: &str = "keyval-mirror:{state}:replaced";
+/// The set of keys that `--repair` wants copied again. A member is the number of the database, a colon and the key.
+pub const REPAIR_KEY: &str = "keyval-mirror:{state}:repair";
 const OWN_PREFIX: &str = "keyval-mirror:{";
 
 pub const SOURCE: &str = "source";
 pub const BATCH: &str = "batch";
-const AS_OF: &str = "as_of_ms";
+pub const AS_OF: &str = "as_of_ms";
 const UNCONFIRMED: &str = "unconfirmed";
 
 /// A field of the hash, and its value.

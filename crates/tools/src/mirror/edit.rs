@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use keyval_client::command;
+use keyval_engine::values::Kind;
 use keyval_messages::client::Reply;
 use keyval_types::RangeId;
 
@@ -46,8 +47,34 @@ impl Command {
         // The lengths of the array and of the name come first.
         let name = self.bytes.split(|byte| *byte == b'\n').nth(2).unwrap_or_default().trim_ascii_end();
         let (name, why) = (String::from_utf8_lossy(name).to_lowercase(), why.to_lowercase());
-        why.contains(&format!("unknown command '{name}'")) || why.contains(&format!("'{name}' needs feature level"))
+        why.replace('`', "'").contains(&format!("unknown command '{name}'"))
+            || why.contains(&format!("'{name}' needs feature level"))
     }
+
+    /// Leaves out the counters of a stream, which Redis has only from 7.0 on.
+    pub fn drop_stream_counters(&mut self) {
+        let Ok(Some(arguments)) = keyval_resp::decode(&mut self.bytes[..].into()) else { return };
+        let arguments: Vec<Bytes> = super::server::strings(arguments).collect();
+        let count = match &arguments[..] {
+            [name, ..] if name == "XSETID" => 3,
+            [name, action, ..]
+                if name == "XGROUP" && (action == "SETID" || action == "CREATE") && arguments.len() > 6 =>
+            {
+                5
+            }
+            _ => return,
+        };
+        self.bytes = command(&arguments[..count]);
+    }
+}
+
+/// What the target is sent.
+#[derive(Clone, Debug, Default)]
+pub struct Dialect {
+    /// See [`super::server::Server::is_redis_6`].
+    pub is_redis_6: bool,
+    /// The types whose keys are left out.
+    pub skipped: Vec<Kind>,
 }
 
 /// What an edit relies on.
@@ -74,11 +101,13 @@ pub struct Edit {
 pub struct Commands {
     pub key: Bytes,
     pub list: Vec<Command>,
+    /// Whether the target reads our `DUMP` payloads.
+    pub may_restore: bool,
 }
 
 impl Commands {
     pub fn on(key: Bytes) -> Self {
-        Self { key, list: Vec::new() }
+        Self { key, list: Vec::new(), may_restore: true }
     }
 
     /// Adds `name key arguments...`. The name may include a subcommand.

@@ -19,6 +19,9 @@ pub enum Error {
     /// A side refused a command for good, or sent something that the mirror cannot process.
     #[error("the {0}: {1}")]
     Refused(Side, String),
+    /// The target refuses even the checkpoint, and so the deletions that would make room.
+    #[error("the target is unavailable: {0}")]
+    Full(String),
     /// The target's checkpoint is not the one that this process wrote last, so the mirror must continue from there.
     #[error("the target's checkpoint has changed")]
     Rewound,
@@ -33,7 +36,8 @@ pub enum Error {
     Key { database: u64, key: Bytes, why: String },
     #[error(
         "the target cannot hold the key `{}` of database {database} ({why}); JSON documents, Bloom filters, and streams with \
-         released entries or idempotent producers need a mesh at feature level 9, or Redis 8.8 with its modules",
+         released entries or idempotent producers need a mesh at feature level 9, or Redis 8.8 with its modules. \
+         --skip-types leaves a type out",
         .key.escape_ascii()
     )]
     Unfit { database: u64, key: Bytes, why: String },

@@ -17,15 +17,16 @@ use keyval_os::clock::wall_ms;
 use keyval_types::{Database, RangeId, Stamp};
 
 use super::checkpoint::{self, Checkpoint, Keys, SavedRange, is_own_key};
-use super::edit::{Basis, Edit};
+use super::edit::{Basis, Dialect, Edit};
 use super::kept::{self, MAX_KEPT_BYTES};
 use super::range::Range;
+use super::repair::{self, Repair};
 use super::server::{NOTICE_INTERVAL, RETRY_PAUSE, Server};
 use super::source::{Source, upstream};
 use super::sweep::{Schedule, Sweep};
 use super::target::{Doubt, Target};
 use super::verify::{self, Extent};
-use super::{Error, Result};
+use super::{Error, Result, room};
 use crate::transfer::Side;
 use crate::transfer::cut_over::{CutOverError, Following};
 use crate::transfer::indexes::{self, IndexDefinition};
@@ -40,18 +41,30 @@ const IDLE_COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the function libraries, the search indexes and the addresses of the nodes are looked at.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
+const REPORT_INTERVAL: Duration = Duration::from_millis(keyval_control::operations::REPORT_INTERVAL_MS);
+
 /// How many ranges send a page in one round.
 const PAGES_PER_ROUND: usize = 16;
 
 /// The mirror stops if the target refuses a whole key this often.
 const MAX_REFUSALS: u32 = 3;
 
+/// The shortest pause between two attempts to make room in a full target.
+const FULL_PAUSE: Duration = Duration::from_secs(1);
+
+pub struct Options {
+    /// The name under which the source shows the mirror's lag.
+    pub name: String,
+    pub accepts_loss: bool,
+    pub dialect: Dialect,
+}
+
 pub struct Follower<'a> {
     source: Source,
     target: Target,
     watch: &'a TargetWatch,
     pub progress: Progress,
-    accepts_loss: bool,
+    options: Options,
     /// Whether the process was started with `--replace`.
     has_replace_flag: bool,
     /// Indexed by their ids.
@@ -71,6 +84,7 @@ pub struct Follower<'a> {
     libraries: Option<Code>,
     /// The search indexes that the target was last given.
     indexes: Vec<IndexDefinition>,
+    repairs: Vec<Repair>,
     client_writes: u64,
     /// Why a part of the last round failed.
     trouble: Option<Error>,
@@ -83,10 +97,11 @@ struct Timers {
     next_commit: Instant,
     next_refresh: Instant,
     next_notice: Instant,
+    next_report: Instant,
 }
 
 impl<'a> Follower<'a> {
-    pub fn new(source: Source, target: Target, watch: &'a TargetWatch, progress: Progress, accepts_loss: bool) -> Self {
+    pub fn new(source: Source, target: Target, watch: &'a TargetWatch, progress: Progress, options: Options) -> Self {
         let (now, sharded) = (Instant::now(), source.sharded);
         progress.update(|status| (status.ranges_left, status.stale_since) = (Some(sharded), Some(now)));
         Self {
@@ -94,7 +109,7 @@ impl<'a> Follower<'a> {
             target,
             watch,
             progress,
-            accepts_loss,
+            options,
             has_replace_flag: false,
             ranges: Vec::new(),
             resumed: None,
@@ -106,9 +121,17 @@ impl<'a> Follower<'a> {
             refusals: BTreeMap::new(),
             libraries: None,
             indexes: Vec::new(),
+            repairs: Vec::new(),
             client_writes: 0,
             trouble: None,
-            timers: Timers { started: now, next_poll: now, next_commit: now, next_refresh: now, next_notice: now },
+            timers: Timers {
+                started: now,
+                next_poll: now,
+                next_commit: now,
+                next_refresh: now,
+                next_notice: now,
+                next_report: now,
+            },
         }
     }
 
@@ -121,6 +144,10 @@ impl<'a> Follower<'a> {
             match self.target.claim(&self.source.mesh, &emptied, self.has_replace_flag) {
                 // The last batch of an earlier process has arrived meanwhile.
                 Err(Error::Rewound) => continue,
+                Err(full @ Error::Full(_)) => {
+                    self.make_room(&full)?;
+                    continue;
+                }
                 result => result?,
             }
             if resumed.is_some() {
@@ -131,8 +158,13 @@ impl<'a> Follower<'a> {
             self.unconfirmed = resumed.as_ref().map_or_else(Keys::new, |saved| saved.unconfirmed.clone());
             (self.listed_ms, self.resumed, self.sweep, self.libraries) = (self.as_of_ms, resumed, None, None);
             self.ranges.clear();
+            self.repairs.clear();
             return Ok(());
         }
+    }
+
+    pub fn make_target_read_only(&mut self) -> Result<()> {
+        self.target.server.retry(Duration::MAX, |server| server.set_read_only(true))
     }
 
     /// Continues from whatever checkpoint the target has now. A target that has evicted it would do
@@ -145,6 +177,43 @@ impl<'a> Follower<'a> {
         }
         self.progress.notice("the target has lost recent writes, or its checkpoint");
         self.attach(false)
+    }
+
+    /// Deletes what a full target need not keep. If there is nothing, it pauses, and for longer after a long search.
+    fn make_room(&mut self, full: &Error) -> Result<()> {
+        self.notice(full);
+        self.progress.update(|status| status.is_disconnected = true);
+        let started = Instant::now();
+        let made = match self.target.load()?.filter(|saved| saved.source == self.source.mesh) {
+            Some(saved) => room::make(&mut self.source, &mut self.target.server, &saved, self.options.accepts_loss),
+            None => Ok(0),
+        };
+        match self.tolerate(made)? {
+            Some(deleted @ 1..) => self.progress.notice(format_args!("deleted {deleted} outdated keys in the target")),
+            _ => thread::sleep(FULL_PAUSE.max(2 * started.elapsed())), // deliberate delay: before a retry
+        }
+        Ok(())
+    }
+
+    /// Tells the source how far the mirror is behind. A source that refuses, as an older release does, only cannot show that.
+    fn report(&mut self) {
+        self.timers.next_report = Instant::now() + if self.as_of_ms == 0 { REFRESH_INTERVAL } else { REPORT_INTERVAL };
+        let lag_ms =
+            if self.as_of_ms == 0 { "none".into() } else { wall_ms().saturating_sub(self.as_of_ms).to_string() };
+        let _ = self.source.server.call(0, &["MESH", "MIRROR", "REPORT", &self.options.name, &lag_ms]);
+    }
+
+    /// Takes the next keys of `--repair`, once the earlier ones are copied.
+    fn continue_repairs(&mut self) -> Result<()> {
+        if self.ranges.is_empty()
+            || self.repairs.iter().any(|it| self.ranges[usize::from(it.range.0)].is_wanted(&it.key))
+        {
+            return Ok(());
+        }
+        let repairs = repair::exchange(&self.repairs, &mut self.source, &mut self.target.server, self.ranges.len())?;
+        repairs.iter().for_each(|repair| self.recopy(repair.range, &repair.key));
+        self.repairs = repairs;
+        Ok(())
     }
 
     fn databases_to_empty(&mut self, replace: bool) -> Result<Vec<u64>> {
@@ -176,6 +245,7 @@ impl<'a> Follower<'a> {
         self.trouble = None;
         let result = match self.round(lists) {
             Err(Error::Rewound) => self.rewind(),
+            Err(full @ Error::Full(_)) => self.make_room(&full).and_then(|()| self.attach(false)),
             result => result.and_then(|()| self.trouble.take().map_or(Ok(()), Err)),
         };
         let behind = Duration::from_millis(wall_ms().saturating_sub(self.as_of_ms));
@@ -243,7 +313,9 @@ impl<'a> Follower<'a> {
             let unknown = SavedRange { position: None, needs_sweep: resumed.is_some() };
             let saved = resumed.as_mut().and_then(|saved| saved.ranges.remove(&id)).unwrap_or(unknown);
             let database = id.pinned_database(self.source.sharded).map_or(0, Database::number);
-            self.ranges.push(Range::new(id, database as u64, saved, self.listed_ms));
+            let mut range = Range::new(id, database as u64, saved, self.listed_ms);
+            range.dialect = self.options.dialect.clone();
+            self.ranges.push(range);
         }
         for (range, key) in resumed.into_iter().flat_map(|saved| saved.unconfirmed) {
             self.recopy(range, &key);
@@ -272,7 +344,7 @@ impl<'a> Follower<'a> {
         for ((range, request), response) in requests.iter().zip(self.source.read(&requests)?) {
             let Some(response) = self.tolerate(response)? else { continue };
             let written = request.position.as_ref().filter(|position| position.applied.sequence.0 > 0);
-            if written.is_some_and(|position| position.begun != response.position.begun) && !self.accepts_loss {
+            if written.is_some_and(|position| position.begun != response.position.begun) && !self.options.accepts_loss {
                 return Err(Error::Loss(*range));
             }
             responses.push((*range, response));
@@ -442,7 +514,16 @@ impl Following for Follower<'_> {
             }
             result => result?,
         }
-        if Instant::now() >= self.timers.next_refresh {
+        if Instant::now() >= self.timers.next_report {
+            self.report();
+        }
+        let is_refresh_due = Instant::now() >= self.timers.next_refresh;
+        if (is_refresh_due || !self.repairs.is_empty())
+            && let Err(error) = self.continue_repairs()
+        {
+            self.notice(&error);
+        }
+        if is_refresh_due {
             self.timers.next_refresh = Instant::now() + REFRESH_INTERVAL;
             self.source.server.refresh_addresses();
             self.target.server.refresh_addresses();
@@ -484,10 +565,17 @@ impl Following for Follower<'_> {
         // A mirror may restart often. It copies a key whole again once a change finds it missing, so
         // an eviction during an earlier process shows as an absent key.
         let extent = if doubt == watch::Doubt::Resumed { Extent::Absent } else { Extent::All };
-        verify::count_differences(&mut self.source.server, &mut self.target.server, extent)
+        verify::count_differences(
+            &mut self.source.server,
+            &mut self.target.server,
+            &self.options.dialect.skipped,
+            extent,
+        )
     }
 
     fn complete(&mut self) -> Result<()> {
-        self.target.release(&Checkpoint::default())
+        self.target.release(&Checkpoint::default())?;
+        let _ = self.source.server.call(0, &["MESH", "MIRROR", "FORGET", &self.options.name]);
+        Ok(())
     }
 }

@@ -3,6 +3,7 @@
 //! The `follower` works in rounds. It reads the present state of the changed keys from the heads of the `source`, each `range` turns
 //! that into `edit`s with the help of `types`, and the `target` applies them in a transaction that also updates the `checkpoint`. So no
 //! edit is applied twice, and the process keeps nothing that a restart needs. A `sweep` removes the keys whose deletion was missed.
+//! `room` frees a full target, and `repair` copies what `verify` has found different.
 
 mod checkpoint;
 mod edit;
@@ -10,6 +11,8 @@ mod error;
 mod follower;
 mod kept;
 mod range;
+mod repair;
+mod room;
 mod server;
 mod source;
 mod sweep;
@@ -24,14 +27,16 @@ use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
-use keyval_client::{ConnectOptions, TlsArguments};
+use keyval_client::{Client, Endpoint, TlsArguments, with_default_port};
+use keyval_engine::values::Kind;
 use keyval_os::output::{complain, say};
 use keyval_tls::ConnectorOptions;
 
 use self::checkpoint::Checkpoint;
+use self::edit::Dialect;
 use self::error::{Error, Result};
-use self::follower::Follower;
-use self::server::{Server, Side};
+use self::follower::{Follower, Options};
+use self::server::{Server, Side, split_addresses};
 use self::source::Source;
 use self::target::Target;
 use crate::transfer::cut_over::CutOver;
@@ -40,12 +45,7 @@ use crate::transfer::losses::{CacheFlag, Losses};
 use crate::transfer::progress::Progress;
 use crate::transfer::triggers::Triggers;
 use crate::transfer::watch::TargetWatch;
-use crate::transfer::{self, cut_over};
-
-/// A node replies well within this time even if a range has no head, so a silent one is left for another.
-const SOURCE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Long enough for the largest transaction.
-const TARGET_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::transfer::{self, cut_over, kind_named};
 
 const INTERRUPTED: &str = "interrupted; the same command continues the mirror";
 
@@ -55,6 +55,7 @@ const INTERRUPTED: &str = "interrupted; the same command continues the mirror";
     If the source is lost, stop the mirror and run it with --promote.")]
 pub struct Arguments {
     /// The target: the client address of any node of a mesh, or a Redis or Valkey server, as a redis:// or rediss:// URL or HOST:PORT.
+    /// Further nodes may follow after commas.
     #[arg(long, value_name = "URL", env = "KEYVAL_TO", hide_env_values = true)]
     to: String,
     /// The user to log in to the target as.
@@ -79,6 +80,7 @@ pub struct Arguments {
     #[arg(long, value_name = "HOST")]
     to_tls_name: Option<String>,
     /// The source: the client address of any node of the mesh, a Unix socket's path, or a redis://, rediss:// or unix:// URL.
+    /// Further nodes may follow after commas.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", hide_env_values = true)]
     at: String,
     /// The user to log in to the source as, instead of the default user.
@@ -92,6 +94,9 @@ pub struct Arguments {
     /// Only compare the keys, values and expiry times of both sides. Exits with 1 if they differ.
     #[arg(long, group = "mode")]
     verify: bool,
+    /// With --verify, have the running mirror copy the keys that differ again, and then compare once more.
+    #[arg(long, requires = "verify")]
+    repair: bool,
     /// Cut over as soon as the copy has caught up, for a source whose writers are already stopped.
     #[arg(long, group = "mode")]
     cut_over: bool,
@@ -108,11 +113,30 @@ pub struct Arguments {
     /// If a range of the source has lost all its replicas and restarted empty, delete its keys in the target too, instead of stopping.
     #[arg(long, conflicts_with_all = ["verify", "promote"])]
     accept_loss: bool,
+    /// Make the target mesh refuse the writes of other clients, until the cut-over or --promote.
+    #[arg(long, conflicts_with_all = ["verify", "promote"])]
+    read_only: bool,
+    /// Leave out the keys of these types, such as json,bloom, because the target lacks them.
+    #[arg(long, value_name = "TYPES", value_delimiter = ',', value_parser = parse_kind)]
+    skip_types: Vec<Kind>,
+    /// The name under which the source's status and metrics show this mirror. Defaults to the target's first address.
+    #[arg(long)]
+    name: Option<String>,
     #[command(flatten)]
     cache: CacheFlag,
     /// Print progress and results as JSON Lines.
     #[arg(long)]
     json: bool,
+}
+
+fn parse_kind(text: &str) -> Result<Kind, String> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "json" => Ok(Kind::Json),
+        "bloom" => Ok(Kind::Bloom),
+        name => kind_named(name)
+            .or_else(|| kind_named(text))
+            .ok_or_else(|| "expected json, bloom, or a name that TYPE replies".into()),
+    }
 }
 
 /// Runs `keyval mirror`.
@@ -123,8 +147,13 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 /// Returns false if a verification found a difference, or a promoted target may lack keys.
 fn execute(arguments: &Arguments) -> Result<bool> {
     let triggers = Triggers::install(arguments.json, INTERRUPTED).map_err(Error::Input)?;
-    let (address, login) = resolve_target(arguments)?;
-    let mut target = connect_to_target(&address, login.clone())?;
+    if !(arguments.verify || arguments.promote || arguments.cut_over) {
+        triggers.run_as_service();
+    }
+    let (addresses, login) = resolve_target(arguments)?;
+    let name = arguments.name.clone().unwrap_or_else(|| addresses[0].clone());
+    let mut target = connect_to_target(addresses, login.clone())?;
+    let address = target.address().to_owned();
     let begin_watch = || TargetWatch::begin(&address, Box::new(move |at, timeout| login.connect(at, timeout)));
     if arguments.promote {
         return promote(Target::new(target)?, begin_watch().earlier_losses(), arguments);
@@ -134,12 +163,26 @@ fn execute(arguments: &Arguments) -> Result<bool> {
         return Err(Error::Input("--to names the source itself; a mirror needs another mesh or a server".into()));
     }
     if arguments.verify {
-        return verify::run(&mut source, &mut target, arguments.json);
+        if arguments.repair && source::upstream(&mut target)? != source.mesh {
+            return Err(Error::Input("--repair needs a target that is a mirror of this mesh".into()));
+        }
+        return verify::run(&mut source, &mut target, &arguments.skip_types, arguments.repair, arguments.json);
     }
+    if arguments.read_only && target.mesh.is_none() {
+        return Err(Error::Input(
+            "--read-only needs a mesh as the target; give a server's other users no write access".into(),
+        ));
+    }
+    let dialect = Dialect { is_redis_6: target.is_redis_6(), skipped: arguments.skip_types.clone() };
+    let options = Options { name, accepts_loss: arguments.accept_loss, dialect };
     let (source, target) = (Source::new(source)?, Target::new(target)?);
     let watch = begin_watch();
-    let mut follower = Follower::new(source, target, &watch, Progress::start(arguments.json), arguments.accept_loss);
+    let mut follower = Follower::new(source, target, &watch, Progress::start(arguments.json), options);
     follower.attach(arguments.replace)?;
+    // Only now is it certain that this mesh is meant to be a mirror.
+    if arguments.read_only {
+        follower.make_target_read_only()?;
+    }
     match arguments.cut_over {
         true => triggers.request_cut_over(),
         false => cut_over::announce(&follower.progress, &triggers),
@@ -156,27 +199,39 @@ fn execute(arguments: &Arguments) -> Result<bool> {
 }
 
 fn connect_to_source(arguments: &Arguments) -> Result<Server> {
-    keyval_client::log_in_as(arguments.user.as_deref(), &arguments.at);
-    let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Error::Input)?;
-    let options = ConnectOptions { password: endpoint.password, patience: SOURCE_TIMEOUT };
-    Server::connect(Side::Source, endpoint.address, Box::new(move |address: &str| options.connect(address)))
+    let (at, others) = split_addresses(&arguments.at);
+    keyval_client::log_in_as(arguments.user.as_deref(), at);
+    let Endpoint { address, password, .. } =
+        arguments.tls.connect_to(at, arguments.password.as_deref()).map_err(Error::Input)?;
+    let connect = move |address: &str, timeout: Duration| Client::connect(address, password.as_deref(), timeout);
+    Server::connect(Side::Source, all_addresses(address, others)?, Box::new(connect))
 }
 
-fn resolve_target(arguments: &Arguments) -> Result<(String, Login)> {
+/// The further addresses have the port of the first by default.
+fn all_addresses<'a>(first: String, others: impl Iterator<Item = &'a str>) -> Result<Vec<String>> {
+    let port = first.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or_default();
+    let invalid = || Error::Input("after a comma, expected HOST or HOST:PORT".into());
+    let others = others.map(|text| with_default_port(text, port).filter(|_| !text.contains('/')).ok_or_else(invalid));
+    std::iter::once(Ok(first)).chain(others).collect()
+}
+
+fn resolve_target(arguments: &Arguments) -> Result<(Vec<String>, Login)> {
+    let (url, others) = split_addresses(&arguments.to);
     let (ca, cert, key) = (arguments.to_cacert.as_deref(), arguments.to_cert.as_deref(), arguments.to_key.as_deref());
     let flags = LoginFlags {
         family: "to",
-        url: &arguments.to,
+        url,
         user: arguments.to_user.as_deref(),
         password: arguments.to_password.as_deref(),
         password_file: arguments.to_password_file.as_deref(),
         tls: ConnectorOptions { ca, cert, key, name: arguments.to_tls_name.as_deref() },
     };
-    flags.resolve().map_err(Error::Input)
+    let (address, login) = flags.resolve().map_err(Error::Input)?;
+    Ok((all_addresses(address, others)?, login))
 }
 
-fn connect_to_target(address: &str, login: Login) -> Result<Server> {
-    Server::connect(Side::Target, address.to_owned(), Box::new(move |at: &str| login.connect(at, TARGET_TIMEOUT)))
+fn connect_to_target(addresses: Vec<String>, login: Login) -> Result<Server> {
+    Server::connect(Side::Target, addresses, Box::new(move |at: &str, timeout| login.connect(at, timeout)))
 }
 
 /// Without the source, nothing tells which keys the target has evicted, or when. So all of its

@@ -9,9 +9,10 @@ use keyval_messages::chain::Value;
 use keyval_types::{RangeId, Stamp};
 
 use super::checkpoint::{self, Field, SavedRange, is_own_key, staging_key};
-use super::edit::{Basis, Commands, Edit, Expect};
+use super::edit::{Basis, Commands, Dialect, Edit, Expect};
 use super::kept::Kept;
 use super::types::{self, Header, Translator};
+use keyval_engine::values::Kind;
 
 /// An idle range is asked this often, because its head keeps a backlog only for a minute after a request.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
@@ -44,6 +45,7 @@ pub struct Range {
     as_of_ms: u64,
     asked: Option<Instant>,
     pub has_intents: bool,
+    pub dialect: Dialect,
 }
 
 impl Range {
@@ -60,6 +62,7 @@ impl Range {
             as_of_ms,
             asked: None,
             has_intents: false,
+            dialect: Dialect::default(),
         }
     }
 
@@ -108,6 +111,10 @@ impl Range {
         self.wanted.entry(key.clone()).or_insert(as_of_ms);
     }
 
+    pub fn is_wanted(&self, key: &Bytes) -> bool {
+        self.wanted.contains_key(key)
+    }
+
     pub fn finish_sweep(&mut self) {
         (self.saved.needs_sweep, self.is_changed) = (false, true);
     }
@@ -133,12 +140,22 @@ impl Range {
             wanted.iter().for_each(|key| self.settle(key, edits));
         }
         for (key, update) in response.updates.iter().filter(|(key, _)| !is_own_key(key)) {
-            self.update(key, update, edits);
+            self.update(key, if self.is_skipped(update) { &Update::Absent } else { update }, edits);
         }
         self.is_changed |= response.starts_over || self.saved.position.as_ref() != Some(&response.position);
         self.saved.position = Some(response.position);
         (self.asked, self.has_intents) = (Some(Instant::now()), response.has_intents);
         self.confirm(time_ms);
+    }
+
+    fn is_skipped(&self, update: &Update) -> bool {
+        let kind = || match update {
+            Update::Patch(patch) => Some(Header::new(&patch.header).kind()),
+            Update::Packed(value) => Some(Header::new(value).kind()),
+            Update::String(_) => Some(Kind::String),
+            Update::Absent | Update::Elsewhere | Update::Expiry(_) | Update::Deferred => None,
+        };
+        !self.dialect.skipped.is_empty() && kind().is_some_and(|kind| self.dialect.skipped.contains(&kind))
     }
 
     fn update(&mut self, key: &Bytes, update: &Update, edits: &mut Vec<Edit>) {
@@ -163,6 +180,7 @@ impl Range {
                 edits.push(self.edit(key, Basis::Nothing, commands));
             }
             Update::Packed(value) => {
+                commands.may_restore = !self.dialect.is_redis_6;
                 types::restore_packed(value, &mut commands);
                 edits.push(self.edit(key, Basis::Nothing, commands));
             }
@@ -233,7 +251,10 @@ impl Range {
         self.edit(key, Basis::Nothing, commands)
     }
 
-    fn edit(&self, key: &Bytes, basis: Basis, commands: Commands) -> Edit {
+    fn edit(&self, key: &Bytes, basis: Basis, mut commands: Commands) -> Edit {
+        if self.dialect.is_redis_6 {
+            commands.list.iter_mut().for_each(super::edit::Command::drop_stream_counters);
+        }
         Edit { range: self.id, database: self.database, key: key.clone(), basis, commands: commands.list }
     }
 }

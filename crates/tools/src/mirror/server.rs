@@ -15,6 +15,7 @@ pub use crate::transfer::Side;
 use crate::transfer::indexes::{self, IndexDefinition};
 use crate::transfer::libraries::{self, Code};
 use crate::transfer::login::with_flags_of;
+use keyval_control::operations::READ_ONLY;
 
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -24,7 +25,14 @@ pub const NOTICE_INTERVAL: Duration = Duration::from_secs(30);
 /// The codes of the errors that may pass without a change to the command.
 const TEMPORARY: &str = "TRYAGAIN CLUSTERDOWN UNCERTAIN LOADING BUSY MASTERDOWN READONLY OOM MISCONF NOREPLICAS";
 
-type Connect = Box<dyn Fn(&str) -> Result<Client, ClientError>>;
+/// A link that is silent for this long counts as broken. After that the timeout doubles, because the link may only be
+/// slow, and it returns once no reply has been slow for a while.
+const MIN_TIMEOUT: Duration = Duration::from_secs(8);
+const MAX_TIMEOUT: Duration = Duration::from_secs(128);
+const SLOWNESS_MEMORY: Duration = Duration::from_secs(60);
+
+/// Takes an address and the timeout for each reply.
+type Connect = Box<dyn Fn(&str, Duration) -> Result<Client, ClientError>>;
 
 pub struct Server {
     side: Side,
@@ -33,8 +41,12 @@ pub struct Server {
     pub mesh: Option<String>,
     /// The reply to `INFO` at the start.
     info: String,
-    /// The address that the user gave, and then those of the mesh's nodes.
+    /// The addresses that the user gave, and then those of the mesh's nodes.
     addresses: Vec<String>,
+    given: usize,
+    timeout: Duration,
+    /// When a reply was last slow, or missing.
+    last_slow: Instant,
     /// Counts failures, and so picks the address to use.
     turn: usize,
     /// The connection and its selected database.
@@ -42,14 +54,32 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn connect(side: Side, address: String, connect: Connect) -> Result<Self> {
-        let addresses = vec![address];
-        let mut server = Self { side, connect, mesh: None, info: String::new(), addresses, turn: 0, client: None };
-        server.info = server.attempt(0, |client| client.text(&["INFO"]))?;
+    /// Connects to the first of these addresses that replies.
+    pub fn connect(side: Side, addresses: Vec<String>, connect: Connect) -> Result<Self> {
+        let mut server = Self {
+            side,
+            connect,
+            mesh: None,
+            info: String::new(),
+            given: addresses.len(),
+            addresses,
+            timeout: MIN_TIMEOUT,
+            last_slow: Instant::now(),
+            turn: 0,
+            client: None,
+        };
+        server.info = loop {
+            match server.attempt(0, |client| client.text(&["INFO"])) {
+                Err(Error::Unavailable(..)) if server.turn < server.given => {}
+                info => break info?,
+            }
+        };
         if server.info("keyval_version").is_some() {
             let status: Status = server.attempt(0, |client| client.json(&["MESH", "STATUS"]))?;
             let mesh = status.mesh.ok_or_else(|| Error::Unavailable(side, "the node has not joined a mesh".into()))?;
             server.mesh = Some(mesh);
+            // The next connection asks for the right to write, if it must.
+            server.client = None;
             server.refresh_addresses();
         }
         Ok(server)
@@ -60,23 +90,44 @@ impl Server {
         self.info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
     }
 
+    /// The address in use.
+    pub fn address(&self) -> &str {
+        &self.addresses[self.turn % self.addresses.len()]
+    }
+
+    /// Whether this is a Redis before 7.0, which has no functions and reads no `DUMP` payload of ours.
+    pub fn is_redis_6(&self) -> bool {
+        self.mesh.is_none() && self.info("redis_version").is_some_and(|version| version.starts_with("6."))
+    }
+
     /// Learns which nodes the mesh has now. If that fails, the known ones stay.
     pub fn refresh_addresses(&mut self) {
         if self.mesh.is_some()
             && let Ok(roster) = self.attempt(0, |client| client.json::<Nodes>(&["MESH", "NODES"]))
         {
-            self.addresses.truncate(1);
+            self.addresses.truncate(self.given);
             self.addresses.extend(roster.nodes.into_iter().map(|node| node.client));
         }
     }
 
     /// Runs `work` once. After an error the connection is dropped, because it may hold unread replies.
     pub fn attempt<T>(&mut self, database: u64, work: impl FnOnce(&mut Client) -> Result<T, ClientError>) -> Result<T> {
+        if self.timeout > MIN_TIMEOUT && self.last_slow.elapsed() > SLOWNESS_MEMORY {
+            self.timeout = MIN_TIMEOUT;
+            self.client = None;
+        }
+        let started = Instant::now();
         let result = self.open(database).and_then(|mut client| {
             let result = work(&mut client)?;
             self.client = Some((client, database));
             Ok(result)
         });
+        if started.elapsed() > MIN_TIMEOUT / 2 {
+            self.last_slow = Instant::now();
+        }
+        if result.is_err() && started.elapsed() >= self.timeout {
+            self.timeout = MAX_TIMEOUT.min(2 * self.timeout);
+        }
         self.turn += usize::from(result.is_err());
         result.map_err(|error| self.classify(error))
     }
@@ -94,13 +145,29 @@ impl Server {
 
     /// A node that was wiped may found a new mesh at the same address, and following that would empty the target.
     fn reconnect(&self) -> Result<Client, ClientError> {
-        let address = &self.addresses[self.turn % self.addresses.len()];
-        let mut client = (self.connect)(address)?;
-        if self.mesh.is_some() && client.json::<Status>(&["MESH", "STATUS"])?.mesh != self.mesh {
+        let mut client = (self.connect)(self.address(), self.timeout)?;
+        if self.mesh.is_none() {
+            return Ok(client);
+        }
+        let status: Status = client.json(&["MESH", "STATUS"])?;
+        if status.mesh != self.mesh {
             let error = std::io::Error::other("this node is not in the same mesh any more");
-            return Err(ClientError::Io { at: address.clone(), error });
+            return Err(ClientError::Io { at: self.address().to_owned(), error });
+        }
+        if self.side == Side::Target && is_read_only(&status) {
+            client.call(&["MESH", "MIRROR", "WRITE"])?;
         }
         Ok(client)
+    }
+
+    /// Makes a mesh refuse or accept the writes of other clients. Any other server always accepts them.
+    pub fn set_read_only(&mut self, is_set: bool) -> Result<()> {
+        if self.mesh.is_none() || is_read_only(&self.attempt(0, |client| client.json(&["MESH", "STATUS"]))?) == is_set {
+            return Ok(());
+        }
+        self.call(0, &["MESH", "CONFIGURE", READ_ONLY, &is_set.to_string()])?;
+        self.client = None;
+        Ok(())
     }
 
     /// The text of a [`ClientError`] speaks of keyval nodes and of `--at`, so it is not used.
@@ -201,9 +268,30 @@ impl Server {
     }
 
     pub fn libraries(&mut self) -> Result<Code> {
+        if self.is_redis_6() {
+            return Ok(Code::new());
+        }
         let reply = self.call(0, &["FUNCTION", "DUMP"])?;
         libraries::decode(&reply).map_err(|why| Error::Refused(self.side, why))
     }
+}
+
+fn is_read_only(status: &Status) -> bool {
+    status.problems.iter().any(|problem| problem.code == "read-only")
+}
+
+/// Whether an error says that the server's memory is full.
+pub fn is_full(why: &str) -> bool {
+    why.starts_with("OOM ") || why.starts_with("EXECABORT ") && why.contains("because of: OOM ")
+}
+
+/// Separates an address or URL from the further addresses that follow it after commas.
+pub fn split_addresses(text: &str) -> (&str, impl Iterator<Item = &str>) {
+    let is_path = text.starts_with(['/', '.']) || text.starts_with("unix:");
+    // A password may contain commas.
+    let start = text.rfind('@').unwrap_or(0);
+    let end = text[start..].find(',').filter(|_| !is_path).map_or(text.len(), |comma| start + comma);
+    (&text[..end], text[end..].split(',').map(str::trim).filter(|address| !address.is_empty()))
 }
 
 pub fn is_temporary(why: &str) -> bool {

@@ -1,4 +1,4 @@
-//! The mesh that is mirrored. It is only ever sent commands that read.
+//! The mesh that is mirrored. It is only ever sent commands that read, and the mirror's lag.
 
 use keyval_client::{ClientError, command};
 use keyval_engine::keyspace::updates::{self, Request, Response};

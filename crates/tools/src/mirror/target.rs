@@ -12,7 +12,7 @@ use keyval_os::output::complain;
 
 use super::checkpoint::{self, Checkpoint, Field};
 use super::edit::{Basis, Command, Edit};
-use super::server::{Server, Side, is_temporary, receive, strings};
+use super::server::{Server, Side, is_full, is_temporary, receive, strings};
 use super::{Error, Result};
 
 /// A batch ends with the range in which it reaches one of these sizes.
@@ -115,7 +115,8 @@ impl Target {
     /// Deletes the checkpoint and the staging keys. The checkpoint goes first, which stops a process that still writes.
     pub fn release(&mut self, saved: &Checkpoint) -> Result<()> {
         self.server.retry(FOREVER, |server| {
-            server.call(0, &["UNLINK", checkpoint::KEY])?;
+            server.call(0, &["UNLINK", checkpoint::KEY, checkpoint::REPAIR_KEY])?;
+            server.set_read_only(false)?;
             if saved.unconfirmed.is_empty() {
                 return Ok(());
             }
@@ -179,7 +180,10 @@ impl Target {
         let transaction = Transaction::new(commands, fields, &next);
         let replies = loop {
             let expected = &self.batch;
-            let run = |server: &mut Server| server.attempt(0, |client| transaction.run(client, expected));
+            let run = |server: &mut Server| match server.attempt(0, |client| transaction.run(client, expected)) {
+                Err(Error::Unavailable(_, why)) if is_full(&why) => Err(Error::Full(why)),
+                result => result,
+            };
             match self.server.retry(FOREVER, run)? {
                 Outcome::Applied(replies) => break Some(replies),
                 Outcome::Unexpected(batch) if batch == next => break None,
@@ -194,6 +198,9 @@ impl Target {
         self.batch = next;
         let Some(mut replies) = replies else { return Ok(None) };
         if let Some(Reply::Error(why)) = replies.pop() {
+            if is_full(&why) {
+                return Err(Error::Full(why.into_owned()));
+            }
             return Err(Error::Refused(Side::Target, format!("cannot store the checkpoint: {why}")));
         }
         let mut of_commands = Vec::with_capacity(commands.len());

@@ -7,15 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_os::clock::wall_ms;
 
-use super::Result;
 use super::server::{Server, Side};
+use super::{Result, repair};
 use crate::transfer::verify::reading::{Reading, advance_all};
 use crate::transfer::verify::{Comparison, Listing, Sides};
+use keyval_engine::values::Kind;
+use keyval_os::output::complain;
 
 /// How long a side may be unavailable.
 const PATIENCE: Duration = Duration::from_secs(60);
-
-const SIDES: Sides = Sides { target_name: "the target", has_exact_expiry: true, clock: wall_ms, clock_lead_ms: 1_000 };
 
 /// Which keys are compared.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,11 +23,18 @@ pub enum Extent {
     All,
     /// Only the keys of the source that the target lacks, so that hardly any value is read.
     Absent,
+    /// All, and those that differ are listed for the mirror to copy again.
+    Repairing,
 }
 
 /// Compares the source with the target and prints the differences. Returns whether there are none.
-pub fn run(source: &mut Server, target: &mut Server, json: bool) -> Result<bool> {
-    let mut comparison = compare_keys(source, target, Extent::All, Listing::of(json))?;
+/// With `repairs`, the result is that of a second comparison, after the running mirror has copied the keys that differ.
+pub fn run(source: &mut Server, target: &mut Server, skipped: &[Kind], repairs: bool, json: bool) -> Result<bool> {
+    if repairs && compare_keys(source, target, skipped, Extent::Repairing, Listing::of(json))?.finish() > 0 {
+        complain("waiting for the mirror to copy these keys again");
+        repair::wait(target)?;
+    }
+    let mut comparison = compare_keys(source, target, skipped, Extent::All, Listing::of(json))?;
     let theirs = source.retry(PATIENCE, Server::libraries)?;
     comparison.compare_libraries(theirs, &target.retry(PATIENCE, Server::libraries)?);
     if let Some((theirs, ours)) = source.retry(PATIENCE, Server::indexes)?.zip(target.retry(PATIENCE, Server::indexes)?)
@@ -38,12 +45,25 @@ pub fn run(source: &mut Server, target: &mut Server, json: bool) -> Result<bool>
 }
 
 /// The number of keys that differ.
-pub fn count_differences(source: &mut Server, target: &mut Server, extent: Extent) -> Result<u64> {
-    compare_keys(source, target, extent, Listing::None).map(Comparison::finish)
+pub fn count_differences(source: &mut Server, target: &mut Server, skipped: &[Kind], extent: Extent) -> Result<u64> {
+    compare_keys(source, target, skipped, extent, Listing::None).map(Comparison::finish)
 }
 
-fn compare_keys(source: &mut Server, target: &mut Server, extent: Extent, listing: Listing) -> Result<Comparison> {
-    let mut comparison = Comparison::new(listing, SIDES);
+fn compare_keys(
+    source: &mut Server,
+    target: &mut Server,
+    skipped: &[Kind],
+    extent: Extent,
+    listing: Listing,
+) -> Result<Comparison> {
+    let sides = Sides {
+        target_name: "the target",
+        has_exact_expiry: !target.is_redis_6(),
+        clock: wall_ms,
+        clock_lead_ms: 1_000,
+    };
+    let mut comparison = Comparison::new(listing, sides);
+    comparison.skipped = skipped.to_vec();
     let in_source = source.retry(PATIENCE, Server::databases)?;
     let in_target = target.retry(PATIENCE, Server::databases)?;
     for &database in in_source.union(&in_target) {
@@ -53,7 +73,12 @@ fn compare_keys(source: &mut Server, target: &mut Server, extent: Extent, listin
             comparison.compare(database, keys, |side, readings| match side {
                 Side::Source => read(source, source_has_it.then_some(database), readings),
                 Side::Target => read(target, target_has_it.then_some(database), readings),
-            })
+            })?;
+            if extent == Extent::Repairing {
+                repair::request(target, database, &comparison.differing_keys)
+            } else {
+                Ok(())
+            }
         };
         if source_has_it {
             scan(source, database, |source, mut keys| {
@@ -63,7 +88,7 @@ fn compare_keys(source: &mut Server, target: &mut Server, extent: Extent, listin
                 compare(source, target, &keys)
             })?;
         }
-        if target_has_it && extent == Extent::All {
+        if target_has_it && extent != Extent::Absent {
             scan(target, database, |target, mut keys| {
                 if source_has_it {
                     keys = source.retry(PATIENCE, |source| source.absent(database, &keys))?;

@@ -22,6 +22,7 @@ pub enum Requester {
 pub struct Triggers {
     by_script: Arc<AtomicBool>,
     by_terminal: Arc<AtomicBool>,
+    is_service: Arc<AtomicBool>,
 }
 
 impl Triggers {
@@ -42,7 +43,12 @@ impl Triggers {
                 tokio::select! {
                     _ = cut_over.recv() => self.request_cut_over(),
                     _ = interrupt.recv() => break,
-                    _ = terminate.recv() => break,
+                    _ = terminate.recv() => {
+                        if self.is_service.load(Ordering::Relaxed) && !self.by_script.load(Ordering::Relaxed) {
+                            process::exit(0);
+                        }
+                        break;
+                    }
                 }
             }
         };
@@ -67,6 +73,11 @@ impl Triggers {
             });
         }
         is_ours
+    }
+
+    /// Makes SIGTERM an ordinary way to stop, as a service manager expects, unless a script waits for the cut-over.
+    pub fn run_as_service(&self) {
+        self.is_service.store(true, Ordering::Relaxed);
     }
 
     pub fn request_cut_over(&self) {

@@ -116,8 +116,9 @@ fn header_of(operation: RangeOperation, command: &[Bytes]) -> Vec<Bytes> {
         RangeOperation::Participant(payload) => vec![REQUEST_NAME.into(), payload],
         RangeOperation::Aged { is_first } => vec!["AGED".into(), if is_first { "first" } else { "again" }.into()],
         RangeOperation::ListMoving { cursor, count } => vec!["MOVING".into(), decimal(cursor), decimal(count)],
-        // Only the adapters of the released types see these three forms.
+        // Only the adapters of the released types see these four forms.
         RangeOperation::Search(payload) => vec!["SEARCH".into(), payload],
+        RangeOperation::Log(payload) => vec!["LOG".into(), payload],
         RangeOperation::ReadMoving { groups } => vec!["READMOVING".into(), decimal(groups)],
         RangeOperation::Batch(kind, payload) => vec!["BATCH".into(), decimal(kind as u8), payload],
         RangeOperation::KeyCount => vec!["KEYCOUNT".into()],
@@ -176,6 +177,7 @@ fn operation_of(words: &[Bytes]) -> Option<(RangeOperation, usize)> {
         }
         (b"READMOVING", [groups, ..]) => Some((RangeOperation::ReadMoving { groups: parse(groups)? }, 2)),
         (b"SEARCH", [payload]) => Some((RangeOperation::Search(payload.clone()), 2)),
+        (b"LOG", [payload]) => Some((RangeOperation::Log(payload.clone()), 2)),
         (b"KEYCOUNT", []) => Some((RangeOperation::KeyCount, 1)),
         (b"PULL", keys) => Some((RangeOperation::Pull(keys.to_vec()), words.len())),
         (b"COUNTSLOTS", [ranges]) => {

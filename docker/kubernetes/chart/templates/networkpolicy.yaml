@@ -17,6 +17,12 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "keyval.selector" . | nindent 14 }}
+    {{- if .Values.mirror.to }}
+    - ports: [{port: 6234}]
+      from:
+        - podSelector:
+            matchLabels: {app: {{ include "keyval.name" . }}-mirror}
+    {{- end }}
     {{- /* A rule with an empty `from` would admit everyone. */}}
     {{- with .Values.networkPolicy.clients }}
     - ports: [{port: 6234}, {port: 7234}]

@@ -45,6 +45,7 @@ impl Session {
             return self.refuse(&arguments, refusal);
         }
         let Some(arguments) = self.drop_flushed_indexes(spec, arguments, context) else { return };
+        self.note_if_notable(spec, &arguments);
         let Some(arguments) = self.order_messages(spec, arguments, context) else { return };
         let arguments = match spec.work {
             Work::Data(_, command) if command.work.is_compound => self.prepare_script(command, arguments, context),
@@ -78,6 +79,10 @@ impl Session {
                 self.on_login(spec, arguments, context)
             }
             Work::Connection(_) if acl::runs_alone(spec) => self.on_acl(spec, arguments, context),
+            Work::Mesh if admin::asks_to_write(&arguments) => {
+                self.admit_mirror();
+                self.reply(Reply::ok());
+            }
             Work::Mesh => self.on_mesh(&arguments, context),
             Work::PubSub(command) => self.on_pubsub(spec, command, arguments, context),
             Work::Scripting(handler) => self.on_scripting(spec, handler, arguments, context),
@@ -156,7 +161,7 @@ impl Session {
         }
         let view = self.connection.view(&self.node, spec);
         let ran = self.node.clients.run(&mut self.connection.state, &view, spec, arguments);
-        self.statistics.set_client_name(&self.connection.state.name);
+        self.statistics.set_client(&self.connection.state.name, self.connection.database());
         self.closing |= ran.close;
         ran.action.into_iter().for_each(|action| self.perform(action));
         self.parser.set_limits(self.connection.limits());
@@ -209,7 +214,7 @@ impl Session {
     /// Runs a `MESH` command. Queries are answered locally, and changes wait for the commander.
     fn on_mesh(&mut self, arguments: &[Bytes], context: &mut Context<Self>) {
         let protocol = self.connection.protocol();
-        match admin::mesh(&self.node, arguments) {
+        match admin::mesh(&self.node, &self.login.user(), arguments) {
             admin::Answer::Now(reply) => self.reply(reply),
             admin::Answer::Later(answer) => {
                 let place = self.pipeline.batch.add_pending(protocol);

@@ -131,7 +131,9 @@ impl Session {
         self.finish_direct(&turn);
         self.connection.record_activity(&self.client, turn.now.wall_ms);
         self.parsed = length - self.input.len();
-        self.node.clients.record_input(turn.commands as u64, self.parsed as u64);
+        if !self.client.is_internal() {
+            self.node.clients.record_input(turn.commands as u64, self.parsed as u64);
+        }
         self.client.meter.record_input(turn.commands as u64, self.parsed as u64);
         if self.input.is_empty() || self.parsed > LONG_INPUT_BYTES {
             // Shrink the buffer to the remaining input, so that an idle connection holds none and a long command's memory is freed.

@@ -12,7 +12,7 @@ use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_acl::log::Refusal;
 use keyval_acl::{User, Users};
-use keyval_commands::{Spec, Work, acl, errors, mesh, resolve};
+use keyval_commands::{Flags, Spec, Work, acl, errors, mesh, resolve};
 use keyval_engine::commands::permissions::{Denial, FastPermissions};
 use keyval_engine::commands::scripting::{caller_argument, with_reads_request};
 use keyval_engine::commands::{Args, Call, arg_list};
@@ -46,6 +46,10 @@ pub(super) struct Login {
     restrictions: Option<Arc<FastPermissions>>,
     /// Whether the session is the node's own, to which the mesh's users do not apply.
     is_internal: bool,
+    /// Whether the session has sent `MESH MIRROR WRITE`.
+    is_mirror: bool,
+    /// Whether the mesh's `read_only` applies to the session.
+    is_read_only: bool,
     /// Failed logins on this connection.
     failures: u32,
     /// The deadline of the last wait for this node to join the mesh and learn its users.
@@ -65,7 +69,8 @@ impl Login {
     /// Whether the user may run this command. This quick check serves the fast paths that bypass the router.
     #[inline(always)]
     pub fn allows(&self, call: Call<'_>, database: Database) -> bool {
-        self.restrictions.as_ref().is_none_or(|restrictions| restrictions.allows(call, database))
+        !(self.is_read_only && call.command.writes())
+            && self.restrictions.as_ref().is_none_or(|restrictions| restrictions.allows(call, database))
     }
 
     pub fn user(&self) -> Arc<User> {
@@ -74,7 +79,15 @@ impl Login {
 
     /// Whether the user may do everything.
     pub fn is_unrestricted(&self) -> bool {
-        self.restrictions.is_none()
+        self.restrictions.is_none() && !self.is_read_only
+    }
+
+    /// The error for a command that could change keys while only a mirror may.
+    fn refusal_of_write(&self, spec: &Spec) -> Option<Reply> {
+        let may_run_script =
+            matches!(spec.work, Work::Data(_, command) if command.work.is_compound && command.writes());
+        let is_refused = self.is_read_only && (spec.flags.has(Flags::WRITE) || may_run_script);
+        is_refused.then(|| Reply::error("READONLY You can't write against a read only mesh."))
     }
 
     /// Copies the session's user again from the node's current users. Returns whether the user still exists.
@@ -92,6 +105,8 @@ impl Login {
         let found = if self.is_internal { Users::default().get(name, None) } else { users.get(name, node.password()) };
         (self.revision, self.user) = (users.revision(), found.clone().unwrap_or_default());
         self.restrictions = (!self.user.is_unrestricted()).then(|| node.users.permissions(name, &self.user));
+        let is_read_only = connection.published.as_ref().is_some_and(|it| it.dictionary.operations().is_read_only());
+        self.is_read_only = is_read_only && !self.is_mirror;
         found.is_some()
     }
 
@@ -150,6 +165,11 @@ impl Session {
 
     /// Returns the error reply if the user may not run this command, and records the denial for `ACL LOG`.
     fn denial_of(&self, arguments: &[Bytes]) -> Option<Reply> {
+        if self.login.is_read_only
+            && let Some(refusal) = self.login.refusal_of_write(resolve(arguments).ok()?)
+        {
+            return Some(refusal);
+        }
         let restrictions = self.login.restrictions.as_ref()?;
         let database = self.transaction.selected().unwrap_or(self.connection.database());
         let (spec, args) = (resolve(arguments).ok()?, arg_list(arguments));
@@ -222,6 +242,9 @@ impl Session {
     pub(super) fn authorize_transaction(&mut self) {
         let (mut transaction, database) = (std::mem::take(&mut self.transaction), self.connection.database());
         transaction.revise(database, |spec, arguments, database| {
+            if let Some(refusal) = self.login.refusal_of_write(spec) {
+                return Err(refusal);
+            }
             if self.login.restrictions.is_some() {
                 let args = arg_list(arguments);
                 if let Err(denial) = acl::check(&self.login.user, spec, Args(&args), database) {
@@ -238,7 +261,14 @@ impl Session {
 
     /// Loads the permissions of the user that `AUTH`, `HELLO` or `RESET` has just selected.
     pub(super) fn switch_user(&mut self) {
+        self.login.is_mirror = false;
         self.login.copy_user(&self.node, &self.connection);
+    }
+
+    /// Exempts the session from `read_only`, until it logs in again.
+    pub(super) fn admit_mirror(&mut self) {
+        self.login.is_mirror = true;
+        self.login.is_read_only = false;
     }
 
     /// Runs `AUTH` or `HELLO`. A failed login is tried once more after its delay, in which the node may learn of a new user.

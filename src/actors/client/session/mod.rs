@@ -22,6 +22,7 @@ mod login;
 mod message_order;
 mod monitor;
 mod multi_key;
+mod notable;
 mod other_clients;
 mod planning;
 mod pubsub;
@@ -438,7 +439,9 @@ impl Session {
         } else {
             self.output.advance(count);
         }
-        self.node.clients.record_output(count as u64);
+        if !self.client.is_internal() {
+            self.node.clients.record_output(count as u64);
+        }
         self.client.meter.record_output(count as u64);
     }
 

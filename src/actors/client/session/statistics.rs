@@ -17,17 +17,23 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_commands::lookup;
-use keyval_commands::statistics::{LatencyEvent, LogEntry, Outcome};
+use keyval_commands::statistics::{LatencyEvent, LogEntry, Outcome, ReplyKind};
+use keyval_commands::{keys, lookup, resolve};
+use keyval_control::incidents::Sample;
+use keyval_messages::activity::escape;
 use keyval_pipeline::Summary;
-use keyval_types::Instant;
+use keyval_types::{Database, Instant};
 
+use crate::actors::state::activity::{SLOW_NS, Untraced};
 use crate::actors::state::node::Node;
 use crate::actors::store::meter::Metered;
 use crate::actors::store::worker::Worker;
 
 use in_flight::InFlight;
 pub(super) use run::Run;
+
+/// A longer key or client name is cut off in an incident.
+const MAX_NAME_CHARS: usize = 64;
 
 /// The statistics of one session's commands.
 pub(super) struct Statistics {
@@ -36,6 +42,8 @@ pub(super) struct Statistics {
     /// The client's address and name, for the slow log.
     client: SocketAddr,
     client_name: String,
+    /// The client's database, for the traces of slow commands.
+    database: Database,
     /// Timing data of the commands that have no reply yet. `None` if there are no such commands.
     in_flight: Option<Box<InFlight>>,
 }
@@ -58,19 +66,23 @@ fn nanos_between(start: Instant, end: Instant) -> u64 {
 
 impl Statistics {
     pub fn new(node: Arc<Node>, worker: Rc<Worker>, client: SocketAddr) -> Self {
-        Self { node, worker, client, client_name: String::new(), in_flight: None }
+        Self { node, worker, client, client_name: String::new(), database: Database::ZERO, in_flight: None }
     }
 
-    pub fn set_client_name(&mut self, name: &str) {
+    pub fn set_client(&mut self, name: &str, database: Database) {
         name.clone_into(&mut self.client_name);
+        self.database = database;
     }
 
     /// Counts a command. `arguments` is called only if the command may have to be logged.
     #[inline(always)]
-    fn record(&self, measurement: Measurement, arguments: impl FnOnce() -> Vec<Bytes>) {
+    fn record(&self, measurement: Measurement, arguments: impl Fn() -> Vec<Bytes>) {
         let Measurement { command, request_bytes, reply, latency_ns, blame_ns } = measurement;
         let outcome = reply.kind.outcome(command.id, latency_ns);
         self.worker.activity().count(command.id, outcome, 1, latency_ns);
+        if outcome != Outcome::Succeeded {
+            self.sample_failure(reply.kind, &arguments);
+        }
         let logs = &self.node.activity.logs;
         let is_notable =
             blame_ns.is_some_and(|nanos| logs.is_slow(nanos)) || logs.is_large(request_bytes.max(reply.bytes));
@@ -85,7 +97,39 @@ impl Statistics {
         let (client, client_name) = (self.client.to_string(), self.client_name.clone());
         let entry = LogEntry { at_ms: self.node.now().wall_ms, value: 0, arguments, client, client_name };
         let event = if command.is_cheap { LatencyEvent::FastCommand } else { LatencyEvent::Command };
-        self.node.activity.logs.record_command(&entry, event, blame_ns, [request_bytes, reply.bytes]);
+        let activity = &self.node.activity;
+        let id = activity.logs.record_command(&entry, event, blame_ns, [request_bytes, reply.bytes]);
+        let Some(nanos) = blame_ns else { return };
+        let duration_us = nanos / 1000;
+        if nanos >= SLOW_NS {
+            activity.samples.add_slow(command.is_cheap, || Sample { duration_us, ..self.sample(&entry.arguments) });
+        }
+        if let Some(id) = id {
+            let entry = LogEntry { value: duration_us, ..entry };
+            let ended = self.node.now().instant;
+            activity.traces.offer(Untraced { id, entry, database: self.database, ended, is_cheap: command.is_cheap });
+        }
+    }
+
+    #[cold]
+    fn sample_failure(&self, kind: ReplyKind, arguments: &dyn Fn() -> Vec<Bytes>) {
+        let samples = &self.node.activity.samples;
+        if kind != ReplyKind::Misrouted && samples.wants_failure() {
+            samples.add_failure(self.sample(&arguments()), kind == ReplyKind::Refusal);
+        }
+    }
+
+    /// Describes a command of this client for an incident.
+    pub fn sample(&self, arguments: &[Bytes]) -> Sample {
+        let shortened = |name: &[u8]| escape(name).chars().take(MAX_NAME_CHARS).collect::<String>();
+        let spec = resolve(arguments).ok();
+        let host = self.client.ip().to_canonical();
+        Sample {
+            command: spec.or_else(|| lookup(arguments.first()?)).map_or("unknown", |spec| spec.name).to_owned(),
+            key: spec.and_then(|spec| keys(spec, arguments).next()).map(|key| shortened(key)),
+            client: format!("{host} {}", shortened(self.client_name.as_bytes())).trim_end().to_owned(),
+            duration_us: 0,
+        }
     }
 
     /// Counts a command that was rejected before it ran, for example for its arity. Unknown commands are not counted.

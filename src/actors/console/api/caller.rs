@@ -53,7 +53,12 @@ impl Caller {
         if gateway::is_protected_from(node, connection.from) {
             return Err(errors::protected().into());
         }
-        if credentials.is_none() && !is_open_to_clients(connection.local.ip(), node.settings.client.listen.ip()) {
+        let client_listen = if node.settings.is_client_port_off {
+            Ipv4Addr::LOCALHOST.into()
+        } else {
+            node.settings.client.listen.ip()
+        };
+        if credentials.is_none() && !is_open_to_clients(connection.local.ip(), client_listen) {
             return Err(ApiError::denied(
                 "without a password, the console works only on loopback and at the address in client.listen; use one of \
                  these, or set client.password",
@@ -111,7 +116,7 @@ impl Caller {
     /// traffic, and still works when `client.max_clients` is reached.
     pub async fn inspect(&self, command: Command) -> ApiResult<Reply> {
         self.check(&command, Database::ZERO)?;
-        Ok(match admin::mesh(self.node(), &command) {
+        Ok(match admin::mesh(self.node(), &self.user, &command) {
             admin::Answer::Now(reply) => reply,
             admin::Answer::Later(reply) => reply.await,
         })

@@ -31,6 +31,9 @@ pub struct Subject {
 #[derive(Deserialize)]
 pub struct Limit {
     count: Option<u16>,
+    /// For the slow log: the slowest entries of the last day, instead of the newest.
+    #[serde(default)]
+    slowest: bool,
 }
 
 /// `/api/info`: the logged-in user, whether that is an administrator, the node's version and the replication factor.
@@ -92,6 +95,7 @@ pub async fn hot_keys(caller: Caller, limit: Query<Limit>) -> ApiResult<HttpResp
 /// Fetches the slow log or the hot keys. These contain users' data, so the command goes through a client session and all its checks.
 async fn report(caller: &Caller, mut command: Command, limit: &Limit) -> ApiResult<HttpResponse> {
     command.extend(limit.count.map(|count| count.to_string().into()));
+    command.extend(limit.slowest.then(|| "SLOWEST".into()));
     json_response(caller.session(Database::ZERO).await?.call(command).await?)
 }
 

@@ -41,6 +41,7 @@ fn durability(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Resu
     out.counter("replication_streamed_bytes", "Keys and values sent in full copies.", facts.bytes_streamed)?;
     let messages = node.sum(|stats| &stats.chain_messages);
     out.counter("replication_messages", "Messages sent to other replicas, each with any number of writes.", messages)?;
+    out.gauge("flushed_bytes", "Memory of the flushed keys that can be restored.", node.sum(|it| &it.flushed_bytes))?;
     out.gauge("archive_behind_bytes", "Size of the changes not yet archived.", facts.unarchived_bytes)?;
     out.gauge("archive_lag_seconds", "Age of the oldest change not yet archived.", archive_lag)?;
     out.flag("archive_failing", "1 if the archive cannot be written.", facts.archive_failing)

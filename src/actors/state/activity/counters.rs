@@ -37,6 +37,7 @@ struct CommandCounters {
 /// The command statistics of one worker. Aligned so that it shares no cache line with those of another worker.
 #[repr(align(128))]
 pub struct WorkerActivity {
+    pub executions: super::Executions,
     /// The counters of each command, indexed by `CommandId`. Allocated at a command's first use.
     commands: Box<[OnceLock<Box<CommandCounters>>]>,
     hits: Counter,
@@ -51,6 +52,7 @@ pub struct WorkerActivity {
 impl Default for WorkerActivity {
     fn default() -> Self {
         Self {
+            executions: super::Executions::default(),
             commands: CommandId::all().map(|_| OnceLock::new()).collect(),
             hits: Counter::default(),
             misses: Counter::default(),

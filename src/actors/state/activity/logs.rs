@@ -10,7 +10,7 @@ use crate::actors::runtime::sync::lock;
 
 #[derive(Default)]
 pub struct Logs {
-    /// The lower of the slow log's and the latency monitor's thresholds, in nanoseconds. A faster command skips the lock.
+    /// The lowest threshold of the slow log, the latency monitor and the incidents, in nanoseconds. A faster command skips the lock.
     notable_ns: AtomicU64,
     /// The lower of the large-request and large-reply logs' thresholds. A smaller command skips the lock.
     notable_bytes: AtomicU64,
@@ -43,7 +43,8 @@ impl Logs {
     pub fn configure(&self, config: Config) {
         let [slow_us, request, reply] = config.logs.map(|limits| limits.threshold.unwrap_or(u64::MAX));
         let latency_ms = Some(config.latency_threshold_ms).filter(|ms| *ms > 0).unwrap_or(u64::MAX);
-        self.notable_ns.store(slow_us.min(latency_ms.saturating_mul(1000)).saturating_mul(1000), Ordering::Relaxed);
+        let logged_ns = slow_us.min(latency_ms.saturating_mul(1000)).saturating_mul(1000);
+        self.notable_ns.store(logged_ns.min(super::SLOW_NS), Ordering::Relaxed);
         self.notable_bytes.store(request.min(reply), Ordering::Relaxed);
         let mut state = lock(&self.state);
         state.commands.iter_mut().zip(config.logs).for_each(|(log, limits)| log.truncate(limits.max_len));
@@ -67,16 +68,25 @@ impl Logs {
     }
 
     /// Adds a command to each log whose threshold it reaches. `sizes` are the request and reply bytes. `nanos` is `None` if the time is
-    /// logged elsewhere, as that of `EXEC` is under its queued commands.
-    pub fn record_command(&self, entry: &LogEntry, event: LatencyEvent, nanos: Option<u64>, sizes: [usize; 2]) {
+    /// logged elsewhere, as that of `EXEC` is under its queued commands. Returns its id in the slow log, if it is there.
+    pub fn record_command(
+        &self,
+        entry: &LogEntry,
+        event: LatencyEvent,
+        nanos: Option<u64>,
+        sizes: [usize; 2],
+    ) -> Option<u64> {
         let state = &mut *lock(&self.state);
         nanos.into_iter().for_each(|nanos| state.record_latency(event, entry.at_ms, nanos));
         let values = [nanos.map(|nanos| nanos / 1000), Some(sizes[0] as u64), Some(sizes[1] as u64)];
+        let newest = |state: &State| state.commands[LogKind::Slow as usize].entries().next().map(|(id, _)| id);
+        let earlier = newest(state);
         for ((log, limits), value) in state.commands.iter_mut().zip(state.config.logs).zip(values) {
             if let Some((value, _)) = value.zip(limits.threshold).filter(|(value, threshold)| value >= threshold) {
                 log.push(LogEntry { value, ..entry.clone() }, limits.max_len);
             }
         }
+        newest(state).filter(|id| Some(*id) != earlier)
     }
 
     /// Records an event that lasted from `start` until `now`, if it reaches the threshold.

@@ -10,11 +10,16 @@ use crate::actors::runtime::sync::lock;
 const _: () = assert!(ScriptSettings::MIN_MEMORY == ScriptLimits::MIN_MEMORY);
 
 impl Node {
-    /// This node's settings, with the values of `CONFIG SET` in place of its own.
+    /// This node's settings, with the values of `CONFIG SET` and `MESH CONFIGURE` in place of its own.
     pub fn effective_settings(&self) -> AllSettings {
         let observed = self.observed();
         let mut settings =
-            observed.map_or_else(|| self.settings.clone(), |it| self.settings_with(&it.dictionary.config));
+            observed.as_ref().map_or_else(|| self.settings.clone(), |it| self.settings_with(&it.dictionary.config));
+        if let Some(observed) = observed {
+            let overridden = self.settings.with_overrides_of(&observed.dictionary);
+            settings.backup = overridden.backup.clone();
+            settings.recovery = overridden.recovery;
+        }
         settings.client.park = self.settings.park();
         settings
     }

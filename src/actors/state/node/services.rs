@@ -25,6 +25,7 @@ impl Node {
             ServiceRequest::Task(task) => offer(&self.actors().tasks, TaskWanted { caller, task }),
             ServiceRequest::Groups(request) => self.groups.offer(GroupsInput::Request(caller, request)),
             ServiceRequest::KeyUses => self.groups.offer(GroupsInput::KeyUsesWanted(caller)),
+            ServiceRequest::Trace(request) => self.activity.traces.offer_request(caller, request),
             ServiceRequest::Clients(request) => self.clients.requests.offer(caller, request),
             ServiceRequest::Timeseries(request) => self.timeseries.offer(TimeseriesInput::Request(caller, request)),
         }

@@ -1,5 +1,6 @@
 //! A node's own settings, with the defaults of the release that its mesh keeps.
 
+use std::borrow::Cow;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -21,6 +22,7 @@ pub struct NodeSettings {
     /// The index of the variant in effect. It is the newest until the node has a dictionary.
     current: AtomicUsize,
     park_us: AtomicU64,
+    keep_flushed_ms: AtomicU64,
     workers: usize,
 }
 
@@ -39,6 +41,7 @@ impl NodeSettings {
             variants,
             current: AtomicUsize::new(Compatibility::NEWEST as usize),
             park_us: AtomicU64::new(own.park(own.times.failure_timeout).as_micros() as u64),
+            keep_flushed_ms: AtomicU64::new(0),
             workers,
         }
     }
@@ -47,7 +50,25 @@ impl NodeSettings {
     pub(super) fn follow(&self, dictionary: &Dictionary) -> bool {
         self.park_us.store(self.limits_in(dictionary).park.as_micros() as u64, Ordering::Relaxed);
         let index = Compatibility::of(dictionary) as usize;
-        self.current.swap(index, Ordering::Relaxed) != index
+        let has_changed = self.current.swap(index, Ordering::Relaxed) != index;
+        let keep_flushed = self.with_overrides_of(dictionary).recovery.keep_flushed;
+        self.keep_flushed_ms.store(keep_flushed.as_millis() as u64, Ordering::Relaxed);
+        has_changed
+    }
+
+    /// The settings with the values that an operator has set for all nodes.
+    pub fn with_overrides_of(&self, dictionary: &Dictionary) -> Cow<'_, AllSettings> {
+        let mut settings = Cow::Borrowed(&**self);
+        for (key, value) in dictionary.operations().overrides() {
+            // The node that took the order has checked the value. Only a later release could store one that is invalid here.
+            let _ = settings.to_mut().set(key, value);
+        }
+        settings
+    }
+
+    /// `recovery.keep_flushed` in effect.
+    pub fn keep_flushed(&self) -> Duration {
+        Duration::from_millis(self.keep_flushed_ms.load(Ordering::Relaxed))
     }
 
     /// The settings as a new mesh would use them.

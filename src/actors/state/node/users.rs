@@ -32,7 +32,12 @@ impl Node {
     /// Tells the sessions if the users have changed.
     pub(super) fn follow_users(&self) {
         let Some(observed) = self.observed() else { return };
-        if self.users.update(self.knowledge_from(&observed.dictionary), observed.dictionary.users.revision()) {
+        let dictionary = &observed.dictionary;
+        if self.users.update(
+            self.knowledge_from(dictionary),
+            dictionary.users.revision(),
+            dictionary.operations().is_read_only(),
+        ) {
             self.gateways().iter().for_each(|gateway| deliver(&gateway.users_changed, UsersChanged));
             if self.users.knowledge() == Knowledge::Current {
                 security::log_unused_password(self);

@@ -7,6 +7,7 @@ use super::backup_change::BackupChange;
 use super::group_change::GroupChange;
 use super::index_change::IndexChange;
 use super::regroup::Regroup;
+use super::report::Report;
 use crate::events::Observations;
 use crate::ownership::Command;
 
@@ -27,6 +28,8 @@ pub enum Proposal {
     Workers(Vec<(NodeId, u16)>),
     /// Changes the search indexes. Needs feature level 10.
     Indexes(IndexChange),
+    /// Records a report. Needs feature level 10.
+    Report(Box<Report>),
 }
 
 impl Proposal {

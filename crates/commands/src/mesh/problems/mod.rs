@@ -51,6 +51,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     unhealthy_nodes(view, &mut found);
     found.extend(view.idle_meshes.iter().map(idle_mesh));
     found.extend(super::backup_status(view).iter().flat_map(|backup| backup.problems()));
+    found.extend(view.published.iter().flat_map(|it| it.dictionary.operations().problems(view.now.wall_ms)));
     found.extend_from_slice(view.security_problems);
     found.sort_by_key(|problem| !problem.grave);
     found

@@ -1,6 +1,8 @@
 //! The state and limits that all ranges of a store share, and the context that a range gets for one step.
 
 mod databases;
+pub(crate) mod delays;
+pub(crate) mod flushed;
 pub(super) mod garbage;
 mod limits;
 mod load;
@@ -26,7 +28,10 @@ use keyval_messages::request::Outcome;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, RangeId};
 
 use databases::DatabaseLayout;
+use delays::Delays;
+use flushed::Flushed;
 use garbage::Garbage;
+use keyval_engine::keyspace::Keyspace;
 pub use limits::Limits;
 use load::Load;
 use mesh::MeshView;
@@ -101,6 +106,10 @@ pub struct StoreContext {
     pub sent: Pool,
     /// Discarded keyspaces, which are freed a little at a time.
     pub garbage: Garbage,
+    /// The keyspaces that flushes have replaced.
+    pub(crate) flushed: Flushed,
+    /// What commands have recently waited for.
+    pub(crate) delays: Delays,
     /// The changes of the command that is running. Empty between commands, and taken out during a commit.
     pub change_log: Option<Box<ChangeLog>>,
     /// The buffer in which a write to several ranges encodes one entry after the other.
@@ -161,6 +170,8 @@ impl StoreContext {
             transfers: TransferCounters::default(),
             sent: Pool::new(SEND_BUFFER_BYTES),
             garbage: Garbage::default(),
+            flushed: Flushed::default(),
+            delays: Delays::default(),
             change_log: Some(Box::default()),
             entry_buffer: Vec::new(),
             commands_by_range: Vec::new(),
@@ -251,6 +262,11 @@ impl Context<'_> {
         let mut outcomes = Outcomes::with_capacity(self.expected);
         outcomes.push(outcome);
         self.effects.push(Effect::Outcomes { ticket, from: place, outcomes });
+    }
+
+    /// Takes the keys that a flush has removed from a range.
+    pub fn keep_flushed(&mut self, range: RangeId, keyspace: Keyspace) {
+        self.shared.flushed.add(range, keyspace, self.now, &mut self.shared.garbage);
     }
 
     pub fn instant(&self) -> Instant {

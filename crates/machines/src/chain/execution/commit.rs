@@ -86,7 +86,8 @@ impl Execution {
     pub(super) fn commit_internal(&mut self, replication: &mut Replication, changes: Vec<Change>, ctx: &mut Context) {
         let write = Write { changes, recipe: None };
         let write = WriteRef::Apart(&write);
-        self.apply_write(replication, write, None, ctx, |keyspace, ctx| apply_changes(keyspace, write, ctx));
+        let range = self.range;
+        self.apply_write(replication, write, None, ctx, |keyspace, ctx| apply_changes(range, keyspace, write, ctx));
         replication.append(Target::whole(self.range), write, ctx);
         replication.advance_clean(ctx);
     }
@@ -143,7 +144,8 @@ impl Execution {
 
     /// Applies a write that another replica has made.
     pub fn apply_forwarded(&mut self, replication: &Replication, write: WriteRef<'_>, ctx: &mut Context) {
-        self.apply_write(replication, write, None, ctx, |keyspace, ctx| apply_changes(keyspace, write, ctx));
+        let range = self.range;
+        self.apply_write(replication, write, None, ctx, |keyspace, ctx| apply_changes(range, keyspace, write, ctx));
     }
 
     /// The write that a replicated command makes here. None if it differs from the head's.

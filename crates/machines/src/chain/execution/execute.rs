@@ -599,7 +599,7 @@ impl Execution {
                 false
             }
         };
-        log.finish(|cleared| ctx.shared.garbage.add_keyspace(cleared));
+        log.finish(|(range, cleared)| ctx.keep_flushed(range, cleared));
         ctx.shared.change_log = Some(log);
         if admission.is_unreplicated {
             replication.finish_unreplicated();
@@ -634,8 +634,9 @@ impl Execution {
                 WriteRef::Apart(&owned)
             }
         };
+        let range = self.range;
         self.apply_write(replication, write, requester, ctx, |keyspace, ctx| {
-            log.apply(keyspace, |cleared| ctx.shared.garbage.add_keyspace(cleared));
+            log.apply(keyspace, |cleared| ctx.keep_flushed(range, cleared));
         });
         replication.append(Target::whole(self.range), write, ctx);
         self.charge_sweep(log.changes());

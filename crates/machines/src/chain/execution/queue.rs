@@ -21,6 +21,7 @@ use crate::chain::ranges::Siblings;
 use crate::chain::replication::Replication;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
+use keyval_messages::node::traces::Phase;
 use keyval_messages::request::{NotApplied, Outcome, RangeRequest};
 use keyval_messages::response::Response;
 use keyval_types::{Epoch, Instant, NodeId, Sequence, prefetch};
@@ -378,6 +379,9 @@ impl Execution {
     pub fn send_replies(&mut self, replication: &mut Replication, ctx: &mut Context) {
         // The leases must be valid now, for writes as for reads (guard G11).
         if self.queue.waiting() > 0 && (replication.may_reply(ctx) || planted::is(Bug::WaitingUnleased)) {
+            if let Some(oldest) = self.queue.replies.front().filter(|it| it.sequence <= replication.clean()) {
+                ctx.shared.delays.note(replication.id(), Phase::Replication, oldest.since, ctx.now.instant);
+            }
             self.queue.send_replies(replication.clean(), replication.has_min_replicas(ctx), ctx);
         }
     }
@@ -429,6 +433,10 @@ impl Execution {
         ctx: &mut Context,
     ) -> Result<(), PendingRequest> {
         self.queue.uncount(&pending, ctx);
-        self.execute_request(replication, siblings, pending, ctx).inspect_err(|pending| self.queue.count(pending, ctx))
+        let since = pending.since;
+        self.execute_request(replication, siblings, pending, ctx)
+            .inspect_err(|pending| self.queue.count(pending, ctx))?;
+        ctx.shared.delays.note(replication.id(), Phase::Queue, since, ctx.now.instant);
+        Ok(())
     }
 }

@@ -83,8 +83,8 @@ impl RequestKind {
             RangeOperation::ReadMoving { groups } => Call::new(args)
                 .filter(|call| call.reads_one_key())
                 .map_or(Self::Unknown, |call| Self::ReadMoving { command: call.command, groups }),
-            // The store takes a search before any range sees it.
-            RangeOperation::CountSlots(_) | RangeOperation::Search(_) => Self::Unknown,
+            // The store takes a search or a read of the log before any range sees it.
+            RangeOperation::CountSlots(_) | RangeOperation::Search(_) | RangeOperation::Log(_) => Self::Unknown,
         }
     }
 

@@ -447,7 +447,7 @@ impl Execution {
         ctx: &mut Context,
     ) {
         self.apply_changes(replication, write, ctx, |keyspace, ctx| {
-            part.apply(keyspace, |cleared| ctx.shared.garbage.add_keyspace(cleared));
+            part.apply(keyspace, |cleared| ctx.keep_flushed(part.range(), cleared));
         });
         replication.append(Target { range: self.range, ending }, write, ctx);
         self.charge_sweep(part.changes());

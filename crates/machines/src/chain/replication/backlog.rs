@@ -239,6 +239,14 @@ impl Backlog {
         self.segments.range(first..).map(move |segment| (segment, next.0.saturating_sub(segment.first.0) as usize))
     }
 
+    /// The entries after `sequence`, as far as they are kept.
+    pub fn entries_after(&self, sequence: Sequence) -> impl Iterator<Item = (Stamp, Target, WriteRef<'_>)> {
+        self.segments_after(sequence).flat_map(|(segment, skip)| {
+            let entries = segment.entries.iter().enumerate().skip(skip);
+            entries.map(move |(index, entry)| (segment.stamp(index + 1), entry.target, segment.write(index)))
+        })
+    }
+
     /// The writes to one range after `sequence`, as far as they are kept.
     pub fn writes_to(&self, range: RangeId, sequence: Sequence) -> impl Iterator<Item = (Stamp, WriteRef<'_>)> {
         // Without an early exit, the search of a segment compiles to vector instructions.

@@ -27,10 +27,10 @@ pub(crate) trait Dataset {
 }
 
 /// Applies a write's changes to a keyspace, and to nothing else.
-pub(crate) fn apply_changes(keyspace: &mut Keyspace, write: WriteRef<'_>, ctx: &mut Context) {
+pub(crate) fn apply_changes(range: RangeId, keyspace: &mut Keyspace, write: WriteRef<'_>, ctx: &mut Context) {
     for change in write.changes() {
         match change {
-            ChangeRef::Clear => discard(keyspace, ctx),
+            ChangeRef::Clear => ctx.keep_flushed(range, std::mem::take(keyspace)),
             _ => keyspace.apply(change),
         }
     }

@@ -1,6 +1,6 @@
 //! Keeps recent writes in the backlog for *followers*: backups and mirrors, which read the log without joining the chain.
 //!
-//! No write ever waits for a follower. One that falls behind the backlog copies the range again.
+//! No write waits for a follower to read it. One that falls behind the backlog copies the range again.
 
 use std::time::Duration;
 
@@ -44,6 +44,10 @@ pub(super) struct Followers {
     until: Option<Instant>,
     /// The last write that a mirror has read.
     mirrored: Option<Sequence>,
+    /// Until this instant the head makes no write, because a continuous backup is taking a cut.
+    pub held_until: Instant,
+    /// Until this instant the ranges keep the backlogs of their earlier shards.
+    pub earlier_until: Option<Instant>,
 }
 
 impl Followers {
@@ -60,6 +64,7 @@ impl Followers {
     /// Adds the followers of a fragment.
     pub fn inherit(&mut self, other: Self) {
         self.until = self.until.max(other.until);
+        self.earlier_until = self.earlier_until.max(other.earlier_until);
     }
 
     /// The last write that a mirror has read, if the backlog has room for all later ones. `share` is its usual size.
@@ -113,7 +118,11 @@ impl Replication {
 
     /// Stops keeping recent writes for followers that have timed out.
     pub(super) fn forget_follower(&mut self, ctx: &Context) {
-        if self.followers.until.is_some_and(|until| ctx.instant() >= until) {
+        let has_timed_out = self.followers.until.is_some_and(|until| ctx.instant() >= until);
+        if self.followers.earlier_until.take_if(|until| has_timed_out || ctx.instant() >= *until).is_some() {
+            self.ranges.values_mut().iter_mut().for_each(|log| log.earlier = None);
+        }
+        if has_timed_out {
             self.followers = Followers::default();
             self.sole = self.is_sole();
         }

@@ -71,6 +71,7 @@ mod archive;
 mod backlog;
 mod dataset;
 mod dirty;
+mod feed;
 mod followers;
 mod frames;
 mod handover;

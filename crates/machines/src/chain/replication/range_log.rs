@@ -3,12 +3,15 @@
 //! Archives, full copies and followers work range by range, so each range has a stamp of its own.
 //! The shard's stamp is the highest of them, and is stored nowhere else.
 
+use std::sync::Arc;
+
 use keyval_messages::writes::{Ending, Target};
 use keyval_types::{RangeId, Stamp};
 
 use crate::chain::context::Context;
 use crate::chain::replication::Replication;
 use crate::chain::replication::archive::RangeArchive;
+use crate::chain::replication::backlog::Backlog;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct RangeLog {
@@ -23,6 +26,8 @@ pub(super) struct RangeLog {
     /// Whether the copy lacks this range, because the archive had no intact copy of it.
     pub is_missing: bool,
     pub archive: RangeArchive,
+    /// Just after a split or merge, for a continuous backup: the backlog of the earlier shard, and its `kept_after`.
+    pub earlier: Option<(Arc<Backlog>, Stamp)>,
 }
 
 impl RangeLog {
@@ -32,6 +37,7 @@ impl RangeLog {
         self.last_write = stamp;
         self.kept_after = stamp;
         self.is_missing = false;
+        self.earlier = None;
     }
 }
 

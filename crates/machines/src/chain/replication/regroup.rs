@@ -53,6 +53,7 @@ impl Replication {
     pub fn into_fragments(mut self, shard_of: impl Fn(RangeId) -> RangeId, ctx: &mut Context) -> Vec<Self> {
         assert!(self.archive.is_flushed(), "{}: regrouped with unflushed changes", self.id());
         self.cancel_transfer(ctx);
+        self.keep_earlier_backlog(ctx);
         // Nothing tells which range an entry of the reply log is for, so each fragment gets all.
         let replies = self.take_replies(&mut ctx.shared.replies);
         let fragment = |ranges| {

@@ -51,6 +51,7 @@ impl Replication {
             && (self.may_reply(ctx) || self.may_execute_early(ctx))
             && self.backlog.is_less_after(self.clean, ctx.shared.limits.dirty_bytes)
             && !self.has_backpressure(ctx)
+            && ctx.instant() >= self.followers.held_until
     }
 
     /// The sequence number of the next write.

@@ -2,18 +2,22 @@
 //!
 //! A backup has no intent and no key in two ranges. It has each untouched key with its value, and accounts whose total is zero. A backup
 //! is not judged if database 0 has lost data meanwhile, or if the keys were in doubt when it began.
+//!
+//! Each backup then follows the shards' logs for a few cuts, which are checked in the same way once their intents are resolved.
 
 use std::time::Duration;
 
 use keyval_commands::view::PortKind;
 use keyval_engine::keyspace::{Collection, Keyspace, Ledger};
+use keyval_messages::client::Reply;
 use keyval_messages::ownership::Order;
 use keyval_resp as resp;
-use keyval_types::{Database, FeatureLevel};
+use keyval_types::{Database, FeatureLevel, RangeId};
 use rand::Rng;
 
 use super::census::Census;
 use crate::client::backup::{Action, Backup, PAUSE_MS};
+use crate::client::backup_log::{BackupLog, Progress};
 use crate::client::teller::Keys;
 use crate::clock::Time;
 use crate::network::{Host, between};
@@ -22,6 +26,9 @@ use crate::world::{Event, RequestOutcome, Requester, World};
 
 /// The bounds of the pause between two backups.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(45));
+
+/// The bounds of the pause between two cuts of the log.
+const CUT_PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(800));
 
 const TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -36,6 +43,8 @@ pub(super) struct Backups {
 #[derive(Debug)]
 struct Running {
     backup: Backup,
+    /// Present once the backup has finished, with the number of requests in its last round.
+    log: Option<(BackupLog, usize)>,
     at: Host,
     /// The id of the request in flight, and the outcome of each of its commands.
     request: Option<(u64, Vec<Option<RequestOutcome>>)>,
@@ -70,6 +79,7 @@ impl World {
         self.log(at, || "is asked for a backup".into());
         self.groups.backups.running = Some(Running {
             backup: Backup::new(self.settings.ranges.into(), now),
+            log: None,
             at,
             request: None,
             is_judged: !self.groups.is_in_doubt,
@@ -82,6 +92,9 @@ impl World {
     /// Performs the next action of the running backup.
     pub(in crate::world) fn on_backup(&mut self) {
         let Some(mut running) = self.groups.backups.running.take() else { return };
+        if running.log.is_some() {
+            return self.continue_log(running);
+        }
         let at = running.at;
         let known = self.places[at.0].node.as_ref().and_then(|node| node.known());
         let knows_pause = known.is_some_and(|known| known.dictionary.paused.is_some());
@@ -105,7 +118,12 @@ impl World {
                 if let Err(what) = self.check_backup(&running) {
                     self.checkers.violate(self.queue.now(), "backups", what);
                 }
-                return self.end_backup("group_backups_checked");
+                self.groups.count("group_backups_checked");
+                if self.newest_dictionary().is_none_or(|it| it.feature_level() < FeatureLevel::OPERATIONS) {
+                    return self.end_backup("group_backups_without_log");
+                }
+                running.log = Some((running.backup.to_log(), 0));
+                return self.continue_log(running);
             }
             Action::Finish => return self.end_backup("group_backups_with_data_loss"),
             Action::GiveUp => return self.end_backup("group_backups_given_up"),
@@ -124,6 +142,9 @@ impl World {
         }
         let outcomes: Vec<RequestOutcome> = outcomes.drain(..).flatten().collect();
         running.request = None;
+        if running.log.is_some() {
+            return self.on_log_replies(&outcomes[0]);
+        }
         let mut pause = running.backup.receive(&outcomes);
         // A move is short, so few cuts would meet one by chance.
         if running.backup.is_about_to_pause()
@@ -137,18 +158,71 @@ impl World {
         self.later(pause, Event::Backup);
     }
 
+    fn continue_log(&mut self, mut running: Running) {
+        let (log, parts) = running.log.as_mut().expect("the backup follows the logs");
+        if log.is_releasing() {
+            running.round = self.intact_round();
+        }
+        let Some(dictionary) = self.dictionary(running.at).filter(|_| running.is_judged) else {
+            return self.end_backup("group_backup_logs_ended");
+        };
+        let requests = log.requests(dictionary);
+        *parts = requests.len();
+        running.request =
+            Some((self.submit(running.at, Payload::Requests(requests), Requester::Nobody, TIMEOUT), vec![None]));
+        self.groups.backups.running = Some(running);
+    }
+
+    fn on_log_replies(&mut self, outcome: &RequestOutcome) {
+        let mut running = self.groups.backups.running.take().expect("a backup is running");
+        let (log, parts) = running.log.as_mut().expect("the backup follows the logs");
+        let progress = match outcome {
+            RequestOutcome::Reply(Reply::Array(replies)) if replies.len() == *parts => log.receive(replies),
+            RequestOutcome::Reply(reply) if *parts == 1 => log.receive(std::slice::from_ref(reply)),
+            _ => Progress::Ended,
+        };
+        let mut pause = Duration::ZERO;
+        match progress {
+            Progress::Ended => return self.end_backup("group_backup_logs_ended"),
+            Progress::AtCut if running.is_judged => {
+                let restored = log.restored();
+                if let Err(what) = self.check_copies(&running, (0..).map(RangeId).zip(&restored)) {
+                    self.checkers.violate(self.queue.now(), "backups", format!("at a cut of the log, {what}"));
+                }
+                self.groups.count("group_backup_cuts_checked");
+                pause = between(&mut self.random, CUT_PAUSE);
+            }
+            Progress::AtCut | Progress::Continues => {}
+        }
+        self.groups.backups.running = Some(running);
+        self.later(pause, Event::Backup);
+    }
+
     fn end_backup(&mut self, result: &'static str) {
         self.groups.count(result);
         self.groups.backups.due = Some(self.now() + between(&mut self.random, PAUSE));
     }
 
     fn check_backup(&self, running: &Running) -> Result<(), String> {
-        let dictionary = self.newest_dictionary().expect("a backup needs a mesh");
-        let ranges = running.backup.keyspaces().filter(|(range, _)| dictionary.database_of(*range) == Database::ZERO);
-        let census = Census::of_copies(dictionary.locator(Database::ZERO), ranges.collect());
-        if let Some((range, _)) = census.heads.iter().find(|(_, keyspace)| keyspace.has_ledger(Ledger::Intents)) {
-            return Err(format!("range {range} has an intent"));
+        let mut ranges = running.backup.keyspaces().filter(|(range, _)| self.is_of_database_zero(*range));
+        match ranges.find(|(_, keyspace)| keyspace.has_ledger(Ledger::Intents)) {
+            Some((range, _)) => Err(format!("range {range} has an intent")),
+            None => self.check_copies(running, running.backup.keyspaces()),
         }
+    }
+
+    fn is_of_database_zero(&self, range: RangeId) -> bool {
+        self.newest_dictionary().is_some_and(|dictionary| dictionary.database_of(range) == Database::ZERO)
+    }
+
+    fn check_copies<'a>(
+        &self,
+        running: &Running,
+        copies: impl Iterator<Item = (RangeId, &'a Keyspace)>,
+    ) -> Result<(), String> {
+        let dictionary = self.newest_dictionary().expect("a backup needs a mesh");
+        let ranges = copies.filter(|(range, _)| self.is_of_database_zero(*range));
+        let census = Census::of_copies(dictionary.locator(Database::ZERO), ranges.collect());
         let damage = self.groups.untouched.find_damage(&census).filter(|_| running.has_untouched_keys);
         if let Some(what) = damage.or_else(|| census.find_misplaced()) {
             return Err(what);
@@ -195,6 +269,7 @@ mod tests {
         assert_eq!(world.checkers.violation(), None);
         let counts = world.group_counts();
         assert!(counts["group_backups_checked"] >= 2 && counts["group_listings_checked"] >= 1, "{counts:?}");
+        assert!(counts["group_backup_cuts_checked"] >= 5, "{counts:?}");
     }
 
     #[test]

@@ -2,9 +2,11 @@
 
 use std::path::Path;
 
+use crate::backup::log::LOG_PREFIX;
+use bytes::Bytes;
 use keyval_types::MeshId;
 use object_store::path::Path as Name;
-use object_store::{ListResult, ObjectStore};
+use object_store::{ListResult, ObjectStore, ObjectStoreExt};
 
 use super::{Objects, Place, Target};
 use crate::backup::Failure;
@@ -41,9 +43,28 @@ impl Objects {
 
     /// The backups directly under this place whose names are wanted.
     pub fn listings(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Listing>, Failure> {
-        let prefixes = self.list(&self.place)?.common_prefixes;
-        let names = prefixes.iter().filter_map(Name::filename).filter(|name| is_wanted(name));
-        names.filter_map(|name| self.listing(name).transpose()).collect()
+        let names = self.folder_names()?.into_iter().filter(|name| is_wanted(name) && !name.starts_with(LOG_PREFIX));
+        names.filter_map(|name| self.listing(&name).transpose()).collect()
+    }
+
+    /// The prefixes directly under this place.
+    pub fn folder_names(&self) -> Result<Vec<String>, Failure> {
+        Ok(self.list(&self.place)?.common_prefixes.iter().filter_map(Name::filename).map(str::to_owned).collect())
+    }
+
+    /// The objects directly under this place.
+    pub fn file_names(&self) -> Result<Vec<String>, Failure> {
+        let objects = self.list(&self.place)?.objects;
+        Ok(objects.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect())
+    }
+
+    /// The first `limit` bytes of an object directly under this place. None if it does not exist.
+    pub fn read_file(&self, file: &str, limit: Option<u64>) -> Result<Option<Bytes>, Failure> {
+        let name = self.place.object(file);
+        match limit {
+            Some(limit) => self.request(self.store.get_range(&name, 0..limit)),
+            None => self.request(self.get(&name)),
+        }
     }
 
     /// The backup of this name under this place, or the place itself if the name is empty. None if it has no file of a backup.
@@ -60,12 +81,15 @@ impl Objects {
         }
         let size_of = |name: &str| files.iter().find(|file| file.name == name).map(|file| file.size);
         let text = match size_of(MANIFEST) {
-            Some(_) => self.request(self.get(&place.object(MANIFEST)))?,
+            Some(_) => self.request(self.get(&place.object(MANIFEST))).transpose(),
             None => None,
         };
+        self.cancellation.check()?;
         let path = Path::new(&place.to_string()).join(MANIFEST);
         let condition = match text {
-            Some(text) => Condition::of(&text, &path, |manifest| size_of(&manifest.name_of_data())),
+            // A lifecycle rule may have moved an old backup to cold storage.
+            Some(Err(failure)) => Condition::Unreadable(failure.to_string()),
+            Some(Ok(text)) => Condition::of(&text, &path, |manifest| size_of(&manifest.name_of_data())),
             None if files.iter().any(|file| file.name.ends_with(".data") || file.name.ends_with(".claim")) => {
                 Condition::Unfinished
             }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use object_store::multipart::MultipartStore;
 use object_store::path::Path as Name;
-use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{Error, ObjectStoreExt};
 use tokio::time::timeout;
 
 use super::{Objects, failure};
@@ -58,12 +58,16 @@ impl Objects {
             Err(Error::NotFound { .. }) => {}
             found => return found.map(|found| found == content),
         }
-        match self.store.put_opts(name, content.clone().into(), PutMode::Create.into()).await {
+        match self.put_unless_exists(name, content.clone()).await {
             Err(Error::AlreadyExists { .. }) => Ok(self.get(name).await? == content),
-            // AWS_CONDITIONAL_PUT=disabled, for a store that refuses the condition.
-            Err(Error::NotImplemented { .. }) => self.store.put(name, content.into()).await.map(|_| true),
-            written => written.map(|_| true),
+            written => written.map(|()| true),
         }
+    }
+
+    /// Writes a file directly under this place.
+    pub fn write_file(&self, file: &str, content: Bytes) -> Result<(), Failure> {
+        let written = self.run(self.store.put(&self.place.object(file), content.into()))?;
+        written.map(drop).map_err(|error| failure(&self.place, &error))
     }
 
     fn clean_up(&self, request: impl Future<Output = Result<(), Error>>) {

@@ -20,6 +20,7 @@ use keyval_types::MeshId;
 
 use self::attempt::Attempt;
 pub(super) use self::holds::{Hold, Holds};
+pub use self::retention::Retention;
 pub(super) use self::retention::held;
 pub use super::cancellation::Cancellation;
 use super::catalog::{self, Condition, Entry};
@@ -104,12 +105,13 @@ pub fn take(job: &Job, scheduled_ms: u64) -> Result<Outcome, Failure> {
     })
 }
 
-/// Deletes this mesh's scheduled backups except for the newest `keep` (at least one) and those from
-/// before a collapse in size. Also deletes the remains of interrupted attempts.
+/// Deletes this mesh's scheduled backups except for those that `keep` names and those from before a
+/// collapse in size. Also deletes the log before them, and the remains of interrupted attempts.
 ///
 /// # Errors
 /// When the target cannot be listed or changed, or the job is cancelled.
-pub fn prune(job: &Job, keep: usize) -> Result<Pruned, Failure> {
+pub fn prune(job: &Job, keep: impl Into<Retention>) -> Result<Pruned, Failure> {
+    let keep = keep.into();
     job.cancellation.check()?;
     match &job.target {
         Target::Folder(folder) => retention::prune_folder(job, folder, keep),

@@ -12,8 +12,10 @@ use super::holds::{Hold, Holds};
 use super::{Job, Pruned, attempt, name};
 use crate::backup::catalog::{self, Entry};
 use crate::backup::folder::{DATA, Data, FolderError, MANIFEST};
+use crate::backup::log::Store;
 use crate::backup::objects::{Listing, Objects};
 use crate::backup::{Failure, Target};
+use keyval_control::backups::TimeZone;
 
 /// A backup that is dated further ahead was taken under a wrong clock. It must not count as the newest for years.
 const MAX_CLOCK_SKEW_MS: u64 = 3_600_000;
@@ -53,30 +55,77 @@ pub fn held(entries: &[Entry]) -> Vec<Hold> {
     meshes.into_iter().flat_map(|mesh| holds(entries, mesh).list()).collect()
 }
 
-/// This mesh's scheduled backups that are older than its newest `keep` complete ones, and than the newest that `is_intact` accepts.
-fn expired(entries: &[Entry], mesh: MeshId, keep: usize, is_intact: impl Fn(&Entry) -> bool) -> Vec<&Entry> {
+/// Which backups are kept.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Retention {
+    /// The number of newest ones, at least one. The log of a continuous backup reaches back to the oldest of these.
+    pub last: usize,
+    /// The last backup of each of so many hours is kept too. Hours without a backup do not count.
+    pub hourly: usize,
+    /// The same for days.
+    pub daily: usize,
+    /// The same for weeks, which begin on Monday.
+    pub weekly: usize,
+    /// The zone in which days begin.
+    pub time_zone: TimeZone,
+}
+
+impl From<usize> for Retention {
+    fn from(last: usize) -> Self {
+        Self { last, ..Self::default() }
+    }
+}
+
+impl Retention {
+    /// The times that the hours, days and weeks keep. `times_ms` has the newest first.
+    pub(super) fn of_periods(self, times_ms: &[u64]) -> BTreeSet<u64> {
+        // The Unix epoch was on a Thursday.
+        let tiers = [(self.hourly, 1, 0), (self.daily, 24, 0), (self.weekly, 7 * 24, 3 * 24)];
+        let kept = tiers.into_iter().flat_map(|(count, hours, offset): (usize, i64, i64)| {
+            let period = move |time_ms: &u64| (self.time_zone.local_hours(*time_ms) + offset).div_euclid(hours);
+            times_ms.chunk_by(move |one, next| period(one) == period(next)).take(count).map(|times| times[0])
+        });
+        kept.collect()
+    }
+}
+
+/// This mesh's scheduled backups that are older than its newest `last` complete ones and than the newest that `is_intact`
+/// accepts, and that no period keeps. Also returns the time of the oldest of those newest ones, if there are as many.
+fn expired(
+    entries: &[Entry],
+    mesh: MeshId,
+    keep: Retention,
+    is_intact: impl Fn(&Entry) -> bool,
+) -> (Vec<&Entry>, Option<u64>) {
     let mut own = own(entries, mesh);
     let complete: Vec<usize> = (0..own.len()).filter(|at| own[*at].condition.complete().is_some()).collect();
-    let Some(last_kept) = complete.get(keep.max(1) - 1).copied().filter(|at| at + 1 < own.len()) else {
-        return Vec::new();
+    let Some(last_kept) = complete.get(keep.last.max(1) - 1).copied().filter(|at| at + 1 < own.len()) else {
+        return (Vec::new(), None);
     };
-    match complete.into_iter().find(|at| is_intact(own[*at])) {
-        Some(intact) => own.split_off(last_kept.max(intact) + 1),
-        None => Vec::new(),
-    }
+    let Some(intact) = complete.iter().copied().find(|at| is_intact(own[*at])) else { return (Vec::new(), None) };
+    let time_ms = |entry: &Entry| name::scheduled_ms(&entry.name, mesh).unwrap_or_default();
+    let of_periods = keep.of_periods(&complete.iter().map(|at| time_ms(own[*at])).collect::<Vec<_>>());
+    let mut expired = own.split_off(last_kept.max(intact) + 1);
+    expired.retain(|entry| !of_periods.contains(&time_ms(entry)));
+    (expired, own.last().and_then(|entry| entry.condition.complete()).map(|manifest| manifest.cut_ms))
 }
 
 /// Passes each expired backup that is not held to `delete`.
 fn prune(
     entries: &[Entry],
     job: &Job,
-    keep: usize,
+    keep: Retention,
     is_intact: impl Fn(&Entry) -> bool,
     delete: impl Fn(&Entry) -> Result<(), Failure>,
 ) -> Result<Pruned, Failure> {
     let held = holds(entries, job.mesh).list();
     let mut deleted = Vec::new();
-    for entry in expired(entries, job.mesh, keep, is_intact) {
+    let (expired, base_ms) = expired(entries, job.mesh, keep, is_intact);
+    // The segments go first, so that none is ever left without its backup.
+    if let Some(base_ms) = base_ms {
+        Store::open(&job.target, job.mesh, &job.cancellation)?.prune(base_ms)?;
+    }
+    for entry in expired {
         job.cancellation.check()?;
         if !held.iter().any(|hold| hold.name() == entry.name) {
             delete(entry)?;
@@ -86,7 +135,7 @@ fn prune(
     Ok(Pruned { deleted, warnings: held.iter().map(Hold::to_string).collect() })
 }
 
-pub fn prune_folder(job: &Job, folder: &Path, keep: usize) -> Result<Pruned, Failure> {
+pub fn prune_folder(job: &Job, folder: &Path, keep: Retention) -> Result<Pruned, Failure> {
     if !folder.exists() {
         return Ok(Pruned::default());
     }
@@ -113,7 +162,7 @@ fn delete(folder: &Path) -> Result<(), FolderError> {
     Ok(())
 }
 
-pub fn prune_objects(job: &Job, objects: &Objects, keep: usize) -> Result<Pruned, Failure> {
+pub fn prune_objects(job: &Job, objects: &Objects, keep: Retention) -> Result<Pruned, Failure> {
     let entries = sweep_objects(objects, job.mesh)?;
     let delete = |entry: &Entry| {
         entry.condition.manifest().map_or(Ok(()), |manifest| objects.delete_backup(&entry.name, manifest))

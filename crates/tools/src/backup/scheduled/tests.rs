@@ -177,3 +177,14 @@ fn a_restore_takes_the_newest_earlier_backup_and_does_not_guess_the_mesh() {
     assert!(choose(4000, None).unwrap_err().contains("--mesh"));
     assert_eq!(choose(4000, Some(&MESH.to_string())).unwrap(), names[1]);
 }
+
+#[test]
+fn the_last_backup_of_each_hour_day_and_week_is_kept_in_the_time_zone() {
+    // Every half hour of 30 days, up to Sunday, 2026-03-01, 12:00 UTC.
+    let newest_ms = 1_772_366_400_000;
+    let times: Vec<u64> = (0..30 * 48).map(|step| newest_ms - step * 1_800_000).collect();
+    let retention = Retention { last: 1, hourly: 2, daily: 3, weekly: 2, time_zone: "Asia/Tokyo".parse().unwrap() };
+    let minutes_ago: Vec<u64> = retention.of_periods(&times).iter().rev().map(|ms| (newest_ms - ms) / 60_000).collect();
+    // A day ends at 15:00 UTC there.
+    assert_eq!(minutes_ago, [0, 30, 21 * 60 + 30, 45 * 60 + 30, (6 * 24 + 21) * 60 + 30]);
+}

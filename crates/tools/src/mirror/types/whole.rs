@@ -46,7 +46,8 @@ impl Whole {
     /// calls the payload damaged or drops a part of it. A payload would also have all the zeros of a sparse Bloom filter.
     pub fn write(&self, expires_ms: Option<u64>, commands: &mut Commands) {
         let stored = self.stored();
-        let payload = stored.kind().descriptor().rdb_modules.is_empty().then(|| stored.dump());
+        let payload =
+            (commands.may_restore && stored.kind().descriptor().rdb_modules.is_empty()).then(|| stored.dump());
         match payload.filter(|payload| !rdb::payload_version(payload).is_some_and(Version::is_redis_only)) {
             Some(payload) => {
                 let expiry = expires_ms.unwrap_or(0).to_string();

@@ -27,11 +27,12 @@ use super::Side;
 use super::indexes::IndexDefinition;
 use super::libraries::Code;
 use crate::backup::scalars::Blob;
+use keyval_engine::values::Kind;
 
 /// The most differences that are listed. Further ones are only counted.
 const MAX_LISTED: u64 = 1_000;
 
-/// How far expiry times may differ if the source reports only a key's remaining TTL.
+/// How far expiry times may differ if a side reports only a key's remaining TTL.
 const INEXACT_EXPIRY_TOLERANCE_MS: u64 = 2_000;
 
 /// How the differences are printed.
@@ -60,7 +61,7 @@ impl Listing {
 pub struct Sides {
     /// What the differences call the target, such as `the mesh`.
     pub target_name: &'static str,
-    /// Whether the source has `PEXPIRETIME`.
+    /// Whether both have `PEXPIRETIME`.
     pub has_exact_expiry: bool,
     /// The Unix time in milliseconds.
     pub clock: fn() -> u64,
@@ -73,11 +74,15 @@ pub struct Comparison {
     sides: Sides,
     keys: u64,
     differences: u64,
+    /// The types whose keys the target is not meant to have.
+    pub skipped: Vec<Kind>,
+    /// The keys of the last page that differ.
+    pub differing_keys: Vec<Bytes>,
 }
 
 impl Comparison {
     pub fn new(listing: Listing, sides: Sides) -> Self {
-        Self { listing, sides, keys: 0, differences: 0 }
+        Self { listing, sides, keys: 0, differences: 0, skipped: Vec::new(), differing_keys: Vec::new() }
     }
 
     /// Compares a page of keys. `read` completes the readings of one side.
@@ -94,7 +99,9 @@ impl Comparison {
         let start = Instant::now();
         let suspects: Vec<Bytes> = self.differing(keys, 0, &mut read)?.into_iter().map(|(key, _)| key).collect();
         let margin_ms = 2 * start.elapsed().as_millis() as u64;
+        self.differing_keys.clear();
         for (key, what) in self.differing(&suspects, margin_ms, &mut read)? {
+            self.differing_keys.push(key.clone());
             self.report(database, key, &what);
         }
         Ok(())
@@ -125,6 +132,7 @@ impl Comparison {
             (KeyState::Unreadable(why), _) => Some(format!("cannot be read in the source: {why}")),
             (_, KeyState::Unreadable(why)) => Some(format!("cannot be read in {target_name}: {why}")),
             (KeyState::Absent, KeyState::Absent) => None,
+            (KeyState::Present(source), KeyState::Absent) if self.skipped.contains(&source.kind) => None,
             (KeyState::Present(_), KeyState::Absent) => Some(format!("missing in {target_name}")),
             (KeyState::Absent, KeyState::Present(_)) => Some(format!("only in {target_name}")),
             (KeyState::Present(source), KeyState::Present(target)) => {

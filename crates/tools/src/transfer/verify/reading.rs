@@ -45,7 +45,10 @@ impl Reading {
 
     /// The reading of the same key in the target, once this one of the source is done.
     pub(super) fn counterpart(&self) -> Self {
-        Self { is_valkey_filter: self.is_valkey_filter, ..Self::new(self.key.clone(), self.horizon_ms, true) }
+        Self {
+            is_valkey_filter: self.is_valkey_filter,
+            ..Self::new(self.key.clone(), self.horizon_ms, self.has_exact_expiry)
+        }
     }
 
     pub fn key(&self) -> &Bytes {

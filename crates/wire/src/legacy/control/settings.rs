@@ -34,8 +34,8 @@ pub fn encode_order(order: MeshOrder) -> Order {
         MeshOrder::Admin(order) => order,
         MeshOrder::Groups(change) => Order::Configure { key: GROUPS.into(), value: to_hex(&change) },
         MeshOrder::Backups(change) => Order::Configure { key: BACKUPS.into(), value: to_hex(&change) },
-        // No mesh below level 10 has indexes. This order changes nothing.
-        MeshOrder::Indexes(_) => Order::Scripts(None),
+        // No mesh below level 10 has indexes or reports. This order changes nothing.
+        MeshOrder::Indexes(_) | MeshOrder::Report(_) => Order::Scripts(None),
     }
 }
 
@@ -81,7 +81,9 @@ pub fn encode_proposal(proposal: Proposal) -> Command {
         Proposal::Backups(change) => configure(BACKUPS, to_hex(&change)),
         Proposal::EndTransition(began) => configure(TRANSITION, began.0.to_string()),
         // No mesh below level 10 has these proposals. Every dictionary refuses the empty change.
-        Proposal::Regroup(_) | Proposal::Workers(_) | Proposal::Indexes(_) => Command::SetChains(Vec::new()),
+        Proposal::Regroup(_) | Proposal::Workers(_) | Proposal::Indexes(_) | Proposal::Report(_) => {
+            Command::SetChains(Vec::new())
+        }
     }
 }
 

@@ -198,6 +198,9 @@ impl Statistics {
         let nanos = command.own_ns + command.started.map_or(0, |it| nanos_between(it, self.node.environment.instant()));
         let outcome = reply.map_or(ReplyKind::Success, ReplyKind::of).outcome(command.metered.id, nanos);
         if is_refused || outcome == Outcome::Rejected || is_queued && outcome == Outcome::Failed {
+            self.sample_failure(reply.map_or(ReplyKind::Refusal, ReplyKind::of), &|| {
+                command.excerpt.to_logged(excerpts)
+            });
             return self.worker.activity().count(command.metered.id, Outcome::Rejected, 1, 0);
         }
         if is_queued {
@@ -289,6 +292,10 @@ impl Statistics {
 impl Session {
     /// Starts timing a command. Call it just before the command is dispatched.
     pub(in super::super) fn begin_command(&mut self, spec: &'static Spec, arguments: &[Bytes]) {
+        // The node's own work, such as a backup, is no client's command.
+        if self.client.is_internal() {
+            return;
+        }
         let is_exec = spec.name == "exec";
         let is_queued = self.transaction.queues(spec) && !is_exec && spec.name != "discard";
         let lines = if is_queued { Vec::new() } else { self.monitor_lines(spec, arguments) };

@@ -85,6 +85,7 @@ impl Statistics {
     fn read_clock(&self, run: &mut Run<'_>) -> u64 {
         let now = self.node.environment.instant();
         let nanos = nanos_between(run.since, now) / (run.calls.len() as u64 + run.others);
+        self.worker.activity().executions.note(run.since, now);
         for calls in run.calls.chunk_by(|one, next| one.0 == next.0) {
             self.worker.activity().count(calls[0].0, Outcome::Succeeded, calls.len() as u64, nanos);
         }

@@ -19,8 +19,9 @@ const slowLogs = new Resource();
 
 export function hotspots(parameters) {
   keyReports.follow("keys", () => get("hotkeys", { count: SHOWN_KEYS }), tick(POLLS_PER_REFRESH));
-  slowLogs.follow("slowlog", () => get("slowlog", { count: SHOWN_COMMANDS }), tick(POLLS_PER_REFRESH));
   const order = Object.hasOwn(ORDERS, parameters.order) ? parameters.order : "at_ms";
+  const slowest = order === "duration_us";
+  slowLogs.follow(order, () => get("slowlog", { count: SHOWN_COMMANDS, slowest }), tick(POLLS_PER_REFRESH));
   const isScanning = keyReports.data?.nodes.some((node) => node.report?.scanning);
   const hint = (text) => h("span.muted", {}, text);
   return [
@@ -106,9 +107,15 @@ function slowCommands(reports, order) {
   const columns = [
     { title: "Command", class: "lead", cell: (it) => h("code.clamped", {}, it.arguments.join(" ")) },
     { title: "Duration", class: "number", cell: (it) => h("b", {}, format.microseconds(it.duration_us)) },
+    { title: "Where the time went", class: "long", cell: (it) => phases(it.trace) },
     { title: "Time", cell: (it) => h("time", { title: format.date(it.at_ms) }, format.time(it.at_ms)) },
     { title: "Node", cell: (it) => h("bdi", {}, it.node.name) },
     { title: "Client", class: "long", cell: (it) => h("bdi", { title: it.client }, it.client_name || it.client) },
   ];
-  return table(columns, commands.slice(0, SHOWN_COMMANDS), (it) => `${it.node.id} ${it.id}`);
+  return table(columns, commands.slice(0, SHOWN_COMMANDS), (it) => `${it.node.id} ${it.id} ${it.at_ms}`);
+}
+
+function phases(trace) {
+  const describe = (it) => `${it.phase} ${format.microseconds(it.duration_us)} on ${it.node}`;
+  return trace ? [h("bdi", {}, trace.phases.map(describe).join(", ")), h("small.muted", {}, ` trace=${trace.id}`)] : "–";
 }

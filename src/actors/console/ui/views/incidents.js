@@ -4,10 +4,13 @@ import { get } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import * as format from "../lib/format.js";
 import { tick } from "../lib/mesh.js";
-import { setParameters } from "../lib/page.js";
+import { link, setParameters } from "../lib/page.js";
 import { Resource } from "../lib/resource.js";
 import { icon } from "../parts/icons.js";
-import { badge, button, empty, facts, itemList, loaded, notice } from "../parts/widgets.js";
+import { badge, button, card, empty, facts, itemList, loaded, notice } from "../parts/widgets.js";
+
+const DAY_MS = 86_400_000;
+const MAX_RECENT = 6;
 
 const list = new Resource();
 const opened = new Resource();
@@ -47,6 +50,36 @@ export function incidentList(parameters, eventRows) {
     });
     return itemList("Incidents", rows);
   });
+}
+
+/** For the overview: the last failures of a day, each with its cause. Nothing if there were none. */
+export function recentIncidents() {
+  const isRecent = (it) => it.kind === "failure" && (it.ended_ms ?? Infinity) > Date.now() - DAY_MS;
+  const recent = (incidents().data?.incidents ?? []).filter(isRecent).slice(-MAX_RECENT).reverse();
+  const row = (incident) => {
+    const tone = toneOf(incident);
+    const worst = Object.entries(offenders(incident)).filter(([kind, names]) => names && kind !== "Commands");
+    return h(
+      "a.item.event",
+      { key: incident.id, class: tone, href: link("events", { incident: incident.id }) },
+      h("time", { title: format.date(incident.began_ms) }, format.time(incident.began_ms)),
+      icon(tone),
+      h("div.row", {}, h("b", {}, incident.title), stateBadge(incident)),
+      h(
+        "span",
+        {},
+        incident.symptom ? incident.impact : incident.cause,
+        worst.map(([kind, names]) => [` ${kind}: `, h("bdi", {}, names), "."]),
+      ),
+    );
+  };
+  return recent.length > 0 && card("Recent incidents", null, h("div.recent", {}, recent.map(row)));
+}
+
+/** The names of the commands, keys and clients that were most involved. */
+function offenders({ worst }) {
+  const names = (all) => all?.map((it) => it.name).join(", ");
+  return { Commands: names(worst?.commands)?.toUpperCase(), Keys: names(worst?.keys), Clients: names(worst?.clients) };
 }
 
 function toneOf({ kind, state, data }) {
@@ -92,6 +125,7 @@ function expansion(incident, { data, error }, eventRows) {
       Cause: incident.cause,
       Impact: incident.impact,
       Repair: incident.repair,
+      ...offenders(incident),
       Data: incident.data_text,
       Ended: incident.ended_ms && `${format.time(incident.ended_ms)}, ${format.date(incident.ended_ms)}`,
       Seen: observed.length > 0 && observed.map((node) => h("p", {}, `${node.name}: ${node.evidence}`)),

@@ -1,4 +1,4 @@
-// The overview: health, key figures, charts and the nodes.
+// The overview: health, key figures, recent incidents, charts and the nodes.
 
 import { h } from "../lib/dom.js";
 import * as format from "../lib/format.js";
@@ -11,6 +11,7 @@ import { assess, moveProgress, problemList } from "../parts/health.js";
 import { icon } from "../parts/icons.js";
 import { periodBar } from "../parts/period.js";
 import { card, meter, nodeLabel, notice, stateBadge, table, tileRow } from "../parts/widgets.js";
+import { recentIncidents } from "./incidents.js";
 
 export function overview() {
   const history = followHistory();
@@ -19,6 +20,7 @@ export function overview() {
     summary(mesh.data),
     isRefused && notice("warn", `Traffic figures are not available: ${activity.error.message}`),
     tiles(activity.data),
+    recentIncidents(),
     periodBar(history),
     charts(history.data),
     card("Nodes", null, nodeTable(), formerNodes(history.data)),

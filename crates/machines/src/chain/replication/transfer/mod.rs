@@ -348,7 +348,7 @@ impl Replication {
         if !self.whole {
             let mut last = previous;
             for (stamp, target, write) in writes.entries_after(previous, self.id) {
-                apply_changes(dataset.keyspace_mut(target.range), write, ctx);
+                apply_changes(target.range, dataset.keyspace_mut(target.range), write, ctx);
                 ctx.shared.indexes.note_write(target.range, write);
                 write.changes().for_each(|change| self.archive_change(target.range, change, ctx));
                 self.note_entry(std::mem::replace(&mut last, stamp), stamp, target, ctx);

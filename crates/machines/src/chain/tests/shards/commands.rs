@@ -264,6 +264,7 @@ fn one_renewal_keeps_the_locks_of_an_attempt_in_all_ranges_of_the_shard() {
     let timeout_ms = mesh.dictionary.settings.timing.failure_timeout.as_millis() as u64;
     for _ in 0..12 {
         mesh.advance(timeout_ms / 2);
+        mesh.lease_all();
         assert_eq!(send(&mut mesh, first.0, ParticipantRequest::Renew(id)), ParticipantReply::Done);
     }
     assert_eq!(send(&mut mesh, second.0, ParticipantRequest::Validate(id, second.1)), ParticipantReply::Done);

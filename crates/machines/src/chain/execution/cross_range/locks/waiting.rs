@@ -7,6 +7,7 @@
 use keyval_engine::commands::cross_range::ParticipantReply;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::Reply;
+use keyval_messages::node::traces::Phase;
 use keyval_messages::request::NotApplied;
 use keyval_types::Epoch;
 use keyval_wire::codec;
@@ -154,6 +155,12 @@ impl Execution {
             } else if let Some((_, number)) = table.waiters.next_deadline().filter(|(at, _)| *at <= ctx.instant()) {
                 self.time_out_waiter(number, ctx);
             } else if let Some(number) = table.next_unblocked(&self.keyspace, ctx) {
+                ctx.shared.delays.note(
+                    replication.id(),
+                    Phase::Locks,
+                    table.waiters.get(number).since,
+                    ctx.now.instant,
+                );
                 held.extend(self.retry_waiter(replication, siblings, number, ctx));
             } else {
                 break;

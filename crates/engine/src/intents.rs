@@ -2,13 +2,13 @@
 //!
 //! A transaction is acknowledged before its intents are applied, so a reader that ignored them would lose a part of it. A backup's
 //! snapshot has no intents, because a paused head finishes them first (guard T13 in docs/internals/protocol.md). An export waits for the
-//! mesh to resolve them, and the readers of archives resolve them here.
+//! mesh to resolve them, and the readers of archives and of logs resolve them here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyval_engine::commands::ChangeLog;
-use keyval_engine::commands::cross_range::StoredIntent;
-use keyval_engine::keyspace::{Keyspace, Ledger};
+use crate::commands::ChangeLog;
+use crate::commands::cross_range::StoredIntent;
+use crate::keyspace::{Keyspace, Ledger};
 use keyval_types::RangeId;
 
 /// Identifies the cross-range transactions that have unapplied changes (intents) in this keyspace.
@@ -119,7 +119,7 @@ fn apply(intent: StoredIntent<'_>, keyspace: &mut Keyspace) {
 
 #[cfg(test)]
 mod tests {
-    use keyval_engine::commands::cross_range::{Draft, IntentHeader, Participants};
+    use crate::commands::cross_range::{Draft, IntentHeader, Participants};
     use keyval_messages::chain::{Change, Value};
     use keyval_messages::cross_range::{Intent, LockSet};
     use keyval_wire::codec;

@@ -1,0 +1,43 @@
+//! Applies the overrides of node settings, and the reports of nodes and mirrors.
+
+use std::sync::Arc;
+
+use keyval_messages::events::{Event, EventKind};
+use keyval_messages::node::report::Report;
+use keyval_types::FeatureLevel;
+
+use crate::dictionary::Dictionary;
+use crate::operations::Operations;
+
+impl Dictionary {
+    /// The overrides of node settings, and the progress of the followers.
+    #[doc(hidden)]
+    #[inline]
+    pub fn operations(&self) -> &Operations {
+        &self.operations
+    }
+
+    /// None if the setting has this value already.
+    pub(super) fn overridden(&self, key: &str, value: &str) -> Result<Option<Operations>, String> {
+        self.require_feature_level(FeatureLevel::OPERATIONS).map_err(|why| format!("changing {key} {why}"))?;
+        Ok(Some(self.operations.with_setting(key, value)?).filter(|changed| *changed != *self.operations))
+    }
+
+    pub(super) fn override_setting(&mut self, key: &str, value: &str) -> Result<Vec<Event>, String> {
+        self.operations = Arc::new(self.overridden(key, value)?.ok_or_else(|| format!("{key} is {value} already"))?);
+        Ok(vec![self.event(EventKind::SettingChanged, None, Vec::new(), format!("{key} is {value} now"))])
+    }
+
+    pub(crate) fn is_new_report(&self, report: &Report) -> Result<bool, String> {
+        self.require_feature_level(FeatureLevel::OPERATIONS).map_err(|why| format!("a report {why}"))?;
+        self.operations.is_new(report)
+    }
+
+    pub(super) fn record_report(&mut self, report: &Report) -> Result<Vec<Event>, String> {
+        if !self.is_new_report(report)? {
+            return Err("the report is recorded already".into());
+        }
+        Arc::make_mut(&mut self.operations).record(report, |node| self.roster.contains_key(&node));
+        Ok(Vec::new())
+    }
+}

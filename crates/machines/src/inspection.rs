@@ -1,0 +1,33 @@
+//! What a node reads from a store for its operators: the flushed keys, and the recent delays.
+
+use std::time::Duration;
+
+use keyval_engine::keyspace::Keyspace;
+use keyval_types::{Instant, RangeId};
+
+pub use crate::chain::context::delays::{Delay, MIN_DELAY};
+use crate::store::Store;
+use keyval_messages::flushes::Flush;
+
+/// Keeps flushed keys for `keep` from now on, and in at most `room` bytes. Returns the bytes that
+/// they take. The store frees what it has given up in its next steps.
+pub fn trim_flushed(store: &mut Store, now: Instant, keep: Duration, room: usize) -> usize {
+    let shared = &mut store.shared;
+    shared.flushed.trim(now, keep, room, &mut shared.garbage);
+    shared.flushed.bytes()
+}
+
+/// The flushes that the store remembers.
+pub fn flushes(store: &Store) -> Vec<Flush> {
+    store.shared.flushed.list()
+}
+
+/// The keys that a flush has deleted, if they are still kept.
+pub fn flushed_keys(store: &Store, range: RangeId, id: u64) -> Option<&Keyspace> {
+    store.shared.flushed.keyspace(range, id)
+}
+
+/// What the commands of the store's shards have recently waited for.
+pub fn delays(store: &Store) -> impl Iterator<Item = Delay> {
+    store.shared.delays.recent.iter().copied()
+}

@@ -1,0 +1,45 @@
+//! Answers the requests of a continuous backup for a whole shard, without a range's queue.
+
+use keyval_engine::commands::errors;
+use keyval_messages::client::Reply;
+use keyval_messages::shard_log::LogRequest;
+use keyval_types::Now;
+use keyval_wire::codec;
+
+use super::{Effect, Store};
+use crate::chain::{Context, PendingRequest, ReplyTo};
+
+impl Store {
+    /// Takes a request for a shard that this store heads.
+    #[cold]
+    pub(super) fn on_log_request(&mut self, now: Now, pending: &PendingRequest, effects: &mut Vec<Effect>) {
+        let range = pending.request.range;
+        let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
+        let mut home = self.replicas.range_mut(range).expect("the store heads the range");
+        let reply = match codec::decode(&pending.request.contents()[0]) {
+            Ok(LogRequest::Read(cursors)) => Reply::bulk(codec::encode(&home.replication.read_log(&cursors, &ctx))),
+            Ok(LogRequest::Mark { holds }) => {
+                let (position, held_until) = home.replication.mark_log(holds, &ctx);
+                self.hold_ends.extend(holds.then_some(held_until));
+                Reply::bulk(codec::encode(&position))
+            }
+            Err(_) => errors::syntax(),
+        };
+        home.reply_when_clean(
+            ReplyTo { ticket: pending.ticket, place: pending.place, since: now.instant },
+            reply,
+            &mut ctx,
+        );
+        // Settling the shard also runs the writes that a hold has delayed.
+        self.touched.push(range);
+    }
+
+    /// Lets the writes go on that were held for a cut which nobody has ended.
+    #[inline]
+    pub(super) fn end_holds(&mut self, now: Now) {
+        while self.hold_ends.front().is_some_and(|end| *end <= now.instant) {
+            self.hold_ends.pop_front();
+            self.touch_stalled();
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The format of a segment: a [`Header`] and then [`Record`]s, each in CBOR after its length and checksum.
+
+use bytes::Bytes;
+use keyval_messages::follow::FollowReply;
+use keyval_types::{RangeId, Stamp};
+use keyval_wire::codec;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_64;
+
+use super::MAX_LATENESS_MS;
+use crate::backup::libraries::Libraries;
+use crate::backup::state::StoredState;
+
+/// The first bytes of a segment. The last is the number of the format.
+const MAGIC: &[u8; 8] = b"KVLOG\0\0\x01";
+
+/// The size of the length and the checksum before each record.
+const FRAME_BYTES: usize = 12;
+
+const MAX_SPANS: usize = 1_000;
+
+/// A header with the most ranges and spans is shorter.
+pub const MAX_HEADER_BYTES: usize = 1 << 20;
+
+/// The name of a segment. Names sort by time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Name {
+    /// No cut of the segment is earlier.
+    pub start_ms: u64,
+    pub nonce: u32,
+}
+
+impl Name {
+    pub fn parse(text: &str) -> Option<Self> {
+        let (start, nonce) = text.strip_suffix(".log")?.split_once('-')?;
+        let name = Self { start_ms: start.parse().ok()?, nonce: u32::from_str_radix(nonce, 16).ok()? };
+        (name.to_string() == text).then_some(name)
+    }
+}
+
+impl std::fmt::Display for Name {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:013}-{:08x}.log", self.start_ms, self.nonce)
+    }
+}
+
+/// The times of the first and the last of some complete cuts that have no gap between them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Span {
+    pub from_ms: u64,
+    pub to_ms: u64,
+}
+
+/// The state of the log where a segment begins.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Header {
+    /// The preceding segment, and the length of it that this one continues.
+    pub previous: Option<(Name, u64)>,
+    /// The number of ranges that share the slots.
+    pub sharded: usize,
+    /// The last write that the log has of each range. None while a range is being copied.
+    pub places: Vec<Option<Stamp>>,
+    /// The ranges whose keys this segment leaves out.
+    pub skipped: Vec<RangeId>,
+    /// The spans of all earlier segments, so that a listing need not read those.
+    pub spans: Vec<Span>,
+}
+
+/// The writes that take a range from one stamp to another, as [`keyval_messages::shard_log::LoggedWrites`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RangeWrites {
+    pub range: RangeId,
+    pub from: Stamp,
+    pub to: Stamp,
+    pub writes: Bytes,
+}
+
+/// The variants are numbered in segments, so new ones go last.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Record {
+    Writes(Vec<RangeWrites>),
+    /// A part of a range's copy.
+    Page(RangeId, FollowReply),
+    /// If it is complete, all ranges are as of one instant here, and have every write that was acknowledged before this time.
+    Cut {
+        wall_ms: u64,
+        is_complete: bool,
+    },
+    /// What a backup has besides keys, whenever it has changed.
+    Definitions(Libraries, StoredState),
+}
+
+impl Header {
+    /// Makes this the state after a record.
+    pub fn advance(&mut self, record: &Record) {
+        match record {
+            Record::Writes(all) => all.iter().for_each(|it| self.set_place(it.range, Some(it.to))),
+            Record::Page(range, page) => {
+                self.set_place(*range, page.place.after.is_none().then_some(page.place.applied))
+            }
+            Record::Cut { wall_ms, is_complete: true } => match self.spans.last_mut() {
+                Some(span) if *wall_ms <= span.to_ms + MAX_LATENESS_MS => span.to_ms = span.to_ms.max(*wall_ms),
+                _ => {
+                    self.spans.drain(..self.spans.len().saturating_sub(MAX_SPANS - 1));
+                    self.spans.push(Span { from_ms: *wall_ms, to_ms: *wall_ms });
+                }
+            },
+            Record::Cut { .. } | Record::Definitions(..) => {}
+        }
+    }
+
+    pub fn set_place(&mut self, range: RangeId, place: Option<Stamp>) {
+        let index = usize::from(range.0);
+        self.places.resize(self.places.len().max(index + 1), None);
+        self.places[index] = place;
+    }
+
+    /// The first bytes of a segment.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = MAGIC.to_vec();
+        append(&mut bytes, MAGIC.len() as u64, self);
+        bytes
+    }
+}
+
+/// Adds a record that will be at this offset of its segment.
+pub fn append(buffer: &mut Vec<u8>, offset: u64, record: &impl Serialize) {
+    let payload = codec::encode(record);
+    buffer.extend_from_slice(&u32::try_from(payload.len()).expect("a reply is far shorter").to_le_bytes());
+    buffer.extend_from_slice(&XxHash3_64::oneshot_with_seed(offset, &payload).to_le_bytes());
+    buffer.extend_from_slice(&payload);
+}
+
+/// Reads the records of a segment.
+pub struct Reader<'a> {
+    bytes: &'a [u8],
+    offset: usize,
+}
+
+impl<'a> Reader<'a> {
+    /// None if the segment ends within its header, because its writer died.
+    pub fn open(bytes: &'a [u8]) -> Result<Option<(Header, Self)>, String> {
+        if bytes.len() < MAGIC.len() || bytes.iter().all(|byte| *byte == 0) {
+            return Ok(None);
+        }
+        if !bytes.starts_with(MAGIC) {
+            return Err("it is no segment of a log, or needs a newer keyval".into());
+        }
+        let mut reader = Self { bytes, offset: MAGIC.len() };
+        Ok(reader.read()?.map(|header| (header, reader)))
+    }
+
+    /// The length of what has been read.
+    pub fn offset(&self) -> u64 {
+        self.offset as u64
+    }
+
+    /// None at the end, or at a record that was not written whole.
+    pub fn next_record(&mut self) -> Result<Option<Record>, String> {
+        self.read()
+    }
+
+    fn read<T: DeserializeOwned>(&mut self) -> Result<Option<T>, String> {
+        let rest = &self.bytes[self.offset..];
+        let Some((length, after)) = rest.split_first_chunk::<4>() else { return Ok(None) };
+        let Some((checksum, after)) = after.split_first_chunk::<8>() else { return Ok(None) };
+        let Some((payload, later)) = after.split_at_checked(u32::from_le_bytes(*length) as usize) else {
+            return Ok(None);
+        };
+        if XxHash3_64::oneshot_with_seed(self.offset(), payload) != u64::from_le_bytes(*checksum) {
+            // After a crash, a file may end with zeros where the last writes should be.
+            let is_torn = rest.ends_with(&[0]) && later.iter().all(|byte| *byte == 0);
+            return if is_torn { Ok(None) } else { Err(format!("at byte {}: checksum mismatch", self.offset)) };
+        }
+        let record = codec::decode(payload).map_err(|error| format!("at byte {}: {error}", self.offset))?;
+        self.offset += FRAME_BYTES + payload.len();
+        Ok(Some(record))
+    }
+}

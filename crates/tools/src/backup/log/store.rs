@@ -1,0 +1,214 @@
+//! The segments of one mesh's log, in a directory or an object store, and the thread that writes them.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::thread::{self, JoinHandle};
+
+use bytes::Bytes;
+use keyval_types::MeshId;
+
+use super::segment::{Header, MAX_HEADER_BYTES, Name, Reader};
+use crate::backup::cancellation::Cancellation;
+use crate::backup::catalog::subfolders;
+use crate::backup::folder::{self, FolderError, space};
+use crate::backup::objects::Objects;
+use crate::backup::{Failure, Target};
+
+/// The name of a log is this, and the id of its mesh.
+pub const LOG_PREFIX: &str = "keyval-log-";
+
+/// How many chunks may wait for the writing thread. The follower waits beyond that, and may then have to copy ranges again.
+const MAX_WAITING_CHUNKS: usize = 16;
+
+/// Retention keeps the segments from this long before a backup, because two nodes' clocks may have dated them.
+const RETENTION_MARGIN_MS: u64 = 10_000;
+
+pub struct Store {
+    location: Target,
+    backend: Backend,
+}
+
+enum Backend {
+    Folder(PathBuf),
+    Objects(Box<Objects>),
+}
+
+/// The next bytes of a segment.
+pub struct Chunk {
+    pub name: Name,
+    pub offset: u64,
+    pub bytes: Vec<u8>,
+    pub is_last: bool,
+    /// The time of the last complete cut so far.
+    pub as_of_ms: u64,
+}
+
+impl Store {
+    /// The meshes that have a log under a target.
+    pub fn meshes(target: &Target) -> Result<Vec<MeshId>, Failure> {
+        let names = match target {
+            Target::Folder(folder) => subfolders(folder)?.into_iter().map(|(name, _)| name).collect(),
+            Target::Objects(place) => Objects::new(place)?.folder_names()?,
+        };
+        let mesh = |name: &String| u128::from_str_radix(name.strip_prefix(LOG_PREFIX)?, 16).ok().map(MeshId);
+        Ok(names.iter().filter_map(mesh).collect())
+    }
+
+    pub fn open(target: &Target, mesh: MeshId, cancellation: &Cancellation) -> Result<Self, Failure> {
+        let location = target.child(&format!("{LOG_PREFIX}{mesh}"));
+        let backend = match &location {
+            Target::Folder(folder) => Backend::Folder(folder.clone()),
+            Target::Objects(place) => Backend::Objects(Box::new(Objects::for_job(place, cancellation)?)),
+        };
+        Ok(Self { location, backend })
+    }
+
+    /// Whether a segment is stored only once it has ended.
+    pub fn takes_whole_segments(&self) -> bool {
+        matches!(self.backend, Backend::Objects(_))
+    }
+
+    /// The segments, the oldest first.
+    pub fn names(&self) -> Result<Vec<Name>, Failure> {
+        let files: Vec<String> = match &self.backend {
+            Backend::Folder(folder) if !folder.exists() => Vec::new(),
+            Backend::Folder(folder) => {
+                let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
+                let names = fs::read_dir(folder).and_then(|entries| entries.map(name).collect());
+                names.map_err(|error| FolderError::Io { path: folder.clone(), error })?
+            }
+            Backend::Objects(objects) => objects.file_names()?,
+        };
+        let mut names: Vec<Name> = files.iter().filter_map(|file| Name::parse(file)).collect();
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    /// The first `limit` bytes of a segment. None if it does not exist.
+    pub fn read(&self, name: Name, limit: Option<u64>) -> Result<Option<Bytes>, Failure> {
+        let path = match &self.backend {
+            Backend::Folder(folder) => folder.join(name.to_string()),
+            Backend::Objects(objects) => return objects.read_file(&name.to_string(), limit),
+        };
+        let mut bytes = Vec::new();
+        match File::open(&path).and_then(|file| file.take(limit.unwrap_or(u64::MAX)).read_to_end(&mut bytes)) {
+            Ok(_) => Ok(Some(bytes.into())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(FolderError::Io { path, error }.into()),
+        }
+    }
+
+    pub fn header(&self, name: Name) -> Result<Option<Header>, Failure> {
+        let bytes = self.read(name, Some(MAX_HEADER_BYTES as u64))?.unwrap_or_default();
+        Ok(Reader::open(&bytes).map_err(|what| self.damaged(name, &what))?.map(|(header, _)| header))
+    }
+
+    /// The state at the end of the newest segment that has a header, as the header of its successor.
+    pub fn tip(&self) -> Result<Option<Header>, Failure> {
+        for name in self.names()?.into_iter().rev() {
+            let bytes = self.read(name, None)?.unwrap_or_default();
+            let Ok(Some((mut state, mut reader))) = Reader::open(&bytes) else { continue };
+            // The log goes on from before any damage.
+            while let Ok(Some(record)) = reader.next_record() {
+                state.advance(&record);
+            }
+            if let Backend::Folder(folder) = &self.backend {
+                // Its writer may have died before it synced, and the successor relies on these bytes.
+                let _ = File::open(folder.join(name.to_string())).and_then(|file| file.sync_data());
+            }
+            return Ok(Some(Header { previous: Some((name, reader.offset())), ..state }));
+        }
+        Ok(None)
+    }
+
+    pub fn damaged(&self, name: Name, what: &str) -> Failure {
+        Failure::Input(format!("BackupDamaged: {}: {what}", self.location.child(&name.to_string())))
+    }
+
+    /// Deletes the segments that no replay from the backup of this time needs.
+    pub fn prune(&self, base_ms: u64) -> Result<(), Failure> {
+        let names = self.names()?;
+        let earlier = names.partition_point(|name| name.start_ms + RETENTION_MARGIN_MS <= base_ms);
+        for name in &names[..earlier.saturating_sub(1)] {
+            match &self.backend {
+                Backend::Folder(folder) => {
+                    let path = folder.join(name.to_string());
+                    fs::remove_file(&path).map_err(|error| FolderError::Io { path, error })?;
+                }
+                Backend::Objects(objects) => objects.discard("", &name.to_string())?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores chunks on another thread, so that a slow disk or upload does not make the follower miss writes.
+    pub fn into_writer(self, as_of_ms: Arc<AtomicU64>) -> Result<Writer, Failure> {
+        let (chunks, waiting) = mpsc::sync_channel(MAX_WAITING_CHUNKS);
+        let thread =
+            thread::Builder::new().name("backup-store".into()).spawn(move || self.write_all(&waiting, &as_of_ms));
+        let thread = thread.map_err(|error| Failure::Input(format!("cannot start a thread: {error}")))?;
+        Ok(Writer { chunks: Some(chunks), thread: Some(thread) })
+    }
+
+    fn write_all(&self, chunks: &Receiver<Chunk>, as_of_ms: &AtomicU64) -> Result<(), Failure> {
+        let mut segment = Vec::new();
+        for chunk in chunks {
+            match &self.backend {
+                Backend::Folder(folder) => {
+                    let path = folder.join(chunk.name.to_string());
+                    append_to_file(&path, &chunk).map_err(|error| FolderError::Io { path, error })?;
+                }
+                Backend::Objects(objects) => {
+                    segment.extend_from_slice(&chunk.bytes);
+                    if !chunk.is_last {
+                        continue;
+                    }
+                    objects.write_file(&chunk.name.to_string(), std::mem::take(&mut segment).into())?;
+                }
+            }
+            as_of_ms.fetch_max(chunk.as_of_ms, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}
+
+fn append_to_file(path: &std::path::Path, chunk: &Chunk) -> io::Result<()> {
+    let parent = path.parent().expect("a segment is in a folder");
+    let is_new = chunk.offset == 0;
+    if is_new {
+        DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+    }
+    let file = folder::private().create(is_new).open(path)?;
+    space::check(&file, chunk.bytes.len() as u64)?;
+    file.write_all_at(&chunk.bytes, chunk.offset)?;
+    file.sync_data()?;
+    if is_new { File::open(parent)?.sync_all() } else { Ok(()) }
+}
+
+/// The follower's end of the writing thread. Dropping it waits until the chunks are stored.
+pub struct Writer {
+    chunks: Option<SyncSender<Chunk>>,
+    thread: Option<JoinHandle<Result<(), Failure>>>,
+}
+
+impl Writer {
+    /// Fails if an earlier chunk could not be stored.
+    pub fn send(&mut self, chunk: Chunk) -> Result<(), Failure> {
+        if self.chunks.as_ref().is_some_and(|chunks| chunks.send(chunk).is_ok()) {
+            return Ok(());
+        }
+        Err(self.thread.take().and_then(|thread| thread.join().ok()?.err()).unwrap_or(Failure::Cancelled))
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.chunks = None;
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}

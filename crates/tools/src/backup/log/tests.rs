@@ -1,0 +1,176 @@
+//! Replays of logs that are written by hand.
+
+use std::fs;
+use std::path::Path;
+
+use keyval_messages::chain::{Change, Value};
+use keyval_messages::changes::put_change;
+use keyval_messages::follow::{FollowPosition, FollowReply};
+use keyval_messages::shard_log::LoggedWrites;
+use keyval_types::{Epoch, Sequence, Stamp};
+
+use super::segment::{self, Header, Name, RangeWrites, Record};
+use super::*;
+use crate::backup::catalog;
+use crate::backup::folder::Data;
+use crate::backup::libraries::Libraries;
+
+const MESH: MeshId = MeshId(7);
+const RANGE: RangeId = RangeId(0);
+
+fn stamp(sequence: u64) -> Stamp {
+    Stamp { epoch: Epoch(1), sequence: Sequence(sequence) }
+}
+
+/// The write with this number creates the key of that name, and deletes the one before.
+fn changes(sequence: u64) -> [Change; 2] {
+    let value = Value { data: "v".into(), expires_ms: None };
+    [Change::Put(sequence.to_string().into(), value), Change::Delete((sequence - 1).to_string().into())]
+}
+
+fn copy(sequence: u64) -> FollowReply {
+    let place = FollowPosition { applied: stamp(sequence), after: None, in_elements: false };
+    FollowReply { anew: true, changes: changes(sequence).into(), place, behind: 0 }
+}
+
+fn writes(from: u64, to: u64) -> Record {
+    let mut bytes = Vec::new();
+    for sequence in from + 1..=to {
+        let start = LoggedWrites::begin(&mut bytes, Sequence(sequence));
+        changes(sequence).iter().for_each(|change| put_change(&mut bytes, change.into()));
+        LoggedWrites::end(&mut bytes, start);
+    }
+    Record::Writes(vec![RangeWrites { range: RANGE, from: stamp(from), to: stamp(to), writes: bytes.into() }])
+}
+
+fn cut(second: u64) -> Record {
+    Record::Cut { wall_ms: second * 1000, is_complete: true }
+}
+
+struct Log {
+    folder: tempfile::TempDir,
+    state: Header,
+}
+
+impl Log {
+    /// Three segments, with a gap before the third.
+    fn new() -> Self {
+        let mut log = Self { folder: tempfile::tempdir().unwrap(), state: Header { sharded: 1, ..Header::default() } };
+        fs::create_dir(log.folder.path().join(format!("keyval-log-{MESH}"))).unwrap();
+        log.add(100, &[Record::Page(RANGE, copy(1)), cut(101), writes(1, 3), cut(102)]);
+        log.add(103, &[writes(3, 6), cut(104), writes(6, 7), cut(105)]);
+        log.add(200, &[Record::Page(RANGE, copy(20)), cut(201), writes(20, 21), cut(202)]);
+        log
+    }
+
+    fn path(&self, second: u64) -> std::path::PathBuf {
+        self.folder.path().join(format!("keyval-log-{MESH}/{}", Name { start_ms: second * 1000, nonce: 0 }))
+    }
+
+    fn add(&mut self, second: u64, records: &[Record]) {
+        let mut bytes = self.state.encode();
+        for record in records {
+            let offset = bytes.len() as u64;
+            segment::append(&mut bytes, offset, record);
+            self.state.advance(record);
+        }
+        self.state.previous = Some((Name { start_ms: second * 1000, nonce: 0 }, bytes.len() as u64));
+        fs::write(self.path(second), bytes).unwrap();
+    }
+
+    fn back_up(&self, sequence: u64, cut_ms: u64) {
+        let folder = self.folder.path().join(format!("backup-{cut_ms}"));
+        let mut data = Data::begin(&folder, MESH, 1).unwrap();
+        data.add(RANGE, &copy(sequence)).unwrap();
+        data.finish(&folder, cut_ms, Libraries::default(), None).unwrap();
+    }
+
+    fn keys_at(&self, second: Option<u64>) -> Result<String, String> {
+        keys_at(self.folder.path(), second)
+    }
+
+    fn inspect(&self) -> (Vec<(u64, u64)>, Result<u64, String>) {
+        let target = Target::Folder(self.folder.path().into());
+        let backups = catalog::list(&target).unwrap();
+        let store = Store::open(&target, MESH, &Cancellation::default()).unwrap();
+        let spans = restorable_spans(&store, MESH, &backups).unwrap();
+        let verdict = verify(&store, MESH, &backups).map_err(|failure| failure.to_string());
+        (spans.iter().map(|span| (span.from_ms, span.to_ms)).collect(), verdict)
+    }
+}
+
+fn keys_at(folder: &Path, second: Option<u64>) -> Result<String, String> {
+    let target = Target::Folder(folder.into());
+    let replay = Replay::open(&target, MESH, &catalog::list(&target).unwrap(), second.map(|it| it * 1000), false);
+    let keyspace = replay.map_err(|failure| failure.to_string())?.read(RANGE).unwrap();
+    Ok(keyspace.keys().map(|entry| String::from_utf8_lossy(entry.key()).into_owned()).collect())
+}
+
+#[test]
+fn a_time_gets_the_next_cut_and_a_gap_is_refused() {
+    let log = Log::new();
+    for (second, keys) in [(Some(101), "1"), (Some(103), "6"), (Some(105), "7"), (Some(201), "20"), (None, "21")] {
+        assert_eq!(log.keys_at(second).as_deref(), Ok(keys));
+    }
+    let refusal = log.keys_at(Some(150)).unwrap_err();
+    assert!(refusal.contains("earlier time is 1970-01-01T00:01:45Z") && refusal.contains("later time"), "{refusal}");
+    assert_eq!(log.inspect(), (vec![(101_000, 105_000), (201_000, 202_000)], Ok(1)));
+}
+
+#[test]
+fn a_backup_from_within_a_record_replaces_the_segments_before_it() {
+    let log = Log::new();
+    fs::remove_file(log.path(100)).unwrap();
+    assert!(log.keys_at(Some(105)).unwrap_err().contains("lacks writes"));
+    log.back_up(5, 103_500);
+    assert_eq!(log.keys_at(Some(105)).as_deref(), Ok("7"));
+    assert_eq!(log.inspect(), (vec![(103_500, 105_000), (201_000, 202_000)], Ok(1)));
+}
+
+#[test]
+fn a_backup_that_a_wrong_clock_has_dated_too_early_is_passed_over() {
+    let log = Log::new();
+    log.back_up(7, 103_500);
+    assert_eq!(log.keys_at(Some(104)).as_deref(), Ok("6"));
+}
+
+#[test]
+fn retention_keeps_the_segment_in_which_the_oldest_backup_was_taken() {
+    let log = Log::new();
+    let store = Store::open(&Target::Folder(log.folder.path().into()), MESH, &Cancellation::default()).unwrap();
+    store.prune(205_000).unwrap();
+    assert_eq!([100, 103, 200].map(|second| log.path(second).exists()), [false, true, true]);
+}
+
+#[test]
+fn verification_finds_a_missing_segment_and_any_changed_byte_of_an_earlier_one() {
+    let log = Log::new();
+    let intact = fs::read(log.path(103)).unwrap();
+    for index in 0..intact.len() {
+        let mut damaged = intact.clone();
+        damaged[index] ^= 0x10;
+        fs::write(log.path(103), damaged).unwrap();
+        assert!(log.inspect().1.is_err(), "byte {index}");
+    }
+    fs::remove_file(log.path(103)).unwrap();
+    assert!(log.inspect().1.unwrap_err().contains("is missing"));
+}
+
+#[test]
+fn a_torn_end_loses_only_the_last_cut() {
+    let log = Log::new();
+    let bytes = fs::read(log.path(200)).unwrap();
+    fs::write(log.path(200), &bytes[..bytes.len() - 3]).unwrap();
+    assert_eq!((log.keys_at(None).as_deref(), log.inspect().1), (Ok("20"), Ok(1)));
+}
+
+#[test]
+fn the_fixture_of_format_1_opens() {
+    if let Some(to) = std::env::var_os("FIXTURE_OUT") {
+        let log = Log::new();
+        std::process::Command::new("cp").arg("-r").arg(log.folder.path()).arg(to).status().unwrap();
+    }
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/backup-log-1");
+    assert_eq!(keys_at(&fixture, Some(105)).as_deref(), Ok("7"));
+    assert_eq!(keys_at(&fixture, None).as_deref(), Ok("21"));
+}

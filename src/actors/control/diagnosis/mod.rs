@@ -1,0 +1,25 @@
+//! The tasks that tell an operator what went wrong: `detection` makes incidents of what clients suffer, `slow_commands`
+//! finds out where their time went with the help of each head's `phases`, and `webhook` posts the incidents.
+
+mod detection;
+mod phases;
+mod slow_commands;
+mod webhook;
+
+use std::sync::Arc;
+
+use crate::actors::state::node::Node;
+
+/// Starts the tasks on the current thread, once the node belongs to a mesh.
+pub fn start(node: &Arc<Node>) {
+    // The tasks use the node's files and an HTTP client, which a simulated node has not.
+    if !node.environment.has_files() {
+        return;
+    }
+    actix_rt::spawn(detection::run(node.clone()));
+    actix_rt::spawn(phases::serve(node.clone()));
+    actix_rt::spawn(slow_commands::run(node.clone()));
+    if node.settings.alerts_webhook.is_set() {
+        actix_rt::spawn(webhook::run(node.clone()));
+    }
+}

@@ -1,0 +1,110 @@
+//! The keys that flushes have deleted, as far as this node keeps them: their limits, and `MESH FLUSHED`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_engine::commands::errors;
+use keyval_engine::keyspace::RecordKey;
+use keyval_machines::inspection::{flushed_keys, flushes, trim_flushed};
+use keyval_messages::client::Reply;
+use keyval_messages::flushes::KeptFlush;
+use keyval_messages::follow::{FollowPosition, FollowReply};
+use keyval_types::{RangeId, Stamp};
+use keyval_wire::codec;
+
+use crate::actors::state::info::SYSTEM_BYTES;
+use crate::actors::state::node::Node;
+use crate::actors::store::worker::Worker;
+
+const PAGE_BYTES: usize = 256 << 10;
+
+impl Worker {
+    /// Gives up the flushed keys that are too old, or whose memory other keys need. Called at each health check.
+    pub fn trim_flushed(&self) {
+        let node = &self.node;
+        let configured = node.published().and_then(|published| published.dictionary.config.max_memory);
+        let limit = match configured.unwrap_or(node.settings.memory.max as u64) {
+            0 if *SYSTEM_BYTES == 0 => u64::MAX,
+            0 => *SYSTEM_BYTES / 2,
+            // The flush of a full node must fit too.
+            limit => limit.saturating_add(limit / 16),
+        };
+        let own = node.stats[self.number].flushed_bytes.load(Ordering::Relaxed);
+        let used = node.sum(|stats| &stats.held) + node.sum(|stats| &stats.flushed_bytes) - own;
+        self.limit_flushed(node.settings.keep_flushed(), limit.saturating_sub(used));
+    }
+
+    fn limit_flushed(&self, keep: Duration, room: u64) {
+        let room = usize::try_from(room).unwrap_or(usize::MAX);
+        let mut store = self.store();
+        let earlier_deadline = keyval_machines::Machine::deadline(&*store);
+        let bytes = trim_flushed(&mut store, self.node.now().instant, keep, room);
+        self.node.stats[self.number].flushed_bytes.store(bytes as u64, Ordering::Relaxed);
+        if keyval_machines::Machine::deadline(&*store) != earlier_deadline {
+            self.settle_soon();
+        }
+    }
+
+    fn list_flushes(&self) -> Vec<KeptFlush> {
+        flushes(&self.store()).into_iter().map(|flush| KeptFlush { worker: self.number, flush }).collect()
+    }
+
+    fn read_flushed(&self, range: RangeId, id: u64, after: Option<&RecordKey>) -> Option<FollowReply> {
+        let records = flushed_keys(&self.store(), range, id)?.records(after, PAGE_BYTES);
+        let last = records.last_key().filter(|_| !records.is_last);
+        let in_elements = last.as_ref().is_some_and(|last| last.is_element);
+        let place = FollowPosition { applied: Stamp::default(), after: last.map(|last| last.key), in_elements };
+        Some(FollowReply { anew: after.is_none(), changes: records.changes, place, behind: 0 })
+    }
+}
+
+/// Runs `MESH FLUSHED` with the arguments after its name.
+pub async fn run(node: Arc<Node>, arguments: Vec<Bytes>) -> Reply {
+    match (&arguments[0].to_ascii_uppercase()[..], &arguments[1..]) {
+        (b"LIST", []) => Reply::text(serde_json::to_string(&list(&node).await).expect("plain data has an encoding")),
+        (b"ERASE", []) => {
+            let kept =
+                list(&node).await.into_iter().filter(|it| it.flush.is_kept).map(|it| it.flush.keys).sum::<usize>();
+            for worker in 0..node.workers {
+                let erase = |worker: &Worker| {
+                    worker.limit_flushed(Duration::ZERO, 0);
+                    worker.trim_flushed();
+                };
+                Worker::visit(&node, worker, erase).await;
+            }
+            Reply::Integer(kept as i64)
+        }
+        (b"READ", [worker, range, id, position @ ..]) => {
+            let after = match position {
+                [] => None,
+                [kind, key] => Some(RecordKey { key: key.clone(), is_element: kind.eq_ignore_ascii_case(b"element") }),
+                _ => return errors::syntax(),
+            };
+            let worker = number(worker).filter(|worker| *worker < node.workers);
+            let (Some(worker), Some(range), Some(id)) = (worker, number(range), number(id)) else {
+                return errors::not_an_integer();
+            };
+            let page =
+                Worker::visit(&node, worker, move |it| it.read_flushed(RangeId(range), id, after.as_ref())).await;
+            match page.flatten() {
+                Some(page) => Reply::bulk(codec::encode(&page)),
+                None => Reply::error("ERR this node does not keep these keys any more"),
+            }
+        }
+        _ => errors::syntax(),
+    }
+}
+
+async fn list(node: &Arc<Node>) -> Vec<KeptFlush> {
+    let mut all = Vec::new();
+    for worker in 0..node.workers {
+        all.extend(Worker::visit(node, worker, Worker::list_flushes).await.unwrap_or_default());
+    }
+    all
+}
+
+fn number<T: std::str::FromStr>(argument: &[u8]) -> Option<T> {
+    std::str::from_utf8(argument).ok()?.parse().ok()
+}

@@ -1,0 +1,132 @@
+//! Runs the continuous backup on the node that takes the scheduled ones, and reports its progress to the commander.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use actix::Addr;
+use actix_rt::time::{sleep, timeout};
+use keyval_control::operations::REPORT_INTERVAL_MS;
+use keyval_messages::node::MeshOrder;
+use keyval_messages::node::report::{Follower, FollowerProgress, Report};
+use keyval_settings::{BackupSettings, Skipped};
+use keyval_types::{FeatureLevel, RangeId};
+use tokio::sync::watch::Receiver;
+
+use super::shutdown::order;
+use crate::actors::client::gateway::{self, Gateway};
+use crate::actors::state::node::Node;
+use crate::backup_job::log::{self, Request};
+
+/// The pause after a failure. It doubles while they follow each other.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(30);
+
+const REPORT_INTERVAL: Duration = Duration::from_millis(REPORT_INTERVAL_MS);
+
+/// The first report follows sooner, so that an operator sees the backup start.
+const FIRST_REPORT_DELAY: Duration = Duration::from_secs(3);
+
+/// `wanted` has the settings while this node is the one that takes backups.
+pub async fn run(node: Arc<Node>, gateways: Vec<Addr<Gateway>>, mut wanted: Receiver<Option<BackupSettings>>) {
+    let as_of_ms = Arc::new(AtomicU64::new(0));
+    let mut pause = RETRY_PAUSE;
+    loop {
+        if wanted.has_changed().is_err() {
+            return;
+        }
+        let settings = wanted.borrow_and_update().clone();
+        let Some(request) = settings.as_ref().and_then(|settings| request(&node, &gateways, settings, &as_of_ms))
+        else {
+            let is_turned_off = settings.is_some_and(|settings| !settings.continuous);
+            if is_turned_off && node.published().is_some_and(|it| it.dictionary.operations().has_backup_log()) {
+                report(&node, None).await;
+            }
+            // The feature level may rise without a change of the settings.
+            if matches!(timeout(REPORT_INTERVAL, wanted.changed()).await, Ok(Err(_))) {
+                return;
+            }
+            continue;
+        };
+        let skip = settings.map(|settings| settings.skip);
+        let stored_before = as_of_ms.load(Ordering::Relaxed);
+        let (cancellation, mut ending) = log::start(request);
+        let is_unwanted = |now: &Option<BackupSettings>| {
+            !now.as_ref().is_some_and(|it| it.continuous && Some(&it.skip) == skip.as_ref())
+        };
+        let failure = tokio::select! {
+            ending = &mut ending => ending.ok(),
+            () = report_regularly(&node, &as_of_ms) => None,
+            () = async { drop(wanted.wait_for(is_unwanted).await) } => {
+                cancellation.cancel();
+                // There is at most one thread, so a target that hangs does not make them pile up.
+                let _ = ending.await;
+                continue;
+            }
+        };
+        tracing::warn!(
+            "the continuous backup has failed: {}",
+            failure.as_ref().map_or("it cannot start", |it| &it.why)
+        );
+        if failure.is_some_and(|failure| failure.has_panicked) {
+            return;
+        }
+        let stored = as_of_ms.load(Ordering::Relaxed);
+        pause = if stored == stored_before { MAX_RETRY_PAUSE.min(2 * pause) } else { RETRY_PAUSE };
+        if node.published().is_some_and(|it| !it.dictionary.operations().has_backup_log()) {
+            // Only a backup that has reported once can be seen to have stopped.
+            report(&node, Some(stored)).await;
+        }
+        sleep(pause).await; // deliberate delay: before a retry
+    }
+}
+
+fn request(
+    node: &Arc<Node>,
+    gateways: &[Addr<Gateway>],
+    settings: &BackupSettings,
+    as_of_ms: &Arc<AtomicU64>,
+) -> Option<Request> {
+    let published = node.published().filter(|it| it.dictionary.feature_level() >= FeatureLevel::OPERATIONS)?;
+    let target: PathBuf = settings.target.clone().filter(|_| settings.continuous && !node.is_closing())?;
+    let (connecting, gateways) = (node.clone(), gateways.to_vec());
+    let (skipping, skip) = (node.clone(), settings.skip.clone());
+    Some(Request {
+        target,
+        mesh: published.dictionary.mesh,
+        connect: Arc::new(move || gateway::connect_internal(&connecting, &gateways)),
+        skipped: Arc::new(move || skipped_ranges(&skipping, &skip)),
+        as_of_ms: as_of_ms.clone(),
+    })
+}
+
+fn skipped_ranges(node: &Node, skip: &Skipped) -> Vec<RangeId> {
+    let Some(published) = node.published().filter(|_| *skip != Skipped::default()) else { return Vec::new() };
+    let dictionary = &published.dictionary;
+    let is_skipped = |range: &RangeId| {
+        skip.databases.contains(&dictionary.pinned_database(*range).unwrap_or_default())
+            || dictionary.groups().of_range(*range).is_some_and(|group| skip.groups.contains(&group.name))
+    };
+    dictionary.ranges().map(|(range, _)| range).filter(is_skipped).collect()
+}
+
+async fn report_regularly(node: &Node, as_of_ms: &AtomicU64) {
+    sleep(FIRST_REPORT_DELAY).await; // deliberate delay: until there is progress
+    loop {
+        report(node, Some(as_of_ms.load(Ordering::Relaxed))).await;
+        sleep(REPORT_INTERVAL).await; // polling interval
+    }
+}
+
+/// None says that there is no continuous backup any more.
+async fn report(node: &Node, as_of_ms: Option<u64>) {
+    let now_ms = node.now().wall_ms;
+    // A node that has just taken over has stored nothing yet, but its predecessor has.
+    let followers = node.published().map(|it| it.dictionary.operations().followers(now_ms)).unwrap_or_default();
+    let earlier_ms = followers.iter().find(|follower| follower.mirror.is_none()).map_or(0, |log| log.as_of_ms);
+    let progress =
+        as_of_ms.map(|as_of_ms| FollowerProgress { as_of_ms: as_of_ms.max(earlier_ms), reported_ms: now_ms });
+    let report = Box::new(Report::Progress(Follower::BackupLog, progress));
+    let _ = timeout(REPORT_INTERVAL, order(node, MeshOrder::Report(report))).await;
+}

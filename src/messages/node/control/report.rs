@@ -1,0 +1,90 @@
+//! What nodes and mirrors report to the commander, so that every node can show it.
+
+use keyval_types::NodeId;
+use serde::{Deserialize, Serialize};
+
+/// A report. The variants are numbered in the Raft log, so new ones go last.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Report {
+    /// The start, the progress or the end of a disturbance.
+    Disturbance(Disturbance),
+    /// How far a follower has got. None removes it.
+    Progress(Follower, Option<FollowerProgress>),
+}
+
+/// What follows the mesh's writes without holding them up.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Follower {
+    /// The continuous backup.
+    BackupLog,
+    /// The mirror with this name.
+    Mirror(String),
+}
+
+/// A follower's progress, in Unix milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FollowerProgress {
+    /// The follower has all writes up to this time. Zero until its first copy is complete.
+    pub as_of_ms: u64,
+    /// When it said so.
+    pub reported_ms: u64,
+}
+
+/// How clients suffer although no node has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Symptom {
+    /// Writes are refused for lack of memory.
+    Memory,
+    /// Commands are held by a pause, or the process does not run.
+    Pause,
+    /// Far more commands fail than usual.
+    Errors,
+    /// Commands are slow.
+    Latency,
+}
+
+/// One node's account of a symptom, from its start until now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disturbance {
+    /// The node whose clients are affected.
+    pub node: NodeId,
+    /// Rises with each report of the node, also across restarts.
+    pub number: u64,
+    /// What happens.
+    pub symptom: Symptom,
+    /// When it was first seen, in Unix milliseconds.
+    pub began_ms: u64,
+    /// When it was last seen.
+    pub last_ms: u64,
+    /// Whether it has ended.
+    pub is_over: bool,
+    /// The number of failed or slow commands.
+    pub count: u64,
+    /// The most frequent error code, or the kind of pause.
+    pub detail: String,
+    /// Who was involved.
+    pub worst: Worst,
+}
+
+/// The commands, keys and clients that took the most time or failed most often, the worst first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Worst {
+    /// By the command's name.
+    pub commands: Vec<Offender>,
+    /// By the command's first key.
+    pub keys: Vec<Offender>,
+    /// By the client's name and host.
+    pub clients: Vec<Offender>,
+}
+
+/// A command, key or client, with figures from a sample of the commands.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offender {
+    /// Shortened and escaped.
+    pub name: String,
+    /// The number of sampled commands.
+    pub count: u64,
+    /// Their total duration. Zero for commands that only failed.
+    pub total_us: u64,
+}

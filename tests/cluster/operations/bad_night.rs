@@ -1,0 +1,145 @@
+//! Why it was slow: the incidents without a failure, their webhook, and the traces of slow commands.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use keyval_messages::client::Reply;
+use serde_json::Value;
+
+use super::{PATIENCE, small, start, tool};
+use crate::events::ask_json;
+use crate::mesh::{Mesh, until};
+use crate::programs::process::Program;
+use crate::rdb::connect;
+use crate::rdb::data::run;
+
+/// Runs for the milliseconds in its argument.
+const SLOW_SCRIPT: &str = "local function now() local t = redis.call('TIME') return t[1] * 1000 + t[2] / 1000 end \
+    local start = now() while now() - start < tonumber(ARGV[1]) do for i = 1, 10000 do end end \
+    return redis.call('SET', KEYS[1], 1)";
+
+/// Returns its URL, and the bodies that it has accepted. It refuses the first.
+fn start_webhook() -> (String, Arc<Mutex<Vec<Value>>>) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!("http://{}/hook", listener.local_addr().expect("an address"));
+    let bodies = Arc::new(Mutex::new(Vec::new()));
+    let accepted = bodies.clone();
+    thread::spawn(move || {
+        for (number, mut stream) in listener.incoming().flatten().enumerate() {
+            let mut reader = BufReader::new(&stream);
+            let head: Vec<String> =
+                reader.by_ref().lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
+            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            let body = serde_json::from_reader(reader.take(length.unwrap_or(0))).expect("JSON");
+            accepted.lock().unwrap().extend((number > 0).then_some(body));
+            let _ = write!(stream, "HTTP/1.1 {} \r\ncontent-length: 0\r\n\r\n", if number > 0 { 200 } else { 503 });
+        }
+    });
+    (url, bodies)
+}
+
+fn await_incident(mesh: &Mesh, symptom: &str, involved: &str) -> Value {
+    let mut found = None;
+    until(&format!("an incident of {symptom} names {involved}"), PATIENCE, || {
+        let all = ask_json(mesh, 2, &["MESH", "INCIDENTS"])["incidents"].as_array().cloned().unwrap_or_default();
+        found = all.into_iter().find(|it| it["symptom"] == symptom && it["worst"].to_string().contains(involved));
+        found.is_some()
+    });
+    found.expect("it was found")
+}
+
+#[test]
+fn slow_scripts_full_memory_errors_and_a_pause_are_incidents_on_the_first_page_and_at_the_webhook() {
+    let (url, posted) = start_webhook();
+    let mesh = start(small(3).with("KEYVAL__ALERTS__WEBHOOK", &url).with("KEYVAL__MEMORY__MAX", "32MiB"));
+    let named = |name: &str| {
+        let mut client = connect(&mesh.nodes[0].client);
+        run(&mut client, &format!("CLIENT SETNAME {name}"));
+        client
+    };
+    let mut reports = named("reports");
+    (0..4).for_each(|_| drop(reports.call(&["EVAL", SLOW_SCRIPT, "1", "report:daily", "400"]).expect("it runs")));
+    assert_eq!(await_incident(&mesh, "latency", "report:daily")["worst"]["commands"][0]["name"], "eval");
+
+    let mut buggy = named("buggy");
+    (0..300).for_each(|_| assert!(buggy.call(&["LPUSH", "report:daily", "x"]).is_err()));
+    assert_eq!(await_incident(&mesh, "errors", "buggy")["title"], "A burst of WRONGTYPE errors");
+
+    run(&mut named("maintenance"), "CLIENT PAUSE 5000 WRITE");
+    assert_eq!(await_incident(&mesh, "pause", "maintenance")["title"], "Clients were paused by CLIENT PAUSE");
+
+    let mut importer = named("importer");
+    let value = "x".repeat(500_000);
+    assert!(
+        (0..1_000)
+            .any(|_| importer.call(&["RPUSH", "backlog", &value]).is_err_and(|it| it.to_string().starts_with("OOM")))
+    );
+    let memory = await_incident(&mesh, "memory", "importer");
+    assert_eq!(memory["worst"]["keys"][0]["name"], "backlog");
+
+    run(&mut importer, "DEL backlog\nACL SETUSER viewer on >secret +mesh|incidents\nAUTH viewer secret");
+    let limited = importer.text(&["MESH", "INCIDENTS"]).expect("a reply");
+    assert!(limited.contains("Memory was full") && !limited.contains("backlog"), "{limited}");
+    until("the webhook has the start and the end of each", PATIENCE, || {
+        let posted = posted.lock().unwrap();
+        assert!(posted.iter().all(|body| !body.to_string().contains("report:daily")));
+        let has = |symptom: &str, event: &str| {
+            posted.iter().any(|it| it["incident"]["symptom"] == symptom && it["event"] == event)
+        };
+        ["latency", "errors", "pause", "memory"].iter().all(|symptom| has(symptom, "started") && has(symptom, "ended"))
+    });
+
+    let Some(program) = Program::find("browser/night.js") else { return };
+    run(&mut reports, "MESH GROUP ADD a-group-with-a-long-name PREFIX application:production:queues:notifications:");
+    program.start(&[&format!("http://{}/", mesh.nodes[1].console)], &[], mesh.folder()).finish();
+}
+
+#[test]
+fn a_slow_command_is_traced_on_both_nodes_and_outlasts_quicker_ones_and_a_restart() {
+    let mut mesh = start(small(3).with_fixed_heads());
+    let head = mesh.holders(0, "slow")[0];
+    let entry = mesh.others(head)[0];
+    let at = mesh.nodes[entry].client.clone();
+    connect(&at).call(&["EVAL", SLOW_SCRIPT, "1", "slow", "900"]).expect("it runs");
+    let slowest = || {
+        let logs = tool(&at, &["ctl", "slowlog", "--slowest"]).unwrap_or_default();
+        let entries = logs["nodes"][entry]["report"].as_array().cloned().unwrap_or_default();
+        entries.into_iter().find(|it| it["arguments"][0] == "EVAL").unwrap_or_default()
+    };
+    until("it is traced", PATIENCE, || slowest()["trace"].is_object());
+    let traced = slowest();
+    let longest = &traced["trace"]["phases"][0];
+    assert!(longest["phase"] == "execution" && longest["node"] == mesh.nodes[head].name.as_str(), "{traced}");
+    let log_of = |mesh: &Mesh, node: usize| fs::read_to_string(&mesh.nodes[node].log).expect("a log");
+    let id = traced["trace"]["id"].as_str().expect("an id");
+    until("both nodes log the id", PATIENCE, || log_of(&mesh, head).contains(id) && log_of(&mesh, entry).contains(id));
+
+    run(&mut connect(&at), "CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 4");
+    (0..50).for_each(|_| run(&mut connect(&at), "GET slow"));
+    until("it is saved", PATIENCE, || {
+        fs::read_to_string(mesh.nodes[entry].data_dir.join("slowest.json")).is_ok_and(|it| it.contains(id))
+    });
+    tool(&at, &["ctl", "config", "set", "node_expiry", "77m"]).unwrap();
+    let mentions = |mesh: &Mesh| log_of(mesh, entry).matches("node_expiry is").count();
+    until("the change is logged", PATIENCE, || mentions(&mesh) == 1);
+    mesh.kill(entry);
+    mesh.restart(entry);
+    mesh.until_well(entry, 3, PATIENCE);
+    until("the entry is back", PATIENCE, || slowest() == traced);
+    assert_eq!(mentions(&mesh), 1, "an old event is not logged again");
+}
+
+#[test]
+fn a_node_can_serve_its_socket_alone() {
+    let mut mesh = Mesh::without_nodes(small(1));
+    let socket = mesh.folder().join("keyval.sock");
+    let socket = socket.to_str().expect("text");
+    mesh.add_with(0, &[("KEYVAL__CLIENT__LISTEN", "off"), ("KEYVAL__CLIENT__SOCKET", socket)]);
+    until("the socket serves", PATIENCE, || tool(socket, &["ctl", "status"]).is_ok());
+    assert_eq!(tool(socket, &["ctl", "config", "get", "client.listen"]).unwrap()["client.listen"], "off");
+    assert_eq!(connect(socket).call(&["INCR", "n"]).unwrap(), Reply::Integer(1));
+    assert!(TcpStream::connect(&mesh.nodes[0].client).is_err());
+}

@@ -1,0 +1,112 @@
+//! A mirror that needs nobody beside it.
+
+use std::net::TcpListener;
+use std::time::{Duration, Instant};
+
+use keyval_messages::client::Reply;
+use rustix::process::Signal;
+
+use super::mirror::{follow, mirror};
+use super::{PATIENCE, small, start, tool};
+use crate::events::ask_json;
+use crate::mesh::until;
+use crate::rdb::connect;
+use crate::rdb::contents::{assert_same, contents};
+use crate::rdb::data::{repeat, run, write_every_type};
+use crate::rdb::server::{Program, Server};
+
+fn until_exists(at: &str, key: &str) {
+    let mut client = connect(at);
+    until(&format!("the target has {key}"), PATIENCE, || client.ask(&["EXISTS", key]).unwrap() == Reply::Integer(1));
+}
+
+#[test]
+fn a_mirror_reports_its_lag_guards_its_target_repairs_it_and_stops_cleanly() {
+    let (source, target) = (start(small(1)), start(small(1)));
+    let (at, to) = (&source.nodes[0].client, &target.nodes[0].client);
+    let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    run(&mut connect(at), "MSET a 1 b 2\nSELECT 2\nSADD c 3");
+    let stray = &mut connect(to);
+    let running = follow(&format!("{closed},{at}"), &format!("{closed},{to}"), &["--read-only", "--name", "east"]);
+    until("the source shows the lag", PATIENCE, || {
+        source.metrics(0).contains("keyval_mirror_lag_seconds{mirror=\"east\"} ")
+    });
+    assert_eq!(ask_json(&source, 0, &["MESH", "STATUS"])["followers"][0]["mirror"], "east");
+
+    for write in [&["SET", "a", "9"][..], &["EVAL", "return redis.call('DEL', 'a')", "0"], &["FLUSHALL"]] {
+        assert!(stray.call(write).unwrap_err().to_string().starts_with("READONLY"), "{write:?}");
+    }
+    assert_eq!(stray.call(&["GET", "a"]).unwrap(), Reply::bulk("1"));
+    run(&mut connect(at), "SET later 1");
+    until_exists(to, "later");
+
+    run(&mut connect(to), "MESH MIRROR WRITE\nSET a 9\nDEL b\nSET extra 1\nSELECT 2\nSADD c 4");
+    mirror(at, to, &["--verify"]).fails_with("");
+    mirror(at, to, &["--verify", "--repair"]).succeeds();
+    running.signal(Signal::TERM);
+    running.succeeds();
+    mirror(at, to, &["--promote"]).succeeds();
+    assert_same(&contents(to, &[0, 2]), &contents(at, &[0, 2]), "the target");
+    run(stray, "SET a 9");
+    run(&mut connect(at), "MESH MIRROR FORGET east");
+    until("the source has forgotten it", PATIENCE, || tool(at, &["ctl", "status"]).unwrap()["followers"].is_null());
+}
+
+#[test]
+fn a_mirror_recovers_from_a_full_target_once_the_source_has_shrunk() {
+    let source = start(small(1));
+    let mesh = start(small(1).with("KEYVAL__MEMORY__MAX", "32MiB"));
+    let valkey = Program::Valkey.find().map(|program| Server::start(&program, None, &["--maxmemory", "32mb"]).unwrap());
+    let at = &source.nodes[0].client;
+    let targets: Vec<&String> = valkey.iter().map(|server| &server.address).chain([&mesh.nodes[0].client]).collect();
+    let tools: Vec<_> = targets.iter().map(|to| follow(at, to, &[])).collect();
+    let client = &mut connect(at);
+    let value = "x".repeat(200_000);
+    let mut number = 0;
+    until("the targets are full", PATIENCE, || {
+        number += 1;
+        if number < 400 {
+            run(client, &format!("SET key{number} {value}\nRPUSH queue {value}"));
+        }
+        tools.iter().all(|tool| tool.stderr().contains("OOM"))
+    });
+    run(client, &format!("DEL {}\nLTRIM queue 0 1\nSET marker 1", repeat("key#", 401)));
+    for (tool, to) in tools.into_iter().zip(targets) {
+        until_exists(to, "marker");
+        tool.cut_over();
+        mirror(at, to, &["--verify"]).succeeds();
+    }
+}
+
+#[test]
+fn a_mirror_gives_up_a_silent_link_by_itself() {
+    let (source, target) = (start(small(1)), start(small(1)));
+    let running = follow(&source.nodes[0].client, &target.nodes[0].client, &[]);
+    target.pause(0);
+    let paused = Instant::now();
+    until("the mirror notices", Duration::from_secs(40), || running.stderr().contains("target is unavailable"));
+    eprintln!("noticed after {:?}", paused.elapsed());
+    target.resume(0);
+    run(&mut connect(&source.nodes[0].client), "SET later 1");
+    until_exists(&target.nodes[0].client, "later");
+}
+
+/// `KEYVAL_OLD_REDIS` may name a Redis 6.2.
+#[test]
+fn a_mirror_skips_the_types_that_its_target_lacks() {
+    let old = std::env::var_os("KEYVAL_OLD_REDIS").map(std::path::PathBuf::from);
+    let source = start(small(1));
+    let at = &source.nodes[0].client;
+    let client = &mut connect(at);
+    write_every_type(client);
+    run(client, "JSON.SET document $ [1]\nBF.ADD filter a");
+    for program in old.into_iter().chain(Program::Valkey.find()) {
+        let server = Server::start(&program, None, &[]).expect("it starts");
+        let flags = ["--skip-types", "json,bloom"];
+        let running = follow(at, &server.address, &flags);
+        run(client, "JSON.ARRAPPEND document $ 2\nXADD events * f v\nINCR counter");
+        running.cut_over();
+        mirror(at, &server.address, &[&flags[..], &["--verify"]].concat()).succeeds();
+        mirror(at, &server.address, &["--verify"]).fails_with("");
+    }
+}

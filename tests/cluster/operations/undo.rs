@@ -1,0 +1,140 @@
+//! Undoing a mistake: `keyval restore --flushed`, and the restore of a part of a backup.
+
+use std::fs;
+
+use keyval_client::command;
+use keyval_messages::client::Reply;
+
+use super::{PATIENCE, small, start, tool};
+use crate::events::history;
+use crate::mesh::{Mesh, until};
+use crate::rdb::connect;
+use crate::rdb::contents::{assert_same, contents};
+use crate::rdb::data::{repeat, run};
+
+const ONE_OF_EACH_TYPE: [&str; 8] = [
+    "SET # v#",
+    "HSET # a 1 b #",
+    "RPUSH # x #",
+    "SADD # x #",
+    "ZADD # 1.5 #",
+    "XADD # 1-1 f #",
+    "JSON.SET # $ [1,{}]",
+    "BF.INSERT # CAPACITY 4 ITEMS #",
+];
+
+fn fill(at: &str, keys: usize) {
+    let mut client = connect(at);
+    for first in (0..keys).step_by(1_000) {
+        let line = |number: usize| ONE_OF_EACH_TYPE[number % 8].replace('#', &format!("key:{number}"));
+        let commands = (first..first + 1_000).flat_map(|number| command(&line(number).split(' ').collect::<Vec<_>>()));
+        client.send(&commands.collect::<Vec<u8>>()).expect("it is sent");
+        (0..1_000).for_each(|_| assert!(!matches!(client.receive().expect("a reply"), Reply::Error(_))));
+    }
+}
+
+fn flushed_bytes(mesh: &Mesh) -> u64 {
+    let metrics = mesh.metrics(0);
+    metrics.lines().find_map(|line| line.strip_prefix("keyval_flushed_bytes ")?.parse().ok()).expect("the metric")
+}
+
+fn undo_flush_after_a_death(keys: usize, spread: &str) {
+    let mesh = start(small(3).with_spread(spread));
+    let victim = mesh.holders(0, "key:0")[0];
+    let survivor = mesh.others(victim)[0];
+    let at = &mesh.nodes[survivor].client;
+    fill(at, keys);
+    let client = &mut connect(at);
+    run(client, &format!("CLIENT SETNAME cleanup\nSELECT 3\nRPUSH long {}\nSET brief 1 EX 9000", repeat("e#", 20_000)));
+    let backup = |name: &str| tool(at, &["ctl", "backup", mesh.folder().join(name).to_str().expect("text")]).unwrap();
+    let before = backup("before");
+    run(client, "FLUSHALL\nSET brief newer");
+    let names_it = |event: &serde_json::Value| {
+        event["text"].as_str().is_some_and(|text| text.ends_with("named cleanup, as user default, sent FLUSHALL"))
+    };
+    until("another node has the event", PATIENCE, || history(&mesh, victim).iter().any(names_it));
+    mesh.kill(victim);
+
+    let restored = tool(at, &["restore", "--flushed"]).unwrap();
+    assert_eq!((&restored["digest"], &restored["existing"]), (&before["digest"], &1.into()), "{restored}");
+    assert_eq!(client.call(&["GET", "brief"]).unwrap(), Reply::bulk("newer"));
+    tool(at, &["restore", "--flushed", "--over", "--database", "3", "--match", "bri*"]).unwrap();
+    let after = backup("after");
+    assert_eq!((&after["keys"], &after["digest"]), (&(keys + 2).into(), &before["digest"]));
+}
+
+#[test]
+fn a_flush_is_undone_after_the_death_of_a_node() {
+    undo_flush_after_a_death(4_000, "always");
+    undo_flush_after_a_death(1_000, "never");
+}
+
+#[test]
+#[ignore = "alone: make test-long"]
+fn the_flush_of_a_million_keys_is_undone_after_the_death_of_a_node() {
+    undo_flush_after_a_death(1_000_000, "always");
+}
+
+#[test]
+fn flushed_keys_count_toward_no_limit_yield_their_memory_and_can_be_erased() {
+    let mesh = start(small(1).with("KEYVAL__MEMORY__MAX", "32MiB"));
+    let at = &mesh.nodes[0].client;
+    let client = &mut connect(at);
+    let mut write = |prefix: &str, count: usize| {
+        (0..count).for_each(|number| run(client, &format!("SET {prefix}{number} {}", "x".repeat(100_000))));
+    };
+    write("old", 200);
+    run(&mut connect(at), "FLUSHALL");
+    until("the keys are kept", PATIENCE, || flushed_bytes(&mesh) > 19_000_000);
+    until("they do not count", PATIENCE, || mesh.info(0, "memory", "used_memory_dataset") < 1_000_000);
+    write("new", 200);
+    until("some are given up", PATIENCE, || flushed_bytes(&mesh) < 17_000_000);
+    let refusal = tool(at, &["restore", "--flushed", "--match", "old1"]).unwrap_err();
+    assert!(refusal.contains("flushed keys were given up"), "{refusal}");
+
+    tool(at, &["ctl", "flushed", "--erase"]).unwrap();
+    assert_eq!(flushed_bytes(&mesh), 0);
+    tool(at, &["ctl", "config", "set", "recovery.keep_flushed", "0s"]).unwrap();
+    run(&mut connect(at), "FLUSHALL");
+    until("nothing is kept", PATIENCE, || tool(at, &["ctl", "flushed"]).unwrap()["flushed"] == serde_json::json!([]));
+    assert!(tool(at, &["restore", "--flushed"]).unwrap_err().contains("no node remembers"));
+}
+
+#[test]
+fn a_part_of_a_backup_is_restored_into_a_running_mesh() {
+    let mesh = start(small(1));
+    let at = &mesh.nodes[0].client;
+    let folder = mesh.folder().join("backup");
+    let folder = folder.to_str().expect("text");
+    run(
+        &mut connect(at),
+        "MSET cart:1 old cart:2 old user:1 old\nSADD cart:3 old\nSADD cart:4 old\nSELECT 2\nSET cart:5 old",
+    );
+    tool(at, &["ctl", "backup", folder]).unwrap();
+    let original = contents(at, &[0, 2]);
+    run(&mut connect(at), "FLUSHALL\nSET cart:1 new\nSADD cart:3 new");
+    let part = ["restore", folder, "--match", "cart:*", "--database", "0"];
+    assert!(tool(at, &part).unwrap_err().contains("--keep-existing"));
+
+    let restored = tool(at, &[&part[..], &["--keep-existing"]].concat()).unwrap();
+    assert_eq!((&restored["keys"], &restored["existing"]), (&4.into(), &2.into()));
+    let client = &mut connect(at);
+    assert_eq!(client.call(&["DBSIZE"]).unwrap(), Reply::Integer(4));
+    assert_eq!(client.call(&["GET", "cart:1"]).unwrap(), Reply::bulk("new"));
+    assert_eq!(client.call(&["SISMEMBER", "cart:3", "old"]).unwrap(), Reply::Integer(0));
+    tool(at, &["restore", folder, "--over", "--match", "user:*", "--match", "cart:[135]"]).unwrap();
+    assert_same(&contents(at, &[0, 2]), &original, "the mesh");
+}
+
+#[test]
+fn an_import_names_a_format_that_it_does_not_read() {
+    let mesh = start(small(1));
+    let mut tar = vec![0; 1024];
+    tar[257..265].copy_from_slice(b"ustar\x0000");
+    let path = mesh.folder().join("dump");
+    for (bytes, name) in [(&b"\xfd7zXZ\0\0"[..], "xz file"), (&tar[..], "tar archive")] {
+        fs::write(&path, bytes).unwrap();
+        let refusal = tool(&mesh.nodes[0].client, &["ctl", "import", path.to_str().expect("text")]).unwrap_err();
+        assert!(refusal.contains(name), "{refusal}");
+    }
+}

@@ -1,0 +1,70 @@
+//! The reports and overrides in the Raft log and its snapshots, and the messages of continuous backups and traces.
+
+use keyval_control::dictionary::Dictionary;
+use keyval_messages::node::report::{Disturbance, Follower, FollowerProgress, Offender, Report, Symptom, Worst};
+use keyval_messages::node::traces::{GetSlowest, Phase, TraceCommand, TraceRequest};
+use keyval_messages::node::{MeshOrder, Proposal, ServiceRequest, ServiceResponse};
+use keyval_messages::ownership::Command;
+use keyval_messages::shard_log::{Cursor, Cut, LogRequest, LogWrites, ShardPosition};
+use keyval_types::{Epoch, FeatureLevel, NodeId, RangeId, Sequence, Stamp};
+
+use crate::golden::{Golden, case, wrap};
+use crate::samples::{A, MESH, candidate, settings};
+
+const POSITION: Stamp = Stamp { epoch: Epoch(2), sequence: Sequence(300) };
+
+#[test]
+fn reports_logs_and_traces_keep_their_bytes() {
+    let offenders = || vec![Offender { name: "eval".into(), count: 2, total_us: 3 }];
+    let disturbance = |symptom| Disturbance {
+        node: NodeId(1),
+        number: 2,
+        symptom,
+        began_ms: 3,
+        last_ms: 4,
+        is_over: true,
+        count: 5,
+        detail: "OOM".into(),
+        worst: Worst { commands: offenders(), keys: Vec::new(), clients: offenders() },
+    };
+    let progress = |follower| Report::Progress(follower, Some(FollowerProgress { as_of_ms: 1, reported_ms: 2 }));
+    let mut reports =
+        wrap(variants!(Symptom: Memory, Pause, Errors, Latency), |it| Report::Disturbance(disturbance(it)));
+    reports.extend(wrap(variants!(Follower: BackupLog, Mirror("east".into())), progress));
+
+    let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::OPERATIONS, MESH, settings(), candidate(A));
+    for (key, value) in [("backup.keep", "3"), ("read_only", "true")] {
+        dictionary.apply(&Command::Configure { key: key.into(), value: value.into() });
+    }
+    reports.iter().for_each(|(_, report)| drop(dictionary.apply_proposal(&Proposal::Report(Box::new(report.clone())))));
+    assert!(dictionary.operations().is_read_only() && dictionary.operations().has_backup_log());
+
+    let range = RangeId(7);
+    let cursor = Cursor { range, after: Some(POSITION), scanned: POSITION, until: None, skips_keys: true };
+    let writes = LogWrites {
+        writes: vec![(range, "writes".into(), POSITION)],
+        served: vec![(POSITION, vec![range])],
+        overrun: vec![range],
+        has_more: true,
+        range_count: 8,
+    };
+    let traces = variants!(TraceRequest:
+        Command(TraceCommand { id: 1, shards: vec![range], ago_us: 2, duration_us: 3, is_cheap: true }),
+        Slowest(GetSlowest { count: 4 }),
+    );
+    let phases = variants!(Phase: Forwarding, Replication, Archive, Queue, Locks, Execution);
+    Golden::open("operations.txt")
+        .cbor(case("MeshOrder::Report", MeshOrder::Report(Box::new(progress(Follower::BackupLog)))))
+        .cbor(wrap(reports, |report| Proposal::Report(Box::new(report))))
+        .cbor(case("Dictionary/operations", dictionary))
+        .cbor(variants!(LogRequest: Read(vec![cursor]), Mark { holds: true }))
+        .cbor(case("LogWrites", writes))
+        .cbor(case(
+            "ShardPosition",
+            ShardPosition { applied: POSITION, stamps: vec![(range, POSITION)], range_count: 8 },
+        ))
+        .cbor(case("Cut", Cut { wall_ms: 1, stamps: vec![(range, POSITION)], range_count: 8 }))
+        .cbor(wrap(traces, ServiceRequest::Trace))
+        .cbor(wrap(phases, |phase| ServiceResponse::Phases(vec![(phase, 9)])))
+        .finish();
+}
