@@ -1,4 +1,4 @@
-//! Takes one scheduled backup on a low-priority thread, and a continuous one on another (`log`). This is the only place where a node runs the code of the tools.
+//! Takes one scheduled backup on a low-priority thread, and a continuous one on another (`log`).
 //!
 //! The thread is a client of its own node, which forwards its commands to the other heads over the peer links. Nothing waits for the
 //! thread, so a target that hangs delays neither clients nor a shutdown.

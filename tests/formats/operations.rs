@@ -3,13 +3,14 @@
 use keyval_control::dictionary::Dictionary;
 use keyval_messages::node::report::{Disturbance, Follower, FollowerProgress, Offender, Report, Symptom, Worst};
 use keyval_messages::node::traces::{GetSlowest, Phase, TraceCommand, TraceRequest};
-use keyval_messages::node::{MeshOrder, Proposal, ServiceRequest, ServiceResponse};
+use keyval_messages::node::{LogEntry, MeshOrder, Proposal, ServiceRequest, ServiceResponse};
 use keyval_messages::ownership::Command;
 use keyval_messages::shard_log::{Cursor, Cut, LogRequest, LogWrites, ShardPosition};
 use keyval_types::{Epoch, FeatureLevel, NodeId, RangeId, Sequence, Stamp};
 
 use crate::golden::{Golden, case, wrap};
 use crate::samples::{A, MESH, candidate, settings};
+use keyval_control::log_entry;
 
 const POSITION: Stamp = Stamp { epoch: Epoch(2), sequence: Sequence(300) };
 
@@ -36,7 +37,11 @@ fn reports_logs_and_traces_keep_their_bytes() {
     for (key, value) in [("backup.keep", "3"), ("read_only", "true")] {
         dictionary.apply(&Command::Configure { key: key.into(), value: value.into() });
     }
-    reports.iter().for_each(|(_, report)| drop(dictionary.apply_proposal(&Proposal::Report(Box::new(report.clone())))));
+    for (_, report) in &reports {
+        let proposal = Some(Proposal::Report(Box::new(report.clone())));
+        let entry = LogEntry { wall_ms: Some(1), observations: Vec::new(), proposal };
+        log_entry::replay(&log_entry::encode(entry, FeatureLevel::SEARCH), &mut dictionary).unwrap();
+    }
     assert!(dictionary.operations().is_read_only() && dictionary.operations().has_backup_log());
 
     let range = RangeId(7);

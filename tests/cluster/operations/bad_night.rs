@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use keyval_messages::client::Reply;
 use serde_json::Value;
@@ -15,11 +16,21 @@ use crate::mesh::{Mesh, until};
 use crate::programs::process::Program;
 use crate::rdb::connect;
 use crate::rdb::data::run;
+use keyval_client::Client;
 
-/// Runs for the milliseconds in its argument.
-const SLOW_SCRIPT: &str = "local function now() local t = redis.call('TIME') return t[1] * 1000 + t[2] / 1000 end \
-    local start = now() while now() - start < tonumber(ARGV[1]) do for i = 1, 10000 do end end \
-    return redis.call('SET', KEYS[1], 1)";
+/// Counts to its argument.
+const COUNTING_SCRIPT: &str = "for i = 1, tonumber(ARGV[1]) do end return redis.call('SET', KEYS[1], 1)";
+
+/// Runs ever longer scripts on a key, until this many have taken 300 ms.
+fn run_slow_scripts(client: &mut Client, key: &str, count: usize) {
+    let mut steps: u64 = 1_000_000;
+    let mut slow = 0;
+    while slow < count {
+        let started = Instant::now();
+        client.call(&["EVAL", COUNTING_SCRIPT, "1", key, &steps.to_string()]).expect("it runs");
+        if started.elapsed() > Duration::from_millis(300) { slow += 1 } else { steps *= 2 }
+    }
+}
 
 /// Returns its URL, and the bodies that it has accepted. It refuses the first.
 fn start_webhook() -> (String, Arc<Mutex<Vec<Value>>>) {
@@ -61,7 +72,7 @@ fn slow_scripts_full_memory_errors_and_a_pause_are_incidents_on_the_first_page_a
         client
     };
     let mut reports = named("reports");
-    (0..4).for_each(|_| drop(reports.call(&["EVAL", SLOW_SCRIPT, "1", "report:daily", "400"]).expect("it runs")));
+    run_slow_scripts(&mut reports, "report:daily", 8);
     assert_eq!(await_incident(&mesh, "latency", "report:daily")["worst"]["commands"][0]["name"], "eval");
 
     let mut buggy = named("buggy");
@@ -103,13 +114,17 @@ fn a_slow_command_is_traced_on_both_nodes_and_outlasts_quicker_ones_and_a_restar
     let head = mesh.holders(0, "slow")[0];
     let entry = mesh.others(head)[0];
     let at = mesh.nodes[entry].client.clone();
-    connect(&at).call(&["EVAL", SLOW_SCRIPT, "1", "slow", "900"]).expect("it runs");
+    run_slow_scripts(&mut connect(&at), "slow", 2);
     let slowest = || {
         let logs = tool(&at, &["ctl", "slowlog", "--slowest"]).unwrap_or_default();
         let entries = logs["nodes"][entry]["report"].as_array().cloned().unwrap_or_default();
         entries.into_iter().find(|it| it["arguments"][0] == "EVAL").unwrap_or_default()
     };
-    until("it is traced", PATIENCE, || slowest()["trace"].is_object());
+    until("both are traced", PATIENCE, || {
+        let newest = tool(&at, &["ctl", "slowlog", "-n", "100"]).unwrap_or_default()["nodes"][entry]["report"].clone();
+        let last = newest.as_array().into_iter().flatten().find(|it| it["arguments"][0] == "EVAL");
+        last.is_some_and(|it| it["trace"].is_object()) && slowest()["trace"].is_object()
+    });
     let traced = slowest();
     let longest = &traced["trace"]["phases"][0];
     assert!(longest["phase"] == "execution" && longest["node"] == mesh.nodes[head].name.as_str(), "{traced}");

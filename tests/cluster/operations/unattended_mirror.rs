@@ -99,7 +99,7 @@ fn a_mirror_skips_the_types_that_its_target_lacks() {
     let at = &source.nodes[0].client;
     let client = &mut connect(at);
     write_every_type(client);
-    run(client, "JSON.SET document $ [1]\nBF.ADD filter a");
+    run(client, "FUNCTION FLUSH\nJSON.SET document $ [1]\nBF.ADD filter a");
     for program in old.into_iter().chain(Program::Valkey.find()) {
         let server = Server::start(&program, None, &[]).expect("it starts");
         let flags = ["--skip-types", "json,bloom"];

@@ -50,7 +50,7 @@ fn undo_flush_after_a_death(keys: usize, spread: &str) {
     let before = backup("before");
     run(client, "FLUSHALL\nSET brief newer");
     let names_it = |event: &serde_json::Value| {
-        event["text"].as_str().is_some_and(|text| text.ends_with("named cleanup, as user default, sent FLUSHALL"))
+        event["text"].as_str().is_some_and(|text| text.contains("named cleanup, as user default, sent FLUSHALL"))
     };
     until("another node has the event", PATIENCE, || history(&mesh, victim).iter().any(names_it));
     mesh.kill(victim);

@@ -155,7 +155,8 @@ impl Server {
             return Err(ClientError::Io { at: self.address().to_owned(), error });
         }
         if self.side == Side::Target && is_read_only(&status) {
-            client.call(&["MESH", "MIRROR", "WRITE"])?;
+            // A verification needs no right to write, so a refusal is left to the first write.
+            client.ask(&["MESH", "MIRROR", "WRITE"])?;
         }
         Ok(client)
     }

@@ -166,10 +166,6 @@ fn a_torn_end_loses_only_the_last_cut() {
 
 #[test]
 fn the_fixture_of_format_1_opens() {
-    if let Some(to) = std::env::var_os("FIXTURE_OUT") {
-        let log = Log::new();
-        std::process::Command::new("cp").arg("-r").arg(log.folder.path()).arg(to).status().unwrap();
-    }
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/backup-log-1");
     assert_eq!(keys_at(&fixture, Some(105)).as_deref(), Ok("7"));
     assert_eq!(keys_at(&fixture, None).as_deref(), Ok("21"));
