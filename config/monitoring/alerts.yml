@@ -68,11 +68,11 @@ groups:
         annotations:
           summary: "The continuous backup of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} is behind. Run keyval ctl status."
       - alert: KeyvalMirrorBehind
-        expr: min by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh, mirror) (keyval_mirror_behind) == 1
+        expr: min by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (max without (mirror) (keyval_mirror_behind)) == 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The mirror {{ $labels.mirror }} of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} is behind. Check its output."
+          summary: "A mirror of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} is behind. Run keyval ctl status."
 
   - name: keyval-node
     rules:

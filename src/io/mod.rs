@@ -16,3 +16,4 @@ pub use keyval_storage::{corruption, journal};
 pub mod clock {
     pub use keyval_os::clock::{now, wall_ms};
 }
+pub(crate) mod webhook;

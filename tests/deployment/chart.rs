@@ -302,7 +302,7 @@ fn bad_values_are_refused_by_name() {
 fn a_mirror_runs_in_one_pod_that_the_mesh_does_not_select() {
     let Some(helm) = Helm::find() else { return };
     let manifest = helm.render(&json!({"mirror": {"to": "east-1,east-2", "flags": ["--read-only"]}}));
-    let template = &manifest.spec("Deployment")["template"];
+    let template = &manifest.find("Deployment", "keyval-mirror").expect("a Deployment")["spec"]["template"];
     assert_ne!(template["metadata"]["labels"]["app"], manifest.spec("StatefulSet")["selector"]["matchLabels"]["app"]);
     assert_eq!(template["spec"]["containers"][0]["args"], json!(["--read-only"]));
     assert_eq!(template["spec"]["containers"][0]["env"][1], json!({"name": "KEYVAL_TO", "value": "east-1,east-2"}));

@@ -4,8 +4,6 @@
 //! writes. Once all have replied, the second releases them. A log that ends at the same entry in both
 //! rounds ended there at the instant between the rounds, and so did all other such logs.
 
-use std::time::Duration;
-
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::request::{RangeOperation, RangeRequest};
@@ -13,9 +11,6 @@ use keyval_messages::shard_log::{Cut, LogRequest, ShardPosition};
 use keyval_types::RangeId;
 use keyval_wire::codec;
 use serde::de::DeserializeOwned;
-
-/// The longest that a head holds writes, if the second round does not arrive.
-pub const MAX_HOLD: Duration = Duration::from_millis(50);
 
 /// The request for the shard of a range.
 pub fn request_for(range: RangeId, request: &LogRequest) -> RangeRequest {

@@ -7,4 +7,3 @@ mod mesh_settings;
 pub mod migrate;
 pub mod mirror;
 mod transfer;
-pub mod webhook;

@@ -35,7 +35,7 @@ tests:
           - exp_labels: { severity: critical, job: mesh }
             exp_annotations: { summary: A scheduled backup of mesh is overdue. Run keyval ctl status. }
 
-  - name: each mirror that is behind is reported once
+  - name: a mirror that is behind is reported although another is not
     interval: 1m
     input_series:
       - { series: 'keyval_mirror_behind{job="mesh", instance="a", mirror="east"}', values: "1x10" }
@@ -45,8 +45,8 @@ tests:
       - eval_time: 8m
         alertname: KeyvalMirrorBehind
         exp_alerts:
-          - exp_labels: { severity: warning, job: mesh, mirror: east }
-            exp_annotations: { summary: The mirror east of mesh is behind. Check its output. }
+          - exp_labels: { severity: warning, job: mesh }
+            exp_annotations: { summary: A mirror of mesh is behind. Run keyval ctl status. }
 
   - name: only secret files that stay unusable are reported
     interval: 1m

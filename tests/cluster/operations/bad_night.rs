@@ -91,7 +91,7 @@ fn slow_scripts_full_memory_errors_and_a_pause_are_incidents_on_the_first_page_a
     let memory = await_incident(&mesh, "memory", "importer");
     assert_eq!(memory["worst"]["keys"][0]["name"], "backlog");
 
-    run(&mut importer, "DEL backlog\nACL SETUSER viewer on >secret +mesh|incidents\nAUTH viewer secret");
+    run(&mut importer, "DEL backlog\nACL SETUSER viewer on nopass +mesh|incidents\nAUTH viewer any");
     let limited = importer.text(&["MESH", "INCIDENTS"]).expect("a reply");
     assert!(limited.contains("Memory was full") && !limited.contains("backlog"), "{limited}");
     until("the webhook has the start and the end of each", PATIENCE, || {

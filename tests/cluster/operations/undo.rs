@@ -39,7 +39,13 @@ fn flushed_bytes(mesh: &Mesh) -> u64 {
 }
 
 fn undo_flush_after_a_death(keys: usize, spread: &str) {
-    let mesh = start(small(3).with_spread(spread));
+    let mesh = Mesh::of(small(3).with_spread(spread));
+    if spread == "always" {
+        mesh.until_spread(0, PATIENCE);
+    }
+    until("the first key has two replicas", PATIENCE, || {
+        mesh.holder_states(0, "key:0").iter().filter(|it| it.1 == "serving").count() == 2
+    });
     let victim = mesh.holders(0, "key:0")[0];
     let survivor = mesh.others(victim)[0];
     let at = &mesh.nodes[survivor].client;

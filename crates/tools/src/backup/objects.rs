@@ -368,7 +368,7 @@ impl Objects {
 }
 
 /// The HTTP client uses the process-wide TLS provider, which may already be installed.
-pub fn install_tls_provider() {
+fn install_tls_provider() {
     #[expect(
         deprecated,
         reason = "the other one takes minutes to build: docs/internals/decisions/0002-dependencies.md"

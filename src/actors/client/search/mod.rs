@@ -29,6 +29,8 @@ use crate::actors::state::node::Node;
 /// How often a command starts over because other clients keep altering its index.
 const MAX_TRIES: usize = 16;
 
+type DenialLogger = Rc<dyn Fn(&[u8])>;
+
 /// The client for which a command runs.
 pub struct Searcher {
     pub node: Arc<Node>,
@@ -39,7 +41,7 @@ pub struct Searcher {
     pub user_name: Bytes,
     pub user: Arc<User>,
     /// Records in `ACL LOG` that the user lacks access to the keys with this prefix.
-    pub log_denial: Rc<dyn Fn(&[u8])>,
+    pub log_denial: DenialLogger,
 }
 
 /// An index that the client may use.

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use actix_rt::time::sleep;
 use keyval_control::incidents::{IncidentStatus, Reporter};
-use keyval_tools::webhook;
 use keyval_types::Instant;
 use serde_json::json;
 
 use crate::actors::client::admin::with_view;
 use crate::actors::state::node::Node;
+use crate::io::webhook;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);

@@ -16,7 +16,9 @@ use super::Replication;
 use super::backlog::Backlog;
 use super::range_map::RangeMap;
 use crate::chain::context::Context;
-use crate::cuts::MAX_HOLD;
+
+/// The longest that a head holds writes, if the second round of a cut does not arrive.
+const MAX_HOLD: Duration = Duration::from_millis(50);
 
 /// A reply ends with the write that reaches this size.
 const MAX_REPLY_BYTES: usize = 2 << 20;

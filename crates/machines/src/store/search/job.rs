@@ -80,6 +80,7 @@ fn finished(reply: ShardReply) -> Stage {
 
 impl Job {
     /// The job for a request whose range this store heads, or the reply if it cannot begin.
+    #[expect(clippy::result_large_err, reason = "a job is larger still")]
     pub fn new(
         pending: &PendingRequest,
         replicas: &Replicas,

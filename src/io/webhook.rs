@@ -1,4 +1,4 @@
-//! Posts JSON to an operator's URL. It is here because this crate has the HTTP client.
+//! Posts JSON to an operator's URL.
 
 use std::error::Error;
 use std::time::Duration;
@@ -13,7 +13,12 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// Unless the reply has a status of success. The text does not include the URL, which may hold a token.
 pub async fn post(url: &str, body: &serde_json::Value) -> Result<(), String> {
-    crate::backup::install_tls_provider();
+    // The HTTP client uses the process-wide TLS provider, which may already be installed.
+    #[expect(
+        deprecated,
+        reason = "the other one takes minutes to build: docs/internals/decisions/0002-dependencies.md"
+    )]
+    let _ = rustls::crypto::ring::default_provider().install_default();
     let describe = |error: reqwest::Error| {
         let error = error.without_url();
         let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
