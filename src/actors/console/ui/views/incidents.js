@@ -95,6 +95,7 @@ function span(ms) {
 
 function stateBadge({ kind, state, duration_ms }) {
   const isFailure = kind === "failure";
+  if (state === "closed" && isFailure && duration_ms === 0) return badge("good", "Closed");
   if (state === "closed" && isFailure) return badge("good", `Closed after ${span(duration_ms)}`);
   if (state === "closed") return duration_ms > 0 && h("span.tag", {}, `Took ${span(duration_ms)}`);
   if (state === "mitigated") return badge("warn", `Mitigated, began ${format.duration(duration_ms)} ago`);
