@@ -1,8 +1,7 @@
 //! The control plane: the actors around the joining, election, heartbeat and ownership state machines. They share one thread,
-//! which handles no client data. The tasks of `diagnosis`, `groups` and `timeseries` run on the main thread.
+//! which handles no client data. The tasks of `groups` and `timeseries` run on the main thread.
 
 mod archive_outage;
-pub mod diagnosis;
 pub mod discovery;
 pub mod election;
 pub mod founder;

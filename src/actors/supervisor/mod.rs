@@ -2,6 +2,7 @@
 
 mod backup_log;
 mod backups;
+mod diagnosis;
 mod failover_drill;
 #[cfg(test)]
 mod fault_handlers;
@@ -23,9 +24,7 @@ use keyval_storage::journal::Journal;
 use keyval_types::MeshId;
 
 use crate::actors::control::joining::{Joined, Joining};
-use crate::actors::control::{
-    diagnosis, discovery, founder, groups, recovery, secret_rotation, timeseries, transfer_notices,
-};
+use crate::actors::control::{discovery, founder, groups, recovery, secret_rotation, timeseries, transfer_notices};
 use crate::actors::runtime::environment::{Environment, Thread};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::state::markers::Marker;

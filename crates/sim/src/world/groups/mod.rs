@@ -316,7 +316,10 @@ mod tests {
         assert_eq!(world.checkers.violation(), None);
         let names: Vec<_> = world.group_counts().into_keys().map(|name| &name["group_".len()..]).collect();
         let checks = ["backups_checked", "listings_checked", "placements_checked", "scans_checked"];
-        assert_eq!(names, [&checks[..], &["table_changes", "untouched_sets"]].concat());
+        assert_eq!(
+            names,
+            [&["backup_cuts_checked", "backup_logs_ended"][..], &checks, &["table_changes", "untouched_sets"]].concat()
+        );
     }
 
     #[test]
