@@ -34,7 +34,9 @@ async function inspect(page) {
   await page.goto(`${url}#/groups`);
   await page.getByText("a-group-with-a-long-name").first().waitFor();
   await save(page, "groups");
-  const overflows = await page.locator("div.table").evaluateAll((all) => all.map((it) => it.scrollWidth - it.clientWidth));
+  const overflows = await page
+    .locator("div.table")
+    .evaluateAll((all) => all.map((it) => it.scrollWidth - it.clientWidth));
   assert.equal(Math.max(...overflows), 0);
 }
 

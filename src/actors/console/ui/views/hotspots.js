@@ -117,5 +117,7 @@ function slowCommands(reports, order) {
 
 function phases(trace) {
   const describe = (it) => `${it.phase} ${format.microseconds(it.duration_us)} on ${it.node}`;
-  return trace ? [h("bdi", {}, trace.phases.map(describe).join(", ")), h("small.muted", {}, ` trace=${trace.id}`)] : "–";
+  return trace
+    ? [h("bdi", {}, trace.phases.map(describe).join(", ")), h("small.muted", {}, ` trace=${trace.id}`)]
+    : "–";
 }

@@ -14,7 +14,10 @@ const UPDATE_MS = 5000;
 
 const COLUMNS = [
   { title: "Index", cell: ({ name }) => button(name, () => setParameters({ index: name, q: "*", offset: null })) },
-  { title: "Keys", cell: ({ key_type, prefixes }) => `${key_type} ${prefixes.map((prefix) => `${prefix}*`).join(" ")}` },
+  {
+    title: "Keys",
+    cell: ({ key_type, prefixes }) => `${key_type} ${prefixes.map((prefix) => `${prefix}*`).join(" ")}`,
+  },
   { title: "Fields", cell: ({ fields }) => fields.map(([name, type]) => `${name} (${type})`).join(", ") },
   { title: "Documents", class: "number", cell: ({ documents }) => format.count(documents) },
   { title: "Memory", class: "number", cell: ({ bytes }) => format.bytes(bytes) },
