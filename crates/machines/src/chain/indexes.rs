@@ -11,6 +11,8 @@ use fixedbitset::FixedBitSet;
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::documents::{StoredDocument, parse_definition};
 use keyval_engine::keyspace::Keyspace;
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::chain::ChangeRef;
 use keyval_messages::writes::WriteRef;
 use keyval_search::{Budget, Definition, Index};
 use keyval_types::{Database, RangeId};
@@ -158,6 +160,9 @@ impl Indexes {
     pub fn note_write(&mut self, range: RangeId, write: WriteRef<'_>) {
         let database = self.database_of(range);
         for change in write.changes().filter(|change| !change.is_element()) {
+            if matches!(change, ChangeRef::Delete(_)) && planted::is(Bug::SearchSkipsBackfill) {
+                continue;
+            }
             for it in self.all.values_mut().filter(|it| it.database == database) {
                 match change.key() {
                     Some(key) if it.index.definition().covers(key) => {

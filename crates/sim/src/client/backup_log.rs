@@ -15,11 +15,12 @@ use keyval_messages::shard_log::{Cursor, LogRequest, LogWrites, LoggedWrites, Sh
 use keyval_types::{RangeId, Stamp};
 
 /// The client ends after this many rounds of requests.
-const MAX_ROUNDS: usize = 30;
+const MAX_ROUNDS: usize = 40;
 
 #[derive(Debug)]
 enum Stage {
-    Holding,
+    /// The first round goes to half of the shards at a time, as if some requests were delayed. It has the replies so far.
+    Holding(Vec<Option<ShardPosition>>),
     Releasing(Vec<Option<ShardPosition>>),
     /// Reads up to these stamps.
     Reading(BTreeMap<RangeId, Stamp>),
@@ -47,7 +48,7 @@ pub(crate) struct BackupLog {
 impl BackupLog {
     pub fn new(copies: impl Iterator<Item = (Keyspace, Stamp)>) -> Self {
         let copies = copies.map(|(keyspace, stamp)| (keyspace, stamp, Stamp::default())).collect();
-        Self { copies, stage: Stage::Holding, shards: Vec::new(), rounds: 0 }
+        Self { copies, stage: Stage::Holding(Vec::new()), shards: Vec::new(), rounds: 0 }
     }
 
     /// Whether the next round is the second of a cut.
@@ -55,15 +56,25 @@ impl BackupLog {
         matches!(self.stage, Stage::Releasing(_))
     }
 
+    /// Whether only some shards have got the first round of a cut.
+    pub fn is_amid_hold(&self) -> bool {
+        matches!(&self.stage, Stage::Holding(replies) if !replies.is_empty())
+    }
+
     /// The next round, by the dictionary of the client's node.
     pub fn requests(&mut self, dictionary: &Dictionary) -> Vec<RangeRequest> {
         self.rounds += 1;
-        let Stage::Reading(cut) = &self.stage else {
-            let holds = matches!(self.stage, Stage::Holding);
-            if holds {
+        let marks = |shards: &[RangeId], holds: bool| {
+            shards.iter().map(|shard| cuts::request_for(*shard, &LogRequest::Mark { holds })).collect()
+        };
+        let cut = match &self.stage {
+            Stage::Holding(replies) if replies.is_empty() => {
                 self.shards = dictionary.shards().map(|(id, _)| id).collect();
+                return marks(&self.shards[..self.shards.len().div_ceil(2)], true);
             }
-            return self.shards.iter().map(|shard| cuts::request_for(*shard, &LogRequest::Mark { holds })).collect();
+            Stage::Holding(replies) => return marks(&self.shards[replies.len()..], true),
+            Stage::Releasing(_) => return marks(&self.shards, false),
+            Stage::Reading(cut) => cut,
         };
         let mut by_shard: BTreeMap<RangeId, Vec<Cursor>> = BTreeMap::new();
         for ((range, until), (_, after, scanned)) in cut.iter().zip(&self.copies) {
@@ -82,9 +93,13 @@ impl BackupLog {
     /// Takes one reply for each request.
     pub fn receive(&mut self, replies: &[Reply]) -> Progress {
         let positions = || replies.iter().map(cuts::decode).collect::<Vec<Option<ShardPosition>>>();
-        match std::mem::replace(&mut self.stage, Stage::Holding) {
+        match std::mem::replace(&mut self.stage, Stage::Holding(Vec::new())) {
             _ if self.rounds > MAX_ROUNDS => return Progress::Ended,
-            Stage::Holding => self.stage = Stage::Releasing(positions()),
+            Stage::Holding(mut first) => {
+                first.extend(positions());
+                self.stage =
+                    if first.len() < self.shards.len() { Stage::Holding(first) } else { Stage::Releasing(first) };
+            }
             Stage::Releasing(first) => {
                 let cut = cuts::combine(0, first, &positions());
                 let stamps: BTreeMap<RangeId, Stamp> = cut.stamps.into_iter().collect();

@@ -1,5 +1,6 @@
 //! Compares a store's indexes with a scan of its keys, for the simulator.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,13 +19,21 @@ pub fn find_divergence(store: &Store, arguments: &[Bytes], wall_ms: u64) -> Opti
         return None;
     }
     store.shared.indexes.iter().find_map(|index| match both_replies(store, index, arguments, wall_ms) {
-        Ok([indexed, scanned]) if indexed == scanned => None,
-        Ok([indexed, scanned]) => Some(format!("the index finds {indexed:?}, and a scan {scanned:?}")),
+        Ok(Some([indexed, scanned])) if indexed != scanned => {
+            Some(format!("the index finds {indexed:?}, and a scan {scanned:?}"))
+        }
+        Ok(_) => None,
         Err(error) => Some(error.to_string()),
     })
 }
 
-fn both_replies(store: &Store, index: &WorkerIndex, arguments: &[Bytes], wall_ms: u64) -> Result<[Reply; 2], Error> {
+/// None if a moving key is in two ranges, because the replica of its source lags. Either copy could then make its row.
+fn both_replies(
+    store: &Store,
+    index: &WorkerIndex,
+    arguments: &[Bytes],
+    wall_ms: u64,
+) -> Result<Option<[Reply; 2]>, Error> {
     let definition = index.index.definition();
     let query = Query::parse(definition, QueryKind::Search, arguments)?;
     let is_of_database = |range: RangeId| store.shared.groups.database_of(range) == index.database();
@@ -38,14 +47,18 @@ fn both_replies(store: &Store, index: &WorkerIndex, arguments: &[Bytes], wall_ms
     while !indexed.step(&index.index, &keys, wall_ms, budget)? {}
 
     let mut scanned = QueryRun::new(query.clone(), Partitions::default(), &TermStatistics::default());
+    let mut seen = BTreeSet::new();
     for keyspace in replicas().map(|replica| replica.keyspace()) {
         for key in keyspace.keys().map(|entry| entry.key()).filter(|key| definition.covers(key)) {
+            if !seen.insert(key) {
+                return Ok(None);
+            }
             if let Some(document) = StoredDocument::read(keyspace, key, definition.key_type(), wall_ms) {
                 scanned.scan(key, &document, wall_ms, budget)?;
             }
         }
     }
-    Ok([reply_of(&query, indexed)?, reply_of(&query, scanned)?])
+    Ok(Some([reply_of(&query, indexed)?, reply_of(&query, scanned)?]))
 }
 
 fn reply_of(query: &Arc<Query>, run: QueryRun) -> Result<Reply, Error> {

@@ -27,7 +27,7 @@ use crate::world::{Event, RequestOutcome, Requester, World};
 /// The bounds of the pause between two backups.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(15), Duration::from_secs(45));
 
-/// The bounds of the pause between two cuts of the log.
+/// The bounds of the pause between two cuts of the log, and of a delay within one.
 const CUT_PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(800));
 
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -191,6 +191,9 @@ impl World {
                 }
                 self.groups.count("group_backup_cuts_checked");
                 pause = between(&mut self.random, CUT_PAUSE);
+            }
+            Progress::Continues if log.is_amid_hold() && self.random.gen_ratio(1, 2) => {
+                pause = between(&mut self.random, CUT_PAUSE)
             }
             Progress::AtCut | Progress::Continues => {}
         }
