@@ -109,9 +109,8 @@ bugs! {
     WriteTorn "write-torn" "S7: a message ends between the entries of a write to several ranges",
     RepliesNotInherited "replies-not-inherited" "S9: a new shard starts with an empty reply log",
     SearchSkipsIntents "search-skips-intents" "Q2: a search does not wait for transactions that have prepared",
-    SearchSkipsBackfill "search-skips-backfill" "Q1: a search runs before the existing keys are indexed",
+    DeletionNotIndexed "deletion-not-indexed" "Q1: a deleted key stays in the index",
     CopyNotIndexed "copy-not-indexed" "Q1: a replica does not index the keys of a full copy",
-    SearchRepeatsMoved "search-repeats-moved" "Q4: a search visits a moving key at both of its ranges",
     CutUnheld "cut-unheld" "L2: the heads go on writing during the cut of a continuous backup",
 }
 

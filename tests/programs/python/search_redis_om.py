@@ -36,6 +36,7 @@ class Address(EmbeddedJsonModel, index=True):
     city: str = Field(index=True)
 
     class Meta:
+        embedded = True
         database = client
 
 

@@ -100,9 +100,12 @@ impl Evidence {
 pub(super) struct Counts([u64; PERIODS]);
 
 impl Counts {
-    /// The transactions a second in the quietest period, so that a burst counts for nothing.
+    /// The transactions a second in the quietest period, so that a burst counts for nothing. One inner period may
+    /// be empty, because a worker's heartbeat every five seconds skips one now and then.
     pub fn sustained(&self) -> f64 {
-        self.0.into_iter().min().unwrap_or(0) as f64 / f64::from(PERIOD_SECONDS)
+        let skipped = (1..PERIODS - 1).find(|period| self.0[*period] == 0);
+        let counted = (0..PERIODS).filter(|period| Some(*period) != skipped).map(|period| self.0[period]);
+        counted.min().unwrap_or(0) as f64 / f64::from(PERIOD_SECONDS)
     }
 
     /// The transactions a second since the period in which they began.
@@ -169,5 +172,17 @@ impl Window {
     /// Keys that the transactions have used, the newest first.
     pub fn examples(&self) -> impl Iterator<Item = &Bytes> {
         self.0.iter().flat_map(|(_, evidence)| &evidence.usages).flat_map(|usage| usage.examples.keys())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_heartbeat_every_five_seconds_is_sustained_and_bursts_are_not() {
+        let sustained = |counts| Counts(counts).sustained();
+        assert_eq!([[1, 0, 1, 1], [1, 1, 0, 1]].map(sustained), [0.25; 2]);
+        assert_eq!([[9, 9, 9, 0], [0, 9, 9, 9], [9, 0, 0, 9]].map(sustained), [0.0; 3]);
     }
 }

@@ -109,13 +109,14 @@ impl Record {
         let ended_ms = (!self.parts.iter().any(|(_, part)| lasts(part))).then_some(self.last_ms);
         let duration_ms = ended_ms.unwrap_or(now_ms).saturating_sub(self.began_ms);
         let count = self.other_count + self.parts.iter().map(|(_, part)| part.count).sum::<u64>();
+        let count = if count == 1 { "1 command".to_owned() } else { format!("{count} commands") };
         let worst = self.worst();
         let commands = worst.commands.iter().map(|it| it.name.to_uppercase()).collect::<Vec<_>>().join(", ");
         let above_all = if commands.is_empty() { String::new() } else { format!(", above all {commands}") };
         let (cause, impact, advice) = match self.symptom {
             Symptom::Memory => (
                 "A memory limit was reached, and no key could be evicted.".into(),
-                format!("{count} commands got an OOM error{above_all}."),
+                format!("{count} got an OOM error{above_all}."),
                 "Delete keys, raise the limit or add a drone.",
             ),
             Symptom::Pause => (
@@ -125,13 +126,13 @@ impl Record {
             ),
             Symptom::Errors => (
                 format!("Far more commands failed than usual, most with {}.", self.detail()),
-                format!("{count} commands failed{above_all}."),
+                format!("{count} failed{above_all}."),
                 "INFO errorstats counts the errors by code.",
             ),
             Symptom::Latency => (
                 "Commands took long to run, or waited. `keyval ctl slowlog --slowest` shows where the time went."
                     .into(),
-                format!("{count} commands took 100ms or more{above_all}."),
+                format!("{count} took 100ms or more{above_all}."),
                 "Commands are still slow.",
             ),
         };

@@ -160,7 +160,7 @@ impl Indexes {
     pub fn note_write(&mut self, range: RangeId, write: WriteRef<'_>) {
         let database = self.database_of(range);
         for change in write.changes().filter(|change| !change.is_element()) {
-            if matches!(change, ChangeRef::Delete(_)) && planted::is(Bug::SearchSkipsBackfill) {
+            if matches!(change, ChangeRef::Delete(_)) && planted::is(Bug::DeletionNotIndexed) {
                 continue;
             }
             for it in self.all.values_mut().filter(|it| it.database == database) {
