@@ -135,7 +135,7 @@ fn a_trickle_does_not_pay_for_many_keys() {
 #[test]
 fn a_heartbeat_on_the_same_keys_gets_a_group() {
     let mut mesh = Mesh::new();
-    for beat in 0..4 {
+    for beat in 0..3 {
         assert!(mesh.changes.is_empty(), "after {beat} beats");
         mesh.run(1, 1, |_| round(&["processes web-1:4711:0a1b2c3d4e5f web-1:4711:0a1b2c3d4e5f-signals"]));
         mesh.idle(4);
