@@ -37,7 +37,7 @@ const WASTE_PER_STEP: usize = 16;
 
 /// Beyond this many steps of a run, a round earns as much waste as a single step does. Guessing saves round trips, and a script
 /// that works in batches has few of those for the steps that it would repeat.
-const MAX_EARNING_STEPS: usize = 1_024;
+const MAX_EARNING_STEPS: usize = 512;
 
 /// A run guesses up to this many steps for each transaction that is left, and twice as many as it has taken so far.
 const GUESSES_PER_TRANSACTION: usize = 64;
