@@ -15,7 +15,7 @@ use std::time::Duration;
 use keyval_engine::commands::cross_range::Garbage;
 use keyval_engine::keyspace::Amount;
 use keyval_messages::chain::ChangeRef;
-use keyval_types::Instant;
+use keyval_types::{Instant, Sequence};
 
 use crate::chain::context::{Context, garbage};
 use crate::chain::execution::Execution;
@@ -24,12 +24,20 @@ use crate::chain::replication::Replication;
 /// The head deletes elements of deleted collections ahead of its turn only once `Sweep::debt` has reached this.
 const MIN_DEBT: usize = 64;
 
+/// The head skips its turns once this many batches are unacknowledged. The shard's other writes wait behind them, and a replica
+/// applies all that have reached it in one step.
+const MAX_UNACKNOWLEDGED_BATCHES: usize = 8;
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sweep {
     /// When the range may next delete a batch of orphans (elements of deleted collections).
     turn: Option<Instant>,
     /// The number of orphaned elements to delete ahead of the next turn: one for each element that clients have written meanwhile.
     debt: usize,
+    /// The write of the last batch.
+    last_batch: Sequence,
+    /// The number of batches since all earlier ones were found acknowledged.
+    unacknowledged_batches: usize,
 }
 
 impl Execution {
@@ -54,6 +62,10 @@ impl Execution {
         }
         let limits = ctx.shared.limits;
         let has_turn = self.sweep.turn.take_if(|turn| *turn <= ctx.instant()).is_some();
+        if !replication.is_replicating(self.sweep.last_batch) {
+            self.sweep.unacknowledged_batches = 0;
+        }
+        let has_turn = has_turn && self.sweep.unacknowledged_batches < MAX_UNACKNOWLEDGED_BATCHES;
         let limit = match self.sweep.debt {
             0 if has_turn => Amount { keys: limits.keys_a_step, bytes: garbage::BYTES_PER_ROUND },
             debt if has_turn || debt >= MIN_DEBT => {
@@ -68,6 +80,8 @@ impl Execution {
                 return;
             }
             self.sweep.debt = self.sweep.debt.saturating_sub(deletions.len());
+            self.sweep.last_batch = replication.next_sequence();
+            self.sweep.unacknowledged_batches += 1;
             self.commit_internal(replication, deletions, ctx);
         }
     }

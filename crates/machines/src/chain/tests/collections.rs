@@ -136,6 +136,17 @@ fn the_next_head_finishes_the_sweep_of_a_deleted_collection() {
 }
 
 #[test]
+fn the_sweep_does_not_outrun_a_replica() {
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    mesh.fill("SADD big", " m{}", 20_000);
+    mesh.succeed("DEL big");
+    mesh.advance(100);
+    assert!(mesh.keyspace(A).orphan_count() > 17_000, "{}", mesh.keyspace(A).orphan_count());
+    mesh.run_for(200);
+    assert_eq!(mesh.keyspace(B).record_count(), 0);
+}
+
+#[test]
 fn a_trim_is_one_small_write_whose_sweep_the_next_head_finishes() {
     let mut mesh = archived_pair();
     mesh.fill("RPUSH big", " e{}", 10_000);
