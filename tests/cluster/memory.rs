@@ -145,7 +145,8 @@ fn assert_reported_memory_is_resident(bytes: usize, count: usize) {
 #[test]
 #[ignore = "slow: make test-long"]
 fn an_idle_node_returns_freed_memory_to_the_system() {
-    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off"));
+    let plan = Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off");
+    let mesh = Mesh::of(plan.with("KEYVAL__RECOVERY__KEEP_FLUSHED", "0s"));
     // In pages. Read from /proc, because a command would wake the idle node.
     let resident = || {
         let sizes = std::fs::read_to_string(format!("/proc/{}/statm", mesh.nodes[0].pid)).expect("it runs");

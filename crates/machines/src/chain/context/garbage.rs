@@ -14,18 +14,28 @@ const MAX_ROUNDS: usize = 8_192;
 /// The bytes freed in one batch. It is small because the allocator soon returns freed memory to the system at once, which stalls clients.
 pub(in crate::chain) const BYTES_PER_ROUND: usize = 1 << 20;
 
+/// The pause before each of the last two batches of at least `LARGE_BYTES` of garbage. Nearly all pages become empty near the end, and
+/// mimalloc returns a segment's empty pages to the system only when it gets another one much later. An idle node would keep them.
+const LAST_ROUNDS_PAUSE: Duration = Duration::from_secs(1);
+const LARGE_BYTES: usize = 32 << 20;
+
 /// The dropped keyspaces that are still to be freed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Garbage {
     remains: Vec<DiscardedKeyspace>,
     /// When the next batch is freed.
     due: Option<Instant>,
+    /// The most bytes that have waited since there were none.
+    peak_bytes: usize,
 }
 
 impl Garbage {
     pub(in crate::chain) fn add_keyspace(&mut self, keyspace: Keyspace) {
         if keyspace.record_count() > 0 {
             self.remains.push(keyspace.into());
+            if self.peak_bytes >= LARGE_BYTES {
+                self.due = None;
+            }
         }
     }
 
@@ -39,14 +49,22 @@ impl Garbage {
         if self.remains.is_empty() || self.due.is_some_and(|due| now < due) {
             return;
         }
-        let keys = self.remains.iter().map(|remains| remains.remaining().keys).sum::<usize>();
+        let bytes = self.bytes();
         let mut most =
-            Amount { keys: count.max(keys / MAX_ROUNDS), bytes: BYTES_PER_ROUND.max(self.bytes() / MAX_ROUNDS) };
+            Amount { keys: count.max(self.keys() / MAX_ROUNDS), bytes: BYTES_PER_ROUND.max(bytes / MAX_ROUNDS) };
         while let Some(remains) = self.remains.last_mut().filter(|_| most.is_positive()) {
             most = remains.free(most);
             self.remains.pop_if(|remains| remains.remaining().keys == 0);
         }
-        self.due = (!self.remains.is_empty()).then(|| now + ROUND_PAUSE);
+        self.peak_bytes = if self.remains.is_empty() { 0 } else { self.peak_bytes.max(bytes) };
+        let is_ending =
+            self.peak_bytes >= LARGE_BYTES && self.keys() <= 2 * count && self.bytes() <= 2 * BYTES_PER_ROUND;
+        let pause = if is_ending { LAST_ROUNDS_PAUSE } else { ROUND_PAUSE };
+        self.due = (!self.remains.is_empty()).then(|| now + pause);
+    }
+
+    fn keys(&self) -> usize {
+        self.remains.iter().map(|remains| remains.remaining().keys).sum()
     }
 
     /// When the next batch is freed. None if nothing is left.
