@@ -61,6 +61,7 @@ fn reports_logs_and_traces_keep_their_bytes() {
     Golden::open("operations.txt")
         .cbor(case("MeshOrder::Report", MeshOrder::Report(Box::new(progress(Follower::BackupLog)))))
         .cbor(wrap(reports, |report| Proposal::Report(Box::new(report))))
+        .cbor(case("Proposal::Report/Shutdown", Proposal::Report(Box::new(Report::Shutdown(NodeId(1))))))
         .cbor(case("Dictionary/operations", dictionary))
         .cbor(variants!(LogRequest: Read(vec![cursor]), Mark { holds: true }))
         .cbor(case("LogWrites", writes))

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use keyval_messages::node::report::{Follower, FollowerProgress, Report};
 use keyval_messages::status::Problem;
-use keyval_types::NodeId;
+use keyval_types::{Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::backups::describe_span;
@@ -50,6 +50,9 @@ pub struct Operations {
     followers: BTreeMap<Follower, FollowerProgress>,
     /// The number of each node's last report of a disturbance. The history has their contents.
     reports: BTreeMap<NodeId, u64>,
+    /// The last incarnation of each node that has reported its shutdown.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    shutdowns: BTreeMap<NodeId, Incarnation>,
 }
 
 /// A follower in `MESH STATUS`.
@@ -105,8 +108,12 @@ impl Operations {
         Ok(changed)
     }
 
-    /// Whether a report has an effect, which a repeated one has not.
-    pub(crate) fn is_new(&self, report: &Report) -> Result<bool, String> {
+    /// Whether a report has an effect, which a repeated one has not. `incarnation_of` knows the members of the roster.
+    pub(crate) fn is_new(
+        &self,
+        report: &Report,
+        incarnation_of: impl Fn(NodeId) -> Option<Incarnation>,
+    ) -> Result<bool, String> {
         match report {
             Report::Disturbance(report) => Ok(self.reports.get(&report.node) != Some(&report.number)),
             Report::Progress(Follower::Mirror(name), _)
@@ -115,10 +122,12 @@ impl Operations {
                 Err(format!("a mirror's name must be one line of at most {MAX_TEXT_BYTES} bytes"))
             }
             Report::Progress(follower, progress) => Ok(self.followers.get(follower) != progress.as_ref()),
+            Report::Shutdown(node) => Ok(incarnation_of(*node).is_some_and(|it| self.shutdowns.get(node) != Some(&it))),
         }
     }
 
-    pub(crate) fn record(&mut self, report: &Report, is_member: impl Fn(NodeId) -> bool) {
+    pub(crate) fn record(&mut self, report: &Report, incarnation_of: impl Fn(NodeId) -> Option<Incarnation>) {
+        let is_member = |node: NodeId| incarnation_of(node).is_some();
         match report {
             Report::Disturbance(report) => {
                 self.reports.retain(|node, _| is_member(*node));
@@ -131,6 +140,10 @@ impl Operations {
                     self.followers.retain(|other, _| Some(other) != oldest.as_ref());
                 }
                 self.followers.extend(progress.map(|progress| (follower.clone(), progress)));
+            }
+            Report::Shutdown(node) => {
+                self.shutdowns.retain(|node, _| is_member(*node));
+                self.shutdowns.extend(incarnation_of(*node).map(|incarnation| (*node, incarnation)));
             }
         }
     }
@@ -210,8 +223,8 @@ mod tests {
         let mut operations = Operations::default();
         let progress = FollowerProgress { as_of_ms: 99_000, reported_ms: 100_000 };
         let report = Report::Progress(Follower::Mirror("b".into()), Some(progress));
-        operations.record(&report, |_| true);
-        assert_eq!(operations.is_new(&report), Ok(false));
+        operations.record(&report, |_| None);
+        assert_eq!(operations.is_new(&report, |_| None), Ok(false));
         let seen_at = |now_ms| (operations.followers(now_ms)[0].lag_ms, operations.problems(now_ms).len());
         assert_eq!([seen_at(110_000), seen_at(200_000)], [(Some(1_000), 0), (Some(101_000), 1)]);
         assert_eq!(operations.followers(100_000 + GONE_MS), []);

@@ -10,9 +10,11 @@ use std::time::Duration;
 use actix_rt::time::{sleep, timeout};
 use keyval_control::election;
 use keyval_messages::node::MeshOrder;
+use keyval_messages::node::report::Report;
 use keyval_messages::ownership::Order;
 use keyval_messages::peer::Lane;
 use keyval_settings::OnTerm;
+use keyval_types::FeatureLevel;
 use tokio::sync::oneshot;
 
 use super::own_drain;
@@ -131,6 +133,7 @@ async fn withdraw_replicas(node: &Node) {
         return;
     }
     let withdrawn = async {
+        announce_if_idle(node).await;
         // Moving the heads away may take longer than one request to the commander, so repeat the request until it succeeds.
         while let Err(reason) = order(node, Order::Rest { node: node.me.id, incarnation: node.me.incarnation }).await {
             tracing::debug!("other nodes still depend on this node: {reason}");
@@ -144,6 +147,15 @@ async fn withdraw_replicas(node: &Node) {
             Err(_) => tracing::warn!("exiting while other nodes depend on this node: the handover took over {budget:?}"),
         },
         () = isolated(node) => tracing::info!("no commander or no peer is reachable; the whole mesh seems to be stopping"),
+    }
+}
+
+/// Reports the shutdown of a node without replicas, whose exit would otherwise be recorded as a failure.
+async fn announce_if_idle(node: &Node) {
+    let Some(published) = node.published() else { return };
+    let dictionary = &published.dictionary;
+    if dictionary.feature_level() >= FeatureLevel::OPERATIONS && dictionary.replica_counts(node.me.id).held == 0 {
+        let _ = order(node, MeshOrder::Report(Box::new(Report::Shutdown(node.me.id)))).await;
     }
 }
 

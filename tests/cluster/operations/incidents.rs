@@ -85,3 +85,17 @@ fn a_restart_of_a_whole_mesh_without_archives_is_one_incident_that_lost_data() {
     assert_eq!(incident["title"], "The whole mesh restarted", "{incident}");
     assert_eq!(failures(&mesh, 0).len(), 1);
 }
+
+#[test]
+fn the_restart_of_a_node_without_replicas_is_no_failure() {
+    let mut mesh = Mesh::of(Plan::of(3, 2).with_spread("never").with("KEYVAL__FAILURE_TIMEOUT", "2s"));
+    until("the mesh is settled", TIMEOUT, || mesh.may_go_on(0) && mesh.holders(0, "key").len() == 2);
+    let holders = mesh.holders(0, "key");
+    let idle = (0..3).find(|node| !holders.contains(node)).expect("a third node");
+    mesh.terminate(idle);
+    until("the node has exited", TIMEOUT, || mesh.is_gone(idle));
+    mesh.restart(idle);
+    let title = format!("{} restarted gracefully", mesh.nodes[idle].name);
+    until(&title, TIMEOUT, || ask_json(&mesh, holders[0], &["MESH", "INCIDENTS"]).to_string().contains(&title));
+    assert_eq!(failures(&mesh, holders[0]), Vec::<Value>::new());
+}

@@ -30,14 +30,16 @@ impl Dictionary {
 
     pub(crate) fn is_new_report(&self, report: &Report) -> Result<bool, String> {
         self.require_feature_level(FeatureLevel::OPERATIONS).map_err(|why| format!("a report {why}"))?;
-        self.operations.is_new(report)
+        self.operations.is_new(report, |node| Some(self.roster.get(&node)?.node.incarnation))
     }
 
     pub(super) fn record_report(&mut self, report: &Report) -> Result<Vec<Event>, String> {
         if !self.is_new_report(report)? {
             return Err("the report is recorded already".into());
         }
-        Arc::make_mut(&mut self.operations).record(report, |node| self.roster.contains_key(&node));
-        Ok(Vec::new())
+        Arc::make_mut(&mut self.operations).record(report, |node| Some(self.roster.get(&node)?.node.incarnation));
+        let Report::Shutdown(node) = report else { return Ok(Vec::new()) };
+        let text = format!("{} is shutting down, and has no ranges to hand over", self.name_of(*node));
+        Ok(vec![self.event(EventKind::Noticed, Some(*node), Vec::new(), text)])
     }
 }

@@ -35,7 +35,7 @@ use disturbance::Disturbances;
 use incident::{Incident, SIMULTANEOUS_MS, Subject};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::Proposal;
-use keyval_messages::node::report::{Disturbance, Symptom};
+use keyval_messages::node::report::{Disturbance, Report, Symptom};
 use keyval_messages::ownership::{Cause, Command, MemberState, SetChain};
 use keyval_types::{FeatureLevel, NodeId, Term};
 
@@ -116,7 +116,13 @@ impl Incidents {
         let (mut coverage, was_exposed) = (None, self.exposed().is_some());
         for (number, event) in (first..).zip(events) {
             let step = Step { number, event, now_ms, at_ms: now_ms, was_exposed, dictionary };
-            match proposal.command().and_then(|command| self.on_command(step, command)) {
+            let index = match proposal {
+                Proposal::Report(report) if matches!(**report, Report::Shutdown(_)) => {
+                    Some(self.begin(step, Trigger::Shutdown, "", |_| {}))
+                }
+                _ => proposal.command().and_then(|command| self.on_command(step, command)),
+            };
+            match index {
                 Some(index) => self.advance(index, step, *coverage.get_or_insert_with(|| Coverage::of(dictionary))),
                 None => self.on_remark(step),
             }

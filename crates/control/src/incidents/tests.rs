@@ -375,6 +375,19 @@ fn planned_changes_are_one_row_each_and_no_failures() {
 }
 
 #[test]
+fn a_node_without_replicas_reports_its_shutdown_once_and_is_no_failure() {
+    let mut mesh = Mesh::new();
+    let shutdown = Proposal::Report(Box::new(Report::Shutdown(NodeId(3))));
+    let (_, events) = mesh.dictionary.apply_proposal(&shutdown);
+    mesh.history.track_applied(mesh.now_ms, &shutdown, &events, &mesh.dictionary);
+    assert!(matches!(mesh.dictionary.apply_proposal(&shutdown).0, Applied::Nothing(_)));
+    mesh.suspect(3, EXITED);
+    mesh.restart(3);
+    assert_eq!(mesh.titles(), ["n3 restarted gracefully"]);
+    assert!(matches!(mesh.dictionary.apply_proposal(&shutdown).0, Applied::Changed(_)));
+}
+
+#[test]
 fn neither_moves_nor_changes_displace_a_failure() {
     let mut mesh = Mesh::new();
     mesh.suspect(1, EXITED);

@@ -94,7 +94,7 @@ fn cause_of(subject: &Subject) -> String {
         Trigger::Commander => format!("{name} lost contact with the voters, which elected a commander again."),
         Trigger::Join => format!("{name} was admitted."),
         Trigger::Drain => format!("An operator drained {name}."),
-        Trigger::Shutdown => format!("{name} handed off its ranges in order to stop."),
+        Trigger::Shutdown => format!("{name} was told to stop, and first handed off any ranges."),
         Trigger::Handover => format!("{name} handed the leadership over."),
         Trigger::Rebalance if subject.evidence.is_empty() => "The commander evened out the drones' shares.".into(),
         Trigger::Rebalance => format!("{}.", subject.evidence),

@@ -10,6 +10,8 @@ pub enum Report {
     Disturbance(Disturbance),
     /// How far a follower has got. None removes it.
     Progress(Follower, Option<FollowerProgress>),
+    /// A node without replicas was told to stop. Other nodes show that by handing over their ranges.
+    Shutdown(NodeId),
 }
 
 /// What follows the mesh's writes without holding them up.
