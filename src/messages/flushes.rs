@@ -27,3 +27,13 @@ pub struct KeptFlush {
     #[serde(flatten)]
     pub flush: Flush,
 }
+
+/// What a node knows about recent flushes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FlushList {
+    /// The flushes that it remembers. The flush of an empty range is no write, and is not among them.
+    pub flushes: Vec<KeptFlush>,
+    /// By range: the Unix time in milliseconds from which `flushes` lacks none that deleted keys.
+    /// None if the node is no serving replica.
+    pub complete_since_ms: Vec<Option<u64>>,
+}

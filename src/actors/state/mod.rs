@@ -36,6 +36,7 @@ pub mod secrets;
 pub mod security;
 pub mod sentinel;
 pub mod server;
+pub mod serving;
 pub mod stats;
 pub mod timeseries;
 pub mod tls;

@@ -9,7 +9,7 @@ use keyval_engine::commands::errors;
 use keyval_engine::keyspace::RecordKey;
 use keyval_machines::inspection::{flushed_keys, flushes, trim_flushed};
 use keyval_messages::client::Reply;
-use keyval_messages::flushes::KeptFlush;
+use keyval_messages::flushes::{FlushList, KeptFlush};
 use keyval_messages::follow::{FollowPosition, FollowReply};
 use keyval_types::{RangeId, Stamp};
 use keyval_wire::codec;
@@ -63,7 +63,10 @@ impl Worker {
 /// Runs `MESH FLUSHED` with the arguments after its name.
 pub async fn run(node: Arc<Node>, arguments: Vec<Bytes>) -> Reply {
     match (&arguments[0].to_ascii_uppercase()[..], &arguments[1..]) {
-        (b"LIST", []) => Reply::text(serde_json::to_string(&list(&node).await).expect("plain data has an encoding")),
+        (b"LIST", []) => {
+            let list = FlushList { flushes: list(&node).await, complete_since_ms: complete_since_ms(&node) };
+            Reply::text(serde_json::to_string(&list).expect("plain data has an encoding"))
+        }
         (b"ERASE", []) => {
             let kept =
                 list(&node).await.into_iter().filter(|it| it.flush.is_kept).map(|it| it.flush.keys).sum::<usize>();
@@ -103,6 +106,13 @@ async fn list(node: &Arc<Node>) -> Vec<KeptFlush> {
         all.extend(Worker::visit(node, worker, Worker::list_flushes).await.unwrap_or_default());
     }
     all
+}
+
+fn complete_since_ms(node: &Node) -> Vec<Option<u64>> {
+    // A flush takes a while, so its first ranges may be forgotten when its last are not.
+    let certain_span = node.settings.keep_flushed().mul_f64(0.9);
+    let earliest_ms = node.now().wall_ms.saturating_sub(certain_span.as_millis() as u64);
+    node.serving_since.times_ms().into_iter().map(|since_ms| Some(since_ms?.max(earliest_ms))).collect()
 }
 
 fn number<T: std::str::FromStr>(argument: &[u8]) -> Option<T> {

@@ -7,7 +7,7 @@ use keyval_messages::client::Reply;
 
 use super::{PATIENCE, small, start, tool};
 use crate::events::history;
-use crate::mesh::{Mesh, until};
+use crate::mesh::{Mesh, Plan, until};
 use crate::rdb::connect;
 use crate::rdb::contents::{assert_same, contents};
 use crate::rdb::data::{repeat, run};
@@ -79,6 +79,25 @@ fn a_flush_is_undone_after_the_death_of_a_node() {
 #[ignore = "alone: make test-long"]
 fn the_flush_of_a_million_keys_is_undone_after_the_death_of_a_node() {
     undo_flush_after_a_death(1_000_000, "always");
+}
+
+#[test]
+fn a_range_that_was_empty_is_no_loss_but_one_whose_flush_is_forgotten_is() {
+    let plan = Plan::of(2, 1).with("KEYVAL__MESH__RANGES", "64").with_spread("always");
+    let mut mesh = start(plan.with("KEYVAL__FAILURE_TIMEOUT", "2s"));
+    let key_on = |node| (0..).map(|it| format!("key:{it}")).find(|key| mesh.holders(0, key) == [node]).expect("a key");
+    let lines = format!("SET {} 1\nSET {} 1\nFLUSHALL", key_on(0), key_on(1));
+    let at = mesh.nodes[0].client.clone();
+    run(&mut connect(&at), &lines);
+    assert_eq!(tool(&at, &["restore", "--flushed"]).unwrap()["keys"], 2);
+
+    mesh.kill(1);
+    mesh.restart(1);
+    until("all ranges are served again", PATIENCE, || {
+        matches!(mesh.ask(1, &["DBSIZE"]), Ok(crate::client::Reply::Integer(_)))
+    });
+    let refusal = tool(&at, &["restore", "--flushed"]).unwrap_err();
+    assert!(refusal.contains("no node that was asked has the flush of"), "{refusal}");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_messages::flushes::KeptFlush;
+use keyval_messages::flushes::{FlushList, KeptFlush};
 use keyval_messages::follow::{FollowPosition, FollowReply};
 use keyval_messages::status::Nodes;
 use keyval_os::output::{complain, escape_field, say_to, table};
@@ -28,6 +28,8 @@ struct Keeper {
     name: String,
     connection: Connection,
     flushes: Vec<KeptFlush>,
+    /// See [`FlushList::complete_since_ms`].
+    complete_since_ms: Vec<Option<u64>>,
 }
 
 /// Asks every node. The second result names those that cannot tell.
@@ -42,8 +44,9 @@ fn keepers(connection: &mut Connection) -> Result<(Vec<Keeper>, Vec<String>), Fa
         let mut connection = Connection::new(address, connection.connect_options().password.as_deref());
         match connection.call(&["MESH", "FLUSHED", "LIST"]) {
             Ok(Reply::Bulk(text)) => {
-                let flushes = serde_json::from_slice(&text).map_err(|error| Failure::BadReply(error.to_string()))?;
-                keepers.push(Keeper { name: node.name, connection, flushes });
+                let FlushList { flushes, complete_since_ms } =
+                    serde_json::from_slice(&text).map_err(|error| Failure::BadReply(error.to_string()))?;
+                keepers.push(Keeper { name: node.name, connection, flushes, complete_since_ms });
             }
             Ok(other) => return Err(Failure::BadReply(format!("{other:?}"))),
             Err(error) if node.id == own => return Err(error.into()),
@@ -54,6 +57,12 @@ fn keepers(connection: &mut Connection) -> Result<(Vec<Keeper>, Vec<String>), Fa
 }
 
 impl Keeper {
+    /// Whether this node would remember a flush of the range at that time, had it deleted keys.
+    fn would_remember(&self, range: RangeId, wall_ms: u64) -> bool {
+        let since_ms = self.complete_since_ms.get(usize::from(range.0)).copied().flatten();
+        since_ms.is_some_and(|since_ms| since_ms < wall_ms)
+    }
+
     /// The newest is first.
     fn kept_of(&self, range: RangeId) -> Vec<KeptFlush> {
         let is_wanted = |it: &KeptFlush| it.flush.range == range && it.flush.is_kept && it.flush.keys > 0;
@@ -146,9 +155,7 @@ impl Flushed {
             lost_keys += missing;
             line.0.inc(1);
         }
-        // A flush of database 0 reaches all of its ranges.
-        let of_slots = flushed_ranges.iter().filter(|range| usize::from(range.0) < ranges.sharded).count();
-        let lost_ranges = if of_slots == 0 { 0 } else { ranges.sharded - of_slots };
+        let lost_ranges = forgotten_ranges(&keepers, &flushed_ranges, ranges.sharded);
         let lacks = [
             (
                 lost_keys,
@@ -162,6 +169,16 @@ impl Flushed {
         let lacks: Vec<String> = lacks.into_iter().filter(|(count, _)| *count > 0).map(|(_, text)| text).collect();
         Ok(Self { layers, newest_ms, warnings, shortfall: (!lacks.is_empty()).then(|| lacks.join(", and ")) })
     }
+}
+
+/// A flush of database 0 reaches all of its ranges. Counts those of which no node has the flush, or
+/// knows that it found them empty.
+fn forgotten_ranges(keepers: &[Keeper], flushed_ranges: &BTreeSet<RangeId>, sharded: usize) -> usize {
+    let flushes = keepers.iter().flat_map(|keeper| &keeper.flushes).map(|kept| kept.flush);
+    let times_ms = flushes.filter(|flush| usize::from(flush.range.0) < sharded).map(|flush| flush.wall_ms);
+    let Some(first_ms) = times_ms.min() else { return 0 };
+    let was_empty = |range: RangeId| keepers.iter().any(|keeper| keeper.would_remember(range, first_ms));
+    (0..).map(RangeId).take(sharded).filter(|range| !flushed_ranges.contains(range) && !was_empty(*range)).count()
 }
 
 /// `keyval ctl flushed`. Returns whether every node has answered.

@@ -35,6 +35,7 @@ impl Node {
 
     pub fn publish(&self, published: &Arc<Published>) {
         self.track_membership(&published.dictionary);
+        self.serving_since.update(&published.dictionary, &self.me, self.now().wall_ms);
         self.clients.set_index(published.dictionary.roster.get(&self.me.id).map(|member| member.index));
         if let Some(archive) = self.archive() {
             archive.backend.set_feature_level(published.dictionary.feature_level());

@@ -48,6 +48,7 @@ use crate::actors::state::scripts::NodeScripts;
 use crate::actors::state::secrets::MeshSecrets;
 use crate::actors::state::sentinel::SentinelQueries;
 use crate::actors::state::server::ServerState;
+use crate::actors::state::serving::ServingSince;
 use crate::actors::state::stats::WorkerStats;
 use crate::actors::state::timeseries::NodeTimeseries;
 use crate::actors::state::tls::Tls;
@@ -96,6 +97,7 @@ pub struct Node {
     pub mesh_counters: MeshCounters,
     pub large_keys: LargeKeys,
     pub groups: NodeGroups,
+    pub serving_since: ServingSince,
     #[cfg(test)]
     pub faults: Faults,
     calls: Calls,
@@ -148,6 +150,7 @@ impl Node {
             mesh_counters: MeshCounters::default(),
             large_keys: LargeKeys::default(),
             groups: NodeGroups::default(),
+            serving_since: ServingSince::default(),
             #[cfg(test)]
             faults: Faults::default(),
             view: MeshView::default(),
