@@ -17,6 +17,9 @@ pub(crate) struct Request {
     pub mesh: MeshId,
     pub connect: Open,
     pub skipped: SkippedRanges,
+    pub is_stopping: Box<dyn Fn() -> bool + Send>,
+    /// Ends the thread once its current segment is stored.
+    pub finish: Cancellation,
     /// Receives the time of the last cut that is stored.
     pub as_of_ms: Arc<AtomicU64>,
 }
@@ -42,12 +45,14 @@ pub(crate) fn start(request: Request) -> (Cancellation, oneshot::Receiver<Ending
     let _ = thread::Builder::new().name("backup-log".into()).spawn(move || {
         let on_panic = end.clone();
         panics::report_to(move |panic| on_panic(format!("internal error: {panic}"), true));
-        let Request { target, mesh, connect, skipped, as_of_ms } = request;
+        let Request { target, mesh, connect, skipped, is_stopping, finish, as_of_ms } = request;
         let job = Target::of(target).map(|target| Job {
             target,
             mesh,
             connect: connector(connect),
             skipped,
+            is_stopping,
+            finish,
             as_of_ms,
             cancellation,
         });

@@ -17,11 +17,15 @@ use tokio::sync::watch::Receiver;
 use super::shutdown::order;
 use crate::actors::client::gateway::{self, Gateway};
 use crate::actors::state::node::Node;
+use crate::backup_job::Cancellation;
 use crate::backup_job::log::{self, Request};
 
 /// The pause after a failure. It doubles while they follow each other.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(30);
+
+/// How long a backup that is no longer wanted may take to store its last segment.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(REPORT_INTERVAL_MS);
 
@@ -51,6 +55,7 @@ pub async fn run(node: Arc<Node>, gateways: Vec<Addr<Gateway>>, mut wanted: Rece
         };
         let skip = settings.map(|settings| settings.skip);
         let stored_before = as_of_ms.load(Ordering::Relaxed);
+        let finish = request.finish.clone();
         let (cancellation, mut ending) = log::start(request);
         let is_unwanted = |now: &Option<BackupSettings>| {
             !now.as_ref().is_some_and(|it| it.continuous && Some(&it.skip) == skip.as_ref())
@@ -59,9 +64,12 @@ pub async fn run(node: Arc<Node>, gateways: Vec<Addr<Gateway>>, mut wanted: Rece
             ending = &mut ending => ending.ok(),
             () = report_regularly(&node, &as_of_ms) => None,
             () = async { drop(wanted.wait_for(is_unwanted).await) } => {
-                cancellation.cancel();
-                // There is at most one thread, so a target that hangs does not make them pile up.
-                let _ = ending.await;
+                finish.cancel();
+                if timeout(FINISH_TIMEOUT, &mut ending).await.is_err() {
+                    cancellation.cancel();
+                    // There is at most one thread, so a target that hangs does not make them pile up.
+                    let _ = ending.await;
+                }
                 continue;
             }
         };
@@ -92,11 +100,14 @@ fn request(
     let target: PathBuf = settings.target.clone().filter(|_| settings.continuous && !node.is_closing())?;
     let (connecting, gateways) = (node.clone(), gateways.to_vec());
     let (skipping, skip) = (node.clone(), settings.skip.clone());
+    let stopping = node.clone();
     Some(Request {
         target,
         mesh: published.dictionary.mesh,
         connect: Arc::new(move || gateway::connect_internal(&connecting, &gateways)),
         skipped: Arc::new(move || skipped_ranges(&skipping, &skip)),
+        is_stopping: Box::new(move || stopping.is_stopping()),
+        finish: Cancellation::default(),
         as_of_ms: as_of_ms.clone(),
     })
 }

@@ -148,6 +148,54 @@ fn the_log_goes_on_after_a_total_crash_and_leaves_out_a_cache() {
 }
 
 #[test]
+fn a_cut_has_the_earlier_definitions_and_the_restore_of_an_older_backup_names_the_log() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let target = folder.path().to_str().expect("text");
+    let mesh = start(continuous(small(1), "1h", target));
+    let at = &mesh.nodes[0].client;
+    await_log(at, target);
+    tool(at, &["ctl", "backup", &format!("{target}/manual")]).unwrap();
+    run(&mut connect(at), "FT.CREATE names SCHEMA name TAG\nACL SETUSER shop on nopass");
+    let second = wall_ms() / 1_000 + 1;
+    until("the log has the next second", PATIENCE, || {
+        await_log(at, target).last().is_some_and(|span| span.1 >= second * 1_000)
+    });
+
+    let other = start(small(1));
+    let at = &other.nodes[0].client;
+    tool(at, &["restore", target, "--all", "--to", &second.to_string()]).unwrap();
+    let lists = [&["FT._LIST"][..], &["ACL", "USERS"]].map(|command| connect(at).call(command).expect("a reply"));
+    let lists = format!("{lists:?}");
+    assert!(lists.contains("names") && lists.contains("shop"), "{lists}");
+    let older = Command::new(binary()).args(["restore", target, "--before", "now", "--at", at]).output().unwrap();
+    assert!(String::from_utf8_lossy(&older.stderr).contains("the log has later writes"), "{older:?}");
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn a_node_that_stops_uploads_its_last_cuts() {
+    let Some(store) = Store::start() else { return };
+    let plan = store.environment().iter().fold(small(2), |plan, (name, value)| plan.with(name, value));
+    let other = start(small(1));
+    let mesh = start(continuous(plan.with("KEYVAL__FAILURE_TIMEOUT", "5s"), "1h", "s3://backups"));
+    let keyval = |arguments: &[&str]| {
+        let at = &other.nodes[0].client;
+        json(Command::new(binary()).args(arguments).args(["--json", "--at", at]).envs(store.environment()))
+    };
+    let stored = || spans(&keyval(&["ctl", "backup", "list", "s3://backups"]));
+    let before = stored();
+    until("a segment has just ended", PATIENCE, || stored() != before);
+    run(&mut connect(&mesh.nodes[0].client), "SET kept 1");
+    let second = wall_ms() / 1_000 + 1;
+    // The next node's first cut is then too late for that second.
+    until("five more seconds have passed", PATIENCE, || wall_ms() > (second + 5) * 1_000);
+    let (runner, _) = mesh.commander(&[0, 1]);
+    mesh.terminate(runner);
+    until("the node has exited", PATIENCE, || mesh.is_gone(runner));
+    assert_eq!(keyval(&["restore", "s3://backups", "--to", &second.to_string()])["keys"], 1);
+}
+
+#[test]
 fn a_log_in_a_bucket_restores() {
     let Some(store) = Store::start() else { return };
     let plan = store.environment().iter().fold(small(1), |plan, (name, value)| plan.with(name, value));

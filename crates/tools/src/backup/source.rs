@@ -9,12 +9,13 @@ use keyval_settings::Secret;
 use keyval_storage::archive::Database;
 use keyval_types::RangeId;
 
-use super::catalog;
+use super::cancellation::Cancellation;
+use super::catalog::{self, Entry};
 use super::connection::Connection;
 use super::database::LostMesh;
 use super::flushed::Flushed;
 use super::folder::{Data, FolderError, Manifest, Sum};
-use super::log::{Replay, Store};
+use super::log::{Replay, Store, restorable_spans};
 use super::objects::Objects;
 use super::state::MeshState;
 use super::{Failure, ProgressLine, Target, describe_mesh, time};
@@ -204,5 +205,16 @@ fn choose(target: &Target, before_ms: u64, mesh: Option<&str>) -> Result<Target,
     if let Some(warning) = chosen.condition.complete().and_then(|it| it.holds.as_ref()?.shortfall()) {
         complain(format_args!("warning: {warning}"));
     }
+    if let Some(later_ms) = chosen.condition.complete().and_then(|it| later_in_log(target, &entries, it, before_ms)) {
+        complain(format_args!("warning: the log has later writes, up to {}; --to restores those too", time(later_ms)));
+    }
     Ok(chosen.location.clone())
+}
+
+/// The last time up to `before_ms` that the continuous backup can restore, if that is after the backup.
+fn later_in_log(target: &Target, entries: &[Entry], backup: &Manifest, before_ms: u64) -> Option<u64> {
+    let store = Store::open(target, backup.mesh(), &Cancellation::default()).ok()?;
+    let spans = restorable_spans(&store, backup.mesh(), entries).ok()?;
+    let last = spans.iter().rfind(|span| span.from_ms <= before_ms)?;
+    Some(last.to_ms.min(before_ms)).filter(|later_ms| *later_ms > backup.cut_ms)
 }

@@ -33,8 +33,6 @@ const CUT_INTERVAL_MS: u64 = 1_000;
 /// How often a cut is tried within its second, if some head misses it.
 const CUT_ATTEMPTS: u32 = 3;
 
-const DEFINITIONS_INTERVAL: Duration = Duration::from_secs(5);
-
 /// How many ranges are copied at a time.
 const PAGES_PER_REQUEST: usize = 16;
 
@@ -85,6 +83,10 @@ impl Output {
 
     fn is_full(&self) -> bool {
         self.length() >= SEGMENT_BYTES || wall_ms().abs_diff(self.name.start_ms) >= self.lifetime_ms
+    }
+
+    fn has_cut(&self) -> bool {
+        self.state.spans.last().is_some_and(|span| span.to_ms > self.name.start_ms)
     }
 
     fn next_segment(&mut self) -> Result<(), Failure> {
@@ -146,16 +148,13 @@ impl Follower<'_> {
     fn follow(&mut self) -> Result<Infallible, Failure> {
         let mut cut_second = 0;
         let mut attempts = 0;
-        let mut next_definitions = Instant::now();
         loop {
             self.follow_skipped()?;
             let has_more = self.read(None)?.has_more;
-            if Instant::now() >= next_definitions {
-                self.store_definitions()?;
-                next_definitions = Instant::now() + DEFINITIONS_INTERVAL;
-            }
             let second = wall_ms() / CUT_INTERVAL_MS;
             if second != cut_second {
+                // Before the cut, because a flush just after it drops the search indexes.
+                self.store_definitions()?;
                 attempts += 1;
                 let is_last_attempt = attempts >= CUT_ATTEMPTS;
                 if self.cut(is_last_attempt)? || is_last_attempt {
@@ -163,7 +162,13 @@ impl Follower<'_> {
                     attempts = 0;
                 }
             }
-            if self.output.is_full() {
+            if self.job.finish.is_cancelled() {
+                if self.output.has_cut() {
+                    self.output.flush(true)?;
+                }
+                return Err(Failure::Cancelled);
+            }
+            if self.output.is_full() || self.output.has_cut() && (self.job.is_stopping)() {
                 self.output.next_segment()?;
             }
             let until_cut = Duration::from_millis(CUT_INTERVAL_MS - wall_ms() % CUT_INTERVAL_MS);

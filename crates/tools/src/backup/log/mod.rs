@@ -44,9 +44,13 @@ pub struct Job {
     pub connect: Connect,
     /// The answer may change while the job runs.
     pub skipped: SkippedRanges,
+    /// Whether the process is about to exit. Each cut then ends its segment, because an object store has only whole ones.
+    pub is_stopping: Box<dyn Fn() -> bool + Send>,
     /// Receives the time of the last complete cut that is stored.
     pub as_of_ms: Arc<AtomicU64>,
-    /// Stops the job.
+    /// Ends the job once its current segment is stored.
+    pub finish: Cancellation,
+    /// Stops the job at once.
     pub cancellation: Cancellation,
 }
 
