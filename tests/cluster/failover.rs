@@ -193,7 +193,8 @@ fn workers_never_have_two_leaders_while_commanders_die() {
 #[test]
 #[ignore = "alone: make test-long"]
 fn ranges_of_a_killed_drone_are_served_by_several_others() {
-    let mut mesh = Mesh::of(Plan::of(5, 1).hasty());
+    // With one copy, a drone with one worker has a single shard, which fails over as a whole.
+    let mut mesh = Mesh::of(Plan::of(5, 2).hasty());
     let rounds = rounds(2);
     let all: Vec<usize> = (0..5).collect();
     let keys = one_key_per_range();

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::client::{Client, Reply};
+use crate::events::history;
 use crate::mesh::{Mesh, Plan, until};
 
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -43,9 +44,12 @@ fn tag_where(mesh: &Mesh, condition: impl Fn(&[usize]) -> bool) -> String {
     (0..).map(|number| format!("{{{number}}}")).find(|tag| condition(&mesh.holders(0, tag))).expect("there is one")
 }
 
-/// The map of the ranges. Its version rises when a node is suspected or a chain changes.
-fn chains(mesh: &Mesh) -> serde_json::Value {
-    mesh.ctl(0, &["map"]).expect("a map")
+/// The events in which a node was suspected or a chain changed.
+fn disruptions(mesh: &Mesh) -> Vec<serde_json::Value> {
+    let mut events = history(mesh, 0);
+    events.retain(|event| ["NodeSuspect", "NodeLost", "ChainsChanged"].iter().any(|kind| event["kind"] == *kind));
+    assert!(!events.is_empty(), "the chains changed while the mesh formed");
+    events
 }
 
 /// `@` stands for a hash tag.
@@ -135,19 +139,19 @@ fn add_members(client: &mut Client, key: &str, first: usize, width: usize) {
 #[ignore = "alone: make test-long"]
 fn a_million_members_are_forwarded_copied_and_read_without_a_failover() {
     let mesh = settled(Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));
-    let (tag, before) = (tag_where(&mesh, |replicas| !replicas.contains(&0)), chains(&mesh));
+    let (tag, before) = (tag_where(&mesh, |replicas| !replicas.contains(&0)), disruptions(&mesh));
     let mut client = connect(&mesh.nodes[0].client);
     (0..5).for_each(|part| add_members(&mut client, &tag, part * MAX_ELEMENTS, 100));
     assert_eq!(call(&mut client, &format!("SUNIONSTORE {tag}copy {tag}")), Reply::Integer(5 * MAX_ELEMENTS as i64));
     assert_eq!(length(call(&mut client, &format!("SMEMBERS {tag}copy"))), 5 * MAX_ELEMENTS);
-    assert_eq!(chains(&mesh), before);
+    assert_eq!(disruptions(&mesh), before);
 }
 
 #[test]
 #[ignore = "alone: make test-long"]
 fn a_write_or_a_reply_that_exceeds_a_peer_frame_is_refused_without_a_failover() {
     let mesh = settled(Plan::of(3, 2));
-    let (tag, before) = (tag_where(&mesh, |replicas| !replicas.contains(&0)), chains(&mesh));
+    let (tag, before) = (tag_where(&mesh, |replicas| !replicas.contains(&0)), disruptions(&mesh));
     let (mut client, element) = (connect(&mesh.nodes[0].client), "v".repeat(54 << 20));
     for count in 1..=10 {
         assert_eq!(client.ask(&["RPUSH", &tag, &element]).expect("a reply"), Reply::Integer(count));
@@ -162,5 +166,5 @@ fn a_write_or_a_reply_that_exceeds_a_peer_frame_is_refused_without_a_failover() 
         let reply = flat(&call(&mut client, &line.replace('@', &tag)));
         assert!(reply.starts_with(start), "{line}: {reply:.200}");
     }
-    assert_eq!(chains(&mesh), before);
+    assert_eq!(disruptions(&mesh), before);
 }
