@@ -110,7 +110,7 @@ impl Cleanup {
         deciders: SmallVec<[RangeId; 8]>,
         links: &mut Links,
     ) {
-        if parts.waves() == 0 || planted::is(Bug::DecisionForgotten) {
+        if parts.waves() == 0 {
             deciders.iter().for_each(|range| links.forget(id, *range));
         }
         if parts.waves() > 0 {
@@ -174,6 +174,9 @@ impl Cleanup {
     /// Counts a verdict. The decisions are deleted only when every range has applied its changes on all replicas (guard T14).
     fn on_ended(&mut self, number: u64, answer: &Answer, links: &mut Links) {
         let ending = self.endings.get_mut(&number).expect("it stays until its last verdict");
+        if planted::is(Bug::DecisionForgotten) {
+            ending.deciders.drain(..).for_each(|range| links.forget(ending.id, range));
+        }
         ending.outstanding -= 1;
         ending.has_missed |= *answer == Ok(Verdict::Elsewhere);
         ending.has_failed |= !matches!(answer, Ok(Verdict::Committed | Verdict::Aborted));

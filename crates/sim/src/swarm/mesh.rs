@@ -9,7 +9,7 @@ use keyval_types::{Database, Eviction, Timing, Version};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
-use super::plan::{Focus, Plan, generator, one_in};
+use super::plan::{Focus, Plan, Race, generator, one_in};
 use super::{Options, pick};
 use crate::network::NetworkConditions;
 use crate::world::{NodeSpec, World};
@@ -28,6 +28,8 @@ pub(super) fn draw(seed: u64, plan: &Plan, options: &Options, random: &mut ChaCh
         Some(Focus::Transfers) => (&[4, 4, 5], &[2, 3, 3]),
         // The other nodes must be a majority without the commander and the replica.
         Some(Focus::SoleReplicas) => (&[3, 5, 5], &[1]),
+        // Two heads in turn are lost, and neither is the commander.
+        Some(_) if plan.race == Some(Race::Succession) => (&[5], &[2]),
         Some(_) => (&[3, 3, 4, 5], &[2, 2, 3]),
     };
     // Draw these even if the options override them, so that the later draws stay the same.
@@ -75,7 +77,10 @@ fn settings(seed: u64, plan: &Plan, copies: u8, random: &mut ChaCha8Rng) -> Mesh
         min_copies: if random.gen_ratio(1, 3) { copies.min(min_copies) } else { 1 },
         mode: if plan.focus == Some(Focus::Transfers) { Command } else { mode },
         read_any: plan.reads_anywhere.then_some(Version(0)),
-        repair_after: Duration::from_secs(*pick(random, &[0, 2, 15])),
+        repair_after: Duration::from_secs(*pick(
+            random,
+            if plan.race == Some(Race::Succession) { &[0] } else { &[0, 2, 15] },
+        )),
         give_up: GiveUp::ByCopies,
         voters: *pick(random, &[5, 5, 3]),
         node_expiry: Duration::from_secs(*pick(random, &[900, 120, 40])),

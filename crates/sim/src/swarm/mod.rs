@@ -262,6 +262,9 @@ fn start_workloads(seed: u64, plan: &Plan, spans: bool, world: &mut World, nemes
     if plan.has_searches {
         world.start_searches();
     }
+    if let Some(race) = plan.race {
+        nemesis.aim_at_race(race, world, only);
+    }
     if plan.changes_spread {
         nemesis.aim_at_regroups(only);
     }

@@ -15,7 +15,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::lost_replies::{AIMED_FAULTS, AimedFault};
 use super::moves::{ARCHIVE_FAULTS, MOVE_FAULTS};
-use super::plan::Focus;
+use super::plan::{Focus, Race};
 use super::regroups::REGROUP_FAULTS;
 use crate::clock::Time;
 use crate::disk::{Disk, Health};
@@ -228,6 +228,8 @@ pub(super) struct Nemesis {
     move_faults: Vec<AimedFault>,
     /// The faults that are aimed at splits and merges. Empty unless the run packs and spreads its mesh.
     regroup_faults: Vec<AimedFault>,
+    /// The race at which some faults are aimed.
+    pub(super) race: Option<Race>,
     /// The mean pause between two faults.
     pause: Duration,
     /// The longest delay between waking the clients and injecting a fault.
@@ -264,6 +266,7 @@ impl Nemesis {
             aimed: None,
             move_faults: Vec::new(),
             regroup_faults: Vec::new(),
+            race: None,
             pause,
             max_fault_delay,
             undo: Vec::new(),
@@ -278,6 +281,23 @@ impl Nemesis {
     pub(super) fn aim_at_transactions(&mut self, only: Option<&[Fault]>) {
         let is_allowed = only.is_none_or(|only| only.contains(&Fault::Transaction));
         self.faults.resize(self.faults.len() * 2, if is_allowed { Fault::Transaction } else { Fault::Peace });
+    }
+
+    /// Aims some faults at a race, as far as `only` allows their kinds.
+    pub(super) fn aim_at_race(&mut self, race: Race, world: &mut World, only: Option<&[Fault]>) {
+        let is_allowed = |fault| only.is_none_or(|only| only.contains(&fault));
+        self.race = Some(race);
+        if race != Race::Succession {
+            return;
+        }
+        let fault = if is_allowed(Fault::Succession) { Fault::Succession } else { Fault::Peace };
+        self.faults.resize(self.faults.len() * 2, fault);
+        if is_allowed(Fault::Drift) {
+            let now = world.now();
+            for (place, ppm) in world.places.iter_mut().zip([DRIFT_PPM, -DRIFT_PPM].into_iter().cycle()) {
+                place.clock.set_drift(now, ppm);
+            }
+        }
     }
 
     /// Aims some faults at pipelines, as far as `only` allows their kinds.

@@ -69,11 +69,33 @@ impl Focus {
     }
 }
 
+/// A race that random faults rarely bring about. Every fourth run of its focus is set up for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Race {
+    /// Heads follow each other within one lease, while the clocks drift as far apart as leases allow.
+    Succession,
+    /// A head neither receives a commit nor can ask for it, until the decision could be deleted.
+    LateApply,
+}
+
+impl Race {
+    fn of(focus: Focus, seed: u64) -> Option<Self> {
+        let round = seed / (2 * Focus::ALL.len() as u64);
+        match focus {
+            _ if round % 4 != 3 => None,
+            Focus::Failover => Some(Self::Succession),
+            Focus::Transactions => Some(Self::LateApply),
+            _ => None,
+        }
+    }
+}
+
 /// What a run does besides injecting faults.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan {
     /// None in a mixed run.
     pub(super) focus: Option<Focus>,
+    pub(super) race: Option<Race>,
     /// The clients' database. All but database 0 are pinned to a single range.
     pub(super) database: Database,
     pub(super) archiving: Archiving,
@@ -137,6 +159,7 @@ impl Plan {
             spread,
             changes_spread: spread.is_some() && has_room && one_in(2, seed ^ 0x9AC4),
             focus: None,
+            race: None,
             database,
             archiving,
             shares_archive: archiving != Archiving::Off && one_in(2, seed ^ 0x5A1),
@@ -161,6 +184,7 @@ impl Plan {
     fn narrowed_to(self, focus: Focus, seed: u64) -> Self {
         Self {
             focus: Some(focus),
+            race: Race::of(focus, seed),
             database: Database::ZERO,
             memory: usize::MAX,
             collections: if focus.is_dense() { 0 } else { self.collections },

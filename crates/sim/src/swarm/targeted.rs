@@ -6,10 +6,12 @@
 
 use std::time::Duration;
 
+use keyval_messages::peer::Lane;
 use rand::Rng;
 use rand::seq::SliceRandom;
 
 use super::nemesis::{Nemesis, Undo};
+use super::plan::Race;
 use crate::network::{Host, between};
 use crate::node::MachineId;
 use crate::world::World;
@@ -146,10 +148,13 @@ impl Nemesis {
         let (range, chain) = self.random_chain(world, |chain| chain.serving().count() > 1)?;
         let (first, second) = (chain.holders[0], chain.holders[1]);
         let (head, next) = (host_of(world, &first)?, host_of(world, &second)?);
-        if world.commander().is_none_or(|it| it.host == head || it.host == next) {
-            return None;
-        }
+        let commander = world.commander().map(|it| it.host).filter(|host| *host != head && *host != next)?;
         self.cut_off(world, head, next, 6);
+        // Without its requests for leases, the third head has promised the second nothing that it would wait for.
+        let withholds_requests = self.race == Some(Race::Succession) && self.random.gen_ratio(1, 2);
+        let deaf: Vec<Host> =
+            world.hosts().filter(|host| withholds_requests && ![head, next, commander].contains(host)).collect();
+        deaf.iter().for_each(|host| world.hold(next, *host, Lane::Control));
         let timing = world.current_settings().timing;
         let newest = |world: &World| world.newest_chain(range).cloned();
         let dropped = |world: &World| newest(world).is_some_and(|chain| !lists(&chain, &first));
@@ -158,7 +163,11 @@ impl Nemesis {
         world.until(timing.failure_timeout * 4, |world| world.checkers.violation().is_some() || dropped(world));
         if world.until(timing.failure_timeout, |world| world.checkers.violation().is_some() || succeeded(world)) {
             self.kill(world, next, false);
+            if withholds_requests {
+                self.wait(world, world.now() + timing.failure_timeout);
+            }
         }
+        deaf.iter().for_each(|host| world.release(next, *host));
         Some(())
     }
 

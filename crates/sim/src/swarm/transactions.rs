@@ -9,6 +9,7 @@ use rand::seq::SliceRandom;
 
 use super::HEALED_WITHIN;
 use super::nemesis::{Nemesis, Undo};
+use super::plan::Race;
 use super::recovery::can_write;
 use crate::network::{Host, between};
 use crate::node::MachineId;
@@ -23,6 +24,9 @@ const DELAYED_STEPS: [&str; 7] = ["run", "snapshot", "snapshot", "validate", "pr
 
 /// A head gives up the locks of a silent coordinator within this many failure timeouts.
 const FENCED_WITHIN: u32 = 5;
+
+/// A coordinator deletes a decision within this time after it has resolved to.
+const DELETED_WITHIN: Duration = Duration::from_millis(700);
 
 /// How long the fault injector waits for the chosen transaction request to occur before it gives up.
 const STEP_WITHIN: Duration = Duration::from_secs(2);
@@ -39,6 +43,9 @@ impl Nemesis {
     /// Injects a fault at one step of a transaction.
     pub(super) fn disrupt_transaction(&mut self, world: &mut World) -> Option<()> {
         let (delay, timeout) = (world.network.weather.delay.1, world.current_settings().timing.failure_timeout);
+        if self.race == Some(Race::LateApply) && self.random.gen_ratio(1, 2) {
+            return self.outlast_decision(world);
+        }
         match self.random.gen_range(0..11) {
             0 => {
                 let step = *DELAYED_STEPS.choose(&mut self.random)?;
@@ -59,6 +66,18 @@ impl Nemesis {
     fn delay_request(&mut self, world: &mut World, step: &str, bounds: (Duration, Duration)) -> Option<()> {
         let (coordinator, head) = hold_next(world, step)?;
         let until = world.now() + between(&mut self.random, bounds);
+        self.wait(world, until);
+        world.release(coordinator, head);
+        Some(())
+    }
+
+    /// Holds back an apply, and lets its head ask for the outcome only when the coordinator has had time to delete the decision
+    /// (guard T14).
+    fn outlast_decision(&mut self, world: &mut World) -> Option<()> {
+        let (coordinator, head) = hold_next(world, "apply")?;
+        world.stall(head, MachineId::Door, DELETED_WITHIN);
+        // The first question gives the coordinator one failure timeout to finish.
+        let until = world.now() + DELETED_WITHIN + world.current_settings().timing.failure_timeout * 2;
         self.wait(world, until);
         world.release(coordinator, head);
         Some(())
