@@ -139,7 +139,8 @@ fn add_members(client: &mut Client, key: &str, first: usize, width: usize) {
 #[ignore = "alone: make test-long"]
 fn a_million_members_are_forwarded_copied_and_read_without_a_failover() {
     let mesh = settled(Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));
-    let (tag, before) = (tag_where(&mesh, |replicas| !replicas.contains(&0)), disruptions(&mesh));
+    let tag = tag_where(&mesh, |replicas| !replicas.contains(&0));
+    let before = disruptions(&mesh);
     let mut client = connect(&mesh.nodes[0].client);
     (0..5).for_each(|part| add_members(&mut client, &tag, part * MAX_ELEMENTS, 100));
     assert_eq!(call(&mut client, &format!("SUNIONSTORE {tag}copy {tag}")), Reply::Integer(5 * MAX_ELEMENTS as i64));
@@ -151,7 +152,8 @@ fn a_million_members_are_forwarded_copied_and_read_without_a_failover() {
 #[ignore = "alone: make test-long"]
 fn a_write_or_a_reply_that_exceeds_a_peer_frame_is_refused_without_a_failover() {
     let mesh = settled(Plan::of(3, 2));
-    let (tag, before) = (tag_where(&mesh, |replicas| !replicas.contains(&0)), disruptions(&mesh));
+    let tag = tag_where(&mesh, |replicas| !replicas.contains(&0));
+    let before = disruptions(&mesh);
     let (mut client, element) = (connect(&mesh.nodes[0].client), "v".repeat(54 << 20));
     for count in 1..=10 {
         assert_eq!(client.ask(&["RPUSH", &tag, &element]).expect("a reply"), Reply::Integer(count));
