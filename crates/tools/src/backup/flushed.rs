@@ -171,8 +171,8 @@ impl Flushed {
     }
 }
 
-/// A flush of database 0 reaches all of its ranges. Counts those of which no node has the flush, or
-/// knows that it found them empty.
+/// Counts the ranges of database 0 whose flush may have deleted keys, although no node remembers
+/// it. A range was empty if a replica that would remember its flush has no record of one.
 fn forgotten_ranges(keepers: &[Keeper], flushed_ranges: &BTreeSet<RangeId>, sharded: usize) -> usize {
     let flushes = keepers.iter().flat_map(|keeper| &keeper.flushes).map(|kept| kept.flush);
     let times_ms = flushes.filter(|flush| usize::from(flush.range.0) < sharded).map(|flush| flush.wall_ms);

@@ -14,8 +14,10 @@ const MAX_ROUNDS: usize = 8_192;
 /// The bytes freed in one batch. It is small because the allocator soon returns freed memory to the system at once, which stalls clients.
 pub(in crate::chain) const BYTES_PER_ROUND: usize = 1 << 20;
 
-/// The pause before each of the last two batches of at least `LARGE_BYTES` of garbage. Nearly all pages become empty near the end, and
-/// mimalloc returns a segment's empty pages to the system only when it gets another one much later. An idle node would keep them.
+/// The pause before each of the last two batches, if the garbage has reached `LARGE_BYTES`.
+///
+/// mimalloc returns a segment's empty pages to the system only when a page of that segment is freed
+/// after a quiet period. Without the pause, an idle node would keep most of those pages.
 const LAST_ROUNDS_PAUSE: Duration = Duration::from_secs(1);
 const LARGE_BYTES: usize = 32 << 20;
 
