@@ -27,6 +27,7 @@ use crate::actors::runtime::machine_actor::step_all;
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::runtime::read_batching;
 use crate::actors::state::archive::WriterMessage;
+use crate::actors::state::connections;
 use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::Outbox;
@@ -402,8 +403,11 @@ impl Worker {
                 self.unsent_frames.borrow_mut().push((to, frame));
             }
             Effect::SendWatches { to, handover } => {
-                // Without the message, the transactions that watch those keys abort.
-                let _ = self.node.connections.send(to, NodeMessage::Watches(handover));
+                // The message must arrive before `Released`, which lets the next head write, so both take the
+                // same connection. If it is lost, the transactions that watch those keys abort.
+                if let Some(outbox) = self.node.connections.outbox_of_worker(to, self.number) {
+                    let _ = connections::push(&outbox, &NodeMessage::Watches(handover));
+                }
             }
             Effect::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
                 let input = ownership::Input::CaughtUp { range, epoch, joiner, incarnation, bytes };

@@ -163,9 +163,7 @@ impl ShardReplica {
         let Some(tenure) = self.replication.adopt(&mut self.ranges, chain, promises, ctx) else { return true };
         self.for_each_range(|range| range.execution.begin_epoch(range.replication, tenure, ctx));
         let has_taken_over = self.replication.is_head() && chain.generation == generation;
-        if let Some(handover) =
-            self.received_watches.take().filter(|it| has_taken_over && it.epoch.next() == chain.epoch)
-        {
+        if let Some(handover) = self.received_watches.take().filter(|_| has_taken_over) {
             watches::import(handover, ctx);
         }
         self.ranges.touch_all();

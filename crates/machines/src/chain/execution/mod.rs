@@ -293,6 +293,10 @@ impl Execution {
         if matches!(tenure, Tenure::WasNotHead | Tenure::Continues) {
             return;
         }
+        // A head that has only skipped epochs has seen every write that its copy has (guard G34).
+        if tenure != Tenure::Interrupted {
+            ctx.shared.watches.forget(self.range);
+        }
         self.forget_promises(ctx);
         self.dismiss_waiters(replication, ctx);
         self.announcements.drop_all(self.range, ctx);
@@ -306,6 +310,7 @@ impl Execution {
 
     /// Fails the queued commands and unsent replies of a range that no longer exists, or that this worker no longer heads.
     pub fn abandon(&mut self, replication: &Replication, ctx: &mut Context) {
+        ctx.shared.watches.forget(self.range);
         self.forget_promises(ctx);
         self.locks.dismiss_waiters(replication.epoch(), ctx);
         self.dismiss_waiters(replication, ctx);
@@ -313,9 +318,8 @@ impl Execution {
         self.queue.dismiss_all(replication.epoch(), ctx);
     }
 
-    /// Forgets what holds only while this head sees every write: watches, absent keys and locks.
+    /// Forgets what holds for one tenure of a head: absent keys and locks.
     fn forget_promises(&mut self, ctx: &mut Context) {
-        ctx.shared.watches.forget(self.range);
         ctx.shared.cleared.forget(self.range);
         self.locks.release_all();
     }

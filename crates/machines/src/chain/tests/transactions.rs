@@ -202,6 +202,21 @@ fn the_watches_of_a_cancelled_handover_do_not_count_after_a_failover() {
 }
 
 #[test]
+fn watches_survive_skipped_epochs_at_the_head_and_at_its_successor() {
+    for (next, other) in [(A, B), (B, A)] {
+        let mut mesh = TestMesh::at_level(FeatureLevel::SHARDS, (2, 2), unthrottled(), 1).chained(&[A, B]);
+        let (kept, changed) = (mesh.watch(A, "k"), mesh.watch(A, "l"));
+        mesh.step(A, Input::Park { range: R, epoch: mesh.chain().epoch });
+        let (to, watches) = mesh.sent_watches.pop().unwrap();
+        mesh.step(to, watches);
+        mesh.serving(&[next, other]);
+        mesh.change_chain(&[next, other]);
+        mesh.execute(next, "SET l 1");
+        assert!(mesh.commits(next, &kept) && !mesh.commits(next, &changed));
+    }
+}
+
+#[test]
 fn a_watch_survives_the_loss_of_another_replica() {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     let watched = mesh.watch(A, "k");
