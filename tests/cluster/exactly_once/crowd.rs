@@ -112,7 +112,7 @@ impl Connection {
         self.send(&lines)?;
         let mut failures = Vec::new();
         for (line, expected) in lines.iter().zip(expected) {
-            let reply = self.receive()?;
+            let reply = self.receive().map_err(|silence| vec![format!("{line}: {}", silence.concat())])?;
             if reply != expected {
                 failures.push(describe(line, &reply, &expected));
             }

@@ -181,6 +181,24 @@ fn a_write_that_also_waits_for_another_key_holds_back_no_later_write() {
 }
 
 #[test]
+fn scripts_and_transactions_that_share_only_a_range_do_not_take_turns_one_by_one() {
+    let mut mesh = mesh();
+    mesh.leave_intent(1, &set("first"));
+    let script = |name: u64| {
+        let line = format!("EVAL return(redis.call('SET',KEYS[1],'v')) 1 {}", key(name));
+        RangeRequest { write: true, ..request(&line) }
+    };
+    let mut arrive = |age: u64| (mesh.submit_as(age, vec![script(age)]), mesh.run_step(age, None, &set(100 + age)));
+    let tickets: Vec<(u64, u64)> = (2..12).map(&mut arrive).collect();
+    assert!(tickets.iter().all(|(script, step)| mesh.outcome(*script).is_none() && mesh.outcome(*step).is_none()));
+    mesh.coordinate(ParticipantRequest::Apply(attempt(1)));
+    for (script, step) in tickets {
+        assert!(mesh.ok(script));
+        mesh.lock_token(step);
+    }
+}
+
+#[test]
 fn a_new_head_that_may_not_reply_yet_makes_the_router_of_an_aborted_attempt_back_off() {
     let mut mesh = TestMesh::chain_of(&[A, B, C], 3, 3);
     mesh.serving(&[B, C]);

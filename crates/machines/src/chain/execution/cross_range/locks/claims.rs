@@ -73,11 +73,13 @@ impl Rank {
 }
 
 impl Claim {
+    /// What a command needs before it runs. A script or an `EXEC` claims its changes afterwards, so until then it only reads. As
+    /// a write it would wait for every older attempt, and the two kinds would take turns in the range one by one.
     pub(super) fn of_call(call: Call<'_>, writes: bool) -> Self {
-        let names_keys =
-            call.command.is_keyed() && !call.command.work.is_compound && !call.command.reads_unnamed_keys();
+        let is_compound = call.command.work.is_compound;
+        let names_keys = call.command.is_keyed() && !is_compound && !call.command.reads_unnamed_keys();
         let keys = if names_keys { key_set(call.keys()) } else { LockSet::All };
-        Self { keys, access: if writes { Access::Write } else { Access::Read } }
+        Self { keys, access: if writes && !is_compound { Access::Write } else { Access::Read } }
     }
 
     /// The keys that a request other than a plain data command needs. None if it does not depend on any key's value.
