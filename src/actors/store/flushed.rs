@@ -37,6 +37,9 @@ impl Worker {
     }
 
     fn limit_flushed(&self, keep: Duration, room: u64) {
+        // A flush takes a while, so its first ranges may be forgotten when its last are not.
+        let certain_ms = self.node.now().wall_ms.saturating_sub(keep.mul_f64(0.9).as_millis() as u64);
+        self.node.flushes_known_since_ms.fetch_max(certain_ms, Ordering::Relaxed);
         let room = usize::try_from(room).unwrap_or(usize::MAX);
         let mut store = self.store();
         let earlier_deadline = keyval_machines::Machine::deadline(&*store);
@@ -109,9 +112,7 @@ async fn list(node: &Arc<Node>) -> Vec<KeptFlush> {
 }
 
 fn complete_since_ms(node: &Node) -> Vec<Option<u64>> {
-    // A flush takes a while, so its first ranges may be forgotten when its last are not.
-    let certain_span = node.settings.keep_flushed().mul_f64(0.9);
-    let earliest_ms = node.now().wall_ms.saturating_sub(certain_span.as_millis() as u64);
+    let earliest_ms = node.flushes_known_since_ms.load(Ordering::Relaxed);
     node.serving_since.times_ms().into_iter().map(|since_ms| Some(since_ms?.max(earliest_ms))).collect()
 }
 

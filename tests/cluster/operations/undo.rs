@@ -11,6 +11,7 @@ use crate::mesh::{Mesh, Plan, until};
 use crate::rdb::connect;
 use crate::rdb::contents::{assert_same, contents};
 use crate::rdb::data::{repeat, run};
+use crate::shards::{until_packed, until_spread};
 
 const ONE_OF_EACH_TYPE: [&str; 8] = [
     "SET # v#",
@@ -52,6 +53,12 @@ fn undo_flush_after_a_death(keys: usize, spread: &str) {
     fill(at, keys);
     let client = &mut connect(at);
     run(client, &format!("CLIENT SETNAME cleanup\nSELECT 3\nRPUSH long {}\nSET brief 1 EX 9000", repeat("e#", 20_000)));
+    // The new database may still be moving, and only a replica from before the flush can tell that a range was empty.
+    if spread == "always" {
+        until_spread(&mesh)
+    } else {
+        until_packed(&mesh)
+    }
     let backup = |name: &str| tool(at, &["ctl", "backup", mesh.folder().join(name).to_str().expect("text")]).unwrap();
     let before = backup("before");
     run(client, "FLUSHALL\nSET brief newer");
@@ -97,7 +104,37 @@ fn a_range_that_was_empty_is_no_loss_but_one_whose_flush_is_forgotten_is() {
         matches!(mesh.ask(1, &["DBSIZE"]), Ok(crate::client::Reply::Integer(_)))
     });
     let refusal = tool(&at, &["restore", "--flushed"]).unwrap_err();
-    assert!(refusal.contains("no node that was asked has the flush of"), "{refusal}");
+    assert!(refusal.contains("no node that was asked can tell what was flushed"), "{refusal}");
+}
+
+#[test]
+fn an_erased_flush_is_reported_for_each_wanted_database() {
+    let mesh = start(Plan::of(2, 1).with("KEYVAL__MESH__RANGES", "64").with_spread("always"));
+    let at = &mesh.nodes[0].client;
+    let client = &mut connect(at);
+    run(client, "SELECT 1\nSET pinned 1\nSELECT 0");
+    until_spread(&mesh);
+    let keys = (0..).map(|it| format!("key:{it}"));
+    let key_on = |node| keys.clone().find(|key| mesh.holders(0, key) == [node]).expect("a key");
+    run(client, &format!("SET {} 1\nSET {} 1\nFLUSHALL", key_on(0), key_on(1)));
+    let listed = tool(at, &["ctl", "flushed"]).unwrap();
+    let keeper = listed["flushed"].as_array().unwrap().iter().find(|it| it["database"] == 1).expect("its flush");
+    let keeper = usize::from(keeper["node"] == "node-2");
+    assert_eq!(tool(at, &["restore", "--flushed", "--database", "1"]).unwrap()["keys"], 1);
+
+    mesh.ask(keeper, &["MESH", "FLUSHED", "ERASE"]).unwrap();
+    let refusal = tool(at, &["restore", "--flushed"]).unwrap_err();
+    assert!(refusal.contains("of the ranges of database 0, 1"), "{refusal}");
+    let refusal = tool(at, &["restore", "--flushed", "--database", "0"]).unwrap_err();
+    assert!(refusal.contains("of the ranges of database 0") && !refusal.contains("0, 1"), "{refusal}");
+}
+
+#[test]
+fn a_database_that_was_created_after_the_flush_is_no_loss() {
+    let mesh = start(small(1));
+    let at = &mesh.nodes[0].client;
+    run(&mut connect(at), "SET earlier 1\nFLUSHALL\nSELECT 5\nSET later 1");
+    assert_eq!(tool(at, &["restore", "--flushed"]).unwrap()["keys"], 1);
 }
 
 #[test]

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_messages::flushes::{FlushList, KeptFlush};
 use keyval_messages::follow::{FollowPosition, FollowReply};
+use keyval_messages::ownership::MemberState;
 use keyval_messages::status::Nodes;
 use keyval_os::output::{complain, escape_field, say_to, table};
 use keyval_types::{Database, RangeId, Stamp};
@@ -44,8 +45,12 @@ fn keepers(connection: &mut Connection) -> Result<(Vec<Keeper>, Vec<String>), Fa
         let mut connection = Connection::new(address, connection.connect_options().password.as_deref());
         match connection.call(&["MESH", "FLUSHED", "LIST"]) {
             Ok(Reply::Bulk(text)) => {
-                let FlushList { flushes, complete_since_ms } =
+                let FlushList { flushes, mut complete_since_ms } =
                     serde_json::from_slice(&text).map_err(|error| Failure::BadReply(error.to_string()))?;
+                // A node that is cut off from the others does not know that it was removed from its chains.
+                if node.state == MemberState::Suspect.to_string() {
+                    complete_since_ms.fill(None);
+                }
                 keepers.push(Keeper { name: node.name, connection, flushes, complete_since_ms });
             }
             Ok(other) => return Err(Failure::BadReply(format!("{other:?}"))),
@@ -155,15 +160,21 @@ impl Flushed {
             lost_keys += missing;
             line.0.inc(1);
         }
-        let lost_ranges = forgotten_ranges(&keepers, &flushed_ranges, ranges.sharded);
+        let forgotten = forgotten_ranges(&keepers, &flushed_ranges).map(|range| database_of(range, ranges.sharded));
+        let forgotten: Vec<usize> = forgotten.filter(|database| is_wanted(*database)).map(Database::number).collect();
+        let databases: Vec<String> = BTreeSet::from_iter(&forgotten).iter().map(ToString::to_string).collect();
         let lacks = [
             (
                 lost_keys,
                 format!("{lost_keys} flushed keys were given up, for lack of memory or because of later flushes"),
             ),
             (
-                lost_ranges,
-                format!("no node that was asked has the flush of {lost_ranges} of the {} ranges", ranges.sharded),
+                forgotten.len(),
+                format!(
+                    "no node that was asked can tell what was flushed from {} of the ranges of database {}",
+                    forgotten.len(),
+                    databases.join(", ")
+                ),
             ),
         ];
         let lacks: Vec<String> = lacks.into_iter().filter(|(count, _)| *count > 0).map(|(_, text)| text).collect();
@@ -171,14 +182,13 @@ impl Flushed {
     }
 }
 
-/// Counts the ranges of database 0 whose flush may have deleted keys, although no node remembers
-/// it. A range was empty if a replica that would remember its flush has no record of one.
-fn forgotten_ranges(keepers: &[Keeper], flushed_ranges: &BTreeSet<RangeId>, sharded: usize) -> usize {
-    let flushes = keepers.iter().flat_map(|keeper| &keeper.flushes).map(|kept| kept.flush);
-    let times_ms = flushes.filter(|flush| usize::from(flush.range.0) < sharded).map(|flush| flush.wall_ms);
-    let Some(first_ms) = times_ms.min() else { return 0 };
-    let was_empty = |range: RangeId| keepers.iter().any(|keeper| keeper.would_remember(range, first_ms));
-    (0..).map(RangeId).take(sharded).filter(|range| !flushed_ranges.contains(range) && !was_empty(*range)).count()
+/// The ranges that may have lost keys in a flush, although no node remembers it. A range lost none
+/// if a replica that would remember its flush has no record of one.
+fn forgotten_ranges(keepers: &[Keeper], flushed_ranges: &BTreeSet<RangeId>) -> impl Iterator<Item = RangeId> {
+    let first_ms = keepers.iter().flat_map(|keeper| &keeper.flushes).map(|kept| kept.flush.wall_ms).min().unwrap_or(0);
+    let count = keepers.iter().map(|keeper| keeper.complete_since_ms.len()).max().unwrap_or(0);
+    let lost_none = move |range: RangeId| keepers.iter().any(|keeper| keeper.would_remember(range, first_ms));
+    (0..).map(RangeId).take(count).filter(move |range| !flushed_ranges.contains(range) && !lost_none(*range))
 }
 
 /// `keyval ctl flushed`. Returns whether every node has answered.

@@ -98,6 +98,8 @@ pub struct Node {
     pub large_keys: LargeKeys,
     pub groups: NodeGroups,
     pub serving_since: ServingSince,
+    /// The Unix time in milliseconds before which the record of a flush may have expired or been erased.
+    pub flushes_known_since_ms: AtomicU64,
     #[cfg(test)]
     pub faults: Faults,
     calls: Calls,
@@ -151,6 +153,7 @@ impl Node {
             large_keys: LargeKeys::default(),
             groups: NodeGroups::default(),
             serving_since: ServingSince::default(),
+            flushes_known_since_ms: AtomicU64::new(0),
             #[cfg(test)]
             faults: Faults::default(),
             view: MeshView::default(),
