@@ -60,6 +60,7 @@ pub use same_dictionary::SameDictionary;
 pub use same_history::SameHistory;
 pub use same_log::SameLog;
 pub use serializable::{ListAccess, ListOutcome, ListTransaction, Serializable};
+pub(crate) use shares::find_avoidable_imbalance;
 pub use shares::{Balanced, find_imbalance};
 pub use window::ArchiveWindow;
 

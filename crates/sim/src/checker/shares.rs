@@ -6,7 +6,7 @@ use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_control::dictionary::Dictionary;
 use keyval_messages::ownership::{MemberState, Role};
-use keyval_types::NodeId;
+use keyval_types::{FeatureLevel, NodeId};
 
 /// Checks that each drone of an idle mesh is head of a share of the ranges that matches its weight.
 #[derive(Debug, Default)]
@@ -20,8 +20,15 @@ impl Checker for Balanced {
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
         let Fact::Quiet(views) = fact else { return Ok(()) };
         let newest = views.iter().filter_map(|view| view.published.as_ref()).max_by_key(|it| it.dictionary.version);
-        newest.and_then(|newest| find_imbalance(&newest.dictionary)).map_or(Ok(()), Err)
+        newest.and_then(|newest| find_avoidable_imbalance(&newest.dictionary)).map_or(Ok(()), Err)
     }
+}
+
+/// Like [`find_imbalance`], but excuses a mesh of shards with fewer drones than `min_copies`. It accepts no writes, and a split or
+/// merge begins with one.
+pub(crate) fn find_avoidable_imbalance(dictionary: &Dictionary) -> Option<String> {
+    let can_write = dictionary.drones().count() >= usize::from(dictionary.settings.min_copies);
+    find_imbalance(dictionary).filter(|_| can_write || dictionary.feature_level() < FeatureLevel::SHARDS)
 }
 
 /// Describes a drone that heads more or fewer ranges than its share, if there is one.
@@ -66,5 +73,14 @@ mod tests {
             Arc::make_mut(chain).holders[0].node = NodeId(2);
         }
         assert_eq!(find_imbalance(&uneven_one), None);
+    }
+
+    #[test]
+    fn only_a_mesh_that_lacks_drones_for_min_copies_is_excused() {
+        let mut uneven = dictionary(2);
+        uneven.settings.min_copies = 2;
+        assert!(find_avoidable_imbalance(&uneven).is_some());
+        uneven.settings.min_copies = 3;
+        assert_eq!(find_avoidable_imbalance(&uneven), None);
     }
 }

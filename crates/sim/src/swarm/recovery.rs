@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::nemesis::Nemesis;
 use super::{BALANCED_WITHIN_TIMEOUTS, HEALED_WITHIN, QUIET_TIME, READ_ONLY_TIME, World};
-use crate::checker::{QueueEvent, find_divergence, find_imbalance};
+use crate::checker::{QueueEvent, find_avoidable_imbalance, find_divergence};
 use crate::disk::Health;
 use crate::network::{Host, NetworkConditions};
 use crate::world::{RequestOutcome, Requester};
@@ -66,7 +66,7 @@ fn await_balance(world: &mut World, nemesis: &mut Nemesis) -> bool {
     let within = world.current_settings().timing.failure_timeout * BALANCED_WITHIN_TIMEOUTS;
     let imbalance = |world: &World| {
         let newest = world.newest_dictionary()?;
-        find_imbalance(newest).or_else(|| under_replicated(newest)).or_else(|| leaving(newest))
+        find_avoidable_imbalance(newest).or_else(|| under_replicated(newest)).or_else(|| leaving(newest))
     };
     let is_over = |world: &mut World| {
         // A drain command may have been in flight when the faults stopped.
