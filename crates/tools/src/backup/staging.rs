@@ -113,6 +113,9 @@ enum Phase {
     Building,
     /// The last batch is being sent. It ends by asking for the temporary key's length, to check that nothing is missing.
     Counting,
+    /// The final expiry is being set, ahead of a `RENAMENX`. In one batch, a hand-over could refuse the first and apply the
+    /// second. The next attempt would then leave the key as it is, with the TTL of a temporary key.
+    SettingExpiry,
     Renaming,
     /// The temporary key is being deleted, because the destination exists.
     Yielding,
@@ -179,6 +182,10 @@ impl<'a> Staging<'a> {
         match &mut self.phase {
             Phase::Building => self.build(),
             Phase::Counting => return self.rename_if_complete(last_reply),
+            Phase::SettingExpiry => {
+                self.batch = vec![command(&[b"RENAMENX", &self.temporary[..], self.key.name()])];
+                self.phase = Phase::Renaming;
+            }
             Phase::Renaming if *last_reply == Reply::Integer(0) => {
                 self.batch = vec![command(&[b"DEL", &self.temporary[..]])];
                 self.phase = Phase::Yielding;
@@ -204,9 +211,11 @@ impl<'a> Staging<'a> {
             Some(time) => command(&[b"PEXPIREAT", temporary, time.to_string().as_bytes()]),
             None => command(&[b"PERSIST", temporary]),
         };
-        let rename: &[u8] = if self.keeps_existing { b"RENAMENX" } else { b"RENAME" };
-        self.batch = vec![set_expiry, command(&[rename, temporary, self.key.name()])];
-        self.phase = Phase::Renaming;
+        (self.batch, self.phase) = if self.keeps_existing {
+            (vec![set_expiry], Phase::SettingExpiry)
+        } else {
+            (vec![set_expiry, command(&[b"RENAME", temporary, self.key.name()])], Phase::Renaming)
+        };
         Step::Continue
     }
 
@@ -258,4 +267,53 @@ fn may_have_expired(key: &dyn Collection, latest_ms: u64) -> bool {
     let has_no_lasting_field =
         key.kind().descriptor().has_expiring_items && key.expected_length(latest_ms).contains(&0);
     has_no_lasting_field || key.expires_ms().is_some_and(|time| time <= latest_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct List(Bytes);
+
+    impl Collection for List {
+        fn name(&self) -> &Bytes {
+            &self.0
+        }
+
+        fn kind(&self) -> Kind {
+            Kind::List
+        }
+
+        fn expires_ms(&self) -> Option<u64> {
+            None
+        }
+
+        fn ends_ms(&self) -> u64 {
+            u64::MAX
+        }
+
+        fn commands(&self, temporary: Bytes) -> Commands<'_> {
+            Box::new(std::iter::once(command(&[b"RPUSH", &temporary[..], b"x"])))
+        }
+
+        fn expected_length(&self, _: u64) -> RangeInclusive<usize> {
+            1..=1
+        }
+    }
+
+    #[test]
+    fn a_key_that_is_never_overwritten_gets_its_name_only_after_its_final_expiry() {
+        let list = List("list".into());
+        let mut staging = Staging::unless_exists(&list);
+        let temporary = staging.temporary.clone();
+        let done = || Outcome::Done(Reply::Integer(1));
+        staging.advance(vec![done(), done(), done()]);
+        let persist = [command(&[b"PERSIST", &temporary[..]])];
+        assert_eq!(staging.batch(), persist);
+        staging.advance(vec![Outcome::NotApplied(ClientError::Refused("MOVED 1 a:7234".into()))]);
+        assert_eq!(staging.batch(), persist);
+        staging.advance(vec![done()]);
+        assert_eq!(staging.batch(), [command(&[b"RENAMENX", &temporary[..], b"list"])]);
+        assert!(matches!(staging.advance(vec![done()]), Step::Written));
+    }
 }
