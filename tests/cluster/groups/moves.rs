@@ -11,6 +11,7 @@ use crate::cross_range::{connect, expect, pipeline, plan};
 use crate::events::ask_json;
 use crate::mesh::{Mesh, until, until_every};
 use crate::pinned::{self, ask, show};
+use crate::shards::until_packed;
 
 const KEPT: usize = 3_000;
 const CHANNELS: &str = "__keyspace@0__:app:kept:*";
@@ -99,6 +100,10 @@ fn keys_move_within_one_shard_without_transactions() {
     fill_kept(&mesh, KEPT);
     let mut client = connect(&mesh, 1);
     fill(&mut client, "RPUSH app:list", 2_000, |number| number.to_string());
+    // The range of a new group is a shard of its own until it is merged.
+    order(&mesh, 0, "GROUP ADD app PREFIX unused:");
+    until_state(&mesh, 0, "settled");
+    until_packed(&mesh);
     let before = counter(&mesh, "keyval_transaction_requests_total");
     for (change, state) in [(ADD, "settled"), (REMOVE, "gone")] {
         order(&mesh, 0, change);

@@ -129,6 +129,8 @@ fn import_with_interruption(mesh: &mut Mesh, interrupt: impl FnOnce(&mut Mesh)) 
         serde_json::json!({ "library": "#!lua name=end\nredis.register_function('f', function() return 1 end)" });
     writeln!(input, "{library}").expect("written");
     until("the keys are written", TIMEOUT, || connect(&mesh.nodes[0].client).call(&["FCALL", "f", "0"]).is_ok());
+    // The import has had its reply once it reads on, and these blank lines are more than the pipe and its buffer hold.
+    input.write_all(format!("{:1023}\n", "").repeat(4_096).as_bytes()).expect("written");
     interrupt(mesh);
     finish(import, 1).0
 }
