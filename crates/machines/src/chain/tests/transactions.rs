@@ -205,7 +205,8 @@ fn the_watches_of_a_cancelled_handover_do_not_count_after_a_failover() {
 fn watches_survive_skipped_epochs_at_the_head_and_at_its_successor() {
     for (next, other) in [(A, B), (B, A)] {
         let mut mesh = TestMesh::at_level(FeatureLevel::SHARDS, (2, 2), unthrottled(), 1).chained(&[A, B]);
-        let (kept, changed) = (mesh.watch(A, "k"), mesh.watch(A, "l"));
+        let kept = mesh.watch(A, "k");
+        let changed = mesh.watch(A, "l");
         mesh.step(A, Input::Park { range: R, epoch: mesh.chain().epoch });
         let (to, watches) = mesh.sent_watches.pop().unwrap();
         mesh.step(to, watches);
