@@ -9,6 +9,7 @@ case $version in
     0.1.0) commit=0bdd7d9 ;;
     0.2.0) commit=392de0ab ;;
     0.3.0) commit=39107e85 ;;
+    0.4.0) commit=50a668ea ;;
     *) echo "unknown release: $version" >&2 && exit 2 ;;
 esac
 root=$(cd "$(dirname "$0")/.." && pwd)

@@ -19,11 +19,10 @@ mod tests;
 use std::time::Duration;
 
 use bytes::Bytes;
+use keyval_control::Machine;
 pub use keyval_engine::commands::blocking::WaiterId;
-use keyval_engine::commands::blocking::{BlockingReply, hold};
+use keyval_engine::commands::blocking::{BlockingReply, RECEIPT_LIFETIME, hold};
 use keyval_engine::commands::signal::is_uncertain;
-use keyval_machines::Machine;
-use keyval_machines::store::RECEIPT_LIFETIME;
 use keyval_messages::client::Request;
 use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::request::BlockingStep;

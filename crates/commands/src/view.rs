@@ -179,7 +179,7 @@ pub struct NodeStats {
     /// Clients that were disconnected to keep `client_bytes` within its limit.
     pub clients_evicted: u64,
     /// Subscriptions and tracked keys.
-    pub pubsub: keyval_machines::broker::Stats,
+    pub pubsub: keyval_broker::Stats,
     /// Clients that were disconnected because their unread pushes exceeded the output limit.
     pub push_overflows: u64,
     /// Connections accepted since the process started.

@@ -1,9 +1,9 @@
 //! What executes a command: the [`Work`] of a table entry, and the data that its variants hold.
 
 use bytes::Bytes;
+use keyval_broker::{Broker, Scope};
 use keyval_engine::commands::scripting::{Clock, Sha};
 use keyval_engine::commands::{DataCommand, Route};
-use keyval_machines::broker::{Broker, Scope};
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
 use keyval_messages::scripts::{ScriptChange, Scripts};

@@ -7,7 +7,6 @@
 
 pub use keyval_control::Machine;
 
-pub mod broker;
 pub mod chain;
 pub mod coordinator;
 pub mod cuts;

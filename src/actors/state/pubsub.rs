@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use bytes::Bytes;
+use keyval_broker::{Broker, Effect, Flush, Mesh};
 use keyval_commands::pubsub::tracking;
 use keyval_control::compatibility::effective_config;
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::Audience;
-use keyval_machines::broker::{Broker, Effect, Flush, Mesh};
 use keyval_messages::node::{BrokerMessage, NodeMessage};
 use keyval_messages::pubsub::{Announcement, Topic};
 use keyval_types::{Incarnation, Instant, NodeId};

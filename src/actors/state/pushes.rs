@@ -7,7 +7,7 @@ use std::sync::{Mutex, OnceLock};
 
 use actix::{Message, Recipient};
 use bytes::Bytes;
-use keyval_machines::broker::Push;
+use keyval_broker::Push;
 
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;

@@ -5,8 +5,8 @@ mod table;
 pub mod tracking;
 
 use bytes::Bytes;
+use keyval_broker::{Broker, Scope};
 use keyval_engine::commands::glob;
-use keyval_machines::broker::{Broker, Scope};
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
 use keyval_resp::Protocol;

@@ -1,7 +1,7 @@
 //! Encodes what a client receives without asking: an array in RESP2, and a push in RESP3.
 
 use bytes::{Bytes, BytesMut};
-use keyval_machines::broker::Push;
+use keyval_broker::Push;
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::{Publication, Topic};
 use keyval_resp::{self as resp, Protocol};

@@ -84,7 +84,7 @@ impl Catalog<'_> {
 
 /// The requests that stop every long script in a mesh with this many ranges.
 pub fn kill_requests(ranges: usize) -> (Vec<Request>, Merge) {
-    let words = keyval_machines::store::kill_request();
+    let words = keyval_engine::commands::scripting::kill_request();
     let request = |range| Request { range: RangeId(range as u16), words: words.clone(), write: false, session: 0 };
     ((0..ranges).map(request).collect(), Merge::any_success())
 }

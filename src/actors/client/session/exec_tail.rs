@@ -9,12 +9,12 @@ use std::pin::Pin;
 
 use actix::{AsyncContext, Context, Handler, Message};
 use bytes::{Bytes, BytesMut};
+use keyval_broker::{Effect, Push};
 use keyval_commands::client_control::{Action, ReplyMode};
 use keyval_commands::connection::{self, CommandOutcome};
 use keyval_commands::pubsub::{Command, Subscriptions, encode_push};
 use keyval_commands::transaction::Remainder;
 use keyval_commands::{Spec, Work, is_search};
-use keyval_machines::broker::{Effect, Push};
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
 use keyval_resp::{self as resp, Protocol};

@@ -4,9 +4,9 @@
 
 use actix::Context;
 use bytes::Bytes;
+use keyval_broker::Scope;
 use keyval_commands::statistics::monitor_line;
 use keyval_commands::{Flags, Spec};
-use keyval_machines::broker::Scope;
 use keyval_types::FeatureLevel;
 
 use super::Session;

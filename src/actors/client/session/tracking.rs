@@ -7,10 +7,10 @@
 //!   others are tracked. Below feature level 9 a script tracks the keys that it declares instead.
 
 use bytes::Bytes;
+use keyval_broker::ChangeMark;
 use keyval_commands::pubsub::tracking::Mode;
 use keyval_commands::{Spec, Work};
 use keyval_engine::commands::scripting::detach_reads;
-use keyval_machines::broker::ChangeMark;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_types::FeatureLevel;
 

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use keyval_acl::User;
+use keyval_broker::Scope;
 use keyval_commands::pubsub::Command;
 use keyval_commands::view::{ConnectionState, PortKind};
 use keyval_commands::{Flags, Work, acl, find};
 use keyval_control::dictionary::scripts::EvictionRisk;
 use keyval_engine::commands::Args;
 use keyval_engine::commands::scripting::{Server, Sha};
-use keyval_machines::broker::Scope;
 use keyval_messages::client::Reply;
 use keyval_messages::scripts::{Script, Scripts};
 use keyval_types::{Database, FeatureLevel};

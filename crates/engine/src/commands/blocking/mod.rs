@@ -25,6 +25,9 @@ use super::streams::read;
 use super::{Call, CommandError, Flags, long_double};
 use keyval_resp as resp;
 
+/// How long a receipt (the stored result of a blocking pop) is kept at least. Without a change of head, it is twice that at most.
+pub const RECEIPT_LIFETIME: Duration = Duration::from_secs(45);
+
 impl Call<'_> {
     /// Whether the command waits if there is nothing to take.
     #[inline(always)]

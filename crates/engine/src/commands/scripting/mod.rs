@@ -21,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_acl::Users;
 pub use keyval_lua::{Clock, Error, Limits, Sha, Slice, Vm};
+use keyval_messages::client::CommandArgs;
 use keyval_messages::response::Rejection;
 use keyval_messages::scripts::{Script, Scripts};
 
@@ -32,6 +33,14 @@ pub use self::publishers::Publishers;
 pub use self::reads::detach_reads;
 pub use self::server::{Server, time_reply};
 use keyval_resp as resp;
+
+/// The arguments of the request that stops the long script of a range.
+pub const KILL: [&[u8]; 2] = [b"SCRIPT", b"KILL"];
+
+/// [`KILL`] as a request.
+pub fn kill_request() -> CommandArgs {
+    KILL.into_iter().map(Bytes::from_static).collect()
+}
 
 /// The limit on a script's reply, and on its writes within one range, whatever the settings. Each must fit into a peer frame.
 const MAX_MESSAGE_BYTES: usize = 512 << 20;

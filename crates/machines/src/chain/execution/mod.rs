@@ -70,7 +70,6 @@ use keyval_types::{Instant, RangeId, prefetch};
 
 pub(super) use announce::Listeners;
 use announce::{Announcements, Released};
-pub use blocking::RECEIPT_LIFETIME;
 use blocking::{Purge, Waiters};
 pub(crate) use cross_range::DECISION_LIFETIME;
 pub(super) use cross_range::{CommitLeases, KeyTimes, TransactionCounters};
@@ -86,8 +85,8 @@ use queue::Queue;
 pub(super) use queue::Session;
 use request::RequestKind;
 use script::Loan;
+pub use script::ScriptJob;
 pub(crate) use script::ScriptState;
-pub use script::{ScriptJob, kill_request};
 use sweep::Sweep;
 pub(super) use watch::Watches;
 

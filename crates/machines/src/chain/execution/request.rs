@@ -1,6 +1,7 @@
 //! Decodes a request on its arrival, and hands it to the handler for its kind. A request that waits is tried many times, but decoded once.
 
 use keyval_engine::commands::cross_range::ParticipantRequest;
+use keyval_engine::commands::scripting::KILL;
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter, arg_list, errors};
 use keyval_messages::client::Reply;
@@ -15,7 +16,7 @@ use crate::chain::execution::follow::{follow_reply, stamps_reply};
 use crate::chain::execution::key_count::key_count_reply;
 use crate::chain::execution::mirror::{is_mirror_request, mirror_reply};
 use crate::chain::execution::queue::PendingRequest;
-use crate::chain::execution::script::{KILL, nothing_to_kill};
+use crate::chain::execution::script::nothing_to_kill;
 use crate::chain::ranges::Siblings;
 use crate::chain::replication::Replication;
 

@@ -40,14 +40,7 @@ use crate::scripts::LongScripts;
 /// How many long scripts the ranges of one store run at a time. Each has a thread and its own memory limit. Further ones wait.
 const MAX_LONG_SCRIPTS: usize = 4;
 
-pub(super) const KILL: [&[u8]; 2] = [b"SCRIPT", b"KILL"];
-
-/// The arguments of the request that stops the long script of a range.
-pub fn kill_request() -> CommandArgs {
-    KILL.into_iter().map(bytes::Bytes::from_static).collect()
-}
-
-/// The reply to a [`kill_request`] of a range without a long script.
+/// The reply to `SCRIPT KILL` from a range without a long script.
 pub(super) fn nothing_to_kill() -> Reply {
     Reply::error("NOTBUSY No scripts in execution right now.")
 }

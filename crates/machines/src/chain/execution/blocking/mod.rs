@@ -23,7 +23,6 @@ use keyval_messages::response::{Rejection, Response};
 use keyval_types::{FeatureLevel, Instant, NodeId, Now};
 
 pub(super) use receipts::Purge;
-pub use receipts::RECEIPT_LIFETIME;
 #[cfg(test)]
 pub(in crate::chain) use receipts::{MAX_RECEIPT_BYTES, MAX_RECEIPTS};
 pub(super) use waiters::Waiters;

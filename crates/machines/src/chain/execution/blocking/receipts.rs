@@ -12,9 +12,7 @@
 
 mod transactions;
 
-use std::time::Duration;
-
-use keyval_engine::commands::blocking::BlockingReply;
+use keyval_engine::commands::blocking::{BlockingReply, RECEIPT_LIFETIME};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::Reply;
 use keyval_types::{Instant, Sequence};
@@ -24,9 +22,6 @@ use super::Caller;
 use crate::chain::context::Context;
 use crate::chain::execution::Execution;
 use crate::chain::replication::Replication;
-
-/// How long a receipt (the stored result of a blocking pop) is kept at least. Without a change of head, it is twice that at most.
-pub const RECEIPT_LIFETIME: Duration = Duration::from_secs(45);
 
 /// The limits on one range's receipts (stored results): their number, and the bytes beyond which new ones omit the result.
 pub(in crate::chain) const MAX_RECEIPTS: usize = 65_536;

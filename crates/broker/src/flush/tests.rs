@@ -5,7 +5,7 @@ use keyval_messages::pubsub::{Announcement, Publication};
 use keyval_types::Incarnation;
 
 use super::*;
-use crate::broker::{Mesh, Push};
+use crate::{Mesh, Push};
 
 const PATIENCE: Duration = Duration::from_secs(2);
 const CLIENT: NodeId = NodeId(0);

@@ -11,6 +11,8 @@
 //!
 //! Commands need the broker's results at once, so it has methods in place of one input type. Like the state machines, it does no I/O.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
 mod delivery;
 mod flush;
 mod monitors;
