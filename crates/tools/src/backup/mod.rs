@@ -38,6 +38,7 @@ mod ranges;
 pub(super) mod rdb;
 mod reading;
 mod restore;
+mod restore_point;
 mod restore_state;
 pub(super) mod scalars;
 pub mod scheduled;

@@ -16,6 +16,7 @@ use super::connection::Connection;
 use super::copying::Progress;
 use super::flushed::Flushed;
 use super::folder::Sum;
+use super::restore_point::RestorePoint;
 use super::restore_state::{Parts, StateRestore};
 use super::source::{Location, Source};
 use super::state::MeshState;
@@ -34,22 +35,14 @@ pub struct Arguments {
     /// With --flushed, leave out the flushes from before this time.
     #[arg(long, value_name = "TIME", value_parser = moment::parse, allow_hyphen_values = true, conflicts_with = "target")]
     since: Option<u64>,
-    /// Restore this second from the continuous backup under TARGET. TIME is as for --before, or latest.
-    #[arg(long, value_name = "TIME", value_parser = parse_log_time, allow_hyphen_values = true, conflicts_with = "before")]
-    to: Option<LogTime>,
-    /// With --to, restore even if the log lacks writes to some ranges at that time.
-    #[arg(long, requires = "to")]
-    accept_gaps: bool,
+    #[command(flatten)]
+    point: RestorePoint,
     /// Restore only the keys that match this glob-style pattern. May be repeated.
     #[arg(long = "match", value_name = "PATTERN")]
     patterns: Vec<std::ffi::OsString>,
     /// Restore only the keys of this database. May be repeated.
     #[arg(long, value_name = "NUMBER", value_parser = parse_database)]
     database: Vec<Database>,
-    /// Restore the newest backup under TARGET from before this time: "2026-03-01 14:30" (local), 2026-03-01T14:30:00Z,
-    /// "yesterday 18:00", "2h ago" or now.
-    #[arg(long, value_name = "TIME", value_parser = moment::parse, allow_hyphen_values = true)]
-    before: Option<u64>,
     #[command(flatten)]
     parts: Parts,
     /// The id of the lost mesh, or its first digits, if the database or the backups for --before or --to have several.
@@ -79,15 +72,6 @@ pub struct Arguments {
     json: bool,
 }
 
-/// The value of `--to`. None is the end of the log.
-#[derive(Clone, Copy, Debug)]
-struct LogTime(Option<u64>);
-
-fn parse_log_time(text: &str) -> Result<LogTime, String> {
-    let is_latest = ["latest", "now"].iter().any(|word| text.trim().eq_ignore_ascii_case(word));
-    Ok(LogTime(if is_latest { None } else { Some(moment::parse(text)?) }))
-}
-
 fn parse_database(text: &str) -> Result<Database, String> {
     text.parse().ok().and_then(Database::new).ok_or_else(|| format!("expected a number below {}", Database::COUNT))
 }
@@ -106,13 +90,10 @@ impl Arguments {
     }
 
     fn open_source(&self, connection: &mut Connection) -> Result<Source, Failure> {
-        match (&self.target, self.to) {
-            (None, _) => Flushed::fetch(connection, self.since.unwrap_or(0), |database| self.has_database(database))
+        match &self.target {
+            None => Flushed::fetch(connection, self.since.unwrap_or(0), |database| self.has_database(database))
                 .map(Source::Flushed),
-            (Some(location), Some(LogTime(time_ms))) => {
-                Source::replay(location, self.mesh.as_deref(), time_ms, self.accept_gaps)
-            }
-            (Some(location), None) => Source::open(location, self.mesh.as_deref(), self.before, connection),
+            Some(location) => self.point.open(location, self.mesh.as_deref(), connection),
         }
     }
 }
