@@ -17,7 +17,7 @@ use crate::mesh::{Mesh, Plan, has_run, until, until_every};
 use crate::number_from_environment;
 
 fn mesh(mode: &str) -> Mesh {
-    let mesh = Mesh::of(Plan::of(3, 2).hasty().with("KEYVAL__ARCHIVE__MODE", mode));
+    let mesh = Mesh::of(Plan::of(3, 2).spread().hasty().with("KEYVAL__ARCHIVE__MODE", mode));
     mesh.until_well(0, 3, Duration::from_secs(30));
     mesh
 }

@@ -48,7 +48,7 @@ fn assert_transfers_are_atomic(outcome: &Value) {
 
 #[test]
 fn transfers_are_atomic_and_leave_no_keys() {
-    let mesh = pinned::start(pinned::plan(3, 2));
+    let mesh = pinned::start(pinned::plan(3, 2).spread());
     assert_transfers_are_atomic(&outcome(&["--at", &mesh.nodes[0].client, "--for", "3s", "--transfers", "4"]));
     assert_eq!(mesh.ask(0, &["DBSIZE"]).expect("a reply"), Reply::Integer(0));
 }

@@ -87,7 +87,7 @@ fn skip() {
 /// Injects each disk fault in turn. There is one replica, so whatever survives the final kill came from that disk.
 /// `expected_reply` is the start of the reply to a write during the fault.
 fn assert_survives_disk_faults(mode: &str, expected_reply: &str) {
-    let plan = Plan::of(2, 1).with("KEYVAL__ARCHIVE__MODE", mode);
+    let plan = Plan::of(2, 1).spread().with("KEYVAL__ARCHIVE__MODE", mode);
     let mut mesh = Mesh::of(plan.with("KEYVAL__CLIENT__PARK", "1s").with("KEYVAL__MESH__RANGES", "16"));
     let Some(disk) = Disk::mount(&mesh.folder().join("disk"), mesh.folder().join("node-3/archive")) else {
         return skip();
@@ -174,7 +174,7 @@ fn all_writes_succeed(mesh: &Mesh, node: usize, value: &str) -> bool {
 }
 
 fn healthy_nodes_take_over(mode: &str, copies: u8) {
-    let plan = Plan::of(2, copies).hasty().with("KEYVAL__ARCHIVE__MODE", mode);
+    let plan = Plan::of(2, copies).spread().hasty().with("KEYVAL__ARCHIVE__MODE", mode);
     let mut mesh = Mesh::of(plan.with("KEYVAL__MESH__RANGES", "16"));
     let Some((node, disk)) = add_on_disk(&mut mesh) else { return };
     mesh.until_well(0, 3, PATIENCE);

@@ -15,7 +15,7 @@ const CLIENTS: usize = 8;
 const DEPTH: u64 = 16;
 
 fn three_nodes() -> Mesh {
-    let plan = Plan::of(3, 2).hasty().with("KEYVAL__MESH__RANGES", "16");
+    let plan = Plan::of(3, 2).spread().hasty().with("KEYVAL__MESH__RANGES", "16");
     start(plan.with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__CLIENT__PARK", "10s"))
 }
 

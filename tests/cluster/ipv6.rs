@@ -15,7 +15,7 @@ fn empty_mesh(nodes: usize) -> Option<Mesh> {
         eprintln!("skipped: this host has no IPv6 loopback address");
         return None;
     }
-    Some(Mesh::without_nodes(Plan::of(nodes, 1).with("KEYVAL__MESH__RANGES", "16")))
+    Some(Mesh::without_nodes(Plan::of(nodes, 1).spread().with("KEYVAL__MESH__RANGES", "16")))
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! A mesh of real processes on loopback, started as a user starts it, and looked at from outside.
 
+mod layout;
 mod logs;
 mod machine;
 
@@ -69,6 +70,11 @@ impl Plan {
     /// Heads do not follow their clients, so that a command that is sent through another node stays forwarded.
     pub fn with_fixed_heads(self) -> Self {
         self.with("KEYVAL__PLACEMENT__FOLLOW_CLIENTS", "false")
+    }
+
+    /// The mesh is spread from the start, for a claim about moves or about work across shards.
+    pub fn spread(self) -> Self {
+        self.with_spread("always")
     }
 
     /// The mesh is founded with this `placement.spread`.
@@ -380,7 +386,7 @@ impl Mesh {
             .env("KEYVAL__PEER__ANNOUNCE", &node.announced)
             .env("KEYVAL__MESH__JOIN", join)
             .envs(IN_MEMORY)
-            .envs((!is_released_binary(&self.binary)).then(spread))
+            .envs(chosen_layout().filter(|_| !is_released_binary(&self.binary)))
             .envs(self.plan.environment.iter().map(|(key, value)| (key, value)))
             .env("KEYVAL__REPLICATION__FACTOR", self.plan.copies.to_string())
             .envs(&node.settings)
@@ -463,22 +469,13 @@ impl Mesh {
         });
     }
 
-    /// Waits until each node of the roster heads its share of the ranges, within 5 % or one range, no range is on its way, and no
-    /// shard is left to split or merge.
+    /// Waits until every node is on the roster, and the mesh has reached its layout.
     pub fn until_spread(&self, node: usize, within: Duration) {
-        until_every(GLANCE, "ranges are spread", within, || {
+        until_every(GLANCE, "the mesh has reached its layout", within, || {
             let Some(status) = self.ctl(node, &["status"]) else { return false };
-            let counts = [&status["ranges"]["loading"], &status["ranges"]["leaving"]];
-            // Between two rounds of a rebalance nothing loads or leaves, and only the commander's progress shows that more will move.
-            let still = counts.iter().all(|count| **count == 0) && status["progress"].is_null();
-            let still = still && status["shards"]["regrouping"] != true;
-            let Some(nodes) = self.ctl(node, &["nodes"]) else { return false };
-            let heads: Vec<f64> =
-                nodes["nodes"].as_array().into_iter().flatten().filter_map(|node| node["heads"].as_f64()).collect();
-            let share = status["ranges"]["total"].as_f64().expect("a count") / heads.len().max(1) as f64;
-            still
-                && heads.len() == self.nodes.len()
-                && heads.iter().all(|heads| (heads - share).abs() <= (share / 20.0).max(1.0))
+            let Some(roster) = self.ctl(node, &["nodes"]) else { return false };
+            let nodes = roster["nodes"].as_array().map_or(&[][..], Vec::as_slice);
+            nodes.len() == self.nodes.len() && layout::is_settled(&status, nodes, self.plan.copies)
         });
     }
 
@@ -579,10 +576,9 @@ pub fn until_every(pause: Duration, what: &str, limit: Duration, mut condition: 
 /// Most stories are of memory, and a disk that five nodes share would have its say in all of them.
 const IN_MEMORY: [(&str, &str); 1] = [("KEYVAL__ARCHIVE__MODE", "off")];
 
-/// A test runs on several shards unless it says otherwise, so that it cannot pass only because one
-/// node does everything. `KEYVAL_SPREAD=never` runs it on a packed mesh.
-fn spread() -> (&'static str, String) {
-    (SPREAD, std::env::var("KEYVAL_SPREAD").unwrap_or_else(|_| "always".to_owned()))
+/// A test runs on the product's default layout, unless its plan or `KEYVAL_SPREAD` names another.
+fn chosen_layout() -> Option<(&'static str, String)> {
+    std::env::var("KEYVAL_SPREAD").ok().map(|value| (SPREAD, value))
 }
 
 fn local(plan: &Plan, port: u16, folder: &Path) -> Child {
@@ -594,7 +590,7 @@ fn local(plan: &Plan, port: u16, folder: &Path) -> Child {
         .arg("--dir")
         .arg(folder.join("mesh"))
         .envs(IN_MEMORY)
-        .envs([spread()])
+        .envs(chosen_layout())
         .envs(plan.environment.iter().map(|(key, value)| (key, value)))
         .stdin(Stdio::null())
         .stdout(output)

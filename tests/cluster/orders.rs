@@ -68,7 +68,7 @@ fn copies_are_compared_while_clients_write_and_writes_can_be_paused() {
 
 #[test]
 fn weight_zone_and_settings_are_changed_by_ctl() {
-    let mesh = Mesh::of(Plan::of(2, 1).with("KEYVAL__MESH__RANGES", "16"));
+    let mesh = Mesh::of(Plan::of(2, 1).spread().with("KEYVAL__MESH__RANGES", "16"));
     for arguments in
         [&["weight", "node-2", "300"][..], &["zone", "node-2", "east"], &["config", "set", "node_expiry", "1h"]]
     {

@@ -14,13 +14,13 @@ const LONG: Duration = Duration::from_secs(2);
 #[test]
 #[ignore = "slow: make test-long"]
 fn two_required_copies_lose_no_write_in_a_short_pause() {
-    assert_no_write_is_lost(Plan::of(3, 2).with("KEYVAL__REPLICATION__MIN_COPIES", "2"), SHORT)
+    assert_no_write_is_lost(Plan::of(3, 2).spread().with("KEYVAL__REPLICATION__MIN_COPIES", "2"), SHORT)
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
 fn two_required_copies_lose_no_write_in_a_long_pause() {
-    assert_no_write_is_lost(Plan::of(3, 2).with("KEYVAL__REPLICATION__MIN_COPIES", "2"), LONG)
+    assert_no_write_is_lost(Plan::of(3, 2).spread().with("KEYVAL__REPLICATION__MIN_COPIES", "2"), LONG)
 }
 
 #[test]

@@ -87,7 +87,7 @@ fn keyval_local_starts_again_after_a_drop() {
 
 #[test]
 fn a_node_with_an_empty_disk_replaces_its_predecessor() {
-    let mut mesh = mesh_of(Plan::of(3, 2));
+    let mut mesh = mesh_of(Plan::of(3, 2).spread());
     let old_id = id_of(&mesh, 2).expect("on the roster");
     mesh.kill(2);
     fs::remove_dir_all(&mesh.nodes[2].data_dir).expect("it had a directory");

@@ -72,7 +72,7 @@ fn assert_fails_once(client: &mut Client, command: &[&str], key: &str, text: &st
 
 #[test]
 fn no_error_of_a_script_steers_a_command_on_any_route() {
-    let mesh = start(plan(3, 2));
+    let mesh = start(plan(3, 2).spread());
     let client = &mut connect(&mesh, 0);
     let sha = client.ask(&["SCRIPT", "LOAD", BODY]).expect("a reply").text().expect("a SHA-1");
     let library = format!("#!lua name=failing\nredis.register_function('fail', function(KEYS, ARGV) {BODY} end)");

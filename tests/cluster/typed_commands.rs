@@ -82,7 +82,7 @@ fn assert_script(client: &mut Client, tag: &str) {
 
 #[test]
 fn commands_with_movable_keys_run_on_every_worker_and_are_forwarded_or_redirected() {
-    let mesh = settled(Plan::of(3, 2));
+    let mesh = settled(Plan::of(3, 2).spread());
     let mut client = connect(&mesh.nodes[0].client);
     for tag in (0..24).map(|number| format!("{{{number}}}")) {
         assert_script(&mut client, &tag);

@@ -34,7 +34,7 @@ fn sorted(keys: Reply) -> Vec<String> {
 
 #[test]
 fn keys_and_randomkey_cover_the_mesh_on_the_client_port_and_the_node_on_the_cluster_port() {
-    let mesh = settled(Plan::of(3, 2));
+    let mesh = settled(Plan::of(3, 2).spread());
     let mut client = connect(&mesh.nodes[0].client);
     assert_eq!(pipeline(&mut client, ["KEYS *", "RANDOMKEY"]), [Reply::Array(Vec::new()), Reply::Null]);
     // One range needs several rounds.

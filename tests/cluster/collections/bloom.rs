@@ -30,7 +30,7 @@ fn filters_of_100_megabytes_survive_a_move_a_failover_a_restart_a_backup_and_an_
 }
 
 fn assert_survive(capacity: usize, items: usize) {
-    let plan = plan(2).with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__ARCHIVE__MODE", "behind");
+    let plan = plan(2).spread().with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__ARCHIVE__MODE", "behind");
     let mut mesh = start(plan, 2);
     write(&mesh, capacity, items);
     let expected = answers(&mesh, 0, items);

@@ -23,7 +23,8 @@ fn assert_served(mesh: &Mesh, node: usize, items: usize) {
 
 #[test]
 fn documents_survive_a_move_a_failover_a_restart_a_backup_and_an_export() {
-    let mut mesh = start(plan(2).with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__ARCHIVE__MODE", "behind"), 2);
+    let mut mesh =
+        start(plan(2).spread().with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__ARCHIVE__MODE", "behind"), 2);
     let mut items = 20_000;
     call(&mut connect(&mesh, 0), &format!("JSON.MSET small $ {SMALL} large $ {}", large(items)));
 

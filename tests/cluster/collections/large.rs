@@ -14,13 +14,13 @@ use crate::mesh::{Mesh, Plan, until};
 #[test]
 fn collections_of_20_000_elements_survive_a_move_a_failover_a_restart_and_a_restore() {
     // The debug build needs a longer timeout.
-    assert_survive(&plan(2).with("KEYVAL__FAILURE_TIMEOUT", "2s"), 20_000);
+    assert_survive(&plan(2).spread().with("KEYVAL__FAILURE_TIMEOUT", "2s"), 20_000);
 }
 
 #[test]
 #[ignore = "weekly: make test-weekly"]
 fn collections_of_a_million_elements_survive_a_move_a_failover_a_restart_and_a_restore() {
-    assert_survive(&Plan::of(1, 2).hasty().with("KEYVAL__MESH__RANGES", "16"), 1_000_000);
+    assert_survive(&Plan::of(1, 2).spread().hasty().with("KEYVAL__MESH__RANGES", "16"), 1_000_000);
 }
 
 fn assert_survive(plan: &Plan, length: usize) {

@@ -34,7 +34,7 @@ fn assert_receives(subscriber: &mut Client, channel: &str, keys: &[&String]) {
 
 #[test]
 fn each_event_is_reported_by_the_head_of_its_slot_alone() {
-    let mesh = notifying_mesh(plan(3, 2));
+    let mesh = notifying_mesh(plan(3, 2).spread());
     let keys: Vec<String> = (0..KEYS).map(|number| format!("key:{number}")).collect();
     let heads: Vec<usize> = keys.iter().map(|key| mesh.holders(0, key)[0]).collect();
     for (database, event, command, argument) in
@@ -69,13 +69,13 @@ pub fn assert_cluster_port_reports_all_keys(mesh: &Mesh, introduction: &str) {
 
 #[test]
 fn a_setting_gives_the_cluster_port_the_events_of_all_keys() {
-    let mesh = notifying_mesh(plan(2, 1).with("KEYVAL__CLUSTER__ALL_KEYSPACE_EVENTS", "true"));
+    let mesh = notifying_mesh(plan(2, 1).spread().with("KEYVAL__CLUSTER__ALL_KEYSPACE_EVENTS", "true"));
     assert_cluster_port_reports_all_keys(&mesh, "PING");
 }
 
 #[test]
 fn valkey_glide_gets_each_event_from_the_one_node_on_which_it_subscribes() {
-    let mesh = notifying_mesh(plan(2, 1));
+    let mesh = notifying_mesh(plan(2, 1).spread());
     for library in ["GlidePy", "GlideJava(framework:1.2)"] {
         assert_cluster_port_reports_all_keys(&mesh, &format!("CLIENT SETINFO LIB-NAME {library}"));
     }
@@ -85,7 +85,7 @@ fn valkey_glide_gets_each_event_from_the_one_node_on_which_it_subscribes() {
 #[ignore = "slow: make test-long"]
 fn redis_py_receives_each_event_once_when_it_subscribes_on_every_node() {
     let Some(program) = Program::find("python/cluster_events.py") else { return };
-    let mesh = notifying_mesh(plan(3, 2));
+    let mesh = notifying_mesh(plan(3, 2).spread());
     let url = format!("redis://{}", mesh.nodes[0].cluster);
     program.start(&[], &[("REDIS_URL", url.as_str())], mesh.folder()).finish();
 }

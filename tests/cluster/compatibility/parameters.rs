@@ -9,7 +9,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
 fn every_head_trims_streams_by_the_configured_nodes() {
-    let mesh = start(plan(2, 2));
+    let mesh = start(plan(2, 2).spread());
     let [mut client, mut other] = [0, 1].map(|node| connect(&mesh.nodes[node].client, 0));
     expect(&mut client, &[("CONFIG SET stream-node-max-entries 2", "OK")]);
     until("the parameter", PATIENCE, || ask(&mut other, "CONFIG GET stream-node-max-entries").ends_with(" 2]"));

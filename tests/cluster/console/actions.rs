@@ -32,7 +32,7 @@ fn after_moves(mut placement: BTreeMap<u64, Vec<String>>, preview: &Value) -> BT
 
 #[test]
 fn a_new_weight_moves_exactly_the_ranges_of_its_preview() {
-    let mesh = start(plan(3));
+    let mesh = start(plan(3).spread());
     let (http, action) = (Http::of(&mesh, 1), json!({ "action": "weight", "node": "node-3", "weight": 40 }));
     let rebalance = || mesh.ctl(0, &["rebalance", "--dry-run"]).expect("a reply");
     until("the mesh has settled", PATIENCE, || rebalance()["lines"][0] == "nothing would move");

@@ -31,7 +31,7 @@ fn numbered(line: impl Fn(usize) -> String) -> Vec<String> {
 
 #[test]
 fn a_search_finds_the_keys_of_all_nodes_and_creates_no_database() {
-    let mesh = start(plan(3));
+    let mesh = start(plan(3).spread());
     run(&mesh, &[&format!("MSET {}", numbered(|n| format!("user:{n} v")).join(" ")), "SADD user:set a", "SET other v"]);
     let http = Http::of(&mesh, 2);
     let found = |query: &str| -> BTreeSet<String> {

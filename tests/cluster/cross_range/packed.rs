@@ -9,7 +9,7 @@ const INDIRECT: &str = r#"EVAL "return redis.call('incr', redis.call('get', KEYS
 
 #[test]
 fn no_command_transaction_or_script_of_a_packed_mesh_uses_a_coordinator() {
-    let mesh = pinned::start(plan(3, 2).with("KEYVAL__PLACEMENT__SPREAD", "never"));
+    let mesh = pinned::start(plan(3, 2).with_spread("auto"));
     let coordinated = || counter(&mesh, "keyval_cross_range_transactions_total");
     // The range of a database is created on its first use, and then joins the shard.
     let first = &mut connect(&mesh, 0);

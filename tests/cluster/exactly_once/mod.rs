@@ -35,7 +35,7 @@ fn quick_plan() -> Plan {
 }
 
 fn default_plan() -> Plan {
-    Plan::of(NODES, 2).hasty().with("KEYVAL__ARCHIVE__MODE", "behind")
+    Plan::of(NODES, 2).spread().hasty().with("KEYVAL__ARCHIVE__MODE", "behind")
 }
 
 /// A thousand clients and nine workers share a few cores, so a command can queue for longer than the default timeouts allow.
@@ -44,7 +44,7 @@ fn full_plan() -> Plan {
     plan.with("KEYVAL__FAILURE_TIMEOUT", "1s").with("KEYVAL__CLIENT__PARK", "20s")
 }
 
-/// Creates database 1, and returns its head. That node heads a third of database 0 too.
+/// Creates database 1, and returns its head. That node heads all or a third of database 0 too.
 fn head_of_pinned_database(mesh: &Mesh) -> usize {
     assert_eq!(ask(&mut connect(&mesh.nodes[0].client, 1), "SET created 1"), "OK");
     faults::until_repaired(mesh);

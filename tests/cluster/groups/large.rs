@@ -21,7 +21,7 @@ const CLIENTS: usize = 1_000;
 const MOVE_TIMEOUT: Duration = Duration::from_secs(900);
 
 fn large_plan(copies: u8) -> Plan {
-    let plan = Plan::of(3, copies).hasty().without_learning().with("KEYVAL__ARCHIVE__MODE", "behind");
+    let plan = Plan::of(3, copies).spread().hasty().without_learning().with("KEYVAL__ARCHIVE__MODE", "behind");
     plan.with_fixed_heads().with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__CLIENT__PARK", "30s")
 }
 

@@ -129,6 +129,7 @@ fn ratio(window: &Window, baseline: &Window) -> f64 {
 #[ignore = "alone: make test-long"]
 fn drones_come_and_go_while_clients_work() {
     let plan = mesh::Plan::of(3, 2)
+        .spread()
         .with("KEYVAL__NODE_EXPIRY", "8s")
         .with("KEYVAL__NODE__ON_TERM", "leave")
         .with("KEYVAL__NODE__GRACE", "120s");
@@ -176,7 +177,7 @@ fn drones_come_and_go_while_clients_work() {
 #[test]
 #[ignore = "alone: make test-long"]
 fn six_drones_come_and_leave_together_and_then_the_commander_is_killed() {
-    let plan = mesh::Plan::of(3, 2).with("KEYVAL__NODE__ON_TERM", "leave").with("KEYVAL__NODE__GRACE", "27s");
+    let plan = mesh::Plan::of(3, 2).spread().with("KEYVAL__NODE__ON_TERM", "leave").with("KEYVAL__NODE__GRACE", "27s");
     let mut loaded = LoadedMesh::begin(plan);
     let open: Vec<usize> = (0..3).map(|node| loaded.mesh.open_files(node)).collect();
     loaded.measure_during("six nodes join", false, |loaded| {

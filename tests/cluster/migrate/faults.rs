@@ -134,10 +134,11 @@ fn writes_that_a_frozen_node_holds_are_not_applied_twice() {
     let workload = Workload::start(&server.address, false, &[COMMON]);
     let mut tool = Tool::follow(&server.address, &mesh.nodes[0].client, &[]);
     tool.until_more_writes(500);
-    mesh.pause(2);
+    let replica = mesh.holders(0, "any").into_iter().find(|node| *node != 0).expect("two replicas");
+    mesh.pause(replica);
     tool.until("the lag grows", |line| line["lag_ms"].as_u64() > Some(5_000));
     tool.until("the lag is gone", |line| line["lag_ms"].as_u64() < Some(2_000));
-    mesh.resume(2);
+    mesh.resume(replica);
     tool.until_more_writes(1000);
     workload.stop();
     tool.cut_over();

@@ -88,7 +88,7 @@ fn unsynced_changes_show_as_archive_lag() {
 
 #[test]
 fn a_killed_node_shows_as_failovers_and_moves() {
-    let mesh = start(plan(3));
+    let mesh = start(plan(3).spread());
     let (before, headed) = (Scrape::of_node(&mesh, 0), Scrape::of_node(&mesh, 2).get("keyval_ranges_headed"));
     let growth = |series| Scrape::of_node(&mesh, 0).get(series) - before.get(series);
     mesh.kill(2);

@@ -161,7 +161,7 @@ fn settings_change_up_and_down_under_load_without_a_client_error() {
 #[ignore = "weekly: make test-weekly"]
 fn settings_change_up_and_down_under_a_thousand_clients_and_a_million_keys() {
     keyval_os::limits::raise_open_file_limit();
-    change_settings_under_load(Plan::of(4, 2), 1_000, 1_000_000, Duration::from_millis(200));
+    change_settings_under_load(Plan::of(4, 2).spread(), 1_000, 1_000_000, Duration::from_millis(200));
 }
 
 #[test]

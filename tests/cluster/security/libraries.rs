@@ -50,7 +50,7 @@ fn valkey_cli() -> Option<PathBuf> {
 }
 
 fn start_mesh(ca: &Authority) -> Mesh {
-    let (identity, mut mesh) = (ca.node("node"), Mesh::without_nodes(plan(3)));
+    let (identity, mut mesh) = (ca.node("node"), Mesh::without_nodes(plan(3).spread()));
     for _ in 0..3 {
         mesh.add_with(0, &[&ca.settings(&identity)[..], &[(PASSWORD, "secret")]].concat());
     }

@@ -72,7 +72,7 @@ fn assert_refused(client: &mut Client, tag: &str, commands: &[Command]) {
 
 #[test]
 fn a_restricted_user_is_refused_every_command_on_every_path() {
-    let mesh = mesh_of(Plan::of(3, 2), 3);
+    let mesh = mesh_of(Plan::of(3, 2).spread(), 3);
     let mut admin = connect(&mesh, 1);
     expect(&mut admin, &format!("ACL SETUSER no-commands on >p ~* &* +{}", GRANTED.join(" +")), "OK");
     expect(&mut admin, "ACL SETUSER no-keys on >p ~own* +@all", "OK");
@@ -98,7 +98,7 @@ fn a_restricted_user_is_refused_every_command_on_every_path() {
 
 #[test]
 fn long_scripts_functions_and_pinned_databases_keep_the_rules() {
-    let mesh = mesh_of(Plan::of(2, 1), 2);
+    let mesh = mesh_of(Plan::of(2, 1).spread(), 2);
     let mut admin = connect(&mesh, 0);
     expect(&mut admin, "ACL SETUSER app on >p ~own* +@all -@dangerous db=0,1", "OK");
     until("the range is served", PATIENCE, || call(&mut admin, "SET own{t} 1") == "OK");

@@ -37,7 +37,12 @@ impl Size {
     fn mesh(self) -> Mesh {
         // Failovers and the publication of counters take longer with a longer failure timeout.
         let quick = plan(3, 2).with("KEYVAL__FAILURE_TIMEOUT", "2s");
-        start(self.pick(quick, Plan::of(3, 2).hasty().without_learning().with("KEYVAL__ARCHIVE__MODE", "behind")))
+        start(
+            self.pick(
+                quick,
+                Plan::of(3, 2).spread().hasty().without_learning().with("KEYVAL__ARCHIVE__MODE", "behind"),
+            ),
+        )
     }
 
     /// How old a counter in `/metrics` can be. Workers publish theirs twice per failure timeout.
