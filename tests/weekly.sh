@@ -18,7 +18,9 @@ with_release() {
 }
 
 slow_process_tests() {
-  tests/released-binary.sh 0.1.0 && tests/released-binary.sh 0.2.0 && with_release run_ignored weekly 1 --test cluster
+  local version
+  for version in 0.1.0 0.2.0 0.3.0; do tests/released-binary.sh $version || return; done
+  with_release run_ignored weekly 1 --test cluster
 }
 
 long_seeds() {

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::backup::verify;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
-use crate::releases::{Release, V0_1, V0_2, V0_3};
+use crate::releases::{Release, V0_1, V0_2, V0_3, V0_4};
 use crate::shift::{Bell, Shift};
 
 const NODES: usize = 3;
@@ -188,7 +188,11 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
         }
     }
     assert_eq!(verify(&mesh)["well"], true);
-    let kept = if release.level < V0_3.level { "0.2" } else { "0.3" };
+    let kept = match release.level {
+        level if level < V0_3.level => "0.2",
+        level if level < V0_4.level => "0.3",
+        _ => "0.4",
+    };
     assert_eq!(mesh.ctl(0, &["compatibility"]).expect("a report")["compatibility"], kept);
 
     mesh.binary = old;
@@ -214,9 +218,15 @@ fn a_mesh_of_0_2_0_is_upgraded_node_by_node_without_losing_a_write() {
 }
 
 #[test]
-#[ignore = "upgrade: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn a_mesh_of_0_3_0_is_upgraded_node_by_node_without_losing_a_write() {
     assert_upgrades_without_losing_a_write(V0_3);
+}
+
+#[test]
+#[ignore = "upgrade: make test-long"]
+fn a_mesh_of_0_4_0_is_upgraded_node_by_node_without_losing_a_write() {
+    assert_upgrades_without_losing_a_write(V0_4);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::helm::{Helm, Manifest, NAMESPACE};
 use crate::support::{in_checkout, items, parse_yaml, run, text};
 
 const CHART: &str = "docker/kubernetes/chart";
-const RELEASES: [&str; 2] = ["0.2.0", "0.3.0"];
+const RELEASES: [&str; 3] = ["0.2.0", "0.3.0", "0.4.0"];
 
 /// The variables that an upgrade may add. Their settings are as new as they are, so no `extraEnv` has them already.
 const NEW_VARIABLES: [&str; 3] =
