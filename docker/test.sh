@@ -68,11 +68,18 @@ ask() {
 }
 
 all_well() { ctl status; }
-# N nodes, each of which heads ranges.
+# The mesh is well, and N of its nodes head ranges.
 outside_nodes() {
     compose exec -T node-1 keyval ctl --json nodes |
         python3 -c 'import json,sys; sys.exit(sum(n["heads"] > 0 for n in json.load(sys.stdin)["nodes"]) != '"$1"')' &&
         compose exec -T node-1 keyval ctl status
+}
+write_from_outside() {
+    docker/clients.py 127.0.0.1:6235 --cluster >"$clients" &
+    writer=$!
+    sleep 3 # so long they write
+    kill -TERM $writer
+    wait $writer || { cat "$clients" >&2; exit 1; }
 }
 nodes_are() { [ "$(ctl --json nodes | python3 -c 'import json,sys; print(len(json.load(sys.stdin)["nodes"]))')" = "$1" ]; }
 # The commander's address comes after the field's name and its own length.
@@ -202,14 +209,16 @@ say "all killed, and started again with other addresses: the mesh is well, every
 compose down -v --remove-orphans >/dev/null 2>&1
 compose_file=docker/outside.yml
 compose up -d --no-build
+until_true 60 compose exec -T node-1 keyval ctl rolling --check
+until_true 60 outside_nodes 1
+write_from_outside
+say "nodes with ports on the host: a cluster client outside reaches the head of the packed mesh"
+
+compose exec -T node-1 keyval ctl config set placement.spread always >/dev/null
 until_true 60 outside_nodes 3
-docker/clients.py 127.0.0.1:6235 --cluster >"$clients" &
-writer=$!
-sleep 3 # so long they write
-kill -TERM $writer
-wait $writer || { cat "$clients" >&2; exit 1; }
+write_from_outside
 grep -q '"doors": 3' "$clients"
-say "nodes with doors on the host: a cluster-aware client outside reaches all three"
+say "spread: it reaches all three"
 
 compose down -v --remove-orphans >/dev/null 2>&1
 say "down"
