@@ -30,8 +30,8 @@ TEST_TMPDIR ?= $(shell [ "$$(df --output=avail -BG /dev/shm 2>/dev/null | tr -dc
 CARGO_TEST = TMPDIR=$(TEST_TMPDIR) $(CARGO) test --locked
 RUN_STAGES = TEST_TMPDIR=$(TEST_TMPDIR) CARGO=$(CARGO)
 
-# Unit tests that take more than a few seconds. `make check` leaves them to `make test`.
-SLOWER_UNIT_TESTS := actor_sim:: ::exhaustive:: ::random:: postgres:: power_goes_off
+# Tests without a mesh that take more than a few seconds. `make check` leaves them to `make test`.
+SLOWER_TESTS := actor_sim:: ::exhaustive:: ::random:: postgres:: power_goes_off regress:: scenarios:: tutorial::
 
 UNLINTED_SCRIPTS := docker/advisories.sh docker/base-images.sh docker/engine.sh docker/test.sh fuzz/run.sh fuzz/watched.sh
 SCRIPTS = .ci/run .ci/install .ci/environment $(addprefix packaging/debian/,postinst prerm postrm) $(filter-out $(UNLINTED_SCRIPTS),$(shell find benches crates docker examples fuzz packaging tests -name '*.sh'))
@@ -48,28 +48,24 @@ run: ## Start a three-node mesh on this machine (a quick release build; Ctrl-C s
 check: ## Check format and lints and run the fast tests; use it before each commit
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --locked --all-targets --features planted -- -D warnings
-	$(CARGO_TEST) --lib --test command_line --test commands --test docs --test tidy -- --quiet $(addprefix --skip ,$(SLOWER_UNIT_TESTS))
+	$(CARGO_TEST) --lib --test offline -- --quiet $(addprefix --skip ,$(SLOWER_TESTS))
 
-test: ## Run the quick tests in a debug build; some of them: make test TESTS="--test scenarios"
+test: ## Run the quick tests in a debug build; some of them: make test TESTS="--test offline scenarios::"
 ifeq ($(TESTS),)
 	$(RUN_STAGES) tests/quick.sh $(ALSO)
 else
 	$(CARGO_TEST) $(TESTS)
 endif
 
-test-long: ## Run the slow tests, in about an hour on two cores; some parts: make test-long ONLY="upgrade planted"
+test-long: ## Run the slow tests, in about 80 minutes on two cores; some parts: make test-long ONLY="upgrade planted"
 	$(RUN_STAGES) tests/long.sh $(ONLY)
 
 test-weekly: ## Run fuzzing, containers, older releases and long simulations, for hours; some parts: make test-weekly ONLY=fuzz
 	$(RUN_STAGES) tests/weekly.sh $(ONLY)
 
-# The first run of clippy is the only check of the production build, which has none of the tests' features. `--examples` gives rustdoc the
-# features of the tests, so that their dependencies are not checked again.
-verify: ## Check format, lints, docs, scripts and licences; changes nothing
+verify: ## Check format, lints, scripts and licences; changes nothing
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --locked --lib --bins -- -D warnings
 	$(CARGO) clippy --locked --all-targets --features planted -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --lib --examples --no-deps --document-private-items --quiet
 	@command -v shellcheck >/dev/null || { echo "make verify needs shellcheck (apt-get install shellcheck)" >&2; exit 1; }
 	shellcheck $(SCRIPTS)
 	@if command -v $(ACTIONLINT) >/dev/null; then $(ACTIONLINT); else echo "the workflows are not checked: install actionlint" >&2; [ -z "$$CI" ]; fi
@@ -107,7 +103,6 @@ bench: build ## Benchmark against Valkey and Redis, and update docs/performance.
 
 micro: ## Run the microbenchmarks, and measure the memory per key
 	$(CARGO) bench --locked --bench '*'
-	$(CARGO) test --locked --release --test memory -- --ignored --nocapture
 
 sim: simulator ## Run random simulations: make sim SEEDS=1..101 MINUTES=10
 	$(TARGET)/long/keyval sim run --seeds $(SEEDS) --minutes $(MINUTES)
@@ -124,7 +119,7 @@ teeth: simulator ## Check that the simulator finds each planted bug: make teeth 
 
 # With the packages and features of `make test-long`, so that the two share their build.
 simulator:
-	$(CARGO) build --locked --profile long --features planted --package keyval --package keyval-machines --bin keyval --test command_line
+	$(CARGO) build --locked --profile long --features planted --package keyval --package keyval-machines --bin keyval --test offline
 
 up: ## Start a founder and two drones in containers
 	$(COMPOSE) -f $(COMPOSE_FILE) up -d --build

@@ -1,6 +1,6 @@
 //! The properties that must hold for any external input. Each function takes arbitrary bytes and panics if its property fails.
 //!
-//! `make fuzz` searches for failing inputs. `cargo test --test regress` runs some random inputs, and every failing input ever
+//! `make fuzz` searches for failing inputs. `cargo test --test offline regress::` runs some random inputs, and every failing input ever
 //! found (tests/regress has a folder per function).
 
 // Each fuzz target is a separate binary that uses only one of these functions.

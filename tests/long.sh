@@ -6,7 +6,7 @@
 # Most tests with real processes wait for timeouts, so the parts that only compute run beside them, at the lowest priority.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
-all_parts=(cluster upgrade differential alone model simulation planted)
+all_parts=(cluster spread upgrade differential alone model simulation planted)
 # shellcheck source=tests/suites.sh
 . tests/suites.sh
 choose_parts "$@"
@@ -14,7 +14,12 @@ choose_parts "$@"
 build() {
   cargo_test --no-run --lib --test cluster --test differential || return
   if is_chosen upgrade; then tests/released-binary.sh 0.3.0 && tests/released-binary.sh 0.4.0 || return; fi
-  if is_chosen cluster || is_chosen alone; then tests/programs/install.sh; fi
+  if is_chosen cluster || is_chosen spread || is_chosen alone; then tests/programs/install.sh; fi
+}
+
+# `make test` runs these on the default layout, which is packed.
+quick_tests_on_a_spread_mesh() {
+  KEYVAL_SPREAD=always cargo_test --test cluster -- --test-threads $((3 * $(nproc) / 2))
 }
 
 computing_parts() {
@@ -27,6 +32,7 @@ computing_parts() {
 if stage build build; then
   start_in_background computing_parts
   part cluster run_ignored slow $((3 * $(nproc) / 2)) --test cluster
+  part spread quick_tests_on_a_spread_mesh
   part upgrade run_ignored upgrade 1 --test cluster
   part differential run_ignored slow 1 --test differential
   join_background

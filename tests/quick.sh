@@ -10,7 +10,7 @@ cd "$(dirname "$0")/.." || exit
 # shellcheck source=tests/stages.sh
 . tests/stages.sh
 
-process_tests=(cluster deployment differential tutorial bench)
+process_tests=(cluster deployment differential)
 cargo=${CARGO:-cargo}
 export TMPDIR=${TEST_TMPDIR:-${TMPDIR:-/tmp}}
 
@@ -22,7 +22,7 @@ install_libraries() {
 # The options that select the integration tests besides the process tests, one per line.
 other_tests() {
   local path name
-  for path in tests/*.rs tests/*/main.rs crates/*/tests/*.rs; do
+  for path in tests/*.rs tests/*/main.rs crates/*/tests/*.rs crates/*/tests/*/main.rs; do
     name=$(basename "${path%/main.rs}" .rs)
     [[ " ${process_tests[*]} " == *" $name "* ]] || echo "--test=$name"
   done
@@ -33,7 +33,6 @@ background_stages() {
   lower_priority
   mapfile -t others < <(other_tests)
   stage "unit tests and scenarios" "$cargo" test --locked --no-fail-fast --lib --bins "${others[@]}" -- --quiet
-  stage "doc tests" "$cargo" test --locked --doc --quiet
   for target in "$@"; do
     stage "make $target" make --no-print-directory "$target"
   done

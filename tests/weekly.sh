@@ -4,7 +4,7 @@
 # Usage: tests/weekly.sh [PART...]
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
-all_parts=(cluster release differential deployment units simulation fuzz containers)
+all_parts=(lints cluster release differential deployment units simulation fuzz containers)
 # shellcheck source=tests/suites.sh
 . tests/suites.sh
 choose_parts "$@"
@@ -17,6 +17,12 @@ with_release() {
   make --no-print-directory build && KEYVAL_BINARY=$(realpath "${CARGO_TARGET_DIR:-target}/release/keyval") "$@"
 }
 
+# `make verify` checks neither the doc comments nor the production build, which has none of the tests' features.
+further_lints() {
+  "${CARGO:-cargo}" clippy --locked --lib --bins -- -D warnings &&
+    RUSTDOCFLAGS="-D warnings" "${CARGO:-cargo}" doc --locked --lib --no-deps --document-private-items --quiet
+}
+
 slow_process_tests() {
   local version
   for version in 0.1.0 0.2.0 0.3.0; do tests/released-binary.sh $version || return; done
@@ -27,6 +33,7 @@ long_seeds() {
   cargo_test --no-run --test cluster && run_fresh_seeds 400 10
 }
 
+part lints further_lints
 part cluster slow_process_tests
 part release with_release cargo_test --test cluster
 part differential run_ignored weekly 1 --test differential

@@ -31,4 +31,8 @@ jobs:
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/keyval-ci
+          key: dependencies-${{ hashFiles('Cargo.lock') }}
       - run: .ci/run

@@ -24,7 +24,7 @@ jobs:
           - target: test-weekly
             parts: cluster
           - target: test-weekly
-            parts: release differential deployment units
+            parts: lints release differential deployment units
           - target: test-weekly
             parts: simulation fuzz
     steps:
@@ -38,6 +38,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - run: rustup component add clippy
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/install ruby-sidekiq php-cli php-predis lintian
       - run: . .ci/environment && make "$TARGET_NAME" ONLY="$PARTS"

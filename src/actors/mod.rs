@@ -28,7 +28,7 @@
 //! message goes from `Connection` through `Dispatcher` to its actor. An outgoing one is encoded into the `Outbox` that
 //! the `ConnectionTable` selects.
 //!
-//! Each module imports only those before it in this list, which `tests/actor_layers.rs` checks: `runtime`, `state`,
+//! Each module imports only those before it in this list, which `tests/repository/actor_layers.rs` checks: `runtime`, `state`,
 //! `archive`, `store`, `peer`, `control`, `client`, `console`, `supervisor`, `process`. To reach an actor later in the
 //! list, use its address in `state::addresses`.
 

@@ -2,7 +2,7 @@
 //!
 //! `make test` runs the short ones against the debug build. The others are ignored, and the reason says when they run: see
 //! `tests/suites.sh`. For more rounds of one: `KEYVAL_ROUNDS=20 cargo test --profile long --test cluster NAME -- --ignored`.
-//! `KEYVAL_BINARY` names another executable to test.
+//! `KEYVAL_BINARY` names another executable to test, and `KEYVAL_SPREAD=always` spreads the meshes that would be packed.
 //! `KEYVAL_SECONDS` and `KEYVAL_SEED` set the length and the faults of `bad_days`. `KEYVAL_KEYS` and `KEYVAL_MEGABYTES` set how much
 //! data is repaired or moved, and `KEYVAL_RATE` the writes per second meanwhile.
 
@@ -10,6 +10,7 @@ mod admin;
 mod archive;
 mod backup;
 mod bad_days;
+mod bench;
 mod blocking;
 mod broken_link;
 mod chaos;

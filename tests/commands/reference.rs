@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 
-use crate::resp::{Value, parse};
-use crate::speaker::Speaker;
-use crate::valkey::Valkey;
+use super::resp::{Value, parse};
+use super::speaker::Speaker;
+use super::valkey::Valkey;
 
 impl Speaker for Valkey {
     fn call(&mut self, words: &[Bytes]) -> Reply {

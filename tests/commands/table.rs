@@ -6,9 +6,9 @@ use bytes::Bytes;
 use keyval_commands::{Spec, TABLE};
 use keyval_messages::client::Reply;
 
-use crate::speaker::{Speaker, shown};
-use crate::valkey::{REDIS_ONLY, Valkey};
-use crate::world::World;
+use super::speaker::{Speaker, shown};
+use super::valkey::{REDIS_ONLY, Valkey};
+use super::world::World;
 
 /// The groups of `COMMAND DOCS` that hold the data commands.
 const DATA_GROUPS: &[&str] =

@@ -23,7 +23,7 @@ use keyval_messages::request::RangeRequest;
 use keyval_resp::{Protocol, decode, encode_flat};
 use keyval_types::{Eviction, Incarnation, MeshId, NodeId, Now, Slot, Term, Version};
 
-use crate::speaker::Speaker;
+use super::speaker::Speaker;
 
 /// Few ranges, so that scans often cross from one to the next.
 const RANGES: u16 = 16;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use std::{env, fs};
 
-use crate::resp::Connection;
+use super::resp::Connection;
 
 /// The commands that keyval has from Redis, and Valkey lacks.
 #[allow(dead_code, reason = "not every test that shares this file lists commands")]

@@ -7,7 +7,7 @@ use keyval_messages::changes::{put_change, read_all};
 use keyval_messages::client::Reply;
 use keyval_types::Now;
 
-use crate::golden::Golden;
+use super::golden::Golden;
 
 const NEVER_PACKED: &str = "hash-with-expiry";
 

@@ -22,8 +22,8 @@ use keyval_messages::request::RangeRequest;
 use keyval_types::{Database, RangeId};
 use keyval_wire::codec;
 
-use crate::golden::{Golden, case, wrap};
-use crate::samples::*;
+use super::golden::{Golden, case, wrap};
+use super::samples::*;
 
 const ID: AttemptId = AttemptId { node: A, incarnation: LIFE, worker: 3, serial: 900 };
 const TOKEN: LockToken = LockToken { epoch: EPOCH, serial: 12 };

@@ -11,9 +11,9 @@ use keyval_types::{Database, Eviction, FeatureLevel, NodeId, RangeId};
 use keyval_wire::legacy;
 use keyval_wire::legacy::requests::{encode_request, encode_response};
 
-use crate::golden::{Golden, case, wrap};
-use crate::raft::{apply, dictionary};
-use crate::samples::*;
+use super::golden::{Golden, case, wrap};
+use super::raft::{apply, dictionary};
+use super::samples::*;
 
 fn patterns() -> Vec<Pattern> {
     vec![Pattern::Prefix("q:".into()), Pattern::Key("jobs".into())]

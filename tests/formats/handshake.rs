@@ -8,8 +8,8 @@ use keyval_messages::peer::{Credentials, HandshakeReply, Lane, PeerRefusal, Proo
 use keyval_types::{Incarnation, NodeId};
 use keyval_wire::handshake::{Called, Caller, LocalState, key_of_password};
 
-use crate::golden::{Golden, case, wrap};
-use crate::samples::*;
+use super::golden::{Golden, case, wrap};
+use super::samples::*;
 
 fn known(node: NodeId, incarnation: Incarnation, versions: (u16, u16)) -> LocalState {
     LocalState {

@@ -8,8 +8,8 @@ use keyval_messages::ownership::Command;
 use keyval_messages::shard_log::{Cursor, Cut, LogRequest, LogWrites, ShardPosition};
 use keyval_types::{Epoch, FeatureLevel, NodeId, RangeId, Sequence, Stamp};
 
-use crate::golden::{Golden, case, wrap};
-use crate::samples::{A, MESH, candidate, settings};
+use super::golden::{Golden, case, wrap};
+use super::samples::{A, MESH, candidate, settings};
 use keyval_control::log_entry;
 
 const POSITION: Stamp = Stamp { epoch: Epoch(2), sequence: Sequence(300) };

@@ -27,8 +27,8 @@ use keyval_wire::codec;
 use keyval_wire::frame::{self, Frames};
 use keyval_wire::legacy::requests::encode_request;
 
-use crate::golden::{Cases, Golden, case, wrap};
-use crate::samples::*;
+use super::golden::{Cases, Golden, case, wrap};
+use super::samples::*;
 
 /// Checks whole frames. The hand-written encodings of frequent messages must also agree with the general codec.
 fn check_frames(file: &'static str, cases: Cases<PeerMessage>) {

@@ -18,8 +18,8 @@ use keyval_messages::scripts::{Function, Library, RestorePolicy, ScriptChange, S
 use keyval_types::{Epoch, Eviction, FeatureLevel, KeyspaceEvents, NodeId, RangeId};
 use keyval_wire::codec;
 
-use crate::golden::{Golden, case, wrap};
-use crate::samples::*;
+use super::golden::{Golden, case, wrap};
+use super::samples::*;
 
 const PAUSE: Pause = Pause { by: B, since_ms: 1000, for_ms: Some(20) };
 

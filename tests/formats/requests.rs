@@ -17,8 +17,8 @@ use keyval_types::FeatureLevel;
 use keyval_wire::frame::Frames;
 use keyval_wire::{codec, envelope};
 
-use crate::golden::{Cases, Golden, case, wrap};
-use crate::samples::*;
+use super::golden::{Cases, Golden, case, wrap};
+use super::samples::*;
 
 pub fn frame(message: &NodeMessage, level: FeatureLevel) -> Vec<u8> {
     let mut buffer = BytesMut::new();

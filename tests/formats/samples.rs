@@ -9,7 +9,7 @@ use keyval_messages::events::{Event, EventKind, Observation, Observations};
 use keyval_messages::ownership::{Addresses, GiveUp, MeshSettings, NodeDescriptor, OnTotalLoss, ReplicationMode, Role};
 use keyval_types::{Epoch, Incarnation, MeshId, NodeId, RangeId, Sequence, Stamp, Term, Timing, Version};
 
-use crate::golden::Cases;
+use super::golden::Cases;
 
 pub const MESH: MeshId = MeshId(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff);
 pub const A: NodeId = NodeId(0xa1a2_a3a4_a5a6_a7a8);

@@ -8,8 +8,8 @@ use keyval_messages::node::{LogEntry, MeshOrder, Proposal};
 use keyval_search::{IndexStatistics, QueryKind, TermStatistics};
 use keyval_types::{Database, FeatureLevel};
 
-use crate::golden::{Golden, case, wrap};
-use crate::samples::*;
+use super::golden::{Golden, case, wrap};
+use super::samples::*;
 
 fn change(token: u64, edit: IndexEdit) -> IndexChange {
     IndexChange { token, database: Database::new(3).unwrap(), edit }

@@ -9,10 +9,10 @@ use keyval_messages::watches::{WatchHandover, WatchedKey, WatchedKeys};
 use keyval_messages::writes::{Ending, Target};
 use keyval_types::{FeatureLevel, RangeId};
 
-use crate::golden::{Golden, case, wrap};
-use crate::peer::{chain, pack};
-use crate::requests::{frame, read};
-use crate::samples::*;
+use super::golden::{Golden, case, wrap};
+use super::peer::{chain, pack};
+use super::requests::{frame, read};
+use super::samples::*;
 
 /// A write to two ranges, and a seal.
 fn forward() -> ChainFrame {

@@ -7,8 +7,8 @@ use keyval_messages::changes::{put_change, read_all};
 use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition};
 use keyval_types::Generation;
 
-use crate::golden::{Golden, case};
-use crate::samples::*;
+use super::golden::{Golden, case};
+use super::samples::*;
 
 #[test]
 fn archive_records_keep_their_bytes() {

@@ -1,6 +1,6 @@
 //! The resident memory per key, with the production allocator.
 //!
-//! `cargo test --release --test memory -- --ignored --nocapture`; docs/internals/decisions/0007-keyspace-in-pages.md explains the layout.
+//! Run it with `cargo bench --bench memory`. docs/internals/decisions/0007-keyspace-in-pages.md explains the layout.
 
 use std::fs;
 
@@ -40,9 +40,7 @@ fn overhead(keys: usize, has_expiry: bool) -> f64 {
     over
 }
 
-#[test]
-#[ignore = "manual: measures the memory of the whole process, which needs an optimized build"]
-fn the_memory_overhead_per_key_is_small() {
+fn main() {
     for keys in [5_000_000, 1_000_000] {
         assert!(overhead(keys, false) < 32.0);
         assert!(overhead(keys, true) < 40.0);

@@ -1,5 +1,7 @@
 //! The subcommands that need no mesh: the version, shell completions, manual pages and `config from-redis`.
 
+mod tutorial;
+
 use std::fs;
 use std::process::{Command, Output};
 

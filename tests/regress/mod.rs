@@ -1,6 +1,6 @@
 //! Runs the fuzz oracles (fuzz/oracles.rs) on every input that once broke them, stored in tests/regress, and on random inputs.
 
-#[path = "../fuzz/oracles.rs"]
+#[path = "../../fuzz/oracles.rs"]
 mod oracles;
 
 use std::path::Path;

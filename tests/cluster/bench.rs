@@ -4,8 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use crate::mesh::wait_for_room;
+
 /// Runs `keyval bench` in `folder`, where it finds no Redis, and only the given Valkey.
 fn bench(folder: &Path, valkey: &str, arguments: &[&str]) -> Output {
+    wait_for_room();
     let mut command = Command::new(env!("CARGO_BIN_EXE_keyval"));
     command.current_dir(folder).envs([("PATH", ""), ("KEYVAL_REDIS", ""), ("KEYVAL_VALKEY", valkey)]);
     command.env("KEYVAL__MESH__RANGES", "16").arg("bench").args(arguments).output().unwrap()
@@ -15,7 +18,7 @@ fn bench(folder: &Path, valkey: &str, arguments: &[&str]) -> Output {
 fn measure(part: &str, filter: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     let page = folder.path().join("performance.md");
-    fs::write(&page, include_str!("../docs/performance.md")).unwrap();
+    fs::write(&page, include_str!("../../docs/performance.md")).unwrap();
     let run = ["run", part, "--quick", "--rounds", "1", "--seconds", "1", "--filter", filter, "--out", "run.json"];
     let mut text = String::new();
     for arguments in [&run[..], &["report", "run.json", "--into", "."]] {
