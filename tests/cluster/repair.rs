@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use keyval_types::Slot;
 
+use crate::backup::verify;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};
 use crate::number_from_environment;
@@ -59,6 +60,48 @@ fn a_killed_replica_loads_its_archive_and_receives_only_the_writes_that_it_misse
     assert_catches_up(Plan::of(NODES, 2).with("KEYVAL__ARCHIVE__MODE", "behind"), kill, Mesh::restart);
 }
 
+#[test]
+fn the_restarted_head_of_a_packed_mesh_receives_only_the_writes_that_it_missed() {
+    assert_restarted_head_catches_up(Plan::of(3, 2).with("KEYVAL__MESH__RANGES", "16"), 5_000);
+}
+
+#[test]
+#[ignore = "alone: make test-long"]
+fn a_restarted_head_with_a_million_keys_receives_only_the_writes_that_it_missed() {
+    assert_restarted_head_catches_up(Plan::of(3, 2), 1_000_000);
+}
+
+fn assert_restarted_head_catches_up(plan: Plan, keys: usize) {
+    const PATIENCE: Duration = Duration::from_secs(300);
+    let plan = plan.with_spread("auto").with_fixed_heads().with("KEYVAL__ARCHIVE__MODE", "behind");
+    let mut mesh = Mesh::of(plan.with("KEYVAL__REPLICATION__REPAIR_AFTER", "5m").with("KEYVAL__FAILURE_TIMEOUT", "2s"));
+    mesh.until_spread(0, PATIENCE);
+    fill(&mesh, 0, keys, |key| format!("key:{key}"), "v");
+    let replicas = mesh.holders(0, "key:0");
+    let [head, tail] = replicas[..] else { panic!("{replicas:?} hold the keys") };
+    until("the head's archive has every write", PATIENCE, || {
+        mesh.info(head, "persistence", "archive_behind_bytes") == 0
+    });
+    let before = repaired(&mesh, &[tail]);
+
+    mesh.kill(head);
+    let missed = keys / 50;
+    fill(&mesh, tail, missed, |key| format!("key:{key}"), "changed");
+    mesh.restart(head);
+    mesh.until_well(tail, 3, PATIENCE);
+    mesh.until_spread(tail, PATIENCE);
+
+    assert!(mesh.holders(tail, "key:0").contains(&head), "the node without data has taken the head's place");
+    // The counters are updated periodically.
+    until("the missed writes are counted", PATIENCE, || repaired(&mesh, &[tail]).writes > before.writes);
+    let after = repaired(&mesh, &[tail]);
+    let sent = after.writes - before.writes + after.entries - before.entries;
+    eprintln!("{keys} keys, {missed} missed writes: {sent} writes and keys were sent");
+    assert!(sent < keys as u64 / 10, "{sent} of {keys} were sent");
+    assert_eq!(verify(&mesh)["well"], true);
+    assert_eq!(mesh.ask(head, &["GET", "key:0"]).expect("a reply"), Reply::Bulk("changed".into()));
+}
+
 /// Waits until no move is pending. A single moving range would count as much as fifty missed writes.
 fn until_nothing_moves(mesh: &Mesh) {
     until("nothing would move", Duration::from_secs(60), || {
@@ -76,7 +119,7 @@ fn assert_catches_up(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, 
     mesh.until_well(0, NODES, Duration::from_secs(60));
     mesh.until_spread(0, Duration::from_secs(60));
     until_nothing_moves(&mesh);
-    fill(&mesh, keys, |key| format!("key:{key}"), "v");
+    fill(&mesh, 0, keys, |key| format!("key:{key}"), "v");
     let victim = mesh.others(mesh.commander(&[0, 1, 2, 3, 4]).0).into_iter().find(|node| *node != 0).expect("three");
     let changed: Vec<String> = (0..MISSED).map(|number| format!("key:{}", number * (keys / MISSED))).collect();
     let missed = changed.iter().filter(|key| mesh.holders(0, key).contains(&victim)).count() as u64;
@@ -128,7 +171,7 @@ fn repairing_a_range_of_many_values_delays_no_other_range() {
     let mesh = Mesh::of(Plan::of(NODES, 2));
     mesh.until_well(0, NODES, Duration::from_secs(60));
     let values = megabytes * 1_000_000 / 300;
-    fill(&mesh, values, |key| format!("{{large}}:{key}"), &value);
+    fill(&mesh, 0, values, |key| format!("{{large}}:{key}"), &value);
     repair_beside_clients(mesh, &format!("{values} values, {megabytes} MB"));
 }
 
@@ -243,8 +286,8 @@ fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce()
 }
 
 /// Writes `keys` keys through the first node.
-fn fill(mesh: &Mesh, keys: usize, name: impl Fn(usize) -> String, value: &str) {
-    let mut client = Client::connect(&mesh.nodes[0].client, Duration::from_secs(30)).expect("the node accepts it");
+fn fill(mesh: &Mesh, node: usize, keys: usize, name: impl Fn(usize) -> String, value: &str) {
+    let mut client = Client::connect(&mesh.nodes[node].client, Duration::from_secs(30)).expect("the node accepts it");
     for first in (0..keys).step_by(PIPELINE) {
         let some = first..keys.min(first + PIPELINE);
         until("a pipeline of writes is acknowledged", Duration::from_secs(30), || {

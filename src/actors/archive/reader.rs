@@ -26,8 +26,9 @@ const MAX_RETRIES: u32 = 20;
 /// This many unreadable ranges in a row indicate a failed disk rather than local damage.
 const MAX_CONSECUTIVE_FAILURES: usize = 3;
 
-/// The nice value of the threads that read the archive. It gives them about a tenth of a contended CPU.
-const READER_NICENESS: i32 = 10;
+/// The nice value of the thread that checks the archive, so that clients come first. It gives it about
+/// a tenth of a contended CPU. Loading keeps the normal priority, because shards wait for it.
+const CHECK_NICENESS: i32 = 10;
 
 /// Checks the whole archive while writes continue, and rewrites damaged ranges. Returns `None` without an archive.
 pub fn check(node: &Arc<Node>) -> Option<oneshot::Receiver<Result<ArchiveCheck, String>>> {
@@ -38,6 +39,7 @@ pub fn check(node: &Arc<Node>) -> Option<oneshot::Receiver<Result<ArchiveCheck, 
         return Some(result);
     }
     let work = move |node: &Node, archive: &dyn Archive| {
+        let _ = nice(CHECK_NICENESS); // affects only this thread; failure is harmless
         let checked = check_all(archive).map_err(|error| error.to_string());
         for damage in checked.iter().flat_map(|checked| &checked.damaged) {
             tracing::error!(
@@ -57,8 +59,7 @@ pub fn check(node: &Arc<Node>) -> Option<oneshot::Receiver<Result<ArchiveCheck, 
     Some(result)
 }
 
-/// Runs `read` on a low-priority thread, so that clients, heartbeats and votes come first. The last reader to finish
-/// lets the archive release its resources.
+/// Runs `read` on a thread of its own. The last reader to finish lets the archive release its resources.
 fn spawn_reader(
     node: &Arc<Node>,
     name: &str,
@@ -67,7 +68,6 @@ fn spawn_reader(
     let Some(handle) = node.archive() else { return Ok(()) };
     let shared = node.clone();
     let work = move || {
-        let _ = nice(READER_NICENESS); // affects only this thread; failure is harmless
         let handle = shared.archive().expect("checked above");
         read(&shared, &*handle.backend);
         if handle.readers.fetch_sub(1, Ordering::SeqCst) == 1 {

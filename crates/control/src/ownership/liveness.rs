@@ -220,6 +220,21 @@ impl Liveness {
         !self.has_exited(node, incarnation) && self.absent_for(now, member) < dictionary.settings.repair_after
     }
 
+    /// Whether a replica of a packed mesh may soon return with its archive, even if its process has
+    /// exited. It would then need only the writes that it missed, and another drone all the data.
+    ///
+    /// A node that fails again before it has caught up is no former replica, and is not waited for.
+    pub fn may_return_with_archive(&self, now: Instant, dictionary: &Dictionary, member: &Member) -> bool {
+        if !dictionary.is_packed() || !member.node.archives || member.is_dead() {
+            return false;
+        }
+        let node = member.node.id;
+        let chain = dictionary.chain(Dictionary::PACKED_SHARD);
+        let is_serving = chain.serving().any(|replica| replica.node == node);
+        let has_served = chain.former.iter().any(|former| former.node == node);
+        (is_serving || has_served) && self.absent_for(now, member) < dictionary.settings.repair_after
+    }
+
     /// Whether this commander's own failure detector currently reports the incarnation as alive.
     pub fn is_confirmed_alive(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let me = NodeIncarnation { node, incarnation } == self.me;

@@ -150,6 +150,7 @@ impl LeaderState {
             }
             self.liveness.can_take_ranges(dictionary, member)
                 || self.liveness.may_return(now, dictionary, member.node.id)
+                || self.liveness.may_return_with_archive(now, dictionary, member)
                 || self.restarting.contains(member.node.id)
         };
         let leaves = |member: &&Member| member.drains || leaver == Some(member.node.id);
@@ -173,7 +174,9 @@ impl LeaderState {
             // A former replica that is expected back, or is back but has not rejoined, still counts. Otherwise the plan would
             // replace it.
             let keeps = |copy: &&FormerReplica| {
-                !dictionary.is_dead(copy.node, copy.incarnation) && drones.iter().any(|drone| drone.node == copy.node)
+                let archives = dictionary.member(copy.node).is_some_and(|member| member.node.archives);
+                let has_copy = !dictionary.is_dead(copy.node, copy.incarnation) || dictionary.is_packed() && archives;
+                has_copy && drones.iter().any(|drone| drone.node == copy.node)
             };
             let missing = factor.saturating_sub(present.holders.len());
             present.holders.extend(chain.former.iter().filter(keeps).map(|copy| copy.node).take(missing));

@@ -126,7 +126,7 @@ fn describe_wait(dictionary: &Dictionary, why: WaitReason) -> Option<String> {
             dictionary.settings.wait_for_members
         ),
         WaitReason::Absent(node) => format!(
-            "{} is silent and may return soon with most of the data; after {:?} another drone receives a copy",
+            "{} is away and may return soon with most of the data; after {:?} another drone receives a copy",
             dictionary.name_of(node),
             dictionary.settings.repair_after
         ),

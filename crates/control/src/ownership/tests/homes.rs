@@ -1,12 +1,14 @@
 //! Drones that are killed, and come back with their archives.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::test_mesh::{TestMesh, candidate};
 use crate::dictionary::Dictionary;
+use crate::spread::Spread;
 use keyval_messages::ownership::{MeshSettings, NodeDescriptor};
 use keyval_types::{MeshId, NodeId, RangeId};
 
@@ -42,4 +44,53 @@ fn a_killed_drone_that_returns_gets_the_same_ranges_back() {
         let strays: Vec<_> = copies(&mesh).symmetric_difference(&before).copied().collect();
         assert_eq!(strays, [], "seed {seed}");
     }
+}
+
+/// Three drones with archives, and the two that hold the one shard, head first.
+fn packed() -> (TestMesh, Vec<u64>) {
+    let drone = |id| NodeDescriptor { archives: true, ..candidate(id, 1) };
+    let settings = MeshSettings { ranges: 16, factor: 2, ..MeshSettings::default() };
+    let dictionary = Dictionary::bootstrap(MeshId(7), settings, drone(1)).founded_with(Spread::Auto);
+    let mut mesh = TestMesh::with_workers(dictionary, Some(1));
+    for id in [2, 3] {
+        mesh.start_as(drone(id));
+        mesh.ask_to_join(1, id, drone(id));
+    }
+    mesh.settle();
+    let replicas = replicas(&mesh);
+    assert_eq!(replicas.len(), 2);
+    (mesh, replicas)
+}
+
+fn replicas(mesh: &TestMesh) -> Vec<u64> {
+    mesh.dictionary.chain(RangeId(0)).holders.iter().map(|replica| replica.node.0).collect()
+}
+
+#[test]
+fn a_packed_mesh_waits_for_a_killed_replica_to_return_with_its_archive() {
+    for place in [0, 1] {
+        let (mut mesh, before) = packed();
+        let victim = before[place];
+        let survivor = before[1 - place];
+        mesh.kill(victim);
+        if victim == 1 {
+            mesh.elect(survivor);
+        }
+        mesh.run(Duration::from_secs(10));
+        assert_eq!(replicas(&mesh), [survivor]);
+        mesh.restart(victim);
+        mesh.settle();
+        assert_eq!(BTreeSet::from_iter(replicas(&mesh)), BTreeSet::from_iter(before));
+    }
+}
+
+#[test]
+fn a_packed_mesh_replaces_a_killed_replica_after_repair_after() {
+    let (mut mesh, before) = packed();
+    let victim = before.into_iter().find(|node| *node != 1).expect("two replicas");
+    mesh.kill(victim);
+    mesh.run(mesh.dictionary.settings.repair_after);
+    mesh.settle();
+    let after = replicas(&mesh);
+    assert!(after.len() == 2 && !after.contains(&victim), "{after:?}");
 }

@@ -82,7 +82,7 @@ fn a_move_stays_within_the_budget_and_a_repair_is_faster() {
         mesh.now.instant.since(begun).as_millis()
     };
     let (moves, lacks) = (took(1), took(2));
-    assert!((2_000..3_000).contains(&moves) && (1_000..1_500).contains(&lacks), "{moves} ms and {lacks} ms");
+    assert!((2_000..3_000).contains(&moves) && (200..1_000).contains(&lacks), "{moves} ms and {lacks} ms");
 }
 
 #[test]

@@ -4,6 +4,9 @@
 //! Ranges take turns to send one message (*part*) each, so that clients hardly notice. A part is charged by the memory of its keys,
 //! because many small keys are more work than their bytes suggest. A late turn shows that the host is overloaded, so the rate is
 //! reduced until turns are on time again.
+//!
+//! A *repair*, the copy of an under-replicated range, never falls below its rate. While turns are on
+//! time it sends more and more parts in each, so that only the clients' latency limits it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,6 +22,9 @@ const RECOVERY_TURNS: u32 = 8;
 /// On an overloaded host, the copy rate is halved at most this many times.
 const MAX_HALVINGS: u32 = 3;
 
+/// The parts that a repair sends in one turn are doubled at most this many times.
+const MAX_DOUBLINGS: u32 = 4;
+
 /// A rate limiter for full copies, which decides which range sends its next message, and when.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Budget {
@@ -30,6 +36,10 @@ pub(crate) struct Budget {
     current: Option<RangeId>,
     /// How many times the copy rate is currently halved because the host is overloaded.
     halvings: u32,
+    /// How many times the parts that a repair sends in one turn are currently doubled.
+    doublings: u32,
+    /// The parts that repairs have sent since the last delay.
+    repair_parts: u32,
     /// The number of sends in a row that were on schedule, since the rate last changed.
     punctual_turns: u32,
 }
@@ -40,7 +50,7 @@ impl Budget {
         let has_turn = self.current == Some(range);
         let is_next = has_turn || self.current.is_none() && self.waiting.is_empty();
         let may = is_next && self.next <= now;
-        if may && has_turn {
+        if may && has_turn && self.repair_parts == 0 {
             self.adapt_rate(now.since(self.next));
         }
         if !may && !self.waiting.iter().any(|(known, _)| *known == range) {
@@ -56,8 +66,21 @@ impl Budget {
 
     /// Delays the next send by the time that `bytes` take at the given rate. If a delay is already running, it is not extended.
     pub(super) fn spend(&mut self, now: Instant, bytes: usize, bytes_per_second: u64) {
+        self.delay(now, bytes << self.halvings, bytes_per_second);
+    }
+
+    /// Like [`Budget::spend`] for a part of a repair. Only the last part of a turn delays the next.
+    pub(super) fn spend_on_repair(&mut self, now: Instant, bytes: usize, bytes_per_second: u64) {
+        self.repair_parts += 1;
+        if self.repair_parts >= 1 << self.doublings {
+            self.delay(now, bytes, bytes_per_second);
+        }
+    }
+
+    fn delay(&mut self, now: Instant, bytes: usize, bytes_per_second: u64) {
+        self.repair_parts = 0;
         if self.next <= now {
-            let nanos = ((bytes as u128) << self.halvings) * 1_000_000_000 / u128::from(bytes_per_second.max(1));
+            let nanos = bytes as u128 * 1_000_000_000 / u128::from(bytes_per_second.max(1));
             let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
             // Ordinary timer delay is credited back, or short turns would leave much of the budget unused.
             let late = Some(now.since(self.next)).filter(|late| self.current.is_some() && *late <= MAX_TIMER_DELAY);
@@ -77,8 +100,11 @@ impl Budget {
         self.punctual_turns = if late > MAX_TIMER_DELAY { 0 } else { self.punctual_turns + 1 };
         if late > MAX_TIMER_DELAY {
             self.halvings = (self.halvings + 1).min(MAX_HALVINGS);
+            self.doublings = self.doublings.saturating_sub(1);
         } else if self.punctual_turns >= RECOVERY_TURNS {
-            (self.halvings, self.punctual_turns) = (self.halvings.saturating_sub(1), 0);
+            self.halvings = self.halvings.saturating_sub(1);
+            self.doublings = (self.doublings + 1).min(MAX_DOUBLINGS);
+            self.punctual_turns = 0;
         }
     }
 
@@ -148,6 +174,25 @@ mod tests {
         assert_eq!((turn(4), turn(9), turn(4), turn(50)), (20, 40, 80, 80));
         let spans: Vec<u128> = (0..24).map(|_| 1 + turn(1)).collect();
         assert_eq!((spans[6], spans[7], spans[15], spans[23]), (80, 40, 20, 10));
+    }
+
+    #[test]
+    fn a_repair_speeds_up_while_turns_are_punctual_and_never_falls_below_its_rate() {
+        let mut budget = Budget::default();
+        let mut turn = |late: u64| {
+            let now = budget.deadline().unwrap_or_default() + Duration::from_millis(late);
+            budget.next_range(now);
+            let mut parts = 0;
+            while budget.may_send(now, RangeId(1), true) {
+                budget.spend_on_repair(now, 10, RATE);
+                parts += 1;
+            }
+            assert_eq!(budget.deadline(), Some(now + Duration::from_millis(10)));
+            parts
+        };
+        let parts: Vec<u32> = (0..50).map(|_| turn(0)).collect();
+        assert_eq!([parts[0], parts[8], parts[16], parts[32], parts[49]], [1, 2, 4, 16, 16]);
+        assert_eq!([9; 6].map(turn), [8, 4, 2, 1, 1, 1]);
     }
 
     #[test]

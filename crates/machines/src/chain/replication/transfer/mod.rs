@@ -175,7 +175,10 @@ impl Replication {
 
     /// Counts sent bytes toward the bandwidth limit, which delays the next message of any full copy.
     pub(super) fn charge_budget(&self, bytes: usize, ctx: &mut Context) {
-        if let Some(bytes_per_second) = bandwidth(&self.chain, ctx.shared) {
+        let Some(bytes_per_second) = bandwidth(&self.chain, ctx.shared) else { return };
+        if ctx.shared.mesh.is_under_replicated(&self.chain) {
+            ctx.shared.budget.spend_on_repair(ctx.now.instant, bytes, bytes_per_second);
+        } else {
             ctx.shared.budget.spend(ctx.now.instant, bytes, bytes_per_second);
         }
     }
