@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use keyval_commands::{Spec, TABLE, Work};
+use keyval_control::operations::OVERRIDABLE;
 use keyval_control::ownership::CHANGEABLE;
 use keyval_settings::{Key, Scope, keys};
 
@@ -235,7 +236,7 @@ fn setting_row(name: &str, default: &str, description: &str) -> String {
 fn changed_by(key: &Key) -> &'static str {
     const ROTATED: [&str; 4] = ["mesh.secret", "mesh.next_secret", "mesh.previous_secret", "mesh.secret_optional"];
     match key.scope {
-        _ if CHANGEABLE.contains(&key.name) => "`ctl config set`",
+        _ if CHANGEABLE.contains(&key.name) || OVERRIDABLE.contains(&key.name) => "`ctl config set`",
         Scope::Node if ROTATED.contains(&key.name.trim_end_matches("_file")) => "Rotation",
         Scope::Node if is_overridden_by_config_set(key.name) => "`CONFIG SET`",
         Scope::Node => "Restart",

@@ -48,7 +48,7 @@ const MODULE: &[Spec] = &[
         flags: ADMIN,
         tips: &["nondeterministic_output_order"],
         since: "4.0.0",
-        summary: "Names the built-in JSON and Bloom filter commands as Redis names their modules.",
+        summary: "Names the built-in JSON, Bloom filter and search commands as Redis names their modules.",
         work: Work::Connection(|_, _, _| super::modules::list().into()),
         ..DEFAULTS
     },

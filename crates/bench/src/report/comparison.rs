@@ -190,61 +190,64 @@ fn is_single_command(case: &Case) -> bool {
     ![data_types::TRANSACTION, data_types::SCRIPT].contains(&case.what.as_str())
 }
 
-/// A list of the topics in which keyval's median is worse than that of one of `servers`. Empty if
+/// A table of the topics in which keyval's median is worse than that of one of `servers`. Empty if
 /// there is none.
 pub(super) fn shortfalls(runs: &[Results], servers: &[&str]) -> String {
-    let mut lines = String::new();
+    let mut topics: Vec<(String, Vec<Row<'_>>)> = Vec::new();
     for port in PORTS {
         if let Some(results) = newest_with(runs, port.part) {
-            let claim = format!("On the {}, keyval takes more CPU than", port.name.to_lowercase());
-            lines += &shortfalls_in(&claim, &port.rows(results), servers, results);
+            topics.push((format!("{}, CPU", port.name), port.rows(results)));
         }
     }
     if let Some(results) = newest_with(runs, headline::PART) {
-        let (loading, latency): (Vec<_>, Vec<_>) =
+        let (loading, latency) =
             latency_and_loading_rows(results).into_iter().partition(|row| row.case.what == headline::LOADING);
-        let claim = "For a lone write or cross-range transaction, keyval has a higher latency than";
-        lines += &shortfalls_in(claim, &latency, servers, results);
-        lines += &shortfalls_in("To load new keys, keyval takes more time or CPU than", &loading, servers, results);
+        topics.push(("A lone write or transaction, latency".into(), latency));
+        topics.push(("Loading new keys, time or CPU".into(), loading));
     }
     if let Some(results) = newest_with(runs, data_types::PART) {
-        let rows = data_type_rows(results);
-        lines += &shortfalls_in("On a single node, keyval takes more CPU than", &rows, servers, results);
+        topics.push(("A single node, CPU".into(), data_type_rows(results)));
     }
     if let Some(results) = newest_with(runs, queues::PART) {
-        let rows = rows_of(results, queues::PART, Measure::Seconds);
-        lines += &shortfalls_in("For a job of a queue, keyval takes more time than", &rows, servers, results);
+        topics.push(("A job of a queue, time".into(), rows_of(results, queues::PART, Measure::Seconds)));
     }
     if let Some(results) = newest_with(runs, cross_range::PART) {
-        let rows = rows_of(results, cross_range::PART, Measure::Cpu);
-        lines += &shortfalls_in("Across ranges, keyval takes more CPU than", &rows, servers, results);
+        topics.push(("Across ranges, CPU".into(), rows_of(results, cross_range::PART, Measure::Cpu)));
     }
-    lines
+    let lines: Vec<Vec<String>> =
+        topics.iter().filter_map(|(topic, rows)| shortfalls_in(topic, rows, servers)).collect();
+    if lines.is_empty() {
+        return String::new();
+    }
+    let mut head = vec!["Worst ratio (cases behind)".to_owned()];
+    for server in servers {
+        let program = if *server == WAITING { REFERENCE } else { server };
+        let results = runs.iter().rfind(|run| run.versions.contains_key(program)).unwrap_or(&runs[runs.len() - 1]);
+        head.push(label(server, results));
+    }
+    table(&head, lines)
 }
 
-/// One item of the list, with a sentence for each server that is ahead. `claim` begins the first.
-fn shortfalls_in(claim: &str, rows: &[Row<'_>], servers: &[&str], results: &Results) -> String {
-    let mut sentences = Vec::new();
+/// One line of the table, with a cell for each server. `None` if no server is ahead.
+fn shortfalls_in(topic: &str, rows: &[Row<'_>], servers: &[&str]) -> Option<Vec<String>> {
+    let mut cells = Vec::new();
     for server in servers {
         let ratios: Vec<f64> = rows.iter().filter_map(|row| Some(row.ratio_to(server)?.median)).collect();
-        if let Some(extent) = extent_of_shortfall(&ratios) {
-            let opening = if sentences.is_empty() { claim } else { "It is behind" };
-            sentences.push(format!("{opening} {} {extent}.", label(server, results)));
-        }
+        cells.push(extent_of_shortfall(&ratios));
     }
-    if sentences.is_empty() { String::new() } else { format!("- {}\n", sentences.join(" ")) }
+    if cells.iter().all(Option::is_none) {
+        return None;
+    }
+    let mut line = vec![topic.to_owned()];
+    line.extend(cells.into_iter().map(|cell| cell.unwrap_or_else(|| "–".into())));
+    Some(line)
 }
 
-/// Says how many of the ratios are above 1, and how far. `None` if none is.
+/// The worst ratio, and how many are above 1. `None` if none is.
 fn extent_of_shortfall(ratios: &[f64]) -> Option<String> {
     let behind: Vec<f64> = ratios.iter().copied().filter(|ratio| *ratio > 1.0).collect();
     let worst = short(behind.iter().copied().reduce(f64::max)?);
-    Some(match (behind.len(), ratios.len()) {
-        (1, 1) => format!("by a factor of {worst}"),
-        (1, all) => format!("in 1 of {all} cases, by a factor of {worst}"),
-        (count, all) if count == all => format!("in every case, by a factor of up to {worst}"),
-        (count, all) => format!("in {count} of {all} cases, by a factor of up to {worst}"),
-    })
+    Some(format!("{worst} ({} of {})", behind.len(), ratios.len()))
 }
 
 /// One row for each case of a part.

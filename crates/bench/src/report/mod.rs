@@ -119,7 +119,7 @@ fn summary(runs: &[Results]) -> String {
 /// The cases in which keyval is behind another server. Empty if there are none.
 fn shortfalls(runs: &[Results]) -> String {
     let lines = comparison::shortfalls(runs, &comparison::SERVERS[1..]);
-    if lines.is_empty() { lines } else { format!("## Where keyval is behind\n\n{lines}\n") }
+    if lines.is_empty() { lines } else { format!("## Where keyval is behind\n\n{lines}") }
 }
 
 /// The last of `runs`, which are sorted by time, that `is_wanted` accepts.
@@ -201,7 +201,7 @@ mod tests {
         let new = run_with(&[measured("headline", "SET", 1, 1.4)], &json!([]));
         let expected = [
             "| `SET`, no pipeline | 1.40 | 1.00 | – | 1.40 (1.40 to 1.40) |\n",
-            "- On the client port, keyval takes more CPU than Valkey 9.1 by a factor of 1.40.\n",
+            "| Client port, CPU | 1.40 (1 of 1) | – | – |\n",
             "**Cluster port.** Not measured yet.",
             "| any node killed | 0.60 (0.60 to 0.60) |\n",
         ];
@@ -219,7 +219,7 @@ mod tests {
             "| `SET`, pipeline 16 | 1.50 | 1.00 | 2.00 | – | 1.50 (1.50 to 1.50) | 0.75 (0.75 to 0.75) |\n",
             "| `GET`, pipeline 16 | 0.50 | 1.00 | – | – | 0.50 (0.50 to 0.50) | – |\n",
             "| `GET`, no pipeline | 0.90 | 1.00 | – | 0.90 (0.90 to 0.90) |\n",
-            "behind\n\n- On the cluster port, keyval takes more CPU than Valkey 9.1 in 1 of 2 cases, by a factor of 1.50.\n\n",
+            "--:|\n| Cluster port, CPU | 1.50 (1 of 2) | – | – |\n\n",
         ];
         assert_page_has(&[run_with(&cases, &json!([]))], &expected);
     }
@@ -238,12 +238,11 @@ mod tests {
     }
 
     #[test]
-    fn each_server_that_is_ahead_gets_a_sentence_with_its_largest_lead() {
+    fn each_server_that_is_ahead_gets_a_cell_with_its_largest_lead() {
         let mut set = measured("cluster", "SET", 1, 3.0);
         set.ratios.insert(WAITING.into(), Ratios { cpu: Spread::of(vec![1.25]), ..Ratios::default() });
         let run = run_with(&[set, measured("cluster", "GET", 1, 2.0)], &json!([]));
-        let expected = "than Valkey 9.1 in every case, by a factor of up to 3.00. \
-                        It is behind Valkey 9.1 with WAIT 1 by a factor of 1.25.\n";
+        let expected = "| Cluster port, CPU | 3.00 (2 of 2) | 1.25 (1 of 1) | – |\n";
         assert_page_has(&[run], &[expected]);
     }
 
@@ -279,7 +278,7 @@ mod tests {
         let runs = [run_with(&[case], &json!([]))];
         let expected = [
             "| BullMQ | 0.00 | 0.00 | 0.50 (0.50 to 0.50) | 3.00 | 1.00 | 3.00 (3.00 to 3.00) |\n",
-            "For a job of a queue, keyval takes more time than Valkey 9.1 by a factor of 2.00.",
+            "| A job of a queue, time | 2.00 (1 of 1) |",
         ];
         assert_page_has(&runs, &expected);
     }
