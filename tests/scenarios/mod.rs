@@ -32,9 +32,10 @@ fn told_by(binary: &str, path: &Path) {
 
 /// Keys are written and deleted, and so many milliseconds after the last answer the power fails everywhere. Whether all is as it was left.
 fn outlives_a_power_cut(mode: &str, seed: u64, age_ms: u64) -> bool {
+    let spread = if seed.is_multiple_of(3) { "always" } else { "auto" };
     let phase = 300 + seed * 37 % 200;
     let story = format!(
-        "(mesh nodes=3 copies=2 archive={mode} seed={seed})\n(n1: set color red)\n(n2: set gone 1)\n(advance {phase}ms)\n\
+        "(mesh nodes=3 copies=2 spread={spread} archive={mode} seed={seed})\n(n1: set color red)\n(n2: set gone 1)\n(advance {phase}ms)\n\
          (n3: del gone)\n(n1: set color blue)\n(advance {age_ms}ms)\n(kill n1 n2 n3 power=off)\n(restart n1 n2 n3)\n\
          (until served within=20s)\nn1: get color\nn2: get gone\n"
     );

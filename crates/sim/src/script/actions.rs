@@ -14,6 +14,7 @@ use crate::node::{MachineId, NodeInput};
 use crate::world::{NodeSpec, Requester, World, add_group, parse_pattern, remove_group};
 use keyval_control::groups::GroupChange;
 use keyval_control::heartbeat;
+use keyval_control::spread::Spread;
 use keyval_engine::commands::groups::GroupOrigin;
 use keyval_machines::store::{Archiving, Limits};
 use keyval_messages::chain::{Change, Value};
@@ -97,7 +98,7 @@ pub(super) fn start_mesh(
         Some("yes") => false,
         Some(other) => return Err(format!("observations={other}: expected yes").into()),
     };
-    world.spread = arguments.key("spread").map(|spread| spread.parse()).transpose()?;
+    world.spread = spread(arguments)?;
     let start = arguments.key("start").unwrap_or("founder".into());
     let limits = match arguments.key("parts").as_deref() {
         None => Limits::default(),
@@ -148,6 +149,17 @@ pub(super) fn start_mesh(
         other => return Err(format!("start={other}: expected founder, together or none").into()),
     }
     Ok(arguments.key("wait").is_none_or(|wait| wait != "no").then_some(nodes))
+}
+
+/// Parses the options `spread=` and `shards=`. None is a mesh in which every range keeps a log of
+/// its own.
+fn spread(arguments: &mut Arguments) -> Result<Option<Spread>, Box<dyn Error>> {
+    match (arguments.key("shards").as_deref(), arguments.key("spread")) {
+        (None, None) => Ok(Some(Spread::default())),
+        (None, Some(spread)) => Ok(Some(spread.parse()?)),
+        (Some("no"), None) => Ok(None),
+        (Some(other), _) => Err(format!("shards={other}: expected no, without spread=").into()),
+    }
 }
 
 fn workers(arguments: &mut Arguments) -> Result<usize, Box<dyn Error>> {

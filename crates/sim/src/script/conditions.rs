@@ -9,6 +9,7 @@ use crate::checker::{find_divergence, find_imbalance};
 use crate::network::Host;
 use crate::world::{Watch, WatchAction, World};
 use keyval_control::dictionary::Dictionary;
+use keyval_control::spread::{ShardsStatus, Spread};
 use keyval_messages::ownership::{MemberState, ReplicaState, Role};
 
 /// A condition of the scenario commands `until` and `expect`, whose syntax has been validated.
@@ -162,8 +163,17 @@ fn is_settled(world: &World, count: usize) -> bool {
         && world.commander().is_some()
         && is_whole(world)
         && find_imbalance(dictionary).is_none()
+        && (world.spread.is_none() || has_final_shards(dictionary))
         && is_agreed(world)
         && world.is_served()
+}
+
+/// Whether the commander has no reason left to spread the mesh, or to split or merge a shard.
+fn has_final_shards(dictionary: &Dictionary) -> bool {
+    let shards = ShardsStatus::of(dictionary);
+    let has_second_spare = drones(dictionary) > usize::from(dictionary.settings.factor) + 1;
+    let will_spread = shards.packed && shards.spread == Spread::Auto && has_second_spare;
+    !will_spread && !shards.regrouping
 }
 
 fn are_voters(world: &World, names: &[&str]) -> bool {

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 /// The syntax and description of each scenario command. See also [`SHOWS`] and [`CONDITIONS`].
 pub const COMMANDS: &[(&str, &str)] = &[
     (
-        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [packed=960] [sweep=256] [archive=through] [shared=yes] [ranges=16] [spread=always] [db=1] [voters=5] [witness=1] [level=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [observations=yes] [commander=bare]",
-        "creates a mesh and waits until it is settled; `start=together` starts all nodes at once, `start=none` none; `wait=no` does not wait; `spread=` is `placement.spread`, and without it every range is a shard of its own; without `observations=yes` the history gets only the events of Raft commands; with `parts=small` keys are streamed byte by byte, and one recent write is kept; `packed=` is the size up to which a collection is packed; `sweep=` is how many orphans or expired keys a range deletes per step; `memory=` limits the bytes of keys and values per worker; with `commander=bare` the last node, which must be a voter, is the commander and has so little weight that it holds no range",
+        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [packed=960] [sweep=256] [archive=through] [shared=yes] [ranges=16] [spread=always] [shards=no] [db=1] [voters=5] [witness=1] [level=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [observations=yes] [commander=bare]",
+        "creates a mesh and waits until it is settled; `start=together` starts all nodes at once, `start=none` none; `wait=no` does not wait; `spread=` is `placement.spread`, by default `auto`: one shard, until there are more drones than copies and a spare; with `shards=no` every range keeps a log of its own; without `observations=yes` the history gets only the events of Raft commands; with `parts=small` keys are streamed byte by byte, and one recent write is kept; `packed=` is the size up to which a collection is packed; `sweep=` is how many orphans or expired keys a range deletes per step; `memory=` limits the bytes of keys and values per worker; with `commander=bare` the last node, which must be a voter, is the commander and has so little weight that it holds no range",
     ),
     (
         "new n4 [join=n2] [role=witness] [level=1] [weight=100] [zone=a] [workers=1] [memory=100000] [policy=allkeys-lru]",
@@ -100,7 +100,7 @@ pub const CONDITIONS: &[(&str, &str)] = &[
     ("changing", "a change of voters is in progress"),
     (
         "settled 3",
-        "this many nodes are on the roster and up, the set of voters is complete, and all of the line above holds",
+        "this many nodes are on the roster and up, the set of voters is complete, no shard is about to split or merge, and the mesh is served, agreed, balanced and whole",
     ),
     ("roster 3, voters 3, voters n1 n2, learners 2", "this many, or exactly these"),
     ("n4 up, suspect, joining, draining, listed, gone", "the node's state on the roster"),
@@ -109,7 +109,7 @@ pub const CONDITIONS: &[(&str, &str)] = &[
     ("n4 follows n2, n4 ended, n4 runs", "which commander it follows; whether its process is running"),
     (
         "n1 says WORD [to n2] [of KEY], n1 hears WORD [from n2] [of KEY], n1 proposes WORD [of KEY]",
-        "only for `until`: the simulation stops at that event. WORD is the name of a message (append, requestvote, timeoutnow, beacon, probe, vouch, caughtup, park, parked, released, hello, forward, ack, piece, chunk, streamed, carry, commands, replies), of a request in a cross-range transaction (run, renew, validate, prepare, commit, status, apply, abort, forget) or of a change (admit, stand, bury, remove; of chains placement, lost, restarted, dropped, caughtup, handedover, calledoff, left, begunanew)",
+        "only for `until`: the simulation stops at that event. `of KEY` means the key's shard, or its range for the parts of a copy and the requests of a transaction. WORD is the name of a message (append, requestvote, timeoutnow, beacon, probe, vouch, caughtup, park, parked, released, hello, forward, ack, piece, chunk, streamed, carry, commands, replies), of a request in a cross-range transaction (run, renew, validate, prepare, commit, status, apply, abort, forget) or of a change (admit, stand, bury, remove; of chains placement, lost, restarted, dropped, caughtup, handedover, calledoff, left, begunanew)",
     ),
     (
         "chain KEY \"n1 - n2 loading\", n3 knows KEY \"n1 - n2\"",

@@ -90,6 +90,23 @@ mod tests {
     }
 
     #[test]
+    fn a_mesh_has_the_layout_that_the_product_would_give_it() {
+        let shards = |options: &str| {
+            let mut scenario = InteractiveScenario::default();
+            scenario.run_line(&format!("mesh {options}")).output.expect(options);
+            let world = scenario.scenario.world.expect("there is a mesh");
+            world.newest_dictionary().expect("the mesh has settled").shards().count()
+        };
+        assert_eq!(shards("nodes=3 copies=2"), 1);
+        assert_eq!(shards("nodes=3 copies=1 commander=bare"), 2, "a second spare spreads the mesh");
+        assert_eq!(shards("nodes=2 copies=1 spread=always"), 2);
+        assert_eq!(shards("nodes=3 copies=2 shards=no"), 16);
+        assert_eq!(shards("nodes=3 copies=2 level=9"), 16);
+        let refusal = InteractiveScenario::default().run_line("mesh shards=no spread=auto").output;
+        assert!(refusal.is_err_and(|why| why.contains("without spread=")));
+    }
+
+    #[test]
     fn until_stops_right_at_the_awaited_event() {
         let mut scenario = InteractiveScenario::default();
         let mut run = |line: &str| scenario.run_line(line).output;

@@ -15,8 +15,8 @@ const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2,
 const KEYS: usize = 24;
 
 /// Runs the scenario up to the point where all nodes but the late ones are back, then `rest`.
-fn run(mode: &str, returns: [Return; 3], order: [usize; 3], rest: &str) -> String {
-    let mut script = format!("(mesh nodes=3 copies=2 archive={mode})\n(config archive.wait_for_members 4s)\n");
+fn run(options: &str, returns: [Return; 3], order: [usize; 3], rest: &str) -> String {
+    let mut script = format!("(mesh nodes=3 copies=2 {options})\n(config archive.wait_for_members 4s)\n");
     script.extend((0..KEYS).map(|key| format!("(n1: set k{key} kept)\n")));
     script.push_str("(advance 1s)\n(kill n1 n2 n3 power=off)\n");
     for node in order {
@@ -27,14 +27,14 @@ fn run(mode: &str, returns: [Return; 3], order: [usize; 3], rest: &str) -> Strin
         }
     }
     generate(&format!("{script}{rest}---\n"))
-        .unwrap_or_else(|error| panic!("{mode}, {returns:?} in order {order:?}: {error}"))
+        .unwrap_or_else(|error| panic!("{options}, {returns:?} in order {order:?}: {error}"))
 }
 
 fn read_all(node: usize) -> String {
     (0..KEYS).map(|key| format!("n{}: get k{key}\n", node + 1)).collect()
 }
 
-fn check(mode: &str, returns: [Return; 3], order: [usize; 3]) {
+fn check(options: &str, returns: [Return; 3], order: [usize; 3]) {
     let nodes_with = |wanted: Return| (0..3).filter(move |node| returns[*node] == wanted);
     let (with_data, late) = (nodes_with(Return::WithData).count(), nodes_with(Return::Late).count());
     let (mut rest, mut reads) = (String::new(), 0);
@@ -52,11 +52,11 @@ fn check(mode: &str, returns: [Return; 3], order: [usize; 3]) {
         rest.extend((0..3).map(read_all));
         reads += 3 * KEYS;
     }
-    let output = run(mode, returns, order, &rest);
-    assert_eq!(output.matches(": kept").count(), reads, "{mode}, {returns:?} in order {order:?}: {output}");
+    let output = run(options, returns, order, &rest);
+    assert_eq!(output.matches(": kept").count(), reads, "{options}, {returns:?} in order {order:?}: {output}");
 }
 
-fn check_table(mode: &str) {
+fn check_table(options: &str) {
     for (first, second, third) in
         RETURNS.into_iter().flat_map(|a| RETURNS.into_iter().flat_map(move |b| RETURNS.map(|c| (a, b, c))))
     {
@@ -67,16 +67,21 @@ fn check_table(mode: &str) {
             .to_vec();
         orders.sort();
         orders.dedup_by(|one, other| one.0 == other.0);
-        orders.into_iter().for_each(|(_, order)| check(mode, returns, order));
+        orders.into_iter().for_each(|(_, order)| check(options, returns, order));
     }
 }
 
 #[test]
 fn every_key_returns_once_two_disks_have_with_write_behind() {
-    check_table("behind");
+    check_table("archive=behind");
 }
 
 #[test]
 fn every_key_returns_once_two_disks_have_with_write_through() {
-    check_table("through");
+    check_table("archive=through");
+}
+
+#[test]
+fn every_key_of_a_spread_mesh_returns_once_two_disks_have() {
+    check_table("archive=behind spread=always");
 }

@@ -20,7 +20,7 @@ pub(super) struct Summary {
     pub roster: BTreeMap<String, MemberState>,
     /// The names of the voters.
     pub voters: BTreeSet<String>,
-    /// The epoch, generation and head of each range.
+    /// The epoch, generation and head of each range. The generation leaves out merges, which lose no data.
     pub chains: Vec<(Epoch, Generation, Option<String>)>,
     /// How many ranges have a head that can answer at this instant.
     pub served: usize,
@@ -50,11 +50,10 @@ impl Summary {
         summary.version = dictionary.version;
         summary.roster = dictionary.roster.iter().map(|(id, member)| (world.name(*id), member.standing)).collect();
         summary.voters = newest.seats.voters.iter().map(|id| world.name(*id)).collect();
-        summary.chains = dictionary
-            .chains
-            .iter()
-            .map(|chain| (chain.epoch, chain.generation, chain.head().map(|head| world.name(head.node))))
-            .collect();
+        for (range, chain) in dictionary.ranges() {
+            let generation = world.shards.own_generation(range, chain.generation);
+            summary.chains.push((chain.epoch, generation, chain.head().map(|head| world.name(head.node))));
+        }
         summary.served = world.served();
         summary
     }

@@ -142,7 +142,9 @@ impl World {
             match known.filter(|known| known.epoch < chain.epoch && chain.epoch == dictionary.shard(range).base().epoch)
             {
                 Some(known) => {
-                    *self.seamless.entry(range).or_default() += chain.generation.0 - known.generation.0;
+                    let skipped = chain.generation.0 - known.generation.0;
+                    *self.seamless.entry(range).or_default() += skipped;
+                    self.shards.skip_generations(range, skipped);
                     self.on_regrouped(range, dictionary);
                 }
                 None => self.seamless(dictionary, range, known, chain),

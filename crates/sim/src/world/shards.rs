@@ -17,9 +17,22 @@ pub(crate) struct ShardHistory {
     pub merges: u64,
     /// The latest seal of each range, and the generation in which its next shard began.
     seals: BTreeMap<RangeId, (Stamp, Generation)>,
+    /// How many generations each range has skipped in merges.
+    skipped_generations: BTreeMap<RangeId, u64>,
 }
 
 impl ShardHistory {
+    /// Notes that a merge has raised a range's generation by this much.
+    pub(super) fn skip_generations(&mut self, range: RangeId, count: u64) {
+        *self.skipped_generations.entry(range).or_default() += count;
+    }
+
+    /// The generation that a range would have without merges. It rises only when the range restarts.
+    pub fn own_generation(&self, range: RangeId, generation: Generation) -> Generation {
+        let skipped = self.skipped_generations.get(&range).copied().unwrap_or(0);
+        Generation(generation.0.saturating_sub(skipped))
+    }
+
     /// A merge gives all ranges the highest of their generations. A copy that ends with its seal
     /// belongs to that one, even before its node has learnt of the merge.
     pub fn in_merged_generation(&self, range: RangeId, progress: Progress) -> Progress {

@@ -6,6 +6,7 @@ use super::World;
 use crate::network::Host;
 use crate::node::Proposal;
 use crate::trace::variant_name;
+use keyval_control::dictionary::Dictionary;
 use keyval_messages::chain::ChainMessage;
 use keyval_messages::node::{ControlMessage, NodeMessage, ShardMessage};
 use keyval_messages::ownership::{Command, OwnershipMessage};
@@ -45,6 +46,28 @@ pub struct WatchHit {
     pub range: Option<RangeId>,
 }
 
+/// What a message or a proposal is about.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Subject {
+    Range(RangeId),
+    /// All ranges of the shard with this id.
+    Shard(RangeId),
+}
+
+impl Subject {
+    fn id(self) -> RangeId {
+        let (Self::Range(id) | Self::Shard(id)) = self;
+        id
+    }
+
+    fn includes(self, range: RangeId, dictionary: Option<&Dictionary>) -> bool {
+        match (self, dictionary) {
+            (Self::Shard(id), Some(dictionary)) => id == dictionary.shard_id(range),
+            _ => self.id() == range,
+        }
+    }
+}
+
 impl Watch {
     /// Watches the node named `by` for a message or proposal named `word`, optionally only with one peer or about one range.
     pub fn new(by: String, action: WatchAction, word: String, with: Option<String>, range: Option<RangeId>) -> Self {
@@ -56,8 +79,9 @@ impl Watch {
         Self { by: None, action, name: word.into(), peer: None, range: None, seen: None }
     }
 
-    fn is_about(&self, word: &str, range: Option<RangeId>) -> bool {
-        self.name.eq_ignore_ascii_case(word) && self.range.is_none_or(|wanted| range == Some(wanted))
+    fn is_about(&self, word: &str, subject: Option<Subject>, dictionary: Option<&Dictionary>) -> bool {
+        let includes = |range| subject.is_some_and(|subject| subject.includes(range, dictionary));
+        self.name.eq_ignore_ascii_case(word) && self.range.is_none_or(includes)
     }
 }
 
@@ -80,31 +104,32 @@ impl World {
     }
 
     pub(super) fn watch_message(&mut self, action: WatchAction, ends: (Host, NodeId), message: &NodeMessage) {
-        self.watch_exchange(action, ends, || name_and_range(message));
+        self.watch_exchange(action, ends, || name_and_subject(message));
     }
 
     pub(super) fn watch_exchange(
         &mut self,
         action: WatchAction,
         (host, peer): (Host, NodeId),
-        name: impl FnOnce() -> (String, Option<RangeId>),
+        name: impl FnOnce() -> (String, Option<Subject>),
     ) {
         let Some(watch) = self.watched_by(host, action) else { return };
         let is_with = watch.peer.as_ref().is_none_or(|name| *name == self.name(peer));
-        let (word, range) = name();
-        if is_with && watch.is_about(&word, range) {
-            self.see(WatchHit { host, peer, range });
+        let (word, subject) = name();
+        if is_with && watch.is_about(&word, subject, self.newest_dictionary()) {
+            self.see(WatchHit { host, peer, range: subject.map(Subject::id) });
         }
     }
 
     pub(super) fn on_proposed(&mut self, host: Host, proposal: &Proposal) {
         let Some(watch) = self.watched_by(host, WatchAction::Proposes) else { return };
+        let dictionary = self.newest_dictionary();
         let is_meant = match proposal {
-            Proposal::Command(Command::SetChains(changes)) => {
-                changes.iter().any(|change| watch.is_about(&variant_name(&change.cause), Some(change.range)))
-            }
-            Proposal::Command(command) => watch.is_about(&variant_name(command), None),
-            proposal => watch.is_about(&variant_name(proposal), None),
+            Proposal::Command(Command::SetChains(changes)) => changes.iter().any(|change| {
+                watch.is_about(&variant_name(&change.cause), Some(Subject::Shard(change.range)), dictionary)
+            }),
+            Proposal::Command(command) => watch.is_about(&variant_name(command), None, dictionary),
+            proposal => watch.is_about(&variant_name(proposal), None, dictionary),
         };
         if is_meant {
             self.see(WatchHit {
@@ -127,37 +152,44 @@ impl World {
     }
 }
 
-/// The name of a message, and the range that it is about.
-fn name_and_range(message: &NodeMessage) -> (String, Option<RangeId>) {
+/// The name of a message, and what it is about.
+fn name_and_subject(message: &NodeMessage) -> (String, Option<Subject>) {
     match message {
         NodeMessage::Control(ControlMessage::Election(message)) => (variant_name(&message.kind), None),
         NodeMessage::Control(ControlMessage::Heartbeat(message)) => (variant_name(message), None),
         NodeMessage::Control(ControlMessage::Ownership(message)) => {
-            let range = match message {
+            let shard = match message {
                 OwnershipMessage::CaughtUp { range, .. }
                 | OwnershipMessage::Parked { range, .. }
-                | OwnershipMessage::Park { range, .. } => Some(*range),
+                | OwnershipMessage::Park { range, .. } => Some(Subject::Shard(*range)),
                 _ => None,
             };
-            (variant_name(message), range)
+            (variant_name(message), shard)
         }
         NodeMessage::Control(ControlMessage::Commander(message)) => (variant_name(message), None),
         NodeMessage::Control(ControlMessage::Shards(message)) => match message {
             ShardMessage::Seal { shard, .. } | ShardMessage::Sealed { shard, .. } => {
-                (variant_name(message), Some(*shard))
+                (variant_name(message), Some(Subject::Shard(*shard)))
             }
             ShardMessage::Workers(_) => (variant_name(message), None),
         },
         NodeMessage::Control(message) => (variant_name(message), None),
         NodeMessage::Chain(frame) => match &frame.message {
             // A `Forward` without writes gets its own name, so that a scenario that waits for `forward` stops only at real writes.
-            ChainMessage::Forward { writes, .. } if writes.is_empty() => ("comparison".into(), Some(frame.range)),
-            message => (variant_name(message), Some(frame.range)),
+            ChainMessage::Forward { writes, .. } if writes.is_empty() => {
+                ("comparison".into(), Some(Subject::Shard(frame.range)))
+            }
+            message @ (ChainMessage::Chunk { .. }
+            | ChainMessage::Piece { .. }
+            | ChainMessage::Records { .. }
+            | ChainMessage::ElementPiece { .. }
+            | ChainMessage::Mark { .. }) => (variant_name(message), Some(Subject::Range(frame.range))),
+            message => (variant_name(message), Some(Subject::Shard(frame.range))),
         },
         NodeMessage::Relay(message) => (variant_name(message), None),
         NodeMessage::Service(message) => (variant_name(message), None),
         NodeMessage::Batch(message) => (variant_name(message), None),
         NodeMessage::Broker(message) => (variant_name(message), None),
-        NodeMessage::Watches(handover) => (variant_name(message), Some(handover.shard)),
+        NodeMessage::Watches(handover) => (variant_name(message), Some(Subject::Shard(handover.shard))),
     }
 }

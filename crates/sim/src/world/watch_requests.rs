@@ -6,6 +6,7 @@ use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
 use keyval_types::{NodeId, RangeId};
 use keyval_wire::codec;
 
+use super::watch::Subject;
 use super::{WatchAction, World};
 use crate::network::Host;
 use crate::trace::variant_name;
@@ -15,7 +16,7 @@ impl World {
     pub(super) fn watch_request(&mut self, action: WatchAction, ends: (Host, NodeId), request: &RangeRequest) {
         if self.watched.is_some() {
             for (name, range) in steps_of(request) {
-                self.watch_exchange(action, ends, || (name, Some(range)));
+                self.watch_exchange(action, ends, || (name, Some(Subject::Range(range))));
             }
         }
     }
