@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result, check_limit};
 use crate::limits::{MAX_DEPTH, MAX_QUERY_BYTES};
-use crate::text::is_word_byte;
+use crate::text::{is_word_byte, unescape};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Scanner<'a> {
@@ -70,6 +70,40 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    /// Like [`Scanner::unescaped`], with the backslashes.
+    pub fn escaped(&mut self, accept: impl Fn(u8) -> bool) -> &'a [u8] {
+        let start = *self;
+        self.unescaped(accept);
+        self.since(start)
+    }
+
+    /// The bytes that have been consumed since an earlier position.
+    pub fn since(&self, start: Self) -> &'a [u8] {
+        &self.text[start.offset..self.offset]
+    }
+
+    /// Consumes a number such as `-1.5e3`, if one comes next and is not the start of a word or of
+    /// a prefix.
+    pub fn numeral(&mut self) -> Option<&'a [u8]> {
+        let mut ahead = *self;
+        ahead.eat_adjacent("-");
+        if ahead.take_while(|byte| byte.is_ascii_digit()).is_empty() {
+            return None;
+        }
+        for marker in [".", "e-", "e"] {
+            let mut further = ahead;
+            if further.eat_adjacent(marker) && !further.take_while(|byte| byte.is_ascii_digit()).is_empty() {
+                ahead = further;
+            }
+        }
+        if ahead.rest().first().is_some_and(|byte| is_word_byte(*byte) || b"\\*".contains(byte)) {
+            return None;
+        }
+        let numeral = ahead.since(*self);
+        *self = ahead;
+        Some(numeral)
+    }
+
     /// A word or a name, which must come next.
     pub fn word(&mut self) -> Result<Vec<u8>> {
         let word = self.unescaped(is_word_byte);
@@ -90,9 +124,9 @@ impl<'a> Scanner<'a> {
         Ok(&self.text[start..self.offset - 1])
     }
 
-    /// Like [`Scanner::quoted`], without the backslashes.
+    /// Like [`Scanner::quoted`], without the backslashes of its escapes.
     pub fn string(&mut self) -> Result<Vec<u8>> {
-        Ok(Self::new(self.quoted()?)?.unescaped(|_| true))
+        self.quoted().map(unescape)
     }
 
     pub fn descend(&mut self) -> Result<()> {

@@ -200,9 +200,10 @@ impl Field {
         if let FieldType::Vector { tuning, .. } = &self.kind { parse(tuning.get(name)?) } else { None }
     }
 
-    /// What one occurrence of a word in this field counts for.
-    pub fn weight(&self) -> f64 {
-        if let FieldType::Text { weight, .. } = self.kind { weight } else { 1.0 }
+    /// What one occurrence of a word in this field counts for, both in the word's frequency and in
+    /// the document's length. As in Redis, it is a whole number, and at least 1.
+    pub fn weight(&self) -> u32 {
+        if let FieldType::Text { weight, .. } = self.kind { (weight as u32).max(1) } else { 1 }
     }
 
     pub fn is_phonetic(&self) -> bool {

@@ -80,7 +80,7 @@ impl Definition {
         ];
         let mut info = vec![
             ("index_name", Reply::Bulk(self.name.clone())),
-            ("index_options", Reply::Array(self.inert_options.iter().map(|option| Reply::text(option)).collect())),
+            ("index_options", Reply::Array(self.flags.iter().map(|option| Reply::text(option)).collect())),
             ("index_definition", self.describe(protocol)),
             ("attributes", Reply::Array(self.fields.iter().map(|field| describe_field(field, protocol)).collect())),
             ("num_docs", Reply::count(statistics.documents)),

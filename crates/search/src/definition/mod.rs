@@ -13,11 +13,15 @@ pub use info::IndexStatistics;
 use crate::arguments::{Arguments, keyword, lookup, name_of, parse_float};
 use crate::error::{Error, Result, check_limit, printable};
 use crate::limits::{MAX_DEFINITION_BYTES, MAX_FIELDS};
-use crate::pipeline::Expression;
+use crate::pipeline::{Expression, Property};
 use crate::text::{self, Language};
 
-/// Options that save memory or time in Redis. They are kept and reported, and change nothing.
-const INERT_OPTIONS: [&str; 6] = ["NOOFFSETS", "NOHL", "NOFIELDS", "NOFREQS", "MAXTEXTFIELDS", "SKIPINITIALSCAN"];
+const NO_FREQUENCIES: &str = "NOFREQS";
+const SKIP_INITIAL_SCAN: &str = "SKIPINITIALSCAN";
+
+/// The options without a value. In Redis, the first three rule out some queries, which keyval
+/// answers all the same, and the fourth allows more fields.
+const FLAGS: [&str; 6] = ["NOOFFSETS", "NOHL", "NOFIELDS", "MAXTEXTFIELDS", NO_FREQUENCIES, SKIP_INITIAL_SCAN];
 
 /// The type of the keys that an index covers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,7 +50,7 @@ pub struct Definition {
     pub(crate) language_field: Option<Bytes>,
     pub(crate) score: f64,
     pub(crate) score_field: Option<Bytes>,
-    inert_options: BTreeSet<&'static str>,
+    flags: BTreeSet<&'static str>,
     /// In lower case. `None` stands for the default list.
     stop_words: Option<BTreeSet<Bytes>>,
     pub(crate) fields: Vec<Field>,
@@ -87,7 +91,7 @@ impl Definition {
     pub fn alter(&self, arguments: &[Bytes], is_valid_path: PathCheck<'_>) -> Result<Self> {
         let arguments = detach(arguments)?;
         let mut arguments = Arguments(&arguments);
-        arguments.eat("SKIPINITIALSCAN");
+        arguments.eat(SKIP_INITIAL_SCAN);
         if !arguments.eat("SCHEMA") {
             return Err(Error::invalid("ALTER must be followed by SCHEMA"));
         }
@@ -124,7 +128,7 @@ impl Definition {
             ("SCORE_FIELD", self.score_field.clone()),
         ];
         arguments.extend(options.into_iter().filter_map(|(option, value)| Some([option.into(), value?])).flatten());
-        arguments.extend(self.inert_options.iter().map(|option| Bytes::from(*option)));
+        arguments.extend(self.flags.iter().map(|option| Bytes::from(*option)));
         if let Some(words) = &self.stop_words {
             arguments.extend(["STOPWORDS".into(), words.len().to_string().into()]);
             arguments.extend(words.iter().cloned());
@@ -154,6 +158,25 @@ impl Definition {
     /// Whether a key has one of the prefixes.
     pub fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Whether the index has `SKIPINITIALSCAN`. It has the keys that were written before it all the
+    /// same, because nothing tells them from later ones. So it must not be used to delete keys.
+    pub fn skips_initial_scan(&self) -> bool {
+        self.flags.contains(SKIP_INITIAL_SCAN)
+    }
+
+    /// The same definition without `SKIPINITIALSCAN`.
+    #[must_use]
+    pub fn with_initial_scan(&self) -> Self {
+        let mut definition = self.clone();
+        definition.flags.remove(SKIP_INITIAL_SCAN);
+        definition
+    }
+
+    /// Whether a score depends on how often a document has a word.
+    pub(crate) fn counts_words(&self) -> bool {
+        !self.flags.contains(NO_FREQUENCIES)
     }
 
     /// The field that queries call `name`, and its position.
@@ -187,9 +210,9 @@ impl Definition {
             }
             "TEMPORARY" | "PAYLOAD_FIELD" => return Err(Error::unsupported(option)),
             _ => {
-                let inert = INERT_OPTIONS.into_iter().find(|inert| *inert == option);
+                let flag = FLAGS.into_iter().find(|flag| *flag == option);
                 let unknown = || Error::invalid(format!("Unknown argument `{}`", printable(argument)));
-                self.inert_options.insert(inert.ok_or_else(unknown)?);
+                self.flags.insert(flag.ok_or_else(unknown)?);
             }
         }
         Ok(())
@@ -224,7 +247,7 @@ impl Filter {
         let mut properties = Vec::new();
         let expression = Expression::parse(source, &mut 0, &mut |name| {
             properties.push(Bytes::copy_from_slice(name));
-            Ok(properties.len() - 1)
+            Ok(Property::of_document(properties.len() - 1))
         })?;
         Ok(Self { source: source.clone(), expression, properties })
     }

@@ -48,7 +48,9 @@ impl Gathering {
     pub(super) fn node(&mut self, node: &Node, scope: Scope<'_>, budget: &mut Budget) -> Poll<Candidates> {
         budget.spend(20);
         let terms = match node {
-            Node::All | Node::Keys(_) | Node::Not(_) | Node::Optional(_) => return Poll::Ready(None),
+            Node::All | Node::Keys(_) | Node::Wording { .. } | Node::Not(_) | Node::Optional(_) => {
+                return Poll::Ready(None);
+            }
             Node::Weighted(_, inner) => return self.node(inner, scope, budget),
             Node::And(children, _) => return self.intersection(children, scope, budget),
             Node::Or(children) => return self.union(children, scope, budget),

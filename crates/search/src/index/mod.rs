@@ -251,7 +251,7 @@ impl Index {
     /// Stores a document under its old id, or under a new one, which it returns.
     fn write(&mut self, handle: u32, key: Bytes, old_id: Option<u32>, analysis: Analysis, budget: &mut Budget) -> u32 {
         budget.spend(analysis.work());
-        let Analysis { record, vectors } = analysis;
+        let Analysis { record, vectors, .. } = analysis;
         let old = old_id.map(|id| self.take_slot(id));
         let id = old_id.unwrap_or_else(|| self.new_id());
         self.repost(id, old.as_ref().map(|slot| &slot.record), Some(&record), budget);

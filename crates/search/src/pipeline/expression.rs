@@ -1,12 +1,15 @@
 //! The expressions of `APPLY` and `FILTER`.
 //!
 //! Arithmetic on a missing value gives a missing value, and on a string that is no number, NaN.
+//! Logic has three values, as in SQL: a comparison with a field that a document lacks is neither
+//! true nor false, unless the other side is the literal `NULL`. A filter passes only what is true.
 
 use std::cmp::Ordering;
 
 use smallvec::SmallVec;
 
 use super::functions::Function;
+use super::{Missing, Property};
 use crate::arguments::parse_float;
 use crate::error::{Result, check_limit};
 use crate::limits::{MAX_COMPUTED_BYTES, MAX_TERMS};
@@ -14,13 +17,13 @@ use crate::scanner::Scanner;
 use crate::text::is_word_byte;
 use crate::value::Value;
 
-/// Returns the column of a property.
-pub(crate) type Resolve<'a> = &'a mut dyn FnMut(&[u8]) -> Result<usize>;
+/// Finds a property by its name.
+pub(crate) type Resolve<'a> = &'a mut dyn FnMut(&[u8]) -> Result<Property>;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Expression {
     Constant(Value),
-    Column(usize),
+    Property(Property),
     Not(Box<Expression>),
     /// Operators applied from left to right. A list keeps a long sum or disjunction from nesting.
     Chain(Box<Expression>, Vec<(Operator, Expression)>),
@@ -70,24 +73,31 @@ impl Expression {
     }
 
     /// Adds its cost to `work`, which counts for one row and is limited.
-    pub fn evaluate(&self, columns: &[Value], work: &mut usize) -> Result<Value> {
+    pub fn evaluate(&self, columns: &[Value], missing: Missing, work: &mut usize) -> Result<Value> {
         let value = match self {
             Self::Constant(value) => value.clone(),
-            Self::Column(column) => columns.get(*column).cloned().unwrap_or_default(),
-            Self::Not(inner) => Value::boolean(!inner.evaluate(columns, work)?.is_true()),
+            Self::Property(property) => property.read(columns).into_owned(),
+            Self::Not(inner) => {
+                let meaning = if inner.is_null() { Missing::Least } else { missing };
+                let truth = truth(&inner.evaluate(columns, missing, work)?, meaning);
+                truth.map_or(Value::Null, |truth| Value::boolean(!truth))
+            }
             Self::Chain(first, rest) => {
-                let mut left = first.evaluate(columns, work)?;
+                let mut left = first.evaluate(columns, missing, work)?;
+                let mut is_left_null = first.is_null();
                 for (operator, right) in rest {
-                    left = match (operator, left.is_true()) {
-                        (Operator::Or, true) | (Operator::And, false) => Value::boolean(left.is_true()),
-                        _ => operator.apply(&left, &right.evaluate(columns, work)?),
+                    let is_null_test = std::mem::take(&mut is_left_null) || right.is_null();
+                    let meaning = if is_null_test { Missing::Least } else { missing };
+                    left = match (operator, truth(&left, meaning)) {
+                        (Operator::Or, Some(true)) | (Operator::And, Some(false)) => Value::boolean(left.is_true()),
+                        _ => operator.apply(&left, &right.evaluate(columns, missing, work)?, meaning),
                     };
                 }
                 left
             }
             Self::Call(function, arguments) => {
                 *work += 100;
-                let arguments = arguments.iter().map(|argument| argument.evaluate(columns, work));
+                let arguments = arguments.iter().map(|argument| argument.evaluate(columns, missing, work));
                 function.call(&arguments.collect::<Result<SmallVec<[Value; 4]>>>()?)?
             }
         };
@@ -95,17 +105,31 @@ impl Expression {
         check_limit("The number of bytes computed for one row", *work, MAX_COMPUTED_BYTES)?;
         Ok(value)
     }
+
+    /// Whether it is the literal `NULL`.
+    fn is_null(&self) -> bool {
+        matches!(self, Self::Constant(Value::Null))
+    }
 }
 
 impl Operator {
-    fn apply(self, left: &Value, right: &Value) -> Value {
+    fn apply(self, left: &Value, right: &Value, missing: Missing) -> Value {
+        let has_null = left.is_null() || right.is_null();
         let arithmetic = |operation: fn(f64, f64) -> f64| match (left.to_number(), right.to_number()) {
-            _ if left.is_null() || right.is_null() => Value::Null,
+            _ if has_null => Value::Null,
             (Some(left), Some(right)) => Value::number(operation(left, right)),
             _ => Value::number(f64::NAN),
         };
+        // One operand with this truth decides, whatever the other is.
+        let logic = |deciding: bool| match [left, right].map(|value| truth(value, missing)) {
+            truths if truths.contains(&Some(deciding)) => Value::boolean(deciding),
+            truths if truths.contains(&None) => Value::Null,
+            _ => Value::boolean(!deciding),
+        };
         match self {
-            Self::Or | Self::And => Value::boolean(right.is_true()),
+            Self::Or => logic(true),
+            Self::And => logic(false),
+            Self::Is(_) | Self::IsNot(_) if has_null && missing == Missing::Unknown => Value::Null,
             Self::Is(order) => Value::boolean(compare(left, right) == Some(order)),
             Self::IsNot(Ordering::Equal) => Value::boolean(compare(left, right) != Some(Ordering::Equal)),
             Self::IsNot(order) => Value::boolean(compare(left, right).is_some_and(|found| found != order)),
@@ -119,9 +143,16 @@ impl Operator {
     }
 }
 
-/// A string is compared with a number as a number. Other values of different types have no order.
+/// `None` if the value is unknown.
+fn truth(value: &Value, missing: Missing) -> Option<bool> {
+    (!value.is_null() || missing == Missing::Least).then(|| value.is_true())
+}
+
+/// `Null` is less than any other value, and a string is compared with a number as a number. Other
+/// values of different types have no order.
 fn compare(left: &Value, right: &Value) -> Option<Ordering> {
     match (left, right) {
+        (Value::Null, _) | (_, Value::Null) => Some(right.is_null().cmp(&left.is_null())),
         (Value::Number(_), _) | (_, Value::Number(_)) => left.to_number()?.partial_cmp(&right.to_number()?),
         _ => (std::mem::discriminant(left) == std::mem::discriminant(right)).then(|| left.cmp(right)),
     }
@@ -159,11 +190,14 @@ impl Parser<'_> {
             Ok(Expression::Not(Box::new(self.expression(COMPARISON)?)))
         } else if self.scanner.eat("-") {
             let zero = Box::new(Expression::Constant(Value::number(0.0)));
-            Ok(Expression::Chain(zero, vec![(Operator::Subtract, self.expression(POWER)?)]))
+            // The sign of a number binds more tightly than `^`.
+            let is_sign = matches!(self.scanner.rest(), [b'0'..=b'9', ..]);
+            let negated = if is_sign { self.number_or_call()? } else { self.expression(POWER)? };
+            Ok(Expression::Chain(zero, vec![(Operator::Subtract, negated)]))
         } else if self.scanner.eat("+") {
             self.expression(POWER)
         } else if self.scanner.eat("@") {
-            (self.resolve)(&self.scanner.word()?).map(Expression::Column)
+            (self.resolve)(&self.scanner.word()?).map(Expression::Property)
         } else if matches!(self.scanner.peek(), Some(b'"' | b'\'')) {
             Ok(Expression::Constant(Value::Text(self.scanner.string()?.into())))
         } else {
@@ -176,7 +210,7 @@ impl Parser<'_> {
         let mut token = self.scanner.take_while(|byte| is_word_byte(byte) || byte == b'.');
         if matches!(token, [b'0'..=b'9' | b'.', .., b'e' | b'E']) && (self.scanner.eat("-") || self.scanner.eat("+")) {
             self.scanner.take_while(|byte| byte.is_ascii_digit());
-            token = &start.rest()[..self.scanner.offset - start.offset];
+            token = self.scanner.since(start);
         }
         if let Some(number) = parse_float(token) {
             return Ok(Expression::Constant(Value::number(number)));

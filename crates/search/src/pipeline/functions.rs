@@ -3,7 +3,6 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use memchr::memmem;
 
 use super::calendar::{DAY, Date};
 use crate::arguments::keyword;
@@ -19,7 +18,7 @@ type Body = fn(&[Value]) -> Option<Value>;
 const FUNCTIONS: &[(&str, RangeInclusive<usize>, Body)] = &[
     ("exists", 1..=1, |values| Some(Value::boolean(!values[0].is_null()))),
     ("case", 3..=3, |values| Some(values[if values[0].is_true() { 1 } else { 2 }].clone())),
-    ("to_number", 1..=1, |values| math(values, |number| number)),
+    ("to_number", 1..=1, |values| values[0].to_number().map(Value::number)),
     ("to_str", 1..=1, |values| values[0].to_text().map(Value::Text)),
     ("abs", 1..=1, |values| math(values, f64::abs)),
     ("ceil", 1..=1, |values| math(values, f64::ceil)),
@@ -37,8 +36,8 @@ const FUNCTIONS: &[(&str, RangeInclusive<usize>, Body)] = &[
     ("format", 1..=usize::MAX, format),
     ("split", 1..=3, split),
     ("geodistance", 2..=4, geo_distance),
-    ("minute", 1..=1, |values| math(values, |time| (time / 60.0).floor() * 60.0)),
-    ("hour", 1..=1, |values| math(values, |time| (time / 3600.0).floor() * 3600.0)),
+    ("minute", 1..=1, |values| date(values, |date| date.timestamp() / 60 * 60)),
+    ("hour", 1..=1, |values| date(values, |date| date.timestamp() / 3600 * 3600)),
     ("day", 1..=1, |values| date(values, |date| date.days * DAY)),
     ("month", 1..=1, |values| date(values, |date| (date.days - date.day + 1) * DAY)),
     ("dayofweek", 1..=1, |values| date(values, |date| date.weekday())),
@@ -67,7 +66,14 @@ impl Function {
     }
 
     pub fn call(self, arguments: &[Value]) -> Result<Value> {
-        let value = FUNCTIONS[self.0].2(arguments).unwrap_or_default();
+        let (name, _, body) = &FUNCTIONS[self.0];
+        let value = match body(arguments) {
+            Some(value) => value,
+            None if *name == "format" && !arguments[0].is_null() => {
+                return Err(Error::invalid("Bad format string: each % must be %%, or %s with an argument"));
+            }
+            None => Value::Null,
+        };
         match &value {
             Value::Text(text) => check_limit("The length of a computed string", text.len(), MAX_STRING_BYTES)?,
             other => check_limit("The length of a computed list", other.items().len(), MAX_TERMS)?,
@@ -77,34 +83,42 @@ impl Function {
 }
 
 fn math(values: &[Value], function: fn(f64) -> f64) -> Option<Value> {
-    Some(Value::number(function(values[0].to_number()?)))
+    (!values[0].is_null()).then(|| Value::number(values[0].to_number().map_or(f64::NAN, function)))
 }
 
+/// A time before 1970 has no parts.
 fn date(values: &[Value], part: fn(&Date) -> i64) -> Option<Value> {
-    Some(Value::number(part(&Date::from_timestamp(values[0].to_number()?)?) as f64))
+    let timestamp = values[0].to_number().filter(|timestamp| *timestamp >= 0.0)?;
+    Some(Value::number(part(&Date::from_timestamp(timestamp)?) as f64))
 }
 
 fn format_time(values: &[Value]) -> Option<Value> {
     let format = values.get(1).map_or(Some("%FT%TZ".into()), Value::to_text)?;
-    let mut text = Vec::new();
-    Date::from_timestamp(values[0].to_number()?)?.format(&format, &mut text)?;
-    Some(Value::Text(text.into()))
+    let text = Date::from_timestamp(values[0].to_number()?)?.format(&format)?;
+    (!text.is_empty()).then(|| Value::Text(text.into()))
 }
 
-/// The number of occurrences.
+/// The number of occurrences, which may overlap.
 fn contains(values: &[Value]) -> Option<Value> {
-    Some(Value::number(memmem::find_iter(&values[0].to_text()?, &values[1].to_text()?).count() as f64))
+    let whole = values[0].to_text()?;
+    let part = values[1].to_text()?;
+    let count = match memchr::memmem::find(&whole, &part) {
+        Some(first) => text::occurrences(whole[first..].iter().copied(), &part),
+        None => 0,
+    };
+    Some(Value::number(count as f64))
 }
 
-/// A negative offset counts from the end. A negative length of -1 means the rest, -2 all but the
-/// last byte, and so on.
+/// A negative offset counts from the end, and a negative length leaves out so many bytes at the end.
+/// An offset outside the string gives an empty one.
 fn substring(values: &[Value]) -> Option<Value> {
     let text = values[0].to_text()?;
     let size = text.len() as f64;
-    let offset = values[1].to_number()?;
-    let length = values[2].to_number()?;
-    let start = (if offset < 0.0 { size + offset } else { offset } as usize).min(text.len());
-    let end = if length < 0.0 { size + length + 1.0 } else { start as f64 + length } as usize;
+    let offset = values[1].to_number()?.trunc();
+    let length = values[2].to_number()?.trunc();
+    let start = if offset < 0.0 { size + offset } else { offset };
+    let start = if (0.0..size).contains(&start) { start as usize } else { text.len() };
+    let end = if length < 0.0 { size + length } else { start as f64 + length } as usize;
     Some(Value::Text(text.slice(start..end.clamp(start, text.len()))))
 }
 
@@ -117,8 +131,9 @@ fn format(values: &[Value]) -> Option<Value> {
     while let Some(byte) = template.next().filter(|_| text.len() <= MAX_STRING_BYTES) {
         match (byte, (*byte == b'%').then(|| template.next()).flatten()) {
             (b'%', Some(b's')) => text.extend(arguments.next()?.to_text().unwrap_or(Bytes::from("(null)"))),
-            (b'%', Some(b'%')) | (_, None) => text.push(*byte),
-            (_, Some(_)) => return None,
+            (b'%', Some(b'%')) => text.push(b'%'),
+            (b'%', _) => return None,
+            _ => text.push(*byte),
         }
     }
     Some(Value::Text(text.into()))

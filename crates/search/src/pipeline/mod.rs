@@ -8,14 +8,18 @@
 mod calendar;
 mod expression;
 mod functions;
+mod property;
 mod reducer;
 mod sink;
 mod sum;
+
+use std::borrow::Cow;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use expression::Expression;
+pub(crate) use property::{Missing, Property};
 pub(crate) use reducer::Reducer;
 pub(crate) use sink::{Item, Rank, Sink};
 
@@ -61,7 +65,7 @@ pub(crate) enum Origin {
     Rank,
     /// Of the field at this position.
     SortValue(usize),
-    /// A hash field or a JSONPath.
+    /// A hash field or a JSONPath. With `is_number`, a number is read as one, not as its text.
     Stored {
         identifier: Bytes,
         is_number: bool,
@@ -70,6 +74,7 @@ pub(crate) enum Origin {
 
 #[derive(Debug)]
 pub(crate) struct Stage {
+    pub missing: Missing,
     pub steps: Vec<Step>,
     pub end: End,
 }
@@ -91,8 +96,25 @@ pub(crate) enum End {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SortKey {
-    pub column: usize,
+    pub property: Property,
     pub descending: bool,
+}
+
+impl SortKey {
+    /// A key for a column of a document.
+    pub fn new(column: usize, descending: bool) -> Self {
+        Self { property: Property::of_document(column), descending }
+    }
+
+    /// What a row is sorted by.
+    fn read(self, row: &Row) -> Cow<'_, Value> {
+        match self.property.read(&row.values) {
+            value if value.is_null() && self.property.missing == Missing::Least => {
+                Cow::Owned(Value::Number(f64::NEG_INFINITY))
+            }
+            value => value,
+        }
+    }
 }
 
 impl Stage {
@@ -104,10 +126,12 @@ impl Stage {
             match step {
                 _ if !passes => break,
                 Step::Apply { expression, column } => {
-                    let value = expression.evaluate(&row.values, &mut computed)?;
+                    let value = expression.evaluate(&row.values, self.missing, &mut computed)?;
                     row.set(*column, value);
                 }
-                Step::Filter(expression) => passes = expression.evaluate(&row.values, &mut computed)?.is_true(),
+                Step::Filter(expression) => {
+                    passes = expression.evaluate(&row.values, self.missing, &mut computed)?.is_true()
+                }
             }
         }
         *work += computed;

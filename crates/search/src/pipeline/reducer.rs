@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::expression::Resolve;
 use super::sink::Rank;
 use super::sum::Sum;
-use super::{Row, SortKey};
+use super::{Property, Row, SortKey};
 use crate::arguments::{Arguments, bad_arguments, keyword};
 use crate::error::{Error, Result, check_limit};
 use crate::value::Value;
@@ -22,7 +22,7 @@ const ENTRY_BYTES: usize = 48;
 #[derive(Debug)]
 pub(crate) struct Reducer {
     function: Function,
-    column: usize,
+    property: Property,
 }
 
 #[derive(Debug)]
@@ -115,9 +115,9 @@ impl Reducer {
                 _ => return Err(Error::invalid("Percentage must be between 0.0 and 1.0")),
             },
             "FIRST_VALUE" if arguments.eat("BY") => {
-                let column = resolve(arguments.value(&name)?)?;
+                let property = resolve(arguments.value(&name)?)?;
                 Function::FirstValue(Some(SortKey {
-                    column,
+                    property,
                     descending: !arguments.eat("ASC") && arguments.eat("DESC"),
                 }))
             }
@@ -129,16 +129,30 @@ impl Reducer {
             }
             _ => return Err(Error::invalid(format!("No such reducer: {name}"))),
         };
+        if matches!(function, Function::Quantile(_)) && !arguments.0.is_empty() {
+            // The resolution of Redis's estimate. The result here is exact.
+            arguments.number::<u32>(&name)?;
+        }
         if arguments.next().is_some() {
             return Err(bad_arguments(&name, "Too many arguments"));
         }
-        Ok(Self { function, column: property.map_or(Ok(0), |property| resolve(property?))? })
+        let property = match property {
+            Some(name) => resolve(name?)?,
+            None => Property::of_document(0),
+        };
+        Ok(Self { function, property })
+    }
+
+    /// Whether the result is a [wrapped](Property::is_wrapped) value of one of the rows.
+    pub fn is_wrapped(&self) -> bool {
+        self.property.is_wrapped && matches!(self.function, Function::FirstValue(_))
     }
 
     /// Adds the row that arrived at this position. Returns the bytes by which the state has grown.
     pub fn add(&self, state: &mut State, row: &Row, sequence: u64) -> usize {
-        let value = row.get(self.column);
-        let numbers = value.items().iter().filter_map(Value::to_number).filter(|number| !number.is_nan());
+        let value = row.get(self.property.column);
+        let operand = self.property.read(&row.values);
+        let numbers = operand.items().iter().filter_map(Value::to_number).filter(|number| !number.is_nan());
         match &self.function {
             Function::Count => state.count += 1,
             Function::Sum | Function::Average => {
@@ -156,6 +170,7 @@ impl Reducer {
                 state.count += numbers.clone().count() as u64;
                 return numbers.map(|number| state.count_value(Value::number(number), 1)).sum();
             }
+            Function::FirstValue(Some(_)) if value.is_null() => {}
             Function::FirstValue(order) => {
                 return state.choose(Rank::new(order.as_slice(), row, sequence), value.clone(), 1);
             }
@@ -210,6 +225,7 @@ impl Reducer {
     fn result(&self, state: &State, mut summary: Summary) -> Value {
         Value::number(match self.function {
             Function::Count => state.count as f64,
+            Function::Sum if state.count == 0 => f64::NAN,
             Function::Sum => state.sum.value(),
             Function::Average => state.sum.value() / state.count as f64,
             Function::Min => state.extreme.unwrap_or(f64::INFINITY),

@@ -48,7 +48,7 @@ impl PartialOrd for Directed {
 
 impl Rank {
     pub fn new(keys: &[SortKey], row: &Row, sequence: u64) -> Self {
-        let values = keys.iter().map(|key| Directed { descending: key.descending, value: row.get(key.column).clone() });
+        let values = keys.iter().map(|key| Directed { descending: key.descending, value: key.read(row).into_owned() });
         Self { values: values.collect(), sequence, key: row.key.clone() }
     }
 }
@@ -115,7 +115,7 @@ impl Sink {
         self.rows.len() < end.capacity()
             || self.rows.last_key_value().is_some_and(|(last, _)| {
                 let pairs = keys.iter().zip(&last.values);
-                let mut orders = pairs.map(|(key, kept)| compare(row.get(key.column), &kept.value, key.descending));
+                let mut orders = pairs.map(|(key, kept)| compare(&key.read(row), &kept.value, key.descending));
                 orders.find(|order| order.is_ne()).unwrap_or_else(|| key.cmp(&last.key)).is_lt()
             })
     }

@@ -158,7 +158,7 @@ fn sort_keys(planner: &mut Planner<'_>, properties: &[Bytes]) -> Result<Vec<Sort
             return Err(Error::invalid(format!("MISSING ASC or DESC after sort field ({})", printable(property))));
         };
         keys.push(SortKey {
-            column: planner.property(name)?,
+            property: planner.property(name)?,
             descending: !properties.eat("ASC") && properties.eat("DESC"),
         });
     }

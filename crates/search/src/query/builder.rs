@@ -1,6 +1,6 @@
 //! Makes the leaves of a condition from words, tags, ranges and vectors, within the limits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -27,8 +27,16 @@ pub(crate) struct QueryOptions {
     pub verbatim: bool,
     pub keeps_stop_words: bool,
     pub proximity: Proximity,
-    /// `INFIELDS`.
-    pub fields: Option<Vec<Bytes>>,
+    /// `INFIELDS`. An empty set allows all.
+    pub fields: BTreeSet<Bytes>,
+}
+
+/// Which forms of a word match.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Forms {
+    Exact,
+    /// Also those with the same stem or sound, unless the query is `VERBATIM`.
+    All,
 }
 
 pub(super) struct Builder<'a> {
@@ -51,10 +59,14 @@ impl<'a> Builder<'a> {
 
     /// The fields that a word without `@field:` is looked for in.
     pub fn default_fields(&self) -> Vec<usize> {
-        let is_chosen = |name| self.options.fields.as_ref().is_none_or(|names| names.contains(name));
-        let fields = self.definition.fields.iter().enumerate();
-        let chosen = fields.filter(|(_, field)| matches!(field.kind, FieldType::Text { .. }) && is_chosen(&field.name));
-        chosen.map(|(position, _)| position).collect()
+        (0..self.definition.fields.len()).filter(|position| self.searches(*position)).collect()
+    }
+
+    /// Whether a field is a text field that `INFIELDS` allows.
+    pub fn searches(&self, position: usize) -> bool {
+        let field = &self.definition.fields[position];
+        let names = &self.options.fields;
+        matches!(field.kind, FieldType::Text { .. }) && (names.is_empty() || names.contains(&field.name))
     }
 
     pub fn parameter(&self, name: &[u8]) -> Result<&'a Bytes> {
@@ -73,16 +85,22 @@ impl<'a> Builder<'a> {
         check_limit("The number of prefix, wildcard and fuzzy terms", self.expanding_terms, MAX_EXPANDING_TERMS)
     }
 
-    /// A normalized word, or `None` for a stop word. Unless it is `exact`, its other forms match
-    /// too.
-    pub fn word(&mut self, fields: &[usize], word: &[u8], exact: bool) -> Result<Option<Node>> {
+    /// Whether a normalized word is a stop word that the query leaves out.
+    pub fn skips(&mut self, word: &[u8]) -> Result<bool> {
+        let is_skipped = !word.is_empty() && !self.options.keeps_stop_words && self.definition.is_stop_word(word);
+        if is_skipped {
+            self.count(1, word.len())?;
+        }
+        Ok(is_skipped)
+    }
+
+    /// A normalized word.
+    fn word(&mut self, fields: &[usize], word: &[u8], forms: Forms) -> Result<Node> {
         self.count(fields.len(), word.len())?;
         if word.is_empty() {
             self.check_empty(fields)?;
-        } else if !self.options.keeps_stop_words && self.definition.is_stop_word(word) {
-            return Ok(None);
         }
-        let expands = !exact && !self.options.verbatim;
+        let expands = forms == Forms::All && !self.options.verbatim;
         let stem = expands.then(|| self.options.language.stem(word)).flatten();
         let stem = stem.as_deref().unwrap_or(word);
         let mut terms = Vec::new();
@@ -96,24 +114,37 @@ impl<'a> Builder<'a> {
                 terms.extend(text::sound(word).map(|sound| Kind::Sound.term(position, &sound)));
             }
         }
-        Ok(Some(self.add_word(TermSet::new(terms, Vec::new()))))
+        Ok(self.add_word(TermSet::new(terms, Vec::new())))
     }
 
-    pub fn phrase(&mut self, fields: &[usize], text: &[u8]) -> Result<Option<Node>> {
+    /// A phrase is never left out of a query: one that has only stop words matches nothing. From
+    /// dialect 2 on, a document must have the stop words of a phrase too.
+    pub fn phrase(&mut self, fields: &[usize], text: &[u8]) -> Result<Node> {
         let mut words = Vec::new();
+        let mut indexed = Vec::new();
         for word in text::words(text).chain(text.is_empty().then(Vec::new)) {
-            words.extend(self.word(fields, &word, true)?);
+            if !self.skips(&word)? {
+                indexed.push(self.word(fields, &word, Forms::Exact)?);
+            }
+            words.push(word);
         }
-        Ok(intersection(words, Proximity::PHRASE))
+        let needs_document = indexed.len() < words.len() && self.options.dialect > 1;
+        Ok(match intersection(indexed, Proximity::PHRASE) {
+            Some(phrase) if needs_document => {
+                Node::And(vec![phrase, Node::Wording { fields: fields.to_vec(), words }], Proximity::PHRASE)
+            }
+            Some(phrase) => phrase,
+            None => Node::NOTHING,
+        })
     }
 
     /// A word that may have wildcards.
-    pub fn pattern(&mut self, fields: &[usize], glob: Glob) -> Result<Option<Node>> {
+    pub fn pattern(&mut self, fields: &[usize], glob: Glob, forms: Forms) -> Result<Node> {
         let glob = glob.normalized(false);
         if !glob.has_wildcards() {
-            return self.word(fields, glob.prefix(), false);
+            return self.word(fields, glob.prefix(), forms);
         }
-        self.expanding_word(fields, glob.len(), glob.prefix(), &Test::Glob(glob.clone())).map(Some)
+        self.expanding_word(fields, glob.len(), glob.prefix(), &Test::Glob(glob.clone()))
     }
 
     pub fn fuzzy(&mut self, fields: &[usize], word: &[u8], edits: usize) -> Result<Node> {
@@ -136,6 +167,15 @@ impl<'a> Builder<'a> {
 
     pub fn word_count(&self) -> usize {
         self.words.len()
+    }
+
+    /// `$phonetic: true`, for the words from `first` on. Only a `PHONETIC` field has their sounds.
+    pub fn require_sounds(&self, first: usize) -> Result<()> {
+        let mut terms = self.words[first..].iter().flat_map(|word| &word.exact).peekable();
+        if terms.peek().is_none() || terms.any(|term| self.definition.fields[term::field(term)].is_phonetic()) {
+            return Ok(());
+        }
+        Err(Error::invalid("field does not support phonetics"))
     }
 
     /// `$phonetic: false`, for the words from `first` on.
@@ -260,7 +300,7 @@ pub(super) fn reorder(node: &mut Node) {
             Node::Terms(terms) if terms.spans.is_empty() => 0,
             Node::Word(_) | Node::Keys(_) | Node::All => 1,
             Node::Terms(_) => 2,
-            Node::Within { .. } => 3,
+            Node::Within { .. } | Node::Wording { .. } => 3,
             Node::And(children, _) | Node::Or(children) => children.iter().map(cost).max().unwrap_or(0),
             Node::Not(inner) | Node::Optional(inner) | Node::Weighted(_, inner) => cost(inner),
         }
@@ -274,6 +314,6 @@ pub(super) fn reorder(node: &mut Node) {
         }
         Node::Or(children) => children.iter_mut().for_each(reorder),
         Node::Not(inner) | Node::Optional(inner) | Node::Weighted(_, inner) => reorder(inner),
-        Node::All | Node::Terms(_) | Node::Word(_) | Node::Within { .. } | Node::Keys(_) => {}
+        Node::All | Node::Terms(_) | Node::Word(_) | Node::Within { .. } | Node::Keys(_) | Node::Wording { .. } => {}
     }
 }

@@ -4,14 +4,14 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use bytes::Bytes;
 
-use super::builder::Builder;
-use super::condition::{Nearest, Node};
+use super::builder::{Builder, Forms, intersection, union};
+use super::condition::{Nearest, Node, Proximity};
 use crate::arguments::{keyword, lookup, parse, parse_float};
 use crate::error::{Error, Result, check_limit, printable};
 use crate::geo::Circle;
 use crate::limits::{MAX_ROWS, MAX_TERM_BYTES};
 use crate::scanner::Scanner;
-use crate::text::{Glob, Piece, is_word_byte};
+use crate::text::{Glob, Piece, fold, is_word_byte, unescape};
 
 const MAX_EDITS: usize = 3;
 const BOOLEANS: &[(&str, bool)] = &[("true", true), ("1", true), ("false", false), ("0", false)];
@@ -85,26 +85,53 @@ impl<'b> Clauses<'_, '_, 'b> {
         }
     }
 
-    /// Adds the stars, parameters and words that come next, up to a byte that `accept` refuses.
+    /// The value of the parameter that comes next, as a word or a tag.
+    fn term_parameter(&mut self) -> Result<Option<Vec<u8>>> {
+        // Escapes at most double the length.
+        let cut = |value: &Bytes| unescape(&value[..value.len().min(2 * MAX_TERM_BYTES)]);
+        Ok(self.parameter()?.map(cut))
+    }
+
+    /// Adds the stars, parameters and the runs of text that `text` reads, as long as any come next.
     /// Returns whether there were any.
-    fn extend_pattern(&mut self, glob: &mut Glob, accept: impl Fn(u8) -> bool) -> Result<bool> {
+    fn extend_pattern(&mut self, glob: &mut Glob, text: fn(&mut Scanner<'_>) -> Vec<u8>) -> Result<bool> {
         let start = self.scanner.offset;
         loop {
             let before = self.scanner.offset;
             if self.scanner.eat_adjacent("*") {
                 self.builder.count(1, 0)?;
                 glob.push_wildcard(Piece::Any);
-            } else if let Some(value) = self.parameter()? {
-                let value = &value[..value.len().min(MAX_TERM_BYTES)];
+            } else if let Some(value) = self.term_parameter()? {
                 self.builder.count(1, value.len())?;
-                glob.push_bytes(value);
+                glob.push_bytes(&value);
             } else {
-                glob.push_bytes(&self.scanner.unescaped(|byte| byte != b'*' && accept(byte)));
+                glob.push_bytes(&text(self.scanner));
             }
             if self.scanner.offset == before {
                 return Ok(before > start);
             }
         }
+    }
+
+    /// `"a b"*`, `*"a b"` or `*"a b"*`, if it comes next.
+    pub fn quoted_affix(&mut self) -> Option<Glob> {
+        let mut ahead = *self.scanner;
+        let mut glob = Glob::default();
+        if ahead.eat_adjacent("*") {
+            glob.push_wildcard(Piece::Any);
+        }
+        if !matches!(ahead.rest(), [b'"' | b'\'', ..]) {
+            return None;
+        }
+        glob.push_bytes(&ahead.string().ok()?);
+        if ahead.eat_adjacent("*") {
+            glob.push_wildcard(Piece::Any);
+        }
+        if !glob.has_wildcards() {
+            return None;
+        }
+        *self.scanner = ahead;
+        Some(glob)
     }
 
     /// `w'a?b*'`, if it comes next.
@@ -130,25 +157,62 @@ impl<'b> Clauses<'_, '_, 'b> {
         Ok(Some(glob))
     }
 
-    /// A word, with or without wildcards, or a lone `*`.
+    /// A word, with or without wildcards, a number, or a lone `*`.
+    ///
+    /// A document has `covid-19` and `3.14` as two words each, so the query finds those side by
+    /// side. A number also finds the single word that a document makes of it with backslashes.
     pub fn word(&mut self, fields: &[usize]) -> Result<Option<Node>> {
         if let Some(glob) = self.wildcard()? {
-            return self.builder.pattern(fields, glob);
+            return self.builder.pattern(fields, glob, Forms::Exact).map(Some);
         }
+        let start = *self.scanner;
+        let numeral = { start }.numeral();
+        if let Some(negative @ [b'-', ..]) = numeral {
+            self.scanner.offset += negative.len();
+            return self.builder.pattern(fields, Glob::literal(negative), Forms::Exact).map(Some);
+        }
+        let mut parts = Vec::new();
+        loop {
+            let part_start = *self.scanner;
+            parts.extend(self.word_part(fields)?);
+            let is_integer = self.scanner.since(part_start).iter().all(u8::is_ascii_digit);
+            match self.scanner.rest() {
+                [b'-', b'0'..=b'9', ..] => self.scanner.offset += 1,
+                [b'.', b'0'..=b'9', ..] if is_integer => self.scanner.offset += 1,
+                _ => break,
+            }
+        }
+        let whole = numeral.filter(|numeral| parts.len() > 1 && *numeral == self.scanner.since(start));
+        let mut forms = Vec::from_iter(intersection(parts, Proximity::PHRASE));
+        if let Some(whole) = whole {
+            forms.push(self.builder.pattern(fields, Glob::literal(whole), Forms::Exact)?);
+        }
+        Ok(union(forms))
+    }
+
+    /// `None` for a stop word. The value of a parameter is never taken for one.
+    fn word_part(&mut self, fields: &[usize]) -> Result<Option<Node>> {
+        let is_parameter = self.scanner.rest().starts_with(b"$");
         let mut glob = Glob::default();
-        if !self.extend_pattern(&mut glob, is_word_byte)? {
+        if !self.extend_pattern(&mut glob, |scanner| scanner.unescaped(is_word_byte))? {
             return Err(self.scanner.error());
         }
-        if glob.matches_everything() { Ok(Some(Node::All)) } else { self.builder.pattern(fields, glob) }
+        if glob.matches_everything() {
+            return Ok(Some(Node::All));
+        }
+        if !is_parameter && !glob.has_wildcards() && self.builder.skips(&fold(glob.prefix()))? {
+            return Ok(None);
+        }
+        self.builder.pattern(fields, glob, Forms::All).map(Some)
     }
 
     /// `%word%`, with one `%` on each side for each edit.
     pub fn fuzzy(&mut self, fields: &[usize]) -> Result<Node> {
         let edits = (0..MAX_EDITS).take_while(|_| self.scanner.eat("%")).count();
         self.scanner.peek();
-        let word = match self.parameter()? {
-            Some(value) => value.clone(),
-            None => self.scanner.word()?.into(),
+        let word = match self.term_parameter()? {
+            Some(value) => value,
+            None => self.scanner.word()?,
         };
         (0..edits).try_for_each(|_| self.scanner.expect("%"))?;
         self.builder.fuzzy(fields, &word, edits)
@@ -169,20 +233,23 @@ impl<'b> Clauses<'_, '_, 'b> {
     }
 
     fn tag(&mut self) -> Result<Glob> {
-        if matches!(self.scanner.peek(), Some(b'"' | b'\'')) {
+        let first = self.scanner.peek();
+        if let Some(glob) = self.quoted_affix() {
+            return Ok(glob);
+        }
+        if matches!(first, Some(b'"' | b'\'')) {
             return Ok(Glob::literal(&self.scanner.string()?));
         }
         if let Some(glob) = self.wildcard()? {
             return Ok(glob);
         }
-        let accept = |byte: u8| !byte.is_ascii_whitespace() && !b"{|}".contains(&byte);
         let mut glob = Glob::default();
-        if !self.extend_pattern(&mut glob, accept)? {
+        if !self.extend_pattern(&mut glob, tag_text)? {
             return Err(self.scanner.error());
         }
         while !matches!(self.scanner.peek(), None | Some(b'|' | b'}')) {
             glob.push_bytes(b" ");
-            if !self.extend_pattern(&mut glob, accept)? {
+            if !self.extend_pattern(&mut glob, tag_text)? {
                 return Err(self.scanner.error());
             }
         }
@@ -329,7 +396,7 @@ impl<'b> Clauses<'_, '_, 'b> {
         let attributes = self.attribute_list()?;
         let Some(mut node) = node else { return Ok(None) };
         let mut weight = None;
-        let mut is_phonetic = true;
+        let mut is_phonetic = None;
         for (name, value) in attributes {
             let invalid = || invalid_attribute(&name, &value);
             match (name.as_str(), &mut node) {
@@ -337,26 +404,38 @@ impl<'b> Clauses<'_, '_, 'b> {
                     weight =
                         Some(parse_float(&value).filter(|weight| (0.0..=1e9).contains(weight)).ok_or_else(invalid)?);
                 }
-                ("SLOP", Node::And(_, proximity)) => {
-                    proximity.slop = parse::<i64>(&value).ok_or_else(invalid)?.try_into().ok();
+                ("SLOP", node) => {
+                    let slop = parse::<i64>(&value).ok_or_else(invalid)?;
+                    if let Some(proximity) = node.adjustable_proximity() {
+                        proximity.slop = slop.try_into().ok();
+                    }
                 }
-                ("INORDER", Node::And(_, proximity)) => {
-                    proximity.in_order = lookup(BOOLEANS, &value).ok_or_else(invalid)?;
+                ("INORDER", node) => {
+                    let in_order = lookup(BOOLEANS, &value).ok_or_else(invalid)?;
+                    if let Some(proximity) = node.adjustable_proximity() {
+                        proximity.in_order = in_order;
+                    }
                 }
-                ("SLOP" | "INORDER", _) => {}
-                ("PHONETIC", _) => is_phonetic = lookup(BOOLEANS, &value).ok_or_else(invalid)?,
+                ("PHONETIC", _) => is_phonetic = Some(lookup(BOOLEANS, &value).ok_or_else(invalid)?),
                 (_, Node::Within { clause, .. }) => self.vector_attribute(*clause, &name, value)?,
                 _ => return Err(Error::invalid(format!("Invalid attribute {}", name.to_lowercase()))),
             }
         }
-        if !is_phonetic {
-            self.builder.forget_sounds(first_word);
+        match is_phonetic {
+            Some(true) => self.builder.require_sounds(first_word)?,
+            Some(false) => self.builder.forget_sounds(first_word),
+            None => {}
         }
         Ok(Some(match weight {
             Some(weight) => Node::Weighted(weight, Box::new(node)),
             None => node,
         }))
     }
+}
+
+/// A run of an unquoted tag, up to a space, a star or a delimiter.
+fn tag_text(scanner: &mut Scanner<'_>) -> Vec<u8> {
+    unescape(scanner.escaped(|byte| !byte.is_ascii_whitespace() && !b"{|}*".contains(&byte)))
 }
 
 fn invalid_attribute(name: &str, value: &[u8]) -> Error {

@@ -34,6 +34,12 @@ pub(crate) enum Node {
         radius: f64,
     },
     Keys(BTreeSet<Bytes>),
+    /// A text of one of the fields has these words in a row. Records have no stop words, so this
+    /// reads the document.
+    Wording {
+        fields: Vec<usize>,
+        words: Vec<Vec<u8>>,
+    },
     And(Vec<Node>, Proximity),
     Or(Vec<Node>),
     Not(Box<Node>),
@@ -44,6 +50,15 @@ pub(crate) enum Node {
 
 impl Node {
     pub const NOTHING: Self = Self::Or(Vec::new());
+
+    /// What `$slop` and `$inorder` change: the proximity of an intersection that is no phrase.
+    pub fn adjustable_proximity(&mut self) -> Option<&mut Proximity> {
+        match self {
+            Self::And(_, proximity) if !proximity.is_phrase => Some(proximity),
+            Self::Weighted(_, inner) => inner.adjustable_proximity(),
+            _ => None,
+        }
+    }
 }
 
 /// How the words of an intersection must be placed. The default allows anything.
@@ -52,10 +67,11 @@ pub(crate) struct Proximity {
     /// The most other words between them, in total.
     pub slop: Option<u32>,
     pub in_order: bool,
+    is_phrase: bool,
 }
 
 impl Proximity {
-    pub const PHRASE: Self = Self { slop: Some(0), in_order: true };
+    pub const PHRASE: Self = Self { slop: Some(0), in_order: true, is_phrase: true };
 }
 
 #[derive(Debug)]

@@ -5,8 +5,9 @@ use smallvec::SmallVec;
 use super::condition::{Condition, Node, Proximity};
 use super::score::Scoring;
 use crate::definition::Definition;
-use crate::document::LazyDocument;
+use crate::document::{FieldValue, LazyDocument};
 use crate::record::{self, Record, term};
+use crate::text;
 
 pub(crate) struct Evaluation<'a> {
     pub definition: &'a Definition,
@@ -70,6 +71,7 @@ impl Evaluation<'_> {
                 (distance <= *radius).then(|| self.distances.push((*clause, distance))).map(|()| 0.0)
             }
             Node::Keys(keys) => keys.contains(self.key).then_some(0.0),
+            Node::Wording { fields, words } => self.has_wording(fields, words).then_some(0.0),
             Node::And(children, proximity) => {
                 let sum = children.iter().map(|child| self.node(child)).sum::<Option<f64>>()?;
                 (*proximity == Proximity::default() || self.are_near(children, *proximity)).then_some(sum)
@@ -96,12 +98,28 @@ impl Evaluation<'_> {
         let mut bytes = 0;
         terms.find(self.record, &mut self.work, |term, payload| {
             let weight = self.definition.fields[term::field(term)].weight();
-            *frequency.get_or_insert(0.0) += weight * record::frequency(payload) as f64;
+            *frequency.get_or_insert(0.0) += f64::from(weight) * record::frequency(payload) as f64;
             bytes += payload.len();
             false
         });
         self.work += bytes;
-        Some(scoring.word(word, frequency?, self.record))
+        let frequency = frequency?;
+        Some(scoring.word(word, if self.definition.counts_words() { frequency } else { 1.0 }, self.record))
+    }
+
+    fn has_wording(&mut self, fields: &[usize], words: &[Vec<u8>]) -> bool {
+        let Some(document) = (self.document)() else { return false };
+        for field in fields.iter().map(|field| &self.definition.fields[*field]).filter(|field| field.is_indexed()) {
+            self.work += 500;
+            for value in record::scalars(&document.values(&field.identifier)) {
+                let FieldValue::Text(text) = value else { continue };
+                self.work += 30 * text.len();
+                if text::occurrences(text::words(text), words) > 0 {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     fn are_near(&mut self, children: &[Node], proximity: Proximity) -> bool {

@@ -52,7 +52,8 @@ pub(crate) enum Layout {
     Search {
         has_content: bool,
         score: Option<usize>,
-        sort_key: Option<usize>,
+        /// With `WITHSORTKEYS`, the column of `SORTBY`, if there is one.
+        sort_key: Option<Option<usize>>,
     },
     Aggregate {
         cursor: Option<CursorOptions>,

@@ -3,11 +3,14 @@
 //! The dialects differ in what binds more tightly. In dialect 2, `-`, `~` and `@field:` take one
 //! operand, and an intersection binds more tightly than `|`. In dialect 1, a run of plain words is
 //! one operand, `|` binds more tightly than an intersection, `@field:` takes a whole union, and `-`
-//! and `~` take all operands up to the next `-`, `~` or phrase.
+//! and `~` take all operands up to the next `~` or phrase, or `-` up to the next `-`.
 //!
-//! A part of the query that has only stop words is `None`, and is left out.
+//! In dialect 2, `@field:` also takes the numbers, patterns and parameters that follow its operand.
+//! In both, a `-` that begins a number is its sign.
+//!
+//! A part of the query that has only unquoted stop words is `None`, and is left out.
 
-use super::builder::{Builder, intersection, union};
+use super::builder::{Builder, Forms, intersection, union};
 use super::clauses::Clauses;
 use super::condition::{Nearest, Node};
 use crate::error::Result;
@@ -109,19 +112,25 @@ impl<'a, 'b> Parser<'a, 'b> {
     }
 
     fn bare_operand(&mut self, fields: Fields<'_>) -> Result<Option<Node>> {
-        match self.peek() {
+        let first = self.peek();
+        if !self.is_dialect_1
+            && let Some(glob) = self.clauses().quoted_affix()
+        {
+            return self.builder.pattern(fields, glob, Forms::Exact).map(Some);
+        }
+        match first {
             Some(b'(') => {
                 self.scanner.offset += 1;
                 let node = self.expression(fields)?;
                 self.scanner.expect(")")?;
                 Ok(node)
             }
-            Some(b'-') => Ok(self.prefixed(fields)?.map(Node::Not)),
+            Some(b'-') if !self.has_numeral() => Ok(self.prefixed(fields)?.map(Node::Not)),
             Some(b'~') => Ok(self.prefixed(fields)?.map(Node::Optional)),
             Some(b'@') => self.field_operand(),
             Some(b'"' | b'\'') => {
                 let text = self.scanner.quoted()?;
-                self.builder.phrase(fields, text)
+                self.builder.phrase(fields, text).map(Some)
             }
             Some(b'%') => self.clauses().fuzzy(fields).map(Some),
             _ if !self.is_dialect_1 && self.scanner.eat_adjacent("ismissing(") => self.clauses().missing().map(Some),
@@ -136,16 +145,37 @@ impl<'a, 'b> Parser<'a, 'b> {
     fn has_plain_word(&mut self) -> bool {
         self.peek();
         let mut ahead = self.scanner;
-        !ahead.unescaped(is_word_byte).is_empty() && !ahead.eat_adjacent("*")
+        self.has_numeral() || !ahead.unescaped(is_word_byte).is_empty() && !ahead.eat_adjacent("*")
+    }
+
+    fn has_numeral(&mut self) -> bool {
+        self.peek();
+        let mut ahead = self.scanner;
+        ahead.numeral().is_some()
+    }
+
+    /// Whether a number, a pattern, a fuzzy word or a parameter comes next.
+    fn has_tight_operand(&mut self) -> bool {
+        if self.has_numeral() {
+            return true;
+        }
+        let mut ahead = self.scanner;
+        match ahead.rest() {
+            [b'*' | b'%' | b'$', ..] | [b'w', b'\'' | b'"', ..] => true,
+            [b'"' | b'\'', ..] => ahead.quoted().is_ok() && ahead.eat_adjacent("*"),
+            _ => !ahead.unescaped(is_word_byte).is_empty() && ahead.eat_adjacent("*"),
+        }
     }
 
     /// What follows a `-` or a `~`.
     fn prefixed(&mut self, fields: Fields<'_>) -> Result<Option<Box<Node>>> {
+        let ends: &[u8] = if self.scanner.rest().starts_with(b"-") { b"-~\"" } else { b"~\"" };
         self.scanner.offset += 1;
         self.builder.count(1, 0)?;
         let node = if self.is_dialect_1 {
-            let continues =
-                |parser: &mut Self| parser.has_operand() && !matches!(parser.peek(), Some(b'-' | b'~' | b'"'));
+            let continues = |parser: &mut Self| {
+                parser.has_numeral() || parser.has_operand() && parser.peek().is_some_and(|next| !ends.contains(&next))
+            };
             self.sequence(|parser| parser.alternatives(|parser| parser.operand(fields)), continues)?
         } else {
             self.operand(fields)?
@@ -172,6 +202,11 @@ impl<'a, 'b> Parser<'a, 'b> {
         for name in &names {
             fields.extend(self.clauses().field(name, "TEXT")?);
         }
-        if self.is_dialect_1 { self.alternatives(|parser| parser.operand(&fields)) } else { self.operand(&fields) }
+        fields.retain(|field| self.builder.searches(*field));
+        if self.is_dialect_1 {
+            self.alternatives(|parser| parser.operand(&fields))
+        } else {
+            self.sequence(|parser| parser.operand(&fields), Self::has_tight_operand)
+        }
     }
 }

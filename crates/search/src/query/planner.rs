@@ -8,7 +8,7 @@ use super::Condition;
 use crate::definition::{Definition, FieldType, KeyType};
 use crate::error::{Error, Result, check_limit, printable};
 use crate::limits::MAX_PROPERTIES;
-use crate::pipeline::{End, Expression, Input, Origin, Plan, Reducer, SortKey, Stage, Step};
+use crate::pipeline::{End, Expression, Input, Missing, Origin, Plan, Property, Reducer, SortKey, Stage, Step};
 
 const KEY_PROPERTY: &[u8] = b"__key";
 const SCORE_PROPERTY: &[u8] = b"__score";
@@ -23,6 +23,8 @@ pub(super) struct Planner<'a> {
     width: usize,
     /// The columns of a document that something reads. The other inputs are never loaded.
     used: BTreeSet<usize>,
+    /// The columns of the current rows that are [wrapped](Property::is_wrapped).
+    wrapped: BTreeSet<usize>,
     /// Whether a row still stands for a document, not for a group.
     has_documents: bool,
     operands: usize,
@@ -34,7 +36,7 @@ impl<'a> Planner<'a> {
         let plan = Plan {
             inputs: Vec::new(),
             loads_all: false,
-            wraps_json: dialect >= 3,
+            wraps_json: dialect >= 3 && definition.key_type == KeyType::Json,
             stages: Vec::new(),
             outputs: Vec::new(),
         };
@@ -45,6 +47,7 @@ impl<'a> Planner<'a> {
             properties: BTreeMap::new(),
             width: 0,
             used: BTreeSet::new(),
+            wrapped: BTreeSet::new(),
             has_documents: true,
             operands: 0,
         };
@@ -60,7 +63,7 @@ impl<'a> Planner<'a> {
         }
         if let Some(nearest) = condition.nearest {
             let column = planner.input(Origin::Rank)?;
-            planner.arrange(vec![SortKey { column, descending: false }], 0, Some(nearest.count));
+            planner.arrange(vec![SortKey::new(column, false)], 0, Some(nearest.count));
         }
         Ok(planner)
     }
@@ -75,6 +78,9 @@ impl<'a> Planner<'a> {
     pub fn input(&mut self, origin: Origin) -> Result<usize> {
         let column = self.new_column()?;
         let is_deferred = matches!(origin, Origin::Stored { .. } | Origin::SortValue(_));
+        if self.plan.wraps_json && matches!(origin, Origin::Stored { .. }) {
+            self.wrapped.insert(column);
+        }
         self.plan.inputs.push(Input { column, origin, is_deferred });
         Ok(column)
     }
@@ -111,13 +117,17 @@ impl<'a> Planner<'a> {
         column
     }
 
-    /// The column of a property. A field of the schema is loaded when it is first named.
-    pub fn property(&mut self, name: &[u8]) -> Result<usize> {
+    fn missing(&self) -> Missing {
+        if self.has_documents { Missing::Unknown } else { Missing::Least }
+    }
+
+    /// A field of the schema is loaded when it is first named.
+    pub fn property(&mut self, name: &[u8]) -> Result<Property> {
         let column = match self.properties.get(name) {
             Some(column) => *column,
             None => self.named_input(name, self.implicit_origin(name)?)?,
         };
-        Ok(self.read(column))
+        Ok(Property { column: self.read(column), is_wrapped: self.wrapped.contains(&column), missing: self.missing() })
     }
 
     /// Like [`Planner::property`], but a field does not become part of the reply.
@@ -126,12 +136,18 @@ impl<'a> Planner<'a> {
     }
 
     fn implicit_origin(&self, name: &[u8]) -> Result<Origin> {
+        let is_json = self.definition.key_type == KeyType::Json;
         let origin = match self.definition.field(name) {
             _ if !self.has_documents => None,
+            // `LOAD *` has loaded the field as it is stored, not as it sorts.
+            Some((_, field)) if self.plan.loads_all && !is_json => Some(Origin::Stored {
+                identifier: field.identifier.clone(),
+                is_number: field.kind == FieldType::Numeric,
+            }),
             Some((position, _)) => Some(Origin::SortValue(position)),
             None if name == KEY_PROPERTY => Some(Origin::Key),
             None if self.plan.loads_all => {
-                Some(Origin::Stored { identifier: Bytes::copy_from_slice(name), is_number: false })
+                Some(Origin::Stored { identifier: Bytes::copy_from_slice(name), is_number: is_json })
             }
             None => None,
         };
@@ -139,7 +155,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Adds a distance, a field or a path to the reply, and returns its column. With
-    /// `parses_numbers`, the value of a numeric field is a number instead of the stored text.
+    /// `parses_numbers`, a numeric field or a JSON number is a number instead of the stored text.
     pub fn load(&mut self, source: &[u8], name: &[u8], parses_numbers: bool) -> Result<usize> {
         let is_json = self.definition.key_type == KeyType::Json;
         let named = self
@@ -149,7 +165,7 @@ impl<'a> Planner<'a> {
         let origin = match (named.map(|input| &input.origin), self.definition.field(source)) {
             (Some(origin @ (Origin::Distance(_) | Origin::Score)), _) => origin.clone(),
             (_, Some((_, field))) => {
-                let is_number = parses_numbers && field.kind == FieldType::Numeric;
+                let is_number = parses_numbers && (is_json || field.kind == FieldType::Numeric);
                 Origin::Stored { identifier: field.identifier.clone(), is_number }
             }
             _ if source == KEY_PROPERTY => Origin::Key,
@@ -158,7 +174,7 @@ impl<'a> Planner<'a> {
                 self.show(name, column);
                 return Ok(column);
             }
-            _ => Origin::Stored { identifier: Bytes::copy_from_slice(source), is_number: false },
+            _ => Origin::Stored { identifier: Bytes::copy_from_slice(source), is_number: parses_numbers && is_json },
         };
         self.named_input(name, origin)
     }
@@ -190,8 +206,14 @@ impl<'a> Planner<'a> {
     }
 
     pub fn apply(&mut self, text: &[u8], name: &[u8]) -> Result<()> {
-        let expression = self.expression(text)?;
+        let mut expression = self.expression(text)?;
         let column = self.new_column()?;
+        if let Expression::Property(copied) = &mut expression
+            && std::mem::take(&mut copied.is_wrapped)
+        {
+            // A copy keeps all the matches.
+            self.wrapped.insert(column);
+        }
         self.show(name, column);
         self.steps.push(Step::Apply { expression, column });
         Ok(())
@@ -205,29 +227,33 @@ impl<'a> Planner<'a> {
 
     pub fn arrange(&mut self, keys: Vec<SortKey>, offset: usize, count: Option<usize>) {
         for key in &keys {
-            self.read(key.column);
+            self.read(key.property.column);
         }
         self.end_stage(End::Arrange { keys, offset, count });
     }
 
-    pub fn group(&mut self, keys: Vec<(Bytes, usize)>, reducers: Vec<(Bytes, Reducer)>) -> Result<()> {
-        self.has_documents = false;
+    pub fn group(&mut self, keys: Vec<(Bytes, Property)>, reducers: Vec<(Bytes, Reducer)>) -> Result<()> {
         self.plan.loads_all = false;
         self.plan.outputs.clear();
         self.properties.clear();
+        self.wrapped.clear();
         self.width = 0;
-        for name in keys.iter().map(|key| &key.0).chain(reducers.iter().map(|reducer| &reducer.0)) {
+        let results = reducers.iter().map(|(name, reducer)| (name, reducer.is_wrapped()));
+        for (name, is_wrapped) in keys.iter().map(|(name, key)| (name, key.is_wrapped)).chain(results) {
             let column = self.new_column()?;
             self.show(name, column);
+            self.wrapped.extend(is_wrapped.then_some(column));
         }
-        let keys = keys.into_iter().map(|(_, column)| column).collect();
+        let keys = keys.into_iter().map(|(_, key)| key.column).collect();
         let reducers = reducers.into_iter().map(|(_, reducer)| reducer).collect();
         self.end_stage(End::Group { keys, reducers });
+        self.has_documents = false;
         Ok(())
     }
 
     fn end_stage(&mut self, end: End) {
-        self.plan.stages.push(Stage { steps: std::mem::take(&mut self.steps), end });
+        let missing = self.missing();
+        self.plan.stages.push(Stage { missing, steps: std::mem::take(&mut self.steps), end });
     }
 
     pub fn finish(mut self) -> Plan {

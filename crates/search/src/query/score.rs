@@ -95,7 +95,6 @@ impl Scoring {
         let rarity = self.rarities[word];
         let length = f64::from(record.words);
         match self.scorer {
-            _ if frequency == 0.0 => 0.0,
             Scorer::Bm25 | Scorer::Bm25Tanh => {
                 rarity * frequency * (K1 + 1.0) / (frequency + K1 * (1.0 - B + B * length / self.average_length))
             }

@@ -41,6 +41,7 @@ pub(super) fn parse(
 ) -> Result<Query> {
     let mut options = Options::default();
     let mut filters = Vec::new();
+    let mut keys = None;
     while let Some(argument) = arguments.next() {
         match keyword(argument).as_str() {
             "NOCONTENT" => options.no_content = true,
@@ -48,6 +49,9 @@ pub(super) fn parse(
             "WITHSORTKEYS" => options.with_sort_keys = true,
             "RETURN" => options.returned = Some(parse_projection("RETURN", arguments.list("RETURN")?)?),
             "LIMIT" => options.limit = Some(parse_limit(&mut arguments)?),
+            "SORTBY" if options.sort_by.is_some() => {
+                return Err(Error::invalid("Multiple SORTBY steps are not allowed"));
+            }
             "SORTBY" => {
                 let property = property_name(arguments.value("SORTBY")?);
                 options.sort_by = Some((property, !arguments.eat("ASC") && arguments.eat("DESC")));
@@ -55,15 +59,16 @@ pub(super) fn parse(
             "INFIELDS" => {
                 let fields = arguments.list("INFIELDS")?;
                 check_limit("INFIELDS", fields.len(), MAX_FIELDS)?;
-                common.options.fields = Some(fields.to_vec());
+                common.options.fields = fields.iter().cloned().collect();
             }
-            "INKEYS" => filters.push(Filter::Keys(arguments.list("INKEYS")?)),
+            "INKEYS" => keys = Some(Filter::Keys(arguments.list("INKEYS")?)),
             "FILTER" => filters.push(Filter::Range(take(&mut arguments, "FILTER")?)),
             "GEOFILTER" => filters.push(Filter::Circle(take(&mut arguments, "GEOFILTER")?)),
             _ => common.parse_option(argument, &mut arguments)?,
         }
         check_limit("The number of filters", filters.len(), MAX_TERMS)?;
     }
+    filters.extend(keys);
     let condition =
         common.condition(definition, |builder| filters.iter().map(|filter| filter.node(builder)).collect())?;
     let (plan, layout) = options.plan(definition, &condition, common.options.dialect)?;
@@ -104,11 +109,9 @@ impl Options<'_> {
     fn plan(&self, definition: &Definition, condition: &Condition, dialect: u8) -> Result<(Plan, Layout)> {
         let mut planner = Planner::new(definition, condition, dialect)?;
         let sort_key = match (self.sort_by, condition.nearest) {
-            (Some((name, descending)), _) => SortKey { column: planner.hidden_property(name)?, descending },
-            (None, Some(nearest)) => {
-                SortKey { column: planner.input(Origin::Distance(nearest.clause))?, descending: false }
-            }
-            (None, None) => SortKey { column: planner.input(Origin::Score)?, descending: true },
+            (Some((name, descending)), _) => SortKey::new(planner.hidden_property(name)?, descending),
+            (None, Some(nearest)) => SortKey::new(planner.input(Origin::Distance(nearest.clause))?, false),
+            (None, None) => SortKey::new(planner.input(Origin::Score)?, true),
         };
         let score = self.with_scores.then(|| planner.input(Origin::Score)).transpose()?;
         let score = score.map(|column| planner.keep(column));
@@ -131,7 +134,7 @@ impl Options<'_> {
         let (offset, count) = self.limit.unwrap_or(DEFAULT_LIMIT);
         // A count alone needs no order, and so no scores.
         planner.arrange(if count == 0 { Vec::new() } else { vec![sort_key] }, offset, Some(count));
-        let sort_key = self.with_sort_keys.then_some(sort_key.column);
+        let sort_key = self.with_sort_keys.then_some(self.sort_by.map(|_| sort_key.property.column));
         Ok((planner.finish(), Layout::Search { has_content, score, sort_key }))
     }
 }

@@ -10,6 +10,7 @@ use crate::document::{Document, FieldValue};
 use crate::error::{Error, Result, check_limit, printable};
 use crate::geo::Point;
 use crate::limits::MAX_DOCUMENT_BYTES;
+use crate::pipeline::Missing;
 use crate::text::{self, Language};
 use crate::value::Value;
 use crate::vector::VectorType;
@@ -23,13 +24,15 @@ pub(crate) struct Analysis {
     pub record: Record,
     /// Each vector with the position of its field.
     pub vectors: Vec<(usize, Vec<f64>)>,
+    /// The number of words, whatever their weights.
+    words: usize,
 }
 
 impl Analysis {
     /// The units of a [`Budget`](crate::Budget) that the analysis took.
     pub fn work(&self) -> usize {
         let elements: usize = self.vectors.iter().map(|(_, vector)| vector.len()).sum();
-        500 + 500 * self.record.len() + 200 * self.record.words as usize + 4 * self.record.size() + 20 * elements
+        500 + 500 * self.record.len() + 200 * self.words + 4 * self.record.size() + 20 * elements
     }
 }
 
@@ -63,12 +66,12 @@ pub(crate) fn analyze(definition: &Definition, key: &[u8], document: &dyn Docume
     analyzer.entries.extend(instants.into_iter().filter_map(|(kind, at)| Some((kind.instant(at?), Vec::new()))));
     let record = Record {
         table: Record::table(&analyzer.entries),
-        words: analyzer.words,
-        top_frequency: analyzer.top_frequency as f32,
+        words: analyzer.length,
+        top_frequency: analyzer.frequencies.into_values().max().unwrap_or(0) as f32,
         score: score.unwrap_or(definition.score),
         expires_at: document.expires_at().unwrap_or(u64::MAX),
     };
-    Ok(Some(Analysis { record, vectors: analyzer.vectors }))
+    Ok(Some(Analysis { record, vectors: analyzer.vectors, words: analyzer.words }))
 }
 
 fn passes(definition: &Definition, filter: &Filter, key: &[u8], document: &dyn Document) -> Result<bool> {
@@ -77,7 +80,7 @@ fn passes(definition: &Definition, filter: &Filter, key: &[u8], document: &dyn D
         Some((_, field)) => first_value(document, &field.identifier),
         None => first_value(document, name),
     });
-    Ok(filter.expression.evaluate(&values.collect::<Vec<_>>(), &mut 0)?.is_true())
+    Ok(filter.expression.evaluate(&values.collect::<Vec<_>>(), Missing::Unknown, &mut 0)?.is_true())
 }
 
 #[derive(Default)]
@@ -87,8 +90,11 @@ struct Analyzer {
     vectors: Vec<(usize, Vec<f64>)>,
     /// Positions run through all text fields.
     next_position: u32,
-    words: u32,
-    top_frequency: f64,
+    words: usize,
+    /// The sum of the weights of the words.
+    length: u32,
+    /// That sum for each word.
+    frequencies: BTreeMap<Vec<u8>, u64>,
     bytes: usize,
 }
 
@@ -130,7 +136,9 @@ impl Analyzer {
         let tag_term = |tag: &[u8]| Kind::Tag.term(position, &text::normalize(tag, field.is_case_sensitive()));
         let terms = match (&field.kind, value) {
             (FieldType::Tag { separator }, FieldValue::Text(text)) => {
-                let tags = text.split(|byte| Some(*byte) == *separator).map(<[u8]>::trim_ascii);
+                // Without a separator, a JSON string is one tag, with all its spaces.
+                let tags = text.split(|byte| Some(*byte) == *separator);
+                let tags = tags.map(|tag| if separator.is_some() { tag.trim_ascii() } else { tag });
                 tags.filter(|tag| !tag.is_empty() || field.indexes_empty()).map(tag_term).collect()
             }
             (FieldType::Tag { .. }, FieldValue::Boolean(truth)) => vec![tag_term(truth.to_string().as_bytes())],
@@ -170,6 +178,7 @@ impl Analyzer {
             words.entry(word).or_default().push(self.next_position);
             self.next_position += 1;
             self.words += 1;
+            self.length = self.length.saturating_add(field.weight());
         }
     }
 
@@ -184,8 +193,8 @@ impl Analyzer {
                     derived.entry(kind.term(position, &form)).or_default().extend(&positions);
                 }
             }
-            self.top_frequency = self.top_frequency.max(positions.len() as f64 * field.weight());
             self.entries.insert(Kind::Word.term(position, &word), encode_positions(&positions));
+            *self.frequencies.entry(word).or_default() += positions.len() as u64 * u64::from(field.weight());
         }
         for (term, mut positions) in derived {
             positions.sort_unstable();
@@ -204,7 +213,7 @@ impl Analyzer {
 }
 
 /// The values of a field, with arrays replaced by their items, and without nulls.
-fn scalars<'a, 'b>(values: &'a [FieldValue<'b>]) -> impl Iterator<Item = &'a FieldValue<'b>> {
+pub(crate) fn scalars<'a, 'b>(values: &'a [FieldValue<'b>]) -> impl Iterator<Item = &'a FieldValue<'b>> {
     let items = values.iter().flat_map(|value| match value {
         FieldValue::Array(items) => &items[..],
         other => std::slice::from_ref(other),

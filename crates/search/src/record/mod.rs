@@ -7,7 +7,7 @@ pub(crate) mod term;
 
 use std::collections::BTreeMap;
 
-pub(crate) use analysis::{Analysis, analyze, sort_value, vectors};
+pub(crate) use analysis::{Analysis, analyze, scalars, sort_value, vectors};
 use term::{Kind, Term};
 
 use crate::value::Value;
@@ -18,9 +18,9 @@ pub(crate) struct Record {
     /// One allocation: the offset of each entry and of the end, as `u32`, then the entries. An
     /// entry is the length of its term as `u16`, the term, and the payload.
     table: Box<[u8]>,
-    /// The length of the document, without stop words.
+    /// The length of the document: the sum of the weights of its words, without stop words.
     pub words: u32,
-    /// The greatest weighted frequency of a word in one field.
+    /// The greatest weighted frequency of a word.
     pub top_frequency: f32,
     pub score: f64,
     /// `u64::MAX` if the key does not expire.

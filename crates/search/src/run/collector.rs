@@ -181,7 +181,9 @@ fn load_row(query: &Query, document: &dyn Document, row: &mut Row) {
     if query.plan.loads_all {
         row.fields = match query.definition.key_type {
             KeyType::Hash => document.fields(),
-            KeyType::Json => Vec::from_iter(read_json(query, b"$", document).to_text().map(|json| ("$".into(), json))),
+            KeyType::Json => {
+                Vec::from_iter(read_json(query, b"$", false, document).to_text().map(|json| ("$".into(), json)))
+            }
         };
     }
 }
@@ -189,17 +191,18 @@ fn load_row(query: &Query, document: &dyn Document, row: &mut Row) {
 fn read_value(query: &Query, origin: &Origin, document: &dyn Document) -> Value {
     match origin {
         Origin::SortValue(field) => record::sort_value(&query.definition.fields[*field], document),
-        Origin::Stored { identifier, is_number } => {
-            let value = match query.definition.key_type {
-                KeyType::Hash => first_text(identifier, document),
-                KeyType::Json => read_json(query, identifier, document),
-            };
-            match value {
-                Value::Text(text) if *is_number => parse_float(&text).map_or(Value::Text(text), Value::number),
-                value => value,
-            }
-        }
+        Origin::Stored { identifier, is_number } => match query.definition.key_type {
+            KeyType::Hash => parsed(first_text(identifier, document), *is_number),
+            KeyType::Json => read_json(query, identifier, *is_number, document),
+        },
         Origin::Key | Origin::Score | Origin::Distance(_) | Origin::Rank => Value::Null,
+    }
+}
+
+fn parsed(value: Value, is_number: bool) -> Value {
+    match value {
+        Value::Text(text) if is_number => parse_float(&text).map_or(Value::Text(text), Value::number),
+        value => value,
     }
 }
 
@@ -213,7 +216,7 @@ fn first_text(identifier: &[u8], document: &dyn Document) -> Value {
 
 /// The first match of a path: a string without its quotes, a boolean as a digit, and any other
 /// value as JSON.
-fn read_json(query: &Query, path: &[u8], document: &dyn Document) -> Value {
+fn read_json(query: &Query, path: &[u8], is_number: bool, document: &dyn Document) -> Value {
     let matches = document.json(path);
     let Some(first) = matches.first() else { return Value::Null };
     match &first[..] {
@@ -221,6 +224,6 @@ fn read_json(query: &Query, path: &[u8], document: &dyn Document) -> Value {
         [b'"', ..] => first_text(path, document),
         b"true" | b"false" => Value::boolean(first == "true"),
         b"null" => Value::Null,
-        _ => Value::Text(first.clone()),
+        _ => parsed(Value::Text(first.clone()), is_number),
     }
 }

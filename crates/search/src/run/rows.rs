@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::budget::Budget;
+use crate::definition::Definition;
 use crate::limits::MAX_PAGE_ROWS;
 use crate::pipeline::{End, Item, Row, Sink};
 use crate::query::{Layout, Query};
@@ -49,6 +50,11 @@ impl Rows {
         let count = count.filter(|count| *count > 0).or(self.query.cursor().map(|options| options.count));
         let page = self.take(count.unwrap_or(MAX_PAGE_ROWS).min(MAX_PAGE_ROWS), protocol);
         Reply::Array(vec![page, Reply::count(if self.is_empty() { 0 } else { cursor })])
+    }
+
+    /// The definition of the index that the rows come from.
+    pub fn definition(&self) -> &Arc<Definition> {
+        &self.query.definition
     }
 
     /// Whether all rows have been taken.
@@ -103,7 +109,9 @@ fn describe(query: &Query, row: Row, protocol: Protocol) -> Vec<(&'static str, R
     if let Layout::Search { has_content, score, sort_key } = query.layout {
         parts.push(("id", Reply::Bulk(row.key.clone())));
         parts.extend(score.map(|column| ("score", protocol.double(row.get(column).to_number().unwrap_or(0.0)))));
-        parts.extend(sort_key.map(|column| ("sortkey", describe_sort_key(row.get(column)))));
+        parts.extend(
+            sort_key.map(|column| ("sortkey", column.map_or(Reply::Null, |it| describe_sort_key(row.get(it))))),
+        );
         if !has_content {
             return parts;
         }

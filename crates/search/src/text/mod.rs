@@ -5,7 +5,7 @@ mod phonetic;
 
 use frostem::{Algorithm, Stemmer};
 
-pub(crate) use pattern::{Glob, Piece, is_within_edits};
+pub(crate) use pattern::{Glob, Piece, is_within_edits, occurrences};
 pub(crate) use phonetic::sound;
 
 use crate::error::{Error, Result};
@@ -57,6 +57,30 @@ pub(crate) fn is_default_stop_word(word: &[u8]) -> bool {
 /// Whether a byte belongs to a word without being escaped.
 pub(crate) fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+}
+
+/// Whether a backslash before this byte is an escape in a tag, a string or a parameter. Any other
+/// backslash stands for itself, as in `C:\dir`.
+fn is_escapable(byte: u8) -> bool {
+    byte.is_ascii_punctuation() || byte.is_ascii_whitespace()
+}
+
+/// A tag, a string or a parameter without the backslashes of its escapes.
+pub(crate) fn unescape(mut text: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(text.len());
+    loop {
+        text = match text {
+            [b'\\', escaped, rest @ ..] if is_escapable(*escaped) => {
+                bytes.push(*escaped);
+                rest
+            }
+            [byte, rest @ ..] => {
+                bytes.push(*byte);
+                rest
+            }
+            [] => return bytes,
+        };
+    }
 }
 
 /// Lower case, one character at a time, so that a prefix folds like the words that begin with it.

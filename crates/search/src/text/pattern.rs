@@ -1,4 +1,4 @@
-//! Inexact terms: wildcards and edit distances.
+//! Matching: wildcards, edit distances and runs within a text.
 
 use smallvec::SmallVec;
 
@@ -124,6 +124,31 @@ pub(crate) fn is_within_edits(word: &[char], term: &[u8], edits: usize) -> bool 
     row[word.len()] <= edits
 }
 
+/// How often a run occurs in a text, overlapping or not, in linear time (Knuth, Morris and Pratt).
+pub(crate) fn occurrences<T: PartialEq>(text: impl Iterator<Item = T>, run: &[T]) -> usize {
+    if run.is_empty() {
+        return text.count() + 1;
+    }
+    // For each length of a start of the run, the longest shorter start that is also its end.
+    let mut borders = vec![0; run.len() + 1];
+    let extend = |borders: &[usize], mut matched: usize, item: &T| {
+        while matched > 0 && run.get(matched) != Some(item) {
+            matched = borders[matched];
+        }
+        matched + usize::from(run[matched] == *item)
+    };
+    for (position, item) in run.iter().enumerate().skip(1) {
+        borders[position + 1] = extend(&borders, borders[position], item);
+    }
+    let mut matched = 0;
+    let mut count = 0;
+    for item in text {
+        matched = extend(&borders, matched, &item);
+        count += usize::from(matched == run.len());
+    }
+    count
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -159,6 +184,16 @@ mod tests {
                 for edits in 1..=3 {
                     assert_eq!(is_within_edits(&word, String::from_iter(&term).as_bytes(), edits), expected <= edits);
                 }
+            }
+        }
+    }
+
+    #[test]
+    fn occurrences_agree_with_their_definition() {
+        for run in strings("ab", 4) {
+            for text in strings("ab", 7) {
+                let expected = (0..=text.len()).filter(|start| text[*start..].starts_with(&run)).count();
+                assert_eq!(occurrences(text.iter().copied(), &run), expected);
             }
         }
     }

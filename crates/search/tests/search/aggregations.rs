@@ -64,7 +64,7 @@ fn expressions_have_the_usual_precedence_and_functions() {
         ("'10' == 10 && 'a' != 'b'", "1"),
         ("'a' * 2", "nan"),
         ("format('%s%%-%s', upper('é'), floor(2.5))", "É%-2"),
-        ("substr('keyval', 3, -1)", "val"),
+        ("substr('keyval', 3, 9)", "val"),
         ("contains('banana', 'an') + strlen('ab') + startswith('ab', 'a')", "5"),
         ("case(0, 'a', 'b')", "b"),
         ("timefmt(1709210096)", "2024-02-29T12:34:56Z"),

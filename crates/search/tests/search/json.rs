@@ -63,15 +63,19 @@ fn search(text: &str) -> String {
         json!({"t": 5}),
         json!({"v": [1, 2, 3]}),
     ]);
+    let mut arguments = arguments(&format!("{text} PARAMS 2 v"));
+    arguments.push(blob(&[0.1, 1.0]));
+    answer(schema, &documents, QueryKind::Search, &arguments)
+}
+
+fn answer(schema: &str, documents: &Documents, kind: QueryKind, arguments: &[Bytes]) -> String {
     let mut index = Index::new(definition(schema).unwrap());
     for (key, document) in (b'0'..).zip(&documents.0) {
         index.upsert(0, &[key], &Json(document.clone()), &mut Budget::slice());
     }
-    let mut arguments = arguments(&format!("{text} PARAMS 2 v"));
-    arguments.push(blob(&[0.1, 1.0]));
-    let query = Query::parse(index.definition(), QueryKind::Search, &arguments).unwrap();
+    let query = Query::parse(index.definition(), kind, arguments).unwrap();
     let mut run = QueryRun::new(query.clone(), [0].into_iter().collect(), &TermStatistics::default());
-    while !run.step(&index, &documents, 0, &mut Budget::slice()).unwrap() {}
+    while !run.step(&index, documents, 0, &mut Budget::slice()).unwrap() {}
     show(&merge(&query, [run], 1000).unwrap().into_reply(Protocol::Resp2))
 }
 
@@ -96,4 +100,43 @@ fn a_path_returns_its_first_match_or_in_dialect_3_all() {
         r#"[2 0 [tags a,b new 0 t ["red fox","den"]] 1 [new 1 t fox "den" $.more {"x":null}]]"#
     );
     assert_eq!(search("@new:{false} RETURN 1 tags DIALECT 3"), r#"[1 0 [tags ["a,b","c"]]]"#);
+}
+
+fn aggregate(text: &str) -> String {
+    let documents = Documents(vec![
+        json!({"price": 2, "rank": 10, "name": "A \"b\"", "sizes": [1, 5], "new": true}),
+        json!({"price": 4, "rank": 9, "name": "c", "sizes": [3], "new": false}),
+    ]);
+    let schema = "i ON JSON SCHEMA $.price AS price NUMERIC $.name AS name TEXT $.sizes AS sizes NUMERIC";
+    answer(schema, &documents, QueryKind::Aggregate, &arguments(text))
+}
+
+#[test]
+fn dialect_3_shows_all_matches_of_a_path_and_computes_with_the_first() {
+    let cases = [
+        ("LOAD 1 @price GROUPBY 0 REDUCE SUM 1 @price AS x", "[1 [x 6]]"),
+        ("LOAD 1 @sizes GROUPBY 0 REDUCE SUM 1 @sizes AS x", "[1 [x 4]]"),
+        ("LOAD 1 @price FILTER @price>3 APPLY @price AS x APPLY @x*2 AS y", "[1 [price [4] x [4] y 8]]"),
+        ("LOAD 1 @name APPLY upper(@name) AS name", r#"[2 [name A "B"] [name C]]"#),
+        ("LOAD 3 $.new AS x FILTER @x==1", "[1 [x [true]]]"),
+        ("LOAD 3 $.rank AS x SORTBY 1 @x", "[2 [x [9]] [x [10]]]"),
+        ("LOAD 3 $.rank AS x GROUPBY 1 @x SORTBY 1 @x", "[2 [x [9]] [x [10]]]"),
+        ("LOAD 1 @price GROUPBY 0 REDUCE FIRST_VALUE 4 @price BY @price DESC AS x APPLY @x+1 AS y", "[1 [x [4] y 5]]"),
+    ];
+    for (steps, reply) in cases {
+        assert_eq!(aggregate(&format!("* {steps} DIALECT 3")), reply, "{steps}");
+    }
+}
+
+#[test]
+fn a_number_outside_the_schema_sorts_as_a_number() {
+    assert_eq!(aggregate("* LOAD 3 $.rank AS x SORTBY 1 @x"), "[2 [x 9] [x 10]]");
+}
+
+#[test]
+fn a_string_without_a_separator_is_one_tag_with_its_spaces() {
+    let documents = Documents(vec![json!({"key": " a"}), json!({"key": "a"})]);
+    let find = |query| answer("i ON JSON SCHEMA $.key AS key TAG", &documents, QueryKind::Search, &arguments(query));
+    assert_eq!(find("@key:{a} NOCONTENT"), "[1 1]");
+    assert_eq!(find(r"`@key:{\ a}` NOCONTENT"), "[1 0]");
 }

@@ -5,6 +5,7 @@ mod definitions;
 mod equivalence;
 mod hostile;
 mod json;
+mod like_redis;
 mod mesh;
 mod queries;
 mod vectors;

@@ -101,6 +101,7 @@ fn tags_numbers_and_points_match_by_value() {
 fn the_dialects_bind_operators_differently() {
     let cases = [
         ("-dog cat", "1 3 4", "4"),
+        ("~fox -dog", "1 2 3 4", "3 4"),
         ("@title:cat quick", "", "2"),
         (r#"fox | "cat" dog"#, "1 2", "1 2"),
         (r#"brown | "cat" dog"#, "1 2", "1 2 3"),
