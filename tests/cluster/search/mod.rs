@@ -2,6 +2,7 @@
 
 mod commands;
 mod faults;
+mod protection;
 mod tools;
 
 use std::time::Duration;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::sleep;
+use keyval_acl::KeyAccess;
 use keyval_machines::search::to_reply;
 use keyval_messages::client::Reply;
 use keyval_search::{Budget, CursorOptions, Error, Rows};
@@ -44,6 +45,7 @@ impl Searcher {
         let mut cursors = lock(&self.node.cursors);
         let cursor = cursors.get_mut(id).filter(|cursor| cursor.user == self.user_name);
         let cursor = cursor.ok_or_else(|| refusal(&Error::UnknownCursor(id)))?;
+        self.permissions.check(&[cursor.rows.definition()], KeyAccess::READ)?;
         cursor.read_at = self.node.now().instant;
         let page = cursor.rows.page(count, id, self.protocol);
         if cursor.rows.is_empty() {

@@ -4,14 +4,14 @@
 
 mod cursors;
 pub mod definitions;
+mod permissions;
 mod queries;
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use actix::Addr;
 use bytes::Bytes;
-use keyval_acl::{KeyAccess, User};
+use keyval_acl::KeyAccess;
 use keyval_commands::errors;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::indexes::{IndexEdit, OUTDATED, StoredIndex};
@@ -22,14 +22,13 @@ use keyval_messages::client::Reply;
 use keyval_search::{Command, Definition, Error, Protocol};
 use keyval_types::{Database, FeatureLevel};
 
+pub use self::permissions::Permissions;
 use super::router::Router;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 
 /// How often a command starts over because other clients keep altering its index.
 const MAX_TRIES: usize = 16;
-
-type DenialLogger = Rc<dyn Fn(&[u8])>;
 
 /// The client for which a command runs.
 pub struct Searcher {
@@ -39,9 +38,7 @@ pub struct Searcher {
     pub database: Database,
     pub protocol: Protocol,
     pub user_name: Bytes,
-    pub user: Arc<User>,
-    /// Records in `ACL LOG` that the user lacks access to the keys with this prefix.
-    pub log_denial: DenialLogger,
+    pub permissions: Permissions,
 }
 
 /// An index that the client may use.
@@ -87,11 +84,7 @@ impl Searcher {
             }
             Command::ReadCursor { cursor, count, .. } => return self.read_cursor(cursor, count),
             Command::DeleteCursor { cursor, .. } => return self.delete_cursor(cursor),
-            Command::Create { arguments } => {
-                let definition = parse_definition(arguments).map_err(|error| refusal(&error))?;
-                self.check_access(&definition, KeyAccess::READ)?;
-                IndexEdit::Create(definition.to_arguments())
-            }
+            Command::Create { arguments } => return self.create(arguments).await,
             Command::Alter { index, arguments } => {
                 let index = self.open(index, KeyAccess::READ, Error::UnknownIndex).await?;
                 let altered = index.definition.alter(arguments, &is_valid_path).map_err(|error| refusal(&error))?;
@@ -107,11 +100,11 @@ impl Searcher {
             }
             Command::SetAlias { alias, index, replace } => {
                 let index = self.open(index, KeyAccess::READ, Error::UnknownIndex).await?;
-                self.check_alias(alias)?;
+                self.check_alias(alias, Some(&index.definition))?;
                 IndexEdit::SetAlias { alias: Bytes::copy_from_slice(alias), index: index.stored.id, replaces: replace }
             }
             Command::DeleteAlias { alias } => {
-                self.check_alias(alias)?;
+                self.check_alias(alias, None)?;
                 IndexEdit::DeleteAlias(Bytes::copy_from_slice(alias))
             }
         };
@@ -125,7 +118,7 @@ impl Searcher {
     fn find(&self, name: &[u8], access: KeyAccess) -> Result<Option<OpenIndex>, Reply> {
         let Some(stored) = self.dictionary()?.indexes().find(self.database, name).cloned() else { return Ok(None) };
         let definition = parse_definition(&stored.arguments).map_err(|error| refusal(&error))?;
-        self.check_access(&definition, access)?;
+        self.permissions.check(&[&definition], access)?;
         Ok(Some(OpenIndex { stored, definition: Arc::new(definition) }))
     }
 
@@ -138,17 +131,35 @@ impl Searcher {
         self.find(name, access)?.ok_or_else(|| refusal(&missing))
     }
 
-    /// A user may change only the aliases of indexes that it may read.
-    fn check_alias(&self, alias: &[u8]) -> Result<(), Reply> {
-        self.find(alias, KeyAccess::READ).map(drop)
+    /// A user may change an alias only if it may read both its index and its new `target`.
+    fn check_alias(&self, alias: &[u8], target: Option<&Definition>) -> Result<(), Reply> {
+        let Some(current) = self.find(alias, KeyAccess::READ)? else { return Ok(()) };
+        let indexes: Vec<_> = target.into_iter().chain([&*current.definition]).collect();
+        self.permissions.check(&indexes, KeyAccess::READ)
     }
 
-    fn check_access(&self, definition: &Definition, access: KeyAccess) -> Result<(), Reply> {
-        let selectors = || self.user.selectors().filter(|selector| selector.allows_database(self.database));
-        let is_denied = |prefix: &&Bytes| !selectors().any(|selector| selector.allows_prefix(prefix, access));
-        let Some(prefix) = definition.prefixes().iter().find(is_denied) else { return Ok(()) };
-        (self.log_denial)(prefix);
-        Err(Reply::error("NOPERM User does not have the required permissions to query the index"))
+    async fn create(&self, arguments: &[Bytes]) -> Result<Reply, Reply> {
+        let definition = parse_definition(arguments).map_err(|error| refusal(&error))?;
+        self.permissions.check(&[&definition], KeyAccess::READ)?;
+        let canonical = definition.to_arguments();
+        definitions::commit(&self.node, self.database, IndexEdit::Create(canonical.clone())).await?;
+        // The tools send canonical arguments, to copy an index whose keys may arrive later.
+        if definition.skips_initial_scan() && arguments != canonical {
+            // The index exists whatever happens here. If it keeps the option, it only refuses `DD`.
+            let _ = self.remove_needless_skip(&definition).await;
+        }
+        Ok(Reply::ok())
+    }
+
+    /// Takes `SKIPINITIALSCAN` from a new index that has no documents to skip, so that
+    /// `FT.DROPINDEX DD` can delete the later ones.
+    async fn remove_needless_skip(&self, created: &Definition) -> Result<(), Reply> {
+        let index = self.open(created.name(), KeyAccess::READ, Error::UnknownIndex).await?;
+        if *index.definition == *created && self.first_keys(&index, 1).await?.is_empty() {
+            let edit = IndexEdit::Alter(index.stored.id, created.with_initial_scan().to_arguments());
+            definitions::commit(&self.node, self.database, edit).await?;
+        }
+        Ok(())
     }
 
     async fn list(&self) -> Result<Reply, Reply> {

@@ -109,18 +109,25 @@ impl Searcher {
         replies
     }
 
+    /// At most `count` of the keys that an index has.
+    pub(super) async fn first_keys(&self, index: &OpenIndex, count: usize) -> Result<Vec<Bytes>, Reply> {
+        let arguments = ["*", "NOCONTENT", "LIMIT", "0", &count.to_string()];
+        let arguments = arguments.map(|argument| Bytes::copy_from_slice(argument.as_bytes())).into();
+        let (_, rows) = self.find_rows(index, QueryText { kind: QueryKind::Search, arguments }).await?;
+        let Reply::Array(found) = reply_of(rows, Protocol::Resp2).await else { unreachable!("rows are an array") };
+        Ok(found.into_iter().filter_map(|item| if let Reply::Bulk(key) = item { Some(key) } else { None }).collect())
+    }
+
     /// Deletes the keys that an index has, a reply's worth at a time.
     pub(super) async fn delete_documents(&self, index: &OpenIndex) -> Result<(), Reply> {
-        let arguments = ["*", "NOCONTENT", "LIMIT", "0", &MAX_REPLY_ROWS.to_string()];
-        let arguments = arguments.map(|argument| Bytes::copy_from_slice(argument.as_bytes())).into();
-        let text = QueryText { kind: QueryKind::Search, arguments };
+        if index.definition.skips_initial_scan() && !self.first_keys(index, 1).await?.is_empty() {
+            return Err(Reply::error(
+                "ERR DD would also delete the keys that SKIPINITIALSCAN was meant to skip; \
+                drop the index without DD, and delete the keys with UNLINK",
+            ));
+        }
         loop {
-            let (_, rows) = self.find_rows(index, text.clone()).await?;
-            let Reply::Array(found) = reply_of(rows, Protocol::Resp2).await else { unreachable!("rows are an array") };
-            let keys: Vec<Bytes> = found
-                .into_iter()
-                .filter_map(|item| if let Reply::Bulk(key) = item { Some(key) } else { None })
-                .collect();
+            let keys = self.first_keys(index, MAX_REPLY_ROWS).await?;
             for batch in keys.chunks(DELETION_KEYS) {
                 let command = std::iter::once(Bytes::from_static(b"UNLINK")).chain(batch.iter().cloned()).collect();
                 let request = RangeRequest::command(self.database.spanning_range(), command, true);

@@ -74,7 +74,7 @@ impl Session {
                 self.on_data(spec, may_lack_keys || matches!(route, Route::Every(_) | Route::Scan), arguments);
             }
             Work::Walk(_) => self.on_data(spec, true, arguments),
-            Work::Connection(_) if is_search(spec) => self.on_search(arguments, context),
+            Work::Connection(_) if is_search(spec) => self.on_search(spec, arguments, context),
             Work::Connection(_) if acl::login_name(spec, &arguments).is_some() => {
                 self.on_login(spec, arguments, context)
             }

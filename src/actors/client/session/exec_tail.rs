@@ -102,7 +102,7 @@ impl Session {
                     self.apply_tracking(&arguments).err().unwrap_or_else(Reply::ok)
                 }
                 _ if is_search(spec) => {
-                    let reply = self.start_search(arguments);
+                    let reply = self.start_search(spec, arguments);
                     return Some(Box::pin(async move { Some(reply.await) }));
                 }
                 _ if spec.name == "config|set" => return Some(self.configure_queued(spec, &arguments)),

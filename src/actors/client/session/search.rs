@@ -13,20 +13,24 @@ use keyval_types::Database;
 
 use super::Session;
 use super::scripting::{Resume, Suspension};
-use crate::actors::client::search::{Searcher, definitions};
+use crate::actors::client::search::{Permissions, Searcher, definitions};
 
 impl Session {
-    pub(super) fn on_search(&mut self, arguments: CommandArgsVec, context: &mut Context<Self>) {
+    pub(super) fn on_search(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
         if !self.pipeline.batch.is_done() {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
         }
-        let reply = self.start_search(arguments);
+        let reply = self.start_search(spec, arguments);
         self.suspend(async { Resume::Reply(reply.await) }, context);
     }
 
     /// The reply to a search command.
-    pub(super) fn start_search(&self, arguments: CommandArgsVec) -> impl Future<Output = Reply> + use<> {
+    pub(super) fn start_search(
+        &self,
+        spec: &'static Spec,
+        arguments: CommandArgsVec,
+    ) -> impl Future<Output = Reply> + use<> {
         let searcher = Searcher {
             node: self.node.clone(),
             router: self.router.clone(),
@@ -37,8 +41,13 @@ impl Session {
                 Protocol::Resp3 => keyval_search::Protocol::Resp3,
             },
             user_name: Bytes::copy_from_slice(self.connection.state.user_name()),
-            user: self.login.user(),
-            log_denial: Rc::new(self.key_denial_logger()),
+            permissions: Permissions {
+                user: self.login.user(),
+                spec,
+                first_argument: arguments.get(1).cloned(),
+                database: self.connection.database(),
+                log_denial: Rc::new(self.key_denial_logger()),
+            },
         };
         async move { searcher.run(&arguments).await }
     }
