@@ -43,7 +43,7 @@ fn one_selector_must_allow_both_the_command_and_the_keys_of_its_index() {
         "FT.DROPINDEX b DD",
     ];
     expect(&mut client, &commands.map(|command| (command, DENIED)));
-    assert_eq!(pipeline(&mut client, "MULTI;FT.SEARCH b *;EXEC"), format!("[{DENIED}]"));
+    assert_eq!(pipeline(&mut client, "MULTI;FT.SEARCH b *;EXEC"), "[NOPERM]");
 
     // Two selectors do not add up, and a cursor is checked at each read.
     add_rules(&mut admin, &["(~b:* +ft.search +ft.aggregate +ft.aliasupdate)"]);
