@@ -123,7 +123,7 @@ impl Analyzer {
         }
         self.add_words(position, field, words);
         if field.is_sortable()
-            && let Some(payload) = encode_sort_value(&sort_value(field, document))
+            && let Some(payload) = encode_sort_value(&sort_value(definition.key_type, field, document))
         {
             self.entries.insert(Kind::SortValue.term(position, &[]), payload);
         }
@@ -230,11 +230,14 @@ fn first_value(document: &dyn Document, identifier: &[u8]) -> Value {
     }
 }
 
-/// The value by which a field sorts and groups: the first, if it has several.
-pub(crate) fn sort_value(field: &Field, document: &dyn Document) -> Value {
+/// The value by which a field sorts and groups: the first, if it has several. As in Redis, a JSON
+/// string keeps its case.
+pub(crate) fn sort_value(key_type: KeyType, field: &Field, document: &dyn Document) -> Value {
     match first_value(document, &field.identifier) {
         value if field.kind == FieldType::Numeric => value.to_number().map_or(Value::Null, Value::number),
-        Value::Text(text) if field.sorts_in_lower_case() => Value::Text(text::fold(&text).into()),
+        Value::Text(text) if key_type == KeyType::Hash && field.sorts_in_lower_case() => {
+            Value::Text(text::fold(&text).into())
+        }
         value => value,
     }
 }

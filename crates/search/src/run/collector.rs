@@ -190,7 +190,9 @@ fn load_row(query: &Query, document: &dyn Document, row: &mut Row) {
 
 fn read_value(query: &Query, origin: &Origin, document: &dyn Document) -> Value {
     match origin {
-        Origin::SortValue(field) => record::sort_value(&query.definition.fields[*field], document),
+        Origin::SortValue(field) => {
+            record::sort_value(query.definition.key_type, &query.definition.fields[*field], document)
+        }
         Origin::Stored { identifier, is_number } => match query.definition.key_type {
             KeyType::Hash => parsed(first_text(identifier, document), *is_number),
             KeyType::Json => read_json(query, identifier, *is_number, document),

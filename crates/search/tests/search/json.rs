@@ -140,3 +140,11 @@ fn a_string_without_a_separator_is_one_tag_with_its_spaces() {
     assert_eq!(find("@key:{a} NOCONTENT"), "[1 1]");
     assert_eq!(find(r"`@key:{\ a}` NOCONTENT"), "[1 0]");
 }
+
+#[test]
+fn a_sortable_string_keeps_its_case() {
+    let documents = Documents(vec![json!({"name": "a"}), json!({"name": "B"})]);
+    let schema = "i ON JSON SCHEMA $.name AS name TAG SORTABLE";
+    let reply = answer(schema, &documents, QueryKind::Aggregate, &arguments("* SORTBY 1 @name"));
+    assert_eq!(reply, "[2 [name B] [name a]]");
+}
