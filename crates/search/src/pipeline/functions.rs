@@ -109,8 +109,8 @@ fn contains(values: &[Value]) -> Option<Value> {
     Some(Value::number(count as f64))
 }
 
-/// A negative offset counts from the end, and a negative length leaves out so many bytes at the end.
-/// An offset outside the string gives an empty one.
+/// A negative offset counts from the end, and a negative length leaves out so many bytes at the
+/// end. An offset outside the string gives an empty one.
 fn substring(values: &[Value]) -> Option<Value> {
     let text = values[0].to_text()?;
     let size = text.len() as f64;
