@@ -22,6 +22,7 @@ pub(crate) struct MeshView {
     mode: ReplicationMode,
     paused: Option<Pause>,
     stream_nodes: NodeLimits,
+    backup_log_ms: Option<u64>,
 }
 
 impl Default for MeshView {
@@ -36,12 +37,15 @@ impl Default for MeshView {
             mode: ReplicationMode::Value,
             paused: None,
             stream_nodes: NodeLimits::default(),
+            backup_log_ms: None,
         }
     }
 }
 
 impl MeshView {
     pub fn new(dictionary: &Arc<Dictionary>) -> Self {
+        // As of time zero, no report is too old to be listed.
+        let followers = dictionary.operations().followers(0);
         Self {
             dictionary: Some(Arc::clone(dictionary)),
             version: dictionary.version,
@@ -52,6 +56,7 @@ impl MeshView {
             mode: dictionary.settings.mode,
             paused: dictionary.paused,
             stream_nodes: NodeLimits::of(&effective_config(dictionary)),
+            backup_log_ms: followers.iter().find(|follower| follower.mirror.is_none()).map(|log| log.as_of_ms),
         }
     }
 
@@ -100,6 +105,12 @@ impl MeshView {
     #[inline]
     pub fn stream_nodes(&self) -> NodeLimits {
         self.stream_nodes
+    }
+
+    /// The Unix time up to which the continuous backup has reported its log as stored. None without one.
+    #[inline]
+    pub fn backup_log_ms(&self) -> Option<u64> {
+        self.backup_log_ms
     }
 
     pub fn is_under_replicated(&self, chain: &Chain) -> bool {

@@ -37,13 +37,26 @@ impl ExtendedBacklogs {
     }
 }
 
-/// What a head remembers of its followers.
+/// Tells which writes the continuous backup has stored, from the times that it reports. A wrong clock
+/// makes a replica keep more, within its limits, or makes the backup copy a range again.
+#[derive(Clone, Copy, Debug, Default)]
+struct StoredWrites {
+    /// The last write that is known to be stored.
+    last: Sequence,
+    /// The next value of `last`, once the log is stored up to `pending_ms`.
+    pending: Sequence,
+    /// The Unix time by which this replica had applied `pending`.
+    pending_ms: u64,
+}
+
+/// What a replica remembers of its followers. Only a head is asked by them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Followers {
     /// Until this instant a follower may ask for recent writes.
     until: Option<Instant>,
     /// The last write that a mirror has read.
     mirrored: Option<Sequence>,
+    stored: StoredWrites,
     /// Until this instant the head makes no write, because a continuous backup is taking a cut.
     pub held_until: Instant,
     /// Until this instant the ranges keep the backlogs of their earlier shards.
@@ -114,6 +127,18 @@ impl Replication {
         self.keep_for_follower(ctx);
         self.followers.mirrored = (self.ranges.len() == 1).then_some(read.max(self.backlog.base().sequence));
         ctx.shared.extended_backlogs.release(self.id);
+    }
+
+    /// The size of the writes that the continuous backup may not have stored. Every replica keeps
+    /// those, because the backup's node may crash together with the head (guard L4).
+    pub(super) fn unstored_bytes(&mut self, ctx: &Context) -> usize {
+        let Some(stored_ms) = ctx.shared.mesh.backup_log_ms() else { return 0 };
+        let stored = &mut self.followers.stored;
+        if stored_ms >= stored.pending_ms {
+            *stored =
+                StoredWrites { last: stored.pending, pending: self.applied.sequence, pending_ms: ctx.now.wall_ms };
+        }
+        self.backlog.bytes_after(stored.last)
     }
 
     /// Stops keeping recent writes for followers that have timed out.

@@ -346,7 +346,7 @@ impl Replication {
         });
     }
 
-    /// The backlog size beyond which committed writes are of no use to any replica.
+    /// The backlog size beyond which committed writes are of no use to any replica or backup.
     fn useful_backlog_bytes(&mut self, dataset: &impl Dataset, ctx: &Context) -> usize {
         // Keep as much as allowed for a backup, which would lose its snapshot point by restarting. The same goes for a joining
         // replica: it may report its position long after its copy arrived, and a second full copy would fall behind in the same
@@ -364,6 +364,9 @@ impl Replication {
             self.copy_size = (self.copy_bytes(dataset), self.applied.sequence);
         }
         // A replica that has missed more than the size of the shard is faster to catch up with a full copy.
-        self.copy_size.0.max(MIN_BACKLOG_BYTES * self.ranges.len())
+        let for_replicas = self.copy_size.0.max(MIN_BACKLOG_BYTES * self.ranges.len());
+        // Trimming goes below the limit, and must spare the unstored writes.
+        let unstored = self.unstored_bytes(ctx);
+        for_replicas.max(unstored + unstored.div_ceil(TRIM_DIVISOR - 1))
     }
 }

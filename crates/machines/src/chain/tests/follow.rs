@@ -4,8 +4,11 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
+use keyval_control::log_entry;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition, follow_command};
+use keyval_messages::node::report::{self, FollowerProgress, Report};
+use keyval_messages::node::{LogEntry, Proposal};
 use keyval_messages::ownership::Pause;
 use keyval_types::Slot;
 use keyval_wire::codec;
@@ -107,6 +110,36 @@ fn the_next_head_continues_from_the_followers_position() {
     while follower.submit(&mut mesh, B, None) {}
     assert!(follower.has(&mesh, B));
     assert_eq!(follower.begun, 1);
+}
+
+/// Reports that the continuous backup has stored its log up to now.
+fn report_stored(mesh: &mut TestMesh) {
+    mesh.advance(1);
+    let progress = FollowerProgress { as_of_ms: mesh.now.wall_ms, reported_ms: mesh.now.wall_ms };
+    let proposal = Proposal::Report(Box::new(Report::Progress(report::Follower::BackupLog, Some(progress))));
+    let entry = LogEntry { wall_ms: Some(mesh.now.wall_ms), observations: Vec::new(), proposal: Some(proposal) };
+    let mut dictionary = Dictionary::clone(&mesh.dictionary);
+    log_entry::replay(&log_entry::encode(entry, FeatureLevel::HIGHEST), &mut dictionary).unwrap();
+    mesh.dictionary = Arc::new(dictionary);
+    mesh.advance(1);
+    mesh.adopt_all();
+}
+
+#[test]
+fn every_replica_keeps_the_writes_that_the_continuous_backup_has_not_stored_within_its_limit() {
+    let limit = 300_000;
+    let mut mesh = TestMesh::with_limits(2, 2, Limits { backlog_bytes: limit, ..unthrottled() }).chained(&[A, B]);
+    let kept = |mesh: &TestMesh| mesh.nodes[&B].store.progress(R).expect("it holds the range").backlog;
+    report_stored(&mut mesh);
+    mesh.overwrite(1, 200);
+    assert!(kept(&mesh) > 200_000, "{}", kept(&mesh));
+    mesh.overwrite(1, 200);
+    assert!(kept(&mesh) <= limit, "{}", kept(&mesh));
+    for _ in 0..2 {
+        report_stored(&mut mesh);
+        mesh.overwrite(1, 1);
+    }
+    assert!(kept(&mesh) < 20_000, "{}", kept(&mesh));
 }
 
 #[test]
