@@ -1,5 +1,7 @@
 //! `backup.continuous` and `keyval restore --to`, and the backup settings that change online.
 
+mod restore_points;
+
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +24,9 @@ use crate::rdb::data::run;
 
 const ACCOUNTS: usize = 20;
 const TELLERS: usize = 3;
+
+/// The first cut of a span may take this long on a busy machine, and is then no cut of an earlier second.
+const SLOW_CUT_MS: u64 = 1_000;
 
 fn continuous(plan: Plan, schedule: &str, target: &str) -> Plan {
     let plan = plan.with("KEYVAL__BACKUP__SCHEDULE", schedule).with("KEYVAL__BACKUP__TARGET", target);
@@ -72,7 +77,7 @@ fn transfer(at: &str, teller: usize, is_stopped: &AtomicBool) -> Vec<(u64, i64)>
 }
 
 #[test]
-fn each_of_twenty_seconds_around_a_kill_restores_with_the_right_total_and_every_earlier_write() {
+fn each_of_twenty_seconds_around_a_kill_restores_with_the_right_total_and_the_writes_up_to_then() {
     let folder = tempfile::tempdir().expect("a folder");
     let target = folder.path().to_str().expect("text");
     let mut acknowledged = Vec::new();
@@ -94,8 +99,9 @@ fn each_of_twenty_seconds_around_a_kill_restores_with_the_right_total_and_every_
         until("half of the time has passed", PATIENCE, || wall_ms() / 1000 >= first_second + 10);
         mesh.kill(victim);
         until("twenty seconds can be restored", PATIENCE, || {
-            let seconds =
-                |(from_ms, to_ms): &(u64, u64)| (to_ms / 1000).saturating_sub(first_second.max(from_ms / 1000 + 1));
+            let seconds = |(from_ms, to_ms): &(u64, u64)| {
+                (to_ms / 1000).saturating_sub(first_second.max((from_ms + SLOW_CUT_MS) / 1000 + 1))
+            };
             await_log(&at, target).iter().map(seconds).sum::<u64>() >= 20
         });
         is_stopped.store(true, Ordering::Relaxed);
@@ -104,10 +110,13 @@ fn each_of_twenty_seconds_around_a_kill_restores_with_the_right_total_and_every_
     let mesh = start(small(1));
     let at = &mesh.nodes[0].client;
     let client = &mut connect(at);
-    let spans = spans(&tool(at, &["ctl", "backup", "verify", target]).unwrap());
+    let verified = tool(at, &["ctl", "backup", "verify", target]).unwrap();
+    let backups = verified["backups"].as_array().expect("a list");
+    let backup_times: Vec<u64> = backups.iter().filter_map(|backup| backup["cut_ms"].as_u64()).collect();
+    let spans = spans(&verified);
     eprintln!("from second {first_second}: {spans:?}");
     let is_restorable =
-        |second: &u64| spans.iter().any(|(from_ms, to_ms)| (*from_ms..=*to_ms).contains(&(second * 1000)));
+        |second: &u64| spans.iter().any(|(from_ms, to_ms)| (from_ms + SLOW_CUT_MS..=*to_ms).contains(&(second * 1000)));
     let seconds: Vec<u64> = (first_second..first_second + 200).filter(is_restorable).take(20).collect();
     assert_eq!(seconds.len(), 20);
     for second in seconds {
@@ -115,11 +124,15 @@ fn each_of_twenty_seconds_around_a_kill_restores_with_the_right_total_and_every_
         let restored = tool(at, &["restore", target, "--to", &second.to_string()]).unwrap();
         assert_eq!(numbers(client, "account", ACCOUNTS).iter().sum::<i64>(), 0, "second {second}");
         let cut_ms = restored["cut_ms"].as_u64().expect("a time");
+        assert!(cut_ms + 5_000 >= second * 1000, "second {second} is restored as of {cut_ms}");
+        // A backup is dated after its pause of at most three seconds.
+        let is_backup = backup_times.contains(&cut_ms);
+        let reached_ms = if is_backup { cut_ms - 3_000 } else { cut_ms };
         for (count, history) in numbers(client, "count", TELLERS).into_iter().zip(&acknowledged) {
             let last_before = |time_ms: u64| history.iter().rfind(|it| it.0 < time_ms).map_or(0, |it| it.1);
-            assert!(count >= last_before(second * 1000), "second {second} lacks a write");
-            let first_after = history.iter().find(|it| it.0 > cut_ms + 5_000);
-            assert!(first_after.is_none_or(|it| count <= it.1), "second {second} has a much later write");
+            assert!(count >= last_before(reached_ms), "second {second} lacks a write");
+            let first_after = history.iter().find(|it| it.0 > second * 1000 + 250);
+            assert!(first_after.is_none_or(|it| count <= it.1), "second {second} has a later write");
         }
     }
 }
@@ -148,70 +161,77 @@ fn the_log_goes_on_after_a_total_crash_and_leaves_out_a_cache() {
 }
 
 #[test]
-fn a_cut_has_the_earlier_definitions_and_the_restore_of_an_older_backup_names_the_log() {
+fn a_cut_has_the_earlier_definitions() {
     let folder = tempfile::tempdir().expect("a folder");
     let target = folder.path().to_str().expect("text");
     let mesh = start(continuous(small(1), "1h", target));
-    let at = &mesh.nodes[0].client;
-    await_log(at, target);
-    tool(at, &["ctl", "backup", &format!("{target}/manual")]).unwrap();
-    run(&mut connect(at), "FT.CREATE names SCHEMA name TAG\nACL SETUSER shop on nopass");
-    let second = wall_ms() / 1_000 + 1;
-    until("the log has the next second", PATIENCE, || {
-        await_log(at, target).last().is_some_and(|span| span.1 >= second * 1_000)
-    });
-
     let other = start(small(1));
+    let from = &mesh.nodes[0].client;
     let at = &other.nodes[0].client;
-    tool(at, &["restore", target, "--all", "--to", &second.to_string()]).unwrap();
+    await_log(from, target);
+    tool(from, &["ctl", "backup", &format!("{target}/manual")]).unwrap();
+    run(&mut connect(from), "FT.CREATE names SCHEMA name TAG\nACL SETUSER shop on nopass");
+    let first_second = wall_ms() / 1_000 + 1;
+    // On a busy machine, the first cut from that second on may end too late to count as its own.
+    let mut second = first_second;
+    until("the first cut from that second on is restored", PATIENCE, || {
+        until("the log has the second", PATIENCE, || {
+            await_log(from, target).last().is_some_and(|span| span.1 >= second * 1_000)
+        });
+        let restored = tool(at, &["restore", target, "--all", "--accept-gaps", "--to", &second.to_string()]).unwrap();
+        second += 1;
+        restored["cut_ms"].as_u64() >= Some(first_second * 1_000)
+    });
     let lists = [&["FT._LIST"][..], &["ACL", "USERS"]].map(|command| connect(at).call(command).expect("a reply"));
     let lists = format!("{lists:?}");
     assert!(lists.contains("names") && lists.contains("shop"), "{lists}");
-    let older = Command::new(binary()).args(["restore", target, "--before", "now", "--at", at]).output().unwrap();
-    assert!(String::from_utf8_lossy(&older.stderr).contains("the log has later writes"), "{older:?}");
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
-fn a_node_that_stops_uploads_its_last_cuts() {
+fn a_log_in_a_bucket_keeps_the_cuts_of_a_node_that_crashes_or_stops() {
     let Some(store) = Store::start() else { return };
-    let plan = store.environment().iter().fold(small(2), |plan, (name, value)| plan.with(name, value));
+    let plan = store.environment().iter().fold(small(3), |plan, (name, value)| plan.with(name, value));
     let other = start(small(1));
-    let mesh = start(continuous(plan.with("KEYVAL__FAILURE_TIMEOUT", "5s"), "1h", "s3://backups"));
+    let mut mesh = Mesh::of(continuous(plan.with_spread("auto"), "1h", "s3://backups"));
+    mesh.until_well(0, 3, PATIENCE);
     let keyval = |arguments: &[&str]| {
         let at = &other.nodes[0].client;
         json(Command::new(binary()).args(arguments).args(["--json", "--at", at]).envs(store.environment()))
     };
     let stored = || spans(&keyval(&["ctl", "backup", "list", "s3://backups"]));
-    let before = stored();
-    until("a segment has just ended", PATIENCE, || stored() != before);
-    run(&mut connect(&mesh.nodes[0].client), "SET kept 1");
-    let second = wall_ms() / 1_000 + 1;
-    // The next node's first cut is then too late for that second.
-    until("five more seconds have passed", PATIENCE, || wall_ms() > (second + 5) * 1_000);
-    let (runner, _) = mesh.commander(&[0, 1]);
-    mesh.terminate(runner);
-    until("the node has exited", PATIENCE, || mesh.is_gone(runner));
-    assert_eq!(keyval(&["restore", "s3://backups", "--to", &second.to_string()])["keys"], 1);
-}
-
-#[test]
-fn a_log_in_a_bucket_restores() {
-    let Some(store) = Store::start() else { return };
-    let plan = store.environment().iter().fold(small(1), |plan, (name, value)| plan.with(name, value));
-    let mesh = start(continuous(plan, "1h", "s3://backups"));
-    let at = &mesh.nodes[0].client;
-    let keyval = |arguments: &[&str]| {
-        json(Command::new(binary()).args(arguments).args(["--json", "--at", at]).envs(store.environment()))
-    };
-    run(&mut connect(at), "SET kept 1");
-    let written_ms = wall_ms();
-    until("the log has the write", PATIENCE, || {
-        thread::sleep(Duration::from_secs(1)); // polling interval
-        spans(&keyval(&["ctl", "backup", "list", "s3://backups"])).last().is_some_and(|span| span.1 > written_ms)
-    });
-    assert_eq!(keyval(&["restore", "s3://backups", "--over", "--to", "latest"])["keys"], 1);
-    assert_eq!(keyval(&["ctl", "backup", "verify", "s3://backups"])["logs"][0]["keys"], 1);
+    let end_ms = || stored().last().map_or(0, |span| span.1);
+    for (index, crashes) in [true, false].into_iter().enumerate() {
+        run(&mut connect(&mesh.nodes[0].client), &format!("SET key{index} 1"));
+        let written_ms = wall_ms();
+        // A segment lasts ten seconds, so a smaller step is a part of one.
+        let mut seen_ms = 0;
+        until("the bucket has a part of a segment", PATIENCE, || {
+            let before_ms = std::mem::replace(&mut seen_ms, end_ms());
+            before_ms > written_ms && (1..8_000).contains(&seen_ms.saturating_sub(before_ms))
+        });
+        let (runner, _) = mesh.commander(&[0, 1, 2]);
+        if crashes {
+            mesh.kill(runner);
+        } else {
+            mesh.terminate(runner);
+        }
+        until("the node has exited", PATIENCE, || mesh.is_gone(runner));
+        let exited_ms = wall_ms();
+        until("another node continues the log", PATIENCE, || end_ms() > exited_ms);
+        let spans = stored();
+        eprintln!("the node had exited at {exited_ms}: {spans:?}");
+        assert!(spans.iter().any(|span| (span.0..=span.1).contains(&seen_ms)), "{seen_ms} is not in {spans:?}");
+        assert_eq!(
+            keyval(&["restore", "s3://backups", "--over", "--to", &seen_ms.to_string(), "--accept-gaps"])["keys"],
+            index + 1
+        );
+        if crashes {
+            mesh.restart(runner);
+            mesh.until_well(runner, 3, PATIENCE);
+        }
+    }
+    assert_eq!(keyval(&["restore", "s3://backups", "--over", "--to", "latest"])["keys"], 2);
+    assert_eq!(keyval(&["ctl", "backup", "verify", "s3://backups"])["logs"][0]["keys"], 2);
 }
 
 #[test]

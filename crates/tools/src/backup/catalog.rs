@@ -4,9 +4,11 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use keyval_types::MeshId;
+
 use super::folder::{DATA, FolderError, MANIFEST, Manifest};
 use super::objects::Objects;
-use super::{Failure, Target, time};
+use super::{Failure, Target};
 
 /// A backup, or what is there of one.
 #[derive(Debug)]
@@ -15,6 +17,21 @@ pub struct Entry {
     pub name: String,
     pub location: Target,
     pub condition: Condition,
+}
+
+/// A complete backup.
+#[derive(Clone, Copy, Debug)]
+pub struct Backup<'a> {
+    pub entry: &'a Entry,
+    pub manifest: &'a Manifest,
+}
+
+/// Something that cannot be read, and the times of which it may have had the data.
+#[derive(Clone, Debug)]
+pub struct Damage {
+    pub message: String,
+    pub from_ms: u64,
+    pub to_ms: u64,
 }
 
 /// What can be told about a backup without reading its data.
@@ -110,27 +127,8 @@ pub fn examine(folder: &Path) -> Option<Condition> {
     }
 }
 
-/// The newest complete backup whose data is from before this time. `mesh` is the beginning of a mesh's id.
-pub fn newest_before<'a>(entries: &'a [Entry], before_ms: u64, mesh: Option<&str>) -> Result<&'a Entry, String> {
-    let complete = entries.iter().filter_map(|entry| Some((entry, entry.condition.complete()?)));
-    let of_mesh: Vec<(&Entry, &Manifest)> =
-        complete.filter(|(_, manifest)| manifest.mesh().to_string().starts_with(mesh.unwrap_or(""))).collect();
-    let earlier = || of_mesh.iter().copied().filter(|(_, manifest)| manifest.cut_ms < before_ms);
-    let Some((newest, chosen)) = earlier().max_by_key(|(_, manifest)| manifest.cut_ms) else {
-        return Err(match of_mesh.iter().map(|(_, manifest)| manifest.cut_ms).min() {
-            Some(oldest) => {
-                format!("no backup is from before {}; the oldest is from {}", time(before_ms), time(oldest))
-            }
-            None => format!("no complete backup{} found", mesh.map(|id| format!(" of mesh {id}")).unwrap_or_default()),
-        });
-    };
-    // A new mesh with the same backup.target soon has the newest backup, and that one is empty.
-    match earlier().find(|(_, manifest)| manifest.mesh() != chosen.mesh()) {
-        Some((_, other)) => Err(format!(
-            "there are backups of several meshes, such as {} and {}; see `keyval ctl backup list`, and choose one with --mesh ID",
-            other.mesh(),
-            chosen.mesh()
-        )),
-        None => Ok(newest),
-    }
+/// The complete backups of the wanted meshes, in the order of the entries.
+pub fn complete(entries: &[Entry], is_wanted: impl Fn(MeshId) -> bool) -> Vec<Backup<'_>> {
+    let backups = entries.iter().filter_map(|entry| Some(Backup { entry, manifest: entry.condition.complete()? }));
+    backups.filter(|backup| is_wanted(backup.manifest.mesh())).collect()
 }

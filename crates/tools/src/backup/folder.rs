@@ -121,6 +121,10 @@ pub struct Manifest {
     /// For a scheduled backup, the earlier ones that retention must keep. A reader may ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holds: Option<Box<Holds>>,
+    /// Covers the fields whose damage opening the data file would not show. Releases up to 0.4.0
+    /// omit and ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    checksum: Option<String>,
 }
 
 /// A range's last write and the digest of its contents, as of the backup's snapshot.
@@ -207,12 +211,25 @@ impl Manifest {
         if let Some(format) = fields.remove("format") {
             fields.insert("form".into(), format);
         }
-        match fields.get("form").and_then(serde_json::Value::as_u64) {
+        let manifest: Self = match fields.get("form").and_then(serde_json::Value::as_u64) {
             Some(form) if form > FORMAT_WITH_DEFERRED_WRITES.into() => {
-                Err(FolderError::TooNew { path: path.to_owned(), form })
+                return Err(FolderError::TooNew { path: path.to_owned(), form });
             }
-            _ => serde_json::from_value(fields.into()).map_err(damaged),
+            _ => serde_json::from_value(fields.into()).map_err(damaged)?,
+        };
+        if manifest.checksum.as_ref().is_some_and(|stored| *stored != manifest.expected_checksum()) {
+            return Err(FolderError::Damaged { path: path.to_owned(), what: "checksum mismatch".into() });
         }
+        Ok(manifest)
+    }
+
+    fn expected_checksum(&self) -> String {
+        let mut covered =
+            format!("{} {} {} {}", self.mesh(), self.cut_ms, self.libraries.0.len(), self.state.is_some());
+        for Cut { applied, contents } in &self.ranges_held {
+            covered += &format!(" {} {} {} {}", applied.epoch.0, applied.sequence.0, contents.keys, contents.digest);
+        }
+        format!("{:016x}", XxHash3_64::oneshot(covered.as_bytes()))
     }
 
     /// Encodes the manifest as it is stored.
@@ -500,8 +517,18 @@ impl Data {
             ranges_held.push(Cut { applied, contents: keyspace.contents(0, None) });
         }
         let origin = Origin { form: self.form(&libraries), ..self.origin };
-        let manifest =
-            Manifest { origin, cut_ms, length: self.length, sum, ranges_held, libraries, state, holds: None };
+        let mut manifest = Manifest {
+            origin,
+            cut_ms,
+            length: self.length,
+            sum,
+            ranges_held,
+            libraries,
+            state,
+            holds: None,
+            checksum: None,
+        };
+        manifest.checksum = Some(manifest.expected_checksum());
         self.file.sync_all().map_err(|error| self.failed(error))?;
         manifest.store(folder).map(|()| manifest)
     }

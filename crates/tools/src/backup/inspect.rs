@@ -146,11 +146,12 @@ struct LogRow {
 }
 
 impl LogRow {
-    fn of(target: &Target, mesh: MeshId, backups: &[Entry], verifies: bool) -> Self {
+    fn of(target: &Target, mesh: MeshId, entries: &[Entry], verifies: bool) -> Self {
         let mut row = Self { mesh: mesh.to_string(), spans: Vec::new(), keys: None, error: None };
+        let backups = catalog::complete(entries, |other| other == mesh);
         let inspected = Store::open(target, mesh, &Cancellation::default()).and_then(|store| {
-            row.spans = log::restorable_spans(&store, mesh, backups)?;
-            row.keys = verifies.then(|| log::verify(&store, mesh, backups)).transpose()?;
+            row.spans = log::restorable_spans(&store, &backups)?;
+            row.keys = verifies.then(|| log::verify(&store, &backups)).transpose()?;
             Ok(())
         });
         Self { error: inspected.err().map(|failure| failure.to_string()), ..row }

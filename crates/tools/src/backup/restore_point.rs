@@ -1,27 +1,33 @@
 //! The options of `keyval restore` that choose a point in time, and the data that they select.
 
-use clap::Args;
+pub(super) mod choice;
+mod damaged_backups;
 
+use clap::{ArgGroup, Args};
+use keyval_os::output::complain;
+
+use self::choice::{Choice, Wanted};
 use super::connection::Connection;
 use super::source::{Location, Source};
 use super::{Failure, moment};
 
 /// Which of the states under a target is restored.
 #[derive(Clone, Debug, Args)]
+#[command(group(ArgGroup::new("time").args(["to", "before"])))]
 pub struct RestorePoint {
-    /// Restore this second from the continuous backup under TARGET. TIME is as for --before, or latest.
-    #[arg(long, value_name = "TIME", value_parser = parse_log_time, allow_hyphen_values = true, conflicts_with = "before")]
+    /// Restore this second from the continuous backup under TARGET. TIME is as for --before, or latest for the newest data.
+    #[arg(long, value_name = "TIME", value_parser = parse_log_time, allow_hyphen_values = true)]
     to: Option<LogTime>,
-    /// With --to, restore even if the log lacks writes to some ranges at that time.
-    #[arg(long, requires = "to")]
+    /// With --to or --before, restore older data if that of the time is damaged or in a gap.
+    #[arg(long, requires = "time")]
     accept_gaps: bool,
-    /// Restore the newest backup under TARGET from before this time: "2026-03-01 14:30" (local), 2026-03-01T14:30:00Z,
+    /// Restore the newest data under TARGET from before this time: "2026-03-01 14:30" (local), 2026-03-01T14:30:00Z,
     /// "yesterday 18:00", "2h ago" or now.
     #[arg(long, value_name = "TIME", value_parser = moment::parse, allow_hyphen_values = true)]
     before: Option<u64>,
 }
 
-/// The value of `--to`. None is the end of the log.
+/// The value of `--to`. None stands for the newest data.
 #[derive(Clone, Copy, Debug)]
 struct LogTime(Option<u64>);
 
@@ -38,9 +44,21 @@ impl RestorePoint {
         mesh: Option<&str>,
         connection: &mut Connection,
     ) -> Result<Source, Failure> {
-        match self.to {
-            Some(LogTime(time_ms)) => Source::replay(location, mesh, time_ms, self.accept_gaps),
-            None => Source::open(location, mesh, self.before, connection),
+        let (flag, wanted) = match (self.to, self.before) {
+            (Some(LogTime(None)), _) => ("--to", Wanted::Latest),
+            (Some(LogTime(Some(time_ms))), _) => ("--to", Wanted::At(time_ms)),
+            (None, Some(time_ms)) => ("--before", Wanted::Before(time_ms)),
+            (None, None) => return Source::open(location, mesh, connection),
+        };
+        let Location::Backup(target) = location else {
+            return Err(Failure::Input(format!("{flag} does not apply to an archive, which has only the latest data")));
+        };
+        let Choice { mut source, description, warnings } = choice::open(target, mesh, wanted, self.accept_gaps)?;
+        complain(format_args!("restoring {description}"));
+        match &mut source {
+            Source::Log(replay) => replay.warnings.extend(warnings),
+            _ => warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}"))),
         }
+        Ok(source)
     }
 }

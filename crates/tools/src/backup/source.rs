@@ -4,21 +4,19 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use keyval_engine::keyspace::Keyspace;
-use keyval_os::output::complain;
 use keyval_settings::Secret;
 use keyval_storage::archive::Database;
 use keyval_types::RangeId;
 
-use super::cancellation::Cancellation;
-use super::catalog::{self, Entry};
+use super::catalog;
 use super::connection::Connection;
 use super::database::LostMesh;
 use super::flushed::Flushed;
 use super::folder::{Data, FolderError, Manifest, Sum};
-use super::log::{Replay, Store, restorable_spans};
+use super::log::Replay;
 use super::objects::Objects;
 use super::state::MeshState;
-use super::{Failure, ProgressLine, Target, describe_mesh, time};
+use super::{Failure, ProgressLine, Target, describe_mesh};
 
 /// Where `keyval restore` reads from, as given on the command line.
 #[derive(Clone, Debug)]
@@ -46,34 +44,6 @@ pub enum Source {
 }
 
 impl Source {
-    /// Opens the log of a continuous backup at a time, or with None at its end.
-    pub fn replay(
-        location: &Location,
-        mesh: Option<&str>,
-        time_ms: Option<u64>,
-        accepts_gaps: bool,
-    ) -> Result<Self, Failure> {
-        let Location::Backup(target) = location else {
-            return Err(Failure::Input("--to does not apply to an archive, which has only the latest data".into()));
-        };
-        let mut meshes = Store::meshes(target)?;
-        meshes.retain(|id| id.to_string().starts_with(mesh.unwrap_or("")));
-        let why = match meshes[..] {
-            [mesh] => {
-                return Ok(Self::Log(Box::new(Replay::open(
-                    target,
-                    mesh,
-                    &catalog::list(target)?,
-                    time_ms,
-                    accepts_gaps,
-                )?)));
-            }
-            [] => "there is no such log; backup.continuous writes one, and --before restores a backup",
-            _ => "there are logs of several meshes; see `keyval ctl backup list`, and choose one with --mesh ID",
-        };
-        Err(Failure::Input(format!("{target}: {why}")))
-    }
-
     /// The warnings, and what is known to be missing.
     pub fn take_findings(&mut self) -> (Vec<String>, Option<String>) {
         match self {
@@ -88,32 +58,16 @@ impl Source {
         if let Self::Flushed(flushed) = self { flushed.layers.len() } else { 1 }
     }
 
-    /// Opens the data to restore. `before_ms` selects one of several backups, and `mesh` the mesh of those or of a PostgreSQL
-    /// archive. `connection` leads to the destination mesh.
-    pub fn open(
-        location: &Location,
-        mesh: Option<&str>,
-        before_ms: Option<u64>,
-        connection: &mut Connection,
-    ) -> Result<Self, Failure> {
-        let (data, manifest) = match (location, before_ms) {
-            (Location::Database(_), Some(_)) => {
-                return Err(Failure::Input(
-                    "--before does not apply to an archive, which has only the latest data".into(),
-                ));
+    /// Opens one backup, or a PostgreSQL archive, of which `mesh` selects the mesh. `connection`
+    /// leads to the destination mesh.
+    pub fn open(location: &Location, mesh: Option<&str>, connection: &mut Connection) -> Result<Self, Failure> {
+        match location {
+            Location::Database(url) => LostMesh::open(&url.0, mesh, describe_mesh(connection)?.0).map(Self::Database),
+            Location::Backup(_) if mesh.is_some() => {
+                Err(Failure::Input("--mesh applies only to a postgres:// URL, or with --before or --to".into()))
             }
-            (Location::Database(url), None) => {
-                return LostMesh::open(&url.0, mesh, describe_mesh(connection)?.0).map(Self::Database);
-            }
-            (Location::Backup(target), Some(before_ms)) => open_backup(&choose(target, before_ms, mesh)?)?,
-            _ if mesh.is_some() => {
-                return Err(Failure::Input(
-                    "--mesh applies only to a postgres:// URL, or with --before or --to".into(),
-                ));
-            }
-            (Location::Backup(target), None) => open_backup(target)?,
-        };
-        Ok(Self::Backup(data, manifest))
+            Location::Backup(target) => open_backup(target).map(|(data, manifest)| Self::Backup(data, manifest)),
+        }
     }
 
     /// The users, settings and key groups.
@@ -189,32 +143,4 @@ pub fn open_backup(target: &Target) -> Result<(Data, Manifest), Failure> {
         }),
         Target::Objects(place) => Objects::new(place)?.fetch(ProgressLine::of_bytes("fetching")),
     }
-}
-
-/// Finds the backup for `--before`, and tells the operator which it is.
-fn choose(target: &Target, before_ms: u64, mesh: Option<&str>) -> Result<Target, Failure> {
-    let entries = catalog::list(target)?;
-    for entry in &entries {
-        if let Some(why) = entry.condition.damage() {
-            complain(format_args!("warning: skipping {}: {why}", entry.location));
-        }
-    }
-    let chosen =
-        catalog::newest_before(&entries, before_ms, mesh).map_err(|why| Failure::Input(format!("{target}: {why}")))?;
-    complain(format_args!("restoring {}, the newest backup from before {}", chosen.location, time(before_ms)));
-    if let Some(warning) = chosen.condition.complete().and_then(|it| it.holds.as_ref()?.shortfall()) {
-        complain(format_args!("warning: {warning}"));
-    }
-    if let Some(later_ms) = chosen.condition.complete().and_then(|it| later_in_log(target, &entries, it, before_ms)) {
-        complain(format_args!("warning: the log has later writes, up to {}; --to restores those too", time(later_ms)));
-    }
-    Ok(chosen.location.clone())
-}
-
-/// The last time up to `before_ms` that the continuous backup can restore, if that is after the backup.
-fn later_in_log(target: &Target, entries: &[Entry], backup: &Manifest, before_ms: u64) -> Option<u64> {
-    let store = Store::open(target, backup.mesh(), &Cancellation::default()).ok()?;
-    let spans = restorable_spans(&store, backup.mesh(), entries).ok()?;
-    let last = spans.iter().rfind(|span| span.from_ms <= before_ms)?;
-    Some(last.to_ms.min(before_ms)).filter(|later_ms| *later_ms > backup.cut_ms)
 }

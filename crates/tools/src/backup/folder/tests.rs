@@ -23,6 +23,7 @@ fn the_manifest_keeps_its_released_bytes() {
         libraries: Libraries::default(),
         state: None,
         holds: None,
+        checksum: None,
         length: 90,
         sum: Sum { keys: 2, bytes: 30, digest: 255 },
         ranges_held: vec![Cut { applied, contents: IntervalDigest { keys: 2, digest: 255 } }],
@@ -30,6 +31,19 @@ fn the_manifest_keeps_its_released_bytes() {
     assert_eq!(String::from_utf8(manifest.written()).unwrap(), released);
     assert_eq!(Manifest::read(released.as_bytes(), Path::new(MANIFEST)).unwrap(), manifest);
     assert_eq!(codec::encode(&manifest.origin), [&b"\xa3\x00\x01\x01\x50"[..], &[0; 15], b"\x07\x02\x01"].concat());
+}
+
+#[test]
+fn a_changed_time_in_the_manifest_is_noticed() {
+    let folder = tempfile::tempdir().unwrap();
+    let manifest = begun(folder.path()).finish(folder.path(), 5, Libraries::default(), None).unwrap();
+    let mut covered = format!("{MESH} 5 0 false");
+    for (sequence, cut) in [2, 9].into_iter().zip(&manifest.ranges_held) {
+        covered += &format!(" 1 {sequence} {} {}", cut.contents.keys, cut.contents.digest);
+    }
+    assert_eq!(manifest.checksum, Some(format!("{:016x}", XxHash3_64::oneshot(covered.as_bytes()))));
+    let changed = Manifest { cut_ms: 4, ..manifest }.written();
+    assert!(matches!(Manifest::read(&changed, Path::new(MANIFEST)), Err(FolderError::Damaged { .. })));
 }
 
 fn reply(sequence: u64, anew: bool, key: &'static str) -> FollowReply {
@@ -128,7 +142,7 @@ fn whatever_byte_is_changed_or_missing_nothing_is_restored_silently() {
         assert!(Data::open(folder.path()).is_err(), "{place} bytes are left");
     }
     fs::write(&path, &good).unwrap();
-    let mut other = manifest;
+    let mut other = Manifest { checksum: None, ..manifest };
     other.ranges_held[0].contents.digest += 1;
     let text = serde_json::to_vec(&other).unwrap();
     files::replace(&folder.path().join(MANIFEST), &text, files::PRIVATE).unwrap();
@@ -155,6 +169,7 @@ fn users_and_settings_are_one_more_field_and_need_no_new_format() {
     let written = |folder: &Path, state| {
         let manifest = begun(folder).finish(folder, 5, Libraries::default(), state).unwrap();
         assert_eq!(Data::open(folder).unwrap().1, manifest);
+        let manifest = Manifest { checksum: None, ..manifest };
         serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(&manifest.written()).unwrap()
     };
     let mut fields = written(with_state.path(), Some(crate::backup::state::MeshState::default().encode()));

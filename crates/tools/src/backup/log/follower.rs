@@ -15,8 +15,9 @@ use keyval_wire::codec;
 use serde::de::DeserializeOwned;
 
 use super::Job;
-use super::segment::{self, Header, Name, RangeWrites, Record};
-use super::store::{Chunk, Store, Writer};
+use super::output::Output;
+use super::segment::{RangeWrites, Record};
+use super::store::Store;
 use crate::backup::connection::Connection;
 use crate::backup::libraries::{self, Libraries};
 use crate::backup::ranges::Ranges;
@@ -35,67 +36,6 @@ const CUT_ATTEMPTS: u32 = 3;
 
 /// How many ranges are copied at a time.
 const PAGES_PER_REQUEST: usize = 16;
-
-const CHUNK_BYTES: usize = 4 << 20;
-const SEGMENT_BYTES: u64 = 64 << 20;
-
-/// How long a segment lasts in a directory, and in an object store, where it cannot be appended to.
-const FILE_MS: u64 = 60_000;
-const OBJECT_MS: u64 = 10_000;
-
-/// The segment that is being written.
-struct Output {
-    writer: Writer,
-    lifetime_ms: u64,
-    /// The state after the last record.
-    state: Header,
-    name: Name,
-    /// The bytes that were handed to the writer.
-    sent: u64,
-    buffer: Vec<u8>,
-}
-
-impl Output {
-    fn begin_segment(&mut self) {
-        let earliest_ms = self.state.previous.map_or(0, |(name, _)| name.start_ms + 1);
-        self.name = Name { start_ms: wall_ms().max(earliest_ms), nonce: rand::random() };
-        self.sent = 0;
-        self.buffer = self.state.encode();
-    }
-
-    fn length(&self) -> u64 {
-        self.sent + self.buffer.len() as u64
-    }
-
-    fn append(&mut self, record: &Record) -> Result<(), Failure> {
-        self.state.advance(record);
-        let offset = self.length();
-        segment::append(&mut self.buffer, offset, record);
-        if self.buffer.len() >= CHUNK_BYTES { self.flush(false) } else { Ok(()) }
-    }
-
-    fn flush(&mut self, is_last: bool) -> Result<(), Failure> {
-        let offset = self.sent;
-        self.sent = self.length();
-        let as_of_ms = self.state.spans.last().map_or(0, |span| span.to_ms);
-        self.writer.send(Chunk { name: self.name, offset, bytes: std::mem::take(&mut self.buffer), is_last, as_of_ms })
-    }
-
-    fn is_full(&self) -> bool {
-        self.length() >= SEGMENT_BYTES || wall_ms().abs_diff(self.name.start_ms) >= self.lifetime_ms
-    }
-
-    fn has_cut(&self) -> bool {
-        self.state.spans.last().is_some_and(|span| span.to_ms > self.name.start_ms)
-    }
-
-    fn next_segment(&mut self) -> Result<(), Failure> {
-        self.flush(true)?;
-        self.state.previous = Some((self.name, self.sent));
-        self.begin_segment();
-        Ok(())
-    }
-}
 
 struct Follower<'a> {
     job: &'a Job,
@@ -119,16 +59,7 @@ pub fn run(job: &Job) -> Result<Infallible, Failure> {
         return Err(Failure::Input(format!("the node belongs to mesh {mesh} now, and not to {}", job.mesh)));
     }
     let store = Store::open(&job.target, mesh, &job.cancellation)?;
-    let state = store.tip()?.unwrap_or(Header { sharded: ranges.sharded, ..Header::default() });
-    let mut output = Output {
-        lifetime_ms: if store.takes_whole_segments() { OBJECT_MS } else { FILE_MS },
-        writer: store.into_writer(job.as_of_ms.clone())?,
-        state,
-        name: Name { start_ms: 0, nonce: 0 },
-        sent: 0,
-        buffer: Vec::new(),
-    };
-    output.begin_segment();
+    let output = Output::resume(store, ranges.sharded, job.as_of_ms.clone(), wall_ms())?;
     let mut follower = Follower {
         job,
         connection,
@@ -163,13 +94,11 @@ impl Follower<'_> {
                 }
             }
             if self.job.finish.is_cancelled() {
-                if self.output.has_cut() {
-                    self.output.flush(true)?;
-                }
+                self.output.finish()?;
                 return Err(Failure::Cancelled);
             }
-            if self.output.is_full() || self.output.has_cut() && (self.job.is_stopping)() {
-                self.output.next_segment()?;
+            if self.output.is_full(wall_ms()) || self.output.has_cut() && (self.job.is_stopping)() {
+                self.output.next_segment(wall_ms())?;
             }
             let until_cut = Duration::from_millis(CUT_INTERVAL_MS - wall_ms() % CUT_INTERVAL_MS);
             let is_hurried = self.is_busy || attempts > 0;
@@ -203,7 +132,7 @@ impl Follower<'_> {
                 self.copies.remove(&range);
             }
         }
-        self.output.next_segment()
+        self.output.next_segment(wall_ms())
     }
 
     fn include(&mut self, range_count: usize) {
@@ -250,7 +179,9 @@ impl Follower<'_> {
 
     /// Marks a cut, unless it is incomplete and another attempt may do better. Returns whether it has.
     fn cut(&mut self, is_last_attempt: bool) -> Result<bool, Failure> {
-        let Some(Cut { wall_ms, stamps, range_count }) = self.ask(&["CUT".into()])? else { return Ok(false) };
+        let Some(Cut { wall_ms: began_ms, stamps, range_count }) = self.ask(&["CUT".into()])? else { return Ok(false) };
+        // The node that has dated the cut is this process, so both times are from one clock.
+        let duration_ms = wall_ms().saturating_sub(began_ms);
         self.include(range_count);
         let stamps: BTreeMap<RangeId, Stamp> = stamps.into_iter().collect();
         let is_at_cut = |follower: &Self| {
@@ -263,8 +194,9 @@ impl Follower<'_> {
         if !is_complete && !is_copying && !is_last_attempt {
             return Ok(false);
         }
-        self.output.append(&Record::Cut { wall_ms, is_complete })?;
-        self.output.flush(false).map(|()| true)
+        self.output.append(&Record::Cut { wall_ms: began_ms, is_complete, duration_ms })?;
+        self.output.store_cut(wall_ms())?;
+        Ok(true)
     }
 
     /// Appends the next pages of the ranges that are being copied. Returns whether there were any.

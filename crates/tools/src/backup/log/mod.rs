@@ -6,13 +6,17 @@
 //!
 //! A range whose writes the follower has missed is copied into the log again, and no cut is complete until that is done.
 //! The first segment copies all ranges in this way, so a log needs no backup. A `replay` starts from one if it can, because
-//! that is shorter, and lets retention delete the segments before it.
+//! that is shorter, and lets retention delete the segments before it. A `survey` finds the cuts around a
+//! time, and any damage that may hide some.
 
 mod follower;
+mod inspection;
+mod output;
 mod replay;
 mod segment;
 mod spool;
 mod store;
+mod survey;
 #[cfg(test)]
 mod tests;
 
@@ -21,15 +25,17 @@ use std::sync::atomic::AtomicU64;
 
 use keyval_types::{MeshId, RangeId};
 
-pub(super) use self::replay::{Replay, restorable_spans, verify};
+pub(super) use self::inspection::{has_expired, restorable_spans, verify};
+pub(super) use self::replay::Replay;
 pub(super) use self::segment::Span;
 pub(super) use self::store::{LOG_PREFIX, Store};
+pub(super) use self::survey::{Point, Survey};
 use super::cancellation::Cancellation;
 use super::connection::Connect;
 use super::{Failure, Target};
 
-/// A restore takes the first cut after the wanted time, if it is no later than this. A longer interruption is a gap.
-const MAX_LATENESS_MS: u64 = 5_000;
+/// A longer time without a complete cut is a gap.
+pub(super) const MAX_CUT_INTERVAL_MS: u64 = 5_000;
 
 /// Returns the ranges whose keys are left out, in ascending order.
 pub type SkippedRanges = Arc<dyn Fn() -> Vec<RangeId> + Send + Sync>;
@@ -44,7 +50,7 @@ pub struct Job {
     pub connect: Connect,
     /// The answer may change while the job runs.
     pub skipped: SkippedRanges,
-    /// Whether the process is about to exit. Each cut then ends its segment, because an object store has only whole ones.
+    /// Whether the process is about to exit. Each cut then ends its segment.
     pub is_stopping: Box<dyn Fn() -> bool + Send>,
     /// Receives the time of the last complete cut that is stored.
     pub as_of_ms: Arc<AtomicU64>,

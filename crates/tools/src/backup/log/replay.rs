@@ -2,37 +2,41 @@
 //!
 //! All segments are read, and each range's writes are checked for gaps, before the first key is restored.
 
-use std::cmp::Reverse;
-
 use keyval_engine::intents;
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::changes::put_change;
+use keyval_messages::chain::ChangeRef;
+use keyval_messages::changes::{Reader as ChangeReader, put_change};
 use keyval_messages::follow::FollowReply;
 use keyval_messages::shard_log::LoggedWrites;
-use keyval_types::{MeshId, RangeId, Stamp};
+use keyval_types::{RangeId, Stamp};
 
-use super::MAX_LATENESS_MS;
-use super::segment::{Name, RangeWrites, Reader, Record, Span};
+use super::segment::{Name, RangeWrites, Reader, Record};
 use super::spool::{History, Spool};
 use super::store::Store;
-use crate::backup::cancellation::Cancellation;
-use crate::backup::catalog::Entry;
+use super::survey::Point;
+use crate::backup::catalog::Backup;
 use crate::backup::folder::{Data, Manifest};
 use crate::backup::libraries::Libraries;
 use crate::backup::source::open_backup;
-use crate::backup::state::StoredState;
-use crate::backup::{Failure, Target, time};
+use crate::backup::state::{MeshState, StoredState};
+use crate::backup::{Failure, time};
 
-/// How many backups a replay tries to start from.
+/// How many intact backups a replay tries to start from.
 const MAX_BASES: usize = 3;
 
-/// A cut, and the length of its segment up to there.
-#[derive(Clone, Copy)]
-struct Point {
-    segment: Name,
-    length: u64,
-    wall_ms: u64,
-    is_complete: bool,
+/// Where the chain of segments is broken.
+#[derive(Clone)]
+pub struct Break {
+    /// The first segment after the break.
+    pub next: Name,
+    pub message: String,
+}
+
+/// Why a cut cannot be restored.
+pub struct Unreplayable {
+    pub message: String,
+    /// No cut from this time on is worth another attempt.
+    pub since_ms: u64,
 }
 
 /// What the log has of one range.
@@ -48,6 +52,8 @@ struct RangeReplay {
     /// Whether writes are missing after `at`, or the backup is newer than the log.
     has_gap: bool,
     is_ahead: bool,
+    /// Whether any of the added writes is a flush.
+    is_flushed: bool,
 }
 
 impl RangeReplay {
@@ -66,6 +72,7 @@ impl RangeReplay {
         }
         let mut writes = LoggedWrites(writes);
         for (_, changes) in writes.by_ref().filter(|(sequence, _)| *from == at || *sequence > at.sequence) {
+            self.is_flushed = self.is_flushed || has_flush(changes);
             spool.add(&mut self.history, changes);
         }
         self.at = Some(*to);
@@ -95,6 +102,11 @@ impl RangeReplay {
     }
 }
 
+fn has_flush(changes: &[u8]) -> bool {
+    let mut reader = ChangeReader::new(changes);
+    std::iter::from_fn(|| reader.change_ref()).any(|change| matches!(change, ChangeRef::Clear))
+}
+
 /// The mesh as of one cut.
 pub struct Replay {
     pub cut_ms: u64,
@@ -103,101 +115,149 @@ pub struct Replay {
     pub state: Option<StoredState>,
     /// What the result lacks.
     pub warnings: Vec<String>,
+    /// The last cut before the first flush since the backup from which the replay starts.
+    pub flushed_after_ms: Option<u64>,
+    /// The newest break. The replay has only the segments after it.
+    pub(super) broken: Option<Break>,
     base: Option<(Data, Manifest)>,
     ranges: Vec<RangeReplay>,
     skipped: Vec<RangeId>,
+    /// Whether the skipped ranges are read from the backup.
+    uses_base_for_skipped: bool,
+    /// Whether changes of the libraries, users, settings or indexes may be lost in the break.
+    lacks_definitions: bool,
+    /// The time of the last complete cut that has been passed.
+    passed_ms: u64,
     spool: Spool,
-    /// The segment at which the chain ends early, because its predecessor is gone.
-    orphan: Option<Name>,
 }
 
 impl Replay {
-    /// Prepares the restore of a time, or with None of the last cut. `backups` are those under the target.
+    /// Prepares the restore of a cut. `backups` are those of the log's mesh, the oldest first.
     pub fn open(
-        target: &Target,
-        mesh: MeshId,
-        backups: &[Entry],
-        time_ms: Option<u64>,
+        store: &Store,
+        backups: &[Backup<'_>],
+        point: Point,
         accepts_gaps: bool,
-    ) -> Result<Self, Failure> {
-        let store = Store::open(target, mesh, &Cancellation::default())?;
-        let Some(point) = find_point(&store, time_ms, accepts_gaps)? else {
-            let spans = restorable_spans(&store, mesh, backups)?;
-            return Err(Failure::Input(describe_miss(time_ms, &spans)));
-        };
-        let mut best: Option<Self> = None;
-        let mut failure = None;
+    ) -> Result<Result<Self, Unreplayable>, Failure> {
+        let mut bases = backups.iter().rev().filter(|backup| backup.manifest.cut_ms <= point.wall_ms);
+        let mut usable = None;
+        let mut message = None;
+        let mut since_ms = 0;
         // If the log does not continue a backup, an earlier one may do, or the log's own first copy.
-        for base in bases(backups, mesh, point.wall_ms).into_iter().take(MAX_BASES).map(Some).chain([None]) {
-            match Self::build(&store, point, base) {
-                Ok(replay) if replay.inexact_ranges() == 0 => {
-                    best = Some(replay);
-                    break;
+        for attempt in 0..=MAX_BASES {
+            let mut base = None;
+            while base.is_none()
+                && attempt < MAX_BASES
+                && let Some(backup) = bases.next()
+            {
+                match open_backup(&backup.entry.location) {
+                    Ok(opened) => base = Some(opened),
+                    Err(failure) => message = message.or(Some(failure.to_string())),
                 }
-                Ok(replay) => best = best.or(Some(replay)),
-                Err(error) => failure = failure.or(Some(error)),
+            }
+            let is_last_attempt = base.is_none();
+            let replay = Self::build(store, point, base)?;
+            let inexact = replay.inexact_ranges();
+            if inexact == 0 && !replay.lacks_definitions {
+                usable = Some(replay);
+                break;
+            }
+            let broken = replay.break_after_base().cloned();
+            if accepts_gaps && (inexact == 0 || !point.is_complete && broken.is_none()) {
+                usable = usable.or(Some(replay));
+            }
+            if let Some(broken) = broken {
+                since_ms = since_ms.max(broken.next.start_ms);
+                message = message.or(Some(broken.message));
+            }
+            if is_last_attempt {
+                break;
             }
         }
-        let Some(mut replay) = best else { return Err(failure.expect("there was an attempt")) };
-        let inexact = replay.inexact_ranges();
-        if inexact > 0 && !accepts_gaps {
-            let advice = "--accept-gaps restores them as they were earlier";
-            let why = format!(
-                "BackupDamaged: the log lacks writes to {inexact} ranges before {}; {advice}",
-                time(point.wall_ms)
-            );
-            return Err(failure.unwrap_or(Failure::Input(why)));
+        let Some(mut replay) = usable else {
+            let lack = || format!("BackupDamaged: the log lacks writes before {}", time(point.wall_ms));
+            return Ok(Err(Unreplayable { message: message.unwrap_or_else(lack), since_ms }));
+        };
+        if replay.inexact_ranges() > 0 || !point.is_complete {
+            let warning = "the log has a gap at this time, so some ranges are older than the others, or empty";
+            replay.warnings.push(warning.into());
         }
-        if inexact > 0 || !point.is_complete {
-            replay
-                .warnings
-                .push("the log has a gap at this time, so some ranges are older than the others, or empty".into());
+        if replay.lacks_definitions {
+            let warning = "the function libraries, search indexes, users and settings may be older, or missing";
+            replay.warnings.push(warning.into());
         }
-        if !replay.skipped.is_empty() {
-            replay.warnings.push("the databases and key groups in backup.skip are not restored".into());
+        Ok(Ok(replay))
+    }
+
+    /// Decides on the ranges that `backup.skip` leaves out of the log. With `uses_backup`, they are
+    /// restored as the backup has them, if possible.
+    pub fn settle_skipped(&mut self, uses_backup: bool) {
+        if self.skipped.is_empty() {
+            return;
+        }
+        // Once the groups have changed, a group's range may have had other keys in the backup.
+        let groups = |state: Option<&StoredState>| Some(MeshState::decode(state).ok()?.settings?.groups);
+        let has_group =
+            |range: &RangeId| usize::from(range.0) >= self.sharded && range.pinned_database(self.sharded).is_none();
+        let manifest = self.base.as_ref().map(|(_, manifest)| manifest).filter(|manifest| {
+            uses_backup
+                && (!self.skipped.iter().any(has_group)
+                    || groups(manifest.state.as_ref()) == groups(self.state.as_ref()))
+        });
+        self.uses_base_for_skipped = manifest.is_some();
+        let fate = manifest.map_or("not restored".into(), |it| format!("restored as of {}", time(it.cut_ms)));
+        self.warnings.push(format!("the databases and key groups in backup.skip are {fate}"));
+    }
+
+    pub(super) fn build(store: &Store, point: Point, base: Option<(Data, Manifest)>) -> Result<Self, Failure> {
+        let (chain, broken) = chain_to(store, point, base.as_ref().map(|(_, manifest)| manifest))?;
+        let mut replay = Self::start(point, base, broken)?;
+        let mut is_first = true;
+        for (index, (name, length)) in chain.iter().copied().enumerate() {
+            let added = store.read(name, Some(length)).and_then(|bytes| {
+                let added = replay.add_segment(&bytes.unwrap_or_default(), length, is_first);
+                added.map_err(|what| store.damaged(name, &what))
+            });
+            is_first = added.is_err();
+            if let Err(failure) = added {
+                // The later segments may have all that is needed.
+                let Some((next, _)) = chain.get(index + 1).copied() else { return Err(failure) };
+                replay = Self::start(point, replay.base, Some(Break { next, message: failure.to_string() }))?;
+            }
+            let histories = replay.ranges.iter_mut().flat_map(|it| [Some(&mut it.history), it.copy.as_mut()]);
+            replay.spool.trim(histories.flatten())?;
         }
         Ok(replay)
     }
 
-    fn build(store: &Store, point: Point, base: Option<&Entry>) -> Result<Self, Failure> {
-        let base = base.map(|entry| open_backup(&entry.location)).transpose()?;
+    /// A replay that has no segment yet.
+    fn start(point: Point, base: Option<(Data, Manifest)>, broken: Option<Break>) -> Result<Self, Failure> {
         let manifest = base.as_ref().map(|(_, manifest)| manifest);
-        let stamps: Vec<Stamp> = manifest.map(Manifest::stamps).unwrap_or_default();
+        let stamps = manifest.map(Manifest::stamps).unwrap_or_default();
         let mut replay = Self {
             cut_ms: point.wall_ms,
             sharded: 0,
             libraries: manifest.map(|it| it.libraries.clone()).unwrap_or_default(),
             state: manifest.and_then(|it| it.state.clone()),
             warnings: Vec::new(),
-            ranges: stamps.iter().map(|at| RangeReplay { at: Some(*at), ..RangeReplay::default() }).collect(),
+            flushed_after_ms: None,
+            broken,
+            ranges: stamps.into_iter().map(|at| RangeReplay { at: Some(at), ..RangeReplay::default() }).collect(),
             skipped: Vec::new(),
+            uses_base_for_skipped: false,
+            lacks_definitions: false,
+            passed_ms: manifest.map_or(0, |it| it.cut_ms),
             spool: Spool::new()?,
-            orphan: None,
-            base: None,
+            base,
         };
-        let mut chain = vec![(point.segment, point.length)];
-        loop {
-            let (name, _) = chain[chain.len() - 1];
-            let header = store.header(name)?.ok_or_else(|| store.damaged(name, "it has no header"))?;
-            let is_in_base = |(index, place): (usize, &Option<Stamp>)| {
-                place.zip(stamps.get(index)).is_some_and(|(place, at)| place <= *at)
-            };
-            let has_reached_base = manifest.is_some_and(|it| name.start_ms <= it.cut_ms)
-                && header.places.iter().enumerate().all(is_in_base);
-            match header.previous.filter(|(previous, _)| !has_reached_base && *previous < name) {
-                Some(previous) if store.header(previous.0)?.is_some() => chain.push(previous),
-                Some(_) => break replay.orphan = Some(name),
-                None => break,
-            }
-        }
-        replay.base = base;
-        for (index, (name, length)) in chain.into_iter().rev().enumerate() {
-            let bytes = store.read(name, Some(length))?.unwrap_or_default();
-            replay.add_segment(&bytes, length, index == 0).map_err(|what| store.damaged(name, &what))?;
-            let histories = replay.ranges.iter_mut().flat_map(|it| [Some(&mut it.history), it.copy.as_mut()]);
-            replay.spool.trim(histories.flatten())?;
-        }
+        replay.lacks_definitions = replay.break_after_base().is_some();
         Ok(replay)
+    }
+
+    /// The break, unless the backup is from after it.
+    fn break_after_base(&self) -> Option<&Break> {
+        let base_ms = self.base.as_ref().map(|(_, manifest)| manifest.cut_ms);
+        self.broken.as_ref().filter(|broken| base_ms.is_none_or(|base_ms| base_ms < broken.next.start_ms))
     }
 
     fn add_segment(&mut self, bytes: &[u8], length: u64, is_first: bool) -> Result<(), String> {
@@ -225,18 +285,28 @@ impl Replay {
                 Record::Definitions(libraries, state) => {
                     self.libraries = libraries;
                     self.state = Some(state);
+                    self.lacks_definitions = false;
                 }
-                Record::Cut { .. } => {}
+                Record::Cut { wall_ms, is_complete, .. } => self.pass_cut(wall_ms, is_complete),
             }
         }
         if reader.offset() == length { Ok(()) } else { Err(format!("it ends at byte {} of {length}", reader.offset())) }
+    }
+
+    fn pass_cut(&mut self, wall_ms: u64, is_complete: bool) {
+        if self.flushed_after_ms.is_none() && self.ranges.iter().any(|range| range.is_flushed) {
+            self.flushed_after_ms = Some(self.passed_ms);
+        }
+        if is_complete {
+            self.passed_ms = self.passed_ms.max(wall_ms);
+        }
     }
 
     fn include(&mut self, count: usize) {
         self.ranges.resize_with(count.max(self.ranges.len()), RangeReplay::default);
     }
 
-    fn inexact_ranges(&self) -> usize {
+    pub(super) fn inexact_ranges(&self) -> usize {
         self.ranges.iter().filter(|range| !range.is_exact()).count()
     }
 
@@ -247,7 +317,12 @@ impl Replay {
     /// The keys of a range, with the cross-range transactions that had committed.
     pub fn read(&self, range: RangeId) -> Result<Keyspace, Failure> {
         if self.skipped.contains(&range) {
-            return Ok(Keyspace::new());
+            return match &self.base {
+                Some((data, manifest)) if self.uses_base_for_skipped && usize::from(range.0) < data.ranges() => {
+                    Ok(data.read_cut(range, manifest)?)
+                }
+                _ => Ok(Keyspace::new()),
+            };
         }
         let mut keyspace = self.read_unresolved(range)?;
         match intents::resolve(&mut keyspace, |other| self.read_unresolved(other).ok()).undecidable {
@@ -269,96 +344,30 @@ impl Replay {
     }
 }
 
-/// A mesh's complete backups up to a time, the newest first.
-fn bases(backups: &[Entry], mesh: MeshId, until_ms: u64) -> Vec<&Entry> {
-    let cut_ms = |entry: &Entry| entry.condition.complete().filter(|it| it.mesh() == mesh).map(|it| it.cut_ms);
-    let mut bases: Vec<&Entry> =
-        backups.iter().filter(|entry| cut_ms(entry).is_some_and(|ms| ms <= until_ms)).collect();
-    bases.sort_by_key(|entry| Reverse(cut_ms(entry)));
-    bases
-}
+/// Consecutive segments, the oldest first, each with the length of it that counts.
+type Chain = Vec<(Name, u64)>;
 
-/// The cuts of a segment, up to any damage.
-fn points_in(store: &Store, segment: Name) -> Result<Vec<Point>, Failure> {
-    let bytes = store.read(segment, None)?.unwrap_or_default();
-    let mut points = Vec::new();
-    if let Some((_, mut reader)) = Reader::open(&bytes).map_err(|what| store.damaged(segment, &what))? {
-        while let Ok(Some(record)) = reader.next_record() {
-            if let Record::Cut { wall_ms, is_complete } = record {
-                points.push(Point { segment, length: reader.offset(), wall_ms, is_complete });
-            }
+/// The segments that lead to a cut: from the backup, the first segment or a break.
+fn chain_to(store: &Store, point: Point, base: Option<&Manifest>) -> Result<(Chain, Option<Break>), Failure> {
+    let stamps = base.map(Manifest::stamps).unwrap_or_default();
+    let is_in_base =
+        |(index, place): (usize, &Option<Stamp>)| place.zip(stamps.get(index)).is_some_and(|(place, at)| place <= *at);
+    let header_of = |name| store.header(name)?.ok_or_else(|| store.damaged(name, "it is missing, or has no header"));
+    let mut chain = vec![(point.segment, point.length)];
+    let mut name = point.segment;
+    let mut header = header_of(name)?;
+    let broken = loop {
+        let has_reached_base =
+            base.is_some_and(|it| name.start_ms <= it.cut_ms) && header.places.iter().enumerate().all(is_in_base);
+        let previous = header.previous.filter(|(previous, _)| !has_reached_base && *previous < name);
+        let Some((previous, length)) = previous else { break None };
+        match header_of(previous) {
+            Ok(earlier) => header = earlier,
+            Err(failure) => break Some(Break { next: name, message: failure.to_string() }),
         }
-    }
-    Ok(points)
-}
-
-fn find_point(store: &Store, time_ms: Option<u64>, accepts_gaps: bool) -> Result<Option<Point>, Failure> {
-    let names = store.names()?;
-    let Some(time_ms) = time_ms else {
-        for name in names.into_iter().rev() {
-            if let Some(last) = points_in(store, name)?.into_iter().rfind(|point| point.is_complete || accepts_gaps) {
-                return Ok(Some(last));
-            }
-        }
-        return Ok(None);
+        chain.push((previous, length));
+        name = previous;
     };
-    let latest_ms = time_ms.saturating_add(MAX_LATENESS_MS);
-    // The last segment that began earlier may be a branch that a node has left.
-    let first = names.partition_point(|name| name.start_ms <= time_ms).saturating_sub(2);
-    let mut points = Vec::new();
-    for name in names[first..].iter().take_while(|name| name.start_ms <= latest_ms) {
-        points.extend(points_in(store, *name)?);
-    }
-    points.retain(|point| (time_ms..=latest_ms).contains(&point.wall_ms) && (point.is_complete || accepts_gaps));
-    Ok(points.into_iter().min_by_key(|point| (!point.is_complete, point.wall_ms)))
-}
-
-fn describe_miss(time_ms: Option<u64>, spans: &[Span]) -> String {
-    let Some(time_ms) = time_ms else { return "the log has no complete cut yet; --before restores a backup".into() };
-    let earlier = spans.iter().map(|span| span.to_ms).rfind(|ms| *ms < time_ms);
-    let later = spans.iter().map(|span| span.from_ms).find(|ms| *ms > time_ms);
-    let nearest = [("earlier", earlier), ("later", later)].into_iter();
-    let nearest: String =
-        nearest.filter_map(|(side, ms)| Some(format!("; the nearest {side} time is {}", time(ms?)))).collect();
-    format!("the log cannot restore {}{nearest}. `keyval ctl backup list` shows its spans", time(time_ms))
-}
-
-/// The times that can be restored, according to the newest segment, the oldest one and the backups.
-pub fn restorable_spans(store: &Store, mesh: MeshId, backups: &[Entry]) -> Result<Vec<Span>, Failure> {
-    let (Some(oldest), Some(tip)) = (store.names()?.first().copied(), store.tip()?) else { return Ok(Vec::new()) };
-    let mut earliest_ms = 0;
-    if store.header(oldest)?.is_none_or(|header| header.previous.is_some()) {
-        let cuts =
-            bases(backups, mesh, u64::MAX).into_iter().filter_map(|entry| Some(entry.condition.complete()?.cut_ms));
-        earliest_ms = cuts.filter(|cut_ms| *cut_ms >= oldest.start_ms).min().unwrap_or(u64::MAX);
-    }
-    let clipped = tip.spans.into_iter().map(|span| Span { from_ms: span.from_ms.max(earliest_ms), ..span });
-    Ok(clipped.filter(|span| span.from_ms <= span.to_ms).collect())
-}
-
-/// Replays the log from its oldest restorable time to its end. Returns the number of keys there.
-pub fn verify(store: &Store, mesh: MeshId, backups: &[Entry]) -> Result<u64, Failure> {
-    let names = store.names()?;
-    // A replay reads the newest segment only up to its last cut.
-    if let Some(newest) = names.last() {
-        let bytes = store.read(*newest, None)?.unwrap_or_default();
-        if let Some((_, mut reader)) = Reader::open(&bytes).map_err(|what| store.damaged(*newest, &what))? {
-            while reader.next_record().map_err(|what| store.damaged(*newest, &what))?.is_some() {}
-        }
-    }
-    let point = find_point(store, None, false)?.ok_or_else(|| Failure::Input(describe_miss(None, &[])))?;
-    let has_origin = store.header(names[0])?.is_some_and(|header| header.previous.is_none());
-    let is_covered =
-        |entry: &&Entry| !has_origin && entry.condition.complete().is_some_and(|it| it.cut_ms >= names[0].start_ms);
-    let base = bases(backups, mesh, point.wall_ms).into_iter().rfind(is_covered);
-    let replay = Replay::build(store, point, base)?;
-    if let Some(orphan) = replay.orphan.filter(|orphan| *orphan != names[0]) {
-        return Err(store.damaged(orphan, "the segment before it is missing"));
-    }
-    if replay.inexact_ranges() > 0 {
-        return Err(
-            store.damaged(point.segment, &format!("the log lacks writes to {} ranges", replay.inexact_ranges()))
-        );
-    }
-    (0..replay.ranges()).map(|range| Ok(replay.read(RangeId(range as u16))?.len() as u64)).sum()
+    chain.reverse();
+    Ok((chain, broken))
 }

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
-use super::MAX_LATENESS_MS;
+use super::MAX_CUT_INTERVAL_MS;
 use crate::backup::libraries::Libraries;
 use crate::backup::state::StoredState;
 
@@ -17,6 +17,9 @@ const MAGIC: &[u8; 8] = b"KVLOG\0\0\x01";
 
 /// The size of the length and the checksum before each record.
 const FRAME_BYTES: usize = 12;
+
+/// A file system loses unsynced data in multiples of this size.
+const SECTOR_BYTES: usize = 512;
 
 const MAX_SPANS: usize = 1_000;
 
@@ -86,9 +89,37 @@ pub enum Record {
     Cut {
         wall_ms: u64,
         is_complete: bool,
+        /// How long the cut took. It has no write from later than that. Release 0.4.0 omits this.
+        #[serde(default)]
+        duration_ms: u64,
     },
     /// What a backup has besides keys, whenever it has changed.
     Definitions(Libraries, StoredState),
+}
+
+/// How far the log is stored. A file of its own has this, so that a reader notices if the newest
+/// segments are missing or cut short.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct End {
+    pub segment: Name,
+    pub length: u64,
+    /// The time of the last complete cut.
+    pub as_of_ms: u64,
+    /// In an object store, the bytes of a segment that has not ended, and so is no object yet.
+    pub unfinished: Option<Bytes>,
+}
+
+impl End {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        append(&mut bytes, 0, self);
+        bytes
+    }
+
+    /// Ignores what follows the record, because the file is overwritten in place.
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+        Reader { bytes, offset: 0 }.read()?.ok_or_else(|| "it is truncated".into())
+    }
 }
 
 impl Header {
@@ -99,8 +130,8 @@ impl Header {
             Record::Page(range, page) => {
                 self.set_place(*range, page.place.after.is_none().then_some(page.place.applied))
             }
-            Record::Cut { wall_ms, is_complete: true } => match self.spans.last_mut() {
-                Some(span) if *wall_ms <= span.to_ms + MAX_LATENESS_MS => span.to_ms = span.to_ms.max(*wall_ms),
+            Record::Cut { wall_ms, is_complete: true, .. } => match self.spans.last_mut() {
+                Some(span) if *wall_ms <= span.to_ms + MAX_CUT_INTERVAL_MS => span.to_ms = span.to_ms.max(*wall_ms),
                 _ => {
                     self.spans.drain(..self.spans.len().saturating_sub(MAX_SPANS - 1));
                     self.spans.push(Span { from_ms: *wall_ms, to_ms: *wall_ms });
@@ -165,12 +196,18 @@ impl<'a> Reader<'a> {
         let rest = &self.bytes[self.offset..];
         let Some((length, after)) = rest.split_first_chunk::<4>() else { return Ok(None) };
         let Some((checksum, after)) = after.split_first_chunk::<8>() else { return Ok(None) };
-        let Some((payload, later)) = after.split_at_checked(u32::from_le_bytes(*length) as usize) else {
-            return Ok(None);
+        let is_intact =
+            |payload: &[u8]| XxHash3_64::oneshot_with_seed(self.offset(), payload) == u64::from_le_bytes(*checksum);
+        let Some(payload) = after.get(..u32::from_le_bytes(*length) as usize) else {
+            // CBOR shows where it ends, so a whole record after a damaged length is recognized.
+            let is_whole = codec::decode_first::<T>(after).is_ok_and(|(_, length)| is_intact(&after[..length]));
+            return if is_whole { Err(format!("at byte {}: the length is damaged", self.offset)) } else { Ok(None) };
         };
-        if XxHash3_64::oneshot_with_seed(self.offset(), payload) != u64::from_le_bytes(*checksum) {
-            // After a crash, a file may end with zeros where the last writes should be.
-            let is_torn = rest.ends_with(&[0]) && later.iter().all(|byte| *byte == 0);
+        if !is_intact(payload) {
+            // After a crash, a file may have zeros from its earlier end on, or from a sector on.
+            let written = self.bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+            let end = self.offset + FRAME_BYTES + payload.len();
+            let is_torn = written <= self.offset || written.next_multiple_of(SECTOR_BYTES) < end;
             return if is_torn { Ok(None) } else { Err(format!("at byte {}: checksum mismatch", self.offset)) };
         }
         let record = codec::decode(payload).map_err(|error| format!("at byte {}: {error}", self.offset))?;

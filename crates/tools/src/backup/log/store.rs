@@ -1,5 +1,9 @@
 //! The segments of one mesh's log, in a directory or an object store, and the thread that writes them.
+//!
+//! After each complete cut, the writer also stores the log's [`End`]. An object cannot be appended
+//! to, so there the end has the unfinished segment too, which a crash would otherwise lose.
 
+use std::cell::OnceCell;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
@@ -12,7 +16,7 @@ use std::thread::{self, JoinHandle};
 use bytes::Bytes;
 use keyval_types::MeshId;
 
-use super::segment::{Header, MAX_HEADER_BYTES, Name, Reader};
+use super::segment::{End, Header, MAX_HEADER_BYTES, Name, Reader};
 use crate::backup::cancellation::Cancellation;
 use crate::backup::catalog::subfolders;
 use crate::backup::folder::{self, FolderError, space};
@@ -21,6 +25,13 @@ use crate::backup::{Failure, Target};
 
 /// The name of a log is this, and the id of its mesh.
 pub const LOG_PREFIX: &str = "keyval-log-";
+
+/// The name of the file with the log's [`End`]. It sorts before the segments, so a tool that copies
+/// a growing log in order copies at least what it describes.
+const END_FILE: &str = "0-end";
+
+/// The longest unfinished segment that is uploaded with the end.
+pub const MAX_UNFINISHED_BYTES: usize = 2 << 20;
 
 /// How many chunks may wait for the writing thread. The follower waits beyond that, and may then have to copy ranges again.
 const MAX_WAITING_CHUNKS: usize = 16;
@@ -31,6 +42,8 @@ const RETENTION_MARGIN_MS: u64 = 10_000;
 pub struct Store {
     location: Target,
     backend: Backend,
+    /// Read once, before the first listing, so that it describes nothing newer than any listing.
+    end: OnceCell<Result<Option<End>, String>>,
 }
 
 enum Backend {
@@ -65,7 +78,7 @@ impl Store {
             Target::Folder(folder) => Backend::Folder(folder.clone()),
             Target::Objects(place) => Backend::Objects(Box::new(Objects::for_job(place, cancellation)?)),
         };
-        Ok(Self { location, backend })
+        Ok(Self { location, backend, end: OnceCell::new() })
     }
 
     /// Whether a segment is stored only once it has ended.
@@ -73,8 +86,24 @@ impl Store {
         matches!(self.backend, Backend::Objects(_))
     }
 
+    /// None if the log has no such file, because release 0.4.0 wrote it. Else the error's message.
+    pub fn end(&self) -> &Result<Option<End>, String> {
+        self.end.get_or_init(|| {
+            let bytes = self.read_file(END_FILE, None).map_err(|failure| failure.to_string())?;
+            let end = bytes.map(|bytes| End::decode(&bytes)).transpose();
+            end.map_err(|what| self.damaged(END_FILE, &what).to_string())
+        })
+    }
+
+    /// The segment that only the end has.
+    fn unfinished(&self) -> Option<(Name, &Bytes)> {
+        let end = self.end().as_ref().ok()?.as_ref()?;
+        Some((end.segment, end.unfinished.as_ref()?))
+    }
+
     /// The segments, the oldest first.
     pub fn names(&self) -> Result<Vec<Name>, Failure> {
+        let unfinished = self.unfinished();
         let files: Vec<String> = match &self.backend {
             Backend::Folder(folder) if !folder.exists() => Vec::new(),
             Backend::Folder(folder) => {
@@ -85,15 +114,29 @@ impl Store {
             Backend::Objects(objects) => objects.file_names()?,
         };
         let mut names: Vec<Name> = files.iter().filter_map(|file| Name::parse(file)).collect();
+        if let Some((name, _)) = unfinished {
+            // A writer of release 0.4.0 leaves the end as it is, while retention goes on.
+            let has_expired = !names.is_empty() && names.iter().all(|other| other.start_ms > name.start_ms);
+            names.extend((!has_expired).then_some(name));
+        }
         names.sort_unstable();
+        names.dedup();
         Ok(names)
     }
 
     /// The first `limit` bytes of a segment. None if it does not exist.
     pub fn read(&self, name: Name, limit: Option<u64>) -> Result<Option<Bytes>, Failure> {
+        if let Some(bytes) = self.read_file(&name.to_string(), limit)? {
+            return Ok(Some(bytes));
+        }
+        let Some((_, bytes)) = self.unfinished().filter(|(unfinished, _)| *unfinished == name) else { return Ok(None) };
+        Ok(Some(bytes.slice(..limit.map_or(bytes.len(), |limit| bytes.len().min(limit as usize)))))
+    }
+
+    fn read_file(&self, file: &str, limit: Option<u64>) -> Result<Option<Bytes>, Failure> {
         let path = match &self.backend {
-            Backend::Folder(folder) => folder.join(name.to_string()),
-            Backend::Objects(objects) => return objects.read_file(&name.to_string(), limit),
+            Backend::Folder(folder) => folder.join(file),
+            Backend::Objects(objects) => return objects.read_file(file, limit),
         };
         let mut bytes = Vec::new();
         match File::open(&path).and_then(|file| file.take(limit.unwrap_or(u64::MAX)).read_to_end(&mut bytes)) {
@@ -117,17 +160,36 @@ impl Store {
             while let Ok(Some(record)) = reader.next_record() {
                 state.advance(&record);
             }
-            if let Backend::Folder(folder) = &self.backend {
-                // Its writer may have died before it synced, and the successor relies on these bytes.
-                let _ = File::open(folder.join(name.to_string())).and_then(|file| file.sync_data());
-            }
             return Ok(Some(Header { previous: Some((name, reader.offset())), ..state }));
         }
         Ok(None)
     }
 
-    pub fn damaged(&self, name: Name, what: &str) -> Failure {
-        Failure::Input(format!("BackupDamaged: {}: {what}", self.location.child(&name.to_string())))
+    /// Like [`Self::tip`], but first makes sure that what the successor relies on stays stored.
+    pub fn resume(&self) -> Result<Option<Header>, Failure> {
+        let Some(mut tip) = self.tip()? else { return Ok(None) };
+        let (name, length) = tip.previous.expect("the tip follows a segment");
+        match &self.backend {
+            Backend::Folder(folder) => {
+                // Its writer may have died before it synced.
+                let _ = File::open(folder.join(name.to_string())).and_then(|file| file.sync_data());
+            }
+            Backend::Objects(objects) => {
+                if let Some((_, bytes)) = self.unfinished().filter(|(unfinished, _)| *unfinished == name)
+                    && objects.read_file(&name.to_string(), Some(1))?.is_none()
+                {
+                    // The copy gets another name, because the writer may be alive and store more.
+                    let copy = Name { nonce: name.nonce.wrapping_add(length as u32), ..name };
+                    objects.write_file(&copy.to_string(), bytes.clone())?;
+                    tip.previous = Some((copy, length));
+                }
+            }
+        }
+        Ok(Some(tip))
+    }
+
+    pub fn damaged(&self, file: impl std::fmt::Display, what: &str) -> Failure {
+        Failure::Input(format!("BackupDamaged: {}: {what}", self.location.child(&file.to_string())))
     }
 
     /// Deletes the segments that no replay from the backup of this time needs.
@@ -156,24 +218,67 @@ impl Store {
     }
 
     fn write_all(&self, chunks: &Receiver<Chunk>, as_of_ms: &AtomicU64) -> Result<(), Failure> {
-        let mut segment = Vec::new();
-        for chunk in chunks {
-            match &self.backend {
-                Backend::Folder(folder) => {
-                    let path = folder.join(chunk.name.to_string());
-                    append_to_file(&path, &chunk).map_err(|error| FolderError::Io { path, error })?;
+        let mut unfinished = Vec::new();
+        // The time in the stored end, and the last segment whose end could not be stored.
+        let mut end_ms = 0;
+        let mut refused = None;
+        while let Ok(mut chunk) = chunks.recv() {
+            loop {
+                if self.write_chunk(&chunk, &mut unfinished)? {
+                    as_of_ms.fetch_max(chunk.as_of_ms, Ordering::Relaxed);
                 }
-                Backend::Objects(objects) => {
-                    segment.extend_from_slice(&chunk.bytes);
-                    if !chunk.is_last {
-                        continue;
-                    }
-                    objects.write_file(&chunk.name.to_string(), std::mem::take(&mut segment).into())?;
-                }
+                // A target that is slow gets its segments first.
+                let Ok(next) = chunks.try_recv() else { break };
+                chunk = next;
             }
-            as_of_ms.fetch_max(chunk.as_of_ms, Ordering::Relaxed);
+            if chunk.as_of_ms == end_ms || unfinished.len() > MAX_UNFINISHED_BYTES || refused == Some(chunk.name) {
+                continue;
+            }
+            let end = End {
+                segment: chunk.name,
+                length: chunk.offset + chunk.bytes.len() as u64,
+                as_of_ms: chunk.as_of_ms,
+                unfinished: (!unfinished.is_empty()).then(|| Bytes::copy_from_slice(&unfinished)),
+            };
+            // The log works without its end, so a target may forbid overwriting.
+            if self.write_end(&end).is_ok() {
+                end_ms = end.as_of_ms;
+                as_of_ms.fetch_max(end_ms, Ordering::Relaxed);
+            } else {
+                refused = Some(chunk.name);
+            }
         }
         Ok(())
+    }
+
+    /// Returns whether the chunk is stored. If not, it is added to `unfinished`.
+    fn write_chunk(&self, chunk: &Chunk, unfinished: &mut Vec<u8>) -> Result<bool, Failure> {
+        match &self.backend {
+            Backend::Folder(folder) => {
+                let path = folder.join(chunk.name.to_string());
+                append_to_file(&path, chunk).map_err(|error| FolderError::Io { path, error })?;
+            }
+            Backend::Objects(objects) => {
+                unfinished.extend_from_slice(&chunk.bytes);
+                if !chunk.is_last {
+                    return Ok(false);
+                }
+                objects.write_file(&chunk.name.to_string(), std::mem::take(unfinished).into())?;
+            }
+        }
+        Ok(true)
+    }
+
+    fn write_end(&self, end: &End) -> Result<(), Failure> {
+        match &self.backend {
+            Backend::Folder(folder) => {
+                // The segment is synced, so after a crash this file can only claim too little.
+                let path = folder.join(END_FILE);
+                let written = folder::private().open(&path).and_then(|file| file.write_all_at(&end.encode(), 0));
+                written.map_err(|error| FolderError::Io { path, error }.into())
+            }
+            Backend::Objects(objects) => objects.write_file(END_FILE, end.encode().into()),
+        }
     }
 }
 

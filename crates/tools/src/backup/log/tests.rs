@@ -1,5 +1,7 @@
 //! Replays of logs that are written by hand.
 
+mod model;
+
 use std::fs;
 use std::path::Path;
 
@@ -14,6 +16,7 @@ use super::*;
 use crate::backup::catalog;
 use crate::backup::folder::Data;
 use crate::backup::libraries::Libraries;
+use crate::backup::restore_point::choice::{self, Wanted};
 
 const MESH: MeshId = MeshId(7);
 const RANGE: RangeId = RangeId(0);
@@ -44,7 +47,7 @@ fn writes(from: u64, to: u64) -> Record {
 }
 
 fn cut(second: u64) -> Record {
-    Record::Cut { wall_ms: second * 1000, is_complete: true }
+    Record::Cut { wall_ms: second * 1000, is_complete: true, duration_ms: 1 }
 }
 
 struct Log {
@@ -91,27 +94,33 @@ impl Log {
 
     fn inspect(&self) -> (Vec<(u64, u64)>, Result<u64, String>) {
         let target = Target::Folder(self.folder.path().into());
-        let backups = catalog::list(&target).unwrap();
+        let entries = catalog::list(&target).unwrap();
+        let backups = catalog::complete(&entries, |_| true);
         let store = Store::open(&target, MESH, &Cancellation::default()).unwrap();
-        let spans = restorable_spans(&store, MESH, &backups).unwrap();
-        let verdict = verify(&store, MESH, &backups).map_err(|failure| failure.to_string());
+        let spans = restorable_spans(&store, &backups).unwrap();
+        let verdict = verify(&store, &backups).map_err(|failure| failure.to_string());
         (spans.iter().map(|span| (span.from_ms, span.to_ms)).collect(), verdict)
     }
 }
 
 fn keys_at(folder: &Path, second: Option<u64>) -> Result<String, String> {
-    let target = Target::Folder(folder.into());
-    let replay = Replay::open(&target, MESH, &catalog::list(&target).unwrap(), second.map(|it| it * 1000), false);
-    let keyspace = replay.map_err(|failure| failure.to_string())?.read(RANGE).unwrap();
+    restore(folder, second.map_or(Wanted::Latest, |second| Wanted::At(second * 1000)), false)
+}
+
+fn restore(folder: &Path, wanted: Wanted, accepts_gaps: bool) -> Result<String, String> {
+    let choice = choice::open(&Target::Folder(folder.into()), None, wanted, accepts_gaps);
+    let keyspace = choice.map_err(|failure| failure.to_string())?.source.read(0, RANGE).unwrap();
     Ok(keyspace.keys().map(|entry| String::from_utf8_lossy(entry.key()).into_owned()).collect())
 }
 
 #[test]
-fn a_time_gets_the_next_cut_and_a_gap_is_refused() {
+fn a_time_gets_no_later_write_and_a_gap_is_refused() {
     let log = Log::new();
-    for (second, keys) in [(Some(101), "1"), (Some(103), "6"), (Some(105), "7"), (Some(201), "20"), (None, "21")] {
+    for (second, keys) in [(Some(101), "1"), (Some(103), "3"), (Some(105), "7"), (Some(201), "20"), (None, "21")] {
         assert_eq!(log.keys_at(second).as_deref(), Ok(keys));
     }
+    assert!(log.keys_at(Some(199)).unwrap_err().contains("1m 34s earlier"));
+    assert_eq!(restore(log.folder.path(), Wanted::At(199_000), true).as_deref(), Ok("7"));
     let refusal = log.keys_at(Some(150)).unwrap_err();
     assert!(refusal.contains("earlier time is 1970-01-01T00:01:45Z") && refusal.contains("later time"), "{refusal}");
     assert_eq!(log.inspect(), (vec![(101_000, 105_000), (201_000, 202_000)], Ok(1)));
@@ -121,7 +130,7 @@ fn a_time_gets_the_next_cut_and_a_gap_is_refused() {
 fn a_backup_from_within_a_record_replaces_the_segments_before_it() {
     let log = Log::new();
     fs::remove_file(log.path(100)).unwrap();
-    assert!(log.keys_at(Some(105)).unwrap_err().contains("lacks writes"));
+    assert!(log.keys_at(Some(105)).unwrap_err().contains("is missing"));
     log.back_up(5, 103_500);
     assert_eq!(log.keys_at(Some(105)).as_deref(), Ok("7"));
     assert_eq!(log.inspect(), (vec![(103_500, 105_000), (201_000, 202_000)], Ok(1)));
@@ -162,6 +171,48 @@ fn a_torn_end_loses_only_the_last_cut() {
     let bytes = fs::read(log.path(200)).unwrap();
     fs::write(log.path(200), &bytes[..bytes.len() - 3]).unwrap();
     assert_eq!((log.keys_at(None).as_deref(), log.inspect().1), (Ok("20"), Ok(1)));
+}
+
+#[test]
+fn any_changed_byte_of_the_newest_segment_refuses_the_newest_data() {
+    let log = Log::new();
+    let intact = fs::read(log.path(200)).unwrap();
+    for index in 0..intact.len() {
+        let mut damaged = intact.clone();
+        damaged[index] ^= 0x10;
+        fs::write(log.path(200), damaged).unwrap();
+        for wanted in [Wanted::Latest, Wanted::Before(300_000)] {
+            let refusal = restore(log.folder.path(), wanted, false).unwrap_err();
+            assert!(refusal.contains("BackupDamaged") && refusal.contains("0200000-"), "byte {index}: {refusal}");
+        }
+    }
+    assert_eq!(restore(log.folder.path(), Wanted::Latest, true).as_deref(), Ok("20"));
+}
+
+#[test]
+fn the_mesh_is_not_guessed() {
+    let log = Log::new();
+    let other = log.folder.path().join("other");
+    let mut data = Data::begin(&other, MeshId(8), 1).unwrap();
+    data.add(RANGE, &copy(50)).unwrap();
+    data.finish(&other, 150_000, Libraries::default(), None).unwrap();
+    // The log is newer than the other mesh's backup.
+    assert_eq!(log.keys_at(None).as_deref(), Ok("21"));
+    assert!(restore(log.folder.path(), Wanted::Before(300_000), false).unwrap_err().contains("--mesh"));
+    fs::remove_file(log.path(200)).unwrap();
+    assert!(log.keys_at(None).unwrap_err().contains("--mesh"));
+    log.back_up(5, 103_500);
+    assert!(restore(log.folder.path(), Wanted::Before(300_000), false).unwrap_err().contains("--mesh"));
+    assert_eq!(restore(log.folder.path(), Wanted::Before(103_501), false).as_deref(), Ok("5"));
+    assert!(restore(log.folder.path(), Wanted::Before(1_000), false).unwrap_err().contains("the oldest is from"));
+}
+
+#[test]
+fn a_backup_from_the_future_is_not_taken_for_the_newest() {
+    let log = Log::new();
+    log.back_up(5, keyval_os::clock::wall_ms() + 86_400_000);
+    assert!(log.keys_at(None).unwrap_err().contains("in the future"));
+    assert_eq!(restore(log.folder.path(), Wanted::Latest, true).as_deref(), Ok("21"));
 }
 
 #[test]

@@ -8,7 +8,7 @@
 
 mod attempt;
 mod holds;
-mod name;
+pub(super) mod name;
 mod retention;
 #[cfg(test)]
 mod tests;
@@ -21,7 +21,7 @@ use keyval_types::MeshId;
 use self::attempt::Attempt;
 pub(super) use self::holds::{Hold, Holds};
 pub use self::retention::Retention;
-pub(super) use self::retention::held;
+pub(super) use self::retention::{MAX_CLOCK_SKEW_MS, held};
 pub use super::cancellation::Cancellation;
 use super::catalog::{self, Condition, Entry};
 pub use super::connection::Connect;

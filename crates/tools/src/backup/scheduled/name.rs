@@ -11,6 +11,12 @@ pub fn of(mesh: MeshId, scheduled_ms: u64) -> String {
     format!("keyval-{}-{mesh}", time.format(TIME_FORMAT))
 }
 
+/// The mesh and the scheduled time in Unix milliseconds, if this is the name of a scheduled backup.
+pub fn parse(name: &str) -> Option<(MeshId, u64)> {
+    let mesh = MeshId(u128::from_str_radix(name.rsplit_once('-')?.1, 16).ok()?);
+    Some((mesh, scheduled_ms(name, mesh)?))
+}
+
 /// The scheduled time in Unix milliseconds, if this is the name of a scheduled backup of this mesh.
 pub fn scheduled_ms(name: &str, mesh: MeshId) -> Option<u64> {
     let time = NaiveDateTime::parse_from_str(name.split('-').nth(1)?, TIME_FORMAT).ok()?;

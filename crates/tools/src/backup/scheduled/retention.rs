@@ -18,7 +18,7 @@ use crate::backup::{Failure, Target};
 use keyval_control::backups::TimeZone;
 
 /// A backup that is dated further ahead was taken under a wrong clock. It must not count as the newest for years.
-const MAX_CLOCK_SKEW_MS: u64 = 3_600_000;
+pub const MAX_CLOCK_SKEW_MS: u64 = 3_600_000;
 /// The age from which an upload without a manifest is taken to be abandoned, if no later backup has proved it.
 const MAX_UPLOAD_AGE_MS: u64 = 3_600_000;
 

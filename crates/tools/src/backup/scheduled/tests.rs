@@ -1,4 +1,4 @@
-//! Retention, attempts and the choice of a backup, in a directory and without a mesh.
+//! Retention and attempts, in a directory and without a mesh.
 
 use std::fs;
 use std::sync::Arc;
@@ -160,22 +160,6 @@ fn a_failed_or_cancelled_attempt_leaves_nothing() {
     job.cancellation.cancel();
     assert!(matches!(take(&job, 2000), Err(Failure::Cancelled)));
     assert_eq!(count(folder.path()), 0);
-}
-
-#[test]
-fn a_restore_takes_the_newest_earlier_backup_and_does_not_guess_the_mesh() {
-    let folder = tempfile::tempdir().unwrap();
-    let names = [1, 2].map(|second| scheduled(folder.path(), MESH, second));
-    scheduled(folder.path(), OTHER_MESH, 3);
-    let entries = catalog::list(&Target::Folder(folder.path().to_owned())).unwrap();
-    let choose = |before_ms: u64, mesh: Option<&str>| {
-        catalog::newest_before(&entries, before_ms, mesh).map(|entry| entry.name.clone())
-    };
-    assert!(choose(1000, None).unwrap_err().contains("the oldest is from 1970-01-01T00:00:01Z"));
-    assert_eq!(choose(2000, None).unwrap(), names[0]);
-    assert_eq!(choose(2001, None).unwrap(), names[1]);
-    assert!(choose(4000, None).unwrap_err().contains("--mesh"));
-    assert_eq!(choose(4000, Some(&MESH.to_string())).unwrap(), names[1]);
 }
 
 #[test]
