@@ -161,7 +161,7 @@ fn reads_in_no_touch_mode_leave_the_idle_time_alone_on_any_node() {
 
 #[test]
 fn a_flush_in_a_transaction_or_script_empties_only_the_selected_database() {
-    let mesh = start(plan(2, 2));
+    let mesh = start(plan(2, 2).spread());
     let [mut zero, mut one, mut two] = [0, 1, 2].map(|database| connect(&mesh.nodes[0].client, database));
     [&mut zero, &mut two].into_iter().for_each(|client| expect(client, &[("SET kept 1", "OK")]));
     let queued = ["SET a 1", "FLUSHDB", "SET b 1"].map(|line| (line, "QUEUED"));

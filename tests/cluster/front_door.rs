@@ -94,7 +94,7 @@ fn the_cluster_port_redirects_and_pipelines_keep_their_order() {
 
 #[test]
 fn a_readonly_connection_reads_from_any_replica() {
-    let mesh = Mesh::of(Plan::of(3, 3).with("KEYVAL__REPLICATION__READ_ANY", "true"));
+    let mesh = Mesh::of(Plan::of(3, 3).spread().with("KEYVAL__REPLICATION__READ_ANY", "true"));
     mesh.until_well(0, 3, Duration::from_secs(30));
     let names: Vec<String> = (0..60).map(|key| format!("key:{key}")).collect();
     for name in &names {

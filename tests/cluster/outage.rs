@@ -84,7 +84,7 @@ fn problems(mesh: &Mesh, code: &str) -> Vec<String> {
 
 /// Writes keys to three nodes, kills them all, and starts the first two again.
 fn two_of_three_return(wait_for_members: &str) -> Mesh {
-    let plan = Plan::of(3, 2).with("KEYVAL__MESH__RANGES", &RANGES.to_string());
+    let plan = Plan::of(3, 2).spread().with("KEYVAL__MESH__RANGES", &RANGES.to_string());
     let plan =
         plan.with("KEYVAL__ARCHIVE__MODE", "through").with("KEYVAL__ARCHIVE__WAIT_FOR_MEMBERS", wait_for_members);
     let mut mesh = Mesh::of(plan);

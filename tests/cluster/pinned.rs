@@ -61,7 +61,7 @@ pub fn replicas(mesh: &Mesh, at: usize, database: usize) -> Vec<usize> {
 
 #[test]
 fn any_keys_work_together_through_every_port() {
-    let mesh = start(plan(3, 2));
+    let mesh = start(plan(3, 2).spread());
     let slots = ask(&mut mesh.client(0), "CLUSTER INFO");
     assert_eq!(ask(&mut connect(&mesh.nodes[1].client, 3), "SET first 1"), "OK");
     let chains = [1, 2, 3].map(|database| replicas(&mesh, 1, database));

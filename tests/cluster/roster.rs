@@ -9,7 +9,7 @@ use crate::mesh::{Mesh, Plan, binary, until};
 
 #[test]
 fn a_local_mesh_is_healthy_and_even_when_it_reports_ready() {
-    let mesh = Mesh::of(Plan::of(3, 2));
+    let mesh = Mesh::of(Plan::of(3, 2).spread());
     let roster = mesh.ctl(0, &["nodes"]).expect("the roster");
     let heads: Vec<u64> =
         roster["nodes"].as_array().expect("a list").iter().filter_map(|node| node["heads"].as_u64()).collect();

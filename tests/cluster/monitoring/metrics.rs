@@ -11,7 +11,7 @@ const RELEASED: &str = "uptime_seconds memory_resident_bytes cpu_seconds_total c
 
 #[test]
 fn a_node_answers_and_counts_the_single_writes_of_which_it_is_the_tail() {
-    let mesh = start(plan(2));
+    let mesh = start(plan(2).spread());
     let (mut client, mut keys) = (connect(&mesh.nodes[0].client, 0), 0..);
     until("a tail answers", PATIENCE, || {
         for key in keys.by_ref().take(16) {
