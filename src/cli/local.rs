@@ -1,8 +1,8 @@
 //! `keyval local`: runs a mesh on this machine, with one process per node.
 //!
-//! It starts the nodes, prints `mesh ready` once the mesh is healthy and its ranges are spread evenly, and stops them on Ctrl-C
-//! or SIGTERM. A killed node stays down, so that users and tests can watch the mesh react, until SIGUSR1 restarts all stopped
-//! nodes. The command exits when no node is left. Reusing a directory resumes the mesh stored in it.
+//! It starts the nodes, prints `mesh ready` once the mesh is healthy and its ranges are spread evenly, and stops them on Ctrl-C,
+//! SIGTERM or SIGHUP. A killed node stays down, so that users and tests can watch the mesh react, until SIGUSR1 restarts all
+//! stopped nodes. The command exits when no node is left. Reusing a directory resumes the mesh stored in it.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -28,8 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ABOUT: &str = "\
 Prints the URL of the web console and \"mesh ready\" once `keyval ctl status` passes on every node and the ranges are spread evenly. \
 A killed node is not restarted automatically, so that you can watch the mesh react. SIGUSR1 restarts all stopped nodes with \
-the same directories and ports. Ctrl-C or SIGTERM stops all nodes. With --cert, --key and --cacert, the nodes use these files \
-for TLS.";
+the same directories and ports. Ctrl-C or SIGTERM stops all nodes, and so does closing the terminal, except under nohup. With \
+--cert, --key and --cacert, the nodes use these files for TLS.";
 
 /// Arguments of `keyval local`.
 #[derive(Debug, Args)]
@@ -89,7 +89,10 @@ async fn run_mesh(arguments: &Arguments) -> Result<ExitCode, String> {
     let mut poll = tokio::time::interval(POLL_INTERVAL);
     loop {
         tokio::select! {
-            () = stop.recv() => break,
+            name = stop.recv() => {
+                say(format_args!("received {name}, stopping the nodes"));
+                break;
+            }
             _ = poll.tick() => {
                 for ended in running.ended() {
                     say(&ended);
@@ -155,7 +158,7 @@ async fn stop_nodes(mut running: Running, stop: &mut Signals) {
     let mut poll = tokio::time::interval(POLL_INTERVAL);
     loop {
         tokio::select! {
-            () = stop.recv() => break,
+            _ = stop.recv() => break,
             () = tokio::time::sleep_until(deadline) => break,
             _ = poll.tick() => {
                 running.ended();

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use keyval_os::output::say;
-use keyval_os::{cgroup, parent};
+use keyval_os::{cgroup, parent, signals};
 use keyval_settings::{AllSettings, Container, LogFormat, MemoryWarning, Sources};
 
 use super::log::{self, StartupLog};
@@ -98,9 +98,17 @@ fn start(arguments: &Arguments, settings: AllSettings) -> Result<ExitCode, Strin
         settings.entries().iter().for_each(|(key, value)| say(format_args!("{key} = {value:?}")));
         return Ok(ExitCode::SUCCESS);
     }
+    signals::survive_hang_ups(log_hang_up).map_err(|error| format!("cannot handle SIGHUP: {error}"))?;
     #[cfg(feature = "planted")]
     keyval_faults::planted::plant(arguments.plant);
     Ok(actors::run_with_all(settings))
+}
+
+fn log_hang_up() {
+    tracing::info!(
+        "received SIGHUP, and keeps running; certificates and secret files are reloaded whenever they change, and SIGTERM \
+         stops the node"
+    );
 }
 
 fn log_memory_limits(settings: &AllSettings) {

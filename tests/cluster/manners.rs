@@ -1,6 +1,8 @@
 //! Misbehaving clients: ones that never read, connect without limit or send huge commands. Each gets an error or is
 //! disconnected, memory stays bounded, and other clients are not delayed.
 
+mod hang_up;
+
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -87,7 +89,7 @@ fn a_client_that_never_reads_is_disconnected() {
 #[test]
 #[ignore = "alone: make test-long"]
 fn large_forwarded_replies_arrive_in_parts_or_are_refused() {
-    let mesh = Mesh::of(Plan::of(2, 1).with("KEYVAL__MESH__RANGES", "16"));
+    let mesh = Mesh::of(Plan::of(2, 1).with_spread("always").with("KEYVAL__MESH__RANGES", "16"));
     mesh.until_spread(0, PATIENCE);
     let head = mesh.holders(0, "other")[0];
     let (mut client, value) = (mesh.client(1 - head), "v".repeat(1 << 20));
