@@ -182,7 +182,7 @@ impl Server {
         let listen = |at| self.network.listen(self.host, at);
         let listeners = Listeners {
             client: Some(listen(self.settings.client.listen)),
-            cluster: listen(self.settings.cluster.listen),
+            cluster: Some(listen(self.settings.cluster.listen)),
             peer: listen(self.settings.peer.listen),
             console: listen(self.settings.console.listen),
             socket: None,

@@ -37,7 +37,9 @@ pub fn check(mut settings: AllSettings) -> Result<(), String> {
     if !settings.is_client_port_off {
         check_port("client.listen", settings.client.listen, is_running)?;
     }
-    check_port("cluster.listen", settings.cluster.listen, is_running)?;
+    if !settings.is_cluster_port_off {
+        check_port("cluster.listen", settings.cluster.listen, is_running)?;
+    }
     settings.peer.listen = keyval_settings::peer_listen_address(&settings);
     check_port("peer.listen", settings.peer.listen, is_running)?;
     check_port("console.listen", settings.console.listen, is_running)?;

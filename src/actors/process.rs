@@ -85,7 +85,9 @@ fn open(mut settings: AllSettings) -> Result<Resources, String> {
     let tls = Tls::open(&settings.tls).map_err(|error| error.to_string())?;
     let mut listeners = Listeners {
         client: (!settings.is_client_port_off).then(|| bind("client.listen", settings.client.listen)).transpose()?,
-        cluster: bind("cluster.listen", settings.cluster.listen)?,
+        cluster: (!settings.is_cluster_port_off)
+            .then(|| bind("cluster.listen", settings.cluster.listen))
+            .transpose()?,
         peer: bind("peer.listen", settings.peer.listen)?,
         console: bind("console.listen", settings.console.listen)?,
         socket: None,

@@ -2,6 +2,7 @@
 //! disconnected, memory stays bounded, and other clients are not delayed.
 
 mod hang_up;
+mod socket_only;
 
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

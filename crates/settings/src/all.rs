@@ -58,6 +58,8 @@ pub struct AllSettings {
     pub alerts_webhook: Secret,
     /// `client.listen` is "off". The address in `client` is then unused.
     pub is_client_port_off: bool,
+    /// `cluster.listen` is "off". The address in `cluster` is then unused.
+    pub is_cluster_port_off: bool,
     /// The memory limit that the settings were fitted into, if there is one. It is no setting.
     pub container: Option<Container>,
     /// The release whose defaults these settings have. The mesh decides it, so it is no setting of a node.

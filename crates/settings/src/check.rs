@@ -197,8 +197,12 @@ fn check_ports(settings: &AllSettings) -> Verdict {
         ("peer.listen", "peer.announce", settings.peer.listen, &settings.peer.announce),
     ];
     let mut taken: BTreeMap<u16, Vec<(&str, SocketAddr)>> = BTreeMap::new();
-    for (listen_key, announce_key, listen, announce) in doors.into_iter().skip(usize::from(settings.is_client_port_off))
-    {
+    let is_off = |key: &str| match key {
+        "client.listen" => settings.is_client_port_off,
+        "cluster.listen" => settings.is_cluster_port_off,
+        _ => false,
+    };
+    for (listen_key, announce_key, listen, announce) in doors.into_iter().filter(|(key, ..)| !is_off(key)) {
         require(settings, listen.port() != 0, &[listen_key], || {
             "needs a fixed port, because other nodes must know it in advance".into()
         })?;

@@ -56,8 +56,10 @@ macro_rules! keys {
         }),*];
     };
     (@off $settings:ident client.listen) => { Some(&mut $settings.is_client_port_off) };
+    (@off $settings:ident cluster.listen) => { Some(&mut $settings.is_cluster_port_off) };
     (@off $settings:ident $($other:ident).+) => { None::<&mut bool> };
     (@is_off $settings:ident client.listen) => { $settings.is_client_port_off };
+    (@is_off $settings:ident cluster.listen) => { $settings.is_cluster_port_off };
     (@is_off $settings:ident $($other:ident).+) => { false };
     (@read $default:expr, $text:ident) => { Text::read_with_default($text, &$default) };
     (@read $default:expr, $text:ident, $wrap:ident) => { $wrap::read($text).map($wrap::into) };

@@ -92,7 +92,7 @@ impl Gateway {
         node: &Arc<Node>,
         routers: &[Addr<Router>],
         client: Option<Listener>,
-        cluster: Listener,
+        cluster: Option<Listener>,
         socket: Option<UnixSocket>,
     ) -> Vec<Addr<Self>> {
         let start = |(worker, thread): (usize, &Thread)| {
@@ -115,8 +115,8 @@ impl Gateway {
             users_changed: gateway.clone().recipient(),
         };
         node.set_gateways(gateways.iter().map(address).collect());
-        let listeners =
-            client.map(|it| (it, PortKind::Plain)).into_iter().chain([(cluster, PortKind::Cluster)]).collect();
+        let ports = [(client, PortKind::Plain), (cluster, PortKind::Cluster)];
+        let listeners = ports.into_iter().filter_map(|(listener, kind)| Some((listener?, kind))).collect();
         deliver(&gateways[0], Open { listeners, socket, gateways: gateways.clone() });
         gateways
     }

@@ -52,7 +52,8 @@ pub struct Resources {
 pub struct Listeners {
     /// None if `client.listen` is off.
     pub client: Option<Listener>,
-    pub cluster: Listener,
+    /// None if `cluster.listen` is off.
+    pub cluster: Option<Listener>,
     pub peer: Listener,
     pub console: Listener,
     pub socket: Option<UnixSocket>,
@@ -71,7 +72,11 @@ impl Supervisor {
     pub fn launch(resources: Resources) -> Arc<Node> {
         let Resources { settings, environment, journal, archive, listeners, tls } = resources;
         let context = Context::new();
-        let me = settings.candidate(journal.identity().node, journal.identity().incarnation);
+        let mut me = settings.candidate(journal.identity().node, journal.identity().incarnation);
+        if settings.is_cluster_port_off {
+            // Clients and tools would dial the address, at which another program may listen.
+            me.addresses.cluster.clear();
+        }
         let node = Arc::new(Node::new(settings, environment, tls, me, context.address().recipient()));
         log_start(&node);
         security::log_problems(&node);

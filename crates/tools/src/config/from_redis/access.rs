@@ -27,9 +27,12 @@ impl Conversion {
             self.report.convert(&password, "client.password", password.text()?)?;
         }
         self.users()?;
-        if self.report.value("acl.file").is_some() || self.report.value("tls.require_client_cert") == Some("true") {
+        let limits_clients = self.report.value("acl.file").is_some()
+            || self.report.value("tls.require_client_cert") == Some("true")
+            || self.report.value("client.listen") == Some("off");
+        if limits_clients {
             let comment =
-                "Generated, because users and their rules do not cover the peer port. All nodes need the same one.";
+                "Generated, because what keeps clients out does not cover the peer port. All nodes need the same one.";
             self.report.set("mesh.secret", hexadecimal(&rand::random::<[u8; 24]>()), comment);
         }
         Ok(())

@@ -1,6 +1,8 @@
 //! Converts the addresses, ports and TLS directives. Only the port that takes the place of Redis's is reachable from other hosts.
+//! With `port 0`, no other port serves clients at all.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
 
 use keyval_settings::Settings;
 
@@ -15,24 +17,33 @@ const ANY_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const ANY: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
 const LOCAL_PORT: &str = "Redis had no such port, so it is local.";
+const CLOSED_PORT: &str = "From port 0.";
 const LOCAL_PEER_PORT: &str = "Local, because the peer port gives access to all data. To add nodes on other hosts, set \
     mesh.secret and mesh.join, and listen on an address that they reach (docs/install.md).";
 
 impl Conversion {
     pub(super) fn listeners(&mut self) -> Result<(), String> {
         let ip = self.take("bind").map(|bind| self.bind_address(&bind)).transpose()?.unwrap_or(ANY);
-        let address = self.port()?.map_or((LOOPBACK, REDIS_PORT), |port| (ip, port)).into();
+        let directive = self.take("port");
+        let plain_port = directive.as_ref().map_or(Ok(REDIS_PORT), Directive::port)?;
+        let address = self.port(plain_port)?.map(|port| SocketAddr::new(ip, port));
         let is_cluster = self.take_yes("cluster-enabled")?.is_some();
         self.set_local_ports(address);
         self.socket(is_cluster)?;
-        if is_cluster {
-            self.report.set(
-                "cluster.listen",
-                address,
-                "From bind, port and cluster-enabled: cluster clients come here.",
-            );
-        } else {
-            self.report.set("client.listen", address, "From bind and port, or their defaults in Redis.");
+        if let Some(directive) = directive.filter(|_| plain_port == 0) {
+            self.close_ports(&directive, address.is_some(), is_cluster)?;
+        }
+        match address {
+            Some(address) if is_cluster => {
+                let comment = "From bind, port and cluster-enabled: cluster clients come here.";
+                self.report.set("cluster.listen", address, comment);
+            }
+            Some(address) => {
+                self.report.set("client.listen", address, "From bind and port, or their defaults in Redis.")
+            }
+            None => {}
+        }
+        if !is_cluster {
             let comment = "As in a standalone Redis, all keys stay together, and are limited to one node's memory \
                            and one core. To spread them at any time, while clients are served: \
                            keyval ctl config set placement.spread always (docs/shards.md).";
@@ -63,7 +74,27 @@ impl Conversion {
         self.report.convert(&permissions, "client.socket_permissions", format!("{:o}", bits | 0o600))
     }
 
-    fn set_local_ports(&mut self, taken: SocketAddr) {
+    /// Closes every way to the keys over TCP, as `port 0` has. The caller then opens the one for `tls-port`.
+    fn close_ports(&mut self, port: &Directive, has_tls_port: bool, is_cluster: bool) -> Result<(), String> {
+        let has_socket = self.report.value("client.socket").is_some();
+        if !has_socket && !has_tls_port {
+            return Err(port.error("0 needs unixsocket or tls-port, or no client could connect"));
+        }
+        if !has_socket && is_cluster {
+            let data_dir = self.report.value("node.data_dir").map_or(Settings::default().node.data_dir, PathBuf::from);
+            let comment = "For keyval's tools, in place of the client port. Only the node's user can connect.";
+            self.report.set("client.socket", data_dir.join("keyval.sock").display(), comment);
+        }
+        self.report.set("client.listen", "off", CLOSED_PORT);
+        self.report.set("cluster.listen", "off", CLOSED_PORT);
+        // With TLS, the console demands of its users what the TLS port does.
+        if !has_tls_port {
+            self.report.set("console.api", false, "From port 0: the web console would serve the keys over TCP.");
+        }
+        Ok(())
+    }
+
+    fn set_local_ports(&mut self, taken: Option<SocketAddr>) {
         let defaults = Settings::default();
         for (key, default, comment) in [
             ("client.listen", defaults.client.listen, LOCAL_PORT),
@@ -71,7 +102,7 @@ impl Conversion {
             ("console.listen", defaults.console.listen, LOCAL_PORT),
             ("peer.listen", defaults.peer.listen, LOCAL_PEER_PORT),
         ] {
-            let port = default.port() + u16::from(default.port() == taken.port());
+            let port = default.port() + u16::from(taken.is_some_and(|taken| taken.port() == default.port()));
             self.report.set(key, SocketAddr::new(LOOPBACK, port), comment);
         }
     }
@@ -99,10 +130,8 @@ impl Conversion {
         Ok(ip)
     }
 
-    /// The port for clients. None if Redis had no TCP port.
-    fn port(&mut self) -> Result<Option<u16>, String> {
-        let directive = self.take("port");
-        let port = directive.as_ref().map_or(Ok(REDIS_PORT), Directive::port)?;
+    /// The port for clients, given the value of `port`. None if Redis had no TCP port.
+    fn port(&mut self, port: u16) -> Result<Option<u16>, String> {
         if let Some(tls_port) = self.take_enabled("tls-port") {
             if port != 0 {
                 let reason = format!(
@@ -113,10 +142,6 @@ impl Conversion {
             }
             self.tls(&tls_port)?;
             return tls_port.port().map(Some);
-        }
-        if let Some(directive) = directive.filter(|_| port == 0) {
-            let reason = "Redis had no TCP port. keyval needs one, which every user of this host can reach: set client.password.";
-            self.report.review(&directive, reason);
         }
         for unused in self.remaining.extract_if(.., |it| it.name.starts_with("tls-")).collect::<Vec<_>>() {
             match matches!(unused.name.as_str(), "tls-replication" | "tls-cluster") && unused.is_yes()? {

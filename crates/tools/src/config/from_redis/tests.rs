@@ -109,7 +109,6 @@ fn only_the_port_of_redis_is_reachable_from_other_hosts() {
         ("bind ::", "[::]:6379", true),
         ("bind 127.0.0.1 10.0.0.7", "10.0.0.7:6379", true),
         ("bind \"\"", "127.0.0.1:6379", true),
-        ("port 0", "127.0.0.1:6379", true),
     ] {
         let Converted { settings, warnings, .. } = converted(text);
         assert_eq!((settings.client.listen.to_string().as_str(), !warnings.is_empty()), (listen, is_flagged), "{text}");
@@ -120,6 +119,28 @@ fn only_the_port_of_redis_is_reachable_from_other_hosts() {
     assert_eq!((cluster.cluster.listen.port(), cluster.cluster.announce.as_str()), (7000, "[::7]:1"));
     assert!(cluster.client.listen.ip().is_loopback() && !cluster.databases.pin_zero);
     assert!(!converted("cluster-enabled yes").toml.contains("spread ="));
+}
+
+#[test]
+fn port_0_leaves_only_the_socket_and_the_tls_port_to_clients() {
+    let closed = |toml: &str| {
+        ["client", "cluster"].map(|section| {
+            let rest = toml.split_once(&format!("\n[{section}]\n")).expect("the section").1;
+            rest.lines().find(|line| line.starts_with("listen = ")) == Some("listen = \"off\"")
+        })
+    };
+    for text in ["port 0\nunixsocket /a.sock", "port 0\nunixsocket /a.sock\ncluster-enabled yes"] {
+        let Converted { settings, toml, .. } = converted(text);
+        assert_eq!(closed(&toml), [true, true], "{toml}");
+        assert!(toml.contains("\napi = false\n") && settings.mesh.secret.is_set(), "{toml}");
+    }
+    let tls = format!("{TLS}port 0\ntls-auth-clients no\n");
+    assert_eq!(closed(&converted(&tls).toml), [false, true]);
+    assert_eq!(closed(&converted(&format!("{tls}unixsocket /a.sock")).toml), [false, true]);
+    let Converted { settings, toml, .. } = converted(&format!("{tls}cluster-enabled yes"));
+    assert_eq!((closed(&toml), settings.cluster.listen.port()), ([true, false], 6380));
+    assert!(toml.contains("\nsocket = \"/data/keyval-data/keyval.sock\"\n"), "{toml}");
+    assert!(error(&[("redis.conf", "port 0")]).starts_with("redis.conf:1: port: 0 needs unixsocket or tls-port"));
 }
 
 #[test]
