@@ -1,5 +1,7 @@
 //! The push frames of `CLIENT MAINT_NOTIFICATIONS`: a client that follows only them has the right slot map.
 
+mod replicas;
+
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -16,12 +18,18 @@ struct Subscriber(BufReader<TcpStream>);
 
 impl Subscriber {
     fn connect(address: &str) -> Self {
-        let mut stream = TcpStream::connect(address).expect("the node runs");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-        stream.write_all(b"HELLO 3\r\nCLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type none\r\n").expect("sent");
-        let mut subscriber = Self(BufReader::new(stream));
+        let mut subscriber =
+            Self::open(address, b"HELLO 3\r\nCLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type none\r\n");
         while subscriber.line() != "+OK" {}
         subscriber
+    }
+
+    /// Connects, and sends these commands.
+    fn open(address: &str, commands: &[u8]) -> Self {
+        let mut stream = TcpStream::connect(address).expect("the node runs");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        stream.write_all(commands).expect("sent");
+        Self(BufReader::new(stream))
     }
 
     fn line(&mut self) -> String {
@@ -83,7 +91,7 @@ fn heads(mesh: &Mesh) -> Vec<String> {
     let Ok(Reply::Array(runs)) = mesh.ask(0, &["CLUSTER", "SLOTS"]) else { panic!("no slot map") };
     let heads = runs.iter().flat_map(|run| {
         let Reply::Array(run) = run else { panic!("{run:?}") };
-        let [Reply::Integer(first), Reply::Integer(last), Reply::Array(head)] = &run[..] else { panic!("{run:?}") };
+        let [Reply::Integer(first), Reply::Integer(last), Reply::Array(head), ..] = &run[..] else { panic!("{run:?}") };
         let [host, port] = [0, 1].map(|index| head[index].text().expect("an address"));
         vec![format!("{host}:{port}"); (last - first + 1) as usize]
     });
@@ -92,7 +100,7 @@ fn heads(mesh: &Mesh) -> Vec<String> {
 
 #[test]
 fn the_frames_alone_keep_a_slot_map_right_through_a_join_and_a_failover() {
-    let mut mesh = start(plan(3, 2));
+    let mut mesh = start(plan(3, 2).with_spread("always"));
     mesh.until_spread(0, PATIENCE);
     let mut subscriber = Subscriber::connect(&mesh.nodes[0].cluster);
     let mut plain = Subscriber::connect(&mesh.nodes[0].client);

@@ -1,16 +1,20 @@
 //! `CLUSTER`: presents the dictionary to Redis Cluster clients.
 //!
-//! A slot is reported with its head only, because cluster clients give each node one role, whereas a drone heads some ranges
-//! and follows in others. The exception is `CLUSTER SLOTS` after `READONLY`, which adds the other replicas if they serve reads.
+//! `roles` decides which nodes are shown as replicas. While every node is a primary, `CLUSTER SLOTS` after `READONLY` still adds a
+//! slot's other replicas if they serve reads.
 //! Adjacent ranges with the same head form one run. Addresses are those of the cluster ports, whichever port was asked, and are
 //! spelled as in `MOVED`. A node without an address is left out.
 //!
 //! A reply depends only on the dictionary and the asked node, so it may be cached until either changes.
 
+pub(crate) mod roles;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+pub use self::roles::has_single_head;
+use self::roles::{OFFSET, Roles};
 use super::action::{CommandOutcome, ran};
 use super::errors;
 use super::help::help;
@@ -41,9 +45,9 @@ const REPLICAS: Spec = Spec {
     arity: 3,
     flags: Flags::STALE.and(Flags::ADMIN),
     tips: MAP.tips,
-    summary: "Returns no replicas, because every node is shown as a primary.",
+    summary: "Returns the replicas of a node, which has some only if it heads all slots.",
     complexity: "O(N) in the number of nodes",
-    work: Work::Connection(|_, view, args| ran(find_node(view, &args[2]).map(|_| Reply::Array(Vec::new())))),
+    work: Work::Connection(|_, view, args| ran(replicas(view, &args[2]))),
     ..CLUSTER
 };
 
@@ -106,9 +110,8 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "cluster|myshardid",
         since: "7.2.0",
-        summary: "Returns the ID of this node, which is a shard of its own.",
-        complexity: "O(1)",
-        work: Work::Connection(|_, view, _| Reply::text(own_hex(view)).into()),
+        summary: "Returns the ID of this node, or of its primary if it is shown as a replica.",
+        work: Work::Connection(|_, view, _| Reply::text(shard_hex(view)).into()),
         ..MAP
     },
     Spec { name: "cluster|replicas", since: "5.0.0", ..REPLICAS },
@@ -234,6 +237,11 @@ fn own_hex(view: &View) -> String {
     node_hex(view.mesh().unwrap_or(MeshId(0)), view.me.node)
 }
 
+fn shard_hex(view: &View) -> String {
+    let primary = Roles::of(view).map_or(view.me.node, |roles| roles.primary.node.id);
+    node_hex(view.mesh().unwrap_or(MeshId(0)), primary)
+}
+
 fn slots(view: &View, readonly: bool) -> Result<Reply, Reply> {
     let published = published(view)?;
     let mesh = published.dictionary.mesh;
@@ -246,7 +254,13 @@ fn slots(view: &View, readonly: bool) -> Result<Reply, Reply> {
             Reply::Map(Vec::new()),
         ]))
     };
-    let descriptions = runs(published, readonly && published.dictionary.settings.read_any.is_some());
+    let descriptions = match Roles::of(view) {
+        Some(roles) => {
+            let members = std::iter::once(roles.primary).chain(roles.available_replicas());
+            vec![((0, SLOTS - 1), members.collect())]
+        }
+        None => runs(published, readonly && published.dictionary.settings.read_any.is_some()),
+    };
     let descriptions = descriptions.into_iter().map(|((first, last), members)| {
         let slots = [Reply::Integer(first.into()), Reply::Integer(last.into())];
         Reply::Array(slots.into_iter().chain(members.into_iter().filter_map(node)).collect())
@@ -256,28 +270,30 @@ fn slots(view: &View, readonly: bool) -> Result<Reply, Reply> {
 
 fn shards(view: &View) -> Result<Reply, Reply> {
     let published = published(view)?;
+    let roles = Roles::of(view);
+    let replicas = roles.as_ref().map_or(&[][..], |roles| roles.replicas.as_slice());
+    let offset = if roles.is_some() { OFFSET } else { 0 };
     let descriptions = runs_by_node(published).into_iter().filter_map(|(node, runs)| {
         let member = published.dictionary.roster.get(&node)?;
         let slots = runs.into_iter().flat_map(|(first, last)| [first, last]);
         let slots = slots.map(|slot| Reply::Integer(slot.into())).collect();
-        Some(Reply::Map(vec![
-            (Reply::text("slots"), Reply::Array(slots)),
-            (Reply::text("nodes"), Reply::Array(vec![described(published, member)?])),
-        ]))
+        let mut nodes = vec![described(published, member, "master", offset)?];
+        nodes.extend(replicas.iter().filter_map(|replica| described(published, replica, "replica", offset)));
+        Some(Reply::Map(vec![(Reply::text("slots"), Reply::Array(slots)), (Reply::text("nodes"), Reply::Array(nodes))]))
     });
     Ok(Reply::Array(descriptions.collect()))
 }
 
-fn described(published: &Published, member: &Member) -> Option<Reply> {
+fn described(published: &Published, member: &Member, role: &str, offset: i64) -> Option<Reply> {
     let (host, port) = host_and_port(&member.node.addresses.cluster)?;
-    let health = if member.standing == MemberState::Suspect { "fail" } else { "online" };
+    let health = if member.serves() { "online" } else { "fail" };
     let fields = [
         ("id", Reply::text(node_hex(published.dictionary.mesh, member.node.id))),
         ("port", Reply::Integer(port.into())),
         ("ip", Reply::text(host)),
         ("endpoint", Reply::text(host)),
-        ("role", Reply::text("master")),
-        ("replication-offset", Reply::Integer(0)),
+        ("role", Reply::text(role)),
+        ("replication-offset", Reply::Integer(offset)),
         ("health", Reply::text(health)),
     ];
     Some(Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect()))
@@ -287,38 +303,74 @@ fn described(published: &Published, member: &Member) -> Option<Reply> {
 fn nodes(view: &View) -> Result<Reply, Reply> {
     let published = published(view)?;
     let by_node = runs_by_node(published);
+    let primary = Roles::of(view).map(|roles| roles.primary.node.id);
     let mut text = String::new();
     for member in published.dictionary.roster.values() {
         let is_me = member.node.id == view.me.node;
-        if is_me || member.node.role == Role::Drone {
-            let runs = by_node.get(&member.node.id).map_or(&[][..], |runs| runs);
-            text += &node_line(published, member, is_me, runs).unwrap_or_default();
+        if !is_me && member.node.role != Role::Drone {
+            continue;
         }
+        let line = match primary {
+            Some(primary) if primary != member.node.id => replica_line(published, member, is_me, primary),
+            _ => primary_line(published, member, is_me, by_node.get(&member.node.id).map_or(&[][..], |runs| runs)),
+        };
+        text.extend(line.map(|line| line + "\n"));
     }
     if view.member().is_none() {
         let (host, port) = host_and_port(&view.me.addresses.cluster).unwrap_or_default();
-        text += &format!("{} {host}:{port}@0 myself,master - 0 0 0 connected\n", own_hex(view));
+        let role = match primary {
+            Some(primary) => format!("slave {}", node_hex(published.dictionary.mesh, primary)),
+            None => "master -".to_owned(),
+        };
+        text += &format!("{} {host}:{port}@0 myself,{role} 0 0 0 connected\n", own_hex(view));
     }
     Ok(Reply::Verbatim(text))
 }
 
-fn node_line(published: &Published, member: &Member, is_me: bool, runs: &[Run]) -> Option<String> {
+/// `CLUSTER REPLICAS`: the lines of `CLUSTER NODES` for the replicas of a node.
+fn replicas(view: &View, id: &[u8]) -> Result<Reply, Reply> {
+    let node = find_node(view, id)?.node.id;
+    let Some(roles) = Roles::of(view) else { return Ok(Reply::Array(Vec::new())) };
+    if node != roles.primary.node.id {
+        return Err(Reply::error("ERR The specified node is not a master"));
+    }
+    let published = published(view)?;
+    let line = |replica: &&Member| replica_line(published, replica, replica.node.id == view.me.node, node);
+    Ok(Reply::Array(roles.replicas.iter().filter_map(line).map(Reply::text).collect()))
+}
+
+/// The id and the addresses, with which a line of `CLUSTER NODES` begins.
+fn line_start(published: &Published, member: &Member) -> Option<String> {
     let id = node_hex(published.dictionary.mesh, member.node.id);
     let (host, port) = host_and_port(&member.node.addresses.cluster)?;
     let bus = host_and_port(&member.node.addresses.peer).map_or(0, |(_, port)| port);
-    let is_suspect = member.standing == MemberState::Suspect && !is_me;
-    let flags = match (is_me, is_suspect) {
-        (true, _) => "myself,master",
-        (false, true) => "master,fail?",
-        (false, false) => "master",
+    Some(format!("{id} {host}:{port}@{bus}"))
+}
+
+fn primary_line(published: &Published, member: &Member, is_me: bool, runs: &[Run]) -> Option<String> {
+    let (flags, link) = match (is_me, member.standing) {
+        (true, _) => ("myself,master", "connected"),
+        (false, MemberState::Suspect) => ("master,fail?", "disconnected"),
+        (false, _) => ("master", "connected"),
     };
-    let link = if is_suspect { "disconnected" } else { "connected" };
-    let mut line = format!("{id} {host}:{port}@{bus} {flags} - 0 0 {} {link}", config_epoch(published, member.node.id));
+    let epoch = config_epoch(published, member.node.id);
+    let mut line = format!("{} {flags} - 0 0 {epoch} {link}", line_start(published, member)?);
     for (first, last) in runs {
         line += &if first == last { format!(" {first}") } else { format!(" {first}-{last}") };
     }
-    line.push('\n');
     Some(line)
+}
+
+fn replica_line(published: &Published, member: &Member, is_me: bool, primary: NodeId) -> Option<String> {
+    // Some clients insist on connecting to every replica that is not flagged `fail`.
+    let (flags, link) = match (is_me, member.serves()) {
+        (true, _) => ("myself,slave", "connected"),
+        (false, true) => ("slave", "connected"),
+        (false, false) => ("slave,fail", "disconnected"),
+    };
+    let epoch = config_epoch(published, primary);
+    let primary = node_hex(published.dictionary.mesh, primary);
+    Some(format!("{} {flags} {primary} 0 0 {epoch} {link}", line_start(published, member)?))
 }
 
 /// The node's `config-epoch`: the last dictionary version that changed a range that it heads.

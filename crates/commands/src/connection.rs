@@ -7,6 +7,7 @@ pub use super::action::CommandOutcome;
 use super::action::ran;
 use super::client_control;
 use super::client_list::{self, ClientUsage};
+use super::cluster::roles::{self, Roles};
 use super::errors;
 use super::help::help;
 use super::permissions::log_in;
@@ -123,10 +124,8 @@ pub(super) const COMMANDS: &[Spec] = &[
         group: "server",
         categories: &["admin", "dangerous"],
         since: "2.8.12",
-        summary: "Reports the node as a primary, or as a replica if Sentinel clients are given it as one.",
-        work: Work::Connection(|_, _, _| {
-            Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]).into()
-        }),
+        summary: "Reports the node as a primary, or as a replica if Sentinel or cluster clients are given it as one.",
+        work: Work::Connection(|_, view, _| roles::role(view).into()),
         ..CONNECTION
     },
     Spec {
@@ -374,13 +373,14 @@ fn hello_reply(state: &ConnectionState, view: &View) -> Reply {
     let drones = published.map_or(0, |published| {
         published.dictionary.roster.values().filter(|member| member.node.role == Role::Drone).count()
     });
+    let is_replica = Roles::of_port(view).is_some_and(|roles| roles.is_replica());
     let standard = [
         ("server", text("keyval")),
         ("version", text(REDIS_VERSION)),
         ("proto", Reply::Integer(state.protocol.number())),
         ("id", count(state.id)),
         ("mode", text(if view.door == PortKind::Plain { "standalone" } else { "cluster" })),
-        ("role", text("master")),
+        ("role", text(if is_replica { "replica" } else { "master" })),
         ("modules", Reply::Array(Vec::new())),
     ];
     let own = [

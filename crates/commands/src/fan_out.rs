@@ -8,7 +8,7 @@ use keyval_types::RangeId;
 /// The ranges that a command may cover, which depends on the client's port.
 #[derive(Clone, Copy, Debug)]
 pub enum Reach<'a> {
-    /// The client port: all ranges.
+    /// The client port, and the cluster port while all slots have the same head: all ranges.
     Mesh,
     /// The cluster port: the ranges that this node heads, in order.
     Node(&'a [RangeId]),

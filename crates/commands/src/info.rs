@@ -5,12 +5,14 @@ use std::fmt::Write;
 use bytes::Bytes;
 
 use super::action::CommandOutcome;
+use super::cluster::roles::{OFFSET, Roles, endpoint};
 use super::measurements::CommandStats;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::state::PauseMode;
 use super::view::{ConnectionState, KEYVAL_VERSION, NodeStats, PortKind, REDIS_VERSION, View};
 use keyval_control::memory_rules::Scope;
 use keyval_messages::client::Reply;
+use keyval_messages::ownership::Member;
 use keyval_messages::pubsub::Topic;
 use keyval_types::Database;
 
@@ -281,13 +283,16 @@ fn stats(&Input { facts, .. }: &Input<'_>, text: &mut String) {
 }
 
 fn replication(&Input { view, facts, .. }: &Input<'_>, text: &mut String) {
-    // To a Redis client, every node is a primary without replicas.
+    let roles = Roles::of_port(view);
+    match &roles {
+        Some(roles) if roles.is_replica() => replica_role(roles.primary, text),
+        Some(roles) => primary_role(&roles.connected_replicas(), text),
+        None => primary_role(&[], text),
+    }
     lines!(text,
-        "role": "master",
-        "connected_slaves": 0,
         "master_failover_state": "no-failover",
         "master_replid": format_args!("{:040x}", view.mesh().map_or(0, |mesh| mesh.0)),
-        "master_repl_offset": 0,
+        "master_repl_offset": if roles.is_some() { OFFSET } else { 0 },
         "second_repl_offset": -1,
         "repl_backlog_active": 0,
         // What this node has sent to other replicas since it started.
@@ -298,6 +303,28 @@ fn replication(&Input { view, facts, .. }: &Input<'_>, text: &mut String) {
         "chain_commands_sent": facts.recipes_sent,
         // Replicated commands that this node could not reproduce, and for which it requested the values.
         "chain_commands_refused": facts.recipes_refused,
+    );
+}
+
+fn primary_role(replicas: &[&Member], text: &mut String) {
+    lines!(text, "role": "master", "connected_slaves": replicas.len());
+    for (index, replica) in replicas.iter().enumerate() {
+        let (host, port) = endpoint(replica);
+        *text += &format!("slave{index}:ip={host},port={port},state=online,offset={OFFSET},lag=0\r\n");
+    }
+}
+
+fn replica_role(primary: &Member, text: &mut String) {
+    let (host, port) = endpoint(primary);
+    lines!(text,
+        "role": "slave",
+        "master_host": host,
+        "master_port": port,
+        "master_link_status": if primary.serves() { "up" } else { "down" },
+        "master_sync_in_progress": 0,
+        "slave_repl_offset": OFFSET,
+        "slave_read_only": 1,
+        "connected_slaves": 0,
     );
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use keyval_commands::cluster::has_single_head;
 use keyval_commands::connection::{self, Need};
 use keyval_commands::view::{Identity, NodeStats, PortKind, View};
 use keyval_commands::{Spec, sentinel};
@@ -9,6 +10,7 @@ use keyval_control::compatibility::Compatibility;
 use keyval_control::election::Published;
 use keyval_control::spread::Spread;
 use keyval_settings::Settings;
+use keyval_types::NodeId;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::info;
@@ -38,12 +40,15 @@ pub fn view_for(node: &Node, spec: &Spec, client: u64, port: PortKind, published
     }
 }
 
-/// On the cluster port, the key counts cover only the ranges that this node heads.
+/// The node whose ranges `INFO` counts the keys of, as `DBSIZE` does. None for the whole mesh.
+pub fn counted_head(node: &Node, port: PortKind, published: &Published) -> Option<NodeId> {
+    (port == PortKind::Cluster && !has_single_head(&published.dictionary)).then_some(node.me.id)
+}
+
 fn facts(node: &Node, need: Need, port: PortKind, published: Option<&Arc<Published>>) -> Arc<NodeStats> {
     let mut facts = info::facts_since_reset(node, need);
     if let (Need::Statistics, Some(published)) = (need, published) {
-        let only_head = (port != PortKind::Plain).then_some(node.me.id);
-        lock(&node.activity.key_counts).apply(&mut facts, published, only_head);
+        lock(&node.activity.key_counts).apply(&mut facts, published, counted_head(node, port, published));
     }
     Arc::new(facts)
 }

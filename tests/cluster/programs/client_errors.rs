@@ -69,7 +69,7 @@ fn measure(name: &str, event: impl Fn(&mut Mesh)) -> BTreeMap<String, Outcome> {
     let programs: Option<Vec<Program>> = LIBRARIES.iter().map(|(_, file)| Program::find(file)).collect();
     let Some(programs) = programs else { return outcomes };
     for _ in 0..crate::rounds(1) {
-        let mut mesh = pinned::start(Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));
+        let mut mesh = pinned::start(Plan::of(3, 2).with_spread("always").with("KEYVAL__ARCHIVE__MODE", "behind"));
         mesh.until_spread(0, PATIENCE);
         let clients = start_clients(&programs, &mesh);
         wait_until_steady(&clients);

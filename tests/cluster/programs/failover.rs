@@ -42,7 +42,8 @@ fn bullmq_loses_no_job_when_the_head_is_killed() {
 fn assert_no_job_is_lost(file: &str) {
     let Some(program) = Program::find(file) else { return };
     for round in 0..crate::rounds(2) {
-        let mesh = pinned::start(Plan::of(3, 2).hasty().with_fixed_heads().with("KEYVAL__ARCHIVE__MODE", "behind"));
+        let plan = Plan::of(3, 2).with_spread("always").hasty().with_fixed_heads();
+        let mesh = pinned::start(plan.with("KEYVAL__ARCHIVE__MODE", "behind"));
         mesh.until_spread(0, PATIENCE);
         assert_eq!(pinned::ask(&mut pinned::connect(&mesh.nodes[0].client, DATABASE), "DEL absent"), "0");
         // The rounds alternate between the database's other replica and the node that has none.

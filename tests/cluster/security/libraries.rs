@@ -33,7 +33,7 @@ fn until_all_keys_work(counter: &Process) {
 }
 
 /// The `valkey-cli` beside `valkey-server`. None if it is missing and the test may be skipped.
-fn valkey_cli() -> Option<PathBuf> {
+pub fn valkey_cli() -> Option<PathBuf> {
     let chosen = env::var_os("KEYVAL_VALKEY");
     let program = PathBuf::from(chosen.clone().unwrap_or_else(|| "valkey-server".into())).with_file_name("valkey-cli");
     if Command::new(&program).args(["--tls", "--version"]).output().is_ok_and(|output| output.status.success()) {

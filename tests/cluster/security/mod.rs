@@ -3,7 +3,7 @@
 mod bad_files;
 pub mod certificates;
 mod connections;
-mod libraries;
+pub mod libraries;
 mod migration;
 mod peer_key;
 mod secrets;

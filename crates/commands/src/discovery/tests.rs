@@ -139,13 +139,18 @@ fn only_a_listed_replica_of_a_mesh_with_sentinel_clients_reports_that_role() {
 }
 
 #[test]
-fn go_redis_is_known_by_its_name_or_else_by_its_protocol() {
+fn go_redis_is_known_by_its_name_or_else_by_its_hello() {
     use keyval_resp::Protocol::{Resp2, Resp3};
-    let is_probe = |library: &str, protocol, subcommand: &'static str| {
-        let state = ConnectionState { library: library.into(), protocol, ..ConnectionState::new(1, false) };
-        is_go_redis_probe(&state, crate::resolve(&["cluster".into(), subcommand.into()]).expect("a command"))
+    let command = |subcommand: &'static str| crate::resolve(&["cluster".into(), subcommand.into()]).expect("a command");
+    let state = |library: &str, protocol| ConnectionState {
+        library: library.into(),
+        protocol,
+        ..ConnectionState::new(1, false)
     };
+    let is_probe =
+        |library, protocol, subcommand| is_go_redis_probe(&state(library, protocol), command(subcommand), true);
     assert!(is_probe("go-redis(,go1.24)", Resp2, "info") && is_probe("", Resp3, "info"));
     assert!(!is_probe("", Resp2, "info") && !is_probe("ioredis", Resp3, "info"));
+    assert!(!is_go_redis_probe(&state("", Resp3), command("info"), false));
     assert!(!is_probe("go-redis(,go1.24)", Resp3, "slots"));
 }

@@ -19,6 +19,7 @@ use crate::actors::client::router::{Query, Router};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
+use crate::actors::state::view::counted_head;
 
 /// How long `INFO` waits for a head that is believed to be up.
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,7 +42,8 @@ impl Session {
             return;
         };
         let is_lease_expired = commander_lease_expired(&self.node.health.leases.get(), self.node.now().instant);
-        let requests = keyspace_census::requests(published, self.connection.only_head(&self.node), is_lease_expired);
+        let head = counted_head(&self.node, self.connection.port, published);
+        let requests = keyspace_census::requests(published, head, is_lease_expired);
         let census = census(self.node.clone(), self.router.clone(), self.client.id, requests);
         let counted = async {
             let _ = timeout(CENSUS_TIMEOUT, census).await;

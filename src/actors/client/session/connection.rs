@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use keyval_commands::cluster::has_single_head;
 use keyval_commands::view::{ConnectionState, PortKind, View, headed_ranges};
 use keyval_commands::{KeyMap, Layout, Planner, Reach, Spec, sentinel};
 use keyval_control::dictionary::Dictionary;
@@ -9,6 +10,7 @@ use keyval_control::election::Published;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::scripting::{ScriptKind, Sha};
 use keyval_engine::commands::{Args, Call};
+use keyval_messages::request::RangeRequest;
 use keyval_pipeline::{Ordering, Shards, planning_dictionary};
 use keyval_resp::{Limits, Protocol};
 use keyval_settings::MultiKey;
@@ -18,18 +20,32 @@ use crate::actors::state::clients::Client;
 use crate::actors::state::node::Node;
 use crate::actors::state::view::view_for;
 
+/// Who heads the slots in one version of the dictionary.
+#[derive(Clone, Default)]
+struct Heads {
+    version: Version,
+    /// The ranges that this node heads.
+    own: Vec<RangeId>,
+    /// Whether all slots have the same head.
+    is_single: bool,
+}
+
 /// The state of a connection that commands depend on.
 #[derive(Clone)]
 pub struct Connection {
     pub(super) state: ConnectionState,
     pub(super) port: PortKind,
     pub(super) handshake: sentinel::Handshake,
+    /// Whether the client's first command was `hello`, spelled so.
+    pub(super) opens_in_lower_case: bool,
     /// The mesh's state when this batch began.
     pub(super) published: Option<Arc<Published>>,
     /// A dictionary with the key groups that route the commands of this batch.
     planned_by: Option<Arc<Dictionary>>,
-    /// A dictionary version and the ranges that this node headed in it. On the cluster port, commands without keys cover only those.
-    pub(super) headed: (Version, Vec<RangeId>),
+    /// Kept only on the cluster port.
+    heads: Heads,
+    /// Whether a command of this batch covers the whole mesh, although it came to the cluster port.
+    pub(super) covers_mesh: bool,
     /// One more than the highest range id that this connection's commands have needed for a pinned database, that is, a database that
     /// lives in one range. It lets `FLUSHALL` cover ranges that are still being created, and so are not in the dictionary yet.
     ranges_in_use: u16,
@@ -45,9 +61,11 @@ impl Connection {
             state,
             port: client.port,
             handshake: sentinel::Handshake::default(),
+            opens_in_lower_case: false,
             published: None,
             planned_by: None,
-            headed: (Version(0), Vec::new()),
+            heads: Heads::default(),
+            covers_mesh: false,
             ranges_in_use: 0,
             command: "",
         }
@@ -70,6 +88,15 @@ impl Connection {
     /// The dictionary by which commands are planned. None while the node is joining.
     pub(super) fn dictionary(&self) -> Option<&Dictionary> {
         Some(&**planning_dictionary(&self.published.as_ref()?.dictionary, self.planned_by.as_ref()))
+    }
+
+    /// Takes note of a command, whose `name` is spelled as the client sent it.
+    #[inline]
+    pub(super) fn follow_handshake(&mut self, spec: &Spec, name: &[u8]) {
+        if self.handshake == sentinel::Handshake::Start {
+            self.opens_in_lower_case |= name == b"hello";
+        }
+        self.handshake.advance(spec);
     }
 
     /// Updates what `CLIENT LIST` shows.
@@ -97,6 +124,19 @@ impl Connection {
         self.port == PortKind::Plain
     }
 
+    /// Whether these requests are forwarded. On the cluster port, a node that is shown as a replica answers for its primary, like a
+    /// replica in Valkey: commands on all keys, and reads after `READONLY`.
+    pub(super) fn forwards_requests(&mut self, node: &Node, requests: &[RangeRequest]) -> bool {
+        if self.forwards() || self.covers_mesh {
+            return true;
+        }
+        if !self.state.readonly || requests.iter().any(|request| request.write) {
+            return false;
+        }
+        self.update_heads(node);
+        self.heads.is_single
+    }
+
     /// Whether a replica other than the head may serve this client's reads. A cluster client must opt in with `READONLY`, because it
     /// learns of a new head only from `MOVED`.
     pub fn accepts_replica_reads(&self) -> bool {
@@ -109,7 +149,7 @@ impl Connection {
         view_for(node, spec, self.state.id, self.port, self.published.as_ref())
     }
 
-    /// This node's id on the cluster port, where commands without keys cover only the ranges that it heads. `None` on the client port.
+    /// This node's id on the cluster port, where commands for the keys of other nodes are redirected. `None` on the client port.
     pub(super) fn only_head(&self, node: &Node) -> Option<NodeId> {
         (!self.forwards()).then_some(node.me.id)
     }
@@ -129,9 +169,21 @@ impl Connection {
         Planner::new(self.layout(node), self.dictionary())
     }
 
-    /// The ranges that a command without keys covers, as of the last [`Connection::count_headed`].
+    /// The ranges that a command may cover, as of the last [`Connection::update_heads`].
     pub(super) fn reach(&self) -> Reach<'_> {
-        if self.forwards() { Reach::Mesh } else { Reach::Node(&self.headed.1) }
+        if self.forwards() { Reach::Mesh } else { Reach::Node(&self.heads.own) }
+    }
+
+    /// Like [`Connection::reach`], for a command on all keys. A client that knows of one primary sends it to no other node. So it covers
+    /// the whole mesh even if the head has moved, or moves while it runs.
+    pub(super) fn reach_of_all_keys(&self) -> Reach<'_> {
+        if self.heads.is_single { Reach::Mesh } else { self.reach() }
+    }
+
+    /// Prepares the cluster port for planning a command on all keys.
+    pub(super) fn prepare_for_all_keys(&mut self, node: &Node) {
+        self.update_heads(node);
+        self.covers_mesh |= self.heads.is_single;
     }
 
     /// Records that this connection uses the ranges in `map`, so that its `FLUSHALL` covers them even while they are being created.
@@ -147,12 +199,13 @@ impl Connection {
         self.state.database
     }
 
-    /// Updates the list of ranges that this node heads, if the dictionary has changed.
-    pub(super) fn count_headed(&mut self, node: &Node) {
+    /// Updates who heads the slots, if the dictionary has changed.
+    pub(super) fn update_heads(&mut self, node: &Node) {
         let Some(published) = &self.published else { return };
         let version = published.dictionary.version;
-        if self.headed.0 != version {
-            self.headed = (version, headed_ranges(published, node.me.id));
+        if self.heads.version != version {
+            let own = headed_ranges(published, node.me.id);
+            self.heads = Heads { version, own, is_single: has_single_head(&published.dictionary) };
         }
     }
 

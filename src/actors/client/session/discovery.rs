@@ -22,7 +22,8 @@ impl Session {
     fn is_probe(&self, spec: &Spec) -> bool {
         let state = &self.connection.state;
         let refuses_go_redis = self.node.settings.compatibility >= Compatibility::V0_4;
-        sentinel::is_probe(state, spec) || refuses_go_redis && libraries::is_go_redis_probe(state, spec)
+        let is_go_redis = libraries::is_go_redis_probe(state, spec, self.connection.opens_in_lower_case);
+        sentinel::is_probe(state, spec) || refuses_go_redis && is_go_redis
     }
 
     /// The reply that this client gets instead of the command's own, if any.

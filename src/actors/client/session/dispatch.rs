@@ -4,7 +4,7 @@ use actix::{AsyncContext, Context};
 use bytes::Bytes;
 use keyval_commands::connection::{self as connection_commands, Need};
 use keyval_commands::server::runs_alone;
-use keyval_commands::{Flags, Route, Spec, Work, acl, admit, is_search, sentinel};
+use keyval_commands::{Spec, Work, acl, admit, is_search, sentinel};
 use keyval_engine::commands::scripting::time_reply;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_resp as resp;
@@ -31,7 +31,7 @@ impl Session {
 
     fn dispatch_admitted(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
         self.connection.command = spec.name;
-        self.connection.handshake.advance(spec);
+        self.connection.follow_handshake(spec, &arguments[0]);
         let Some(arguments) = self.authorize(spec, arguments, context) else { return };
         let Some(arguments) = self.ask_for_other_clients(spec, arguments, context) else { return };
         if self.needs_census(spec, &arguments) {
@@ -69,11 +69,7 @@ impl Session {
         match spec.work {
             _ if self.transaction.queues(spec) => self.on_transaction(spec, arguments),
             Work::Transaction(_) => self.on_transaction(spec, arguments),
-            Work::Data(route, _) | Work::Head(route) => {
-                let may_lack_keys = spec.flags.has(Flags::NO_MANDATORY_KEYS);
-                self.on_data(spec, may_lack_keys || matches!(route, Route::Every(_) | Route::Scan), arguments);
-            }
-            Work::Walk(_) => self.on_data(spec, true, arguments),
+            Work::Data(..) | Work::Head(_) | Work::Walk(_) => self.on_data(spec, arguments),
             Work::Connection(_) if is_search(spec) => self.on_search(spec, arguments, context),
             Work::Connection(_) if acl::login_name(spec, &arguments).is_some() => {
                 self.on_login(spec, arguments, context)

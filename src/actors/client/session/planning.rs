@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler, Message};
 use keyval_commands::view::PortKind;
-use keyval_commands::{Plan, Spec, errors};
+use keyval_commands::{Flags, Plan, Route, Spec, Work, errors};
 use keyval_engine::commands::{Args, arg_list};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
@@ -19,26 +19,43 @@ use crate::actors::runtime::mailbox::deliver;
 #[rtype(result = "()")]
 struct Replan;
 
+/// Whether a command concerns all keys of a database, like `SCAN` and `FLUSHDB`.
+fn is_on_all_keys(spec: &Spec) -> bool {
+    matches!(spec.work, Work::Data(Route::Every(_) | Route::Scan, _) | Work::Walk(_))
+}
+
+/// Whether the ranges of a command on the cluster port depend on what this node heads.
+fn depends_on_heads(spec: &Spec) -> bool {
+    is_on_all_keys(spec) || spec.flags.has(Flags::NO_MANDATORY_KEYS) || matches!(spec.work, Work::Head(Route::Every(_)))
+}
+
 impl Session {
     /// Updates the connection's snapshot of the mesh, including the key groups. No unanswered command may have been routed by other
     /// groups than those of the store.
     pub(super) fn refresh_for_batch(&mut self) {
         self.connection.refresh(&self.node);
         self.connection.plan_by(self.worker.store().dictionary());
+        if self.connection.covers_mesh && self.pipeline.is_done() {
+            self.connection.covers_mesh = false;
+        }
     }
 
-    pub(super) fn on_data(&mut self, spec: &'static Spec, covers_all_ranges: bool, mut arguments: CommandArgsVec) {
+    pub(super) fn on_data(&mut self, spec: &'static Spec, mut arguments: CommandArgsVec) {
         self.mark_script(spec, &mut arguments);
         let layout = self.connection.layout(&self.node);
         self.connection.note_use_of(layout.map);
         if self.is_for_series(spec, &arguments) {
             return self.add_to_series(spec, arguments, layout);
         }
-        if self.connection.port == PortKind::Cluster && covers_all_ranges {
+        if self.connection.port == PortKind::Cluster && depends_on_heads(spec) {
             if self.connection.published.is_none() {
                 return self.reply(errors::joining());
             }
-            self.connection.count_headed(&self.node);
+            if is_on_all_keys(spec) {
+                self.connection.prepare_for_all_keys(&self.node);
+            } else {
+                self.connection.update_heads(&self.node);
+            }
         }
         if let Err(reply) = self.add_planned(spec, arguments) {
             self.reply(reply);
@@ -46,7 +63,8 @@ impl Session {
     }
 
     fn add_planned(&mut self, spec: &'static Spec, arguments: CommandArgsVec) -> Result<(), Reply> {
-        let (planner, reach) = (self.connection.planner(&self.node), self.connection.reach());
+        let planner = self.connection.planner(&self.node);
+        let reach = if is_on_all_keys(spec) { self.connection.reach_of_all_keys() } else { self.connection.reach() };
         let (batch, protocol) = (&mut self.pipeline.batch, self.connection.protocol());
         let seed = || self.node.now().instant.0 ^ (self.worker.waiting.next_ticket() << 32);
         if planner.may_become_stale(spec) {
@@ -89,9 +107,10 @@ impl Handler<Replan> for Session {
     fn handle(&mut self, _: Replan, context: &mut Context<Self>) {
         self.refresh_for_batch();
         if self.connection.port == PortKind::Cluster {
-            self.connection.count_headed(&self.node);
+            self.connection.prepare_for_all_keys(&self.node);
         }
-        let (planner, reach) = (self.connection.planner(&self.node), self.connection.reach());
+        let planner = self.connection.planner(&self.node);
+        let reach = self.connection.reach_of_all_keys();
         self.pipeline.replan(planner, reach, self.node.now().instant, &self.worker.pipelines.borrow());
         self.answered = true;
         self.advance(context);

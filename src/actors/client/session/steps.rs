@@ -81,15 +81,16 @@ impl Session {
         self.answered = true;
     }
 
-    fn submit(&self, mut requests: Vec<RangeRequest>, context: &mut Context<Self>) {
+    fn submit(&mut self, mut requests: Vec<RangeRequest>, context: &mut Context<Self>) {
         if self.connection.state.no_touch {
             requests.iter_mut().for_each(|request| request.is_no_touch = true);
         }
+        let forwards = self.connection.forwards_requests(&self.node, &requests);
         let submit = Submit {
             session: context.address(),
             client: self.client.id,
             requests,
-            forwards: self.connection.forwards(),
+            forwards,
             accepts_replica_reads: self.connection.accepts_replica_reads(),
         };
         // `deliver` ignores the mailbox capacity, but each of at most `client.max_clients` clients has one batch in flight.

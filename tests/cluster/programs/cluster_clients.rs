@@ -1,0 +1,81 @@
+//! redis-py's `RedisCluster` on a packed mesh, whose head fails or moves.
+
+use super::process::{Process, Program};
+use super::{PATIENCE, url};
+use crate::mesh::{Mesh, until};
+use crate::pinned::{ask, connect, plan, start};
+use crate::shards::until_packed;
+
+const PROGRAM: &str = "python/cluster_client.py";
+
+fn packed_mesh() -> Mesh {
+    let mesh = start(plan(3, 2).with_spread("auto").with_fixed_heads());
+    until_packed(&mesh);
+    mesh
+}
+
+/// Starts a client that is given one node, and that reads from the `primary` or from the `replicas`.
+fn start_client(program: &Program, mesh: &Mesh, node: usize, reads_from: &str) -> Process {
+    program.start(&[reads_from], &[("REDIS_URL", &url(&mesh.nodes[node].cluster, 0))], mesh.folder())
+}
+
+/// Has the client take a step, and returns the result.
+fn step(client: &mut Process, name: &str) -> String {
+    let before = client.output().len();
+    client.send_line(name);
+    until(name, PATIENCE, || {
+        assert_eq!(client.exit_status(), None, "the client has exited in the step {name}");
+        client.output().len() > before
+    });
+    client.output().remove(before)
+}
+
+/// Waits until `at` knows of a head other than `former`.
+fn until_head_has_left(mesh: &Mesh, at: usize, former: usize) {
+    until("the head has moved", PATIENCE, || mesh.holders(at, "key").first().is_some_and(|head| *head != former));
+}
+
+#[test]
+fn redis_py_fails_over_when_the_head_is_killed() {
+    let Some(program) = Program::find(PROGRAM) else { return };
+    let mesh = packed_mesh();
+    let head = mesh.holders(0, "key")[0];
+    let mut writer = start_client(&program, &mesh, head, "primary");
+    let mut reader = start_client(&program, &mesh, mesh.others(head)[0], "replicas");
+    assert_eq!(step(&mut writer, "write"), "500");
+    assert_eq!(step(&mut reader, "read"), "500");
+
+    mesh.kill(head);
+    for client in [&mut writer, &mut reader] {
+        assert_eq!(step(client, "recover"), "key:0");
+        assert_eq!(step(client, "read"), "500");
+    }
+    assert_eq!(step(&mut writer, "write"), "500");
+    assert_eq!(step(&mut writer, "scan"), "500");
+}
+
+#[test]
+fn redis_py_finds_all_keys_at_a_former_head() {
+    let Some(program) = Program::find(PROGRAM) else { return };
+    let mesh = packed_mesh();
+    let head = mesh.holders(0, "key")[0];
+    let other = mesh.others(head)[0];
+    // Each step has its own client, because a client may learn of the new head from any reply.
+    let steps = [("scan", "500"), ("keys", "500"), ("dbsize", "500"), ("script", "1"), ("flushall", "True")];
+    let mut clients = steps.map(|_| start_client(&program, &mesh, head, "primary"));
+    assert_eq!(step(&mut clients[0], "write"), "500");
+    for client in &mut clients {
+        assert_eq!(step(client, "dbsize"), "500");
+    }
+
+    mesh.pause(head);
+    until_head_has_left(&mesh, other, head);
+    mesh.resume(head);
+    until_head_has_left(&mesh, head, head);
+    mesh.until_well(other, 3, PATIENCE);
+
+    for (client, (name, expected)) in clients.iter_mut().zip(steps) {
+        assert_eq!(step(client, name), expected, "{name}");
+    }
+    assert_eq!(ask(&mut connect(&mesh.nodes[other].client, 0), "DBSIZE"), "0");
+}
