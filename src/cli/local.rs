@@ -1,8 +1,9 @@
 //! `keyval local`: runs a mesh on this machine, with one process per node.
 //!
-//! It starts the nodes, prints `mesh ready` once the mesh is healthy and its ranges are spread evenly, and stops them on Ctrl-C,
-//! SIGTERM or SIGHUP. A killed node stays down, so that users and tests can watch the mesh react, until SIGUSR1 restarts all
-//! stopped nodes. The command exits when no node is left. Reusing a directory resumes the mesh stored in it.
+//! It starts the nodes, prints `mesh ready` once the mesh is healthy and its ranges are spread
+//! evenly, and stops them on Ctrl-C, SIGTERM or SIGHUP. A killed node stays down, so that users and
+//! tests can watch the mesh react, until SIGUSR1 restarts all stopped nodes. The command exits when
+//! no node is left. Reusing a directory resumes the mesh stored in it.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

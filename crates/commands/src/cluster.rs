@@ -1,9 +1,9 @@
 //! `CLUSTER`: presents the dictionary to Redis Cluster clients.
 //!
-//! `roles` decides which nodes are shown as replicas. While every node is a primary, `CLUSTER SLOTS` after `READONLY` still adds a
-//! slot's other replicas if they serve reads.
-//! Adjacent ranges with the same head form one run. Addresses are those of the cluster ports, whichever port was asked, and are
-//! spelled as in `MOVED`. A node without an address is left out.
+//! `roles` decides which nodes are shown as replicas. While every node is a primary, `CLUSTER
+//! SLOTS` after `READONLY` still adds a slot's other replicas if they serve reads. Adjacent ranges
+//! with the same head form one run. Addresses are those of the cluster ports, whichever port was
+//! asked, and are spelled as in `MOVED`. A node without an address is left out.
 //!
 //! A reply depends only on the dictionary and the asked node, so it may be cached until either changes.
 

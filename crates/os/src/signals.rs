@@ -8,8 +8,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
-    /// Present until the first signal. A closing terminal can send SIGHUP twice, and tools take a second signal as the order to
-    /// stop without cleaning up.
+    /// Present until the first signal. A closing terminal can send SIGHUP twice, and tools take a
+    /// second signal as the order to stop without cleaning up.
     hang_up: Option<Signal>,
 }
 
@@ -52,7 +52,8 @@ pub fn survive_hang_ups(report: fn()) -> io::Result<()> {
     thread::Builder::new().name("hang-up".into()).spawn(listen).map(drop)
 }
 
-/// Whether this process ignores a signal. `SigIgn` is a hexadecimal mask, whose lowest bit is signal 1.
+/// Whether this process ignores a signal. `SigIgn` is a hexadecimal mask, whose lowest bit is
+/// signal 1.
 fn is_ignored(kind: SignalKind) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let Some(mask) = status.lines().find_map(|line| line.strip_prefix("SigIgn:")) else { return false };

@@ -9,12 +9,14 @@ use crate::shards::until_packed;
 const PROGRAM: &str = "python/cluster_client.py";
 
 fn packed_mesh() -> Mesh {
-    let mesh = start(plan(3, 2).with_spread("auto").with_fixed_heads());
+    let plan = plan(3, 2).with_spread("auto").with_fixed_heads();
+    let mesh = start(plan.with("KEYVAL__REPLICATION__REPAIR_AFTER", "2s"));
     until_packed(&mesh);
     mesh
 }
 
-/// Starts a client that is given one node, and that reads from the `primary` or from the `replicas`.
+/// Starts a client that is given one node, and that reads from the `primary` or from the
+/// `replicas`.
 fn start_client(program: &Program, mesh: &Mesh, node: usize, reads_from: &str) -> Process {
     program.start(&[reads_from], &[("REDIS_URL", &url(&mesh.nodes[node].cluster, 0))], mesh.folder())
 }
@@ -30,9 +32,13 @@ fn step(client: &mut Process, name: &str) -> String {
     client.output().remove(before)
 }
 
-/// Waits until `at` knows of a head other than `former`.
-fn until_head_has_left(mesh: &Mesh, at: usize, former: usize) {
-    until("the head has moved", PATIENCE, || mesh.holders(at, "key").first().is_some_and(|head| *head != former));
+/// Waits until `at` knows that two other nodes have the keys. A `former` head that kept its copy
+/// would get its place back.
+fn until_replaced(mesh: &Mesh, at: usize, former: usize) {
+    until("the head is replaced", PATIENCE, || {
+        let holders = mesh.holder_states(at, "key");
+        holders.len() == 2 && holders.iter().all(|(node, state)| *node != former && state == "serving")
+    });
 }
 
 #[test]
@@ -69,13 +75,14 @@ fn redis_py_finds_all_keys_at_a_former_head() {
     }
 
     mesh.pause(head);
-    until_head_has_left(&mesh, other, head);
+    until_replaced(&mesh, other, head);
     mesh.resume(head);
-    until_head_has_left(&mesh, head, head);
+    until_replaced(&mesh, head, head);
     mesh.until_well(other, 3, PATIENCE);
 
     for (client, (name, expected)) in clients.iter_mut().zip(steps) {
         assert_eq!(step(client, name), expected, "{name}");
     }
     assert_eq!(ask(&mut connect(&mesh.nodes[other].client, 0), "DBSIZE"), "0");
+    assert_ne!(mesh.holders(other, "key")[0], head, "the head has not returned");
 }

@@ -45,7 +45,11 @@ fn node_redis_finds_a_mesh_with_a_password_through_open_discovery() {
 
 fn assert_survives(file: &str, [service, library]: &[&str; 2], password: &str) {
     let Some(program) = Program::find(file) else { return };
-    let mesh = if password.is_empty() { start(plan(3, 2)) } else { open_discovery_mesh(&format!(">{password}")) };
+    let mesh = if password.is_empty() {
+        start(plan(3, 2).with_spread("always"))
+    } else {
+        open_discovery_mesh(&format!(">{password}"))
+    };
     let primary = agreed_primary(&mesh, &[0, 1, 2]);
     let order = [primary].into_iter().chain(mesh.others(primary));
     let sentinels = order.map(|node| mesh.nodes[node].client.as_str()).collect::<Vec<_>>().join(",");

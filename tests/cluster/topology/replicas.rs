@@ -24,7 +24,8 @@ fn assert_has(reply: &str, part: &str) {
     assert!(reply.contains(part), "no {part:?} in {reply}");
 }
 
-/// A packed mesh, with its head, its other replica and the node without a copy, on which all nodes agree.
+/// A packed mesh, with its head, its other replica and the node without a copy, on which all nodes
+/// agree.
 fn packed_mesh() -> (Mesh, [usize; 3]) {
     let mesh = start(plan(3, 2).with_spread("auto").with_fixed_heads());
     until_packed(&mesh);

@@ -1,11 +1,13 @@
 //! The role that each node has for cluster clients.
 //!
-//! Cluster clients give a node one role, and remember only the nodes that head slots and their replicas. So:
+//! Cluster clients give a node one role, and remember only the nodes that head slots and their
+//! replicas. So:
 //!
-//! - While several nodes head slots, every node is a primary, because a drone heads some ranges and follows in others. A client that
-//!   loses one of them asks another.
-//! - While one node heads all slots, as in a packed mesh, every other node is its replica. That includes a drone without a copy,
-//!   because the head may move there. A replica forwards what it cannot answer itself, so it is never behind.
+//! - While several nodes head slots, every node is a primary, because a drone heads some ranges and
+//!   follows in others. A client that loses one of them asks another.
+//! - While one node heads all slots, as in a packed mesh, every other node is its replica. That
+//!   includes a drone without a copy, because the head may move there. A replica forwards what it
+//!   cannot answer itself, so it is never behind.
 
 use keyval_control::availability::Availability;
 use keyval_control::dictionary::Dictionary;
@@ -17,7 +19,8 @@ use keyval_types::{NodeId, RangeId};
 use super::host_and_port;
 use crate::view::{PortKind, View};
 
-/// The replication offset of a primary and of all its replicas. Clients take a replica at offset 0 for one that is still loading.
+/// The replication offset of a primary and of all its replicas. Clients take a replica at offset 0
+/// for one that is still loading.
 pub(crate) const OFFSET: i64 = 1;
 
 /// Whether all slots have the same head, or none has one.
@@ -68,7 +71,8 @@ impl<'a> Roles<'a> {
         self.replicas.iter().copied().filter(|replica| replica.serves())
     }
 
-    /// The replicas that have a copy. Clients expect `WAIT` to count as many as the primary reports.
+    /// The replicas that have a copy. Clients expect `WAIT` to count as many as the primary
+    /// reports.
     pub fn connected_replicas(&self) -> Vec<&'a Member> {
         let availability = Availability::new(self.published, false);
         let chain = self.published.dictionary.chain(RangeId(0));

@@ -37,7 +37,8 @@ pub fn is_probe(state: &ConnectionState, spec: &Spec) -> bool {
 /// Whether this is go-redis asking for `CLUSTER INFO`, from which programs such as JuiceFS guess the kind of server. Its cluster
 /// client sends only `CLUSTER SLOTS` to the address that it was given.
 ///
-/// Before 9.1, go-redis negotiates RESP3 and announces no name. So does `valkey-cli -3`, but only go-redis `opens_in_lower_case`.
+/// Before 9.1, go-redis negotiates RESP3 and announces no name. So does `valkey-cli -3`, but only
+/// go-redis `opens_in_lower_case`.
 pub fn is_go_redis_probe(state: &ConnectionState, spec: &Spec, opens_in_lower_case: bool) -> bool {
     let is_early_release = state.library.is_empty() && state.protocol == Protocol::Resp3 && opens_in_lower_case;
     spec.name == "cluster|info" && (is_early_release || library(state) == "go-redis")

@@ -124,8 +124,9 @@ impl Connection {
         self.port == PortKind::Plain
     }
 
-    /// Whether these requests are forwarded. On the cluster port, a node that is shown as a replica answers for its primary, like a
-    /// replica in Valkey: commands on all keys, and reads after `READONLY`.
+    /// Whether these requests are forwarded. On the cluster port, a node that is shown as a replica
+    /// answers for its primary, like a replica in Valkey: commands on all keys, and reads after
+    /// `READONLY`.
     pub(super) fn forwards_requests(&mut self, node: &Node, requests: &[RangeRequest]) -> bool {
         if self.forwards() || self.covers_mesh {
             return true;
@@ -149,7 +150,8 @@ impl Connection {
         view_for(node, spec, self.state.id, self.port, self.published.as_ref())
     }
 
-    /// This node's id on the cluster port, where commands for the keys of other nodes are redirected. `None` on the client port.
+    /// This node's id on the cluster port, where commands for the keys of other nodes are
+    /// redirected. `None` on the client port.
     pub(super) fn only_head(&self, node: &Node) -> Option<NodeId> {
         (!self.forwards()).then_some(node.me.id)
     }
@@ -174,8 +176,9 @@ impl Connection {
         if self.forwards() { Reach::Mesh } else { Reach::Node(&self.heads.own) }
     }
 
-    /// Like [`Connection::reach`], for a command on all keys. A client that knows of one primary sends it to no other node. So it covers
-    /// the whole mesh even if the head has moved, or moves while it runs.
+    /// Like [`Connection::reach`], for a command on all keys. A client that knows of one primary
+    /// sends it to no other node. So it covers the whole mesh even if the head has moved, or moves
+    /// while it runs.
     pub(super) fn reach_of_all_keys(&self) -> Reach<'_> {
         if self.heads.is_single { Reach::Mesh } else { self.reach() }
     }

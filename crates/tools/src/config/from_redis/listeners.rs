@@ -74,7 +74,8 @@ impl Conversion {
         self.report.convert(&permissions, "client.socket_permissions", format!("{:o}", bits | 0o600))
     }
 
-    /// Closes every way to the keys over TCP, as `port 0` has. The caller then opens the one for `tls-port`.
+    /// Closes every way to the keys over TCP, as `port 0` has. The caller then opens the one for
+    /// `tls-port`.
     fn close_ports(&mut self, port: &Directive, has_tls_port: bool, is_cluster: bool) -> Result<(), String> {
         let has_socket = self.report.value("client.socket").is_some();
         if !has_socket && !has_tls_port {
