@@ -48,7 +48,7 @@ fn assert_round_trip(mesh: &Mesh, key: &str, bytes: usize) {
 #[test]
 #[ignore = "slow: make test-long"]
 fn a_large_value_is_forwarded_replicated_and_read_back_over_slow_links() {
-    let mesh = settled(Plan::of(3, 2).with_faults(1));
+    let mesh = settled(Plan::of(3, 2).spread().with_faults(1));
     let (key, replicas) = remote_key(&mesh);
     // The proxy holds 1 MiB at a time, so each of the three transfers takes longer than a command's 2.5 s.
     let slow = Weather { cut: false, delay: Duration::from_millis(100) };
@@ -61,6 +61,6 @@ fn a_large_value_is_forwarded_replicated_and_read_back_over_slow_links() {
 #[test]
 #[ignore = "alone: make test-long"]
 fn the_largest_value_is_forwarded_replicated_archived_and_read_back() {
-    let mesh = settled(Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));
+    let mesh = settled(Plan::of(3, 2).spread().with("KEYVAL__ARCHIVE__MODE", "behind"));
     assert_round_trip(&mesh, &remote_key(&mesh).0, 512 << 20);
 }

@@ -141,11 +141,11 @@ fn play_at(mesh: &Mesh, seed: u64) {
 #[test]
 fn pipelines_of_all_kinds_are_answered_in_order() {
     play_at(&Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off")), 1);
-    let mesh = Mesh::of(Plan::of(3, 2).with("KEYVAL__REPLICATION__READ_ANY", "true"));
+    let mesh = Mesh::of(Plan::of(3, 2).spread().with("KEYVAL__REPLICATION__READ_ANY", "true"));
     mesh.until_well(0, 3, Duration::from_secs(30));
     play_at(&mesh, 2);
     drop(mesh);
-    let plan = Plan::of(3, 2).with("KEYVAL__REPLICATION__READ_ANY", "true");
+    let plan = Plan::of(3, 2).spread().with("KEYVAL__REPLICATION__READ_ANY", "true");
     let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__MULTI_KEY", "split"));
     mesh.until_well(0, 3, Duration::from_secs(30));
     play_at(&mesh, 2);

@@ -12,7 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(300);
 const MAX_ELEMENTS: usize = 199_999;
 
 fn settled(plan: Plan) -> Mesh {
-    let mesh = Mesh::of(plan.hasty().with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__NODE__WORKERS", "2"));
+    let mesh = Mesh::of(plan.spread().hasty().with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__NODE__WORKERS", "2"));
     mesh.until_well(0, mesh.nodes.len(), PATIENCE);
     mesh.until_spread(0, PATIENCE);
     mesh
@@ -82,7 +82,7 @@ fn assert_script(client: &mut Client, tag: &str) {
 
 #[test]
 fn commands_with_movable_keys_run_on_every_worker_and_are_forwarded_or_redirected() {
-    let mesh = settled(Plan::of(3, 2).spread());
+    let mesh = settled(Plan::of(3, 2));
     let mut client = connect(&mesh.nodes[0].client);
     for tag in (0..24).map(|number| format!("{{{number}}}")) {
         assert_script(&mut client, &tag);

@@ -101,7 +101,7 @@ fn roles(mesh: &Mesh) -> Vec<String> {
 
 #[test]
 fn sentinel_clients_find_the_roles_that_they_check() {
-    let mesh = pinned::start(plan(3, 2));
+    let mesh = pinned::start(plan(3, 2).spread());
     replay(&mesh.nodes[0].client, STACK_EXCHANGE);
     assert_eq!(roles(&mesh), [PRIMARY_ROLE; 3], "the mesh has no Sentinel client yet");
 

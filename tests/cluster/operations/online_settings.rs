@@ -204,7 +204,7 @@ fn a_setting_that_the_mesh_cannot_meet_is_refused_with_the_reason() {
 
 #[test]
 fn a_failover_with_a_longer_timeout_is_still_only_a_pause() {
-    let mesh = Mesh::of(small(3));
+    let mesh = Mesh::of(small(3).spread());
     mesh.until_spread(0, PATIENCE);
     set(&mesh, "failure_timeout", "4s");
     until("every node waits longer", PATIENCE, || {
