@@ -67,8 +67,8 @@ impl TransferTracker {
         self.progress.notify_one();
     }
 
-    /// Marks this node as busy with a copy that makes room for writes that wait.
-    pub fn record_awaited_copy(&self, now: Instant) {
+    /// Marks this node as busy because writes wait for the mesh to spread.
+    pub fn record_wait_for_room(&self, now: Instant) {
         self.extend(now, self.me, MIN_ALLOWANCE);
         self.progress.notify_one();
     }

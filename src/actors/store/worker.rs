@@ -329,6 +329,9 @@ impl Worker {
         self.send_frames();
         self.deliver_tail_replies();
         self.send_memory_messages();
+        if self.store.borrow_mut().take_timeout_suspension() {
+            self.node.transfers.record_wait_for_room(self.node.now().instant);
+        }
         self.hand_off_ranges();
         self.start_script_jobs();
     }
@@ -398,7 +401,7 @@ impl Worker {
                 if let ChainMessage::Forward { writes, .. } = &frame.message {
                     self.node.record_progress(writes.bytes());
                 } else if frame.is_bulk() && self.store.borrow().is_waiting_for_spread() {
-                    self.node.transfers.record_awaited_copy(self.node.now().instant);
+                    self.node.transfers.record_wait_for_room(self.node.now().instant);
                 }
                 self.unsent_frames.borrow_mut().push((to, frame));
             }

@@ -1,10 +1,11 @@
 //! The workers of a node share `memory.max`, so the keys of one range can use all of it.
 
 use super::{
-    VALUE_BYTES, count_existing, empty, integer, plan, set, until_usage, values_in, write_until_refused, write_values,
+    VALUE_BYTES, count_existing, empty, integer, plan, set, start, until_usage, values_in, write_until_refused,
+    write_values,
 };
+use crate::cross_range::connect;
 use crate::cross_range::loads::write_all;
-use crate::cross_range::{connect, start};
 use crate::mesh::Mesh;
 
 /// Enough keys to reach every worker.
@@ -25,7 +26,7 @@ fn fill_one_range(mesh: &Mesh, max: usize, command: impl Fn(usize) -> String) ->
 
 fn assert_one_range_can_use_the_memory(max: usize, workers: &str) {
     const JOBS_PER_PUSH: usize = 20;
-    let mesh = start(plan(2, 2, max, "noeviction").with("KEYVAL__NODE__WORKERS", workers));
+    let mesh = start(plan(2, 2, max, "noeviction").with_spread("always").with("KEYVAL__NODE__WORKERS", workers));
     let client = &mut connect(&mesh, 0);
 
     let jobs = vec!["j".repeat(VALUE_BYTES / JOBS_PER_PUSH); JOBS_PER_PUSH].join(" ");

@@ -3,12 +3,12 @@
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::{Memory, PATIENCE, POLL, integer, until_keys_are_old, until_usage, values_in, write_values};
+use super::{Memory, PATIENCE, POLL, integer, start, until_keys_are_old, until_usage, values_in, write_values};
 use crate::client::Reply;
+use crate::cross_range::connect;
 use crate::cross_range::loads::bystander::alongside;
 use crate::cross_range::loads::crowd::Crowd;
 use crate::cross_range::loads::fill;
-use crate::cross_range::{connect, start};
 use crate::mesh::{Mesh, Plan, until_every};
 
 const MAX: usize = 128 << 20;
@@ -65,7 +65,7 @@ fn watch_memory(mesh: &Mesh, nodes: &[usize], replies: &AtomicUsize, count: usiz
 #[test]
 #[ignore = "alone: make test-long"]
 fn a_thousand_clients_keep_a_hot_set_of_a_million_in_a_full_cache_while_its_head_is_killed() {
-    let plan = Plan::of(3, 2).hasty().without_learning().with("KEYVAL__ARCHIVE__MODE", "behind");
+    let plan = Plan::of(3, 2).with_spread("always").hasty().without_learning().with("KEYVAL__ARCHIVE__MODE", "behind");
     let plan = plan.with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__CLIENT__PARK", "30s");
     let plan = plan.with("KEYVAL__MEMORY__MAX", &MAX.to_string()).with("KEYVAL__MEMORY__POLICY", "allkeys-lru");
     let mesh = start(plan.with("KEYVAL__NODE__WORKERS", "4"));

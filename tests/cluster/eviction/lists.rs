@@ -1,8 +1,8 @@
 //! A long list takes little more memory than its elements.
 
-use super::{Memory, PATIENCE, POLL, integer, plan};
+use super::{Memory, PATIENCE, POLL, integer, plan, start};
 use crate::cross_range::loads::{fill, write_all};
-use crate::cross_range::{connect, expect, start};
+use crate::cross_range::{connect, expect};
 use crate::mesh::{Mesh, until_every};
 
 const ELEMENT_BYTES: usize = 16;

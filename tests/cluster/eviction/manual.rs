@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
-use super::{MAX, PATIENCE, POLL, assert_replicas_agree, count_existing, plan, values_in, write_values};
+use super::{MAX, PATIENCE, POLL, assert_replicas_agree, count_existing, plan, start, values_in, write_values};
 use crate::client::Client;
-use crate::cross_range::{connect, expect, start};
+use crate::cross_range::{connect, expect};
 use crate::groups;
 use crate::mesh::{Mesh, binary, until_every};
 
@@ -35,7 +35,7 @@ fn run_job(client: &mut Client, queue: &str, job: usize) {
 
 #[test]
 fn the_example_protects_learned_and_tagged_queues_from_a_full_cache() {
-    let mesh = start(plan(3, 2, MAX, "noeviction").with("KEYVAL__GROUPS__AUTO", "true"));
+    let mesh = start(plan(3, 2, MAX, "noeviction").with_spread("always").with("KEYVAL__GROUPS__AUTO", "true"));
     let client = &mut connect(&mesh, 1);
     let mut last_job = 0;
     let mut run_jobs = |client: &mut Client| {

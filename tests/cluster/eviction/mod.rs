@@ -13,8 +13,10 @@ use std::time::Duration;
 
 use crate::client::{Client, Reply};
 use crate::cross_range::loads::write_all;
-use crate::cross_range::{self, connect, expect, pipeline};
+use crate::cross_range::{connect, expect, pipeline};
 use crate::mesh::{Mesh, Plan, until_every};
+use crate::pinned;
+use crate::shards::until_packed;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
@@ -27,8 +29,21 @@ const VALUE_BYTES: usize = 4_000;
 
 /// Nodes with two workers, which publish their memory usage every second.
 fn plan(nodes: usize, copies: u8, max: usize, policy: &str) -> Plan {
-    let plan = cross_range::plan(nodes, copies).with("KEYVAL__FAILURE_TIMEOUT", "2s");
+    let plan = pinned::plan(nodes, copies).with("KEYVAL__NODE__WORKERS", "2").with("KEYVAL__CLIENT__PARK", "30s");
+    let plan = plan.without_learning();
     plan.with("KEYVAL__MEMORY__MAX", &max.to_string()).with("KEYVAL__MEMORY__POLICY", policy)
+}
+
+/// Starts a mesh, and waits until it is packed or spread as planned.
+fn start(plan: Plan) -> Mesh {
+    let mesh = pinned::start(plan);
+    let status = mesh.ctl(0, &["status"]).expect("a status");
+    if status["shards"]["packed"] == true {
+        until_packed(&mesh);
+    } else {
+        mesh.until_spread(0, PATIENCE);
+    }
+    mesh
 }
 
 /// How many strings make up this percentage of `max`.
@@ -86,15 +101,15 @@ fn count_existing(client: &mut Client, prefix: &str, numbers: Range<usize>) -> u
 
 /// A node's memory in bytes, from one `INFO`.
 #[derive(Clone, Copy, Default)]
-struct Memory {
+pub struct Memory {
     /// What counts toward `memory.max`.
-    counted: usize,
+    pub counted: usize,
     used: usize,
     resident: usize,
 }
 
 impl Memory {
-    fn of(mesh: &Mesh, node: usize) -> Self {
+    pub fn of(mesh: &Mesh, node: usize) -> Self {
         let info = call(&mut connect(mesh, node), "INFO memory").text().expect("text");
         let field = |name: &str| {
             let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));

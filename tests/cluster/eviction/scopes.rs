@@ -3,12 +3,12 @@
 use std::process::Command;
 
 use super::{
-    MAX, PATIENCE, POLL, assert_replicas_agree, call, count_existing, integer, plan, set, until_usage, values_in,
-    write_until_refused, write_values,
+    MAX, PATIENCE, POLL, assert_replicas_agree, call, count_existing, integer, plan, set, start, until_usage,
+    values_in, write_until_refused, write_values,
 };
 use crate::client::{Client, Reply};
+use crate::cross_range::connect;
 use crate::cross_range::loads::{texts, write_all};
-use crate::cross_range::{connect, start};
 use crate::mesh::{Mesh, binary, until_every};
 use crate::{groups, pinned};
 

@@ -1,11 +1,11 @@
 //! A full node evicts the best candidates among all keys that it holds, whichever node heads them.
 
 use super::{
-    MAX, PATIENCE, POLL, assert_replicas_agree, count_existing, empty, integer, plan, set, set_policy,
+    MAX, PATIENCE, POLL, assert_replicas_agree, count_existing, empty, integer, plan, set, set_policy, start,
     until_keys_are_old, until_usage, values_in, write_until_refused, write_values,
 };
 use crate::cross_range::loads::write_all;
-use crate::cross_range::{connect, expect, start};
+use crate::cross_range::{connect, expect};
 use crate::mesh::{Mesh, until_every};
 
 const NODES: [usize; 3] = [0, 1, 2];
@@ -47,7 +47,7 @@ fn assert_hot_set_survives(mesh: &Mesh, max: usize, policy: &str) {
 }
 
 fn assert_hot_set_survives_under(policies: &[&str], max: usize) {
-    let mesh = start(plan(3, 2, max, policies[0]));
+    let mesh = start(plan(3, 2, max, policies[0]).with_spread("always"));
     policies.iter().for_each(|policy| assert_hot_set_survives(&mesh, max, policy));
     until_every(POLL, "the evictions are counted", PATIENCE, || {
         NODES.iter().any(|node| mesh.info(*node, "stats", "evicted_keys") > 0)
@@ -77,7 +77,7 @@ fn a_hot_set_of_tens_of_megabytes_survives_cold_strings() {
 
 /// Every node holds every key, and one head has all keys that expire.
 fn assert_writes_are_refused_only_without_expiring_keys(policies: &[&str], max: usize) {
-    let mesh = start(plan(3, 3, max, policies[0]).with("KEYVAL__NODE__WORKERS", "1"));
+    let mesh = start(plan(3, 3, max, policies[0]).with_spread("always").with("KEYVAL__NODE__WORKERS", "1"));
     let (client, count) = (&mut connect(&mesh, 0), values_in(80, max));
     for policy in policies {
         eprintln!("{policy}");

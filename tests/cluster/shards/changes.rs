@@ -1,6 +1,6 @@
 //! A mesh spreads, grows and packs again while clients check every reply.
 
-use super::{set_spread, settled_shards, until_packed, until_spread};
+use super::{key_count, quick_plan, set_spread, settled_shards, until_packed, until_spread};
 use crate::backup::fill;
 use crate::exactly_once::counters::{self, Load};
 use crate::exactly_once::crowd::{self, Connection, Failures, Progress, Worker};
@@ -8,15 +8,6 @@ use crate::exactly_once::jobs;
 use crate::mesh::{Mesh, Plan};
 use crate::number_from_environment;
 use crate::pinned::{self, ask, connect};
-
-fn key_count(mesh: &Mesh) -> String {
-    ask(&mut connect(&mesh.nodes[0].client, 0), "DBSIZE")
-}
-
-fn quick_plan(spread: &str) -> Plan {
-    let plan = pinned::plan(3, 2).with_spread(spread).with("KEYVAL__NODE__WORKERS", "2");
-    plan.with("KEYVAL__CLIENT__PARK", "30s").with("KEYVAL__ARCHIVE__MODE", "behind")
-}
 
 fn spread_grow_and_pack(mesh: &mut Mesh, progress: &Progress) {
     set_spread(mesh, "always");

@@ -2,16 +2,27 @@
 
 mod changes;
 mod costs;
+mod memory;
 
 use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::mesh::{Mesh, until_every};
+use crate::mesh::{Mesh, Plan, until_every};
+use crate::pinned::{self, ask, connect};
 
 const PATIENCE: Duration = Duration::from_secs(240);
 
 const POLL: Duration = Duration::from_millis(100);
+
+fn key_count(mesh: &Mesh) -> String {
+    ask(&mut connect(&mesh.nodes[0].client, 0), "DBSIZE")
+}
+
+fn quick_plan(spread: &str) -> Plan {
+    let plan = pinned::plan(3, 2).with_spread(spread).with("KEYVAL__NODE__WORKERS", "2");
+    plan.with("KEYVAL__CLIENT__PARK", "30s").with("KEYVAL__ARCHIVE__MODE", "behind")
+}
 
 /// The field `shards` of a node's status, once no range is on its way. Null until then.
 fn settled_shards(mesh: &Mesh, node: usize) -> Value {

@@ -9,7 +9,7 @@ use keyval_types::{FeatureLevel, NodeId, RangeId};
 use serde::{Deserialize, Serialize};
 
 use super::Dictionary;
-use crate::spread::{Spread, gains_memory_by_spreading};
+use crate::spread::Spread;
 
 /// A longer reason for spreading is cut.
 const MAX_REASON_CHARS: usize = 200;
@@ -25,7 +25,8 @@ pub(super) struct Layout {
     /// The most ranges in a shard of a spread mesh. None until the data has been large.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     max_ranges: Option<NonZeroU16>,
-    /// The packed shard's memory has made the mesh spread, and its ranges are still moving.
+    /// The packed shard's memory has made the mesh spread, and its ranges have yet to arrive. It
+    /// cannot be set again, so it stays set while the moves wait for a drone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_urgent: bool,
 }
@@ -76,6 +77,15 @@ impl Dictionary {
             self.found_one_shard();
         }
         self
+    }
+
+    /// For tests: a new mesh that has just begun to spread for its memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn founded_spreading_urgently(self) -> Self {
+        let mut dictionary = self.founded_with(Spread::Auto);
+        dictionary.spread_urgently_for("it is full").expect("a new mesh is packed");
+        dictionary
     }
 
     /// The value of `placement.spread`.
@@ -183,13 +193,6 @@ impl Dictionary {
     #[doc(hidden)]
     pub fn is_spreading_urgently(&self) -> bool {
         self.layout.is_urgent
-    }
-
-    /// Whether a drone that is full gets room by spreading, now or once the commander has noticed.
-    /// Until then its writes wait, and it neither evicts nor refuses.
-    #[doc(hidden)]
-    pub fn will_make_room(&self) -> bool {
-        (self.is_spreading_urgently() || self.may_spread()) && gains_memory_by_spreading(self)
     }
 
     /// Packing and spreading end the affinities and footprints, which describe the former shards.

@@ -9,6 +9,7 @@ use super::liveness::Liveness;
 use super::plan::Plan;
 use super::restarts::PlannedRestarts;
 use crate::dictionary::Dictionary;
+use crate::spread::gains_memory_by_spreading;
 
 /// For how many times `replication.repair_after` an absent drone holds up splits and merges. A
 /// restarted node keeps its archived copies for as long.
@@ -50,7 +51,10 @@ impl AllowedRegroups {
         });
         // A drone that replaces the absent one should not stand idle meanwhile.
         let has_newcomer = || restarting.is_empty() && plan.has_underused_drone(dictionary, is_up);
-        let splits = plan.shards.has_splits() && (!is_on_hold || has_newcomer());
+        // Writes may be waiting for room that the other drones have.
+        let makes_room =
+            || restarting.is_empty() && dictionary.is_spreading_urgently() && gains_memory_by_spreading(dictionary);
+        let splits = plan.shards.has_splits() && (!is_on_hold || has_newcomer() || makes_room());
         let mut drones = dictionary.drones().map(|member| member.node.id);
         let knows_workers = drones.all(|node| !is_up(node) || dictionary.workers_of(node).is_some());
         Self { splits, merges: knows_workers && !is_on_hold, is_on_hold }

@@ -12,7 +12,7 @@ use crate::dictionary::Dictionary;
 use crate::election::{Proposed, Published};
 use crate::groups::GroupChange;
 use crate::placement::Drone;
-use crate::spread::reason_from_drones;
+use crate::spread::{has_drones_to_spread_over, reason_from_drones};
 use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Chain, Command, OwnershipMessage, SetChain};
 use keyval_types::{Incarnation, Instant, NodeId, RangeId, Term};
@@ -48,6 +48,10 @@ const MAX_PARKED: usize = 160;
 /// The most heartbeat intervals for which the next batch of non-urgent chain changes is postponed while joining replicas are busy
 /// loading. The limit keeps a slow joiner from holding up the others.
 const MAX_POSTPONED_BEATS: u32 = 3;
+
+/// For how many failure timeouts a spread for memory stays urgent after its last move. Until then
+/// the drones free the keys and index entries that have left, and must not evict for them.
+const SETTLING_TIMEOUTS: u32 = 2;
 
 /// The state of the commander during one term.
 #[derive(Debug)]
@@ -103,8 +107,8 @@ pub(super) struct LeaderState {
     settled: bool,
     /// Only non-urgent moves are in progress, so after a completed step the reconciliation loop can wait until `next_round`.
     is_only_rebalancing: bool,
-    /// The mesh was being spread for its memory, and the last pass found that no more ranges can move.
-    has_made_room: bool,
+    /// Since when every pass has found that a spread for memory is complete.
+    spread_since: Option<Instant>,
     /// What ranges waited for in the last pass of the reconciliation loop.
     waits: Waits,
     /// How many ranges of the current repair or rebalance have moved, and which are left.
@@ -154,7 +158,7 @@ impl LeaderState {
             review_at: Some(now),
             settled: false,
             is_only_rebalancing: false,
-            has_made_room: false,
+            spread_since: None,
             waits: Waits::default(),
             moving: MoveProgress::default(),
         }
@@ -232,7 +236,9 @@ impl LeaderState {
             return;
         }
         let proposal = self.requests.next(now, dictionary, &self.liveness).or_else(|| self.adoptions.next(now));
-        let ends_urgency = self.has_made_room && dictionary.is_spreading_urgently();
+        let settling = dictionary.settings.timing.failure_timeout * SETTLING_TIMEOUTS;
+        let has_settled = self.spread_since.is_some_and(|since| now.since(since) >= settling);
+        let ends_urgency = has_settled && dictionary.is_spreading_urgently();
         let proposal = proposal
             .or_else(|| self.create_ranges(now, dictionary).map(Proposal::from))
             .or_else(|| self.record_workers(dictionary))
@@ -274,8 +280,8 @@ impl LeaderState {
         if steps.moving.is_empty() {
             self.pacer.finish();
         }
-        let will_split = allowed.splits && steps.stuck.is_empty();
-        self.has_made_room = dictionary.is_spreading_urgently() && steps.moving.is_empty() && !will_split;
+        let has_made_room = dictionary.is_spreading_urgently() && self.is_fully_spread(dictionary, &steps, allowed);
+        self.spread_since = has_made_room.then(|| self.spread_since.unwrap_or(now));
         self.moving.report(std::mem::take(&mut steps.moving), &steps.stuck, effects);
         let awaits_regroup = is_regrouping || allowed.is_on_hold || self.regrouper.awaits_retry(now);
         self.settled = steps.is_empty() && self.chains.is_idle() && self.restarting.is_empty() && !awaits_regroup;
@@ -317,6 +323,13 @@ impl LeaderState {
         if is_round && has_acted && !is_urgent {
             (self.last_round, self.next_round) = (now, now + self.pacer.round_interval(beat, leaving));
         }
+    }
+
+    /// Whether no range is left to move, now or once an absent drone is back.
+    fn is_fully_spread(&self, dictionary: &Dictionary, steps: &PendingSteps, allowed: AllowedRegroups) -> bool {
+        let factor = usize::from(dictionary.settings.factor);
+        let lacks_drone = has_drones_to_spread_over(dictionary) && self.usable_drones().len() <= factor;
+        steps.moving.is_empty() && steps.stuck.is_empty() && !allowed.splits && !allowed.is_on_hold && !lacks_drone
     }
 
     /// Postpones the next batch of non-urgent chain changes while the joining replicas have plenty left to load. Returns whether

@@ -4,6 +4,7 @@
 //! packed mesh for one of three reasons, and never packs it again by itself. The number of drones
 //! follows from the dictionary. Memory and load follow from the nodes' reports (`spreader`).
 
+mod prospect;
 mod report;
 mod shard_size;
 mod spreader;
@@ -14,6 +15,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::dictionary::Dictionary;
+pub use prospect::Prospect;
 pub use report::{ShardCounts, ShardsStatus};
 pub use shard_size::review_shard_size;
 pub use spreader::{Decision, Spreader};
@@ -74,6 +76,11 @@ pub(crate) fn max_packed_drones(dictionary: &Dictionary) -> usize {
 /// The drones that can take a share of the ranges. One that replaces a failed drone adds nothing.
 fn usable_drones(dictionary: &Dictionary) -> usize {
     dictionary.drones().filter(|member| member.serves() && !member.drains).count()
+}
+
+/// Whether spreading would gain memory if no drone were absent.
+pub(crate) fn has_drones_to_spread_over(dictionary: &Dictionary) -> bool {
+    dictionary.drones().filter(|member| !member.drains).count() > usize::from(dictionary.settings.factor)
 }
 
 /// While every drone holds every key, spreading gains no memory.

@@ -7,7 +7,7 @@ use keyval_types::{Database, Instant};
 use super::shard_size::MAX_SHARD_BYTES;
 use super::{gains_memory_by_spreading, usable_drones};
 use crate::dictionary::Dictionary;
-use crate::groups::{Loads, RangeFigures, show_bytes};
+use crate::groups::{Loads, NodeLoad, RangeFigures, show_bytes};
 use crate::memory_rules::Scope;
 
 /// The shard may take one part in this many of a memory limit. The rest is for the writes that
@@ -50,14 +50,16 @@ pub struct Spreader {
 impl Spreader {
     /// Looks at the newest loads. The commander calls this at least once a second.
     pub fn review(&mut self, now: Instant, dictionary: &Dictionary, loads: &Loads) -> Option<Decision> {
-        let Some(figures) = loads.range(Dictionary::PACKED_SHARD).filter(|_| dictionary.may_spread()) else {
-            *self = Self::default();
-            return None;
-        };
-        match reason_from_memory(dictionary, loads, figures) {
-            Some(reason) => Some(Decision::SpreadUrgently(reason)),
-            None => self.review_load(now, dictionary, loads, figures),
+        if dictionary.may_spread() {
+            if let Some(reason) = reason_from_memory(dictionary, loads) {
+                return Some(Decision::SpreadUrgently(reason));
+            }
+            if let Some(figures) = loads.range(Dictionary::PACKED_SHARD) {
+                return self.review_load(now, dictionary, loads, figures);
+            }
         }
+        *self = Self::default();
+        None
     }
 
     fn review_load(
@@ -89,12 +91,14 @@ impl Spreader {
     }
 }
 
-fn reason_from_memory(dictionary: &Dictionary, loads: &Loads, figures: RangeFigures) -> Option<String> {
-    let growth = figures.growth_per_second.unwrap_or(0.0) * FORESIGHT_SECONDS;
+fn reason_from_memory(dictionary: &Dictionary, loads: &Loads) -> Option<String> {
+    let figures = loads.range(Dictionary::PACKED_SHARD);
+    let key_bytes = figures.map_or(0, |figures| figures.bytes);
+    let growth = figures.and_then(|figures| figures.growth_per_second).unwrap_or(0.0) * FORESIGHT_SECONDS;
     // A short burst of writes into a small shard says little about its final size.
-    let expected = figures.bytes.saturating_add((growth as u64).min(figures.bytes.saturating_mul(3)));
-    let size = show_bytes(figures.bytes);
-    if expected >= MAX_SHARD_BYTES {
+    let expected = |bytes: u64| bytes.saturating_add((growth as u64).min(bytes.min(key_bytes).saturating_mul(3)));
+    if expected(key_bytes) >= MAX_SHARD_BYTES {
+        let size = show_bytes(key_bytes);
         return Some(format!(
             "its data reached {size}, and one shard should stay below {}",
             show_bytes(MAX_SHARD_BYTES)
@@ -103,11 +107,37 @@ fn reason_from_memory(dictionary: &Dictionary, loads: &Loads, figures: RangeFigu
     if !gains_memory_by_spreading(dictionary) {
         return None;
     }
-    let of_nodes = loads.nodes().map(|(_, load)| load.memory_limit).filter(|limit| *limit > 0);
-    let of_database = dictionary.memory_rules().get(Scope::Database(Database::ZERO)).and_then(|rule| rule.limit);
-    let limit = of_nodes.chain(of_database).min()?;
-    (expected >= limit / MEMORY_SHARE)
-        .then(|| format!("its data reached {size}, and one shard should stay below a third of {}", show_bytes(limit)))
+    let mut limits = [node_limit(loads, key_bytes), database_limit(dictionary, loads)].into_iter().flatten();
+    let LimitUse { used, limit } = limits.find(|it| expected(it.used) >= it.limit / MEMORY_SHARE)?;
+    let size = show_bytes(used);
+    Some(format!("its data reached {size}, and one shard should stay below a third of {}", show_bytes(limit)))
+}
+
+/// A memory limit that spreading relieves, with the bytes that the fullest node counts toward it.
+/// These are the figures by which the nodes enforce the limit, so a full node is never overlooked.
+struct LimitUse {
+    used: u64,
+    limit: u64,
+}
+
+/// The smallest `memory.max`, because any drone may have to take over the shard. Search indexes
+/// count toward it. The size of the shard's keys is the fresher figure in a burst.
+fn node_limit(loads: &Loads, key_bytes: u64) -> Option<LimitUse> {
+    let limit = loads.nodes().map(|(_, load)| load.memory_limit).filter(|limit| *limit > 0).min()?;
+    let used = loads.nodes().map(|(_, load)| load.memory_used).fold(key_bytes, u64::max);
+    Some(LimitUse { used, limit })
+}
+
+/// The limit of database 0, the only one that can be divided.
+fn database_limit(dictionary: &Dictionary, loads: &Loads) -> Option<LimitUse> {
+    let zero = Scope::Database(Database::ZERO);
+    let limit = dictionary.memory_rules().get(zero)?.limit?;
+    let bytes_of = |load: &NodeLoad| {
+        let parts = load.scopes.iter().filter(|(scope, _)| *scope == zero);
+        parts.map(|(_, usage)| usage.bytes).fold(0, u64::saturating_add)
+    };
+    let used = loads.nodes().map(|(_, load)| bytes_of(load)).max()?;
+    Some(LimitUse { used, limit })
 }
 
 /// Why spreading would not help with these commands, if so.
@@ -128,7 +158,8 @@ mod tests {
     use keyval_types::{NodeId, RangeId};
 
     use super::*;
-    use crate::groups::{NodeLoad, PackedLoad, RangeLoad};
+    use crate::groups::{PackedLoad, RangeLoad};
+    use crate::memory_rules::{MemoryRule, ScopeUsage};
     use crate::ownership::tests::test_mesh::TestMesh;
     use crate::spread::Spread;
 
@@ -138,6 +169,7 @@ mod tests {
     #[derive(Clone, Copy, Default)]
     struct Second {
         bytes: u64,
+        index_bytes: u64,
         commands: u64,
         multi_key: u64,
         cpu_ms: u64,
@@ -158,7 +190,9 @@ mod tests {
             total.multi_key += second.multi_key;
             cpu_us += second.cpu_ms * 1_000;
             let packed = Some(PackedLoad { total, cpu_us });
-            loads.record(now, NodeId(1), NodeLoad { at: now, memory_limit: 300 * MIB, packed, ..NodeLoad::default() });
+            let memory_used = second.bytes + second.index_bytes;
+            let load = NodeLoad { at: now, memory_limit: 300 * MIB, memory_used, packed, ..NodeLoad::default() };
+            loads.record(now, NodeId(1), load);
             Some((number, spreader.review(now, &dictionary, &loads)?))
         })
     }
@@ -169,6 +203,28 @@ mod tests {
         assert!(matches!(first_decision(Spread::Auto, 3, growing), Some((45, Decision::SpreadUrgently(_)))));
         assert_eq!(first_decision(Spread::Never, 3, growing), None);
         assert_eq!(first_decision(Spread::Auto, 2, growing), None, "both drones would keep every key");
+    }
+
+    #[test]
+    fn search_indexes_count_toward_the_limit() {
+        let indexing = |number| Second { bytes: 10 * MIB, index_bytes: number * MIB, ..Second::default() };
+        assert!(matches!(first_decision(Spread::Auto, 3, indexing), Some((90, Decision::SpreadUrgently(_)))));
+    }
+
+    #[test]
+    fn only_its_own_keys_count_toward_the_limit_of_database_0() {
+        let database = |number| Scope::Database(Database::new(number).unwrap());
+        let rule = MemoryRule { policy: None, limit: Some(30 * MIB) };
+        let packed = Dictionary::clone(&TestMesh::with_shards(Spread::Auto, 3, 2, 1).dictionary);
+        let dictionary = packed.with_memory_rules([(database(0), rule)].into_iter().collect());
+        let spreads_for = |number| {
+            // Each of two workers has 5 MiB.
+            let scopes = vec![(database(number), ScopeUsage { bytes: 5 * MIB, evicted_keys: 0 }); 2];
+            let mut loads = Loads::default();
+            loads.record(Instant(0), NodeId(2), NodeLoad { memory_used: 10 * MIB, scopes, ..NodeLoad::default() });
+            Spreader::default().review(Instant(0), &dictionary, &loads).is_some()
+        };
+        assert_eq!([0, 1].map(spreads_for), [true, false]);
     }
 
     #[test]

@@ -127,9 +127,21 @@ impl Router {
             // A large command gets no extension: each of its own retries would count as a large transfer in progress, and extend
             // its deadline.
             ParkReason::Busy => refusals::bytes_of(request) < LARGE_TRANSFER_BYTES,
-            ParkReason::Moving | ParkReason::Held | ParkReason::Unreachable | ParkReason::Lost => false,
+            ParkReason::Moving | ParkReason::Held => return self.has_waited_for_room(now, command),
+            ParkReason::Unreachable | ParkReason::Lost => false,
         };
         is_queued && matches!(self.route(request.range), Route::To(head) if self.is_delayed(now, request.range, head))
+    }
+
+    /// Whether a command that its head has returned was probably waiting for the mesh to spread,
+    /// with its timeout suspended. The split or hand-over that ends such a wait must not fail it.
+    fn has_waited_for_room(&self, now: Instant, command: CommandId) -> bool {
+        let request = self.request(command);
+        now < self.large_transfers.latest()
+            && self.dictionary().is_some_and(|dictionary| dictionary.is_spreading_urgently())
+            && matches!(self.route(request.range), Route::To(_))
+            && !self.entry(command).numbering.is_in_doubt()
+            && refusals::bytes_of(request) < LARGE_TRANSFER_BYTES
     }
 
     fn may_be_answered(&self, now: Instant, sent: &Sent) -> bool {

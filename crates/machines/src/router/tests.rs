@@ -482,6 +482,22 @@ fn error_codes(effects: &[Effect]) -> Vec<&str> {
 }
 
 #[test]
+fn a_write_that_has_waited_for_the_mesh_to_spread_is_sent_again_after_the_split() {
+    let packed = dictionary(1, Some(TWO));
+    for is_spreading in [true, false] {
+        let mut case = Case::new(None);
+        case.step(adopt(if is_spreading { packed.clone().founded_spreading_urgently() } else { packed.clone() }));
+        let [(_, id, 1)] = sent(&case.submit(1, &[request("a", true)]))[..] else { panic!() };
+        case.step(busy(TWO, ms(11_000)));
+        assert_eq!(case.until(ms(10_000)), []);
+        let mut effects = case.carried(TWO, id, vec![not_head()]);
+        effects.extend(case.until(ms(10_500)));
+        assert_eq!(sent(&effects).len(), usize::from(is_spreading));
+        assert_eq!(error_codes(&effects).is_empty(), is_spreading);
+    }
+}
+
+#[test]
 fn commands_wait_for_a_large_transfer_until_its_progress_stops() {
     let mut case = Case::new(Some(TWO));
     // The second command is held until the first, a large write, is answered.

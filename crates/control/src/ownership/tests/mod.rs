@@ -9,6 +9,7 @@ mod settings;
 mod shards;
 mod successor;
 pub(crate) mod test_mesh;
+mod urgent_spread;
 
 use std::sync::Arc;
 use std::time::Duration;

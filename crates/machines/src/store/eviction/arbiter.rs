@@ -4,15 +4,18 @@
 //! evicted. Each worker may grow by a part of the headroom before it needs a new allowance, so the writes of this node's own heads
 //! exceed a limit by little, however late the arbiter is.
 //!
-//! A packed mesh spreads before it evicts or refuses, so until then writes wait at the limit.
+//! A packed mesh spreads before it evicts or refuses, so writes wait at the limit for as long as
+//! `spread_wait` allows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use keyval_types::{Database, Instant, NodeId, Timing};
 
 use super::campaign::{Campaign, Neighbours, Surroundings};
 use super::protocol::{ARBITER, Mail, Message};
 use super::random::Random;
+use super::spread_wait::{Fill, SpreadWait, Verdict};
 use crate::chain::{Allowance, Limit, Memory, Pressure, Quota, Usage};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::memory_rules::Scope;
@@ -31,6 +34,8 @@ const MAX_UNREPORTED: usize = 256 << 10;
 const ANNOUNCE_DIVISOR: usize = 100;
 /// The status is sent from one part in this many below a limit on. That covers all levels at which heartbeats call the node full.
 const NEAR_DIVISOR: usize = 20;
+/// How often a wait for a spread is reviewed. A suspension of timeouts lasts several times as long.
+const SPREAD_WAIT_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Arbiter {
@@ -45,6 +50,9 @@ pub(super) struct Arbiter {
     status: Vec<(Quota, Pressure)>,
     next_status: Instant,
     status_until: Instant,
+    spread_wait: SpreadWait,
+    /// Whether the driver has yet to renew the suspension of timeouts for that wait.
+    suspends_timeouts: bool,
 }
 
 /// The state of one limit.
@@ -65,7 +73,8 @@ struct Budget {
 }
 
 impl Arbiter {
-    pub fn adopt(&mut self, limits: &[Limit], dictionary: &Dictionary, me: NodeId) {
+    pub fn adopt(&mut self, now: Instant, limits: &[Limit], dictionary: &Dictionary, me: NodeId) {
+        self.spread_wait.adopt(now, dictionary);
         self.adopt_limits(limits);
         // Without limits, the former neighbours are still told that the status has ended.
         if limits.is_empty() {
@@ -107,20 +116,28 @@ impl Arbiter {
         self.budgets.iter_mut().find(|budget| budget.limit.quota == quota).map(|budget| &mut budget.campaign)
     }
 
-    /// Acts on the latest reports. `memory` is that of the arbiter's own worker. Returns when it must be called again.
+    pub fn take_timeout_suspension(&mut self) -> bool {
+        std::mem::take(&mut self.suspends_timeouts)
+    }
+
+    /// Acts on the latest reports. `memory` is that of the arbiter's own worker, and `busy_until` is
+    /// until when any node has suspended timeouts. Returns when it must be called again.
     pub fn run(
         &mut self,
         (now, timing): (Instant, Timing),
+        busy_until: Instant,
         memory: &mut Memory,
         mail: &mut Mail,
         random: &mut Random,
     ) -> Option<Instant> {
         self.on_usage(ARBITER, memory.report());
-        let (mut has_news, mut due) = (std::mem::take(&mut self.has_new_limits), None);
+        let waits_for_spread = self.review_spread_wait(now, busy_until);
+        let mut has_news = std::mem::take(&mut self.has_new_limits);
+        let mut due = waits_for_spread.then(|| now + SPREAD_WAIT_INTERVAL);
         let mut around = Surroundings { now, timing, neighbours: &self.neighbours, mail: &mut *mail, random };
         for budget in &mut self.budgets {
             let (usage, before) = (sum(self.usage.get(&budget.limit.quota)), budget.pressure);
-            if memory.mesh_will_make_room && budget.is_helped_by_spreading(usage.bytes) {
+            if waits_for_spread && budget.is_helped_by_spreading(usage.bytes) {
                 budget.wait_for_room(usage.bytes);
             } else {
                 due = due.into_iter().chain(budget.update(usage, memory.is_coordinated(), &mut around)).min();
@@ -144,6 +161,15 @@ impl Arbiter {
         due.into_iter().chain(status_due).min()
     }
 
+    /// Whether writes wait for the mesh to spread, at the limits that this would relieve.
+    fn review_spread_wait(&mut self, now: Instant, busy_until: Instant) -> bool {
+        let fill_of = |budget: &Budget| budget.fill(sum(self.usage.get(&budget.limit.quota)).bytes);
+        let fill = self.budgets.iter().map(fill_of).max().unwrap_or(Fill::Low);
+        let verdict = self.spread_wait.review(now, fill, busy_until);
+        self.suspends_timeouts = verdict == Verdict::Wait;
+        verdict != Verdict::Enforce
+    }
+
     /// Forgets the figures of a quota whose limit has ended, because workers no longer update them.
     pub fn forget_ended(&mut self, before: &[Limit], after: &[Limit]) {
         for ended in before.iter().filter(|old| after.iter().all(|new| new.quota != old.quota)) {
@@ -163,7 +189,7 @@ impl Arbiter {
     fn send_status(&mut self, now: Instant, timing: &Timing, mail: &mut Mail) -> Option<Instant> {
         let closed = self.budgets.iter().filter(|budget| budget.pressure != Pressure::Open);
         let status: Vec<_> = closed.map(|budget| (budget.limit.quota, budget.pressure)).collect();
-        if self.budgets.iter().any(Budget::is_near) || status != self.status {
+        if self.budgets.iter().any(|budget| budget.is_near(budget.total)) || status != self.status {
             self.status_until = now + timing.failure_timeout;
         }
         let me = mail.me;
@@ -199,14 +225,25 @@ impl Budget {
         }
     }
 
-    fn is_near(&self) -> bool {
-        self.total >= self.limit.bytes - self.limit.bytes / NEAR_DIVISOR
+    fn is_near(&self, total: usize) -> bool {
+        total >= self.limit.bytes - self.limit.bytes / NEAR_DIVISOR
     }
 
     /// Only the sharded database can be divided, and spreading frees at most half of a node.
     fn is_helped_by_spreading(&self, total: usize) -> bool {
         matches!(self.limit.quota, Quota::Node | Quota::Scope(Scope::Database(Database::ZERO)))
             && total / 2 < self.limit.bytes
+    }
+
+    /// A limit that spreading would not relieve counts as far away.
+    fn fill(&self, total: usize) -> Fill {
+        if !self.is_helped_by_spreading(total) || !self.is_near(total) {
+            Fill::Low
+        } else if total < self.limit.bytes {
+            Fill::Near
+        } else {
+            Fill::Full(total)
+        }
     }
 
     /// Takes the node's memory use, and lets writes wait at the limit.

@@ -4,6 +4,7 @@
 //! lives in the store of its first worker, runs a `campaign` for each limit that is reached. That surveys all heads of the node's
 //! ranges, makes a `plan` with a common cutoff, and orders evictions. Every store serves such `orders` from a `population` of its
 //! keys. `protocol` has the messages. Below feature level 9 the arbiter only adds up, and each store evicts by itself (`fallback`).
+//! In a mesh that may spread, `spread_wait` decides whether all this waits for that.
 
 mod arbiter;
 mod campaign;
@@ -13,6 +14,7 @@ mod plan;
 mod population;
 mod protocol;
 mod random;
+mod spread_wait;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,6 +29,7 @@ use campaign::patience;
 use fallback::Fallback;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::memory_rules::{Scope, ScopeUsage};
+use keyval_control::spread::Prospect;
 use orders::Orders;
 use population::Heads;
 use protocol::{ARBITER, Mail, Message};
@@ -86,6 +89,7 @@ impl Duties {
     /// Handles the messages, evicts and reports. Returns when it must be called again.
     fn run(&mut self, heads: &mut Heads<'_>) -> Option<Instant> {
         let (now, timing) = (heads.ctx.instant(), *heads.ctx.shared.mesh.timing());
+        let busy_until = heads.ctx.shared.large_transfers.latest();
         let mut due = [None; 2];
         for _ in 0..MAX_EXCHANGES {
             while let Some((from, message)) = self.mail.take_incoming() {
@@ -99,7 +103,7 @@ impl Duties {
             let memory = &mut heads.ctx.shared.memory;
             self.report(done, memory);
             if let Some(arbiter) = self.arbiter.as_mut().filter(|_| !self.mail.has_incoming()) {
-                due[1] = arbiter.run((now, timing), memory, &mut self.mail, heads.random);
+                due[1] = arbiter.run((now, timing), busy_until, memory, &mut self.mail, heads.random);
             }
             if !self.mail.has_incoming() {
                 break;
@@ -188,6 +192,14 @@ impl Store {
         self.shared.memory.is_waiting_for_spread()
     }
 
+    /// Whether this node lets writes wait for the mesh to spread, so that the caller must suspend
+    /// their timeouts for another while. The caller must ask after each step.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_timeout_suspension(&mut self) -> bool {
+        self.evictor.duties.arbiter.as_mut().is_some_and(|arbiter| arbiter.take_timeout_suspension())
+    }
+
     /// Adopts the limits and policies of a dictionary, after its `CONFIG SET` parameters.
     pub(super) fn adopt_memory_rules(&mut self, now: Now, dictionary: &Dictionary) {
         let (workers, share) = (self.config.workers, self.shared.limits.memory);
@@ -195,12 +207,12 @@ impl Store {
         let policies = Policies::new(dictionary, limit, self.shared.limits.eviction);
         if let Some(arbiter) = &mut self.evictor.duties.arbiter {
             arbiter.forget_ended(self.shared.memory.policies().limits(), policies.limits());
-            arbiter.adopt(policies.limits(), dictionary, self.config.me);
+            arbiter.adopt(now.instant, policies.limits(), dictionary, self.config.me);
             if !policies.limits().is_empty() {
                 self.evictor.wake_by(now.instant);
             }
         }
-        self.shared.memory.mesh_will_make_room = dictionary.will_make_room();
+        self.shared.memory.mesh_may_make_room = Prospect::of(dictionary).is_some();
         let is_coordinated = dictionary.feature_level() >= FeatureLevel::KEY_GROUPS;
         if self.shared.memory.adopt(policies, is_coordinated, workers) {
             self.replicas

@@ -55,8 +55,8 @@ pub(crate) struct Memory {
     awaits_allowance: bool,
     /// Whether the feature level lets nodes order evictions from each other.
     is_coordinated: bool,
-    /// See `Dictionary::will_make_room`.
-    pub mesh_will_make_room: bool,
+    /// Whether an arbiter may let writes wait for the mesh to spread.
+    pub mesh_may_make_room: bool,
     policies: Policies,
     /// One for each of the limits in `policies`, in the same order.
     accounts: Vec<Account>,
@@ -116,7 +116,7 @@ impl Memory {
 
     /// Whether writes may be waiting for the mesh to spread.
     pub fn is_waiting_for_spread(&self) -> bool {
-        self.mesh_will_make_room && self.is_restricted
+        self.mesh_may_make_room && self.is_restricted
     }
 
     /// Whether the store needs a step, to report its memory use or to evict.
@@ -301,7 +301,7 @@ impl Memory {
             return closed.map(|(quota, pressure)| (*pressure, node, *quota)).max();
         }
         // The node's status is late, or its arbiter is stalled and evicts nothing.
-        let pressure = if self.evicts() || self.mesh_will_make_room { Pressure::Wait } else { Pressure::Refuse };
+        let pressure = if self.evicts() || self.mesh_may_make_room { Pressure::Wait } else { Pressure::Refuse };
         (self.full.get(&node)?.of(shard) >= FULL_LEVEL).then_some((pressure, node, Quota::Node))
     }
 
