@@ -1,6 +1,6 @@
 //! A mesh spreads, grows and packs again while clients check every reply.
 
-use super::{key_count, quick_plan, set_spread, settled_shards, until_packed, until_spread};
+use super::{key_count, quick_plan, set_spread, settled_shards, until_packed, until_spread, write};
 use crate::backup::fill;
 use crate::exactly_once::counters::{self, Load};
 use crate::exactly_once::crowd::{self, Connection, Failures, Progress, Worker};
@@ -90,12 +90,7 @@ fn fill_beyond_one_node(policy: &str) -> Mesh {
     let plan = quick_plan("auto").with("KEYVAL__MEMORY__MAX", "12MiB").with("KEYVAL__MEMORY__POLICY", policy);
     let mesh = pinned::start(plan.with("KEYVAL__MESH__RANGES", "64"));
     until_packed(&mesh);
-    let mut connection = Connection::open(&mesh, 0, 0);
-    let value = "x".repeat(1_000);
-    for first in (0..13_000).step_by(100) {
-        let writes = (first..first + 100).map(|key| (format!("SET filled:{key} {value}"), "OK".to_owned()));
-        connection.expect(writes.collect()).unwrap();
-    }
+    write(&mut Connection::open(&mesh, 0, 0), 0..13_000).unwrap();
     until_spread(&mesh);
     assert_eq!(key_count(&mesh), "13000");
     mesh
@@ -104,8 +99,8 @@ fn fill_beyond_one_node(policy: &str) -> Mesh {
 #[test]
 fn a_packed_cache_that_fills_up_spreads_before_it_evicts_and_evicts_afterwards() {
     let mesh = fill_beyond_one_node("allkeys-lru");
-    fill(&mesh, 30_000, 1_000);
-    assert!(key_count(&mesh).parse::<usize>().unwrap() < 30_000);
+    write(&mut Connection::open(&mesh, 0, 0), 13_000..20_000).unwrap();
+    assert!(key_count(&mesh).parse::<usize>().unwrap() < 20_000);
 }
 
 #[test]

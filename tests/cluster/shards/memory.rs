@@ -1,11 +1,10 @@
 //! A packed mesh that runs out of memory: what makes it spread, and how long its writes wait for that.
 
-use std::ops::Range;
 use std::thread;
 
-use super::{PATIENCE, POLL, key_count, quick_plan, until_packed, until_spread};
+use super::{PATIENCE, POLL, key_count, quick_plan, until_packed, until_spread, write};
 use crate::eviction::Memory;
-use crate::exactly_once::crowd::{self, Connection, Failures};
+use crate::exactly_once::crowd::{self, Connection};
 use crate::mesh::{Mesh, Plan, until_every};
 use crate::pinned::{self, ask, connect, expect};
 
@@ -21,16 +20,6 @@ const ALL: usize = 6_600;
 fn plan(policy: &str, repair_after: &str) -> Plan {
     let plan = quick_plan("auto").with("KEYVAL__MESH__RANGES", "64").with_fixed_heads();
     plan.with("KEYVAL__MEMORY__POLICY", policy).with("KEYVAL__REPLICATION__REPAIR_AFTER", repair_after)
-}
-
-/// Writes values of 1,000 bytes, and stops after the first pipeline with an error.
-fn write(connection: &mut Connection, keys: Range<usize>) -> Result<(), Failures> {
-    let value = "x".repeat(1_000);
-    for first in keys.step_by(100) {
-        let writes = (first..first + 100).map(|key| (format!("SET filled:{key} {value}"), "OK".to_owned()));
-        connection.expect(writes.collect())?;
-    }
-    Ok(())
 }
 
 fn until_one_is_absent(mesh: &Mesh, at: usize) {

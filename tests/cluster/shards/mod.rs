@@ -4,10 +4,12 @@ mod changes;
 mod costs;
 mod memory;
 
+use std::ops::Range;
 use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::exactly_once::crowd::{Connection, Failures};
 use crate::mesh::{Mesh, Plan, until_every};
 use crate::pinned::{self, ask, connect};
 
@@ -22,6 +24,16 @@ fn key_count(mesh: &Mesh) -> String {
 fn quick_plan(spread: &str) -> Plan {
     let plan = pinned::plan(3, 2).with_spread(spread).with("KEYVAL__NODE__WORKERS", "2");
     plan.with("KEYVAL__CLIENT__PARK", "30s").with("KEYVAL__ARCHIVE__MODE", "behind")
+}
+
+/// Writes values of 1,000 bytes, and stops after the first pipeline with an error.
+fn write(connection: &mut Connection, keys: Range<usize>) -> Result<(), Failures> {
+    let value = "x".repeat(1_000);
+    for first in keys.step_by(100) {
+        let writes = (first..first + 100).map(|key| (format!("SET filled:{key} {value}"), "OK".to_owned()));
+        connection.expect(writes.collect())?;
+    }
+    Ok(())
 }
 
 /// The field `shards` of a node's status, once no range is on its way. Null until then.
