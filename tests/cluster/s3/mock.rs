@@ -16,11 +16,25 @@ pub struct State {
     pub denies_get: bool,
     /// Refuses `If-None-Match`, as Backblaze does, and a write without a checksum, as a bucket with Object Lock does.
     pub is_strict: bool,
+    pub refuses_checksums: Option<(Stage, u16)>,
+    /// How many requests it has refused for their checksums.
+    pub refused: usize,
     pub metadata_requests: usize,
     /// The Authorization header of the last S3 request.
     pub authorization: String,
     /// The only part of the current multipart upload.
     part: Vec<u8>,
+    part_has_checksum: bool,
+}
+
+/// The requests whose checksums a store refuses, with some status.
+#[derive(Clone, Copy, Debug)]
+pub enum Stage {
+    All,
+    SingleUploads,
+    Parts,
+    /// It takes the parts, but cannot complete their upload.
+    Completion,
 }
 
 pub struct Mock {
@@ -95,6 +109,20 @@ impl State {
         format!("<ListBucketResult>{}</ListBucketResult>", String::from_iter(entries))
     }
 
+    fn checksum_refusal(&self, request: &Request) -> Option<u16> {
+        let (stage, status) = self.refuses_checksums?;
+        let has_checksum = request.headers.keys().any(|name| name.starts_with("x-amz-checksum-"));
+        let is_refused = match stage {
+            Stage::All => has_checksum,
+            Stage::SingleUploads => has_checksum && request.query.is_empty(),
+            Stage::Parts => has_checksum && request.query.contains("partNumber"),
+            Stage::Completion => {
+                self.part_has_checksum && request.method == "POST" && request.query.contains("uploadId")
+            }
+        };
+        is_refused.then_some(status)
+    }
+
     fn answer(&mut self, request: &Request) -> (u16, Vec<u8>) {
         if request.path.starts_with("/latest/") {
             self.metadata_requests += 1;
@@ -106,6 +134,10 @@ impl State {
         if self.unavailable > 0 {
             self.unavailable -= 1;
             return (503, Vec::new());
+        }
+        if let Some(status) = self.checksum_refusal(request) {
+            self.refused += 1;
+            return (status, Vec::new());
         }
         let Request { method, path, query, headers, body } = request;
         match (method.as_str(), self.objects.get(path)) {
@@ -123,12 +155,17 @@ impl State {
             }
             ("PUT", _) if query.contains("partNumber") => {
                 self.part.clone_from(body);
+                self.part_has_checksum = headers.contains_key("x-amz-checksum-sha256");
                 (200, Vec::new())
             }
             ("PUT", Some(_)) if headers.contains_key("if-none-match") => (412, Vec::new()),
             ("PUT", _) => {
                 self.objects.insert(path.clone(), body.clone());
                 (200, Vec::new())
+            }
+            ("DELETE", _) if query.is_empty() => {
+                self.objects.remove(path);
+                (204, Vec::new())
             }
             _ => (204, Vec::new()),
         }

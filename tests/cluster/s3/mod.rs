@@ -6,11 +6,13 @@ mod mock;
 
 use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
-use self::mock::Mock;
-use crate::mesh::{Mesh, Plan, binary};
+use self::mock::{Mock, Stage};
+use crate::mesh::{Mesh, Plan, binary, until};
 
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
+const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL", "AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_METADATA_ENDPOINT"];
 
 struct Setup {
     mesh: Mesh,
@@ -26,12 +28,11 @@ impl Setup {
 
     /// The error is the command's standard error.
     fn keyval(&self, arguments: &[&str], variables: &[(&str, &str)]) -> Result<(), String> {
-        let endpoints = ["AWS_ENDPOINT_URL", "AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_METADATA_ENDPOINT"];
         let output = Command::new(binary())
             .args(arguments)
             .args(["--at", &self.mesh.nodes[0].client])
             .env_clear()
-            .envs(endpoints.map(|name| (name, &self.mock.url)))
+            .envs(ENDPOINTS.map(|name| (name, &self.mock.url)))
             .envs(["HOME", "TMPDIR"].map(|name| (name, self.mesh.folder())))
             .envs(variables.iter().copied())
             .output()
@@ -138,4 +139,50 @@ fn a_store_may_demand_checksums_lack_conditional_writes_and_hold_an_unreadable_m
     assert_eq!(setup.keyval(&["ctl", "backup", "list", "s3://bucket"], &KEYS), Ok(()));
     assert_eq!(setup.keyval(&["restore", "--over", "--before", "now", "s3://bucket"], &KEYS), Ok(()));
     assert_fails(setup.keyval(&["ctl", "backup", "s3:/bucket/x"], &KEYS), "s3://BUCKET");
+}
+
+#[test]
+fn a_backup_goes_without_checksums_where_a_store_refuses_them() {
+    let setup = Setup::new();
+    let refusals = [
+        (Stage::All, 400),
+        (Stage::All, 501),
+        (Stage::SingleUploads, 403),
+        (Stage::Parts, 400),
+        (Stage::Completion, 400),
+    ];
+    for (index, refusal) in refusals.into_iter().enumerate() {
+        let name = index.to_string();
+        setup.mock.state().refuses_checksums = Some(refusal);
+        setup.mock.state().refused = 0;
+        // Without this permission, the manifest is written with a condition.
+        setup.mock.state().denies_list = index % 2 == 0;
+        assert_eq!((setup.back_up(&name, &KEYS), setup.restore(&name)), (Ok(()), Ok(())), "{refusal:?}");
+        assert!(setup.mock.state().refused > 0, "{refusal:?}: a checksum is tried first");
+    }
+}
+
+#[test]
+fn scheduled_and_continuous_backups_go_without_checksums_where_a_store_refuses_them() {
+    let start = |stage| {
+        let mock = Mock::start();
+        mock.state().refuses_checksums = Some((stage, 400));
+        let settings = [
+            ("KEYVAL__MESH__RANGES", "16"),
+            ("KEYVAL__BACKUP__SCHEDULE", "3s"),
+            ("KEYVAL__BACKUP__TARGET", "s3://bucket/mesh"),
+            ("KEYVAL__BACKUP__CONTINUOUS", "true"),
+            ("AWS_ENDPOINT_URL_S3", &mock.url),
+        ];
+        let variables = settings.into_iter().chain(KEYS).chain(ENDPOINTS.map(|name| (name, mock.url.as_str())));
+        let mesh = Mesh::of(variables.fold(Plan::of(1, 1), |plan, (name, value)| plan.with(name, value)));
+        Setup { mesh, mock }
+    };
+    for setup in [Stage::All, Stage::Completion].map(start) {
+        for part in ["/manifest.json", "/keyval-log-"] {
+            let is_stored = || setup.mock.state().objects.keys().any(|path| path.contains(part));
+            until(&format!("the store has {part}"), Duration::from_secs(90), is_stored);
+        }
+        assert!(setup.mock.state().refused > 0, "a checksum is tried first");
+    }
 }

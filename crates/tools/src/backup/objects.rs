@@ -5,6 +5,7 @@
 
 mod listing;
 mod publishing;
+mod uploads;
 
 use std::env;
 use std::fs::{self, DirBuilder, File};
@@ -18,18 +19,17 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, TryStreamExt};
 use keyval_os::output::complain;
 use keyval_types::MeshId;
-use object_store::aws::{AmazonS3, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::client::{HttpError, HttpErrorKind};
 use object_store::multipart::MultipartStore;
 use object_store::path::Path as Name;
-use object_store::{
-    ClientConfigKey, Error, MultipartId, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, RetryConfig,
-};
+use object_store::{ClientConfigKey, Error, MultipartId, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 use twox_hash::XxHash3_64;
 
 pub use self::listing::Listing;
+use self::uploads::{Clients, Uploads};
 use super::Failure;
 use super::aws::{Config, Variables};
 use super::cancellation::Cancellation;
@@ -150,9 +150,11 @@ impl std::fmt::Display for Place {
 
 /// A client for the object store that holds a backup.
 pub struct Objects {
+    /// For all requests but uploads.
     store: AmazonS3,
-    /// The same with few retries, for requests that a store may refuse with a status that looks temporary.
-    impatient: AmazonS3,
+    /// A store may take checksums on one kind of upload, and refuse them on the other.
+    single: Uploads,
+    multipart: Uploads,
     place: Place,
     runtime: Runtime,
     cancellation: Cancellation,
@@ -175,21 +177,31 @@ impl Objects {
     fn open(place: &Place, cancellation: &Cancellation, notify: fn(&str)) -> Result<Self, Failure> {
         install_tls_provider();
         let variables = Variables::of_process();
-        let Config { builder, retry, is_signed } =
+        let Config { builder, retry, is_signed, adds_checksums } =
             Config::load(&variables).map_err(|why| Failure::Input(format!("{place}: {why}")))?;
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::Input(format!("cannot start the network runtime: {error}")))?;
         let mut builder = builder.with_bucket_name(&place.bucket);
         let quick = RetryConfig { max_retries: retry.max_retries.min(QUICK_RETRIES), ..retry.clone() };
-        let probe = builder.clone().with_retry(quick).build().map_err(|error| failure(place, &error))?;
+        let probe = builder.clone().with_retry(quick.clone()).build().map_err(|error| failure(place, &error))?;
         runtime.block_on(unless_cancelled(cancellation, first_contact(&probe, place, is_signed, notify)))??;
         if variables.get("AWS_TIMEOUT").is_none() {
             builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT);
         }
-        let store = builder.with_credentials(probe.credentials().clone()).with_retry(retry).build();
+        let builder = builder.with_credentials(probe.credentials().clone());
+        let clients = |builder: AmazonS3Builder| {
+            let build = |retry: &RetryConfig| {
+                builder.clone().with_retry(retry.clone()).build().map_err(|error| failure(place, &error))
+            };
+            Ok::<_, Failure>(Clients { patient: build(&retry)?, impatient: build(&quick)? })
+        };
+        let checked = adds_checksums.then(|| clients(builder.clone().with_checksum_algorithm(Checksum::SHA256)));
+        let checked = checked.transpose()?;
+        let plain = clients(builder)?;
         Ok(Self {
-            store: store.map_err(|error| failure(place, &error))?,
-            impatient: probe,
+            store: plain.patient.clone(),
+            single: Uploads::new(checked.clone(), plain.clone()),
+            multipart: Uploads::new(checked, plain),
             place: place.clone(),
             runtime,
             cancellation: cancellation.clone(),
@@ -228,13 +240,17 @@ impl Objects {
         self.check_uploads().map(|()| mode)
     }
 
-    /// Starts an upload and aborts it.
+    /// Starts an upload, sends a part and aborts it.
     ///
     /// # Errors
-    /// When the store refuses either.
+    /// When the store refuses one of these.
     pub fn check_uploads(&self) -> Result<(), Failure> {
         let name = self.place.object(DATA);
-        let tried = self.request(async { self.store.put_multipart(&name).await?.abort().await })?;
+        let tried = self.request(self.multipart.send(async |store: &AmazonS3| {
+            let id = store.create_multipart(&name).await?;
+            let part = store.put_part(&name, &id, 0, "test".into()).await;
+            part.and(store.abort_multipart(&name, &id).await)
+        }))?;
         tried.ok_or_else(|| Failure::Input(format!("{}: no such bucket", self.place)))
     }
 
@@ -281,19 +297,19 @@ impl Objects {
                 folder.display()
             ))
         };
+        let data = self.place.object(&manifest.name_of_data());
+        self.multipart.run(|store| {
+            let id = self.runtime.block_on(store.create_multipart(&data)).map_err(lost)?;
+            let uploaded = self.runtime.block_on(upload(store, &folder.join(DATA), &data, &id, &lost, &told));
+            // Abort the upload, or its parts would be billed until someone deletes them.
+            uploaded.inspect_err(|_| drop(self.runtime.block_on(store.abort_multipart(&data, &id))))
+        })?;
         self.runtime.block_on(async {
-            let data = self.place.object(&manifest.name_of_data());
-            let id = self.store.create_multipart(&data).await.map_err(lost)?;
-            if let Err(failure) = self.upload(&folder.join(DATA), &data, &id, &lost, &told).await {
-                // Abort the upload, or its parts would be billed until someone deletes them.
-                let _ = self.store.abort_multipart(&data, &id).await;
-                return Err(failure);
-            }
             let (name, text) = (self.place.object(MANIFEST), manifest.written());
             let is_conditional = matches!(mode, PutMode::Create);
             let written = match is_conditional {
                 true => self.put_unless_exists(&name, text.clone().into()).await,
-                false => self.store.put(&name, text.clone().into()).await.map(drop),
+                false => self.put(&name, text.clone().into(), PutMode::Overwrite).await,
             };
             match written {
                 // If only the reply to the first attempt was lost, the retry finds our own manifest, which is a success.
@@ -304,46 +320,19 @@ impl Objects {
         })
     }
 
-    /// Writes an object with `If-None-Match`, or without it for a store that lacks that.
-    async fn put_unless_exists(&self, name: &Name, content: Bytes) -> Result<(), Error> {
-        let lacks_condition = |error: &Error| {
-            matches!(error, Error::NotImplemented { .. }) || error.to_string().contains("501 Not Implemented")
-        };
-        let written = match self.impatient.put_opts(name, content.clone().into(), PutMode::Create.into()).await {
-            Err(error) if lacks_condition(&error) => self.store.put(name, content.into()).await,
-            Err(Error::Generic { .. }) => self.store.put_opts(name, content.into(), PutMode::Create.into()).await,
-            written => written,
-        };
-        written.map(drop)
+    async fn put(&self, name: &Name, content: Bytes, mode: PutMode) -> Result<(), Error> {
+        let put = async |store: &AmazonS3| store.put_opts(name, content.clone().into(), mode.clone().into()).await;
+        self.single.send(put).await.map(drop)
     }
 
-    /// Sends a file as the parts of a multipart upload, and completes that.
-    async fn upload(
-        &self,
-        path: &Path,
-        name: &Name,
-        id: &MultipartId,
-        lost: &dyn Fn(Error) -> Failure,
-        told: &dyn Fn(u64, u64),
-    ) -> Result<(), Failure> {
-        let unread = |error| Failure::from(FolderError::Io { path: path.to_owned(), error });
-        let file = File::open(path).map_err(unread)?;
-        let length = file.metadata().map_err(unread)?.len();
-        let part = PART_BYTES.max(length / MAX_PARTS);
-        let (mut sending, mut sent) = (FuturesOrdered::new(), Vec::new());
-        for (index, at) in (0..length).step_by(part as usize).enumerate() {
-            let mut bytes = Vec::new();
-            (&file).take(part).read_to_end(&mut bytes).map_err(unread)?;
-            sending.push_back(self.store.put_part(name, id, index, bytes.into()));
-            if sending.len() >= CONCURRENT_PARTS {
-                sent.extend(sending.try_next().await.map_err(lost)?);
+    /// Writes an object with `If-None-Match`, or without it for a store that lacks that.
+    async fn put_unless_exists(&self, name: &Name, content: Bytes) -> Result<(), Error> {
+        match self.put(name, content.clone(), PutMode::Create).await {
+            Err(error) if matches!(error, Error::NotImplemented { .. }) || uploads::is_not_implemented(&error) => {
+                self.put(name, content, PutMode::Overwrite).await
             }
-            told(at, length);
+            written => written,
         }
-        while let Some(part) = sending.try_next().await.map_err(lost)? {
-            sent.push(part);
-        }
-        self.store.complete_multipart(name, id, sent).await.map(drop).map_err(lost)
     }
 
     /// Downloads a complete backup, and reports progress.
@@ -365,6 +354,35 @@ impl Objects {
         (&file).rewind().map_err(unwritten)?;
         Ok((Data::read_whole(file, Path::new(&self.place.to_string()).join(DATA), &manifest)?, manifest))
     }
+}
+
+/// Sends a file as the parts of a multipart upload, and completes that.
+async fn upload(
+    store: &AmazonS3,
+    path: &Path,
+    name: &Name,
+    id: &MultipartId,
+    lost: &dyn Fn(Error) -> Failure,
+    told: &dyn Fn(u64, u64),
+) -> Result<(), Failure> {
+    let unread = |error| Failure::from(FolderError::Io { path: path.to_owned(), error });
+    let file = File::open(path).map_err(unread)?;
+    let length = file.metadata().map_err(unread)?.len();
+    let part = PART_BYTES.max(length / MAX_PARTS);
+    let (mut sending, mut sent) = (FuturesOrdered::new(), Vec::new());
+    for (index, at) in (0..length).step_by(part as usize).enumerate() {
+        let mut bytes = Vec::new();
+        (&file).take(part).read_to_end(&mut bytes).map_err(unread)?;
+        sending.push_back(store.put_part(name, id, index, bytes.into()));
+        if sending.len() >= CONCURRENT_PARTS {
+            sent.extend(sending.try_next().await.map_err(lost)?);
+        }
+        told(at, length);
+    }
+    while let Some(part) = sending.try_next().await.map_err(lost)? {
+        sent.push(part);
+    }
+    store.complete_multipart(name, id, sent).await.map(drop).map_err(lost)
 }
 
 /// The HTTP client uses the process-wide TLS provider, which may already be installed.

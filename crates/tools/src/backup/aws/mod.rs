@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs};
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::{BackoffConfig, Certificate, ClientOptions, RetryConfig};
 
 use self::process::CredentialProcess;
@@ -50,12 +50,14 @@ impl Variables {
 
 /// How to reach S3.
 pub struct Config {
-    /// The S3 client's builder, fully configured except for the bucket and the retries.
+    /// The S3 client's builder, fully configured except for the bucket, the retries and the checksums.
     pub builder: AmazonS3Builder,
     /// The retries for requests to the store.
     pub retry: RetryConfig,
     /// False if requests are anonymous.
     pub is_signed: bool,
+    /// Whether uploads should have a checksum, where the store takes one.
+    pub adds_checksums: bool,
 }
 
 impl Config {
@@ -64,13 +66,8 @@ impl Config {
     pub fn load(variables: &Variables) -> Result<Self, String> {
         let profile = Profile::load(variables)?;
         let mut builder = AmazonS3Builder::new().with_client_options(client_options(variables, &profile)?);
-        // Google's store has no bulk delete, and a bucket with Object Lock takes no upload without a checksum.
+        // Google's store has no bulk delete.
         builder = builder.with_disable_bulk_delete(true);
-        let checksums =
-            variables.get("AWS_REQUEST_CHECKSUM_CALCULATION").or(profile.get("request_checksum_calculation"));
-        if !checksums.is_some_and(|when| when.eq_ignore_ascii_case("when_required")) {
-            builder = builder.with_checksum_algorithm(Checksum::SHA256);
-        }
         for (name, value) in variables.0.iter().filter(|(name, _)| name.starts_with("AWS_")) {
             if let Ok(key) = name.to_ascii_lowercase().parse() {
                 builder = builder.with_config(key, value);
@@ -93,7 +90,10 @@ impl Config {
         if is_signed {
             builder = with_credentials(builder, variables, &profile)?;
         }
-        Ok(Self { builder, retry: retry(variables, &profile)?, is_signed })
+        let when = variables.get("AWS_REQUEST_CHECKSUM_CALCULATION").or(profile.get("request_checksum_calculation"));
+        let adds_checksums = !when.is_some_and(|when| when.eq_ignore_ascii_case("when_required"))
+            && builder.get_config_value(&Key::Checksum).is_none();
+        Ok(Self { builder, retry: retry(variables, &profile)?, is_signed, adds_checksums })
     }
 }
 

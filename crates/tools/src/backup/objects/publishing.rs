@@ -10,10 +10,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use object_store::multipart::MultipartStore;
 use object_store::path::Path as Name;
-use object_store::{Error, ObjectStoreExt};
+use object_store::{Error, ObjectStoreExt, PutMode};
 use tokio::time::timeout;
 
-use super::{Objects, failure};
+use super::{Objects, failure, upload};
 use crate::backup::Failure;
 use crate::backup::folder::{DATA, MANIFEST, Manifest};
 
@@ -30,19 +30,23 @@ impl Objects {
         let (place, file) = (self.place.child(name), manifest.name_of_data());
         let (data, claim) = (place.object(&file), place.object(&claim_of(&file)));
         let failed = |error: Error| failure(&place, &error);
-        let id = self.run(self.store.create_multipart(&data))?.map_err(failed)?;
-        let abort = || self.clean_up(self.store.abort_multipart(&data, &id));
         let remove = || {
-            abort();
             self.clean_up(async { self.store.delete(&data).await.and(self.store.delete(&claim).await) });
         };
-        let claimed = self.run(self.create(&claim, Bytes::from(id.clone()))).and_then(|made| made.map_err(failed));
-        if !claimed.inspect_err(|_| abort())? {
-            abort();
-            return Err(Failure::Input(format!("{place}: another node is uploading this backup")));
-        }
-        let uploaded = self.run(self.upload(&folder.join(DATA), &data, &id, &failed, &|_, _| ()));
-        uploaded.and_then(|uploaded| uploaded).inspect_err(|_| remove())?;
+        self.multipart.run(|store| {
+            let id = self.run(store.create_multipart(&data))?.map_err(failed)?;
+            let abort = || self.clean_up(store.abort_multipart(&data, &id));
+            let claimed = self.run(self.create(&claim, Bytes::from(id.clone()))).and_then(|made| made.map_err(failed));
+            if !claimed.inspect_err(|_| abort())? {
+                abort();
+                return Err(Failure::Input(format!("{place}: another node is uploading this backup")));
+            }
+            let uploaded = self.run(upload(store, &folder.join(DATA), &data, &id, &failed, &|_, _| ()));
+            uploaded.and_then(|uploaded| uploaded).inspect_err(|_| {
+                abort();
+                remove();
+            })
+        })?;
         // After an error the manifest may exist nonetheless, so the data must stay.
         let is_first = self.run(self.create(&place.object(MANIFEST), manifest.written().into()))?.map_err(failed)?;
         if !is_first {
@@ -66,8 +70,8 @@ impl Objects {
 
     /// Writes a file directly under this place.
     pub fn write_file(&self, file: &str, content: Bytes) -> Result<(), Failure> {
-        let written = self.run(self.store.put(&self.place.object(file), content.into()))?;
-        written.map(drop).map_err(|error| failure(&self.place, &error))
+        let written = self.run(self.put(&self.place.object(file), content, PutMode::Overwrite))?;
+        written.map_err(|error| failure(&self.place, &error))
     }
 
     fn clean_up(&self, request: impl Future<Output = Result<(), Error>>) {
