@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use keyval_client::ClientError;
 use keyval_messages::client::Reply;
+use keyval_os::output::complain;
 
 use super::Failure;
 use super::connection::{Connection, is_transient};
@@ -11,6 +12,17 @@ use crate::transfer::indexes::{self, IndexDefinition};
 /// The definition of every index, or why the mesh does not reveal them.
 pub fn fetch(connection: &mut Connection) -> Result<Result<Vec<IndexDefinition>, String>, Failure> {
     indexes::fetch(&mut |database, command| call(connection, database, command))
+}
+
+/// The definition of every index. A user who may not list them gets a warning, and none.
+pub fn fetch_for_export(connection: &mut Connection) -> Result<Vec<IndexDefinition>, Failure> {
+    match fetch(connection)? {
+        Err(why) if why.starts_with("NOPERM ") => {
+            complain("warning: the export has no search indexes, because the user lacks the permission +mesh|indexes");
+            Ok(Vec::new())
+        }
+        listed => listed.map_err(|why| Failure::Input(format!("cannot list the search indexes: {why}"))),
+    }
 }
 
 /// Creates indexes, replacing those of the same names.

@@ -370,8 +370,7 @@ pub(super) fn export(
     }
     reader.finish(&mut connection)?;
     outlet.put_libraries(&libraries::fetch(&mut connection)?)?;
-    let unlisted = |why| Failure::Input(format!("cannot list the search indexes: {why}"));
-    outlet.put_indexes(&indexes::fetch(&mut connection)?.map_err(unlisted)?)?;
+    outlet.put_indexes(&indexes::fetch_for_export(&mut connection)?)?;
     let sum = outlet.finish()?;
     drop(line);
     report_export(&sum, file, json, output);

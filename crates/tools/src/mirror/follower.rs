@@ -27,7 +27,6 @@ use super::sweep::{Schedule, Sweep};
 use super::target::{Doubt, Target};
 use super::verify::{self, Extent};
 use super::{Error, Result, room};
-use crate::transfer::Side;
 use crate::transfer::cut_over::{CutOverError, Following};
 use crate::transfer::indexes::{self, IndexDefinition};
 use crate::transfer::libraries::Code;
@@ -461,11 +460,13 @@ impl<'a> Follower<'a> {
     }
 
     fn copy_indexes(&mut self) -> Result<()> {
-        let theirs = self.source.server.indexes()?.unwrap_or_default();
+        let Some(theirs) = self.source.server.indexes()? else { return Ok(()) };
         let target = &mut self.target.server;
         let ours = target.indexes()?.unwrap_or_else(|| self.indexes.clone());
         let copied = indexes::synchronize(&theirs, &ours, &mut |database, command| target.try_call(database, command))?;
-        copied.map_err(|why| Error::Refused(Side::Target, why))?;
+        if let Err(why) = copied {
+            return target.excuse_indexes(why);
+        }
         self.indexes = theirs;
         Ok(())
     }

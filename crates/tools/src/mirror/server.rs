@@ -51,6 +51,7 @@ pub struct Server {
     turn: usize,
     /// The connection and its selected database.
     client: Option<(Client, u64)>,
+    has_warned_of_indexes: bool,
 }
 
 impl Server {
@@ -67,6 +68,7 @@ impl Server {
             last_slow: Instant::now(),
             turn: 0,
             client: None,
+            has_warned_of_indexes: false,
         };
         server.info = loop {
             match server.attempt(0, |client| client.text(&["INFO"])) {
@@ -259,13 +261,29 @@ impl Server {
         }
     }
 
-    /// The search indexes. None for a server that is no mesh, because it does not reveal their definitions.
+    /// The search indexes. None for a server that is no mesh, because it does not reveal their definitions, and
+    /// for a user who may not list them.
     pub fn indexes(&mut self) -> Result<Option<Vec<IndexDefinition>>> {
         if self.mesh.is_none() {
             return Ok(None);
         }
         let listed = indexes::fetch(&mut |database, command| self.try_call(database, command))?;
-        listed.map(Some).map_err(|why| Error::Refused(self.side, why))
+        match listed {
+            Ok(indexes) => Ok(Some(indexes)),
+            Err(why) => self.excuse_indexes(why).map(|()| None),
+        }
+    }
+
+    /// Takes the refusal of a command on search indexes. The user need not have permissions for
+    /// those, so their lack is only a warning.
+    pub fn excuse_indexes(&mut self, why: String) -> Result<()> {
+        if !why.starts_with("NOPERM ") && !why.contains(": NOPERM ") {
+            return Err(Error::Refused(self.side, why));
+        }
+        if !std::mem::replace(&mut self.has_warned_of_indexes, true) {
+            complain(format_args!("warning: the search indexes of the two sides may differ; the {}: {why}", self.side));
+        }
+        Ok(())
     }
 
     pub fn libraries(&mut self) -> Result<Code> {
