@@ -1,4 +1,11 @@
 //! The released versions that this build must upgrade from. `tests/released-binary.sh` builds their binaries.
+//!
+//! Their tools must also work on a mesh of this build.
+
+mod data;
+mod permissions;
+mod protocol;
+mod tools;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::groups::{GroupTable, Locator};
 use keyval_engine::commands::{Args, Call, KeyMap, arg_list};
+use keyval_engine::keyspace::readers;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_resp::{self as resp, ProtocolError};
 use keyval_types::{Database, FeatureLevel, RangeId};
@@ -267,26 +268,33 @@ fn plan_pinned(spec: &Spec, arguments: CommandArgsVec, range: RangeId, reach: Re
     Ok(plan)
 }
 
-/// `MESH FOLLOW` names a slot, or any range as `range:N`. A tool that knows of key groups writes `any:N` instead. The selected database
-/// does not matter.
-fn plan_follow(spec: &Spec, arguments: CommandArgsVec, planner: Planner<'_>) -> Result<Plan, Reply> {
-    let (layout, any) = (planner.layout, arguments[2].strip_prefix(b"any:"));
+/// `MESH FOLLOW` names a range in a way that tells the tool's feature level ([`readers`]). The head
+/// is always told that level. The selected database does not matter.
+fn plan_follow(spec: &Spec, mut arguments: CommandArgsVec, planner: Planner<'_>) -> Result<Plan, Reply> {
+    let layout = planner.layout;
+    let (level, number) = readers::parse_name(&arguments[2]);
     // An older tool would omit the ranges of the groups, or the keys that move while it reads.
-    if any.is_none() && planner.table.is_some_and(|table| !table.groups().is_empty()) {
+    if level < FeatureLevel::KEY_GROUPS && planner.table.is_some_and(|table| !table.groups().is_empty()) {
         return Err(Reply::error("ERR this mesh has key groups, which only a newer keyval can back up or export"));
     }
-    let Some(number) = any.or_else(|| arguments[2].strip_prefix(b"range:")) else {
-        // A tool that goes by slots would take its copy for complete.
-        if layout.total > layout.sharded {
-            return Err(Reply::error(
-                "ERR this mesh has pinned databases, which only a newer keyval can back up or export",
-            ));
+    // A tool that goes by slots would take its copy for complete.
+    if level < FeatureLevel::TRANSACTIONS && layout.total > layout.sharded {
+        return Err(Reply::error(
+            "ERR this mesh has pinned databases, which only a newer keyval can back up or export",
+        ));
+    }
+    let range = match number {
+        Some(number) => {
+            let number = resp::integer(number).filter(|number| (0..layout.total as i64).contains(number));
+            RangeId(number.ok_or_else(|| Reply::error("ERR there is no such range"))? as u16)
         }
-        return plan(spec, arguments, layout.sharded, Reach::Mesh);
+        None => match plan(spec, arguments.clone(), layout.sharded, Reach::Mesh)? {
+            Plan::One(request) => request.range,
+            _ => unreachable!("a slot is in one range"),
+        },
     };
-    let exists = |number: &i64| (0..layout.total as i64).contains(number);
-    let number = resp::integer(number).filter(exists).ok_or_else(|| Reply::error("ERR there is no such range"))?;
-    Ok(one(spec, arguments, RangeId(number as u16)))
+    arguments[2] = readers::range_name_at(level, range);
+    Ok(one(spec, arguments, range))
 }
 
 #[cfg(test)]
@@ -343,6 +351,9 @@ mod tests {
         assert_eq!(targets("MESH FOLLOW range:15", 1, Reach::Mesh), Ok(vec![15]));
         assert_eq!(targets("MESH FOLLOW range:17", 0, Reach::Mesh), Ok(vec![17]));
         assert_eq!(targets("MESH FOLLOW any:17", 0, Reach::Mesh), Ok(vec![17]));
-        assert!(targets("MESH FOLLOW range:18", 0, Reach::Mesh).is_err());
+        assert_eq!(targets("MESH FOLLOW level:11:17", 0, Reach::Mesh), Ok(vec![17]));
+        for name in ["range:18", "level:10:18", "level:10", "level:0:1", "level:x:1", "level:1:1"] {
+            assert!(targets(&format!("MESH FOLLOW {name}"), 0, Reach::Mesh).is_err(), "{name}");
+        }
     }
 }

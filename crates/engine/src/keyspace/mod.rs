@@ -33,6 +33,7 @@ mod ledger;
 mod order;
 mod page;
 mod prefetch;
+pub mod readers;
 mod receipts;
 mod record;
 mod records;

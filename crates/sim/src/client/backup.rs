@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_engine::keyspace::Keyspace;
+use keyval_engine::keyspace::{Keyspace, readers};
 use keyval_messages::client::Reply;
 use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition, follow_command};
 use keyval_types::{RangeId, Sequence, Slot, Stamp};
@@ -284,6 +284,6 @@ impl Backup {
 /// The `MESH FOLLOW` command for a range of a mesh that may have key groups.
 fn follow_range(range: RangeId, position: Option<&FollowPosition>, last: Option<Sequence>) -> Vec<Bytes> {
     let mut command = follow_command(Slot(0), position, last);
-    command[2] = format!("any:{range}").into();
+    command[2] = readers::range_name(range);
     command
 }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_messages::follow::{FollowReply, HeadPosition};
+use keyval_messages::follow::HeadPosition;
 use keyval_messages::status::Status;
 use keyval_os::clock::wall_ms;
 use keyval_types::{RangeId, Stamp};
@@ -213,7 +213,7 @@ impl<'a, P: Progress> Copier<'a, P> {
             self.ranges.follow(*range, self.data.place(*range), last)
         };
         let commands: Vec<Vec<Bytes>> = ranges.iter().map(args).collect();
-        for (range, reply) in ranges.iter().zip(self.connection.read_all::<FollowReply>(&commands)?) {
+        for (range, reply) in ranges.iter().zip(self.connection.follow(commands)?) {
             let Some(reply) = reply else { continue };
             answered = true;
             let before = self.data.length();
@@ -354,7 +354,7 @@ mod tests {
 
     use bytes::BytesMut;
     use keyval_messages::chain::{Change, Value};
-    use keyval_messages::follow::FollowPosition;
+    use keyval_messages::follow::{FollowPosition, FollowReply};
     use keyval_resp::{self as resp, Protocol};
     use keyval_types::{Epoch, MeshId, Sequence};
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use keyval_engine::commands::groups::MAX_GROUPS;
+use keyval_engine::keyspace::readers;
 use keyval_messages::follow::{FollowPosition, follow_command};
 use keyval_messages::status::{Map, Status};
 use keyval_types::{Database, FeatureLevel, RangeId, Sequence};
@@ -17,7 +18,7 @@ pub struct Ranges {
     pub total: usize,
     /// Whether every node accepts `MESH FOLLOW range:N`. Older ones need a slot.
     pub are_named: bool,
-    /// Whether the feature level allows key groups, which the commander may create at any time. `MESH FOLLOW` then needs `any:N`.
+    /// Whether the feature level allows key groups, which the commander may create at any time. `MESH FOLLOW` then states its level.
     pub keys_can_move: bool,
 }
 
@@ -33,7 +34,7 @@ impl Ranges {
     pub fn follow(self, range: RangeId, place: Option<&FollowPosition>, last: Option<Sequence>) -> Vec<Bytes> {
         let mut command = follow_command(range.slots(self.sharded).0, place, last);
         if self.keys_can_move {
-            command[2] = format!("any:{range}").into();
+            command[2] = readers::range_name(range);
         } else if self.are_named {
             command[2] = format!("range:{range}").into();
         }

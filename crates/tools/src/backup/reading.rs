@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use keyval_client::ClientError;
 use keyval_control::groups::KeyLayout;
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::follow::FollowReply;
 use keyval_messages::status::Status;
 use keyval_os::output::complain;
 use keyval_types::{Database, MeshId, RangeId};
@@ -167,7 +166,7 @@ fn fetch(connection: &mut Connection, range: RangeId, ranges: Ranges) -> Result<
     let mut first = None;
     loop {
         let question = ranges.follow(range, place.as_ref(), None);
-        let Some(reply) = connection.read_all::<FollowReply>(&[question])?.pop().flatten() else { continue };
+        let Some(reply) = connection.follow(vec![question])?.pop().flatten() else { continue };
         if reply.anew {
             keyspace = Keyspace::new();
         }

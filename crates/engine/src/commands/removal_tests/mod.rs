@@ -2,6 +2,7 @@
 
 mod costs;
 mod model;
+mod older_readers;
 
 use bytes::Bytes;
 use keyval_messages::chain::Change;

@@ -75,7 +75,7 @@ const COMMANDS: [&[&str]; 4] = [
 /// Commands for a key of any type.
 const GENERIC: [&str; 3] = ["COPY k other REPLACE", "RENAME other k", "DUMP k"];
 
-fn command(kind: usize, seed: u64) -> String {
+pub(super) fn command(kind: usize, seed: u64) -> String {
     let mut draws = (0_u64..).map(|draw| XxHash3_64::oneshot_with_seed(seed, &draw.to_le_bytes()) as usize);
     let mut below = |bound: usize| draws.next().expect("an endless series") % bound;
     let templates = if below(20) == 0 { &GENERIC[..] } else { COMMANDS[kind] };
@@ -194,7 +194,7 @@ impl Mirror {
 
 /// Each step is the seed of a command, how many elements are swept after it, and whether the mirror
 /// then reads.
-fn any_steps() -> impl Strategy<Value = Vec<(u64, usize, bool)>> {
+pub(super) fn any_steps() -> impl Strategy<Value = Vec<(u64, usize, bool)>> {
     vec((any::<u64>(), prop::sample::select(&[0, 0, 0, 0, 1, 3, 10][..]), prop::bool::weighted(0.3)), 60..100)
 }
 

@@ -272,6 +272,12 @@ impl LargeTable {
         })
     }
 
+    /// The collections from this id on, or all with None.
+    pub fn starting_at(&self, first: Option<CollectionId>) -> impl Iterator<Item = (CollectionId, &Large)> {
+        let first = first.map_or(Bound::Unbounded, Bound::Included);
+        self.collections.range((first, Bound::Unbounded)).map(|(id, owned)| (*id, &owned.large))
+    }
+
     /// All stored elements and tombstones of one collection.
     pub fn records_of(&self, id: CollectionId) -> impl Iterator<Item = (CollectionId, KeyedElement<'_>)> {
         self.get(id).into_iter().flat_map(move |large| records_after(id, large, None))

@@ -1,4 +1,4 @@
-//! What a mirror reads from a range with `MESH FOLLOW any:N KEYS request`: the present state of the keys that have changed.
+//! What a mirror reads from a range with `MESH FOLLOW range KEYS request`: the present state of the keys that have changed.
 //!
 //! The head takes only the names of the changed keys and elements from its backlog, and their values from its keyspace. So a hot key is
 //! sent once however often it was written, and each reply describes one instant. The mirror sends its position with each request, so
@@ -14,7 +14,7 @@ use keyval_messages::chain::Value;
 use keyval_types::{Epoch, Stamp};
 use serde::{Deserialize, Serialize};
 
-pub use reader::{Changed, Reader};
+pub use reader::{Changed, Filters, Reader};
 
 /// The word that precedes an encoded [`Request`] in `MESH FOLLOW`.
 pub const OPTION: &[u8] = b"KEYS";

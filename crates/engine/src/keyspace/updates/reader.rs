@@ -115,12 +115,7 @@ impl<'a> Changed<'a> {
     fn block_updates(&self, entry: Entry<'_>, id: CollectionId) -> Option<Vec<ElementUpdate>> {
         let subkeys = self.elements.get(&id).into_iter().flat_map(BTreeMap::keys).copied();
         let blocks = bloom::changed_blocks(self.keyspace.collection(entry)?, subkeys, MAX_IMPLIED_ELEMENTS)?;
-        let updates = blocks.into_iter().map(|(subkey, data)| ElementUpdate {
-            subkey: subkey.into(),
-            was_deleted: false,
-            value: (!data.is_empty()).then(|| Value { data: data.into(), expires_ms: None }),
-        });
-        Some(updates.collect())
+        Some(blocks.into_iter().map(block_update).collect())
     }
 
     /// Whether a write has deleted all keys, without naming them.
@@ -132,6 +127,18 @@ impl<'a> Changed<'a> {
     pub fn client_writes(&self) -> u64 {
         self.client_writes
     }
+}
+
+/// How a Bloom filter is copied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Filters {
+    /// As its blocks and its log.
+    Stored,
+    /// As its blocks with their logged bits, for a mirror below feature level 10.
+    Merged,
+    /// The same, but a copy in progress starts again, because another head may have sent its first
+    /// blocks without those bits.
+    MergedAnew,
 }
 
 /// Reads the updates of one reply.
@@ -146,6 +153,7 @@ pub struct Reader<'a> {
     room: usize,
     is_copying: bool,
     has_deferred: bool,
+    filters: Filters,
 }
 
 impl<'a> Reader<'a> {
@@ -156,8 +164,27 @@ impl<'a> Reader<'a> {
         wall_ms: u64,
         is_home: &'a dyn Fn(&[u8]) -> bool,
     ) -> Self {
-        let updates = Vec::new();
-        Self { changed, request, wall_ms, is_home, updates, room: PAGE_BYTES, is_copying: false, has_deferred: false }
+        Self {
+            changed,
+            request,
+            wall_ms,
+            is_home,
+            updates: Vec::new(),
+            room: PAGE_BYTES,
+            is_copying: false,
+            has_deferred: false,
+            filters: Filters::Stored,
+        }
+    }
+
+    /// Chooses how Bloom filters are copied.
+    #[must_use]
+    pub fn with_filters(self, filters: Filters) -> Self {
+        Self { filters, ..self }
+    }
+
+    fn merges(&self, kind: Kind) -> bool {
+        kind == Kind::Bloom && self.filters != Filters::Stored
     }
 
     /// The updates for a mirror that has the keys up to `cursor`, and its next cursor.
@@ -191,9 +218,14 @@ impl<'a> Reader<'a> {
     fn continue_copy(&mut self, key: &[u8], until: &Bytes) {
         let entry = self.entry(key);
         match entry.zip(entry.and_then(|entry| entry.collection_id())) {
+            Some((_, id)) if self.merges(id.kind()) && self.filters == Filters::MergedAnew => self.add_whole(key),
             Some((entry, id)) if !self.changed.keys.contains_key(key) || self.changed.can_patch(id) => {
                 let room = if self.request.takes_page { PAGE_BYTES } else { 0 };
-                let Some(updates) = self.changed.element_updates(id) else { return self.add_whole(key) };
+                let updates = match self.merges(id.kind()) {
+                    true => self.changed.block_updates(entry, id),
+                    false => self.changed.element_updates(id),
+                };
+                let Some(updates) = updates else { return self.add_whole(key) };
                 let patch = self.patch(entry, id, Held::Until(until, updates), room);
                 self.push(key, Update::Patch(patch));
             }
@@ -245,7 +277,11 @@ impl<'a> Reader<'a> {
     /// What the elements of a large collection count toward a page.
     fn element_bytes(&self, entry: Entry<'_>) -> usize {
         let collection = self.changed.keyspace.collection(entry).filter(|collection| !collection.is_packed());
-        collection.map_or(0, |collection| collection.data_bytes() + RECORD_BYTES * collection.len())
+        match collection {
+            Some(filter) if self.merges(filter.kind()) => bloom::merged_bytes(filter),
+            Some(collection) => collection.data_bytes() + RECORD_BYTES * collection.len(),
+            None => 0,
+        }
     }
 
     fn whole(&mut self, entry: Entry<'_>) -> Update {
@@ -311,7 +347,19 @@ impl<'a> Reader<'a> {
             runs.seek(|| large.count_up_to(&update.subkey).saturating_sub(update.value.is_some().into()));
             runs.push(update);
         }
-        if room > 0 {
+        if room > 0 && self.merges(id.kind()) {
+            let start = patch.until.take();
+            runs.seek(|| start.as_ref().map_or(0, |last| large.count_up_to(last)));
+            let mut blocks = bloom::merged_records(collection, start.as_deref()).map(block_update).peekable();
+            while let Some(update) = blocks.next() {
+                room = room.saturating_sub(RECORD_BYTES + update.value.as_ref().map_or(0, |value| value.data.len()));
+                patch.until = (room == 0 && blocks.peek().is_some()).then(|| update.subkey.clone());
+                runs.push(update);
+                if room == 0 {
+                    break;
+                }
+            }
+        } else if room > 0 {
             let start = patch.until.take();
             let first = start.as_ref().map_or(0, |last| large.count_up_to(last));
             let rest = if runs.is_sorted { large.range(first..usize::MAX) } else { large.after(start.as_deref()) };
@@ -349,6 +397,12 @@ fn record(entry: Entry<'_>) -> Update {
 fn element_update(subkey: &[u8], was_deleted: bool, element: Option<Element<'_>>) -> ElementUpdate {
     let value = element.map(|element| Value { data: element.value.to_bytes(), expires_ms: element.expires_ms });
     ElementUpdate { subkey: Bytes::copy_from_slice(subkey), was_deleted, value }
+}
+
+/// A block of zeros is not stored.
+fn block_update((subkey, data): (Vec<u8>, Vec<u8>)) -> ElementUpdate {
+    let value = (!data.is_empty()).then(|| Value { data: data.into(), expires_ms: None });
+    ElementUpdate { subkey: subkey.into(), was_deleted: false, value }
 }
 
 /// Which elements of a collection the mirror has as of its position, and which have changed since.

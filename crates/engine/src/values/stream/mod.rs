@@ -59,6 +59,7 @@ pub(crate) use convert::to_snapshot;
 pub use data_type::StreamType;
 pub use edit::{StreamMut, Trim, TrimTarget};
 pub use encoding::{Fields, Record};
+pub(crate) use encoding::{has_redis_8_settings, is_redis_8_element};
 pub use id::StreamId;
 pub use lag::Extent;
 pub use nodes::NodeLimits;

@@ -252,7 +252,7 @@ impl Execution {
     ) -> Reply {
         let words = &pending.request.words;
         let reply = match pending.kind {
-            RequestKind::Stamps => Some(stamps_reply(replication, self.range, ctx)),
+            RequestKind::Stamps => Some(stamps_reply(replication, (self.range, &self.keyspace), ctx)),
             RequestKind::Follow if is_mirror_request(words) => {
                 Some(mirror_reply(replication, (self.range, &mut self.keyspace), words, ctx))
             }

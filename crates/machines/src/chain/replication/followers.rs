@@ -2,11 +2,15 @@
 //!
 //! No write waits for a follower to read it. One that falls behind the backlog copies the range again.
 
+mod older;
+
 use std::time::Duration;
 
 use keyval_messages::writes::WriteRef;
 use keyval_types::{Epoch, Instant, RangeId, Sequence, Stamp};
 
+pub(crate) use self::older::OlderFollower;
+use self::older::OlderFollowers;
 use crate::chain::context::Context;
 use crate::chain::replication::Replication;
 use crate::chain::replication::backlog::Backlog;
@@ -50,7 +54,7 @@ struct StoredWrites {
 }
 
 /// What a replica remembers of its followers. Only a head is asked by them.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Followers {
     /// Until this instant a follower may ask for recent writes.
     until: Option<Instant>,
@@ -61,6 +65,9 @@ pub(super) struct Followers {
     pub held_until: Instant,
     /// Until this instant the ranges keep the backlogs of their earlier shards.
     pub earlier_until: Option<Instant>,
+    older: OlderFollowers,
+    /// When `older` is next searched for followers that have timed out.
+    older_check: Option<Instant>,
 }
 
 impl Followers {
@@ -70,12 +77,12 @@ impl Followers {
     }
 
     /// The followers of a fragment, whose backlog is gone.
-    pub fn without_mirror(self) -> Self {
-        Self { mirrored: None, ..self }
+    pub fn without_mirror(&self) -> Self {
+        Self { mirrored: None, older: OlderFollowers::default(), ..*self }
     }
 
     /// Adds the followers of a fragment.
-    pub fn inherit(&mut self, other: Self) {
+    pub fn inherit(&mut self, other: &Self) {
         self.until = self.until.max(other.until);
         self.earlier_until = self.earlier_until.max(other.earlier_until);
     }
@@ -141,11 +148,21 @@ impl Replication {
         self.backlog.bytes_after(stored.last)
     }
 
+    /// The followers of older releases.
+    pub(crate) fn older_followers(&mut self, ctx: &Context) -> &mut OlderFollowers {
+        self.followers.older_check.get_or_insert(ctx.instant() + FOLLOWER_TIMEOUT);
+        &mut self.followers.older
+    }
+
     /// Stops keeping recent writes for followers that have timed out.
     pub(super) fn forget_follower(&mut self, ctx: &Context) {
         let has_timed_out = self.followers.until.is_some_and(|until| ctx.instant() >= until);
         if self.followers.earlier_until.take_if(|until| has_timed_out || ctx.instant() >= *until).is_some() {
             self.ranges.values_mut().iter_mut().for_each(|log| log.earlier = None);
+        }
+        if self.followers.older_check.is_some_and(|check| ctx.instant() >= check) {
+            self.followers.older.expire(ctx.instant());
+            self.followers.older_check = Some(ctx.instant() + FOLLOWER_TIMEOUT);
         }
         if has_timed_out {
             self.followers = Followers::default();

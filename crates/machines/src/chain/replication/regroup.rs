@@ -139,7 +139,7 @@ impl Replication {
         self.clean_frozen_until = self.clean_frozen_until.max(fragment.clean_frozen_until);
         self.note_stale_reads(fragment.stale_reads_until);
         self.is_from_archive |= fragment.is_from_archive;
-        self.followers.inherit(fragment.followers);
+        self.followers.inherit(&fragment.followers);
     }
 
     /// Continues the log after the copies of its ranges, whose commit point is unknown.
