@@ -1,11 +1,11 @@
 //! The released binaries export, back up and mirror a mesh of this build, and the other way round.
 
-use std::io::Write;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::data::{PATIENCE, ROUND_KEY, add_group, connect, fill, plan, play_round, run, start};
@@ -54,11 +54,11 @@ impl Mirror {
         let to = format!("redis://{}", target.nodes[0].client);
         let mut command = Command::new(program);
         command.args(["mirror", "--at", &source.nodes[0].client, "--to", &to, "--cut-over-timeout", "100s"]);
-        Self(command.stdin(Stdio::piped()).spawn().expect("it starts"))
+        Self(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().expect("it starts"))
     }
 
     fn cut_over(mut self) {
-        writeln!(self.0.stdin.as_ref().expect("a pipe"), "cutover").expect("the mirror runs");
+        kill_process(Pid::from_child(&self.0), Signal::USR1).expect("the mirror runs");
         until("the mirror ends", PATIENCE, || self.0.try_wait().expect("it is our child").is_some());
         assert!(self.0.wait().expect("it has ended").success());
     }

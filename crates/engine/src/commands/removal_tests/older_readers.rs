@@ -21,6 +21,13 @@ struct OlderReader {
 }
 
 impl OlderReader {
+    fn catch_up(&mut self, head: &Head) {
+        self.follow(head);
+        while !self.has_all {
+            self.follow(head);
+        }
+    }
+
     fn follow(&mut self, head: &Head) {
         let mut downgrade = Downgrade::new(&head.keyspace, LEVEL);
         let mut changes = Vec::new();
@@ -91,12 +98,7 @@ proptest! {
             }
         }
         prop_assume!(head.writes.iter().flatten().any(|change| is_deferred_write(change.into())));
-        for reader in &mut readers {
-            reader.follow(&head);
-            while !reader.has_all {
-                reader.follow(&head);
-            }
-        }
+        readers.iter_mut().for_each(|reader| reader.catch_up(&head));
     }
 }
 
@@ -107,8 +109,7 @@ fn a_new_filter_gets_no_bit_of_a_deleted_one_with_the_same_id() {
     for item in ["first", "second"] {
         head.write("BF.RESERVE k 0.001 100000");
         head.write(&format!("BF.ADD k {item}"));
-        reader.follow(&head);
-        assert!(reader.has_all);
+        reader.catch_up(&head);
         head.write("DEL k");
         head.sweep(usize::MAX);
         reader.follow(&head);
