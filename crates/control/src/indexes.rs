@@ -32,6 +32,19 @@ pub struct Indexes {
     aliases: BTreeMap<Name, Bytes>,
     /// Those of the latest changes, oldest first.
     tokens: VecDeque<u64>,
+    #[serde(skip)]
+    flushes: FlushRevisions,
+}
+
+/// By database: the revision in which a flush last dropped its indexes. Only a node that has applied
+/// that change knows it, so it is no part of the replicated state and never makes two states differ.
+#[derive(Clone, Debug, Default, Eq)]
+struct FlushRevisions([u64; Database::COUNT]);
+
+impl PartialEq for FlushRevisions {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
 }
 
 /// One index.
@@ -85,6 +98,14 @@ impl Indexes {
         let (number, name) = name_in(database, &index.name());
         let own = self.aliases.iter().filter(move |((other, _), target)| *other == number && **target == name);
         own.map(|((_, alias), _)| alias)
+    }
+
+    /// The indexes of an `earlier` state that a flush has dropped since.
+    pub fn flushed_since<'a>(&self, earlier: &'a Self) -> Vec<(Database, &'a Arc<StoredIndex>)> {
+        if self.revision == earlier.revision {
+            return Vec::new();
+        }
+        earlier.iter().filter(|(database, _)| self.flushes.0[database.number()] > earlier.revision).collect()
     }
 
     fn with_id(&self, database: Database, id: u64) -> Result<&StoredIndex, String> {
@@ -150,7 +171,10 @@ impl Indexes {
                 self.definitions.insert(name_in(*database, &index.name()), Arc::new(index));
             }
             IndexEdit::Drop(id) => self.definitions.retain(|_, index| index.id != *id),
-            IndexEdit::DropAll => self.definitions.retain(|(other, _), _| *other != number),
+            IndexEdit::DropAll => {
+                self.definitions.retain(|(other, _), _| *other != number);
+                self.flushes.0[database.number()] = self.revision;
+            }
             IndexEdit::SetAlias { alias, index, .. } => {
                 let name = self.with_id(*database, *index).expect("the change was checked").name();
                 self.aliases.insert(name_in(*database, alias), name);

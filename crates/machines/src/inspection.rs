@@ -22,6 +22,16 @@ pub fn flushes(store: &Store) -> Vec<Flush> {
     store.shared.flushed.list()
 }
 
+/// The flushes whose keys have expired or were erased.
+pub fn expired_flushes(store: &Store) -> Vec<Flush> {
+    store.shared.flushed.expired()
+}
+
+/// The memory of the flushed keys that the store keeps.
+pub fn flushed_bytes(store: &Store) -> usize {
+    store.shared.flushed.bytes()
+}
+
 /// The keys that a flush has deleted, if they are still kept.
 pub fn flushed_keys(store: &Store, range: RangeId, id: u64) -> Option<&Keyspace> {
     store.shared.flushed.keyspace(range, id)

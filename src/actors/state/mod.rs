@@ -16,6 +16,7 @@ pub mod client_waits;
 pub mod clients;
 pub mod connections;
 pub mod cursors;
+pub mod flushes;
 pub mod groups;
 pub mod health;
 pub mod inbox;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_engine::commands::errors;
 use keyval_engine::keyspace::RecordKey;
-use keyval_machines::inspection::{flushed_keys, flushes, trim_flushed};
+use keyval_machines::inspection::{expired_flushes, flushed_bytes, flushed_keys, flushes, trim_flushed};
 use keyval_messages::client::Reply;
-use keyval_messages::flushes::{FlushList, KeptFlush};
+use keyval_messages::flushes::{FlushList, KeptFlush, MARK_BYTES};
 use keyval_messages::follow::{FollowPosition, FollowReply};
 use keyval_types::{RangeId, Stamp};
 use keyval_wire::codec;
@@ -20,26 +20,36 @@ use crate::actors::store::worker::Worker;
 
 const PAGE_BYTES: usize = 256 << 10;
 
+#[derive(Default)]
+struct WorkerFlushes {
+    recent: Vec<KeptFlush>,
+    expired: Vec<KeptFlush>,
+    /// The memory of all keys, flushed or not.
+    used_bytes: u64,
+}
+
+/// The memory that the flushed keys share with all others.
+fn memory_limit(node: &Node) -> u64 {
+    let configured = node.published().and_then(|published| published.dictionary.config.max_memory);
+    match configured.unwrap_or(node.settings.memory.max as u64) {
+        0 if *SYSTEM_BYTES == 0 => u64::MAX,
+        0 => *SYSTEM_BYTES / 2,
+        // The flush of a full node must fit too.
+        limit => limit.saturating_add(limit / 16),
+    }
+}
+
 impl Worker {
     /// Gives up the flushed keys that are too old, or whose memory other keys need. Called at each health check.
     pub fn trim_flushed(&self) {
         let node = &self.node;
-        let configured = node.published().and_then(|published| published.dictionary.config.max_memory);
-        let limit = match configured.unwrap_or(node.settings.memory.max as u64) {
-            0 if *SYSTEM_BYTES == 0 => u64::MAX,
-            0 => *SYSTEM_BYTES / 2,
-            // The flush of a full node must fit too.
-            limit => limit.saturating_add(limit / 16),
-        };
         let own = node.stats[self.number].flushed_bytes.load(Ordering::Relaxed);
         let used = node.sum(|stats| &stats.held) + node.sum(|stats| &stats.flushed_bytes) - own;
-        self.limit_flushed(node.settings.keep_flushed(), limit.saturating_sub(used));
+        self.limit_flushed(node.settings.keep_flushed(), memory_limit(node).saturating_sub(used));
     }
 
     fn limit_flushed(&self, keep: Duration, room: u64) {
-        // A flush takes a while, so its first ranges may be forgotten when its last are not.
-        let certain_ms = self.node.now().wall_ms.saturating_sub(keep.mul_f64(0.9).as_millis() as u64);
-        self.node.flushes_known_since_ms.fetch_max(certain_ms, Ordering::Relaxed);
+        self.node.flushes.trim(self.node.now().wall_ms, keep);
         let room = usize::try_from(room).unwrap_or(usize::MAX);
         let mut store = self.store();
         let earlier_deadline = keyval_machines::Machine::deadline(&*store);
@@ -50,8 +60,14 @@ impl Worker {
         }
     }
 
-    fn list_flushes(&self) -> Vec<KeptFlush> {
-        flushes(&self.store()).into_iter().map(|flush| KeptFlush { worker: self.number, flush }).collect()
+    fn list_flushes(&self) -> WorkerFlushes {
+        let store = self.store();
+        let own = |flush| KeptFlush { worker: self.number, flush };
+        WorkerFlushes {
+            recent: flushes(&store).into_iter().map(own).collect(),
+            expired: expired_flushes(&store).into_iter().map(own).collect(),
+            used_bytes: (store.used_bytes() + flushed_bytes(&store)) as u64,
+        }
     }
 
     fn read_flushed(&self, range: RangeId, id: u64, after: Option<&RecordKey>) -> Option<FollowReply> {
@@ -66,13 +82,21 @@ impl Worker {
 /// Runs `MESH FLUSHED` with the arguments after its name.
 pub async fn run(node: Arc<Node>, arguments: Vec<Bytes>) -> Reply {
     match (&arguments[0].to_ascii_uppercase()[..], &arguments[1..]) {
-        (b"LIST", []) => {
-            let list = FlushList { flushes: list(&node).await, complete_since_ms: complete_since_ms(&node) };
-            Reply::text(serde_json::to_string(&list).expect("plain data has an encoding"))
+        (b"LIST", []) => Reply::text(serde_json::to_string(&list(&node).await).expect("plain data has an encoding")),
+        (b"MARK", [marks]) if marks.len().is_multiple_of(MARK_BYTES) => {
+            match node.flushes.mark(node.now().wall_ms, marks) {
+                true => Reply::ok(),
+                false => Reply::error("ERR this node has no room for more marks"),
+            }
+        }
+        (b"MARKS", []) => {
+            let entry =
+                |(wall_ms, marks): (u64, Bytes)| Reply::Array(vec![Reply::Integer(wall_ms as i64), Reply::Bulk(marks)]);
+            Reply::Array(node.flushes.marks().into_iter().map(entry).collect())
         }
         (b"ERASE", []) => {
-            let kept =
-                list(&node).await.into_iter().filter(|it| it.flush.is_kept).map(|it| it.flush.keys).sum::<usize>();
+            let flushes = list(&node).await.flushes;
+            let kept: usize = flushes.iter().filter(|it| it.flush.is_kept).map(|it| it.flush.keys).sum();
             for worker in 0..node.workers {
                 let erase = |worker: &Worker| {
                     worker.limit_flushed(Duration::ZERO, 0);
@@ -103,17 +127,23 @@ pub async fn run(node: Arc<Node>, arguments: Vec<Bytes>) -> Reply {
     }
 }
 
-async fn list(node: &Arc<Node>) -> Vec<KeptFlush> {
-    let mut all = Vec::new();
+async fn list(node: &Arc<Node>) -> FlushList {
+    let mut list = FlushList::default();
+    let mut spare_bytes = memory_limit(node);
     for worker in 0..node.workers {
-        all.extend(Worker::visit(node, worker, Worker::list_flushes).await.unwrap_or_default());
+        let own = Worker::visit(node, worker, Worker::list_flushes).await.unwrap_or_default();
+        list.flushes.extend(own.recent);
+        list.expired.extend(own.expired);
+        spare_bytes = spare_bytes.saturating_sub(own.used_bytes);
     }
-    all
-}
-
-fn complete_since_ms(node: &Node) -> Vec<Option<u64>> {
-    let earliest_ms = node.flushes_known_since_ms.load(Ordering::Relaxed);
-    node.serving_since.times_ms().into_iter().map(|since_ms| Some(since_ms?.max(earliest_ms))).collect()
+    let unexpired_ms = node.flushes.unexpired_since_ms();
+    let serving_ms = node.serving_since.times_ms();
+    list.complete_since_ms = serving_ms.into_iter().map(|since_ms| Some(since_ms?.max(unexpired_ms))).collect();
+    list.spans = Some(node.serving_since.spans());
+    list.events = node.flush_events();
+    list.indexes = node.flushes.indexes();
+    list.spare_bytes = Some(spare_bytes);
+    list
 }
 
 fn number<T: std::str::FromStr>(argument: &[u8]) -> Option<T> {

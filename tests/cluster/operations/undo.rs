@@ -1,13 +1,19 @@
 //! Undoing a mistake: `keyval restore --flushed`, and the restore of a part of a backup.
 
+mod conflicts;
+mod losses;
+mod model;
+
 use std::fs;
+use std::process::Command;
 
 use keyval_client::command;
 use keyval_messages::client::Reply;
+use serde_json::Value;
 
 use super::{PATIENCE, small, start, tool};
 use crate::events::history;
-use crate::mesh::{Mesh, Plan, until};
+use crate::mesh::{Mesh, Plan, binary, until};
 use crate::rdb::connect;
 use crate::rdb::contents::{assert_same, contents};
 use crate::rdb::data::{repeat, run};
@@ -23,6 +29,57 @@ const ONE_OF_EACH_TYPE: [&str; 8] = [
     "JSON.SET # $ [1,{}]",
     "BF.INSERT # CAPACITY 4 ITEMS #",
 ];
+
+/// What a run of `keyval restore` has printed.
+#[derive(Debug)]
+struct Run {
+    has_succeeded: bool,
+    json: Value,
+    stderr: String,
+}
+
+/// Runs `keyval restore` with these arguments, which are separated by spaces.
+fn restore(mesh: &Mesh, arguments: &str) -> Run {
+    let mut command = Command::new(binary());
+    command.arg("restore").args(arguments.split_whitespace()).args(["--json", "--at", &mesh.nodes[0].client]);
+    let output = command.env("TMPDIR", mesh.folder()).output().expect("it starts");
+    let json = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{arguments}: {output:?}"));
+    Run { has_succeeded: output.status.success(), json, stderr: String::from_utf8_lossy(&output.stderr).into_owned() }
+}
+
+impl Run {
+    #[track_caller]
+    fn succeeded(self) -> Self {
+        assert!(self.has_succeeded, "{self:?}");
+        self
+    }
+
+    #[track_caller]
+    fn failed_with(self, text: &str) -> Self {
+        assert!(!self.has_succeeded && self.stderr.contains(text), "{self:?}");
+        self
+    }
+}
+
+fn start_packed() -> Mesh {
+    let mesh = Mesh::of(small(3).with_spread("auto"));
+    until_packed(&mesh);
+    mesh
+}
+
+/// The strings and numbers in the reply to a command, separated by spaces.
+fn ask(client: &mut keyval_client::Client, line: &str) -> String {
+    fn flatten(reply: Reply) -> String {
+        match reply {
+            Reply::Array(items) => items.into_iter().map(flatten).collect::<Vec<_>>().join(" "),
+            Reply::Bulk(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            Reply::Simple(text) => text.into_owned(),
+            Reply::Integer(number) => number.to_string(),
+            other => format!("{other:?}"),
+        }
+    }
+    flatten(client.call(&line.split(' ').collect::<Vec<_>>()).unwrap_or_else(|error| panic!("{line}: {error}")))
+}
 
 fn fill(at: &str, keys: usize) {
     let mut client = connect(at);
@@ -62,13 +119,13 @@ fn undo_flush_after_a_death(keys: usize, spread: &str) {
     let backup = |name: &str| tool(at, &["ctl", "backup", mesh.folder().join(name).to_str().expect("text")]).unwrap();
     let before = backup("before");
     run(client, "FLUSHALL\nSET brief newer");
-    let names_it = |event: &serde_json::Value| {
+    let names_it = |event: &Value| {
         event["text"].as_str().is_some_and(|text| text.contains("named cleanup, as user default, sent FLUSHALL"))
     };
     until("another node has the event", PATIENCE, || history(&mesh, victim).iter().any(names_it));
     mesh.kill(victim);
 
-    let restored = tool(at, &["restore", "--flushed"]).unwrap();
+    let restored = tool(at, &["restore", "--flushed", "--keep-existing"]).unwrap();
     assert_eq!((&restored["digest"], &restored["existing"]), (&before["digest"], &1.into()), "{restored}");
     assert_eq!(client.call(&["GET", "brief"]).unwrap(), Reply::bulk("newer"));
     tool(at, &["restore", "--flushed", "--over", "--database", "3", "--match", "bri*"]).unwrap();
@@ -124,9 +181,9 @@ fn an_erased_flush_is_reported_for_each_wanted_database() {
 
     mesh.ask(keeper, &["MESH", "FLUSHED", "ERASE"]).unwrap();
     let refusal = tool(at, &["restore", "--flushed"]).unwrap_err();
-    assert!(refusal.contains("of the ranges of database 0, 1"), "{refusal}");
+    assert!(refusal.contains("2 flushed keys have expired or were erased"), "{refusal}");
     let refusal = tool(at, &["restore", "--flushed", "--database", "0"]).unwrap_err();
-    assert!(refusal.contains("of the ranges of database 0") && !refusal.contains("0, 1"), "{refusal}");
+    assert!(refusal.contains("1 flushed keys have expired or were erased"), "{refusal}");
 }
 
 #[test]
@@ -151,7 +208,7 @@ fn flushed_keys_count_toward_no_limit_yield_their_memory_and_can_be_erased() {
     until("they do not count", PATIENCE, || mesh.info(0, "memory", "used_memory_dataset") < 1_000_000);
     write("new", 200);
     until("some are given up", PATIENCE, || flushed_bytes(&mesh) < 17_000_000);
-    let refusal = tool(at, &["restore", "--flushed", "--match", "old1"]).unwrap_err();
+    let refusal = tool(at, &["restore", "--flushed", "--match", "old1", "--displace"]).unwrap_err();
     assert!(refusal.contains("flushed keys were given up"), "{refusal}");
 
     tool(at, &["ctl", "flushed", "--erase"]).unwrap();

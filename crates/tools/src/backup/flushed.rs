@@ -1,105 +1,69 @@
 //! The keys that the nodes have kept of recent flushes: `keyval restore --flushed` and `keyval ctl flushed`.
 //!
-//! Every replica keeps its own, so each range is read from the node that has most of it. All are downloaded before the first
-//! is written, because the nodes give flushed keys up when other keys need the memory.
+//! Every replica keeps its own (`keepers`), and their records together tell which flushes there have
+//! been (`history`). All are downloaded before the first key is written, because the nodes give
+//! flushed keys up when other keys need the memory (`displacement`). The nodes also note which lists
+//! and streams have been restored (`marks`).
+
+pub(super) mod displacement;
+mod history;
+mod keepers;
+pub(super) mod marks;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
+use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
-use keyval_messages::client::Reply;
-use keyval_messages::flushes::{FlushList, KeptFlush};
+use keyval_messages::flushes::{FlushList, FlushedIndex, KeptFlush};
 use keyval_messages::follow::{FollowPosition, FollowReply};
-use keyval_messages::ownership::MemberState;
-use keyval_messages::status::Nodes;
 use keyval_os::output::{complain, escape_field, say_to, table};
 use keyval_types::{Database, RangeId, Stamp};
-use keyval_wire::codec;
 use serde_json::json;
 
+use self::history::{History, RangeFlush};
+use self::keepers::Keeper;
 use super::connection::Connection;
-use super::folder::Data;
+use super::folder::{Data, FolderError};
+use super::libraries::Libraries;
 use super::ranges::database_of;
 use super::reading::unnamed_data;
-use super::{Failure, ProgressLine, describe_mesh, json, time};
+use super::scalars::Blob;
+use super::state::MeshState;
+use super::{Failure, ProgressLine, describe_mesh, time};
+use crate::transfer::indexes::IndexDefinition;
 
-/// A node, and the flushes that it remembers.
-struct Keeper {
-    name: String,
-    connection: Connection,
-    flushes: Vec<KeptFlush>,
-    /// See [`FlushList::complete_since_ms`].
-    complete_since_ms: Vec<Option<u64>>,
-}
+/// How long before its keys a flush may have dropped the search indexes.
+const INDEX_LEAD_MS: u64 = 2_000;
 
-/// Asks every node. The second result names those that cannot tell.
-fn keepers(connection: &mut Connection) -> Result<(Vec<Keeper>, Vec<String>), Failure> {
-    let roster: Nodes = json(connection, "NODES")?;
-    let own = json::<keyval_messages::status::Status>(connection, "STATUS")?.me.id;
-    let mut keepers = Vec::new();
-    let mut missing = Vec::new();
-    for node in roster.nodes {
-        // The announced address of the given node may not be reachable from here.
-        let address = if node.id == own { connection.address() } else { &node.client };
-        let mut connection = Connection::new(address, connection.connect_options().password.as_deref());
-        match connection.call(&["MESH", "FLUSHED", "LIST"]) {
-            Ok(Reply::Bulk(text)) => {
-                let FlushList { flushes, mut complete_since_ms } =
-                    serde_json::from_slice(&text).map_err(|error| Failure::BadReply(error.to_string()))?;
-                // A node that is cut off from the others does not know that it was removed from its chains.
-                if node.state == MemberState::Suspect.to_string() {
-                    complete_since_ms.fill(None);
-                }
-                keepers.push(Keeper { name: node.name, connection, flushes, complete_since_ms });
-            }
-            Ok(other) => return Err(Failure::BadReply(format!("{other:?}"))),
-            Err(error) if node.id == own => return Err(error.into()),
-            Err(error) => missing.push(format!("{} was not asked: {error}", node.name)),
-        }
-    }
-    Ok((keepers, missing))
-}
-
-impl Keeper {
-    /// Whether this node would remember a flush of the range at that time, had it deleted keys.
-    fn would_remember(&self, range: RangeId, wall_ms: u64) -> bool {
-        let since_ms = self.complete_since_ms.get(usize::from(range.0)).copied().flatten();
-        since_ms.is_some_and(|since_ms| since_ms < wall_ms)
-    }
-
-    /// The newest is first.
-    fn kept_of(&self, range: RangeId) -> Vec<KeptFlush> {
-        let is_wanted = |it: &KeptFlush| it.flush.range == range && it.flush.is_kept && it.flush.keys > 0;
-        let mut kept: Vec<KeptFlush> = self.flushes.iter().copied().filter(is_wanted).collect();
-        kept.sort_by_key(|it| Reverse((it.flush.wall_ms, it.flush.id)));
-        kept
-    }
-
-    fn download(&mut self, KeptFlush { worker, flush }: KeptFlush, data: &mut Data) -> Result<bool, Failure> {
-        let command = format!("MESH FLUSHED READ {worker} {} {}", flush.range, flush.id);
-        let command: Vec<Bytes> = command.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-        let mut position = Vec::new();
-        loop {
-            let Ok(Reply::Bulk(page)) = self.connection.call(&[&command[..], &position[..]].concat()) else {
-                return Ok(false);
-            };
-            let page: FollowReply = codec::decode(&page).map_err(|error| Failure::BadReply(error.to_string()))?;
-            data.add(flush.range, &page)?;
-            let Some(after) = page.place.after else { return Ok(true) };
-            position = vec![Bytes::from(if page.place.in_elements { "ELEMENT" } else { "KEY" }), after];
-        }
-    }
+/// The downloaded keys of one flush of one range.
+#[derive(Clone, Copy, Debug)]
+pub struct Piece {
+    pub layer: usize,
+    pub range: RangeId,
+    /// The position of the node that they came from among the keepers.
+    keeper: usize,
+    /// By the clock of that node.
+    wall_ms: u64,
+    keys: usize,
+    /// The memory that they take on that node.
+    bytes: usize,
 }
 
 /// The downloaded keys.
 pub struct Flushed {
     /// The first has the newest flush of each range, the second the one before, and so on.
     pub layers: Vec<Data>,
+    /// The newest first.
+    pub pieces: Vec<Piece>,
     pub newest_ms: u64,
     pub warnings: Vec<String>,
     /// What is known to be missing.
     pub shortfall: Option<String>,
+    indexes: Vec<IndexDefinition>,
+    keepers: Vec<Keeper>,
+    /// How many keys the nodes keep, wanted or not.
+    kept_keys: usize,
 }
 
 impl Flushed {
@@ -110,85 +74,126 @@ impl Flushed {
         is_wanted: impl Fn(Database) -> bool,
     ) -> Result<Self, Failure> {
         let (mesh, ranges) = describe_mesh(connection)?;
-        let (mut keepers, warnings) = keepers(connection)?;
-        for keeper in &mut keepers {
-            keeper
-                .flushes
-                .retain(|it| it.flush.wall_ms >= since_ms && is_wanted(database_of(it.flush.range, ranges.sharded)));
+        Self::download(connection, ranges.sharded, since_ms, &is_wanted, &|_| unnamed_data(mesh, ranges))
+    }
+
+    /// Writes all that the nodes keep into `folder`, as one backup for each layer. Returns their paths.
+    fn save(connection: &mut Connection, folder: &Path) -> Result<Vec<PathBuf>, Failure> {
+        let (mesh, ranges) = describe_mesh(connection)?;
+        let path_of = |layer: usize| folder.join((layer + 1).to_string());
+        let begin = |layer| Data::begin(&path_of(layer), mesh, ranges.sharded);
+        let mut flushed = Self::download(connection, ranges.sharded, 0, &|_| true, &begin)?;
+        let state = flushed.state();
+        for (layer, data) in flushed.layers.iter_mut().enumerate() {
+            let pieces = flushed.pieces.iter().filter(|piece| piece.layer == layer);
+            let downloaded: BTreeSet<RangeId> = pieces.map(|piece| piece.range).collect();
+            // A backup has a record of every range. This one also supersedes a download that broke off.
+            let place = FollowPosition { applied: Stamp::default(), after: None, in_elements: false };
+            let empty = FollowReply { anew: true, changes: Vec::new(), place, behind: 0 };
+            for range in (0..data.ranges() as u16).map(RangeId).filter(|range| !downloaded.contains(range)) {
+                data.add(range, &empty)?;
+            }
+            data.finish(&path_of(layer), flushed.newest_ms, Libraries::default(), Some(state.encode()))?;
         }
-        let all = || keepers.iter().flat_map(|keeper| &keeper.flushes);
-        let Some(newest_ms) = all().map(|it| it.flush.wall_ms).max() else {
-            let why =
-                "no node remembers such a flush: it is older than recovery.keep_flushed, or they have restarted since";
+        Ok((0..flushed.layers.len()).map(path_of).collect())
+    }
+
+    fn download(
+        connection: &mut Connection,
+        sharded_ranges: usize,
+        since_ms: u64,
+        is_wanted: &dyn Fn(Database) -> bool,
+        begin_layer: &dyn Fn(usize) -> Result<Data, FolderError>,
+    ) -> Result<Self, Failure> {
+        let (keepers, warnings) = keepers::ask_all(connection)?;
+        let lists: Vec<&FlushList> = keepers.iter().map(|keeper| &keeper.list).collect();
+        let mut history = History::new(&lists, sharded_ranges);
+        let kept_keys = history.flushes.iter().filter(|it| it.kept().next().is_some()).map(|it| it.keys).sum();
+        history.select(since_ms, is_wanted);
+        let indexes = newest_indexes(&lists, since_ms, is_wanted);
+        let unexpired_ms = history.flushes.iter().filter(|flush| !flush.has_expired).map(|flush| flush.wall_ms).max();
+        let Some(newest_ms) = unexpired_ms.or(indexes.iter().map(|index| index.wall_ms).max()) else {
+            let why = "no node remembers such a flush: it is older than recovery.keep_flushed, was erased, or they \
+                       have restarted since";
             return Err(Failure::Input([why.to_owned()].into_iter().chain(warnings).collect::<Vec<_>>().join("; ")));
         };
-        let flushed_ranges: BTreeSet<RangeId> = all().map(|it| it.flush.range).collect();
-        let line = ProgressLine::new(flushed_ranges.len(), "fetching");
-        let mut layers: Vec<Data> = Vec::new();
-        let mut lost_keys = 0;
-        for range in flushed_ranges.iter().copied() {
-            let deleted = |keeper: &Keeper| {
-                keeper.flushes.iter().filter(|it| it.flush.range == range).map(|it| it.flush.keys).sum::<usize>()
-            };
-            let mut missing = keepers.iter().map(deleted).max().unwrap_or(0);
-            keepers.sort_by_cached_key(|keeper| {
-                Reverse(keeper.kept_of(range).iter().map(|it| it.flush.keys).sum::<usize>())
-            });
-            for keeper in &mut keepers {
-                let kept = keeper.kept_of(range);
-                while layers.len() < kept.len() {
-                    layers.push(unnamed_data(mesh, ranges)?);
-                }
-                let mut is_whole = true;
-                for (flush, layer) in kept.iter().zip(&mut layers) {
-                    layer.include(usize::from(range.0) + 1);
-                    is_whole = is_whole && keeper.download(*flush, layer)?;
-                }
-                if is_whole {
-                    missing -= kept.iter().map(|it| it.flush.keys).sum::<usize>();
-                    break;
-                }
-                // A part of a range may lack elements of its collections.
-                let place = FollowPosition { applied: Stamp::default(), after: None, in_elements: false };
-                for layer in &mut layers[..kept.len()] {
-                    layer.add(
-                        range,
-                        &FollowReply { anew: true, changes: Vec::new(), place: place.clone(), behind: 0 },
-                    )?;
-                }
+        let indexes = indexes.into_iter().map(definition_of).collect();
+        let mut flushed = Self {
+            layers: Vec::new(),
+            pieces: Vec::new(),
+            newest_ms,
+            warnings,
+            shortfall: None,
+            indexes,
+            keepers,
+            kept_keys,
+        };
+        let line = ProgressLine::new(history.flushes.len(), "fetching");
+        let mut used_layers: BTreeMap<RangeId, usize> = BTreeMap::new();
+        let mut lost = Vec::new();
+        for flush in &history.flushes {
+            let layer = used_layers.entry(flush.range).or_default();
+            if *layer == flushed.layers.len() && flush.kept().next().is_some() {
+                flushed.layers.push(begin_layer(*layer)?);
             }
-            lost_keys += missing;
+            if flushed.download_piece(flush, *layer)? {
+                *layer += 1;
+            } else {
+                lost.push(flush);
+            }
             line.0.inc(1);
         }
-        let forgotten = forgotten_ranges(&keepers, &flushed_ranges).map(|range| database_of(range, ranges.sharded));
-        let forgotten: Vec<usize> = forgotten.filter(|database| is_wanted(*database)).map(Database::number).collect();
-        let databases: Vec<String> = BTreeSet::from_iter(&forgotten).iter().map(ToString::to_string).collect();
-        let lacks = [
-            (
-                lost_keys,
-                format!("{lost_keys} flushed keys were given up, for lack of memory or because of later flushes"),
-            ),
-            (
-                forgotten.len(),
-                format!(
-                    "no node that was asked can tell what was flushed from {} of the ranges of database {}",
-                    forgotten.len(),
-                    databases.join(", ")
-                ),
-            ),
-        ];
-        let lacks: Vec<String> = lacks.into_iter().filter(|(count, _)| *count > 0).map(|(_, text)| text).collect();
-        Ok(Self { layers, newest_ms, warnings, shortfall: (!lacks.is_empty()).then(|| lacks.join(", and ")) })
+        flushed.shortfall = history.shortfall(&lost, is_wanted);
+        Ok(flushed)
+    }
+
+    /// Tries each node that keeps the keys of the flush. Returns whether one has sent them all.
+    fn download_piece(&mut self, flush: &RangeFlush, layer: usize) -> Result<bool, Failure> {
+        for (keeper, kept) in flush.kept() {
+            let data = &mut self.layers[layer];
+            data.include(usize::from(flush.range.0) + 1);
+            if self.keepers[keeper].download(kept, data)? {
+                self.pieces.push(Piece {
+                    layer,
+                    range: flush.range,
+                    keeper,
+                    wall_ms: kept.flush.wall_ms,
+                    keys: flush.keys,
+                    bytes: kept.flush.bytes,
+                });
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The search indexes that the flushes have dropped.
+    pub fn state(&self) -> MeshState {
+        MeshState { indexes: self.indexes.clone(), ..MeshState::default() }
     }
 }
 
-/// The ranges that may have lost keys in a flush, although no node remembers it. A range lost none
-/// if a replica that would remember its flush has no record of one.
-fn forgotten_ranges(keepers: &[Keeper], flushed_ranges: &BTreeSet<RangeId>) -> impl Iterator<Item = RangeId> {
-    let first_ms = keepers.iter().flat_map(|keeper| &keeper.flushes).map(|kept| kept.flush.wall_ms).min().unwrap_or(0);
-    let count = keepers.iter().map(|keeper| keeper.complete_since_ms.len()).max().unwrap_or(0);
-    let lost_none = move |range: RangeId| keepers.iter().any(|keeper| keeper.would_remember(range, first_ms));
-    (0..).map(RangeId).take(count).filter(move |range| !flushed_ranges.contains(range) && !lost_none(*range))
+/// The last definition of each name, the newest first.
+fn newest_indexes<'a>(
+    lists: &[&'a FlushList],
+    since_ms: u64,
+    is_wanted: &dyn Fn(Database) -> bool,
+) -> Vec<&'a FlushedIndex> {
+    let mut indexes: Vec<&FlushedIndex> = lists.iter().copied().flat_map(|list| &list.indexes).collect();
+    indexes.retain(|index| index.wall_ms + INDEX_LEAD_MS >= since_ms);
+    indexes.retain(|index| Database::new(index.database as i64).is_some_and(is_wanted));
+    indexes.sort_by_key(|index| Reverse(index.wall_ms));
+    let mut names = BTreeSet::new();
+    indexes.retain(|index| names.insert((index.database, index.arguments.first().cloned())));
+    indexes
+}
+
+fn definition_of(index: &FlushedIndex) -> IndexDefinition {
+    IndexDefinition {
+        db: index.database,
+        arguments: index.arguments.iter().cloned().map(Blob).collect(),
+        aliases: index.aliases.iter().cloned().map(Blob).collect(),
+    }
 }
 
 /// `keyval ctl flushed`. Returns whether every node has answered.
@@ -201,7 +206,7 @@ pub fn list(
 ) -> Result<bool, Failure> {
     let mut connection = Connection::new(at, password);
     let (_, ranges) = describe_mesh(&mut connection)?;
-    let (mut keepers, missing) = keepers(&mut connection)?;
+    let (mut keepers, missing) = keepers::ask_all(&mut connection)?;
     let mut rows = vec![["node", "database", "last flush", "deleted keys", "kept"].map(String::from).to_vec()];
     let mut entries = Vec::new();
     for keeper in &mut keepers {
@@ -209,7 +214,7 @@ pub fn list(
             keeper.connection.call(&["MESH", "FLUSHED", "ERASE"])?;
         }
         let mut by_database: BTreeMap<usize, Vec<KeptFlush>> = BTreeMap::new();
-        for kept in keeper.flushes.iter().filter(|it| it.flush.keys > 0) {
+        for kept in keeper.list.flushes.iter().filter(|it| it.flush.keys > 0) {
             by_database.entry(database_of(kept.flush.range, ranges.sharded).number()).or_default().push(*kept);
         }
         for (database, flushes) in by_database {

@@ -1,4 +1,14 @@
 //! `keyval restore`: writes the keys of a backup, a log, an archive or a recent flush into a mesh.
+//!
+//! `selection` chooses the keys, and `placing` writes them. If the mesh has one already, `present`
+//! compares the values, `merging` may join them, and `report` tells the operator.
+
+mod merging;
+mod placing;
+mod present;
+mod report;
+mod search_indexes;
+mod selection;
 
 use std::io;
 use std::process::ExitCode;
@@ -10,18 +20,24 @@ use keyval_messages::client::Reply;
 use keyval_messages::status::Map;
 use keyval_os::clock::wall_ms;
 use keyval_os::output::{complain, say_to};
-use keyval_types::{Database, RangeId, glob};
+use keyval_types::RangeId;
+use serde::Serialize;
 
+use self::placing::{Placer, Policy};
+use self::report::{Conflicts, Report};
+use self::selection::{Selection, Unmatched};
 use super::connection::Connection;
 use super::copying::Progress;
-use super::flushed::Flushed;
+use super::flushed::displacement::Precautions;
+use super::flushed::marks::Marks;
+use super::flushed::{Flushed, Piece};
 use super::folder::Sum;
 use super::restore_point::RestorePoint;
 use super::restore_state::{Parts, StateRestore};
 use super::source::{Location, Source};
 use super::state::MeshState;
 use super::writing::Writer;
-use super::{CacheFlag, Done, Failure, ProgressLine, database_of, extract, indexes, json, libraries, moment};
+use super::{CacheFlag, Done, Failure, ProgressLine, database_of, extract, json, libraries, moment};
 
 /// Arguments of `keyval restore`.
 #[derive(Clone, Debug, Args)]
@@ -29,20 +45,19 @@ pub struct Arguments {
     /// The backup's directory, `s3://BUCKET/NAME`, or the `postgres://` URL of a lost mesh's archive.
     #[arg(value_name = "TARGET", value_parser = PathBufValueParser::new().try_map(Location::of), required_unless_present = "flushed")]
     target: Option<Location>,
-    /// Undo FLUSHALL or FLUSHDB: write back the flushed keys that the nodes still keep, unless they exist again.
+    /// Undo FLUSHALL or FLUSHDB: write back the flushed keys and search indexes that the nodes still keep. Fails if a key exists
+    /// with another value, unless a flag says what to do with it.
     #[arg(long, conflicts_with_all = ["target", "before", "to", "mesh", "users", "settings", "groups", "all"])]
     flushed: bool,
     /// With --flushed, leave out the flushes from before this time.
     #[arg(long, value_name = "TIME", value_parser = moment::parse, allow_hyphen_values = true, conflicts_with = "target")]
     since: Option<u64>,
     #[command(flatten)]
+    precautions: Precautions,
+    #[command(flatten)]
     point: RestorePoint,
-    /// Restore only the keys that match this glob-style pattern. May be repeated.
-    #[arg(long = "match", value_name = "PATTERN")]
-    patterns: Vec<std::ffi::OsString>,
-    /// Restore only the keys of this database. May be repeated.
-    #[arg(long, value_name = "NUMBER", value_parser = parse_database)]
-    database: Vec<Database>,
+    #[command(flatten)]
+    selection: Selection,
     #[command(flatten)]
     parts: Parts,
     /// The id of the lost mesh, or its first digits, if the database or the backups for --before or --to have several.
@@ -59,12 +74,8 @@ pub struct Arguments {
     password: Option<String>,
     #[command(flatten)]
     tls: TlsArguments,
-    /// Restore even if the mesh is not empty, overwriting keys of the same name.
-    #[arg(long)]
-    over: bool,
-    /// Restore even if the mesh is not empty, leaving keys of the same name as they are.
-    #[arg(long, conflicts_with = "over")]
-    keep_existing: bool,
+    #[command(flatten)]
+    policy: Policy,
     #[command(flatten)]
     cache: CacheFlag,
     /// Print the result as JSON.
@@ -72,29 +83,46 @@ pub struct Arguments {
     json: bool,
 }
 
-fn parse_database(text: &str) -> Result<Database, String> {
-    text.parse().ok().and_then(Database::new).ok_or_else(|| format!("expected a number below {}", Database::COUNT))
-}
-
 impl Arguments {
-    fn has_database(&self, database: Database) -> bool {
-        self.database.is_empty() || self.database.contains(&database)
-    }
-
-    fn has_key(&self, key: &[u8]) -> bool {
-        self.patterns.is_empty() || self.patterns.iter().any(|pattern| glob::matches(pattern.as_encoded_bytes(), key))
-    }
-
     fn keeps_existing(&self) -> bool {
-        self.keep_existing || self.flushed && !self.over
+        self.policy.keeps_present_values() || self.flushed && !self.policy.over
     }
 
     fn open_source(&self, connection: &mut Connection) -> Result<Source, Failure> {
         match &self.target {
-            None => Flushed::fetch(connection, self.since.unwrap_or(0), |database| self.has_database(database))
-                .map(Source::Flushed),
+            None => {
+                Flushed::fetch(connection, self.since.unwrap_or(0), |database| self.selection.has_database(database))
+                    .map(Source::Flushed)
+            }
             Some(location) => self.point.open(location, self.mesh.as_deref(), connection),
         }
+    }
+}
+
+/// The summary of a restore.
+#[derive(Serialize)]
+struct Restored {
+    #[serde(flatten)]
+    done: Done,
+    /// None if keys were overwritten.
+    #[serde(flatten)]
+    conflicts: Option<Conflicts>,
+}
+
+impl Restored {
+    fn print(&self, json: bool) {
+        if json {
+            self.warn();
+            return say_to(&mut io::stdout(), serde_json::to_string(self).expect("plain data always has an encoding"));
+        }
+        self.done.print(false, &mut io::stdout());
+        if let Some(summary) = self.conflicts.as_ref().and_then(Conflicts::summary) {
+            say_to(&mut io::stdout(), summary);
+        }
+    }
+
+    fn warn(&self) {
+        self.done.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
     }
 }
 
@@ -105,8 +133,8 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     let resolved =
         endpoint.map(|Endpoint { address, password, .. }| Arguments { at: address, password, ..arguments.clone() });
     match resolved.and_then(|arguments| restore(&arguments)) {
-        Ok(done) => {
-            done.print(arguments.json, &mut io::stdout());
+        Ok(restored) => {
+            restored.print(arguments.json);
             ExitCode::SUCCESS
         }
         Err(failure) => {
@@ -119,18 +147,41 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-fn restore(arguments: &Arguments) -> Result<Done, Failure> {
+fn restore(arguments: &Arguments) -> Result<Restored, Failure> {
     let mut connection = Connection::new(&arguments.at, arguments.password.as_deref());
     match count_keys(&mut connection)? {
-        keys if keys > 0 && !arguments.over && !arguments.keeps_existing() => {
+        keys if keys > 0 && !arguments.policy.over && !arguments.keeps_existing() => {
             let at = &arguments.at;
             return Err(Failure::Input(format!(
-                "the mesh at {at} already has {keys} keys; use --over to overwrite keys of the same name, or --keep-existing to leave them"
+                "the mesh at {at} already has {keys} keys; use --over to overwrite keys of the same name, --keep-existing \
+                 to leave them, or --merge and --rename-prefix to keep both"
             )));
         }
         _ => {}
     }
+    let report = Report::new(arguments.policy.conflicts.as_deref())?;
     let mut data = arguments.open_source(&mut connection)?;
+    let Source::Flushed(flushed) = &mut data else {
+        return restore_from(data, Marks::default(), report, arguments, connection);
+    };
+    let has_key: &dyn Fn(&[u8]) -> bool = &|key| arguments.selection.has_key(key);
+    let is_chosen = arguments.selection.has_patterns().then_some(has_key);
+    let copy = arguments.precautions.take(flushed, is_chosen, &mut connection)?;
+    let marks = Marks::fetch(flushed);
+    let restored = restore_from(data, marks, report, arguments, connection);
+    if let Some(copy) = copy {
+        copy.finish(restored.is_ok());
+    }
+    restored
+}
+
+fn restore_from(
+    mut data: Source,
+    marks: Marks,
+    report: Report,
+    arguments: &Arguments,
+    mut connection: Connection,
+) -> Result<Restored, Failure> {
     let includes = arguments.parts.names();
     let state = match data.state() {
         Err(damage) if includes.is_empty() => {
@@ -144,41 +195,54 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
     let watch = connection.watch();
     rest.begin(&mut connection)?;
     restore_libraries(&data, arguments, &mut connection)?;
-    let mut writer = Writer::recording(&mut connection);
-    writer.keeps_existing = arguments.keeps_existing();
-    let sum = write_ranges(&mut data, arguments, &mut writer).map_err(|failure| {
+    let policy = arguments.keeps_existing().then_some(&arguments.policy);
+    let mut placer = Placer::new(Writer::recording(&mut connection), policy, marks, report);
+    let (sum, unmatched) = write_ranges(&mut data, &arguments.selection, &mut placer).map_err(|failure| {
         watch.warn();
         rest.explain(failure)
     })?;
+    let (writer, conflicts, mark_warnings) = placer.finish()?;
     let over = Some(writer.expired);
-    let existing = arguments.keeps_existing().then_some(writer.existing);
-    let (warnings, shortfall) = data.take_findings();
+    let existing = arguments.keeps_existing().then_some(conflicts.existing());
+    let (mut warnings, shortfall) = data.take_findings();
+    warnings.extend(mark_warnings.into_iter().chain(conflicts.warnings()).chain(unmatched.warnings()));
     // The last of the remaining steps may end this user's login.
     let losses = writer.losses(&watch);
     let cut_ms = data.finish(&sum)?;
-    restore_indexes(&state, arguments, &mut connection)?;
-    let finished = rest.finish(&mut connection);
-    let mut done = Done { cut_ms, sum, paused_ms: None, over, existing, includes, warnings, losses };
-    if !done.losses.are_accepted(arguments.cache) {
-        finished.err().into_iter().for_each(complain);
-        let why = done.losses.explain("restore again with --over");
-        return Err(Failure::Incomplete { why, summary: serde_json::json!(done) });
+    let keeps_existing = arguments.keeps_existing();
+    warnings.extend(search_indexes::restore(&state.indexes, &arguments.selection, keeps_existing, &mut connection)?);
+
+    let mut problems = Vec::new();
+    if !losses.are_accepted(arguments.cache) {
+        problems.push(losses.explain("restore again with --over"));
     }
-    done.warnings.extend(finished?);
-    if let Some(shortfall) = shortfall {
-        done.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
-        let why = format!("restored {} keys, but {shortfall}; a backup may have them", done.sum.keys);
-        return Err(Failure::Incomplete { why, summary: serde_json::json!(done) });
+    problems.extend(shortfall.map(|lack| format!("restored {} keys, but {lack}; a backup may have them", sum.keys)));
+    problems.extend(unmatched.error());
+    match conflicts.describe_left() {
+        Some(left) if arguments.policy.keep_existing => warnings.push(left),
+        Some(left) => problems.push(format!("{left}\n{}", arguments.policy.advice())),
+        None => {}
     }
-    let is_whole = arguments.patterns.is_empty() && arguments.database.is_empty();
-    let omits_users = is_whole && !done.includes.contains(&"users") && state.users.is_some_and(|users| users.len() > 1);
-    done.warnings.extend(omits_users.then(|| "the backup's users were not restored; --users restores them".to_owned()));
-    Ok(done)
+    match rest.finish(&mut connection) {
+        Ok(more) => warnings.extend(more),
+        Err(failure) => problems.push(failure.to_string()),
+    }
+    let has_users = state.users.is_some_and(|users| users.len() > 1);
+    if arguments.selection.is_whole() && has_users && !includes.contains(&"users") {
+        warnings.push("the backup's users were not restored; --users restores them".to_owned());
+    }
+    let done = Done { cut_ms, sum, paused_ms: None, over, existing, includes, warnings, losses };
+    let restored = Restored { done, conflicts: arguments.keeps_existing().then_some(conflicts) };
+    if problems.is_empty() {
+        return Ok(restored);
+    }
+    restored.warn();
+    Err(Failure::Incomplete { why: problems.join("\n"), summary: serde_json::json!(restored) })
 }
 
 /// Libraries belong to no key or database, so the restore of a part has none.
 fn restore_libraries(data: &Source, arguments: &Arguments, connection: &mut Connection) -> Result<(), Failure> {
-    if !arguments.patterns.is_empty() || !arguments.database.is_empty() {
+    if !arguments.selection.is_whole() {
         return Ok(());
     }
     let mut sources = data.libraries().to_vec();
@@ -189,50 +253,45 @@ fn restore_libraries(data: &Source, arguments: &Arguments, connection: &mut Conn
     libraries::load(connection, &sources)
 }
 
-fn restore_indexes(state: &MeshState, arguments: &Arguments, connection: &mut Connection) -> Result<(), Failure> {
-    let is_wanted = |number: u64| {
-        arguments.patterns.is_empty() && Database::new(number as i64).is_some_and(|it| arguments.has_database(it))
-    };
-    let mut definitions: Vec<_> = state.indexes.iter().filter(|index| is_wanted(index.db)).cloned().collect();
-    if arguments.keeps_existing() && !definitions.is_empty() {
-        let existing = indexes::fetch(connection)?.map_err(Failure::Input)?;
-        definitions.retain(|index| !existing.iter().any(|other| other.has_name_of(index)));
-    }
-    indexes::load(connection, &definitions)
-}
-
 /// Writes the chosen keys, and returns their sum.
-fn write_ranges(data: &mut Source, arguments: &Arguments, writer: &mut Writer<'_>) -> Result<Sum, Failure> {
-    let line = ProgressLine::new(data.ranges(), "restoring");
+fn write_ranges(
+    data: &mut Source,
+    selection: &Selection,
+    placer: &mut Placer<'_>,
+) -> Result<(Sum, Unmatched), Failure> {
+    let mut ranges: Vec<(RangeId, Option<Piece>)> = match data {
+        Source::Flushed(flushed) => flushed.pieces.iter().map(|piece| (piece.range, Some(*piece))).collect(),
+        _ => (0..data.ranges()).map(|range| (RangeId(range as u16), None)).collect(),
+    };
+    // The value of the newest flush must prevail.
+    if placer.overwrites() && matches!(data, Source::Flushed(_)) {
+        ranges.reverse();
+    }
+    let line = ProgressLine::new(ranges.len(), "restoring");
     let mut sum = Sum::default();
-    // The newest value of a key must prevail.
-    let mut layers: Vec<usize> = (0..data.layers()).collect();
-    if !writer.keeps_existing {
-        layers.reverse();
-    }
-    for layer in layers {
-        for range in (0..data.ranges()).map(|range| RangeId(range as u16)) {
-            let database = database_of(range, data.sharded_ranges());
-            if !arguments.has_database(database) {
-                continue;
-            }
-            let keyspace = data.read(layer, range)?;
-            let wall_ms = wall_ms();
-            writer.select(database)?;
-            for entry in keyspace.keys().filter(|entry| arguments.has_key(entry.key())) {
-                // A key that has expired is neither written nor counted in `sum`.
-                let Some(key) = extract::key(&keyspace, entry).without_expired(wall_ms) else {
-                    writer.expired += 1;
-                    continue;
-                };
-                sum.add(&key);
-                writer.put(key)?;
-            }
-            line.copied(usize::from(range.0) + 1, sum.bytes);
+    let mut unmatched = Unmatched::new(selection);
+    for (position, (range, piece)) in ranges.into_iter().enumerate() {
+        let database = database_of(range, data.sharded_ranges());
+        if !selection.has_database(database) {
+            continue;
         }
-        writer.flush()?;
+        let keyspace = data.read(piece.map_or(0, |piece| piece.layer), range)?;
+        let wall_ms = wall_ms();
+        placer.select(database)?;
+        for entry in keyspace.keys().filter(|entry| selection.has_key(entry.key())) {
+            // A key that has expired is neither written nor counted in `sum`.
+            let Some(key) = extract::key(&keyspace, entry).without_expired(wall_ms) else {
+                placer.writer.expired += 1;
+                continue;
+            };
+            sum.add(&key);
+            unmatched.note(database, &key.name);
+            placer.put(key, piece.as_ref())?;
+        }
+        line.copied(position + 1, sum.bytes);
     }
-    Ok(sum)
+    placer.flush()?;
+    Ok((sum, unmatched))
 }
 
 /// The number of keys in all databases.

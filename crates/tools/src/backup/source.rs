@@ -53,11 +53,6 @@ impl Source {
         }
     }
 
-    /// How many states of each range there are, the newest first. Only repeated flushes leave several.
-    pub fn layers(&self) -> usize {
-        if let Self::Flushed(flushed) = self { flushed.layers.len() } else { 1 }
-    }
-
     /// Opens one backup, or a PostgreSQL archive, of which `mesh` selects the mesh. `connection`
     /// leads to the destination mesh.
     pub fn open(location: &Location, mesh: Option<&str>, connection: &mut Connection) -> Result<Self, Failure> {
@@ -75,7 +70,7 @@ impl Source {
         match self {
             Self::Backup(_, manifest) => MeshState::decode(manifest.state.as_ref()),
             Self::Log(replay) => MeshState::decode(replay.state.as_ref()),
-            Self::Flushed(_) => Ok(MeshState::default()),
+            Self::Flushed(flushed) => Ok(flushed.state()),
             Self::Database(_) => {
                 Ok(MeshState { warnings: vec!["an archive has only keys".into()], ..MeshState::default() })
             }
@@ -115,7 +110,6 @@ impl Source {
             Self::Backup(data, manifest) => Ok(data.read_cut(range, manifest)?),
             Self::Database(mesh) => mesh.read(range),
             Self::Log(replay) => replay.read(range),
-            Self::Flushed(flushed) if usize::from(range.0) >= flushed.layers[layer].ranges() => Ok(Keyspace::new()),
             Self::Flushed(flushed) => Ok(flushed.layers[layer].read(range)?),
         }
     }

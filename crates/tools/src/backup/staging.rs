@@ -4,7 +4,8 @@
 //! right, it gets the final expiry and is renamed over the destination.
 //!
 //! RPUSH and XADD cannot be repeated, and a command with an unknown outcome may still be applied later. So after any such outcome
-//! the temporary key is deleted, and the collection is staged again under a new name.
+//! the temporary key is deleted, and the collection is staged again under a new name. Only a RENAMENX is sent again,
+//! because the key that it may have created could not be told from another client's.
 
 use std::iter::Peekable;
 use std::ops::RangeInclusive;
@@ -24,7 +25,7 @@ use super::scalars::Blob;
 use super::value::{self, Key};
 
 /// The TTL of a temporary key, renewed with every batch.
-const TTL_MS: &[u8] = b"600000";
+pub const TTL_MS: &[u8] = b"600000";
 
 /// Commands are added to a batch until it has this size.
 const BATCH_BYTES: usize = 64 << 10;
@@ -104,12 +105,16 @@ pub struct Staging<'a> {
     temporary: Bytes,
     attempt: u32,
     keeps_existing: bool,
+    /// Whether a `RENAMENX` has had an unknown outcome.
+    may_be_renamed: bool,
     phase: Phase,
     batch: Vec<Command>,
     unsent: Peekable<Commands<'a>>,
 }
 
 enum Phase {
+    /// Asks whether the destination exists, to save building a collection that would be discarded.
+    Checking,
     Building,
     /// The last batch is being sent. It ends by asking for the temporary key's length, to check that nothing is missing.
     Counting,
@@ -136,9 +141,21 @@ impl<'a> Staging<'a> {
     fn start(key: &'a dyn Collection, attempt: u32, keeps_existing: bool) -> Self {
         let temporary = temporary_name(Slot::of_key(key.name()));
         let unsent = key.commands(temporary.clone()).peekable();
-        let mut staging =
-            Self { key, temporary, attempt, keeps_existing, phase: Phase::Building, batch: Vec::new(), unsent };
-        staging.build();
+        let mut staging = Self {
+            key,
+            temporary,
+            attempt,
+            keeps_existing,
+            may_be_renamed: false,
+            phase: Phase::Checking,
+            batch: Vec::new(),
+            unsent,
+        };
+        if keeps_existing {
+            staging.batch.push(command(&[b"EXISTS", &key.name()[..]]));
+        } else {
+            staging.build();
+        }
         staging
     }
 
@@ -151,10 +168,13 @@ impl<'a> Staging<'a> {
     pub fn advance(&mut self, outcomes: Vec<Outcome>) -> Step {
         let applied = outcomes.iter().take_while(|outcome| matches!(outcome, Outcome::Done(_))).count();
         let is_resumable = outcomes[applied..].iter().all(|outcome| matches!(outcome, Outcome::NotApplied(_)));
-        let is_discarding = matches!(self.phase, Phase::Discarding(_) | Phase::Yielding);
+        let is_renaming_if_absent = self.keeps_existing && matches!(self.phase, Phase::Renaming);
+        let is_repeatable =
+            is_renaming_if_absent || matches!(self.phase, Phase::Checking | Phase::Discarding(_) | Phase::Yielding);
+        self.may_be_renamed |= is_renaming_if_absent && matches!(outcomes[0], Outcome::Uncertain(_));
         match outcomes.into_iter().take(applied + 1).next_back().expect("a batch is not empty") {
             Outcome::Done(last_reply) => self.finish_batch(&last_reply),
-            Outcome::NotApplied(cause) | Outcome::Uncertain(cause) if is_resumable || is_discarding => {
+            Outcome::NotApplied(cause) | Outcome::Uncertain(cause) if is_resumable || is_repeatable => {
                 self.batch.drain(..applied);
                 Step::Wait(cause)
             }
@@ -165,6 +185,7 @@ impl<'a> Staging<'a> {
 
     fn build(&mut self) {
         let mut bytes = 0;
+        self.phase = Phase::Building;
         self.batch.clear();
         while let Some(command) = self.unsent.next_if(|_| bytes < BATCH_BYTES) {
             bytes += command.len();
@@ -180,7 +201,8 @@ impl<'a> Staging<'a> {
 
     fn finish_batch(&mut self, last_reply: &Reply) -> Step {
         match &mut self.phase {
-            Phase::Building => self.build(),
+            Phase::Checking if *last_reply != Reply::Integer(0) => return Step::Exists,
+            Phase::Checking | Phase::Building => self.build(),
             Phase::Counting => return self.rename_if_complete(last_reply),
             Phase::SettingExpiry => {
                 self.batch = vec![command(&[b"RENAMENX", &self.temporary[..], self.key.name()])];
@@ -223,6 +245,12 @@ impl<'a> Staging<'a> {
         let is_gone = matches!(&cause, ClientError::Refused(why) if MISSING_KEY_ERRORS.contains(&why.as_str()));
         match &mut self.phase {
             Phase::Discarding(failure) => Step::Failed(failure.take().unwrap_or(cause.into())),
+            // The user may not ask, and `RENAMENX` decides.
+            Phase::Checking => {
+                self.build();
+                Step::Continue
+            }
+            Phase::Renaming if is_gone && self.may_be_renamed => Step::Written,
             Phase::Renaming if is_gone && may_have_expired(self.key, wall_ms() + MAX_CLOCK_SKEW_MS) => Step::Expired,
             _ if is_gone => self.restart("its temporary key was deleted or evicted"),
             _ => self.discard(Some(cause.into())),
@@ -259,7 +287,7 @@ pub fn tag_of(slot: Slot) -> u32 {
     TAGS[usize::from(slot.0)]
 }
 
-fn temporary_name(slot: Slot) -> Bytes {
+pub fn temporary_name(slot: Slot) -> Bytes {
     format!("keyval-staging:{{{}}}:{:016x}", tag_of(slot), rand::random::<u64>()).into()
 }
 
@@ -307,6 +335,7 @@ mod tests {
         let mut staging = Staging::unless_exists(&list);
         let temporary = staging.temporary.clone();
         let done = || Outcome::Done(Reply::Integer(1));
+        staging.advance(vec![Outcome::Done(Reply::Integer(0))]);
         staging.advance(vec![done(), done(), done()]);
         let persist = [command(&[b"PERSIST", &temporary[..]])];
         assert_eq!(staging.batch(), persist);
@@ -315,5 +344,26 @@ mod tests {
         staging.advance(vec![done()]);
         assert_eq!(staging.batch(), [command(&[b"RENAMENX", &temporary[..], b"list"])]);
         assert!(matches!(staging.advance(vec![done()]), Step::Written));
+    }
+
+    #[test]
+    fn a_key_whose_rename_had_an_unknown_outcome_is_not_taken_for_another_clients() {
+        let list = List("list".into());
+        let integer = |number| Outcome::Done(Reply::Integer(number));
+        let renaming = || {
+            let mut staging = Staging::unless_exists(&list);
+            staging.advance(vec![integer(0)]);
+            staging.advance(vec![integer(1), integer(1), integer(1)]);
+            staging.advance(vec![integer(1)]);
+            let rename = staging.batch().to_vec();
+            staging.advance(vec![Outcome::Uncertain(ClientError::Refused("UNCERTAIN outcome".into()))]);
+            assert_eq!(staging.batch(), rename);
+            staging
+        };
+        let gone = Outcome::Refused(ClientError::Refused("ERR no such key".into()));
+        assert!(matches!(renaming().advance(vec![gone]), Step::Written));
+        let mut staging = renaming();
+        staging.advance(vec![integer(0)]);
+        assert!(matches!(staging.advance(vec![integer(1)]), Step::Exists));
     }
 }

@@ -28,21 +28,42 @@ const MAX_QUEUED_KEYS: usize = 16_000;
 const MAX_QUEUED_ELEMENTS: usize = 20_000;
 const MAX_QUEUED_BYTES: usize = 4 << 20;
 
+/// The size of the keys that are written together.
+#[derive(Default)]
+pub struct QueueSize {
+    keys: usize,
+    elements: usize,
+    bytes: usize,
+}
+
+impl QueueSize {
+    /// Counts one more key. Returns whether the queue is full.
+    pub fn add(&mut self, elements: usize, bytes: usize) -> bool {
+        self.keys += 1;
+        self.elements += elements;
+        self.bytes += bytes;
+        self.keys >= MAX_QUEUED_KEYS || self.elements >= MAX_QUEUED_ELEMENTS || self.bytes >= MAX_QUEUED_BYTES
+    }
+}
+
+/// A key that [`Writer::put_absent`] has found in the mesh.
+pub struct Existing {
+    /// Its position among the keys.
+    pub index: usize,
+    /// An attempt with an unknown outcome may have written it.
+    pub may_be_own: bool,
+}
+
 pub struct Writer<'a> {
     heads: Heads<'a>,
     queue: Vec<Queued>,
-    queued_elements: usize,
-    queued_bytes: usize,
+    queue_size: QueueSize,
     /// Keys that were written.
     pub written: u64,
     /// The written keys, counted by type name.
     pub written_by_type: BTreeMap<&'static str, u64>,
     /// Keys that were skipped because they, or all their fields, had expired.
     pub expired: u64,
-    /// Whether a key that exists is left as it is. It does not apply to payloads.
-    pub keeps_existing: bool,
-    /// Keys that were left.
-    pub existing: u64,
     /// None for a migration, which can ask its source for the names.
     names: Option<WrittenKeys>,
 }
@@ -52,13 +73,10 @@ impl<'a> Writer<'a> {
         Self {
             heads: Heads::new(connection),
             queue: Vec::new(),
-            queued_elements: 0,
-            queued_bytes: 0,
+            queue_size: QueueSize::default(),
             written: 0,
             written_by_type: BTreeMap::new(),
             expired: 0,
-            keeps_existing: false,
-            existing: 0,
             names: None,
         }
     }
@@ -99,17 +117,21 @@ impl<'a> Writer<'a> {
     /// As [`Self::put`].
     pub fn put_large(&mut self, key: &dyn Collection) -> Result<(), Failure> {
         self.flush()?;
-        self.complete(vec![Pending::new(key, Write::Staged(Box::new(Staging::new(key))))])
+        self.complete(vec![Pending::new(key, Write::Staged(Box::new(Staging::new(key))))]).map(drop)
+    }
+
+    /// Writes the queued keys, then those of `keys` that the mesh lacks. Their names must differ.
+    ///
+    /// # Errors
+    /// As [`Self::put`].
+    pub fn put_absent(&mut self, keys: &[&Key]) -> Result<Vec<Existing>, Failure> {
+        self.flush()?;
+        self.complete(keys.iter().map(|key| Pending::new(*key, Write::unless_exists(key))).collect())
     }
 
     fn enqueue(&mut self, queued: Queued, elements: usize, bytes: usize) -> Result<(), Failure> {
-        self.queued_elements += elements;
-        self.queued_bytes += bytes;
         self.queue.push(queued);
-        let is_full = self.queue.len() >= MAX_QUEUED_KEYS
-            || self.queued_elements >= MAX_QUEUED_ELEMENTS
-            || self.queued_bytes >= MAX_QUEUED_BYTES;
-        if is_full { self.flush() } else { Ok(()) }
+        if self.queue_size.add(elements, bytes) { self.flush() } else { Ok(()) }
     }
 
     /// Sets the database of the following keys.
@@ -158,33 +180,42 @@ impl<'a> Writer<'a> {
     /// As [`Self::put`].
     pub fn flush(&mut self) -> Result<(), Failure> {
         let queue = last_of_each_key(std::mem::take(&mut self.queue));
-        (self.queued_elements, self.queued_bytes) = (0, 0);
+        self.queue_size = QueueSize::default();
         let (now, count) = (wall_ms(), queue.len());
         let keys: Vec<Queued> = queue.into_iter().filter_map(|key| key.without_expired(now)).collect();
         self.expired += (count - keys.len()) as u64;
-        self.complete(keys.iter().map(|key| key.start(self.keeps_existing)).collect())
+        self.complete(keys.iter().map(Queued::start).collect()).map(drop)
     }
 
-    fn complete(&mut self, mut writes: Vec<Pending<'_>>) -> Result<(), Failure> {
+    fn complete(&mut self, writes: Vec<Pending<'_>>) -> Result<Vec<Existing>, Failure> {
+        let mut writes: Vec<_> = writes.into_iter().enumerate().collect();
+        let mut existing = Vec::new();
         // After one key fails, the writes of the others continue, so that none leaves its temporary key behind.
         let mut failure = None;
         while !writes.is_empty() {
-            if let Err(unavailable) = self.send_round(&mut writes, &mut failure) {
+            if let Err(unavailable) = self.send_round(&mut writes, &mut existing, &mut failure) {
                 return Err(failure.unwrap_or(unavailable));
             }
         }
-        failure.map_or(Ok(()), Err)
+        failure.map_or(Ok(existing), Err)
     }
 
     /// Sends the next batch of each write, and removes the writes that have ended.
-    fn send_round(&mut self, writes: &mut Vec<Pending<'_>>, failure: &mut Option<Failure>) -> Result<(), Failure> {
+    fn send_round(
+        &mut self,
+        writes: &mut Vec<(usize, Pending<'_>)>,
+        existing: &mut Vec<Existing>,
+        failure: &mut Option<Failure>,
+    ) -> Result<(), Failure> {
         let commands = writes
             .iter()
-            .flat_map(|Pending { slot, write, .. }| write.batch().iter().map(|command| (*slot, &command[..])));
+            .flat_map(|(_, Pending { slot, write, .. })| write.batch().iter().map(|command| (*slot, &command[..])));
         let mut outcomes = self.heads.exchange(&commands.collect::<Vec<_>>()).into_iter();
         let mut delay = None;
-        writes.retain_mut(|Pending { name, type_name, ends_ms, write, .. }| {
-            let step = write.advance(outcomes.by_ref().take(write.batch().len()).collect());
+        writes.retain_mut(|(index, Pending { name, type_name, ends_ms, write, may_be_written, .. })| {
+            let own: Vec<Outcome> = outcomes.by_ref().take(write.batch().len()).collect();
+            *may_be_written |= matches!((&*write, &own[0]), (Write::Single(_), Outcome::Uncertain(_)));
+            let step = write.advance(own);
             let reset_timeout = matches!(step, Step::Continue | Step::Wait(_));
             match step {
                 Step::Continue => {}
@@ -196,7 +227,7 @@ impl<'a> Writer<'a> {
                         names.add(self.heads.database(), name, *ends_ms);
                     }
                 }
-                Step::Exists => self.existing += 1,
+                Step::Exists => existing.push(Existing { index: *index, may_be_own: *may_be_written }),
                 Step::Expired => self.expired += 1,
                 Step::Failed(cause) => *failure = failure.take().or(Some(cause)),
             }
@@ -237,9 +268,8 @@ impl Queued {
         }
     }
 
-    fn start(&self, keeps_existing: bool) -> Pending<'_> {
+    fn start(&self) -> Pending<'_> {
         match self {
-            Self::Key(key) if keeps_existing => Pending::new(key, Write::unless_exists(key)),
             Self::Key(key) => Pending::new(key, Write::new(key)),
             Self::Payload(payload) => Pending {
                 name: &payload.name,
@@ -247,6 +277,7 @@ impl Queued {
                 type_name: payload.type_name,
                 ends_ms: payload.ends_ms,
                 write: Write::restore(payload),
+                may_be_written: false,
             },
         }
     }
@@ -259,12 +290,21 @@ struct Pending<'a> {
     type_name: &'static str,
     ends_ms: u64,
     write: Write<'a>,
+    /// Whether a single command has had an unknown outcome.
+    may_be_written: bool,
 }
 
 impl<'a> Pending<'a> {
     fn new(key: &'a dyn Collection, write: Write<'a>) -> Self {
         let name = key.name();
-        Self { name, slot: Slot::of_key(name), type_name: key.kind().name(), ends_ms: key.ends_ms(), write }
+        Self {
+            name,
+            slot: Slot::of_key(name),
+            type_name: key.kind().name(),
+            ends_ms: key.ends_ms(),
+            write,
+            may_be_written: false,
+        }
     }
 }
 

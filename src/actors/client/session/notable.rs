@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use keyval_commands::Spec;
 use keyval_messages::activity::escape;
-use keyval_messages::events::{Event, EventKind};
 
 use super::Session;
 
@@ -20,24 +19,16 @@ impl Session {
 
     #[cold]
     fn note_flush(&self, spec: &Spec) {
-        let Some(published) = &self.connection.published else { return };
         let database = self.transaction.selected().unwrap_or(self.connection.database());
-        let command =
-            if spec.name == "flushall" { "FLUSHALL".into() } else { format!("FLUSHDB for database {database}") };
         let verb = if self.transaction.is_open() { "queued" } else { "sent" };
         let name = Some(&self.connection.state.name).filter(|name| !name.is_empty());
         let name = name.map(|name| format!(" named {}", escape(name.as_bytes()))).unwrap_or_default();
-        let flush = format!("{name}, as user {}, {verb} {command}", escape(self.connection.state.user_name()));
+        let action = format!("{name}, as user {}, {verb}", escape(self.connection.state.user_name()));
         let address = self.client.from;
-        if self.node.activity.samples.admits_flush(self.node.now().instant, format!("{}{flush}", address.ip())) {
-            self.node.observe_event(Event {
-                kind: EventKind::Noticed,
-                term: published.term,
-                version: published.dictionary.version,
-                node: None,
-                ranges: Vec::new(),
-                text: format!("the client {address}{flush}"),
-            });
-        }
+        self.node.observe_flush(
+            &format!("the client {address}{action}"),
+            &format!("{}{action}", address.ip()),
+            (spec.name == "flushdb").then_some(database),
+        );
     }
 }

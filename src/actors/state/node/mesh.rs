@@ -49,6 +49,7 @@ impl Node {
         let previous = write(&self.view.published).replace(published.clone());
         if let Some(previous) = &previous {
             self.mesh_counters.count(previous, published);
+            self.flushes.keep_indexes(&previous.dictionary, &published.dictionary, &self.me, self.now().wall_ms);
         }
         self.warn_of_ignored_settings(previous.as_deref(), published);
         self.follow_users();

@@ -7,6 +7,7 @@ mod config;
 mod control_plane;
 mod events;
 mod exit;
+mod flush_events;
 mod mesh;
 mod peer_keys;
 mod peers;
@@ -36,6 +37,7 @@ use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
 use crate::actors::state::clients::Clients;
 use crate::actors::state::connections::ConnectionTable;
 use crate::actors::state::cursors::Cursors;
+use crate::actors::state::flushes::NodeFlushes;
 use crate::actors::state::groups::NodeGroups;
 use crate::actors::state::health::Health;
 use crate::actors::state::large_keys::LargeKeys;
@@ -98,8 +100,7 @@ pub struct Node {
     pub large_keys: LargeKeys,
     pub groups: NodeGroups,
     pub serving_since: ServingSince,
-    /// The Unix time in milliseconds before which the record of a flush may have expired or been erased.
-    pub flushes_known_since_ms: AtomicU64,
+    pub flushes: NodeFlushes,
     #[cfg(test)]
     pub faults: Faults,
     calls: Calls,
@@ -153,7 +154,7 @@ impl Node {
             large_keys: LargeKeys::default(),
             groups: NodeGroups::default(),
             serving_since: ServingSince::default(),
-            flushes_known_since_ms: AtomicU64::new(0),
+            flushes: NodeFlushes::default(),
             #[cfg(test)]
             faults: Faults::default(),
             view: MeshView::default(),

@@ -13,6 +13,7 @@ use keyval_commands::{Flags, Work, acl, find};
 use keyval_control::dictionary::scripts::EvictionRisk;
 use keyval_engine::commands::Args;
 use keyval_engine::commands::scripting::{Server, Sha};
+use keyval_messages::activity::escape;
 use keyval_messages::client::Reply;
 use keyval_messages::scripts::{Script, Scripts};
 use keyval_types::{Database, FeatureLevel};
@@ -84,6 +85,12 @@ impl Server for ScriptServer {
             lock(&self.node.scripts.uncommitted).renew(sha, &script.source, scripts);
             self.node.scripts.has_uncommitted.notify_one();
         }
+    }
+
+    fn note_flush(&self, database: Option<Database>, user: Option<&[u8]>) {
+        let user = user.map(|name| format!(", as user {},", escape(name))).unwrap_or_default();
+        let action = format!("a script{user} called");
+        self.node.observe_flush(&action, &action, database);
     }
 
     fn query(&self, args: Args<'_>, database: Database, caller: Option<(&[u8], &User)>) -> Option<Reply> {

@@ -137,6 +137,18 @@ impl<'t, 'a> TxnHost<'t, 'a> {
         Declined::Reply(Reply::ok())
     }
 
+    /// Tells the node of a flush, which the client's session cannot see.
+    fn note_if_flush(&self, call: Call<'_>) {
+        let database = match call.command.name {
+            "flushall" => None,
+            "flushdb" => Some(self.txn.pinned_database().unwrap_or_default()),
+            _ => return,
+        };
+        if let Some(server) = self.txn.scripting().and_then(|scripting| scripting.server.as_ref()) {
+            server.note_flush(database, self.caller.map(|caller| &caller.name[..]));
+        }
+    }
+
     /// Counts a call that has run, and shows it to monitors.
     fn record(&mut self, call: Call<'_>, reply: &Reply) {
         let calls = self.calls_of(call.command);
@@ -209,6 +221,7 @@ impl Host for TxnHost<'_, '_> {
                 return Ok(reply);
             }
         };
+        self.note_if_flush(call);
         if let Some(reads) = &mut self.reads {
             reads.note(call);
         }

@@ -16,6 +16,10 @@ pub trait Server: std::fmt::Debug + Send + Sync {
     /// Reports that one of the stored `scripts` runs, so that it is not evicted.
     fn note_use(&self, sha: Sha, script: &Script, scripts: &Scripts);
 
+    /// Reports that a script calls `FLUSHDB` in a database, or with None `FLUSHALL`. `user` is the
+    /// name of a restricted user.
+    fn note_flush(&self, _database: Option<Database>, _user: Option<&[u8]>) {}
+
     /// Answers a command that reports on the node or the mesh, such as `INFO`. `caller` is a restricted user with its name. None if
     /// scripts may not call the command.
     fn query(&self, args: Args<'_>, database: Database, caller: Option<(&[u8], &User)>) -> Option<Reply>;

@@ -2,17 +2,18 @@
 //!
 //! Every replica keeps its own, whatever becomes of the range afterwards. Of each range, only the
 //! largest and the newest are kept. They count toward no limit, because they are given up first.
+//! The record of a flush outlasts its keys, so that a restore can tell what it lacks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyval_engine::keyspace::Keyspace;
-use keyval_messages::flushes::Flush;
+use keyval_messages::flushes::{Flush, RECORD_LIFETIME};
 use keyval_types::{Instant, Now, RangeId};
 
 use super::garbage::Garbage;
 
-/// The most flushes of a range that are remembered, with or without their keys.
+/// The most records of a range's flushes, with or without their keys.
 const MAX_FLUSHES: usize = 8;
 
 #[derive(Clone, Debug)]
@@ -20,6 +21,7 @@ struct Entry {
     flush: Flush,
     at: Instant,
     keyspace: Option<Box<Keyspace>>,
+    has_expired: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -53,40 +55,40 @@ impl Flushed {
 
     #[cold]
     pub fn add(&mut self, range: RangeId, keyspace: Keyspace, now: Now, garbage: &mut Garbage) {
-        if self.keep.is_zero() {
-            return garbage.add_keyspace(keyspace);
-        }
         self.last_id += 1;
-        let flush = Flush { id: self.last_id, range, wall_ms: now.wall_ms, keys: keyspace.len(), is_kept: true };
+        let has_expired = self.keep.is_zero();
+        let bytes = size(&keyspace);
+        let flush =
+            Flush { id: self.last_id, range, wall_ms: now.wall_ms, keys: keyspace.len(), is_kept: !has_expired, bytes };
         let entries = self.ranges.entry(range).or_default();
-        if keyspace.is_empty() {
+        if keyspace.is_empty() || has_expired {
             garbage.add_keyspace(keyspace);
-            entries.push(Entry { flush, at: now.instant, keyspace: None });
+            entries.push(Entry { flush, at: now.instant, keyspace: None, has_expired });
         } else {
-            let bytes = size(&keyspace);
             let sizes = entries.iter().filter_map(|entry| Some((size(entry.keyspace.as_ref()?), entry.flush.id)));
             let largest = sizes.max().map(|(_, id)| id);
             for entry in entries.iter_mut().filter(|entry| Some(entry.flush.id) != largest) {
                 self.bytes -= entry.give_up(garbage);
             }
             self.bytes += bytes;
-            entries.push(Entry { flush, at: now.instant, keyspace: Some(Box::new(keyspace)) });
+            entries.push(Entry { flush, at: now.instant, keyspace: Some(Box::new(keyspace)), has_expired });
         }
         if entries.len() > MAX_FLUSHES {
-            let without_keys = entries.iter().enumerate().filter(|(_, entry)| entry.keyspace.is_none());
-            let smallest = without_keys.min_by_key(|(_, entry)| entry.flush.keys).map(|(index, _)| index);
-            entries.remove(smallest.expect("at most two entries have keys"));
+            join_oldest_records(entries);
         }
     }
 
-    /// Forgets the flushes that are older than `keep`, and gives up the oldest keys that exceed `room`.
+    /// Gives up the keys that are older than `keep`, and the oldest that exceed `room`.
     pub fn trim(&mut self, now: Instant, keep: Duration, room: usize, garbage: &mut Garbage) {
         self.keep = keep;
         self.ranges.retain(|_, entries| {
             entries.retain_mut(|entry| {
-                let has_expired = now.since(entry.at) >= keep;
-                self.bytes -= if has_expired { entry.give_up(garbage) } else { 0 };
-                !has_expired
+                let age = now.since(entry.at);
+                if age >= keep {
+                    entry.has_expired = true;
+                    self.bytes -= entry.give_up(garbage);
+                }
+                age < keep.max(RECORD_LIFETIME)
             });
             !entries.is_empty()
         });
@@ -101,12 +103,29 @@ impl Flushed {
     }
 
     pub fn list(&self) -> Vec<Flush> {
-        self.ranges.values().flatten().map(|entry| entry.flush).collect()
+        self.ranges.values().flatten().filter(|entry| !entry.has_expired).map(|entry| entry.flush).collect()
+    }
+
+    pub fn expired(&self) -> Vec<Flush> {
+        self.ranges.values().flatten().filter(|entry| entry.has_expired).map(|entry| entry.flush).collect()
     }
 
     pub fn keyspace(&self, range: RangeId, id: u64) -> Option<&Keyspace> {
         self.ranges.get(&range)?.iter().find(|entry| entry.flush.id == id)?.keyspace.as_deref()
     }
+}
+
+/// Makes one record of the two oldest without keys. It has the later time, so that no loss seems
+/// to lie before the flushes that an operator has asked for.
+fn join_oldest_records(entries: &mut Vec<Entry>) {
+    let mut without_keys = (0..entries.len()).filter(|index| entries[*index].keyspace.is_none());
+    let (Some(earlier), Some(later)) = (without_keys.next(), without_keys.next()) else {
+        unreachable!("at most two entries have keys")
+    };
+    let keys = entries[earlier].flush.keys;
+    entries[later].flush.keys += keys;
+    entries[later].flush.is_kept = false;
+    entries.remove(earlier);
 }
 
 #[cfg(test)]
@@ -138,5 +157,8 @@ mod tests {
         assert_eq!(kept(&flushed), [5]);
         flushed.trim(Instant(0) + KEEP, KEEP, usize::MAX, &mut garbage);
         assert_eq!((flushed.list(), flushed.bytes()), (Vec::new(), 0));
+        assert_eq!(flushed.expired().iter().map(|it| it.keys).sum::<usize>(), 1_505);
+        flushed.trim(Instant(0) + RECORD_LIFETIME, KEEP, usize::MAX, &mut garbage);
+        assert_eq!(flushed.expired(), []);
     }
 }
