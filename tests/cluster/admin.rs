@@ -95,7 +95,7 @@ fn resetstat_restarts_the_counters_of_info() {
 #[test]
 fn a_save_makes_writes_durable_on_all_nodes_before_their_window_ends() {
     let mut mesh = start_with_long_window(2);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     for (round, command) in ["SAVE", "BGSAVE"].into_iter().enumerate() {
         let (mut client, started) = (client(&mesh, 0), mesh.info(0, "persistence", "rdb_last_save_time"));
         until("a second has passed", PATIENCE, || mesh.info(0, "server", "server_time_usec") / 1_000_000 > started);

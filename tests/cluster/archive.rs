@@ -200,7 +200,7 @@ fn marked_offsets(file: &Path) -> Vec<usize> {
 fn a_damaged_archive_is_repaired_from_another_replica() {
     let mut mesh = mesh("behind");
     // Once the ranges have stopped moving, the key's replicas stay the same for the rest of the test.
-    mesh.until_spread(0, Duration::from_secs(60));
+    mesh.until_settled(0, Duration::from_secs(60));
     mesh.ask(0, &["SET", "marked", std::str::from_utf8(MARKED).expect("text")]).expect("a reply");
     backup::fill(&mesh, 20_000, 100);
     let node = mesh.holders(0, "marked")[0];

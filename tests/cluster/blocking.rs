@@ -12,7 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 fn settled(plan: Plan) -> Mesh {
     let mesh = Mesh::of(plan.hasty().with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__NODE__WORKERS", "2"));
     mesh.until_well(0, mesh.nodes.len(), PATIENCE);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 
@@ -145,7 +145,7 @@ fn clients_of_both_ports_keep_waiting_through_a_move() {
     }
     let added = mesh.add(0);
     mesh.until_well(0, 3, PATIENCE);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     assert!(keys.iter().any(|(key, _)| mesh.holders(0, key)[0] == added));
     for ((key, _), pair) in keys.iter().zip(waiters) {
         assert_eq!(call(&mut connect(&mesh.nodes[0].client), &format!("RPUSH {key} a a")), "2");

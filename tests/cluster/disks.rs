@@ -178,7 +178,7 @@ fn healthy_nodes_take_over(mode: &str, copies: u8) {
     let mut mesh = Mesh::of(plan.with("KEYVAL__MESH__RANGES", "16"));
     let Some((node, disk)) = add_on_disk(&mut mesh) else { return };
     mesh.until_well(0, 3, PATIENCE);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let held = |mesh: &Mesh| keys().find(|key| mesh.holders(0, key).contains(&node));
     let key = held(&mesh).expect("it has its share");
     assert_eq!(set(&mesh, &format!("{{{key}}}before"), "kept"), "OK");
@@ -198,7 +198,7 @@ fn healthy_nodes_take_over(mode: &str, copies: u8) {
 
     disk.set(Fault::Full, false);
     mesh.until_well(0, 3, PATIENCE);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     assert!(keys().all(|key| mesh.ask(node, &["GET", &key]).expect("a reply") == Reply::Bulk("new".into())));
 }
 

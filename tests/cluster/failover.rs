@@ -91,7 +91,7 @@ fn commander_killed_or_paused_is_replaced_within_a_second() {
     for round in 0..rounds {
         mesh.until_well(0, 5, Duration::from_secs(60));
         // Wait until the restarted node has its share again, so that no head moves during the round.
-        mesh.until_spread(0, Duration::from_secs(60));
+        mesh.until_settled(0, Duration::from_secs(60));
         let (commander, term) = mesh.commander(&all);
         let keys = one_key_per_range();
         let before = settled_heads(&mesh);
@@ -131,7 +131,7 @@ fn commander_killed_or_paused_is_replaced_within_a_second() {
 fn frequent_commander_changes_do_not_delay_clients() {
     let mesh = Mesh::of(Plan::of(3, 2).with("KEYVAL__CHAOS__COMMANDER_MAX_BEACONS", "20"));
     // A head that has parked for a move would wait for the next commander, so let all moves finish first.
-    mesh.until_spread(0, Duration::from_secs(60));
+    mesh.until_settled(0, Duration::from_secs(60));
     let (_, first) = mesh.commander(&[0, 1, 2]);
     let siege = Siege::lay(&mesh, 50);
     until("ten commanders have come and gone", Duration::from_secs(60), || {
@@ -202,7 +202,7 @@ fn ranges_of_a_killed_drone_are_served_by_several_others() {
     for _ in 0..rounds {
         mesh.until_well(0, 5, Duration::from_secs(60));
         // Wait until the restarted node has its share again, so that no head moves during the round.
-        mesh.until_spread(0, Duration::from_secs(60));
+        mesh.until_settled(0, Duration::from_secs(60));
         let (commander, _) = mesh.commander(&all);
         let victim = (commander + 2) % 5;
         let entry_node = (commander + 1) % 5;

@@ -100,7 +100,7 @@ fn count_through(mesh: &Mesh, fault: impl Fn()) {
 #[test]
 fn no_write_is_lost_or_applied_twice_when_links_break() {
     let mesh = start(plan(3, 2).spread().with_faults(1));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     count_through(&mesh, || mesh.proxy.as_ref().expect("it has faults").break_links(0, 1));
 }
 

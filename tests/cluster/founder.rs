@@ -44,7 +44,7 @@ fn log(mesh: &Mesh, node: usize) -> String {
 fn an_empty_founder_yields_to_the_mesh_that_holds_the_data() {
     let plan = plan().with("KEYVAL__ARCHIVE__MODE", "through").with("KEYVAL__ARCHIVE__WAIT_FOR_MEMBERS", "2s");
     let mut mesh = Mesh::of(plan);
-    mesh.until_spread(0, TIMEOUT);
+    mesh.until_settled(0, TIMEOUT);
     until("all nodes vote", TIMEOUT, || (0..3).all(|node| problems(&mesh, node).is_some_and(|all| all.is_empty())));
     let keys: Vec<String> = (0..40).map(|number| format!("old:{number}")).collect();
     keys.iter().for_each(|key| write(&mesh, 0, key));

@@ -12,7 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 fn settled(plan: Plan) -> Mesh {
     let mesh = Mesh::of(plan.hasty().with("KEYVAL__MESH__RANGES", "16"));
     mesh.until_well(0, mesh.nodes.len(), PATIENCE);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 

@@ -49,7 +49,7 @@ fn lose(what: &str, fault: Fault, behind: usize) {
     let mut gaps = Vec::new();
     for round in 0..rounds {
         mesh.until_well(0, 5, Duration::from_secs(60));
-        mesh.until_spread(0, Duration::from_secs(60));
+        mesh.until_settled(0, Duration::from_secs(60));
         let victim = (mesh.commander(&all).0 + behind) % 5;
         let siege = Siege::lay(&mesh, KEYS);
         let at = siege.now();

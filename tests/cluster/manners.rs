@@ -91,7 +91,7 @@ fn a_client_that_never_reads_is_disconnected() {
 #[ignore = "alone: make test-long"]
 fn large_forwarded_replies_arrive_in_parts_or_are_refused() {
     let mesh = Mesh::of(Plan::of(2, 1).with_spread("always").with("KEYVAL__MESH__RANGES", "16"));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let head = mesh.holders(0, "other")[0];
     let (mut client, value) = (mesh.client(1 - head), "v".repeat(1 << 20));
     assert_eq!(client.ask(&["SET", "{other}long", &value]).expect("a reply"), Reply::Simple("OK".into()));

@@ -470,7 +470,7 @@ impl Mesh {
     }
 
     /// Waits until every node is on the roster, and the mesh has reached its layout.
-    pub fn until_spread(&self, node: usize, within: Duration) {
+    pub fn until_settled(&self, node: usize, within: Duration) {
         until_every(GLANCE, "the mesh has reached its layout", within, || {
             let Some(status) = self.ctl(node, &["status"]) else { return false };
             let Some(roster) = self.ctl(node, &["nodes"]) else { return false };

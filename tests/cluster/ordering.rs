@@ -29,7 +29,7 @@ fn start() -> Mesh {
         mesh.add_with(0, &[("KEYVAL__CLIENT__ORDERING", ordering)]);
     }
     (0..4).for_each(|node| mesh.until_well(node, 4, PATIENCE));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 

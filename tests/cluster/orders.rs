@@ -92,7 +92,7 @@ fn a_rolling_restart_goes_on_while_writes_are_paused() {
         mesh.add(0);
         mesh.until_well(0, nodes, PATIENCE);
     }
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     assert_eq!(mesh.ask(0, &["SET", "color", "blue"]).expect("a reply"), Reply::Simple("OK".into()));
     assert!(mesh.ctl(0, &["pause"]).is_some_and(|done| done["error"].is_null()));
     for node in 0..3 {

@@ -13,7 +13,7 @@ const KEYS: usize = 100;
 
 fn three_nodes(copies: u8) -> Mesh {
     let mesh = Mesh::of(Plan::of(3, copies).with("KEYVAL__MESH__RANGES", &RANGES.to_string()));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 
@@ -88,7 +88,7 @@ fn two_of_three_return(wait_for_members: &str) -> Mesh {
     let plan =
         plan.with("KEYVAL__ARCHIVE__MODE", "through").with("KEYVAL__ARCHIVE__WAIT_FOR_MEMBERS", wait_for_members);
     let mut mesh = Mesh::of(plan);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let mut client = mesh.client(0);
     (0..KEYS).for_each(|key| assert!(client.ask(&["SET", &key.to_string(), "kept"]).unwrap().text().is_some()));
     (0..3).for_each(|node| mesh.pause(node));

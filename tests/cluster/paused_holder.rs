@@ -41,7 +41,7 @@ fn assert_no_write_is_lost(plan: Plan, pause: Duration) {
     let rounds = rounds(1);
     for round in 0..rounds {
         mesh.until_well(0, 3, Duration::from_secs(120));
-        mesh.until_spread(0, Duration::from_secs(60));
+        mesh.until_settled(0, Duration::from_secs(60));
         let (commander, _) = mesh.commander(&[0, 1, 2]);
         // Each of the three is paused in turn, and each heads ranges that the other two hold.
         let paused = (commander + 1 + round) % 3;

@@ -130,7 +130,7 @@ fn play_at(mesh: &Mesh, seed: u64) {
     let keys = |prefix: &str| (0..30).map(|key| format!("{prefix}:{key}")).collect::<Vec<_>>();
     play(mesh.client(0), &keys("any"), seed);
     // On the cluster port, all keys of a command must be in one slot that this node heads.
-    mesh.until_spread(0, Duration::from_secs(60));
+    mesh.until_settled(0, Duration::from_secs(60));
     let slot = (0..).map(|tag| keys(&format!("{{{tag}}}"))).find(|keys| mesh.holders(0, &keys[0])[0] == 0);
     let mut connection = Client::connect(&mesh.nodes[0].cluster, Duration::from_secs(3)).expect("a connection");
     let crossed = connection.ask(&["MGET", "{a}1", "{b}1"]).expect("a reply");
@@ -212,7 +212,7 @@ fn a_healthy_mesh_refuses_no_command_of_a_burst() {
     let plan = plan.with("KEYVAL__MESH__RANGES", "64").with("KEYVAL__REPLICATION__READ_ANY", "true");
     let mesh = Mesh::of(plan.with("KEYVAL__ARCHIVE__MODE", "off"));
     mesh.until_well(0, 2, Duration::from_secs(30));
-    mesh.until_spread(0, Duration::from_secs(30));
+    mesh.until_settled(0, Duration::from_secs(30));
     let (head, value) = (mesh.holders(0, "hot")[0], "v".repeat(4 << 20));
     let set = |key: String| vec![vec!["SET".to_owned(), key.clone(), value.clone()], vec!["STRLEN".to_owned(), key]];
     // More data than a link can drain meanwhile, and more than one range may queue.

@@ -100,7 +100,7 @@ fn tracker(mesh: &Mesh, node: usize) -> (Client, Client) {
 #[test]
 fn tracking_covers_writes_expiry_flushes_and_a_failover_at_other_nodes() {
     let mesh = start(plan(3, 2));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let head = mesh.holders(0, "k")[0];
     let (mut client, mut listener) = tracker(&mesh, mesh.others(head)[0]);
     let (mut writer, key) =

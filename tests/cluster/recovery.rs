@@ -8,7 +8,7 @@ use crate::mesh::{Mesh, Plan, until};
 #[test]
 fn three_of_five_directories_are_lost_and_the_mesh_runs_again() {
     let mut mesh = Mesh::of(Plan::of(5, 2).hasty());
-    mesh.until_spread(0, Duration::from_secs(60));
+    mesh.until_settled(0, Duration::from_secs(60));
     mesh.ask(0, &["SET", "color", "blue"]).expect("a reply");
     let left = mesh.holders(0, "color")[0];
     let other = mesh.others(left)[0];

@@ -12,7 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Three nodes with archives and one key.
 fn mesh_of(plan: Plan) -> Mesh {
     let mesh = Mesh::of(plan.with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__ARCHIVE__MODE", "behind"));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh.until_well(0, 3, PATIENCE);
     assert_eq!(mesh.ask(0, &["SET", "color", "blue"]).expect("a reply"), Reply::Simple("OK".into()));
     mesh

@@ -75,7 +75,7 @@ fn assert_restarted_head_catches_up(plan: Plan, keys: usize) {
     const PATIENCE: Duration = Duration::from_secs(300);
     let plan = plan.with_spread("auto").with_fixed_heads().with("KEYVAL__ARCHIVE__MODE", "behind");
     let mut mesh = Mesh::of(plan.with("KEYVAL__REPLICATION__REPAIR_AFTER", "5m").with("KEYVAL__FAILURE_TIMEOUT", "2s"));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     fill(&mesh, 0, keys, |key| format!("key:{key}"), "v");
     let replicas = mesh.holders(0, "key:0");
     let [head, tail] = replicas[..] else { panic!("{replicas:?} hold the keys") };
@@ -89,7 +89,7 @@ fn assert_restarted_head_catches_up(plan: Plan, keys: usize) {
     fill(&mesh, tail, missed, |key| format!("key:{key}"), "changed");
     mesh.restart(head);
     mesh.until_well(tail, 3, PATIENCE);
-    mesh.until_spread(tail, PATIENCE);
+    mesh.until_settled(tail, PATIENCE);
 
     assert!(mesh.holders(tail, "key:0").contains(&head), "the node without data has taken the head's place");
     // The counters are updated periodically.
@@ -117,7 +117,7 @@ fn assert_catches_up(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, 
     let keys = number_from_environment("KEYVAL_KEYS", 50_000) as usize;
     let mut mesh = Mesh::of(plan);
     mesh.until_well(0, NODES, Duration::from_secs(60));
-    mesh.until_spread(0, Duration::from_secs(60));
+    mesh.until_settled(0, Duration::from_secs(60));
     until_nothing_moves(&mesh);
     fill(&mesh, 0, keys, |key| format!("key:{key}"), "v");
     let victim = mesh.others(mesh.commander(&[0, 1, 2, 3, 4]).0).into_iter().find(|node| *node != 0).expect("three");
@@ -141,7 +141,7 @@ fn assert_catches_up(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, 
     let before = repaired(&mesh, &others);
     come_back(&mut mesh, victim);
     mesh.until_well(0, NODES, Duration::from_secs(60));
-    mesh.until_spread(0, Duration::from_secs(60));
+    mesh.until_settled(0, Duration::from_secs(60));
     until_nothing_moves(&mesh);
 
     // The counters are updated periodically. A write in flight when the node was paused may have reached it after all.
@@ -188,7 +188,7 @@ fn repairing_a_range_of_one_huge_value_delays_no_other_range() {
 
 /// Kills a replica of the large range, while clients use keys that the victim does not hold on all other nodes.
 fn repair_beside_clients(mesh: Mesh, what: &str) {
-    mesh.until_spread(0, Duration::from_secs(60));
+    mesh.until_settled(0, Duration::from_secs(60));
     let (commander, _) = mesh.commander(&[0, 1, 2, 3, 4]);
     let holders = mesh.holders(0, "{large}");
     // Spare the commander, because an election would delay clients for another reason.
@@ -332,7 +332,7 @@ const AT_ONCE: (usize, usize) = (24, 6 << 20);
 fn a_range_recovers_from_a_burst_that_exceeds_the_queue_of_a_link() {
     const PATIENCE: Duration = Duration::from_secs(60);
     let mesh = Mesh::of(Plan::of(3, 2).hasty());
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let pair = mesh.holders(0, "k0");
     let all = (0..).map(|number| format!("k{number}"));
     let keys: Vec<String> = all.filter(|key| mesh.holders(0, key) == pair).take(AT_ONCE.0).collect();

@@ -34,7 +34,7 @@ fn drop_on_a_terminal(mesh: &Mesh, arguments: &str, typed: &str) -> (bool, Strin
 #[test]
 fn on_a_terminal_a_live_node_is_dropped_only_after_confirmation() {
     let mesh = Mesh::of(Plan::of(4, 3).with("KEYVAL__MESH__RANGES", "16"));
-    mesh.until_spread(0, Duration::from_secs(30));
+    mesh.until_settled(0, Duration::from_secs(30));
     for declined in ["\n", "n\n"] {
         let (succeeded, screen) = drop_on_a_terminal(&mesh, "node-4", declined);
         assert!(!succeeded && screen.contains("is up and holds") && screen.contains("[y/N]"), "{screen}");
@@ -71,7 +71,7 @@ fn the_commander_stays_in_office_when_hundreds_of_ranges_report_at_once() {
     let before = mesh.commander(&[0]);
     (1..3).for_each(|_| _ = mesh.add(0));
     mesh.until_well(0, 3, Duration::from_secs(60));
-    mesh.until_spread(0, Duration::from_secs(60));
+    mesh.until_settled(0, Duration::from_secs(60));
     assert_eq!(mesh.commander(&[0, 1, 2]), before);
 }
 
@@ -87,7 +87,7 @@ fn a_mesh_that_grew_to_nine_and_shrank_to_three_survives_its_commander() {
     }
     mesh.until_well(0, 9, Duration::from_secs(90));
     // The new nodes get their shares automatically, and no key is lost.
-    mesh.until_spread(0, Duration::from_secs(90));
+    mesh.until_settled(0, Duration::from_secs(90));
     for key in 0..200 {
         let reply = mesh.ask(key % 9, &["GET", &format!("k{key}")]).expect("a reply");
         assert_eq!(reply, Reply::Bulk(format!("v{key}")), "k{key}");

@@ -15,7 +15,7 @@ const LIBRARY: &str =
 fn settled(plan: Plan) -> Mesh {
     let mesh = Mesh::of(plan.with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__NODE__WORKERS", "1"));
     mesh.until_well(0, mesh.nodes.len(), PATIENCE);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 

@@ -12,7 +12,7 @@ const NOAUTH: &str = "-NOAUTH Authentication required.";
 
 pub fn start(plan: Plan) -> Mesh {
     let mesh = pinned::start(plan);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 

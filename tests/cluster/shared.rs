@@ -23,7 +23,7 @@ fn mesh(server: &Server, mode: &str) -> Mesh {
         .with("SSL_CERT_FILE", certificate.to_str().expect("text"))
         .with("KEYVAL__CLIENT__PARK", "1s");
     let mesh = Mesh::of(plan.hasty());
-    mesh.until_spread(0, Duration::from_secs(60));
+    mesh.until_settled(0, Duration::from_secs(60));
     mesh
 }
 

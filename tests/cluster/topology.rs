@@ -101,7 +101,7 @@ fn heads(mesh: &Mesh) -> Vec<String> {
 #[test]
 fn the_frames_alone_keep_a_slot_map_right_through_a_join_and_a_failover() {
     let mut mesh = start(plan(3, 2).with_spread("always"));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let mut subscriber = Subscriber::connect(&mesh.nodes[0].cluster);
     let mut plain = Subscriber::connect(&mesh.nodes[0].client);
     let (mut known, mut sequences) = (heads(&mesh), BTreeSet::new());
@@ -112,7 +112,7 @@ fn the_frames_alone_keep_a_slot_map_right_through_a_join_and_a_failover() {
     };
     let joiner = mesh.add(0);
     mesh.until_well(0, 4, PATIENCE);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     assert!(heads(&mesh).contains(&mesh.nodes[joiner].cluster));
     catch_up(&mesh);
     mesh.kill(1);

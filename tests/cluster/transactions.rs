@@ -14,7 +14,7 @@ fn settled() -> Mesh {
     let plan = Plan::of(3, 2).hasty().with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__NODE__WORKERS", "2");
     let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__PARK", "10s"));
     mesh.until_well(0, 3, PATIENCE);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 

@@ -14,7 +14,7 @@ const MAX_ELEMENTS: usize = 199_999;
 fn settled(plan: Plan) -> Mesh {
     let mesh = Mesh::of(plan.spread().hasty().with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__NODE__WORKERS", "2"));
     mesh.until_well(0, mesh.nodes.len(), PATIENCE);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 

@@ -153,7 +153,7 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
         mesh.add(0);
     }
     mesh.until_well(0, NODES, TIMEOUT);
-    mesh.until_spread(0, TIMEOUT);
+    mesh.until_settled(0, TIMEOUT);
 
     let acknowledged = Acknowledged::default();
     thread::scope(|scope| {

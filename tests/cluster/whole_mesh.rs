@@ -11,7 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 fn settled(plan: Plan) -> Mesh {
     let mesh = Mesh::of(plan.hasty().with("KEYVAL__MESH__RANGES", "128").with("KEYVAL__NODE__WORKERS", "2"));
     mesh.until_well(0, mesh.nodes.len(), PATIENCE);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 

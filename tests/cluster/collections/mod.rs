@@ -27,7 +27,7 @@ pub fn start(plan: Plan, nodes: usize) -> Mesh {
         until("the node has joined", Duration::from_secs(60), || mesh.roster_size(0) == Some(count));
     }
     mesh.until_well(0, nodes, TIMEOUT);
-    mesh.until_spread(0, TIMEOUT);
+    mesh.until_settled(0, TIMEOUT);
     // A new head waits out a lease, which a long failure timeout makes longer than a command may wait.
     until("every range is served", TIMEOUT, || matches!(mesh.ask(0, &["DBSIZE"]), Ok(Reply::Integer(_))));
     mesh

@@ -151,7 +151,7 @@ fn lettuce_jedis_redisson_and_go_redis_need_no_login_with_open_discovery() {
 fn predis_reads_from_a_replica_and_writes_to_the_primary() {
     let Some(program) = Program::find("php/predis_sentinel.php") else { return };
     let mesh = pinned::start(plan(3, 2));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let sentinels = mesh.nodes.iter().map(|node| node.client.as_str()).collect::<Vec<_>>().join(",");
     let output = program.start(&[], &[("SENTINELS", sentinels.as_str())], mesh.folder()).finish();
     assert_eq!(output, ["replica", "written"]);

@@ -13,7 +13,7 @@ const KEYS: usize = 30;
 
 fn notifying_mesh(plan: Plan) -> Mesh {
     let mesh = start(plan.without_learning());
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     expect(&mut connect(&mesh.nodes[0].client, 0), &[("CONFIG SET notify-keyspace-events EA", "OK")]);
     mesh
 }

@@ -29,7 +29,7 @@ fn upgraded(fixture: &str, plan: Plan) -> Mesh {
     });
     mesh.add(0);
     (0..2).for_each(|node| mesh.until_well(node, 2, PATIENCE));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 

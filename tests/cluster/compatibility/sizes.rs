@@ -42,7 +42,7 @@ fn one_call_of_scan_returns_a_small_database() {
 fn the_longest_command_is_replicated_and_no_node_fails() {
     const MEMBERS: usize = (4 << 20) / 2 - 1;
     let mesh = Mesh::of(Plan::of(3, 2).hasty().with("KEYVAL__MESH__RANGES", "16"));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let holders = mesh.holders(0, "z");
     let outsider = (0..3).find(|node| !holders.contains(node)).expect("a node without a replica");
     let client = &mut Client::connect(&mesh.nodes[outsider].client, PATIENCE).expect("a connection");

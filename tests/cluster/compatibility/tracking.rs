@@ -56,7 +56,7 @@ fn invalidation(key: &str) -> String {
 #[test]
 fn a_script_tracks_the_keys_that_it_reads_in_any_range_and_no_others() {
     let mesh = start(plan(3, 2));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let (mut tracker, mut writer) = (Tracker::new(&mesh, 0, ""), connect(&mesh.nodes[1].client, 0));
     tracker.exchange("EVAL \"return redis.call('exists', 'a', 'b', 'c')\" 1 declared", ":0");
     tracker.exchange("MULTI\r\nEVAL_RO \"return redis.call('exists', '{d}1')\" 1 {d}2\r\nEXEC", "+OK +QUEUED *1 :0");
@@ -149,7 +149,7 @@ fn a_redirection_is_broken_once_its_target_has_quit() {
 #[test]
 fn the_limit_on_tracked_keys_applies_to_every_node_at_once() {
     let mesh = start(plan(2, 1));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let mut tracker = Tracker::new(&mesh, 1, "");
     tracker.exchange("EXISTS a b c", ":0");
     assert_eq!(ask(&mut mesh.client(0), "CONFIG SET tracking-table-max-keys 1"), "OK");

@@ -34,7 +34,7 @@ pub fn plan(nodes: usize, copies: u8) -> Plan {
 
 pub fn start(plan: Plan) -> Mesh {
     let mesh = pinned::start(plan);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 

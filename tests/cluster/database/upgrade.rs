@@ -64,12 +64,12 @@ fn the_database_is_migrated_only_after_the_last_released_node_is_upgraded() {
         mesh.add(0);
         mesh.until_well(0, nodes, TIMEOUT);
     }
-    mesh.until_spread(0, TIMEOUT);
+    mesh.until_settled(0, TIMEOUT);
     set(&mesh, &mut keys, numbered("released", 50));
     let switch = |mesh: &mut Mesh, node, build| {
         replace(mesh, node, build);
         (0..2).for_each(|node| mesh.until_well(node, 2, TIMEOUT));
-        mesh.until_spread(0, TIMEOUT);
+        mesh.until_settled(0, TIMEOUT);
     };
 
     // Keys that the released build can store must survive a rollback.

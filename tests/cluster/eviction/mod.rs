@@ -41,7 +41,7 @@ fn start(plan: Plan) -> Mesh {
     if status["shards"]["packed"] == true {
         until_packed(&mesh);
     } else {
-        mesh.until_spread(0, PATIENCE);
+        mesh.until_settled(0, PATIENCE);
     }
     mesh
 }

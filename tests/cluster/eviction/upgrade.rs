@@ -105,7 +105,7 @@ fn start_full_mesh_of_0_2_0() -> Mesh {
         mesh.add(0);
     }
     mesh.until_well(0, NODES.len(), PATIENCE);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let client = &mut connect(&mesh, 0);
     LISTS.iter().for_each(|list| fill(client, &format!("RPUSH {list}"), LIST_LENGTH, element));
     SORTED_SETS.iter().for_each(|key| fill(client, &format!("ZADD {key}"), SORTED_SET_LENGTH, scored_element));

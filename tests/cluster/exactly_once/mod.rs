@@ -25,7 +25,7 @@ const FULL: Load = Load { clients: 1_000, depth: 200, databases: &[0, 1, 0, 2, 0
 
 fn start(plan: Plan) -> Mesh {
     let mesh = pinned::start(plan);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 

@@ -44,7 +44,7 @@ fn count_through_a_kill(third: PathBuf) {
         mesh.add(0);
     }
     mesh.until_well(0, NODES, PATIENCE);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let counter = |number: usize| Counter {
         connection: Connection::open(&mesh, number % 2, 0),
         bounds: (0..KEYS).map(|key| (format!("counter:{number}:{key}"), 0..=0)).collect(),

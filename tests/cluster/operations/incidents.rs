@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 fn start() -> Mesh {
     let plan = Plan::of(3, 2).hasty().with("KEYVAL__MESH__RANGES", "16");
     let mesh = Mesh::of(plan.with("KEYVAL__FAILURE_TIMEOUT", "2s"));
-    mesh.until_spread(0, TIMEOUT);
+    mesh.until_settled(0, TIMEOUT);
     mesh
 }
 

@@ -30,7 +30,7 @@ fn small(nodes: usize) -> Plan {
 
 fn start(plan: Plan) -> Mesh {
     let mesh = Mesh::of(plan);
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 

@@ -189,7 +189,7 @@ fn nodes_with_the_old_value_restart_and_join_with_a_warning() {
 fn a_setting_that_the_mesh_cannot_meet_is_refused_with_the_reason() {
     let plan = Plan::of(3, 1).with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__NODE__WORKERS", "1");
     let mesh = Mesh::of(plan.with("KEYVAL__MEMORY__MAX", "16MiB"));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     assert_refused(&mesh, "replication.factor", "4", "needs 4 drones, but the mesh has 3");
     assert_refused(&mesh, "replication.min_copies", "2", "more than replication.factor");
     assert_refused(&mesh, "failure_timeout", "50ms", "from 100ms to 60s");
@@ -205,7 +205,7 @@ fn a_setting_that_the_mesh_cannot_meet_is_refused_with_the_reason() {
 #[test]
 fn a_failover_with_a_longer_timeout_is_still_only_a_pause() {
     let mesh = Mesh::of(small(3).spread());
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     set(&mesh, "failure_timeout", "4s");
     until("every node waits longer", PATIENCE, || {
         (0..3).all(|node| value_at(&mesh, node, "client.park").as_deref() == Some("12s"))

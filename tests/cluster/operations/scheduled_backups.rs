@@ -105,7 +105,7 @@ fn a_backup_is_taken_although_the_commander_is_killed_during_it_and_restores_wit
     let target = tempfile::tempdir().expect("a folder");
     {
         let mesh = Mesh::of(scheduled(small(3), "1s", text(target.path())));
-        mesh.until_spread(0, PATIENCE);
+        mesh.until_settled(0, PATIENCE);
         let runner = make_runner_commander(&mesh);
         let (victim, observer) = (&mut connect(&mesh, runner), &mut connect(&mesh, mesh.others(runner)[0]));
         for key in 0..50 {
@@ -241,7 +241,7 @@ fn a_million_keys_are_backed_up_under_load_although_the_commander_is_killed_duri
     let plan = Plan::of(3, 2).hasty().with("KEYVAL__CLIENT__PARK", "30s");
     {
         let mesh = Mesh::of(scheduled(plan.clone(), "10s", text(target.path())));
-        mesh.until_spread(0, PATIENCE);
+        mesh.until_settled(0, PATIENCE);
         fill(&mesh, keys, 100);
         let (filled_ms, runner) = (wall_ms(), make_runner_commander(&mesh));
         let survivors = mesh.others(runner);

@@ -17,7 +17,7 @@ use crate::mesh::{Mesh, Plan, binary, until};
 use crate::rdb::connect;
 use crate::rdb::contents::{assert_same, contents};
 use crate::rdb::data::{repeat, run};
-use crate::shards::{until_packed, until_spread};
+use crate::shards::{until_packed, until_settled};
 
 const ONE_OF_EACH_TYPE: [&str; 8] = [
     "SET # v#",
@@ -99,7 +99,7 @@ fn flushed_bytes(mesh: &Mesh) -> u64 {
 fn undo_flush_after_a_death(keys: usize, spread: &str) {
     let mesh = Mesh::of(small(3).with_spread(spread));
     if spread == "always" {
-        mesh.until_spread(0, PATIENCE);
+        mesh.until_settled(0, PATIENCE);
     }
     until("the first key has two replicas", PATIENCE, || {
         mesh.holder_states(0, "key:0").iter().filter(|it| it.1 == "serving").count() == 2
@@ -112,7 +112,7 @@ fn undo_flush_after_a_death(keys: usize, spread: &str) {
     run(client, &format!("CLIENT SETNAME cleanup\nSELECT 3\nRPUSH long {}\nSET brief 1 EX 9000", repeat("e#", 20_000)));
     // The new database may still be moving, and only a replica from before the flush can tell that a range was empty.
     if spread == "always" {
-        until_spread(&mesh)
+        until_settled(&mesh)
     } else {
         until_packed(&mesh)
     }
@@ -170,7 +170,7 @@ fn an_erased_flush_is_reported_for_each_wanted_database() {
     let at = &mesh.nodes[0].client;
     let client = &mut connect(at);
     run(client, "SELECT 1\nSET pinned 1\nSELECT 0");
-    until_spread(&mesh);
+    until_settled(&mesh);
     let keys = (0..).map(|it| format!("key:{it}"));
     let key_on = |node| keys.clone().find(|key| mesh.holders(0, key) == [node]).expect("a key");
     run(client, &format!("SET {} 1\nSET {} 1\nFLUSHALL", key_on(0), key_on(1)));

@@ -27,7 +27,7 @@ fn a_move_shows_no_error_to_any_client() {
     let outcomes = measure("move", |mesh| {
         mesh.add(0);
         mesh.until_well(0, 4, PATIENCE);
-        mesh.until_spread(0, PATIENCE);
+        mesh.until_settled(0, PATIENCE);
     });
     assert!(outcomes.values().all(|outcome| outcome.errors.is_empty() && outcome.repeated == 0));
 }
@@ -70,7 +70,7 @@ fn measure(name: &str, event: impl Fn(&mut Mesh)) -> BTreeMap<String, Outcome> {
     let Some(programs) = programs else { return outcomes };
     for _ in 0..crate::rounds(1) {
         let mut mesh = pinned::start(Plan::of(3, 2).with_spread("always").with("KEYVAL__ARCHIVE__MODE", "behind"));
-        mesh.until_spread(0, PATIENCE);
+        mesh.until_settled(0, PATIENCE);
         let clients = start_clients(&programs, &mesh);
         wait_until_steady(&clients);
         event(&mut mesh);

@@ -44,7 +44,7 @@ fn assert_no_job_is_lost(file: &str) {
     for round in 0..crate::rounds(2) {
         let plan = Plan::of(3, 2).with_spread("always").hasty().with_fixed_heads();
         let mesh = pinned::start(plan.with("KEYVAL__ARCHIVE__MODE", "behind"));
-        mesh.until_spread(0, PATIENCE);
+        mesh.until_settled(0, PATIENCE);
         assert_eq!(pinned::ask(&mut pinned::connect(&mesh.nodes[0].client, DATABASE), "DEL absent"), "0");
         // The rounds alternate between the database's other replica and the node that has none.
         let mut queue = Queue::start(&program, &mesh, mesh.others(head(&mesh))[round % 2]);

@@ -49,7 +49,7 @@ fn rq_gets_its_groups() {
 fn assert_gets_groups(file: &str) {
     let Some(program) = Program::find(file) else { return };
     let mesh = pinned::start(Plan::of(3, 2).with_spread("always").hasty().with("KEYVAL__ARCHIVE__MODE", "behind"));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let mut load = Load::start(&program, &mesh);
     load.run_until("the worker has started", PATIENCE, || !done(&mesh).is_empty());
 

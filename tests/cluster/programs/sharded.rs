@@ -46,7 +46,7 @@ fn run_all(mesh: &Mesh, files: &[&str]) {
 
 fn assert_all_work_spread(files: &[&str]) {
     let mesh = pinned::start(pinned::plan(3, 2).with_spread("always").without_learning());
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     run_all(&mesh, files);
 }
 
@@ -89,7 +89,7 @@ fn all_programs_work_while_the_mesh_spreads_and_packs() {
             let mut cycles = 0;
             while !is_over.load(Ordering::Relaxed) {
                 shards::set_spread(&mesh, "always");
-                shards::until_spread(&mesh);
+                shards::until_settled(&mesh);
                 shards::set_spread(&mesh, "never");
                 shards::until_packed(&mesh);
                 cycles += 1;

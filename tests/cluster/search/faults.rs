@@ -60,7 +60,7 @@ fn assert_complete_throughout(books: usize) {
     during_searches(&mesh, books, |await_searches| {
         await_searches();
         shards::set_spread(&mesh, "always");
-        shards::until_spread(&mesh);
+        shards::until_settled(&mesh);
         await_searches();
         assert!(!ask(&mut client, "MESH GROUP ADD some PREFIX book:11").starts_with('-'));
         until("the keys have moved", PATIENCE, || groups::list(&mesh, 0).is_some_and(|all| groups::are_settled(&all)));

@@ -1,6 +1,6 @@
 //! A mesh spreads, grows and packs again while clients check every reply.
 
-use super::{key_count, quick_plan, set_spread, settled_shards, until_packed, until_spread, write};
+use super::{key_count, quick_plan, set_spread, settled_shards, until_packed, until_settled, write};
 use crate::backup::fill;
 use crate::exactly_once::counters::{self, Load};
 use crate::exactly_once::crowd::{self, Connection, Failures, Progress, Worker};
@@ -11,10 +11,10 @@ use crate::pinned::{self, ask, connect};
 
 fn spread_grow_and_pack(mesh: &mut Mesh, progress: &Progress) {
     set_spread(mesh, "always");
-    until_spread(mesh);
+    until_settled(mesh);
     progress.wait();
     mesh.add(0);
-    until_spread(mesh);
+    until_settled(mesh);
     progress.wait();
     set_spread(mesh, "never");
     until_packed(mesh);
@@ -77,7 +77,7 @@ fn a_packed_mesh_keeps_its_keys_through_a_crash_of_all_nodes_and_spreads_for_a_f
     assert_eq!(key_count(&mesh), "2000");
 
     mesh.add(0);
-    until_spread(&mesh);
+    until_settled(&mesh);
     let summary = settled_shards(&mesh, 0)["summary"].to_string();
     assert!(summary.contains("4 drones"), "{summary}");
     assert_eq!(key_count(&mesh), "2000");
@@ -91,7 +91,7 @@ fn fill_beyond_one_node(policy: &str) -> Mesh {
     let mesh = pinned::start(plan.with("KEYVAL__MESH__RANGES", "64"));
     until_packed(&mesh);
     write(&mut Connection::open(&mesh, 0, 0), 0..13_000).unwrap();
-    until_spread(&mesh);
+    until_settled(&mesh);
     assert_eq!(key_count(&mesh), "13000");
     mesh
 }

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use super::{PATIENCE, POLL, settled_shards, total, until_spread};
+use super::{PATIENCE, POLL, settled_shards, total, until_settled};
 use crate::mesh::{Mesh, Plan, until_every};
 
 const CLIENTS: usize = 50;
@@ -13,7 +13,7 @@ const ROUNDS: usize = 40;
 fn three_nodes_have_six_shards_at_most_and_batch_their_replication() {
     let plan = Plan::of(3, 2).with_spread("always").with("KEYVAL__NODE__WORKERS", "1");
     let mesh = Mesh::of(plan.with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__CLIENT__PARK", "10s"));
-    until_spread(&mesh);
+    until_settled(&mesh);
     until_every(POLL, "at most six shards", PATIENCE, || {
         settled_shards(&mesh, 0)["total"].as_u64().is_some_and(|total| (3..=6).contains(&total))
     });

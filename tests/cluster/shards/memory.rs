@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use super::{PATIENCE, POLL, key_count, quick_plan, until_packed, until_spread, write};
+use super::{PATIENCE, POLL, key_count, quick_plan, until_packed, until_settled, write};
 use crate::eviction::Memory;
 use crate::exactly_once::crowd::{self, Connection};
 use crate::mesh::{Mesh, Plan, until_every};
@@ -63,7 +63,7 @@ impl Interrupted {
         });
         self.mesh.restart(killed);
         crowd::assert_none(&writer.join().expect("the writer does not panic").err().unwrap_or_default());
-        until_spread(&self.mesh);
+        until_settled(&self.mesh);
         assert_eq!(key_count(&self.mesh), ALL.to_string());
     }
 }
@@ -94,7 +94,7 @@ fn writes_stop_waiting_for_a_node_that_stays_away_and_the_spread_resumes_when_it
     assert!(failures.iter().all(|failure| failure.starts_with("SET: OOM")), "{failures:?}");
 
     mesh.restart(empty);
-    until_spread(&mesh);
+    until_settled(&mesh);
     write(&mut connection, HALF..ALL).unwrap();
     assert_eq!(key_count(&mesh), ALL.to_string());
 }
@@ -122,6 +122,6 @@ fn a_mesh_whose_memory_is_taken_by_search_indexes_spreads() {
     let limit = Memory::of(&mesh, head).counted / 100 * 95;
     expect(&mut client, &[(&format!("CONFIG SET maxmemory {limit}"), "OK")]);
     write(&mut connection, 0..100).unwrap();
-    until_spread(&mesh);
+    until_settled(&mesh);
     expect(&mut client, &[("FT.SEARCH index0 * LIMIT 0 0", &all_found)]);
 }

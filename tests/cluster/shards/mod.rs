@@ -61,7 +61,7 @@ pub fn until_packed(mesh: &Mesh) {
 }
 
 /// Waits until every node heads ranges, and no more will move.
-pub fn until_spread(mesh: &Mesh) {
+pub fn until_settled(mesh: &Mesh) {
     until_every(POLL, "every node heads a shard", PATIENCE, || {
         let roster = mesh.ctl(0, &["nodes"]).unwrap_or_default();
         let heads = roster["nodes"].as_array().into_iter().flatten().filter(|node| node["heads"] != 0).count();

@@ -25,7 +25,7 @@ fn reset_stats(mesh: &Mesh) {
 fn a_command_is_counted_once_on_its_clients_node_whatever_its_route() {
     // An atomic `MGET` reads keys again that have just changed, and each read counts as a hit.
     let mesh = start(plan(3, 2).spread().with("KEYVAL__CLIENT__MULTI_KEY", "split"));
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     let (local, all) = (keys_headed_by(&mesh, 0), (0..120).map(|number| format!("k{number}")).collect::<Vec<_>>());
     // Local keys run directly or in bundles. A read right behind a write of its key is declined there, and runs again.
     for keys in [&local, &all] {

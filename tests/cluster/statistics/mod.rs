@@ -16,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Three nodes whose ranges have stopped moving.
 pub fn settled_mesh() -> Mesh {
     let mesh = start(plan(3, 2).spread());
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 

@@ -74,7 +74,7 @@ fn the_other_drones_are_replicas_of_the_head_until_the_mesh_spreads() {
     }
 
     shards::set_spread(&mesh, "always");
-    shards::until_spread(&mesh);
+    shards::until_settled(&mesh);
     expect(&mut mesh.client(0), &[("MSET a 1 b 2 c 3 d 4 e 5 f 6", "OK")]);
     until("each node is a primary, and counts its own keys", PATIENCE, || {
         let replies = |line| [0, 1, 2].map(|node| ask(&mut cluster_port(&mesh, node), line));

@@ -24,7 +24,7 @@ fn mesh_of(plan: Plan, nodes: usize) -> Mesh {
         mesh.add(0);
         mesh.until_well(0, count, PATIENCE);
     }
-    mesh.until_spread(0, PATIENCE);
+    mesh.until_settled(0, PATIENCE);
     mesh
 }
 

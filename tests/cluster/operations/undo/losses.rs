@@ -8,7 +8,7 @@ use crate::mesh::{Mesh, Plan, until};
 use crate::operations::{PATIENCE, small, start, tool, wall_ms};
 use crate::rdb::connect;
 use crate::rdb::data::{repeat, run};
-use crate::shards::until_spread;
+use crate::shards::until_settled;
 
 fn until_event(mesh: &Mesh, text: &str) {
     let has_text = |event: &serde_json::Value| event["text"].as_str().is_some_and(|it| it.contains(text));
@@ -95,8 +95,8 @@ fn flushes_before_and_after_a_move_of_their_ranges_are_both_undone() {
     // Most ranges are empty.
     run(client, &format!("MSET {}\nFLUSHALL", repeat("early# 1", 30)));
     mesh.add(0);
-    mesh.until_spread(0, PATIENCE);
-    until_spread(&mesh);
+    mesh.until_settled(0, PATIENCE);
+    until_settled(&mesh);
     restore(&mesh, "--flushed --match early1").succeeded();
     run(client, &format!("MSET {}\nFLUSHALL", repeat("late# 1", 500)));
     restore(&mesh, "--flushed").succeeded();
