@@ -15,6 +15,8 @@ use crate::backup::connection::Connection;
 use crate::backup::folder::FolderError;
 use crate::backup::{Failure, temporary_folder};
 
+type KeyFilter<'a> = &'a dyn Fn(&[u8]) -> bool;
+
 /// What becomes of the flushed keys that a restore leaves.
 #[derive(Clone, Debug, Args)]
 pub struct Precautions {
@@ -52,7 +54,7 @@ impl Precautions {
     pub fn take(
         &self,
         flushed: &Flushed,
-        is_chosen: Option<&dyn Fn(&[u8]) -> bool>,
+        is_chosen: Option<KeyFilter<'_>>,
         connection: &mut Connection,
     ) -> Result<Option<SafetyCopy>, Failure> {
         if let Some(folder) = &self.save {
