@@ -108,6 +108,11 @@ fn data_directories_of_0_3_0_serve_every_key() {
 }
 
 #[test]
+fn data_directories_of_0_4_0_serve_every_key() {
+    assert_data_directories_open("0.4.0");
+}
+
+#[test]
 fn data_directories_of_feature_level_2_serve_every_key() {
     assert_data_directories_open("feature-level-2");
 }
@@ -118,6 +123,7 @@ fn released_backups_and_both_export_forms_load_whole() {
     assert_files_load(&mesh, "0.1.0");
     assert_files_load(&mesh, "0.2.0");
     assert_files_load(&mesh, "0.3.0");
+    assert_files_load(&mesh, "0.4.0");
 }
 
 fn assert_files_load(mesh: &Mesh, fixture: &str) {
@@ -260,4 +266,9 @@ fn a_data_directory_with_typed_log_entries_keeps_all_its_state() {
 #[test]
 fn a_data_directory_with_shards_keeps_all_its_state() {
     assert_keeps_the_state_of_level_10("state-10-shards");
+}
+
+#[test]
+fn a_data_directory_of_0_4_0_keeps_all_its_state() {
+    assert_keeps_the_state_of_level_10("0.4.0-state");
 }

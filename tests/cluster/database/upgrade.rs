@@ -53,6 +53,11 @@ fn a_database_of_0_3_0_opens_whole() {
 }
 
 #[test]
+fn a_database_of_0_4_0_opens_whole() {
+    assert_fixture_opens("0.4.0-postgres", 3);
+}
+
+#[test]
 #[ignore = "weekly: make test-weekly"]
 fn the_database_is_migrated_only_after_the_last_released_node_is_upgraded() {
     let Some(server) = Server::start() else { return };
