@@ -78,7 +78,7 @@ fn scripts_and_functions_are_known_on_all_nodes_after_a_failover_and_a_restart()
 
 #[test]
 fn a_script_can_be_used_on_any_node_as_soon_as_it_is_loaded() {
-    let mesh = settled(Plan::of(3, 2));
+    let mesh = settled(Plan::of(3, 2).spread());
     let mut clients = [0, 1, 2].map(|node| connect(&mesh, node));
     for number in 0..30 {
         let sha = show(clients[number % 3].ask(&["SCRIPT", "LOAD", &format!("return {number}")]).expect("a reply"));

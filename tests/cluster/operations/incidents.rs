@@ -12,8 +12,8 @@ use crate::mesh::{Mesh, Plan, binary, until};
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The failure timeout is long, so that a busy machine causes no failure of its own. A killed node is noticed sooner.
-fn start() -> Mesh {
-    let plan = Plan::of(3, 2).hasty().with("KEYVAL__MESH__RANGES", "16");
+fn start(plan: Plan) -> Mesh {
+    let plan = plan.hasty().with("KEYVAL__MESH__RANGES", "16");
     let mesh = Mesh::of(plan.with("KEYVAL__FAILURE_TIMEOUT", "2s"));
     mesh.until_settled(0, TIMEOUT);
     mesh
@@ -42,8 +42,11 @@ fn until_failure_is(mesh: &Mesh, node: usize, state: &str) -> Value {
 
 #[test]
 fn a_killed_commander_is_one_incident_with_its_cause_and_repair_on_every_node() {
-    let mut mesh = start();
-    let (commander, _) = mesh.commander(&[0, 1, 2]);
+    let mut mesh = start(Plan::of(3, 2));
+    let commander = mesh.holders(0, "any")[0];
+    if mesh.commander(&[0, 1, 2]).0 != commander {
+        crate::upgrade::make_commander(&mesh, commander);
+    }
     let (name, survivor) = (mesh.nodes[commander].name.clone(), mesh.others(commander)[0]);
     mesh.kill(commander);
     let mitigated = until_failure_is(&mesh, survivor, "mitigated");
@@ -77,7 +80,7 @@ fn a_killed_commander_is_one_incident_with_its_cause_and_repair_on_every_node() 
 
 #[test]
 fn a_restart_of_a_whole_mesh_without_archives_is_one_incident_that_lost_data() {
-    let mut mesh = start();
+    let mut mesh = start(Plan::of(3, 2).spread());
     mesh.kill_all();
     mesh.start_again();
     let incident = until_failure_is(&mesh, 0, "closed");
