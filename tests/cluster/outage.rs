@@ -44,7 +44,8 @@ fn assert_every_view_shows_the_outage(mesh: &Mesh) {
     let info = cluster(mesh, "INFO");
     assert!(info.contains("cluster_state:fail") && info.contains("cluster_slots_fail:16384"), "{info}");
     let nodes = cluster(mesh, "NODES");
-    assert_eq!((nodes.matches("fail?").count(), nodes.matches(" disconnected").count()), (2, 2), "{nodes}");
+    let failed = nodes.matches("master,fail? ").count() + nodes.matches("slave,fail ").count();
+    assert_eq!((failed, nodes.matches(" disconnected").count()), (2, 2), "{nodes}");
     for view in [&["status"][..], &["map"], &["locate", "color"]] {
         assert!(!ctl_succeeds(mesh, view), "{view:?}");
     }

@@ -100,7 +100,7 @@ fn a_killed_node_shows_as_failovers_and_moves() {
 
 #[test]
 fn cross_range_transactions_and_their_waits_show_in_the_metrics_and_the_slow_log() {
-    let mesh = crate::cross_range::start_apart(plan(1));
+    let mesh = crate::cross_range::start_apart(plan(1).spread());
     let (client, holder) = (&mut connect(&mesh.nodes[0].client, 0), &mut connect(&mesh.nodes[0].client, 0));
     let metric = |name: &str| Scrape::of_node(&mesh, 0).get(&format!("keyval_cross_range_{name}"));
     for line in ["CONFIG SET slowlog-log-slower-than 0", "MSETNX {t}a 1 {t}b 1", "MULTI", "INCR a", "INCR b", "EXEC"] {

@@ -114,6 +114,8 @@ fn a_slow_command_is_traced_on_both_nodes_and_outlasts_quicker_ones_and_a_restar
     let head = mesh.holders(0, "slow")[0];
     let entry = mesh.others(head)[0];
     let at = mesh.nodes[entry].client.clone();
+    // The first write after a new replica has joined waits for a lease.
+    run(&mut connect(&at), "SET slow 0");
     run_slow_scripts(&mut connect(&at), "slow", 2);
     let slowest = || {
         let logs = tool(&at, &["ctl", "slowlog", "--slowest"]).unwrap_or_default();
