@@ -1,6 +1,7 @@
 //! A packed mesh that runs out of memory: what makes it spread, and how long its writes wait for that.
 
 use std::thread;
+use std::time::Duration;
 
 use super::{PATIENCE, POLL, key_count, quick_plan, until_packed, until_settled, write};
 use crate::eviction::Memory;
@@ -118,8 +119,14 @@ fn a_mesh_whose_memory_is_taken_by_search_indexes_spreads() {
             ask(&mut client, &format!("FT.SEARCH index{index} * LIMIT 0 0")) == all_found
         });
     }
+    // The figure is updated periodically, and spreading cannot help with a limit of half the data.
+    let mut counted = 0;
+    until_every(Duration::from_secs(2), "every index is counted", PATIENCE, || {
+        let before = std::mem::replace(&mut counted, Memory::of(&mesh, head).counted);
+        before.abs_diff(counted) <= counted / 100
+    });
     // The keys alone take far less than a third of this.
-    let limit = Memory::of(&mesh, head).counted / 100 * 95;
+    let limit = counted / 100 * 95;
     expect(&mut client, &[(&format!("CONFIG SET maxmemory {limit}"), "OK")]);
     write(&mut connection, 0..100).unwrap();
     until_settled(&mesh);
