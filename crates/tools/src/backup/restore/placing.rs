@@ -167,7 +167,7 @@ impl<'a> Placer<'a> {
         for (key, resolution) in mergeable.into_iter().zip(merged) {
             match resolution {
                 Resolution::Left { .. } => left.push((key, resolution)),
-                // The list has no mark, so a client may have pushed the same elements anew.
+                // The list has no mark, so a client may have pushed the same elements again.
                 Resolution::RestoredEarlier if self.marks.are_in_use() && key.value.kind() == Kind::List => {
                     left.push((key, merging::left(merging::SHARED_ELEMENTS)));
                 }
