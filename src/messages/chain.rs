@@ -95,7 +95,8 @@ pub enum ChainMessage {
         size: u64,
     },
     /// To a joining replica: writes made while the range is being copied. They use the same connection as the copy's chunks, so that
-    /// a chunk cannot overwrite a newer value (guard G8).
+    /// a chunk cannot overwrite a newer value (guard G8). A copy that begins with this message continues the previous one, at the
+    /// frame's range (guard G18).
     Streamed {
         /// Which attempt to copy the range this message belongs to, counted from 1 in each epoch.
         streaming: u32,

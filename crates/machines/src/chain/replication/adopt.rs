@@ -79,7 +79,7 @@ impl Replication {
         self.note_stale_reads(self.leases.wait_until().max(ctx.instant()));
         self.reset_epoch_state();
         self.reset_moves(dataset, ctx.shared);
-        self.connect_neighbours(dataset, ctx);
+        self.connect_neighbours(dataset, before.chain.generation == chain.generation, ctx);
         if planted::is(Bug::HeadIsClean) && self.is_head() {
             self.clean = self.applied.sequence;
         }
@@ -188,15 +188,18 @@ impl Replication {
         self.leases.invalidate_cache();
     }
 
-    fn connect_neighbours(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
+    fn connect_neighbours(&mut self, dataset: &mut impl Dataset, is_same_generation: bool, ctx: &mut Context) {
         self.cancel_transfer(ctx);
         let place = self.role.map(|(place, _)| place);
-        self.predecessor = self.neighbour(place.and_then(|place| place.checked_sub(1))).map(Predecessor::new);
-        self.successor = self.neighbour(place.map(|place| place + 1)).map(Successor::new);
-        // A partly transferred copy is dropped in every new epoch, even if the same predecessor sends the next one (guard G18).
+        // A partial copy is resumed only between the same two replicas, in one generation (guard G18).
+        let source = self.predecessor.take().filter(|_| is_same_generation);
+        let joiner = self.successor.take().filter(|_| is_same_generation);
+        let previous = self.neighbour(place.and_then(|place| place.checked_sub(1)));
+        self.predecessor = previous.map(|replica| Predecessor::new(replica, source));
+        self.successor = self.neighbour(place.map(|place| place + 1)).map(|replica| Successor::new(replica, joiner));
         if !self.whole {
             assert!(!self.serves(), "{}: promoted without a complete copy: {}", self.id, self.describe());
-            self.drop_partial_copy(dataset, ctx);
+            self.suspend_partial_copy(dataset, ctx);
         }
         self.send_hello(ctx);
         self.probe_successor(ctx);

@@ -100,7 +100,7 @@ impl Replication {
                 self.on_piece(dataset, range, (streaming, part), piece, ctx);
             }
             ChainMessage::Streamed { streaming, part, previous, writes } => {
-                self.on_streamed(dataset, streaming, part, (previous, writes), ctx);
+                self.on_streamed(dataset, range, (streaming, part), (previous, writes), ctx);
             }
             ChainMessage::Mark { asker, id, from, to } => self.on_mark(dataset, range, (asker, id), (from, to), ctx),
             // These messages only travel toward the head, so they are ignored when they come from the predecessor.

@@ -487,17 +487,13 @@ impl Replication {
 
     /// Discards this replica's data.
     fn drop_copy(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
-        for range in self.ranges.ranges() {
-            discard(dataset.keyspace_mut(*range), ctx);
-            ctx.shared.indexes.reset(*range);
-        }
-        self.ranges.values_mut().iter_mut().for_each(|log| log.begin_at(Stamp::default()));
+        self.drop_ranges_from(dataset, 0, ctx);
         self.inexact = None;
-        self.clear_archive(ctx);
         // Acknowledgements of the old copy do not apply to the next one, even in the same epoch (guard G7).
         if let Some(predecessor) = &mut self.predecessor {
             predecessor.acknowledged = Sequence(0);
             predecessor.durable = Sequence(0);
+            predecessor.transfer.forget_kept_ranges();
         }
         self.archive.begin_copy(&mut ctx.shared.archive);
         self.archive.forget_awaited();
@@ -509,6 +505,16 @@ impl Replication {
         self.backlog.begin_after(self.applied);
         self.dirty.clear();
         self.clear_replies(&mut ctx.shared.replies);
+    }
+
+    /// Discards the keys of the ranges from the index `position` on, in memory and in the archive.
+    fn drop_ranges_from(&mut self, dataset: &mut impl Dataset, position: usize, ctx: &mut Context) {
+        for range in &self.ranges.ranges()[position..] {
+            discard(dataset.keyspace_mut(*range), ctx);
+            ctx.shared.indexes.reset(*range);
+        }
+        self.ranges.values_mut()[position..].iter_mut().for_each(|log| log.begin_at(Stamp::default()));
+        self.clear_archive_from(position, ctx);
     }
 
     /// Discards a partly transferred copy (guards G6 and G18).

@@ -70,7 +70,9 @@ pub(super) struct Successor {
 }
 
 impl Predecessor {
-    pub fn new(holder: &Replica) -> Self {
+    /// `before` is the predecessor in the previous epoch, whose copy may be resumed.
+    pub fn new(holder: &Replica, before: Option<Self>) -> Self {
+        let before = before.filter(|it| (it.node, it.incarnation) == (holder.node, holder.incarnation));
         Self {
             node: holder.node,
             incarnation: holder.incarnation,
@@ -79,7 +81,7 @@ impl Predecessor {
             acknowledged: Sequence(0),
             durable: Sequence(0),
             ack_requested: false,
-            transfer: TransferReceiver::default(),
+            transfer: before.map(|it| it.transfer.for_next_epoch()).unwrap_or_default(),
         }
     }
 
@@ -103,7 +105,9 @@ impl Predecessor {
 }
 
 impl Successor {
-    pub fn new(holder: &Replica) -> Self {
+    /// `before` is the successor in the previous epoch, whose copy may be resumed.
+    pub fn new(holder: &Replica, before: Option<Self>) -> Self {
+        let before = before.filter(|it| (it.node, it.incarnation) == (holder.node, holder.incarnation));
         Self {
             node: holder.node,
             incarnation: holder.incarnation,
@@ -120,7 +124,7 @@ impl Successor {
             acked: Sequence(0),
             durable: Sequence(0),
             gate_at: Sequence(0),
-            transfer: TransferSender::default(),
+            transfer: before.map(|it| it.transfer.for_next_epoch()).unwrap_or_default(),
         }
     }
 
@@ -149,7 +153,7 @@ impl Replication {
             return;
         }
         if predecessor.transfer.abandon() {
-            self.drop_partial_copy(dataset, ctx);
+            self.suspend_partial_copy(dataset, ctx);
         }
         self.send_hello(ctx);
     }
@@ -270,6 +274,10 @@ impl Replication {
         predecessor.hello_sent_at = None;
         predecessor.ack_requested = true;
         if !self.whole {
+            // The backlog reaches back to the empty shard, so the writes replace a partial copy.
+            if self.has_kept_ranges() {
+                self.drop_copy(dataset, ctx);
+            }
             self.whole = true;
             self.schedule_flush(ctx);
         }
@@ -337,13 +345,13 @@ impl Replication {
         }
     }
 
-    /// Drops a partly received full copy (guard G6). The next `Hello`, within a heartbeat, requests a new one.
+    /// Stops receiving a full copy (guard G6). The next `Hello`, within a heartbeat, requests another.
     pub(super) fn abandon_partial_copy(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
         predecessor.is_synced = false;
         predecessor.hello_sent_at = Some(ctx.instant());
         if predecessor.transfer.abandon() {
-            self.drop_partial_copy(dataset, ctx);
+            self.suspend_partial_copy(dataset, ctx);
         }
     }
 

@@ -37,13 +37,14 @@ impl Replication {
     /// Starts archiving a new replica. Clears any older copy that the archive may still have.
     pub fn start_archiving(&mut self, ctx: &mut Context) {
         self.archive.begin_copy(&mut ctx.shared.archive);
-        self.clear_archive(ctx);
+        self.clear_archive_from(0, ctx);
     }
 
-    /// Replaces all unflushed changes by the deletion of all keys.
-    pub(super) fn clear_archive(&mut self, ctx: &mut Context) {
+    /// Deletes the keys of the ranges from the index `first` on. The unflushed writes in the backlog
+    /// are dropped, so the copy must be discarded as a whole, or be partial and have none.
+    pub(super) fn clear_archive_from(&mut self, first: usize, ctx: &mut Context) {
         self.archive.unflushed_after = None;
-        for position in 0..self.ranges.len() {
+        for position in first..self.ranges.len() {
             self.archive_change(self.ranges()[position], ChangeRef::Clear, ctx);
         }
     }

@@ -12,11 +12,13 @@
 //! joiner receives, their writes are delayed at times: a head does not execute them, and another source does not acknowledge them.
 //!
 //! `sender` and `receiver` hold the state of the two ends, `gate` that of the gate, `budget` limits the bandwidth, and `large` splits values.
+//! `resume` continues a copy that was interrupted.
 
 mod budget;
 mod gate;
 mod large;
 mod receiver;
+mod resume;
 mod sender;
 mod window;
 
@@ -74,7 +76,8 @@ impl Replication {
 
     /// Starts a full copy to the joining replica, unless one is in progress that has neither stalled nor been refused.
     pub(super) fn start_transfer(&mut self, refused: u32, ctx: &mut Context) {
-        if self.sender().is_some_and(|sender| !sender.is_healthy(refused, ctx)) {
+        if let Some(successor) = self.successor.as_mut().filter(|it| !it.transfer.is_healthy(refused, ctx)) {
+            successor.transfer.forget_refused_checkpoint();
             self.restart_transfer(ctx);
         }
     }
@@ -94,7 +97,7 @@ impl Replication {
             (successor.probed, successor.has_acked) = (None, false);
             (successor.acked, successor.durable) = (Sequence(0), Sequence(0));
         }
-        successor.transfer.start(share(successor.node), self.applied, self.ranges.len(), ctx);
+        successor.transfer.start(share(successor.node), &self.backlog, self.ranges.len(), ctx);
     }
 
     pub(super) fn cancel_transfer(&mut self, ctx: &mut Context) {
@@ -123,6 +126,7 @@ impl Replication {
             match step {
                 NextStep::Restart => self.restart_transfer(ctx),
                 NextStep::Finish => return self.finish_transfer(ctx),
+                NextStep::Resume { position } => self.send_resumption(self.ranges()[position], ctx),
                 NextStep::Send { writes, share, position } => {
                     let range = if writes { self.id } else { self.ranges()[position] };
                     if !writes && dataset.is_lent(range) {
@@ -181,6 +185,13 @@ impl Replication {
         } else {
             ctx.shared.budget.spend(ctx.now.instant, bytes, bytes_per_second);
         }
+    }
+
+    fn send_resumption(&mut self, range: RangeId, ctx: &mut Context) {
+        let Some(successor) = &mut self.successor else { return };
+        let Some(message) = successor.transfer.next_resumption(ctx) else { return };
+        let to = successor.node;
+        self.send_about(range, to, message, ctx);
     }
 
     fn send_part(&mut self, dataset: &impl Dataset, range: RangeId, writes: bool, ctx: &mut Context) {
@@ -296,7 +307,13 @@ impl Replication {
                 ctx.shared.indexes.reset(range);
             }
         }
-        let is_last = complete.is_some() && self.ranges().last() == Some(&range);
+        let count = self.ranges().partition_point(|other| *other <= range);
+        let is_last = complete.is_some() && count == self.ranges.len();
+        match &mut self.predecessor {
+            Some(predecessor) if is_last => predecessor.transfer.forget_kept_ranges(),
+            Some(predecessor) if complete.is_some() => predecessor.transfer.keep_ranges(count),
+            _ => {}
+        }
         if is_last {
             self.copy_unflushed();
             self.resume_from_ranges();
@@ -336,32 +353,48 @@ impl Replication {
     pub(super) fn on_streamed(
         &mut self,
         dataset: &mut impl Dataset,
-        streaming: u32,
-        part: u32,
+        range: RangeId,
+        (streaming, part): (u32, u32),
         (previous, writes): (Stamp, Writes),
         ctx: &mut Context,
     ) {
-        if self.serves()
-            || part == 0
-            || !self.has_ranges_of(&writes)
-            || !self.is_next_part(dataset, streaming, part, ctx)
-        {
+        if self.serves() || !self.has_ranges_of(&writes) {
+            return;
+        }
+        if part == 0 {
+            return self.on_resumption(dataset, range, streaming, ctx);
+        }
+        if !self.is_next_part(dataset, streaming, part, ctx) {
             return;
         }
         if !self.whole {
-            let mut last = previous;
-            for (stamp, target, write) in writes.entries_after(previous, self.id) {
-                apply_changes(target.range, dataset.keyspace_mut(target.range), write, ctx);
-                ctx.shared.indexes.note_write(target.range, write);
-                write.changes().for_each(|change| self.archive_change(target.range, change, ctx));
-                self.note_entry(std::mem::replace(&mut last, stamp), stamp, target, ctx);
-            }
+            self.apply_to_partial_copy(dataset, previous, &writes, ctx);
         } else if previous == self.applied {
             for (stamp, target, write) in writes.entries_after(previous, self.id) {
                 self.receive_write(dataset, stamp, target, write, ctx);
             }
         }
         self.finish_part(false, ctx);
+    }
+
+    fn apply_to_partial_copy(
+        &mut self,
+        dataset: &mut impl Dataset,
+        previous: Stamp,
+        writes: &Writes,
+        ctx: &mut Context,
+    ) {
+        let mut last = previous;
+        for (stamp, target, write) in writes.entries_after(previous, self.id) {
+            let before = std::mem::replace(&mut last, stamp);
+            if self.predecessor.as_mut().is_some_and(|it| !it.transfer.note_streamed(stamp.sequence)) {
+                continue;
+            }
+            apply_changes(target.range, dataset.keyspace_mut(target.range), write, ctx);
+            ctx.shared.indexes.note_write(target.range, write);
+            write.changes().for_each(|change| self.archive_change(target.range, change, ctx));
+            self.note_entry(before, stamp, target, ctx);
+        }
     }
 
     /// Whether this is the next expected message of a full copy. Message 0 of a newer copy starts that copy and drops the existing

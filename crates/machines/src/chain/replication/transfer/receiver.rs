@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use super::large::Piece;
+use super::resume::KeptRanges;
 use super::stall_timeout;
-use keyval_types::{Instant, Timing};
+use keyval_types::{Instant, Sequence, Timing};
 
 /// The most memory reserved up front for a value. No client can write a larger one.
 const MAX_RESERVED_BYTES: u64 = 512 << 20;
@@ -24,6 +25,8 @@ pub(in crate::chain::replication) struct TransferReceiver {
     partial_value: Option<Box<PartialValue>>,
     /// The copy number and message number last received, until they are confirmed to the sender.
     unconfirmed: Option<(u32, u32)>,
+    /// What a later copy from the same predecessor need not send again. Empty unless the replica's copy is partial.
+    kept: KeptRanges,
 }
 
 /// A large value that a joining replica is reassembling from its pieces.
@@ -34,6 +37,44 @@ struct PartialValue {
 }
 
 impl TransferReceiver {
+    /// The state for the next epoch, if that has the same predecessor.
+    pub fn for_next_epoch(&self) -> Self {
+        Self { kept: self.kept, ..Self::default() }
+    }
+
+    pub(super) fn has_kept_ranges(&self) -> bool {
+        self.kept.count > 0
+    }
+
+    /// Records that the first `count` ranges of the partial copy are complete.
+    pub(super) fn keep_ranges(&mut self, count: usize) {
+        self.kept.count = count;
+    }
+
+    /// Records that the copy is no longer partial, because it is complete or was dropped.
+    pub fn forget_kept_ranges(&mut self) {
+        self.kept = KeptRanges::default();
+    }
+
+    /// Records a streamed write. Returns false if the kept ranges have it already.
+    pub(super) fn note_streamed(&mut self, sequence: Sequence) -> bool {
+        let is_new = sequence > self.kept.streamed;
+        if is_new && self.has_kept_ranges() {
+            self.kept.streamed = sequence;
+        }
+        is_new
+    }
+
+    /// Starts a copy that leaves out the first `ranges` ranges. Returns whether this replica has them.
+    pub(super) fn resume(&mut self, number: u32, ranges: usize) -> bool {
+        self.start(number);
+        let has_ranges = (1..=self.kept.count).contains(&ranges);
+        if has_ranges {
+            self.kept.count = ranges;
+        }
+        has_ranges
+    }
+
     /// The number of the current or last full copy. Zero if there was none.
     pub fn number(&self) -> u32 {
         self.number
@@ -56,7 +97,7 @@ impl TransferReceiver {
         self.waiting_since.filter(|_| self.unconfirmed.is_none()).map(|since| since + stall_timeout(timing))
     }
 
-    /// Abandons the current transfer. Returns whether an incomplete copy must be dropped.
+    /// Abandons the current transfer. Returns whether it leaves an incomplete copy.
     pub fn abandon(&mut self) -> bool {
         self.is_abandoned |= self.next_part.take().is_some();
         self.partial_value = None;

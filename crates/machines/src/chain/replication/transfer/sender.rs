@@ -1,6 +1,9 @@
 //! The sending end of a full copy: decides which message (*part*) comes next, builds it, and tracks the joining replica's confirmations.
 
+use std::collections::VecDeque;
+
 use super::large::LargeValue;
+use super::resume::Checkpoint;
 use super::window::Share;
 use super::{ENTRY_BYTES, stall_timeout};
 use crate::chain::context::{Context, Limits, TransferCounters};
@@ -9,6 +12,7 @@ use keyval_engine::keyspace::{Keyspace, RecordKey, Records};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::chain::{ChainMessage, Change, ChangeRef};
+use keyval_messages::writes::Writes;
 use keyval_types::{Instant, Sequence, Stamp};
 
 /// Once a full copy has sent this many chunks' worth of client writes in a row, new writes wait until a chunk of keys has been sent.
@@ -22,6 +26,8 @@ pub(in crate::chain::replication) struct TransferSender {
     started: u32,
     /// The number of the newest copy whose first message the successor has certainly received. That message makes it drop its old data.
     newest_seen: u32,
+    /// What the successor has confirmed of the last copy, if the next one can continue from there.
+    checkpoint: Option<Checkpoint>,
 }
 
 /// The sender's state of a full copy in progress.
@@ -49,6 +55,10 @@ struct OutgoingTransfer {
     sent: Stamp,
     /// When the joining replica last confirmed a message, or else when the copy started.
     confirmed_at: Instant,
+    /// For each unconfirmed message, how far the copy has got once that has arrived.
+    checkpoints: VecDeque<Option<Checkpoint>>,
+    /// For a resumed copy, the shard's last write when it was resumed.
+    resumed_at: Option<Sequence>,
 }
 
 /// What a transfer in progress needs next.
@@ -57,11 +67,18 @@ pub(super) enum NextStep {
     Restart,
     /// End the copy: the joining replica has confirmed every message.
     Finish,
+    /// Ask the joining replica to keep the ranges before the index `position`.
+    Resume { position: usize },
     /// Send client writes, or else a chunk of the range with the index `position`. The message needs room in the flow-control window `share`, if there is one.
     Send { writes: bool, share: Option<Share>, position: usize },
 }
 
 impl TransferSender {
+    /// The state for the next epoch, if that has the same joining replica.
+    pub fn for_next_epoch(&self) -> Self {
+        Self { checkpoint: self.checkpoint, ..Self::default() }
+    }
+
     pub fn is_active(&self) -> bool {
         self.current.is_some()
     }
@@ -83,13 +100,25 @@ impl TransferSender {
 
     /// Whether a copy is in progress that has not stalled, and is newer than copy number `refused`, which the successor has given up.
     pub(super) fn is_healthy(&self, refused: u32, ctx: &Context) -> bool {
-        self.current.as_ref().is_some_and(|transfer| {
-            refused < transfer.number && ctx.instant() < transfer.confirmed_at + stall_timeout(ctx.shared.mesh.timing())
-        })
+        let Some(transfer) = &self.current else { return false };
+        let timing = ctx.shared.mesh.timing();
+        // The first message of a resumed copy is short, and an older release never confirms it.
+        let timeout = if transfer.awaits_consent() { timing.failure_timeout * 2 } else { stall_timeout(timing) };
+        refused < transfer.number && ctx.instant() < transfer.confirmed_at + timeout
     }
 
-    /// Starts the next transfer. The caller has cancelled the previous one.
-    pub(super) fn start(&mut self, share: Share, applied: Stamp, ranges: usize, ctx: &mut Context) {
+    /// Makes the next copy start from the first range, if the successor has not agreed to resume this one.
+    pub(super) fn forget_refused_checkpoint(&mut self) {
+        if self.current.as_ref().is_some_and(|transfer| transfer.awaits_consent()) {
+            self.checkpoint = None;
+        }
+    }
+
+    /// Starts the next transfer, at the checkpoint if the backlog has the writes since then. The
+    /// caller has cancelled the previous one.
+    pub(super) fn start(&mut self, share: Share, backlog: &Backlog, ranges: usize, ctx: &mut Context) {
+        let most = ctx.shared.limits.streaming_bytes;
+        self.checkpoint.take_if(|it| !backlog.knows(it.sent) || backlog.bytes_after(it.sent.sequence) > most);
         self.started += 1;
         self.current = Some(Box::new(OutgoingTransfer {
             number: self.started,
@@ -99,10 +128,12 @@ impl TransferSender {
             after: None,
             large: None,
             ranges,
-            position: 0,
+            position: self.checkpoint.map_or(0, |checkpoint| checkpoint.ranges),
             writes: 0,
-            sent: applied,
+            sent: self.checkpoint.map_or(backlog.last(), |checkpoint| checkpoint.sent),
             confirmed_at: ctx.instant(),
+            checkpoints: VecDeque::new(),
+            resumed_at: self.checkpoint.map(|_| backlog.last().sequence),
         }));
         ctx.shared.transfers.streamings += 1;
     }
@@ -121,7 +152,7 @@ impl TransferSender {
     /// The writes after this sequence number have not been sent yet.
     pub(super) fn backlog_floor(&self) -> Option<Sequence> {
         let transfer = self.current.as_ref()?;
-        (transfer.next_part > 0).then_some(transfer.sent.sequence)
+        (transfer.next_part > 0 || transfer.resumed_at.is_some()).then_some(transfer.sent.sequence)
     }
 
     /// Whether clients write faster than the joining replica receives. New writes then wait for the next chunk of keys, or the copy
@@ -148,6 +179,9 @@ impl TransferSender {
             return Some(NextStep::Restart);
         }
         let in_flight = transfer.next_part - transfer.received;
+        if transfer.awaits_consent() {
+            return (in_flight == 0).then_some(NextStep::Resume { position: transfer.position });
+        }
         if transfer.is_read() && in_flight == 0 {
             return Some(NextStep::Finish);
         }
@@ -163,6 +197,15 @@ impl TransferSender {
         Some(NextStep::Send { writes, share: transfer.share_needed(writes), position: transfer.position })
     }
 
+    /// Builds the first message of a resumed copy.
+    pub(super) fn next_resumption(&mut self, ctx: &mut Context) -> Option<ChainMessage> {
+        let transfer = self.current.as_mut()?;
+        let part = transfer.begin_part(ctx);
+        transfer.end_part();
+        let previous = transfer.sent;
+        Some(ChainMessage::Streamed { streaming: transfer.number, part, previous, writes: Writes::default() })
+    }
+
     /// Builds the copy's next message from the client writes that the joining replica lacks.
     pub(super) fn next_writes(&mut self, backlog: &Backlog, limit: usize, ctx: &mut Context) -> Option<ChainMessage> {
         let transfer = self.current.as_mut()?;
@@ -172,8 +215,12 @@ impl TransferSender {
         } else {
             backlog.batch_after(transfer.sent, limit, &mut ctx.shared.sent)
         };
-        transfer.writes += batch.bytes;
+        // The writes that have piled up during an interruption are no reason to delay clients.
+        if transfer.resumed_at.is_none_or(|resumed_at| batch.last.sequence > resumed_at) {
+            transfer.writes += batch.bytes;
+        }
         let previous = std::mem::replace(&mut transfer.sent, batch.last);
+        transfer.end_part();
         Some(ChainMessage::Streamed { streaming: transfer.number, part, previous, writes: batch.writes })
     }
 
@@ -192,6 +239,7 @@ impl TransferSender {
         transfer.writes = 0;
         let before = ctx.shared.transfers;
         let message = transfer.next_records(range, part, limit, &mut ctx.shared.transfers);
+        transfer.end_part();
         let after = ctx.shared.transfers;
         let count = (after.entries_streamed - before.entries_streamed) as usize;
         Some((message, (after.bytes_streamed - before.bytes_streamed) as usize + count * ENTRY_BYTES))
@@ -204,7 +252,9 @@ impl TransferSender {
         if transfer.number != number || part >= transfer.next_part || part < transfer.received {
             return;
         }
-        ctx.shared.window.release(transfer.share, part + 1 - transfer.received);
+        let count = part + 1 - transfer.received;
+        ctx.shared.window.release(transfer.share, count);
+        self.checkpoint = transfer.checkpoints.drain(..count as usize).next_back().flatten();
         transfer.received = part + 1;
         transfer.confirmed_at = ctx.instant();
     }
@@ -222,6 +272,17 @@ impl OutgoingTransfer {
         self.next_part += 1;
         ctx.shared.window.take(self.share);
         part
+    }
+
+    /// Records how far the message that was just built takes the copy.
+    fn end_part(&mut self) {
+        let is_resumable = (1..self.ranges).contains(&self.position);
+        self.checkpoints.push_back(is_resumable.then_some(Checkpoint { ranges: self.position, sent: self.sent }));
+    }
+
+    /// Whether this copy resumes another, and the joining replica has yet to confirm that.
+    fn awaits_consent(&self) -> bool {
+        self.resumed_at.is_some() && self.received == 0
     }
 
     /// The flow-control window in which the next message needs room, if any. A started copy may always have one message in flight,
