@@ -7,7 +7,8 @@
 //! value at that instant, and leases that are valid at `now` cover it however long the reply takes (guard G11 in docs/internals/protocol.md).
 //!
 //! `direct` executes commands between steps, and `frames` takes replication frames there. `prefetch` warms the CPU cache, `eviction` frees
-//! memory, `recovery` loads the archive, `search` runs queries, and `shards` follows splits and merges.
+//! memory, `recovery` loads the archive, and `pending_joins` finds out whether that is worth it. `search` runs queries, and `shards` follows
+//! splits and merges.
 
 mod config;
 mod databases;
@@ -17,6 +18,7 @@ mod frames;
 mod interface;
 mod listeners;
 mod log;
+mod pending_joins;
 mod prefetch;
 mod recovery;
 mod replicas;
@@ -44,6 +46,7 @@ use keyval_messages::ownership::Chain;
 use keyval_messages::pool::Pool;
 use keyval_messages::request::{RangeOperation, RangeRequest};
 use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, Stamp, Version};
+use pending_joins::PendingJoins;
 pub use prefetch::{KeyLocation, PREFETCH_GROUP};
 pub use recovery::Lookup;
 use recovery::{PendingLoads, SharedLookup};
@@ -89,6 +92,8 @@ pub struct Store {
     stalled: FixedBitSet,
     /// The ranges that are still to be loaded from the archive.
     pending_loads: PendingLoads,
+    /// The shards that this node is to join once those are loaded.
+    pending_joins: PendingJoins,
     /// The lookups in a shared archive, for shards that have lost all their replicas.
     shared_lookups: BTreeMap<RangeId, SharedLookup>,
     /// Buffers for the next batch of archive records.
@@ -115,9 +120,11 @@ impl Machine for Store {
             Input::Adopt(adoption) => self.on_adopt(now, adoption, effects),
             Input::Leases(leases) => self.on_leases(leases),
             Input::Batch { ticket, from, requests } => self.on_batch(now, (ticket, from), requests, effects),
+            Input::Peer { from, incarnation, frame } if self.pending_joins.is_empty() => {
+                self.on_frame(now, (from, incarnation), frame, effects);
+            }
             Input::Peer { from, incarnation, frame } => {
-                let range = frame.range;
-                self.with(now, range, effects, |replica, ctx| replica.on_frame(from, incarnation, frame, ctx));
+                self.on_frame_while_loading(now, (from, incarnation), frame, effects);
             }
             Input::Watches { from, incarnation, handover } => {
                 let shard = handover.shard;
@@ -162,6 +169,7 @@ impl Machine for Store {
             }
         }
         self.read_archive(effects);
+        self.ask_sources(now, effects);
         self.fire_timers(now);
         self.end_holds(now);
         self.drop_obsolete_copies(now, effects);
@@ -195,6 +203,7 @@ impl Machine for Store {
                 evictor,
                 self.shared.watches.deadline(),
                 self.search_deadline(),
+                self.pending_joins.deadline(),
                 self.hold_ends.front().copied(),
             ])
             .flatten()
@@ -223,6 +232,7 @@ impl Store {
             touched: Vec::new(),
             stalled: FixedBitSet::new(),
             pending_loads: PendingLoads::default(),
+            pending_joins: PendingJoins::default(),
             shared_lookups: BTreeMap::new(),
             archive_buffers: Pool::new(ARCHIVE_BUFFER_BYTES),
             deferred: Vec::new(),

@@ -26,6 +26,7 @@ use keyval_faults::sites;
 use keyval_machines::coordinator::{self, Coordinator};
 use keyval_machines::store::{Progress, Store};
 use keyval_machines::{Machine, router, store};
+use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::cross_range::Overdue as Leftover;
 use keyval_messages::election::Recovered;
@@ -276,6 +277,11 @@ impl Node {
         }
         node.fire_timers(now, out);
         node
+    }
+
+    /// Tells the stores the metadata of the archived ranges.
+    pub(crate) fn describe_archive(&mut self, copies: &BTreeMap<RangeId, ArchivedCopy>) {
+        self.stores.iter_mut().for_each(|store| store.describe_archive(copies.clone()));
     }
 
     /// Enters a mesh, and starts Raft from the state on the disk.

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::thread;
 
 use keyval_engine::keyspace::Keyspace;
@@ -126,9 +126,14 @@ pub fn recover(node: &Arc<Node>, worker: usize, lookups: Vec<store::Lookup>) {
 /// unavailable, the node exits, so that its data is not mistaken for lost.
 pub fn load(node: &Arc<Node>, worker: usize, ranges: Vec<RangeId>) {
     let work = move |node: &Node, archive: &dyn Archive| {
-        let (count, start) = (ranges.len(), node.now().instant);
+        let start = node.now().instant;
+        let mut count = ranges.len();
         let (mut left, mut failures) = (VecDeque::from(ranges), 0);
         while let Some(range) = left.pop_front() {
+            if is_cancelled(node, range) {
+                count -= 1;
+                continue;
+            }
             match load_range(archive, range, node.now().instant) {
                 Ok(copy) => {
                     deliver(&node.actors().stores[worker], store::Input::Recalled { range, copy });
@@ -149,6 +154,18 @@ pub fn load(node: &Arc<Node>, worker: usize, ranges: Vec<RangeId>) {
     if spawn_reader(node, "load", work).is_err() {
         node.fail("cannot spawn a thread to read the archive");
     }
+}
+
+/// Makes [`load`] skip these ranges.
+pub fn cancel_loads(node: &Node, ranges: Vec<RangeId>) {
+    let Some(handle) = node.archive() else { return };
+    tracing::debug!("{} ranges of the archive are obsolete, and are copied from another replica", ranges.len());
+    handle.cancelled_loads.lock().unwrap_or_else(PoisonError::into_inner).extend(ranges);
+}
+
+fn is_cancelled(node: &Node, range: RangeId) -> bool {
+    let Some(handle) = node.archive() else { return false };
+    handle.cancelled_loads.lock().unwrap_or_else(PoisonError::into_inner).contains(&range)
 }
 
 /// Returns `None` if the range is missing or damaged.

@@ -1,11 +1,13 @@
 //! The node's handle on its archive and on the thread that writes it.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex};
 
 use keyval_messages::archive::Record;
 use keyval_storage::archive::Archive;
+use keyval_types::RangeId;
 use tokio::sync::oneshot;
 
 /// A request to the archive writer.
@@ -24,12 +26,21 @@ pub struct ArchiveHandle {
     pub is_checking: AtomicBool,
     /// The number of threads that are reading the archive.
     pub readers: AtomicUsize,
+    /// The ranges that the loading threads skip, because they are copied from another node.
+    pub cancelled_loads: Mutex<BTreeSet<RangeId>>,
 }
 
 impl ArchiveHandle {
     /// Returns the handle and the queue of the writer thread.
     pub fn new(backend: Arc<dyn Archive>) -> (Self, Receiver<WriterMessage>) {
         let (writer, queue) = channel();
-        (Self { backend, writer, is_checking: AtomicBool::new(false), readers: AtomicUsize::new(0) }, queue)
+        let handle = Self {
+            backend,
+            writer,
+            is_checking: AtomicBool::new(false),
+            readers: AtomicUsize::new(0),
+            cancelled_loads: Mutex::default(),
+        };
+        (handle, queue)
     }
 }

@@ -445,6 +445,7 @@ impl Worker {
                 offer(&self.node.actors().routers[self.number], router::Input::Overdue(overdue));
             }
             Effect::Recall(ranges) => reader::load(&self.node, self.number, ranges),
+            Effect::CancelRecall(ranges) => reader::cancel_loads(&self.node, ranges),
             Effect::Salvage(lookups) => reader::recover(&self.node, self.number, lookups),
             Effect::Counted { asker, id, counted } => {
                 deliver(&self.node.actors().ownership, ownership::Input::Counted { asker, id, counted });

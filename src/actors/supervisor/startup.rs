@@ -152,7 +152,10 @@ fn store_machine(node: &Node, worker: usize, archive: Option<&dyn Archive>) -> s
     let mut machine = store::Store::with_limits(store_config(node, worker), store_limits(node, archive.is_some()));
     if let Some(archive) = archive {
         match reader::with_retries(|| archive.ranges()) {
-            Ok(archived) => machine.expect_archived(archived.into_keys()),
+            Ok(archived) => {
+                machine.expect_archived(archived.keys().copied());
+                machine.describe_archive(archived);
+            }
             Err(error) => {
                 tracing::error!("cannot start without the archive: {error}");
                 std::process::exit(1);

@@ -20,14 +20,27 @@ impl Store {
         frame: ChainFrame,
         effects: &mut Vec<Effect>,
     ) {
-        if matches!(frame.message, ChainMessage::Forward { .. } | ChainMessage::Ack { .. }) {
-            let range = frame.range;
-            return self.with(now, range, effects, |replica, ctx| replica.on_frame(from, incarnation, frame, ctx));
+        if matches!(frame.message, ChainMessage::Forward { .. } | ChainMessage::Ack { .. })
+            && self.pending_joins.is_empty()
+        {
+            return self.on_frame(now, (from, incarnation), frame, effects);
         }
         // Any other message finds its range settled, so that what it sends follows the writes that arrived before it.
         if !self.touched.is_empty() {
             self.step(now, Input::Timer, effects);
         }
         self.step(now, Input::Peer { from, incarnation, frame }, effects);
+    }
+
+    #[inline]
+    pub(super) fn on_frame(
+        &mut self,
+        now: Now,
+        (from, incarnation): (NodeId, Incarnation),
+        frame: ChainFrame,
+        effects: &mut Vec<Effect>,
+    ) {
+        let range = frame.range;
+        self.with(now, range, effects, |replica, ctx| replica.on_frame(from, incarnation, frame, ctx));
     }
 }

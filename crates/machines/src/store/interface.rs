@@ -242,6 +242,8 @@ pub enum Effect {
     },
     /// Loads these ranges from the archive, in this order. The actor responds with `Recalled` for each.
     Recall(Vec<RangeId>),
+    /// These ranges of an earlier `Recall` need not be loaded any more. A `Recalled` for one of them is ignored.
+    CancelRecall(Vec<RangeId>),
     /// Searches the shared archive for these ranges. The actor responds with `Salvaged` for each.
     Salvage(Vec<Lookup>),
     /// This replica's digest of an interval of its keyspace, for the node that compares the replicas.

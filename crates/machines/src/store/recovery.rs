@@ -96,6 +96,18 @@ impl Store {
         self.adopt_ranges(now, &[range], effects);
     }
 
+    /// Deletes those of these ranges from the archive that this store has yet to load.
+    pub(super) fn cancel_loads(&mut self, now: Now, ranges: &[RangeId], effects: &mut Vec<Effect>) {
+        let cancelled: Vec<RangeId> =
+            ranges.iter().copied().filter(|range| self.pending_loads.ranges.remove(range)).collect();
+        if cancelled.is_empty() {
+            return;
+        }
+        cancelled.iter().for_each(|range| self.shared.archive.forget(*range, now.instant, &self.limits));
+        effects.push(Effect::CancelRecall(cancelled.clone()));
+        self.adopt_ranges(now, &cancelled, effects);
+    }
+
     /// Installs a copy from the archive, before the range's chain is adopted. It serves nothing until the chain lists it.
     pub fn install_archived(&mut self, range: RangeId, archived: ArchivedCopy, keyspace: Keyspace) {
         if archived.whole && self.has_custody(range) {

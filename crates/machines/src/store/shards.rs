@@ -24,6 +24,14 @@ pub struct Handoff {
     ranges: Vec<RangeId>,
     /// Each with the keys that clients watch in it.
     fragments: Vec<(ShardReplica, WatchedKeys)>,
+    /// Ranges that the sender waits for, and that the receiver should hand over without loading them.
+    unwanted: Vec<RangeId>,
+}
+
+impl Handoff {
+    fn empty(version: Version) -> Self {
+        Self { version, ranges: Vec::new(), fragments: Vec::new(), unwanted: Vec::new() }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -69,9 +77,20 @@ impl Store {
     }
 
     pub(super) fn on_handoff(&mut self, now: Now, handoff: Handoff, effects: &mut Vec<Effect>) {
+        self.cancel_loads(now, &handoff.unwanted, effects);
         self.custody.early.push(handoff);
         let ranges = self.accept_handoffs(now, effects);
         self.adopt_ranges(now, &ranges, effects);
+    }
+
+    /// Tells the other workers not to load these ranges from the archive.
+    pub(super) fn cancel_loads_elsewhere(&mut self, ranges: &[RangeId]) {
+        let mut handoffs: BTreeMap<usize, Handoff> = BTreeMap::new();
+        for range in ranges.iter().copied().filter(|range| !self.loads(*range)) {
+            let handoff = handoffs.entry(range.worker(self.config.workers));
+            handoff.or_insert_with(|| Handoff::empty(self.version())).unwanted.push(range);
+        }
+        self.custody.outgoing.extend(handoffs);
     }
 
     /// Takes custody of the ranges whose dictionary this store has adopted, and returns them.
@@ -134,8 +153,7 @@ impl Store {
             }
             // Even the deletion of a copy must reach the archive ahead of the next worker's records.
             self.flush_archive_now(now, effects);
-            let empty = || Handoff { version: dictionary.version, ranges: Vec::new(), fragments: Vec::new() };
-            let handoff = handoffs.entry(worker).or_insert_with(empty);
+            let handoff = handoffs.entry(worker).or_insert_with(|| Handoff::empty(dictionary.version));
             let fragment = self.replicas.remove(range).map(|mut fragment| {
                 let watched = self.shared.watches.export(fragment.replication.ranges());
                 fragment.leave_store(&mut Context { now, shared: &mut self.shared, effects, expected: 1 });
@@ -156,7 +174,7 @@ impl Store {
         if !self.replicas.shard(id).is_some_and(|replica| replica.replication.is_log_of(shard)) {
             // The archive is loaded in ascending order, so the last range is the likeliest to be missing.
             if !shard.ranges().iter().rev().all(|range| self.has_custody(*range)) {
-                return;
+                return self.defer_join(now, shard, chain);
             }
             let fragments = shard.ranges().iter().filter_map(|range| self.replicas.shard(*range));
             match fragments.map(|fragment| fragment.replication.epoch()).max() {
@@ -177,6 +195,7 @@ impl Store {
         } else {
             self.free(now, id, effects);
         }
+        self.finish_join(now, id, effects);
     }
 
     /// Drops the replica that has this range.

@@ -65,6 +65,8 @@ impl Node {
             }
             store::Effect::Overdue(overdue) => self.post(NodeInput::Router(router::Input::Overdue(overdue))),
             store::Effect::Recall(ranges) => out.push(Output::Recall(worker, ranges)),
+            // The simulated archive loads them anyway, as a real one does if it has begun.
+            store::Effect::CancelRecall(_) => {}
             store::Effect::Salvage(lookups) => out.push(Output::Salvage(worker, lookups)),
             store::Effect::Counted { asker, id, counted } => {
                 self.post(NodeInput::Ownership(ownership::Input::Counted { asker, id, counted }));

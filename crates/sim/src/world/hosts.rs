@@ -221,8 +221,9 @@ impl World {
         let known = known.mesh.map(|(mesh, settings)| (mesh, settings, recovered));
         let place = &mut self.places[host.0];
         let archived: Vec<RangeId> = place.archive.copies().map(|(range, ..)| range).collect();
-        let process =
+        let mut process =
             Node::start_at(place.feature_level, self.spread.is_some(), setup, known, &archived, now, &mut out);
+        process.describe_archive(&place.archive.copies().map(|(range, copy, _)| (range, copy)).collect());
         place.node = Some(process);
         place.ended = None;
         let process = place.process;

@@ -42,10 +42,10 @@ pub(super) struct Successor {
     pub serves: bool,
     /// Whether the successor's last write is known. Only then are new writes forwarded (guard G7 in docs/internals/protocol.md).
     pub is_synced: bool,
-    /// This replica's last write when it asked the successor, with an empty `Forward`, whether it has the same. None once answered.
+    /// The write of which this replica has asked the successor, with an empty `Forward`, whether it is its last. None once answered.
     pub probed: Option<Stamp>,
     /// The write after which missed writes were last resent, and when.
-    repaired: Option<(Stamp, Instant)>,
+    pub repaired: Option<(Stamp, Instant)>,
     /// The bytes of missed writes sent so far, while a joining replica catches up under the bandwidth limit. None otherwise.
     pub throttled_bytes: Option<usize>,
     /// The last write sent to the successor.
@@ -228,13 +228,18 @@ impl Replication {
         let gate_at = self.applied.sequence;
         let missed = gate_at.0 - from.sequence.0;
         let Some(successor) = &mut self.successor else { return };
-        successor.is_synced = true;
         successor.sent = from;
         successor.repaired = Some((from, ctx.instant()));
         successor.throttled_bytes = (!successor.serves && !self.gate.is_closed()).then_some(0);
         successor.gate_at = gate_at;
         successor.values_until = gate_at;
         successor.is_log_in_flight = false;
+        // A joiner may still be loading the copy that it has reported, so it gets no writes before it answers a probe.
+        successor.is_synced = successor.serves || successor.has_acked;
+        if !successor.is_synced {
+            successor.probed = Some(from);
+            return self.send_empty_forward(from, ctx);
+        }
         ctx.shared.transfers.writes_repaired += missed;
         // An empty Forward tells the successor at once that it is in sync, even if its writes must wait for the bandwidth budget.
         if missed == 0 || self.backlog.bytes_after(from.sequence) > ctx.shared.limits.chunk_bytes {

@@ -288,6 +288,9 @@ impl Replication {
             if !self.backlog.knows(probed) {
                 return self.probe_successor(ctx);
             }
+            if successor.repaired.is_some_and(|(from, _)| from == probed) {
+                ctx.shared.transfers.writes_repaired += self.applied.sequence.0 - probed.sequence.0;
+            }
             successor.is_synced = true;
             successor.sent = probed;
             successor.gate_at = self.applied.sequence;

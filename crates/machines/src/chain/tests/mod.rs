@@ -251,7 +251,7 @@ impl TestMesh {
                 Effect::Filled(_) | Effect::PinnedBytes(_) => {}
                 Effect::Announce(_, all) => self.announced.extend(all),
                 Effect::CaughtUp { .. } | Effect::Parked { .. } | Effect::Recollected { .. } => {}
-                Effect::Recall(_) | Effect::Salvage(_) | Effect::Overdue(_) => {}
+                Effect::Recall(_) | Effect::CancelRecall(_) | Effect::Salvage(_) | Effect::Overdue(_) => {}
             }
         }
         // A forwarded write has its ticket as its number.

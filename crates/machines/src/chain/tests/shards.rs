@@ -1,6 +1,7 @@
 //! Tests of shards: one log for several ranges, splits and merges, and what survives them.
 
 pub(super) mod commands;
+mod pending_joins;
 mod resuming;
 
 use keyval_control::log_entry;

@@ -1,0 +1,159 @@
+//! Keeps a joiner from waiting for an archive that is of no use to it.
+//!
+//! A store adopts a shard only once its ranges are loaded, which can take minutes. If the chain
+//! lists the node as a joiner meanwhile, the store sends the source a `Hello` with the stamp that
+//! the archive's metadata promises. A source whose backlog reaches that far answers with a probe,
+//! and the loading goes on. Any other source begins a full copy. The store then cancels the loading,
+//! and keeps the copy's first messages until the shard is adopted. Flow control bounds their number.
+
+use std::collections::BTreeMap;
+
+use keyval_control::dictionary::Shard;
+use keyval_messages::archive::ArchivedCopy;
+use keyval_messages::chain::{ChainFrame, ChainMessage};
+use keyval_messages::ownership::Chain;
+use keyval_types::{Epoch, Incarnation, Instant, NodeId, Now, RangeId, Stamp};
+
+use super::{Effect, Store, chain_of};
+use crate::chain::position_in;
+
+/// The shards that this node is to join, and is still loading from its archive.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PendingJoins {
+    /// The metadata of all ranges that the archive had at startup.
+    archived: BTreeMap<RangeId, ArchivedCopy>,
+    by_shard: BTreeMap<RangeId, PendingJoin>,
+    /// When the sources are next asked. That is repeated, because their backlogs move on.
+    ask_at: Option<Instant>,
+}
+
+#[derive(Clone, Debug)]
+struct PendingJoin {
+    epoch: Epoch,
+    source: (NodeId, Incarnation),
+    /// The stamp of the archived copy. None if a range is missing or partial.
+    stamp: Option<Stamp>,
+    /// Whether the source has sent writes or a copy. Asking again would make it repeat them.
+    is_answered: bool,
+    /// The messages of a full copy so far.
+    frames: Vec<ChainFrame>,
+}
+
+impl PendingJoins {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.by_shard.is_empty()
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.ask_at
+    }
+
+    /// The stamp at which the shard's log continues once its ranges are loaded (guard S5).
+    fn stamp_of(&self, shard: &Shard) -> Option<Stamp> {
+        let mut highest = Stamp::default();
+        let mut is_at_base = true;
+        for range in shard.ranges() {
+            let copy = self.archived.get(range).filter(|copy| copy.whole)?;
+            highest = highest.max(copy.applied);
+            is_at_base &= Some(copy.applied) == shard.seal_of(*range);
+        }
+        Some(if is_at_base { shard.base() } else { highest })
+    }
+}
+
+impl Store {
+    /// Passes the metadata of the ranges of [`Store::expect_archived`], including those of other workers.
+    #[doc(hidden)]
+    pub fn describe_archive(&mut self, copies: BTreeMap<RangeId, ArchivedCopy>) {
+        self.pending_joins.archived = copies;
+    }
+
+    /// Notes that a shard with this chain cannot be adopted yet.
+    pub(super) fn defer_join(&mut self, now: Now, shard: &Shard, chain: &Chain) {
+        let joins = &mut self.pending_joins;
+        if joins.by_shard.get(&shard.id()).is_some_and(|join| join.epoch == chain.epoch) {
+            return;
+        }
+        let position = position_in(chain, self.config.me, self.config.incarnation);
+        let Some(position) = position.filter(|it| *it > 0 && !chain.holders[*it].state.serves()) else { return };
+        if !shard.ranges().iter().any(|range| joins.archived.contains_key(range)) {
+            return;
+        }
+        let source = &chain.holders[position - 1];
+        let join = PendingJoin {
+            epoch: chain.epoch,
+            source: (source.node, source.incarnation),
+            stamp: joins.stamp_of(shard),
+            is_answered: false,
+            frames: Vec::new(),
+        };
+        joins.by_shard.insert(shard.id(), join);
+        joins.ask_at.get_or_insert(now.instant + self.shared.mesh.timing().heartbeat_interval());
+    }
+
+    /// Asks the sources whether the archived copies can catch up, if that is due.
+    pub(super) fn ask_sources(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        let joins = &mut self.pending_joins;
+        if joins.ask_at.take_if(|at| *at <= now.instant).is_none() {
+            return;
+        }
+        let Some(adoption) = &self.adoption else { return };
+        joins.by_shard.retain(|id, join| chain_of(adoption, *id).is_some_and(|chain| chain.epoch == join.epoch));
+        if !joins.is_empty() {
+            joins.ask_at = Some(now.instant + self.shared.mesh.timing().failure_timeout);
+        }
+        let mut incomplete = Vec::new();
+        for (id, join) in joins.by_shard.iter().filter(|(_, join)| !join.is_answered) {
+            let Some(applied) = join.stamp else {
+                incomplete.push(*id);
+                continue;
+            };
+            let message = ChainMessage::Hello { applied, refused: 0 };
+            effects
+                .push(Effect::Send { to: join.source.0, frame: ChainFrame { range: *id, epoch: join.epoch, message } });
+        }
+        incomplete.into_iter().for_each(|id| self.discard_archived(now, id, effects));
+    }
+
+    /// Handles a replication message while some joins are pending.
+    #[cold]
+    pub(super) fn on_frame_while_loading(
+        &mut self,
+        now: Now,
+        sender: (NodeId, Incarnation),
+        frame: ChainFrame,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(dictionary) = self.shared.mesh.dictionary() else { return };
+        let id = dictionary.shard_id(frame.range);
+        let is_current = dictionary.chains.get(usize::from(id.0)).is_some_and(|chain| chain.epoch == frame.epoch);
+        let join = self.pending_joins.by_shard.get_mut(&id);
+        let Some(join) = join.filter(|join| is_current && join.epoch == frame.epoch && join.source == sender) else {
+            return self.on_frame(now, sender, frame, effects);
+        };
+        if frame.is_bulk() {
+            join.is_answered = true;
+            join.frames.push(frame);
+            if join.frames.len() == 1 {
+                self.discard_archived(now, id, effects);
+            }
+        } else if let ChainMessage::Forward { writes, .. } = &frame.message {
+            // A source of release 0.4.0 sends the missed writes at once.
+            join.is_answered |= !writes.is_empty();
+        }
+    }
+
+    /// Hands a shard that was just adopted the messages that have waited for it.
+    pub(super) fn finish_join(&mut self, now: Now, id: RangeId, effects: &mut Vec<Effect>) {
+        let Some(join) = self.pending_joins.by_shard.remove(&id) else { return };
+        join.frames.into_iter().for_each(|frame| self.on_frame(now, join.source, frame, effects));
+    }
+
+    /// Has all workers stop loading the ranges of a shard.
+    fn discard_archived(&mut self, now: Now, id: RangeId, effects: &mut Vec<Effect>) {
+        let Some(shard) = self.shared.mesh.dictionary().map(|dictionary| dictionary.shard(id)) else { return };
+        self.cancel_loads_elsewhere(shard.ranges());
+        self.cancel_loads(now, shard.ranges(), effects);
+    }
+}
