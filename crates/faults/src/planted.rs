@@ -112,6 +112,8 @@ bugs! {
     DeletionNotIndexed "deletion-not-indexed" "Q1: a deleted key stays in the index",
     CopyNotIndexed "copy-not-indexed" "Q1: a replica does not index the keys of a full copy",
     CutUnheld "cut-unheld" "L2: the heads go on writing during the cut of a continuous backup",
+    SearchSkipsBackfill "search-skips-backfill" "Q1: a search runs before the existing keys are indexed",
+    SearchRepeatsMoved "search-repeats-moved" "Q4: a search visits a moving key at both of its ranges",
 }
 
 impl std::str::FromStr for Bug {

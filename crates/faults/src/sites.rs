@@ -33,7 +33,7 @@ macro_rules! sites {
 sites! {
     StreamAnew "site: needless full copy" "a joiner is sent a full copy although the backlog has the writes that it lacks",
     CopyRefused "site: copy refused" "a joiner discards a partial copy and requests it again",
-    SmallChunk "site: small chunk" "a chunk ends after its first key",
+    SmallChunk "site: small chunk" "a chunk ends after its first key, or a step of a backfill before its next page",
     OneAtATime "site: one write per forward" "a forward carries one write",
     HelloAgain "site: hello again" "a member that is in sync sends Hello again",
     RecipeRefused "site: replicated command refused" "a member asks for values where it was sent a command",

@@ -12,6 +12,7 @@ use keyval_control::dictionary::Dictionary;
 use keyval_engine::documents::{StoredDocument, parse_definition};
 use keyval_engine::keyspace::Keyspace;
 use keyval_faults::planted::{self, Bug};
+use keyval_faults::sites::{self, Site};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::writes::WriteRef;
 use keyval_search::{Budget, Definition, Index};
@@ -255,7 +256,7 @@ impl WorkerIndex {
     /// Returns whether the range is complete.
     fn backfill(&mut self, range: RangeId, keyspace: Option<&Keyspace>, wall_ms: u64, budget: &mut Budget) -> bool {
         while let Some(&cursor) = self.backfills.get(&range) {
-            if budget.is_spent() {
+            if budget.is_spent() || sites::fires(Site::SmallChunk) {
                 return false;
             }
             budget.spend(PAGE_WORK);

@@ -157,7 +157,7 @@ impl Job {
             return Turn::Idle;
         }
         budget.spend(RANGE_WORK * self.ranges.len());
-        let needs_all_keys = !matches!(self.stage, Stage::Describing);
+        let needs_all_keys = !matches!(self.stage, Stage::Describing) && !planted::is(Bug::SearchSkipsBackfill);
         let is_backfilled =
             shared.indexes.backfill_ranges((self.index, &self.ranges), &keyspace_of, now.wall_ms, budget);
         if (is_backfilled || !needs_all_keys) && shared.indexes.refresh(self.index, &keyspace_of, now.wall_ms, budget) {
@@ -255,6 +255,7 @@ impl Source for FilteredKeys<'_> {
         match self.filter {
             KeyFilter::All => true,
             KeyFilter::Departing => is_departing() && self.departing.borrow_mut().insert(key.clone()),
+            KeyFilter::Staying(_) if planted::is(Bug::SearchRepeatsMoved) => !is_departing(),
             KeyFilter::Staying(visited) => !is_departing() && !visited.contains(key),
         }
     }
