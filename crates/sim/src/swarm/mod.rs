@@ -19,6 +19,7 @@ mod plan;
 mod pressure;
 mod recovery;
 mod regroups;
+mod searches;
 mod settings;
 mod targeted;
 mod transactions;
@@ -261,6 +262,7 @@ fn start_workloads(seed: u64, plan: &Plan, spans: bool, world: &mut World, nemes
     }
     if plan.has_searches {
         world.start_searches();
+        nemesis.aim_at_searches(only, plan.has_groups);
     }
     if let Some(race) = plan.race {
         nemesis.aim_at_race(race, world, only);

@@ -17,6 +17,7 @@ use super::lost_replies::{AIMED_FAULTS, AimedFault};
 use super::moves::{ARCHIVE_FAULTS, MOVE_FAULTS};
 use super::plan::{Focus, Race};
 use super::regroups::REGROUP_FAULTS;
+use super::searches::{BACKFILL_FAULT, MOVE_FAULT};
 use crate::clock::Time;
 use crate::disk::{Disk, Health};
 use crate::network::{Host, between};
@@ -43,6 +44,9 @@ const MOVE_PERIOD: u32 = 4;
 
 /// In a run that packs and spreads its mesh, one fault in this many is aimed at a split or merge.
 const REGROUP_PERIOD: u32 = 3;
+
+/// In a run with searches, one fault in this many is preceded by one that is aimed at them.
+const SEARCH_PERIOD: u32 = 4;
 
 /// A round of pipelines starts just before a fault, but on average no more often than this.
 const MIN_ROUND_PAUSE: Duration = Duration::from_secs(5);
@@ -228,6 +232,8 @@ pub(super) struct Nemesis {
     move_faults: Vec<AimedFault>,
     /// The faults that are aimed at splits and merges. Empty unless the run packs and spreads its mesh.
     regroup_faults: Vec<AimedFault>,
+    /// The faults that are aimed at searches. Empty if the run has none.
+    search_faults: Vec<AimedFault>,
     /// The race at which some faults are aimed.
     pub(super) race: Option<Race>,
     /// The mean pause between two faults.
@@ -266,6 +272,7 @@ impl Nemesis {
             aimed: None,
             move_faults: Vec::new(),
             regroup_faults: Vec::new(),
+            search_faults: Vec::new(),
             race: None,
             pause,
             max_fault_delay,
@@ -311,6 +318,12 @@ impl Nemesis {
         self.move_faults = all.filter(|(kind, ..)| only.is_none_or(|it| it.contains(kind))).collect();
     }
 
+    /// Aims some faults at searches, as far as `only` allows their kinds.
+    pub(super) fn aim_at_searches(&mut self, only: Option<&[Fault]>, keys_move: bool) {
+        let all = [BACKFILL_FAULT].into_iter().chain(keys_move.then_some(MOVE_FAULT));
+        self.search_faults = all.filter(|(kind, ..)| only.is_none_or(|it| it.contains(kind))).collect();
+    }
+
     /// Aims some faults at splits and merges, as far as `only` allows their kinds. Call it last.
     pub(super) fn aim_at_regroups(&mut self, only: Option<&[Fault]>) {
         // Only a run with pipelines can tell that a lost reply has made a write run twice.
@@ -338,6 +351,12 @@ impl Nemesis {
     /// Injects one fault and lets some time pass.
     pub(super) fn act(&mut self, world: &mut World) {
         self.drop_lost_nodes(world);
+        if !self.search_faults.is_empty() && self.random.gen_ratio(1, SEARCH_PERIOD) {
+            let (_, name, inject) = *self.search_faults.choose(&mut self.random).expect("the list is not empty");
+            if inject(self, world).is_some() {
+                self.count(name);
+            }
+        }
         let fault = *self.faults.choose(&mut self.random).expect("the list always contains `Peace`");
         // Inject the fault while commands are in flight.
         world.wake_clients();

@@ -1,6 +1,7 @@
 //! A client that writes hashes, and one that searches them with the production state machine.
 //!
-//! A search must return each key once, with a value that it had during the search, and must not miss one that matched throughout. Before
+//! A search must return each key once, with a value that it had during the search, and must not miss one that matched throughout. Its
+//! total must be the number of its rows: the merge folds two rows of one key into one, so only the total shows a key that was found twice. Before
 //! each search, every index is also compared with a scan of its replicas. A key is *retired* once its value is in doubt, and is then ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::indexes::{IndexChange, IndexEdit};
+use keyval_control::indexes::{IndexChange, IndexEdit, StoredIndex};
 use keyval_engine::documents::parse_definition;
 use keyval_machines::search::protocol::QueryText;
 use keyval_machines::search::{Assembly, MeshSearch, Round, Step, find_divergence};
@@ -67,6 +68,8 @@ struct Search {
     /// The request in flight, and the number of its parts.
     request: Option<(u64, usize)>,
     possible: BTreeMap<String, Values>,
+    /// The sum of all generations when the search began. None if keys could be in two ranges then.
+    generation: Option<Generation>,
 }
 
 fn arguments(line: &str) -> Vec<Bytes> {
@@ -102,15 +105,30 @@ impl World {
         self.later(pause, Event::Searcher);
         let Some(at) = self.completed_searches().and_then(|_| self.any_running_host()) else { return };
         self.retire_after_loss();
-        let index = self.newest_dictionary().and_then(|it| it.indexes().find(self.database, INDEX.as_bytes()).cloned());
-        match index {
+        match self.newest_index() {
             None => self.order_index(at, IndexEdit::Create(arguments(DEFINITION))),
-            Some(index) if self.random.gen_ratio(1, ALTER_PERIOD) => {
-                self.order_index(at, IndexEdit::Alter(index.id, index.arguments.clone()));
-            }
+            Some(_) if self.random.gen_ratio(1, ALTER_PERIOD) => _ = self.rebuild_index(at),
             Some(_) if self.searches.write.is_none() => self.write_document(at),
             Some(_) => {}
         }
+        self.continue_search();
+    }
+
+    fn newest_index(&self) -> Option<&Arc<StoredIndex>> {
+        self.newest_dictionary()?.indexes().find(self.database, INDEX.as_bytes())
+    }
+
+    /// Alters the index through this host, so that every worker builds it anew. None if there is no index yet.
+    pub(crate) fn rebuild_index(&mut self, at: Host) -> Option<()> {
+        let index = self.newest_index()?;
+        let edit = IndexEdit::Alter(index.id, index.arguments.clone());
+        self.order_index(at, edit);
+        Some(())
+    }
+
+    /// Gives up the running search, and begins another.
+    pub(crate) fn restart_search(&mut self) {
+        self.searches.search = None;
         self.continue_search();
     }
 
@@ -126,6 +144,10 @@ impl World {
         if std::mem::replace(&mut self.searches.generation, generation) != generation || self.groups.is_in_doubt() {
             self.searches.keys.clear();
         }
+    }
+
+    fn trusted_generation(&self) -> Option<Generation> {
+        (!self.groups.is_in_doubt()).then_some(self.searches.generation)
     }
 
     fn write_document(&mut self, at: Host) {
@@ -192,7 +214,8 @@ impl World {
         }
     }
 
-    fn continue_search(&mut self) {
+    /// Sends the next requests of the running search, or begins one.
+    pub(crate) fn continue_search(&mut self) {
         if !self.searches.is_running || self.searches.search.as_ref().is_some_and(|search| search.request.is_some()) {
             return;
         }
@@ -235,7 +258,8 @@ impl World {
             .iter()
             .map(|(key, value)| (key.clone(), running(key).into_iter().chain([*value]).collect()));
         let process = self.places[host.0].process;
-        Some(Search { host, process, query, least, machine, request: None, possible: possible.collect() })
+        let generation = self.trusted_generation();
+        Some(Search { host, process, query, least, machine, request: None, possible: possible.collect(), generation })
     }
 
     fn compare_indexes(&mut self, arguments: &[Bytes]) {
@@ -250,7 +274,11 @@ impl World {
     fn judge_search(&mut self, search: &Search, parts: Vec<Bytes>) {
         self.retire_after_loss();
         self.searches.completed += 1;
-        let rows = rows_of(search, parts);
+        let (total, rows) = result_of(search, parts);
+        if total != rows.len() && search.generation.is_some() && search.generation == self.trusted_generation() {
+            let what = format!("a search from {} counted {total} keys, and returned {rows:?}", search.least);
+            return self.checkers.violate(self.queue.now(), "search", what);
+        }
         for (key, possible) in search.possible.iter().filter(|(key, _)| self.searches.keys.contains_key(*key)) {
             let found: Vec<u64> = rows.iter().filter(|(other, _)| other == key).map(|(_, value)| *value).collect();
             let is_right = match found[..] {
@@ -266,8 +294,8 @@ impl World {
     }
 }
 
-/// The key and the value of each row of a result.
-fn rows_of(search: &Search, parts: Vec<Bytes>) -> Vec<(String, u64)> {
+/// The total of a result, and the key and the value of each row.
+fn result_of(search: &Search, parts: Vec<Bytes>) -> (usize, Vec<(String, u64)>) {
     let mut assembly = Assembly::new(search.query.clone(), parts);
     let rows = assembly.step(&mut Budget::new(u64::MAX)).expect("the parts are valid").expect("the budget is enough");
     let Found::Array(items) = rows.into_reply(Protocol::Resp2) else { panic!("a result is an array") };
@@ -279,5 +307,6 @@ fn rows_of(search: &Search, parts: Vec<Bytes>) -> Vec<(String, u64)> {
         [key, Found::Array(fields)] => (text(key), text(&fields[1]).parse().expect("a number")),
         other => panic!("a result has {other:?}"),
     };
-    items[1..].chunks(2).map(row).collect()
+    let Found::Integer(total) = items[0] else { panic!("a result begins with its total") };
+    (total as usize, items[1..].chunks(2).map(row).collect())
 }
