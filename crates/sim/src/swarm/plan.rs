@@ -21,10 +21,19 @@ const MIN_FAULT_TIME_FOR_WORKLOADS: Duration = Duration::from_secs(10);
 /// A run with a shorter fault phase changes no settings, because few changes would complete in it.
 pub(super) const MIN_FAULT_TIME_FOR_SETTINGS: Duration = Duration::from_secs(60);
 
-/// The values of `placement.spread` to draw from. Repeated entries are more likely. With None, every
-/// range keeps a log of its own.
-const SPREADS: [Option<Spread>; 6] =
-    [None, Some(Spread::Always), Some(Spread::Always), Some(Spread::Always), Some(Spread::Never), Some(Spread::Auto)];
+const AUTO: Option<Spread> = Some(Spread::Auto);
+const ALWAYS: Option<Spread> = Some(Spread::Always);
+const NEVER: Option<Spread> = Some(Spread::Never);
+
+/// The values of `placement.spread`, which the seeds take in turn. Most have the product's default.
+/// With None, every range keeps a log of its own, as below feature level 10. The length shares no
+/// factor with the turns of the focuses and races, so that each of those meets every value.
+const SPREADS: [Option<Spread>; 13] =
+    [AUTO, AUTO, ALWAYS, AUTO, AUTO, NEVER, AUTO, AUTO, ALWAYS, AUTO, None, AUTO, AUTO];
+
+/// The same for the runs that need several shards: those that focus on transactions across shards,
+/// and those whose nodes fill up, because the simulator does not spread a mesh for memory.
+const SPREADS_WITH_SHARDS: [Option<Spread>; 5] = [ALWAYS, ALWAYS, ALWAYS, ALWAYS, None];
 
 /// The one workload of a focused run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,12 +161,10 @@ impl Plan {
         let has_room = !fills_up && !has_pressure;
         let has_groups = database == Database::ZERO && has_room && has_clients && one_in(2, seed ^ 0x6209);
         let is_pinned = database != Database::ZERO && is_long && !has_pressure;
-        let spread = pick(&mut generator(seed ^ 0x5B4D), &SPREADS).filter(|_| is_long);
-        // The simulator neither checks that a packed mesh fits one node, nor spreads it for memory.
-        let spread = spread.map(|spread| if has_room { spread } else { Spread::Always });
+        let spread = spread(seed, !has_room).filter(|_| is_long);
         Self {
             spread,
-            changes_spread: spread.is_some() && has_room && one_in(2, seed ^ 0x9AC4),
+            changes_spread: has_room && changes_spread(seed, spread),
             focus: None,
             race: None,
             database,
@@ -182,7 +189,11 @@ impl Plan {
 
     /// Keeps the archive and `read_any`, and replaces the workloads.
     fn narrowed_to(self, focus: Focus, seed: u64) -> Self {
+        let needs_shards = focus == Focus::Transactions;
+        let spread = spread(seed, needs_shards);
         Self {
+            spread,
+            changes_spread: changes_spread(seed, spread) && (!needs_shards || one_in(2, seed ^ 0x5B4D)),
             focus: Some(focus),
             race: Race::of(focus, seed),
             database: Database::ZERO,
@@ -204,6 +215,16 @@ impl Plan {
             ..self
         }
     }
+}
+
+fn spread(seed: u64, needs_shards: bool) -> Option<Spread> {
+    let all: &[Option<Spread>] = if needs_shards { &SPREADS_WITH_SHARDS } else { &SPREADS };
+    all[(seed % all.len() as u64) as usize]
+}
+
+/// An operator leaves the default alone, so that those runs keep it throughout.
+fn changes_spread(seed: u64, spread: Option<Spread>) -> bool {
+    [ALWAYS, NEVER].contains(&spread) && !one_in(4, seed ^ 0x9AC4)
 }
 
 /// The archive is off for half of the seeds.
@@ -237,6 +258,16 @@ pub(super) fn generator(seed: u64) -> ChaCha8Rng {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn at_least_half_of_the_seeds_keep_the_default_layout() {
+        for seeds in [1..37, 1..201, 1_000_000..1_001_000] {
+            let plans: Vec<Plan> = seeds.map(|seed| Plan::draw(seed, &Options::default(), false)).collect();
+            let count = plans.iter().filter(|plan| plan.spread == AUTO && !plan.changes_spread).count();
+            assert!(count * 2 >= plans.len(), "{count} of {}", plans.len());
+            assert!([ALWAYS, NEVER, None].iter().all(|spread| plans.iter().any(|plan| plan.spread == *spread)));
+        }
+    }
 
     #[test]
     fn twelve_consecutive_seeds_have_each_focus_and_six_mixed_runs() {
