@@ -1,7 +1,7 @@
 //! `keyval sim plants` and `keyval sim teeth`: lists the bugs that can be planted, and checks that the simulator finds each.
 //!
 //! A bug counts as found when a seed with the default options breaks a rule with it, does so again with the same digest, and breaks
-//! none without it.
+//! none without it. The seeds whose kind of run is likely to expose the bug go first, and each is run briefly before any is run in full.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -11,25 +11,39 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use keyval_faults::planted::{Bug, plant};
 use keyval_sim::checker::Violation;
-use keyval_sim::swarm::{Options, Outcome};
+use keyval_sim::swarm::{Options, Outcome, is_likely_to_expose};
 
 use super::RunOptions;
 use super::run::{run_seeds, seeds};
+
+/// Short runs of many seeds find most bugs sooner than a long run of one.
+const SHORT_RUN: Duration = Duration::from_secs(60);
 
 /// Arguments of `keyval sim teeth`.
 #[derive(Debug, Args)]
 pub struct TeethArgs {
     /// The bugs to plant; defaults to all
     pub bugs: Vec<Bug>,
-    /// The seeds to try, in order, if a bug's known seed misses it, as a range that excludes its end
+    /// The seeds to try, as a range that excludes its end
     #[arg(long, value_parser = seeds, default_value = "1..201")]
     pub seeds: (u64, u64),
-    /// Simulated minutes of fault injection per seed; defaults to those of `keyval sim run`
+    /// Simulated minutes of fault injection per seed; by default one, and then those of `keyval sim run`
     #[arg(long)]
     pub minutes: Option<f64>,
     /// Number of seeds to run in parallel; defaults to one per core
     #[arg(long)]
     pub threads: Option<usize>,
+}
+
+impl TeethArgs {
+    /// The options of each pass over the seeds, the shortest first.
+    fn runs(&self) -> Vec<RunOptions> {
+        let lasting = |harm| RunOptions { options: Options { harm, ..Options::default() }, memory_pressure: false };
+        match self.minutes {
+            Some(minutes) => vec![lasting(Duration::from_secs_f64(minutes * 60.0))],
+            None => vec![lasting(SHORT_RUN), lasting(Options::default().harm)],
+        }
+    }
 }
 
 /// Lists the bugs.
@@ -57,21 +71,15 @@ pub fn run(args: &TeethArgs) -> ExitCode {
 
 /// Prints a row for each bug. Returns whether all were found.
 fn check_all(args: &TeethArgs, out: &mut impl Write) -> std::io::Result<bool> {
-    let mut options = RunOptions { options: Options::default(), memory_pressure: false };
-    if let Some(minutes) = args.minutes {
-        options.options.harm = Duration::from_secs_f64(minutes * 60.0);
-    }
     let bugs = if args.bugs.is_empty() { Bug::ALL } else { &args.bugs };
-    let mut used_seeds = BTreeSet::new();
+    let runs = args.runs();
+    let mut clean_runs = BTreeSet::new();
     let mut are_all_found = true;
     writeln!(out, "| bug | what is wrong | seed | checker | time |\n|---|---|---|---|---|")?;
     for bug in bugs {
         let began = Instant::now();
-        let cells = match find_bug(*bug, args, &options) {
-            Ok((seed, violation)) => {
-                used_seeds.insert(seed);
-                format!("{seed} | {}", violation.checker)
-            }
+        let cells = match find_bug(*bug, &runs, args, &mut clean_runs) {
+            Ok((seed, violation)) => format!("{seed} | {}", violation.checker),
             Err(why) => {
                 are_all_found = false;
                 format!("{why} |")
@@ -81,60 +89,39 @@ fn check_all(args: &TeethArgs, out: &mut impl Write) -> std::io::Result<bool> {
         writeln!(out, "| {} | {} | {cells} | {took:.0} s |", bug.name(), bug.description())?;
         out.flush()?;
     }
-    plant(None);
-    let broken = run_seeds(used_seeds.into_iter(), args.threads, &options).broken;
-    if let Some(Outcome { seed, violation: Some(violation), .. }) = &broken {
-        writeln!(out, "seed {seed} breaks a rule without any bug: {violation}")?;
-    }
-    Ok(are_all_found && broken.is_none())
+    Ok(are_all_found)
 }
 
-/// Runs the bug's known seed, and if need be others until one breaks a rule. Returns that seed, or the reason why the bug does not
-/// count as found.
-fn find_bug(bug: Bug, args: &TeethArgs, options: &RunOptions) -> Result<(u64, Violation), String> {
+/// Runs seeds until one breaks a rule. Returns that seed, or the reason why the bug does not count as found.
+/// `clean_runs` has the seeds and fault times that are known to break no rule without a bug.
+fn find_bug(
+    bug: Bug,
+    runs: &[RunOptions],
+    args: &TeethArgs,
+    clean_runs: &mut BTreeSet<(u64, Duration)>,
+) -> Result<(u64, Violation), String> {
     plant(Some(bug));
-    let known = known_seed(bug).ok_or("planted_bugs.txt has no seed for it")?;
-    if let Some(violation) = run_twice(known, options)? {
-        return Ok((known, violation));
-    }
     let (first, end) = args.seeds;
-    let broken = run_seeds(first..end, args.threads, options).broken;
-    let seed = broken.ok_or_else(|| format!("not found by seed {known}, nor by {first}..{end}"))?.seed;
-    let violation = run_twice(seed, options)?.ok_or_else(|| not_deterministic(seed))?;
-    Ok((seed, violation))
-}
-
-/// Runs a seed on two threads at once, and returns its violation if both agree.
-fn run_twice(seed: u64, options: &RunOptions) -> Result<Option<Violation>, String> {
-    std::thread::scope(|scope| {
-        let other = scope.spawn(|| options.run(seed));
-        let outcome = options.run(seed);
-        match other.join() {
-            Ok(other) if other.digest == outcome.digest && other.violation == outcome.violation => {
-                Ok(outcome.violation)
-            }
-            _ => Err(not_deterministic(seed)),
-        }
-    })
-}
-
-fn not_deterministic(seed: u64) -> String {
-    format!("seed {seed} is not deterministic")
-}
-
-fn known_seed(bug: Bug) -> Option<u64> {
-    let mut entries = include_str!("planted_bugs.txt").lines().filter_map(|line| line.split_once(' '));
-    entries.find(|(name, _)| *name == bug.name())?.1.parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_bug_has_a_known_seed_among_the_first_200() {
-        for bug in Bug::ALL {
-            assert!(known_seed(*bug).is_some_and(|seed| (1..=200).contains(&seed)), "{}", bug.name());
-        }
+    let search = |run: &RunOptions, is_likely: bool| {
+        let seeds = (first..end).filter(|seed| is_likely_to_expose(bug, *seed, &run.options) == is_likely);
+        run_seeds(seeds, args.threads, run).broken
+    };
+    let likely = runs.iter().map(|run| (run, true));
+    let others = runs.last().map(|run| (run, false));
+    let found = likely.chain(others).find_map(|(run, is_likely)| Some((run, search(run, is_likely)?)));
+    let Some((run, Outcome { seed, digest, violation: Some(violation), .. })) = found else {
+        return Err(format!("not found by {first}..{end}"));
+    };
+    let again = run.run(seed);
+    if again.digest != digest || again.violation.as_ref() != Some(&violation) {
+        return Err(format!("seed {seed} is not deterministic"));
     }
+    plant(None);
+    if !clean_runs.contains(&(seed, run.options.harm)) {
+        if let Some(violation) = run.run(seed).violation {
+            return Err(format!("seed {seed} breaks a rule without any bug: {violation}"));
+        }
+        clean_runs.insert((seed, run.options.harm));
+    }
+    Ok((seed, violation))
 }

@@ -10,6 +10,7 @@
 //!
 //! Runs are deterministic: [`run_seed`] returns the same digest for the same seed and options.
 
+mod exposure;
 mod lost_replies;
 mod mesh;
 mod moves;
@@ -37,6 +38,7 @@ use super::client::teller::Method;
 use super::network::Host;
 use super::trace::{TraceEntry, TraceLevel};
 use super::world::World;
+pub use exposure::is_likely_to_expose;
 use keyval_machines::store::Archiving;
 use keyval_types::Database;
 use nemesis::Nemesis;

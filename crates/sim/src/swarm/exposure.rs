@@ -1,0 +1,69 @@
+//! Which kind of run exposes each planted bug. A kind follows from a seed's plan alone, so no change
+//! of timing alters it.
+
+use keyval_faults::planted::Bug;
+use keyval_machines::store::Archiving;
+use keyval_types::Database;
+
+use super::Options;
+use super::plan::{Focus, Plan, Race};
+
+/// Whether the run of a seed is of the kind that is likely to expose a bug.
+pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
+    use Bug::*;
+    let plan = Plan::draw(seed, options, false);
+    let has_focus = |focus| plan.focus == Some(focus);
+    let is_behind = matches!(plan.archiving, Archiving::Behind(_));
+    let has_archive = plan.archiving != Archiving::Off;
+    let has_shards = plan.spread.is_some();
+    let can_search = plan.has_searches && has_shards;
+    match bug {
+        VoteUnsynced | RecordsUnsynced | CommanderUnsynced => true,
+
+        ConfirmedAlone | SoleUnleased | SilentDeath | OldCopyKept => has_focus(Focus::SoleReplicas),
+        DriftIgnored | PromotedFreely | LoadingGivesNone => plan.race == Some(Race::Succession),
+        ReaderForgotten => has_focus(Focus::Failover) && plan.reads_anywhere,
+        TermsAtOnce => plan.changes_settings,
+        OrderChanged | OtherLife | LoadingServes | OldEpoch | GapApplied | StampBySequence | EarlyAck | HeadIsClean
+        | DirtyRead | LeaseSeenBefore | WaitingUnleased | LeaseFromArrival | PromiseForgotten | ParkedNumbers
+        | ReleasedAnswers => has_focus(Focus::Failover),
+        PromotedUnasked | CaughtUpOnce | DroppedCopyCounts | ChunksMissWrites | HalfCopyKept | RecipesToJoiner
+        | GateUnbound | GateBreaks | MiddleReplies => has_focus(Focus::Transfers),
+
+        Resent | ReplyNotReplicated | RepliesNotCopied | LowWaterEarly | ReadNotNumbered => has_focus(Focus::Pipelines),
+        StageSkipped | FailureForgotten => plan.has_pipelines && plan.database == Database::ZERO,
+
+        WindowSlides => is_behind,
+        ThroughUnsynced => plan.archiving == Archiving::Through,
+        ExpiryEverywhere | ElementsNotCopied | OrphanIdReused | StaleIndex => plan.collections > 0,
+
+        DecisionForgotten => plan.race == Some(Race::LateApply),
+        LocksRegained | ReadUnvalidated | IntentIgnored | LockIgnored | PrepareUnconfirmed | DoubtAborts
+        | CommitUnfenced | GuessKept | SnapshotUnchecked | StagedSwept | PrepareOverLock | RecoveryAborts
+        | RecoveryCommits | AnchorUnmarked => has_focus(Focus::Transactions),
+
+        SourceServes | AbsentTrusted | GroupsUnchecked | SettledEarly | ScanNotRestarted | CutUnheld => plan.has_groups,
+        MoveNotDurable => plan.has_groups && is_behind,
+        EvictsProtected | ScopeUnlimited => plan.has_pressure,
+
+        SealNotClean => plan.changes_spread,
+        SealNotDurable | OldCopyAtBase => plan.changes_spread && has_archive,
+        RepliesNotInherited => plan.changes_spread && plan.has_pipelines,
+        WriteTorn => has_shards && plan.spans_ranges,
+
+        SearchSkipsIntents | DeletionNotIndexed | CopyNotIndexed | SearchSkipsBackfill => can_search,
+        SearchRepeatsMoved => can_search && plan.has_groups,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn several_of_the_first_200_seeds_are_likely_to_expose_each_bug() {
+        let count = |bug| (1..=200).filter(|seed| is_likely_to_expose(bug, *seed, &Options::default())).count();
+        let rare: Vec<Bug> = Bug::ALL.iter().copied().filter(|bug| count(*bug) < 3).collect();
+        assert_eq!(rare, []);
+    }
+}
