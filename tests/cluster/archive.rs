@@ -234,7 +234,7 @@ fn a_damaged_archive_is_repaired_from_another_replica() {
 #[test]
 #[ignore = "slow: make test-long"]
 fn every_node_verifies_its_archive_on_request() {
-    let mesh = Mesh::of(Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));
+    let mesh = Mesh::of(Plan::of(3, 2).spread().with("KEYVAL__ARCHIVE__MODE", "behind"));
     backup::fill(&mesh, 300, 20);
     let is_well = |node: &serde_json::Value| {
         let undamaged = node["damaged"].as_array().is_some_and(Vec::is_empty);

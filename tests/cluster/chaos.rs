@@ -85,7 +85,7 @@ fn a_mesh_started_by_chaos_survives_all_faults() {
 #[test]
 #[ignore = "alone: make test-long"]
 fn chaos_injects_faults_into_an_existing_mesh_and_leaves_it_healthy() {
-    let mesh = Mesh::of(Plan::of(3, 2));
+    let mesh = Mesh::of(Plan::of(3, 2).spread());
     let dir = mesh.folder().join("mesh");
     let dir = dir.to_str().expect("a path that is text");
     let before = pids(&mesh);

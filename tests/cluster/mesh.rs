@@ -386,12 +386,16 @@ impl Mesh {
             .env("KEYVAL__PEER__ANNOUNCE", &node.announced)
             .env("KEYVAL__MESH__JOIN", join)
             .envs(IN_MEMORY)
-            .envs(chosen_layout().filter(|_| !is_released_binary(&self.binary)))
+            .envs(chosen_layout())
             .envs(self.plan.environment.iter().map(|(key, value)| (key, value)))
             .env("KEYVAL__REPLICATION__FACTOR", self.plan.copies.to_string())
             .envs(&node.settings)
             .stdin(Stdio::null())
             .stdout(Stdio::null());
+        // The releases before 0.4.0 refuse this setting, and are always spread.
+        if is_released_binary(&self.binary) {
+            command.env_remove(SPREAD);
+        }
         command
     }
 

@@ -208,7 +208,8 @@ fn all_at_once(mesh: &Mesh, node: usize, clients: usize, commands: impl Fn(usize
 #[ignore = "alone: make test-long"]
 fn a_healthy_mesh_refuses_no_command_of_a_burst() {
     // Long timeouts, so that nothing is refused merely because the machine is slow.
-    let plan = Plan::of(2, 2).with("KEYVAL__CLIENT__PARK", "20s").with("KEYVAL__FAILURE_TIMEOUT", "3s");
+    let plan =
+        Plan::of(2, 2).with_fixed_heads().with("KEYVAL__CLIENT__PARK", "20s").with("KEYVAL__FAILURE_TIMEOUT", "3s");
     let plan = plan.with("KEYVAL__MESH__RANGES", "64").with("KEYVAL__REPLICATION__READ_ANY", "true");
     let mesh = Mesh::of(plan.with("KEYVAL__ARCHIVE__MODE", "off"));
     mesh.until_well(0, 2, Duration::from_secs(30));
@@ -233,7 +234,7 @@ fn a_healthy_mesh_refuses_no_command_of_a_burst() {
 #[ignore = "slow: make test-long"]
 fn pipelines_in_flight_between_workers_are_answered_after_the_node_is_paused() {
     const DEPTH: usize = 16;
-    let plan = Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off");
+    let plan = Plan::of(1, 1).spread().with("KEYVAL__ARCHIVE__MODE", "off");
     let mesh = Mesh::of(plan.with("KEYVAL__NODE__WORKERS", "3").with("KEYVAL__CLIENT__PARK", "100ms"));
     let pipeline: Vec<String> = (10..10 + DEPTH).map(|key| format!("*2\r\n$4\r\nINCR\r\n$3\r\nk{key}\r\n")).collect();
     let (pipeline, mut clients) = (pipeline.concat().repeat(50), [(); 24].map(|()| mesh.client(0)));

@@ -12,7 +12,7 @@ const KEYS: usize = 24;
 #[test]
 #[ignore = "slow: make test-long"]
 fn no_write_is_lost_when_the_head_middle_tail_commander_or_a_joiner_is_killed() {
-    let mut mesh = Mesh::of(Plan::of(5, 3));
+    let mut mesh = Mesh::of(Plan::of(5, 3).spread());
     mesh.until_well(0, 5, Duration::from_secs(60));
     for (place, what) in ["the head", "the middle", "the tail"].iter().enumerate() {
         let at = |mesh: &Mesh, key: &str| mesh.holders(0, key)[place];

@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use keyval_types::Slot;
+use keyval_types::{SLOTS, Slot};
 
 use crate::backup::verify;
 use crate::client::{Client, Reply};
@@ -56,8 +56,20 @@ fn a_killed_replica_loads_its_archive_and_receives_only_the_writes_that_it_misse
             let ranges = &status["ranges"];
             ranges["total"] == replicas / 2 && ranges["loading"] == 0 && status["progress"].is_null()
         });
+        assert_survivors_share_the_ranges(mesh, node);
     };
     assert_catches_up(Plan::of(NODES, 2).with("KEYVAL__ARCHIVE__MODE", "behind"), kill, Mesh::restart);
+}
+
+/// A repair moves whole shards, so the shares are less even than after a rebalance.
+fn assert_survivors_share_the_ranges(mesh: &Mesh, lost: usize) {
+    let roster = mesh.ctl(0, &["nodes"]).expect("the roster");
+    let survivors = roster["nodes"].as_array().expect("a list").iter();
+    let survivors = survivors.filter(|one| one["name"] != mesh.nodes[lost].name.as_str());
+    let held: Vec<u64> = survivors.map(|one| one["holds"].as_u64().expect("a count")).collect();
+    let share = held.iter().sum::<u64>() / held.len() as u64;
+    eprintln!("the survivors hold {held:?} ranges");
+    assert!(held.iter().all(|count| count.abs_diff(share) <= share / 4), "the survivors hold {held:?} ranges");
 }
 
 #[test]
@@ -123,6 +135,7 @@ fn assert_catches_up(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, 
     let victim = mesh.others(mesh.commander(&[0, 1, 2, 3, 4]).0).into_iter().find(|node| *node != 0).expect("three");
     let changed: Vec<String> = (0..MISSED).map(|number| format!("key:{}", number * (keys / MISSED))).collect();
     let missed = changed.iter().filter(|key| mesh.holders(0, key).contains(&victim)).count() as u64;
+    assert!(missed > 0, "the victim holds none of the keys");
     until("its archive has every write", Duration::from_secs(60), || {
         mesh.info(victim, "persistence", "archive_behind_bytes") == 0
     });
@@ -219,7 +232,7 @@ fn repair_beside_clients(mesh: Mesh, what: &str) {
 fn bystanders(mesh: &Mesh, at: usize, victim: usize, large: Slot) -> BTreeMap<usize, Vec<String>> {
     let mut keys: BTreeMap<usize, Vec<String>> = BTreeMap::new();
     let wanted = (NODES - 1) * BYSTANDERS;
-    for key in (0..).map(|number| format!("bystander:{number}")) {
+    for key in (0..usize::from(SLOTS)).map(|number| format!("bystander:{number}")) {
         let holders = mesh.holders(at, &key);
         if holders.contains(&victim) || Slot::of_key(key.as_bytes()) == large {
             continue;
@@ -229,10 +242,10 @@ fn bystanders(mesh: &Mesh, at: usize, victim: usize, large: Slot) -> BTreeMap<us
             share.push(key);
         }
         if keys.values().map(Vec::len).sum::<usize>() == wanted {
-            break;
+            return keys;
         }
     }
-    keys
+    panic!("only the nodes {:?} head ranges that the victim does not hold", keys.keys());
 }
 
 /// The result of an action, and the latency that clients saw during it.
@@ -331,7 +344,7 @@ const AT_ONCE: (usize, usize) = (24, 6 << 20);
 #[ignore = "alone: make test-long"]
 fn a_range_recovers_from_a_burst_that_exceeds_the_queue_of_a_link() {
     const PATIENCE: Duration = Duration::from_secs(60);
-    let mesh = Mesh::of(Plan::of(3, 2).hasty());
+    let mesh = Mesh::of(Plan::of(3, 2).spread().hasty());
     mesh.until_settled(0, PATIENCE);
     let pair = mesh.holders(0, "k0");
     let all = (0..).map(|number| format!("k{number}"));

@@ -66,7 +66,7 @@ fn ten_started_at_once_form_one_mesh() {
 #[test]
 #[ignore = "alone: make test-long"]
 fn the_commander_stays_in_office_when_hundreds_of_ranges_report_at_once() {
-    let plan = Plan::of(1, 3).with("KEYVAL__MESH__RANGES", "4096").with("KEYVAL__PLACEMENT__BUDGET", "0B");
+    let plan = Plan::of(1, 3).spread().with("KEYVAL__MESH__RANGES", "4096").with("KEYVAL__PLACEMENT__BUDGET", "0B");
     let mut mesh = Mesh::of(plan.with("KEYVAL__ARCHIVE__MODE", "off"));
     let before = mesh.commander(&[0]);
     (1..3).for_each(|_| _ = mesh.add(0));

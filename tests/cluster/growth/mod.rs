@@ -220,7 +220,7 @@ const COPIES: u8 = 3;
 #[test]
 #[ignore = "alone: make test-long"]
 fn a_rolling_restart_causes_no_error_or_long_delay() {
-    let mut loaded = LoadedMesh::begin(mesh::Plan::of(5, COPIES));
+    let mut loaded = LoadedMesh::begin(mesh::Plan::of(5, COPIES).spread());
     for node in 0..5 {
         loaded.load.forget();
         let other = (node + 1) % 5;

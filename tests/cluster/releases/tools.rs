@@ -138,7 +138,7 @@ fn check_refusal(release: Release, source: &Mesh, script: &str) {
 #[test]
 #[ignore = "weekly: make test-weekly"]
 fn the_tools_of_0_1_0_copy_a_spread_mesh_of_strings_and_refuse_other_types() {
-    let source = start(plan(3));
+    let source = start(plan(3).spread());
     check_copies(&V0_1.binary(), &source, V0_1);
     check_refusal(V0_1, &source, "SADD newer a");
 }
