@@ -119,6 +119,21 @@ fn a_merged_stream_has_the_groups_and_pending_entries_of_both() {
     );
 }
 
+#[test]
+fn a_large_hash_is_merged_in_groups_of_fields_and_keeps_its_present_values() {
+    let mesh = start(small(1));
+    let client = &mut connect(&mesh.nodes[0].client);
+    let old = format!("HSET h {}\nHEXPIRE h 9000 FIELDS 1 f9", repeat("f# old", 3_000));
+    run(client, &format!("{old}\nFLUSHALL\nHSET h f7 new"));
+    assert_eq!(restore(&mesh, "--flushed --merge").succeeded().json["merged"], 1);
+    assert_eq!(ask(client, "HLEN h"), "3000");
+    assert_eq!(ask(client, "HMGET h f6 f7 f8 f9 f2000"), "old new old old old");
+    assert_ne!(ask(client, "HTTL h FIELDS 1 f9"), "-1");
+    let statistics = ask(client, "INFO commandstats");
+    let calls = statistics.lines().find_map(|line| line.strip_prefix("cmdstat_hsetnx:calls=")?.split(',').next());
+    assert_eq!(calls, Some("100"), "only the group with the present field is sent field by field");
+}
+
 /// Sends a command for each number, in which that replaces `#`.
 fn send_each(client: &mut Client, line: &str, numbers: std::ops::Range<usize>) {
     for numbers in numbers.collect::<Vec<_>>().chunks(1_000) {

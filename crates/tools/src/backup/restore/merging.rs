@@ -38,6 +38,14 @@ const PIPELINE_BYTES: usize = 256 << 10;
 
 const MEMBERS_PER_ZADD: usize = 100;
 
+/// A hash with more fields than this is worth round trips of its own, in which they go in groups.
+const LARGE_HASH_FIELDS: usize = 1_000;
+const FIELDS_PER_GROUP: usize = 100;
+const GROUPS_PER_ROUND_TRIP: usize = 20;
+
+/// A longer field gains little from a group, and is sent alone.
+const MAX_GROUPED_FIELD_BYTES: usize = 1 << 10;
+
 /// How long building a temporary key may take. The script's steps then renew its TTL.
 const BUILD_TIME_MS: u64 = 3_600_000;
 
@@ -53,7 +61,7 @@ pub fn merge(heads: &mut Heads<'_>, keys: &[&Key]) -> Result<Vec<Resolution>, Fa
     let mut resolutions = Vec::new();
     let mut pipeline = Pipeline::default();
     for (index, key) in keys.iter().enumerate() {
-        let Some(commands) = add_missing(key) else {
+        let Some(commands) = add_missing(heads, key)? else {
             resolutions.push(merge_sequence(heads, key)?);
             continue;
         };
@@ -100,15 +108,44 @@ fn refused(why: String) -> Result<Resolution, Failure> {
     }
 }
 
-/// The commands that add the members which a set, hash or sorted set lacks.
-fn add_missing(key: &Key) -> Option<Commands<'_>> {
+/// The commands that add the members which a set, hash or sorted set lacks. Most fields of a large
+/// hash are added at once instead.
+fn add_missing<'a>(heads: &mut Heads<'_>, key: &'a Key) -> Result<Option<Commands<'a>>, Failure> {
     let name = &key.name[..];
-    match &key.value {
+    Ok(match &key.value {
         Value::Set(_) => Some(key.value.rebuild(key.name.clone())),
+        Value::Hash(fields) if fields.len() > LARGE_HASH_FIELDS => {
+            let rest = add_field_groups(heads, name, fields)?;
+            Some(Box::new(rest.into_iter().map(move |field| add_field(name, field))))
+        }
         Value::Hash(fields) => Some(Box::new(fields.iter().map(move |field| add_field(name, field)))),
         Value::SortedSet(all) => Some(Box::new(all.chunks(MEMBERS_PER_ZADD).map(move |some| add_scored(name, some)))),
         _ => None,
+    })
+}
+
+/// Adds each group of fields of which the hash has none. Returns the fields that are left to add one by one.
+fn add_field_groups<'a>(heads: &mut Heads<'_>, key: &[u8], fields: &'a [Field]) -> Result<Vec<&'a Field>, Failure> {
+    let fits =
+        |field: &&Field| field.expires_ms.is_none() && field.name.len() + field.value.len() <= MAX_GROUPED_FIELD_BYTES;
+    let (grouped, mut rest): (Vec<&Field>, Vec<&Field>) = fields.iter().partition(fits);
+    let slot = Slot::of_key(key);
+    for some in grouped.chunks(FIELDS_PER_GROUP * GROUPS_PER_ROUND_TRIP) {
+        let commands: Vec<_> = some.chunks(FIELDS_PER_GROUP).map(|group| (slot, add_group(key, group))).collect();
+        for (group, answer) in some.chunks(FIELDS_PER_GROUP).zip(ask(heads, &commands)?) {
+            if answer != Ok(Reply::Integer(1)) {
+                rest.extend(group);
+            }
+        }
     }
+    Ok(rest)
+}
+
+fn add_group(key: &[u8], fields: &[&Field]) -> Command {
+    let count = fields.len().to_string();
+    let mut arguments = vec![&b"HSETEX"[..], key, b"FNX", b"FIELDS", count.as_bytes()];
+    arguments.extend(fields.iter().flat_map(|field| [&field.name[..], &field.value[..]]));
+    command(&arguments)
 }
 
 fn add_field(key: &[u8], Field { name, value, expires_ms }: &Field) -> Command {
