@@ -1,6 +1,7 @@
 //! Which kind of run exposes each planted bug. A kind follows from a seed's plan alone, so no change
 //! of timing alters it.
 
+use keyval_control::spread::Spread;
 use keyval_faults::planted::Bug;
 use keyval_machines::store::Archiving;
 use keyval_types::Database;
@@ -16,6 +17,7 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
     let is_behind = matches!(plan.archiving, Archiving::Behind(_));
     let has_archive = plan.archiving != Archiving::Off;
     let has_shards = plan.spread.is_some();
+    let starts_spread = plan.spread.is_none_or(|spread| spread == Spread::Always);
     let can_search = plan.has_searches && has_shards;
     match bug {
         VoteUnsynced | RecordsUnsynced | CommanderUnsynced => true,
@@ -24,14 +26,14 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
         DriftIgnored | PromotedFreely | LoadingGivesNone => plan.race == Some(Race::Succession),
         ReaderForgotten => has_focus(Focus::Failover) && plan.reads_anywhere,
         TermsAtOnce => plan.changes_settings,
-        OrderChanged | OtherLife | LoadingServes | OldEpoch | GapApplied | StampBySequence | EarlyAck | HeadIsClean
+        OrderChanged | OtherLife | LoadingServes | GapApplied | StampBySequence | EarlyAck | HeadIsClean
         | DirtyRead | LeaseSeenBefore | WaitingUnleased | LeaseFromArrival | PromiseForgotten | ParkedNumbers
         | ReleasedAnswers => has_focus(Focus::Failover),
-        PromotedUnasked | CaughtUpOnce | DroppedCopyCounts | ChunksMissWrites | HalfCopyKept | RecipesToJoiner
-        | GateUnbound | GateBreaks | MiddleReplies => has_focus(Focus::Transfers),
+        OldEpoch | PromotedUnasked | CaughtUpOnce | DroppedCopyCounts | ChunksMissWrites | HalfCopyKept
+        | RecipesToJoiner | GateUnbound | GateBreaks | MiddleReplies => has_focus(Focus::Transfers),
 
         Resent | ReplyNotReplicated | RepliesNotCopied | LowWaterEarly | ReadNotNumbered => has_focus(Focus::Pipelines),
-        StageSkipped | FailureForgotten => plan.has_pipelines && plan.database == Database::ZERO,
+        StageSkipped | FailureForgotten => plan.has_pipelines && plan.database == Database::ZERO && starts_spread,
 
         WindowSlides => is_behind,
         ThroughUnsynced => plan.archiving == Archiving::Through,

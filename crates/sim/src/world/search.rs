@@ -105,7 +105,7 @@ impl World {
         self.later(pause, Event::Searcher);
         let Some(at) = self.completed_searches().and_then(|_| self.any_running_host()) else { return };
         self.retire_after_loss();
-        match self.newest_index() {
+        match self.newest_index().map(|index| index.id) {
             None => self.order_index(at, IndexEdit::Create(arguments(DEFINITION))),
             Some(_) if self.random.gen_ratio(1, ALTER_PERIOD) => _ = self.rebuild_index(at),
             Some(_) if self.searches.write.is_none() => self.write_document(at),
