@@ -237,6 +237,7 @@ mod tests {
             leases: None,
             ailing: &ailing,
             progress: None,
+            forecast: None,
             full: &Default::default(),
             evicts: false,
             asking: &[],

@@ -38,11 +38,11 @@ pub fn json(command: &mut Command) -> Value {
     serde_json::from_str(&stdout_text).unwrap_or_default()
 }
 
-fn back_up(mesh: &Mesh, folder: &Path) -> Value {
+pub fn back_up(mesh: &Mesh, folder: &Path) -> Value {
     keyval(&["ctl", "backup", folder.to_str().expect("text"), "--json", "--at", &mesh.nodes[1].client])
 }
 
-fn restore(mesh: &Mesh, folder: &Path) -> Value {
+pub fn restore(mesh: &Mesh, folder: &Path) -> Value {
     keyval(&["restore", folder.to_str().expect("text"), "--json", "--at", &mesh.nodes[0].client])
 }
 

@@ -90,6 +90,7 @@ mod transactions;
 mod typed_commands;
 mod upgrade;
 mod users;
+mod webhook;
 mod whole_mesh;
 
 use keyval::cli::chaos::proxy;

@@ -30,6 +30,7 @@ use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::cross_range::Overdue as Leftover;
 use keyval_messages::election::Recovered;
+use keyval_messages::node::Forecast;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::ownership::{MeshSettings, NodeDescriptor};
 use keyval_messages::peer::Lane;
@@ -116,12 +117,16 @@ pub struct Node {
     pub(crate) feature_level: FeatureLevel,
     /// Whether the node splits and merges shards while it is the commander.
     regroups: bool,
+    /// Whether the simulation reports the nodes' loads to it while it is the commander.
+    expects_loads: bool,
     /// The configuration with which the process started.
     pub setup: Setup,
     /// The committed state that the process last published.
     pub published: Option<Arc<Published>>,
     /// The state that the stores last adopted.
     pub adopted: Option<Arc<Adoption>>,
+    /// The commander's forecast, as far as this node knows it.
+    pub(crate) forecast: Option<Arc<Forecast>>,
     /// The node's mesh. None until it has joined or founded one.
     mesh: Option<MeshId>,
     /// Looks for a mesh. None once the node has one.
@@ -156,6 +161,13 @@ pub struct Node {
     deadlines: Vec<Option<Instant>>,
     /// One bit for each entry of `deadlines` that must be refreshed.
     stale_deadlines: u32,
+}
+
+/// What a node does as the commander. See the fields of [`Node`].
+#[derive(Clone, Copy, Default)]
+pub(crate) struct CommanderDuties {
+    pub regroups: bool,
+    pub expects_loads: bool,
 }
 
 /// Reusable buffers for the effects of the state machines.
@@ -223,7 +235,7 @@ impl Node {
     /// otherwise looks for one.
     pub(crate) fn start_at(
         feature_level: FeatureLevel,
-        regroups: bool,
+        CommanderDuties { regroups, expects_loads }: CommanderDuties,
         setup: Setup,
         known: Option<(MeshId, MeshSettings, Recovered)>,
         archived: &[RangeId],
@@ -245,6 +257,7 @@ impl Node {
         let mut node = Self {
             published: None,
             adopted: None,
+            forecast: None,
             mesh: None,
             joining: None,
             election: None,
@@ -265,6 +278,7 @@ impl Node {
             stale_deadlines: u32::MAX,
             feature_level,
             regroups,
+            expects_loads,
             setup,
         };
         node.stores.iter_mut().for_each(|store| store.expect_archived(archived.iter().copied()));
@@ -292,6 +306,8 @@ impl Node {
         self.mesh = Some(mesh);
         self.joining = None;
         let ownership = Ownership::new(self.setup.candidate.clone(), self.setup.seed ^ 2).with_mesh(mesh);
+        let has_memory_limit = self.setup.limits.memory < usize::MAX;
+        let ownership = if self.expects_loads { ownership.with_load_reports(has_memory_limit) } else { ownership };
         self.ownership = if self.regroups { ownership.with_regrouping(self.setup.workers) } else { ownership };
         let election = Election::new(config, recovered, now).with_incarnation(self.me().1);
         self.election = Some(election.with_feature_level(self.feature_level));

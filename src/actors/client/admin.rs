@@ -139,6 +139,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
         leases: Some(&node.health.leases.get()),
         ailing: &node.health.problems.get(),
         progress: node.health.progress.get(),
+        forecast: node.health.forecast.get().as_deref(),
         full: &node.health.full.get(),
         evicts: node.evicts(),
         asking,

@@ -280,7 +280,13 @@ impl Handler<SampleGroups> for Router {
         let forwarded = Worker::find(&self.node, self.worker).map(|worker| worker.store().forwarded_commands());
         let scopes = Worker::find(&self.node, self.worker).map(|worker| worker.store().scope_usage());
         let coordinator = self.driver.machine_mut();
-        let evidence = if takes_evidence { coordinator.take_evidence() } else { Evidence::default() };
+        let mut evidence = Evidence::default();
+        if takes_evidence {
+            evidence = coordinator.take_evidence();
+            if let Some(worker) = Worker::find(&self.node, self.worker) {
+                evidence.merge(worker.store().take_evidence());
+            }
+        }
         let moves = coordinator.move_progress();
         let _ = answer.send(GroupsSample {
             evidence,

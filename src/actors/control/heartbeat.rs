@@ -197,6 +197,7 @@ impl MachineActor for Heartbeat {
                 node.health.full.set(full);
             }
             Effect::Progress(progress) => node.health.progress.set(progress),
+            Effect::Forecast(forecast) => node.health.forecast.set(forecast),
             Effect::Note(event) => node.observe_event(event),
         }
     }

@@ -46,6 +46,7 @@ impl Ownership {
         let budget = node.settings.placement.budget as u64;
         let machine = ownership::Ownership::new(node.me.clone(), seed).with_move_budget((budget > 0).then_some(budget));
         let machine = machine.with_peer_key(PeerKey(node.environment.random())).with_regrouping(node.workers);
+        let machine = machine.with_load_reports(node.settings.memory.max > 0);
         Self {
             node,
             driver: Driver::new(machine),
@@ -220,6 +221,7 @@ impl MachineActor for Ownership {
             Effect::Moves { done, left } => {
                 deliver(&actors.heartbeat, heartbeat::Input::Moves { done, left });
             }
+            Effect::Forecast(forecast) => deliver(&actors.heartbeat, heartbeat::Input::Forecast(forecast)),
             Effect::Note(event) => self.node.observe_event(event),
             Effect::BeginAgain(reason) => self.node.exit(reason, Exit::Restart),
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keyval_control::heartbeat::{Clocks, Leases};
 use keyval_messages::heartbeat::{FullNodes, Progress};
-use keyval_messages::node::HealthProblem;
+use keyval_messages::node::{Forecast, HealthProblem};
 use keyval_types::{Instant, MeshId, NodeId};
 
 use crate::actors::runtime::sync::lock;
@@ -34,6 +34,8 @@ pub struct Health {
     pub leases: Latest<Arc<Leases>>,
     /// The progress of range moves, if any are known to be under way.
     pub progress: Latest<Option<Progress>>,
+    /// What the commander expects from the nodes' loads, if anything.
+    pub forecast: Latest<Option<Arc<Forecast>>>,
     /// The nodes that are out of memory, with their fill level in thousandths.
     pub full: Latest<Arc<FullNodes>>,
     /// How wall clocks compare with the commander's. `offset_ms` is this node's.

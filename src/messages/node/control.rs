@@ -2,6 +2,7 @@
 
 pub mod backup_change;
 pub mod footprints;
+mod forecast;
 pub mod group_change;
 pub mod index_change;
 mod liveness;
@@ -15,6 +16,7 @@ use keyval_types::Version;
 use serde::{Deserialize, Serialize};
 
 use self::backup_change::BackupChange;
+pub use self::forecast::Forecast;
 use self::group_change::GroupChange;
 use self::index_change::IndexChange;
 pub use self::liveness::{HealthProblem, HeartbeatBody, LivenessMessage};

@@ -13,17 +13,19 @@ pub fn is_settled(status: &Value, nodes: &[Value], copies: u8) -> bool {
         return false;
     }
     if shards["packed"] == true {
-        is_packed(shards, nodes, usize::from(copies))
+        is_packed(status, nodes, usize::from(copies))
     } else {
         has_even_heads(ranges["total"].as_f64().expect("a count"), nodes)
     }
 }
 
 /// Whether the one shard has all its replicas, and the number of drones is not about to spread it.
-fn is_packed(shards: &Value, nodes: &[Value], copies: usize) -> bool {
+fn is_packed(status: &Value, nodes: &[Value], copies: usize) -> bool {
+    let shards = &status["shards"];
+    let stays_packed = status["problems"].as_array().into_iter().flatten().any(|it| it["code"] == "stays-packed");
     let drones = nodes.iter().filter(|node| node["role"] == "drone").count();
     let replicas = nodes.iter().filter(|node| node["holds"] != 0).count();
-    let will_spread = shards["spread"] == "auto" && drones > copies + 1;
+    let will_spread = shards["spread"] == "auto" && drones > copies + 1 && !stays_packed;
     shards["total"] == 1 && replicas >= copies.min(drones) && !will_spread
 }
 

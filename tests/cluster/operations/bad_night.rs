@@ -1,10 +1,7 @@
 //! Why it was slow: the incidents without a failure, their webhook, and the traces of slow commands.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
-use std::thread;
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use keyval_messages::client::Reply;
@@ -16,6 +13,7 @@ use crate::mesh::{Mesh, until};
 use crate::programs::process::Program;
 use crate::rdb::connect;
 use crate::rdb::data::run;
+use crate::webhook::start_webhook;
 use keyval_client::Client;
 
 /// Counts to its argument.
@@ -30,26 +28,6 @@ fn run_slow_scripts(client: &mut Client, key: &str, count: usize) {
         client.call(&["EVAL", COUNTING_SCRIPT, "1", key, &steps.to_string()]).expect("it runs");
         if started.elapsed() > Duration::from_millis(300) { slow += 1 } else { steps *= 2 }
     }
-}
-
-/// Returns its URL, and the bodies that it has accepted. It refuses the first.
-fn start_webhook() -> (String, Arc<Mutex<Vec<Value>>>) {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let url = format!("http://{}/hook", listener.local_addr().expect("an address"));
-    let bodies = Arc::new(Mutex::new(Vec::new()));
-    let accepted = bodies.clone();
-    thread::spawn(move || {
-        for (number, mut stream) in listener.incoming().flatten().enumerate() {
-            let mut reader = BufReader::new(&stream);
-            let head: Vec<String> =
-                reader.by_ref().lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
-            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-            let body = serde_json::from_reader(reader.take(length.unwrap_or(0))).expect("JSON");
-            accepted.lock().unwrap().extend((number > 0).then_some(body));
-            let _ = write!(stream, "HTTP/1.1 {} \r\ncontent-length: 0\r\n\r\n", if number > 0 { 200 } else { 503 });
-        }
-    });
-    (url, bodies)
 }
 
 fn await_incident(mesh: &Mesh, symptom: &str, involved: &str) -> Value {

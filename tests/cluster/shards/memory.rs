@@ -12,8 +12,8 @@ use crate::pinned::{self, ask, connect, expect};
 /// The `memory.max` of each node.
 const MAX: usize = 6 << 20;
 
-/// So many values fill half of a node, which makes the mesh spread.
-const HALF: usize = 2_800;
+/// So many values nearly fill a node, which makes the mesh spread.
+const NEARLY_FULL: usize = 5_400;
 
 /// So many values overfill a packed mesh, and fit a spread one.
 const ALL: usize = 6_600;
@@ -44,7 +44,7 @@ impl Interrupted {
         let [head, tail] = mesh.holders(0, "key")[..] else { panic!("a packed mesh has two replicas") };
         let empty = (0..3).find(|node| ![head, tail].contains(node)).expect("a third node");
         mesh.pause(empty);
-        write(&mut Connection::open(&mesh, head, 0), 0..HALF).unwrap();
+        write(&mut Connection::open(&mesh, head, 0), 0..NEARLY_FULL).unwrap();
         // On a slow machine the commander misses the node first, and spreads once it is back.
         until_every(POLL, "the spread begins, or the node is missed", PATIENCE, || {
             let status = mesh.ctl(head, &["status"]).unwrap_or_default();
@@ -57,7 +57,7 @@ impl Interrupted {
     fn fill_and_restart(mut self, killed: usize) {
         until_one_is_absent(&self.mesh, self.tail);
         let mut connection = Connection::open(&self.mesh, self.tail, 0);
-        let writer = thread::spawn(move || write(&mut connection, HALF..ALL));
+        let writer = thread::spawn(move || write(&mut connection, NEARLY_FULL..ALL));
         until_every(POLL, "a node is full", PATIENCE, || {
             let is_full = |node| Memory::of(&self.mesh, node).counted >= MAX / 100 * 98;
             writer.is_finished() || self.mesh.others(killed).into_iter().any(is_full)
@@ -91,12 +91,12 @@ fn writes_stop_waiting_for_a_node_that_stays_away_and_the_spread_resumes_when_it
     let Interrupted { mut mesh, head, empty, .. } = Interrupted::start(plan("noeviction", "1s"));
     mesh.kill(empty);
     let mut connection = Connection::open(&mesh, head, 0);
-    let failures = write(&mut connection, HALF..ALL).expect_err("two nodes cannot hold the keys");
+    let failures = write(&mut connection, NEARLY_FULL..ALL).expect_err("two nodes cannot hold the keys");
     assert!(failures.iter().all(|failure| failure.starts_with("SET: OOM")), "{failures:?}");
 
     mesh.restart(empty);
     until_settled(&mesh);
-    write(&mut connection, HALF..ALL).unwrap();
+    write(&mut connection, NEARLY_FULL..ALL).unwrap();
     assert_eq!(key_count(&mesh), ALL.to_string());
 }
 
@@ -125,7 +125,7 @@ fn a_mesh_whose_memory_is_taken_by_search_indexes_spreads() {
         let before = std::mem::replace(&mut counted, Memory::of(&mesh, head).counted);
         before.abs_diff(counted) <= counted / 100
     });
-    // The keys alone take far less than a third of this.
+    // The keys alone take far less than this.
     let limit = counted / 100 * 95;
     expect(&mut client, &[(&format!("CONFIG SET maxmemory {limit}"), "OK")]);
     write(&mut connection, 0..100).unwrap();

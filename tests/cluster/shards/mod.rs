@@ -2,6 +2,8 @@
 
 mod changes;
 mod costs;
+mod forecast;
+mod large;
 mod memory;
 
 use std::ops::Range;
@@ -46,6 +48,12 @@ fn settled_shards(mesh: &Mesh, node: usize) -> Value {
     } else {
         Value::Null
     }
+}
+
+/// The problem with this code in a node's status, or null.
+fn problem(mesh: &Mesh, node: usize, code: &str) -> Value {
+    let status = mesh.ctl(node, &["status"]).unwrap_or_default();
+    status["problems"].as_array().into_iter().flatten().find(|it| it["code"] == code).cloned().unwrap_or_default()
 }
 
 pub fn set_spread(mesh: &Mesh, value: &str) {

@@ -46,6 +46,7 @@ impl View<'_> {
             leases: self.leases,
             ailing: &ailing,
             progress: self.progress,
+            forecast: None,
             full: self.full,
             evicts: self.evicts,
             asking: self.asking,

@@ -28,5 +28,5 @@ pub fn without_worst(reply: Reply) -> Reply {
 
 fn reporter<'a>(view: &View<'a>) -> Result<Reporter<'a>, String> {
     let published = view.published.ok_or(describe::NO_MESH)?;
-    Ok(Reporter { now: view.now, log: view.chronicle, published, problems: view.ailing })
+    Ok(Reporter { now: view.now, log: view.chronicle, published, problems: view.ailing, forecast: view.forecast })
 }

@@ -35,7 +35,7 @@ use keyval_control::spread::ShardsStatus;
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::{FullNodes, Progress};
 use keyval_messages::monitoring::ReportRequest;
-use keyval_messages::node::HealthProblem;
+use keyval_messages::node::{Forecast, HealthProblem};
 use keyval_messages::ownership::{NodeDescriptor, Order};
 use keyval_messages::status::{ArchiveCheck, Problem, Status, TlsStatus, Verification};
 use keyval_types::{MeshId, NodeId, Now, RangeId, Version};
@@ -76,6 +76,8 @@ pub struct View<'a> {
     pub ailing: &'a BTreeMap<NodeId, Vec<HealthProblem>>,
     /// The last reported progress of range moves.
     pub progress: Option<Progress>,
+    /// What the commander expects from the nodes' loads, if anything.
+    pub forecast: Option<&'a Forecast>,
     /// The nodes that have reported reaching their memory limit, and their usage in thousandths.
     pub full: &'a FullNodes,
     /// Whether the eviction policy of any database or key group evicts keys at the memory limit.

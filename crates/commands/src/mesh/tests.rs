@@ -23,6 +23,7 @@ struct World {
     leases: Leases,
     ailing: BTreeMap<NodeId, Vec<HealthProblem>>,
     progress: Option<Progress>,
+    forecast: Forecast,
     full: FullNodes,
     skewed_clocks: BTreeMap<NodeId, i64>,
     chronicle: EventLog,
@@ -90,6 +91,7 @@ impl World {
             leases: Leases::default(),
             ailing: BTreeMap::new(),
             progress: None,
+            forecast: Forecast::default(),
             full: BTreeMap::new(),
             skewed_clocks: BTreeMap::new(),
             chronicle: EventLog::new(10),
@@ -126,6 +128,7 @@ impl World {
             leases: Some(&self.leases),
             ailing: &self.ailing,
             progress: self.progress,
+            forecast: Some(&self.forecast),
             full: &self.full,
             evicts: false,
             asking: &[],
@@ -398,6 +401,16 @@ fn explain_shows_a_failure_however_many_moves_have_followed() {
     }
     let Explanation { events, .. } = world.json("MESH EXPLAIN node-3");
     assert_eq!((events.len(), events[0].kind.as_str(), events[49].number), (50, "NodeSuspect", 301));
+}
+
+#[test]
+fn a_repair_that_would_not_fit_is_a_note_and_one_that_waits_says_why() {
+    let mut world = World::healthy();
+    world.forecast.cannot_repair = Some("node-2 is too small".into());
+    assert_eq!(world.codes(), " | no-room-for-repair");
+    world.forecast = Forecast { repair_waits: Some("node-2 is full".into()), ..Forecast::default() };
+    world.dictionary().settings.factor = 2;
+    assert!(world.doing("few-copies").starts_with("the repair waits, because node-2 is full"));
 }
 
 #[test]

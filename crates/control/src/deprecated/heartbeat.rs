@@ -58,6 +58,7 @@ convert! { CurrentEffect => Effect:
     Confirm { ask }, Adopt(value), Leases(value), Hears(value), Suspect { node, incarnation, evidence, gone, heard },
     Apart { by, about, lasting }, Expired { node, incarnation, silent_for }, Progress(value), Full(value),
     Note(value);
+    CurrentEffect::Forecast(_) => unreachable!("no released input has a forecast"),
     CurrentEffect::Send { to, message } => Self::Send { to, message: encode_liveness(message) },
     CurrentEffect::Alive { node, incarnation, ailing } => {
         Self::Alive { node, incarnation, ailing: encode_problems(ailing) }

@@ -81,6 +81,7 @@ convert! { CurrentEffect => Effect:
     CurrentEffect::SendToCommander { to, message } => Self::Send { to, message: encode_for_commander(message) },
     CurrentEffect::Propose { request, proposal } => Self::Propose { request, command: encode_proposal(proposal) },
     CurrentEffect::Seal { .. } | CurrentEffect::SendShards { .. } => unreachable!("no released call enables regrouping"),
+    CurrentEffect::Forecast(_) => unreachable!("no released input has a load"),
     CurrentEffect::Ordered { id, result } => Self::Ordered { id, result: result.map_err(|why| why.to_string()) },
 }
 

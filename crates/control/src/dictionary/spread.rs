@@ -22,7 +22,7 @@ pub(super) struct Layout {
     reason: Option<String>,
     /// The workers of each drone, as it has last reported them.
     workers: BTreeMap<NodeId, u16>,
-    /// The most ranges in a shard of a spread mesh. None until the data has been large.
+    /// The most ranges in a shard of a spread mesh. Only a commander of release 0.4.0 sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     max_ranges: Option<NonZeroU16>,
     /// The packed shard's memory has made the mesh spread, and its ranges have yet to arrive. It

@@ -26,6 +26,10 @@ const BYTES_PER_KEY: f64 = 4096.0;
 /// while there are few, and leaves the rest of the table to busy work.
 pub(super) const PLACE_COST: f64 = 2.0;
 
+/// The cost of a place that two small groups free by becoming one. Only work of 20 transactions a
+/// second pays for it, so that slow work does not rearrange the table.
+pub(super) const COMBINING_COST: f64 = 20.0 * COMMANDS_PER_TRANSACTION;
+
 /// An existing group gives way only to this many times its savings, so that noise moves no keys.
 pub(super) const INCUMBENT_FACTOR: f64 = 2.0;
 

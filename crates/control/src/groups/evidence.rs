@@ -16,6 +16,9 @@ use super::sample::{scramble, thin};
 /// After this many examined transactions, only half as many are examined.
 const SAMPLES_PER_LEVEL: u32 = 64;
 
+/// The same in a packed mesh, whose transactions are so cheap that examining one adds a notable part.
+const PACKED_SAMPLES_PER_LEVEL: u32 = 16;
+
 /// Only the first keys of a transaction are examined.
 const MAX_KEYS: usize = 64;
 
@@ -56,12 +59,31 @@ impl Evidence {
         if ranges < 2 || keys.len() < 2 {
             return;
         }
+        if let Some(weight) = self.sample(SAMPLES_PER_LEVEL) {
+            self.record_sample(keys, weight);
+        }
+    }
+
+    /// Counts a transaction of a packed mesh. If it is to be examined, returns the weight for
+    /// [`Evidence::record_sample`].
+    #[inline]
+    pub fn sample_packed(&mut self) -> Option<u64> {
+        self.sample(PACKED_SAMPLES_PER_LEVEL)
+    }
+
+    #[inline]
+    fn sample(&mut self, samples_per_level: u32) -> Option<u64> {
         self.recorded += 1;
-        let weight = 1u64 << (self.examined / SAMPLES_PER_LEVEL).min(30);
+        let weight = 1u64 << (self.examined / samples_per_level).min(30);
         if scramble(self.recorded) & (weight - 1) != 0 {
-            return;
+            return None;
         }
         self.examined = self.examined.saturating_add(1);
+        Some(weight)
+    }
+
+    /// Records the keys of a transaction that stands for `weight` of them.
+    pub fn record_sample(&mut self, keys: &[Bytes], weight: u64) {
         // Scripts get the empty key in place of one that they do not need.
         let keys: Vec<&Bytes> = keys.iter().take(MAX_KEYS).filter(|key| !key.is_empty()).collect();
         if !keys.is_empty() {

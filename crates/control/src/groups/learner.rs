@@ -71,7 +71,7 @@ impl Learner {
         &self.ungrouped
     }
 
-    /// The ranges of the groups that have exceeded their bound with a few large keys, and stay.
+    /// The ranges of the groups that have exceeded their share, and stay.
     pub fn backlogs(&self) -> Vec<RangeId> {
         self.review.backlogs()
     }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyval_types::{Instant, NodeId, RangeId};
+use keyval_types::{Database, Instant, NodeId, RangeId};
 
 use super::{MoveProgress, NodeLoad, RangeLoad};
+use crate::memory_rules::Scope;
 
 /// Older figures are forgotten. Nodes report once a second.
 const MAX_AGE: Duration = Duration::from_secs(5);
@@ -92,6 +93,15 @@ impl Loads {
     /// The newest report of a node.
     pub fn node(&self, node: NodeId) -> Option<&NodeLoad> {
         self.nodes.get(&node).map(|reported| &reported.load)
+    }
+
+    /// The most memory that database 0 takes on any node.
+    pub(crate) fn most_in_database_zero(&self) -> u64 {
+        let bytes_of = |load: &NodeLoad| {
+            let parts = load.scopes.iter().filter(|(scope, _)| *scope == Scope::Database(Database::ZERO));
+            parts.map(|(_, usage)| usage.bytes).fold(0, u64::saturating_add)
+        };
+        self.nodes().map(|(_, load)| bytes_of(load)).max().unwrap_or(0)
     }
 
     /// The commands per second in the sharded ranges that a node heads.

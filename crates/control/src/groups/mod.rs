@@ -2,7 +2,7 @@
 //!
 //! `keyval_keymap` has the table, and `keyval_engine::commands::groups` explains how keys move.
 //!
-//! Each coordinator collects [`Evidence`] of the key families that it uses together. Once a second,
+//! Each coordinator, and the head of a packed mesh, collects [`Evidence`] of the key families that it uses together. Once a second,
 //! each node sends that to the commander with its [`NodeLoad`]. There the [`Learner`] compares what
 //! a group would save with what it would gather on one core (`cost`). For that it asks for the
 //! sizes of the keys, and for the [`RecentKeys`] of the workers' plain commands. It dissolves a

@@ -7,7 +7,7 @@
 use keyval_keymap::{Group, GroupOrigin, MAX_GROUPS, Pattern, RuleState};
 use keyval_messages::node::evidence::Shape;
 
-use super::cost::{Burden, INCUMBENT_FACTOR, PLACE_COST, Survey};
+use super::cost::{Burden, COMBINING_COST, INCUMBENT_FACTOR, PLACE_COST, Survey};
 use super::evidence::{Counts, WINDOW_SECONDS, Work};
 use super::family::{disjoint, overlap};
 use super::policy::{MAX_LEARNED, MAX_RULES, Situation, has_state, patterns_of, show_bytes};
@@ -22,6 +22,9 @@ const COMMANDS_PER_GROUPED_TRANSACTION: f64 = 3.0;
 const MAX_JUDGED: usize = 128;
 
 const MAX_UNGROUPED: usize = 16;
+
+/// Only groups whose keys cost at most this much are combined. That is a thousand small keys.
+const MAX_COMBINED_COST: f64 = 20.0;
 
 /// The longest part of a group's name that is taken from its keys.
 const MAX_NAME_BYTES: usize = 24;
@@ -177,8 +180,14 @@ impl<'a> Planner<'a> {
         let host_bytes = host.map_or(0, |host| self.review.divisible_bytes(host, self.loads));
         self.check_bounds(transactions, burden, host_bytes)?;
         self.check_total(spread.bytes as u64)?;
-        let (place, displaced) = if host.is_some() { (0.0, None) } else { self.find_place(&dissolved)? };
-        burden.check(transactions, place)?;
+        let place = if host.is_some() { Ok((0.0, None)) } else { self.find_place(&dissolved) };
+        let displaced = match place.and_then(|(cost, displaced)| burden.check(transactions, cost).map(|()| displaced)) {
+            Ok(displaced) => displaced,
+            Err(reason) if host.is_none() && burden.check(transactions, COMBINING_COST).is_ok() => {
+                return self.combine_small_groups().ok_or(reason);
+            }
+            Err(reason) => return Err(reason),
+        };
 
         let origin = GroupOrigin::Learned;
         let size = show_bytes(host_bytes.saturating_add(burden.bytes as u64));
@@ -198,7 +207,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Whether one core and one group have room for some work, beside the bytes that the group has.
-    /// A group begins with at most half the size at which it is dissolved.
+    /// A group begins with at most half its share.
     pub fn check_bounds(&self, transactions: f64, burden: Burden, grouped: u64) -> Result<(), String> {
         let bytes = grouped.saturating_add(burden.bytes as u64);
         let most = self.situation.max_group_bytes(self.loads, grouped) / 2;
@@ -225,11 +234,40 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
+    fn max_learned(&self) -> usize {
+        let by_operators = self.situation.table.groups().len() - self.situation.learned().count();
+        self.situation.policy.max_learned.min(MAX_LEARNED.saturating_sub(by_operators))
+    }
+
+    /// Frees a place in a full table by making one group of the two quietest with hardly any keys, such
+    /// as those of a rate limiter. Their work loses nothing, so it may be busier than the work that
+    /// wants the place.
+    fn combine_small_groups(&self) -> Option<Proposal> {
+        let is_changing = |group: &Group| group.rules.iter().any(|rule| rule.state != RuleState::Settled);
+        if self.situation.learned().count() != self.max_learned() || self.situation.learned().any(is_changing) {
+            return None;
+        }
+        let measured = self.situation.learned().filter(|group| self.review.savings(group).is_some());
+        let mut small: Vec<(&Group, Burden)> = measured.map(|group| (group, self.burden_of(group))).collect();
+        small
+            .retain(|(group, burden)| burden.cost_of_keys() <= MAX_COMBINED_COST && group.rules.len() <= MAX_RULES / 2);
+        small.sort_by(|one, other| one.1.commands.total_cmp(&other.1.commands));
+        let [(leaving, one), (host, other), ..] = small[..] else { return None };
+        if (one.commands + other.commands) * COMMANDS_PER_GROUPED_TRANSACTION > COMMANDS_PER_CORE {
+            return None;
+        }
+        let origin = GroupOrigin::Learned;
+        let reason = format!("{MAKES_WAY} other work, and its few keys join the group {}.", host.name);
+        let removal = GroupChange::Remove { name: leaving.name.clone(), origin, reason };
+        let reason = format!("It has taken in the few keys of {}, to free a place for other work.", leaving.name);
+        let addition = GroupChange::Add { name: host.name.clone(), patterns: patterns_of(leaving), origin, reason };
+        Some(Proposal { removals: vec![removal], addition })
+    }
+
     /// The cost of a place in the table for a new group, and the group that must give up its own.
     fn find_place(&self, dissolved: &[&Group]) -> Result<(f64, Option<&'a Group>), String> {
         let learned = self.situation.learned().count() - dissolved.len();
-        let by_operators = self.situation.table.groups().len() - self.situation.learned().count();
-        let most = self.situation.policy.max_learned.min(MAX_LEARNED.saturating_sub(by_operators));
+        let most = self.max_learned();
         let cost = PLACE_COST * (learned + 1) as f64;
         if learned < most {
             return Ok((cost, None));

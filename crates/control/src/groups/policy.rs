@@ -3,8 +3,8 @@
 use keyval_keymap::{Group, GroupOrigin, GroupTable, PIN_GROUP, Pattern, RuleState};
 use keyval_types::{Database, FeatureLevel};
 
-use super::Loads;
 use super::family::covers;
+use super::{Loads, NodeLoad};
 use crate::dictionary::Dictionary;
 use crate::memory_rules::Scope;
 
@@ -14,14 +14,19 @@ pub const MAX_LEARNED: usize = 48;
 /// The most rules of a learned group.
 pub(super) const MAX_RULES: usize = 32;
 
-/// The bound on a group's size if neither `groups.max_bytes` nor a memory limit gives one.
+/// A group's share if neither `groups.max_bytes` nor a memory limit gives one.
 const DEFAULT_MAX_BYTES: u64 = 512 << 20;
 
-/// A group may take one part in this many of a drone's memory limit.
+/// A group's *share* is one part in this many of a drone's memory limit. It may grow beyond that
+/// only while memory does not lack.
 const MEMORY_SHARE: u64 = 8;
 
-/// All learned groups together may take this many times the bound of one.
+/// All learned groups together have this many times the share of one.
 const TOTAL_FACTOR: u64 = 3;
+
+/// Memory lacks from this part of a limit on. The rest is for the writes that arrive while a group's
+/// keys leave.
+const TIGHT_FILL: f64 = 0.75;
 
 /// The commander's `[groups]` settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,8 +41,8 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// The size at which a learned group is dissolved, given the bytes that it has in its range already. A drone that is nearly full
-    /// lowers the bound, to a quarter at most, because an evicting cache is always full.
+    /// The share of a learned group, given the bytes that it has in its range already. A drone that is nearly full
+    /// lowers it, to a quarter at most, because an evicting cache is always full.
     fn max_group_bytes(&self, loads: &Loads, own_bytes: u64) -> u64 {
         self.bound(loads, |share, free| (free.saturating_add(own_bytes) / 2).clamp(share / 4, share))
     }
@@ -71,12 +76,13 @@ pub struct Situation<'a> {
 }
 
 impl<'a> Situation<'a> {
-    /// The situation in a mesh with this dictionary.
-    pub fn new(dictionary: &'a Dictionary, policy: Policy) -> Self {
+    /// The situation in a mesh with this dictionary. A packed one learns groups only if it
+    /// `will_spread`, so that their keys move before they are in different shards.
+    pub fn new(dictionary: &'a Dictionary, policy: Policy, will_spread: bool) -> Self {
         let table: &GroupTable = dictionary.groups();
         let frozen = if dictionary.feature_level() < FeatureLevel::KEY_GROUPS {
             Some("Key groups need feature level 9; upgrade all nodes.")
-        } else if dictionary.is_packed() {
+        } else if dictionary.is_packed() && !will_spread {
             Some("The mesh is packed into one shard, so no work needs a group.")
         } else if dictionary.settings.pin_zero || table.wants_pin() || table.named(PIN_GROUP).is_some() {
             Some("Database 0 is pinned, or is moving into or out of its pinned range.")
@@ -87,9 +93,30 @@ impl<'a> Situation<'a> {
         Self { policy, table, frozen, database_limit }
     }
 
-    /// The size at which a learned group is dissolved, given the bytes that it has in its range already.
+    /// The share of a learned group, given the bytes that it has in its range already.
     pub(super) fn max_group_bytes(&self, loads: &Loads, own_bytes: u64) -> u64 {
         self.policy.max_group_bytes(loads, own_bytes).min(self.database_share())
+    }
+
+    /// The size to which a group with these bytes could grow before memory lacks. A drone that uses
+    /// far less cannot have the group. One that has it may report a little less, from an earlier moment.
+    pub(super) fn room_for_group(&self, loads: &Loads, own_bytes: u64) -> u64 {
+        let room = |limit: u64, used: u64| {
+            let others = used.saturating_sub(own_bytes);
+            ((limit as f64 * TIGHT_FILL) as u64).saturating_sub(others)
+        };
+        let may_have_it = |load: &NodeLoad| {
+            load.memory_used >= own_bytes / 2 || load.ranges.iter().any(|range| range.bytes >= own_bytes)
+        };
+        let drones = loads.nodes().filter(|(_, load)| load.memory_limit > 0 && may_have_it(load));
+        let in_database = self.database_limit.map(|limit| room(limit, loads.most_in_database_zero()));
+        drones.map(|(_, load)| room(load.memory_limit, load.memory_used)).chain(in_database).min().unwrap_or(u64::MAX)
+    }
+
+    /// The size at which a learned group is dissolved, given the bytes that it has in its range already.
+    pub(super) fn max_kept_bytes(&self, loads: &Loads, own_bytes: u64) -> u64 {
+        let bound = self.max_group_bytes(loads, own_bytes).max(self.room_for_group(loads, own_bytes));
+        if self.policy.max_bytes > 0 { bound.min(self.policy.max_bytes) } else { bound }
     }
 
     /// The bound on all learned groups together.

@@ -1,7 +1,8 @@
 //! Decides when a learned group is dissolved, and keeps its keys from being grouped again at once.
 //!
 //! The loads only raise a [`Doubt`]. Spreading divides no key, so a group stays if its size or its
-//! traffic turns out to be that of a few keys, as with a queue whose consumers are behind.
+//! traffic turns out to be that of a few keys, as with a queue whose consumers are behind. If each job
+//! of such a queue is a key, the group stays until memory lacks.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,6 +121,8 @@ struct Watch {
     large_keys: Vec<Bytes>,
     /// The bytes of those keys if they are why the group stays, and otherwise zero.
     backlog: u64,
+    /// Whether the group exceeds its share, and stays because memory does not lack.
+    is_oversized: bool,
 }
 
 /// Watches the learned groups on the commander.
@@ -140,7 +143,7 @@ impl Review {
         for group in groups {
             let fresh = Watch { name: group.name.clone(), moving: now, saving: now, paying: now, ..Watch::default() };
             let watch = self.watches.entry(group.range).or_insert(fresh);
-            watch.update(now, group, loads);
+            watch.update(now, group, situation, loads);
             let total = if Some(group) == largest { total } else { 0 };
             if let Some((cause, reason)) =
                 watch.check_size(total, situation, loads).or_else(|| watch.check_use(situation))
@@ -188,14 +191,19 @@ impl Review {
         (!stays).then_some(GroupChange::Remove { name: doubt.name, origin: GroupOrigin::Learned, reason: doubt.reason })
     }
 
-    /// A group's bytes without its backlog.
+    /// A group's bytes without its backlog. All of an oversized group counts as one.
     pub fn divisible_bytes(&self, group: &Group, loads: &Loads) -> u64 {
-        let backlog = self.watches.get(&group.range).map_or(0, |watch| watch.backlog);
+        let watch = self.watches.get(&group.range);
+        let backlog = watch.map_or(0, |watch| if watch.is_oversized { u64::MAX } else { watch.backlog });
         loads.range(group.range).map_or(0, |figures| figures.bytes.saturating_sub(backlog))
     }
 
     pub fn backlogs(&self) -> Vec<RangeId> {
-        self.watches.iter().filter(|(_, watch)| watch.backlog > 0).map(|(range, _)| *range).collect()
+        self.watches
+            .iter()
+            .filter(|(_, watch)| watch.backlog > 0 || watch.is_oversized)
+            .map(|(range, _)| *range)
+            .collect()
     }
 
     /// What a group has saved lately. None until it has had the time to show that.
@@ -206,7 +214,7 @@ impl Review {
 }
 
 impl Watch {
-    fn update(&mut self, now: Instant, group: &Group, loads: &Loads) {
+    fn update(&mut self, now: Instant, group: &Group, situation: Situation<'_>, loads: &Loads) {
         let figures = loads.range(group.range);
         let transactions = figures.and_then(|figures| figures.multi_key_per_second);
         let is_joining = has_state(group, RuleState::Joining);
@@ -215,6 +223,10 @@ impl Watch {
         self.updated = now;
         self.figures = figures;
         self.backlog = self.backlog.min(figures.map_or(u64::MAX, |figures| figures.bytes));
+        if let Some(RangeFigures { bytes, .. }) = figures {
+            self.is_oversized =
+                bytes > situation.max_group_bytes(loads, bytes) && bytes <= situation.max_kept_bytes(loads, bytes);
+        }
         if is_joining {
             self.moving = now;
         }
@@ -246,7 +258,7 @@ impl Watch {
     fn check_size(&self, total: u64, situation: Situation<'_>, loads: &Loads) -> Option<(Cause, String)> {
         let figures = self.figures?;
         let bytes = figures.bytes;
-        let bound = situation.max_group_bytes(loads, bytes);
+        let bound = situation.max_kept_bytes(loads, bytes);
         let total_bound = situation.max_total_bytes(loads);
         let is_settled = self.updated.since(self.moving) >= SETTLING_TIME;
         let growth = figures.growth_per_second.filter(|_| is_settled).unwrap_or(0.0);
@@ -257,7 +269,7 @@ impl Watch {
         } else if bytes > bound / 2 && bytes as f64 + growth * FORESIGHT_SECONDS > bound as f64 {
             let growth = show_bytes(growth as u64);
             format!("It holds {size} and grows by {growth} a second, and a learned group may hold {limit}.")
-        } else if total > total_bound {
+        } else if total > total_bound && bytes > situation.room_for_group(loads, bytes) {
             let total = show_bytes(total);
             let limit = show_bytes(total_bound);
             format!("It is the largest of the learned groups, which hold {total} together and may hold {limit}.")

@@ -32,13 +32,14 @@ use crate::election::Published;
 use keyval_faults::sites::{self, Site};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::heartbeat::{FailureReason, FullNodes, Grant, LeaseRequestId, Progress};
-use keyval_messages::node::{HealthProblem, HeartbeatBody, LivenessMessage};
+use keyval_messages::node::{Forecast, HealthProblem, HeartbeatBody, LivenessMessage};
 use keyval_messages::ownership::MeshSettings;
 use keyval_types::{Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 
 mod clocks;
 mod contact;
 mod failure_detector;
+mod forecast;
 mod grantor;
 mod health;
 mod lease_holder;
@@ -150,6 +151,8 @@ pub enum Input {
         /// Ranges still to move. Zero ends the rebalancing.
         left: u32,
     },
+    /// From the `ownership` state machine on the commander: its new forecast.
+    Forecast(Option<Arc<Forecast>>),
 }
 
 /// What the `Heartbeat` state machine asks its actor to do.
@@ -223,6 +226,8 @@ pub enum Effect {
     },
     /// The progress of rebalancing. None if no ranges are moving, or the commander has not reported yet.
     Progress(Option<Progress>),
+    /// The commander's forecast has changed. None if it is empty or unknown.
+    Forecast(Option<Arc<Forecast>>),
     /// To all stores: the nodes known to be at their memory limit, including this one. Sent when that changes.
     Full(Arc<FullNodes>),
     /// Record an event for operators.
@@ -265,6 +270,8 @@ pub struct Heartbeat {
     rebalancing: Option<Rebalancing>,
     /// The progress last reported in [`Effect::Progress`].
     progress: Option<Progress>,
+    /// The forecast last reported in [`Effect::Forecast`].
+    forecast: Option<Arc<Forecast>>,
     /// When the next scheduled heartbeats are sent.
     next_heartbeat: Instant,
     /// The id of the last probe that this node sent.
@@ -302,6 +309,7 @@ impl Machine for Heartbeat {
             Input::Streamed(bytes) => self.on_streamed(bytes),
             Input::Filled { worker, workers, level } => self.on_memory_level(now, (worker, workers), level, effects),
             Input::Moves { done, left } => self.on_moves(now, done, left, effects),
+            Input::Forecast(forecast) => self.on_forecast(self.me, forecast, effects),
         }
     }
 
@@ -348,6 +356,7 @@ impl Heartbeat {
             memory: MemoryState::default(),
             rebalancing: None,
             progress: None,
+            forecast: None,
             next_heartbeat: Instant(0),
             last_probe_id: 0,
             commander_since: None,
@@ -416,6 +425,7 @@ impl Heartbeat {
             others_ailing: self.problems_to_relay(now),
             wall_ms: self.wall_ms_to_send(),
             skewed_clocks: self.skewed_clocks(now),
+            forecast: self.forecast.clone().filter(|_| self.commander_since.is_some()),
         };
         effects.extend(to.iter().map(|to| send(*to, LivenessMessage::Beacon(heartbeat.clone()))));
     }
@@ -472,6 +482,7 @@ impl Heartbeat {
         peer.relayed_problems.clone_from(&heartbeat.others_ailing);
         self.on_peer_memory(from.0, &heartbeat, effects);
         self.on_peer_progress(from.0, heartbeat.streamed, heartbeat.progress, effects);
+        self.on_forecast(from.0, heartbeat.forecast.clone(), effects);
         self.grant_as_member(now, from, heartbeat.ask, effects);
         if self.commander_since.is_some() && !self.is_given_up(from) {
             let request = LeaseRequest { incarnation: from.1, id: heartbeat.ask };
@@ -583,6 +594,7 @@ impl Heartbeat {
         let same = known.is_some_and(|known| (known.term, known.commander) == (published.term, published.commander));
         if !same {
             self.forget_progress(effects);
+            self.publish_forecast(None, effects);
         }
         let has_new_commander = published.commander.is_some() && !same;
         self.update_targets(now, has_new_commander, effects);

@@ -9,6 +9,9 @@ use keyval_types::NodeId;
 /// The most nodes that an incident names.
 pub(super) const MAX_SUBJECTS: usize = 16;
 
+/// Longer evidence is cut. The event has all of it.
+pub(super) const MAX_EVIDENCE_CHARS: usize = 200;
+
 /// The most runs of event numbers that an incident keeps. Beyond that it keeps the first and the last ones.
 const MAX_RUNS: usize = 32;
 
@@ -74,6 +77,19 @@ pub(super) struct Subject {
 }
 
 impl Subject {
+    pub fn new(node: Option<NodeId>, name: String, trigger: Trigger, evidence: &str) -> Self {
+        Self {
+            node,
+            name,
+            trigger,
+            evidence: evidence.chars().take(MAX_EVIDENCE_CHARS).collect(),
+            was_commander: trigger == Trigger::Commander,
+            absences: 0,
+            is_pending: false,
+            outcome: None,
+        }
+    }
+
     pub fn is_away(&self) -> bool {
         self.is_pending && !matches!(self.trigger, Trigger::Join | Trigger::Drain)
     }
@@ -136,6 +152,13 @@ pub struct Losses {
     pub emptied: usize,
 }
 
+/// A spread that `placement.spread = auto` has announced or begun.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SpreadNotice {
+    pub has_begun: bool,
+    pub reason: String,
+}
+
 /// One failure, several that overlap, or a planned change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Incident {
@@ -168,11 +191,18 @@ pub(super) struct Incident {
     pub event_count: u64,
     /// The numbers of its events, as inclusive runs in ascending order.
     pub runs: Vec<(u64, u64)>,
+    /// Release 0.4.0 ignores this, and shows a rebalance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<SpreadNotice>,
 }
 
 impl Incident {
     pub fn is_failure(&self) -> bool {
         self.kind == Kind::Failure
+    }
+
+    pub fn announces_spread(&self) -> bool {
+        self.spread.as_ref().is_some_and(|spread| !spread.has_begun)
     }
 
     pub fn is_exposed(&self) -> bool {
@@ -252,6 +282,7 @@ impl Incident {
     /// The size charged against the limit of its kind, in bytes.
     pub fn size(&self) -> usize {
         let subjects = self.subjects.iter().map(|subject| 112 + subject.name.len() + subject.evidence.len());
-        384 + subjects.sum::<usize>() + 12 * self.runs.len()
+        let spread = self.spread.as_ref().map_or(0, |spread| spread.reason.len());
+        384 + spread + subjects.sum::<usize>() + 12 * self.runs.len()
     }
 }

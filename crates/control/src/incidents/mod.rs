@@ -9,6 +9,7 @@
 //! - Exposure is measured for the whole mesh, and counts for one incident at a time.
 //! - An event belongs to at most one incident.
 //! - From feature level 10, what clients suffer without a failure is a `disturbance`, which each node's `detector` reports.
+//! - A spread that the mesh has decided on is an incident of its own, and so is its announcement.
 //! - Failures and changes each have their own size limit, and events displace neither.
 //!
 //! These rules are part of the state machine: builds that differ in them show different incidents.
@@ -29,10 +30,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::dictionary::Dictionary;
 use crate::event_log::RecordedEvent;
+use crate::groups::GroupChange;
 use crate::log_entry::evidence;
+use crate::spread::ANNOUNCEMENT;
 use coverage::Coverage;
 use disturbance::Disturbances;
-use incident::{Incident, SIMULTANEOUS_MS, Subject};
+use incident::{Incident, MAX_EVIDENCE_CHARS, SIMULTANEOUS_MS, SpreadNotice, Subject};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::Proposal;
 use keyval_messages::node::report::{Disturbance, Report, Symptom};
@@ -50,9 +53,6 @@ const FLAPPING_MS: u64 = 10 * 60_000;
 
 /// Moves and planned changes that follow an incident's last step within this time continue it.
 const CONTINUES_MS: u64 = 30_000;
-
-/// Longer evidence is cut. The event has all of it.
-const MAX_EVIDENCE_CHARS: usize = 200;
 
 /// The most bytes kept of each kind: about 200 failures and 60 changes of one node each.
 const LIMITS: [(Kind, usize); 2] = [(Kind::Failure, 128 << 10), (Kind::Change, 32 << 10)];
@@ -120,6 +120,12 @@ impl Incidents {
                 Proposal::Report(report) if matches!(**report, Report::Shutdown(_)) => {
                     Some(self.begin(step, Trigger::Shutdown, "", |_| {}))
                 }
+                Proposal::Groups(GroupChange::Spread(reason) | GroupChange::SpreadUrgently(reason)) => {
+                    // The moves begin only after a split. With one drone there are none.
+                    coverage =
+                        Some(Coverage { is_moving: dictionary.drones().count() > 1, ..Coverage::of(dictionary) });
+                    Some(self.add_spread(step, true, reason))
+                }
                 _ => proposal.command().and_then(|command| self.on_command(step, command)),
             };
             match index {
@@ -144,6 +150,10 @@ impl Incidents {
             let event = &recorded.event;
             let step =
                 Step { number: recorded.number, event, now_ms, at_ms: recorded.wall_ms, was_exposed, dictionary };
+            if let Some(reason) = event.text.strip_prefix(ANNOUNCEMENT).filter(|_| event.kind == EventKind::Noticed) {
+                self.announce_spread(step, reason);
+                continue;
+            }
             let index = match event.kind {
                 EventKind::CommanderLost => self.on_commander_lost(step, term, history),
                 EventKind::Noticed => evidence::of_problem(&event.text)
@@ -329,6 +339,26 @@ impl Incidents {
         }
     }
 
+    /// An announcement takes in no later events. Only the commander's forecast tells that it lasts.
+    fn announce_spread(&mut self, step: Step<'_>, reason: &str) {
+        let index = self.add_spread(step, false, reason);
+        let incident = self.edit(index);
+        incident.add_event(step.number);
+        incident.ended_ms = Some(step.now_ms);
+    }
+
+    fn add_spread(&mut self, step: Step<'_>, has_begun: bool, reason: &str) -> usize {
+        self.all.push(Arc::new(Incident {
+            id: step.number,
+            kind: Kind::Change,
+            began_ms: step.at_ms,
+            subjects: vec![Subject::new(None, String::new(), Trigger::Rebalance, &step.event.text)],
+            spread: Some(SpreadNotice { has_begun, reason: reason.chars().take(MAX_EVIDENCE_CHARS).collect() }),
+            ..Incident::default()
+        }));
+        self.all.len() - 1
+    }
+
     fn begin_pending(&mut self, step: Step<'_>, trigger: Trigger) -> usize {
         self.begin(step, trigger, "", |subject| subject.is_pending = true)
     }
@@ -359,16 +389,8 @@ impl Incidents {
             self.all.push(Arc::new(Incident { id: step.number, kind, began_ms: step.at_ms, ..Incident::default() }));
             self.all.len() - 1
         });
-        let subject = Subject {
-            node,
-            name: node.map(|node| step.dictionary.name_of(node)).unwrap_or_default(),
-            trigger,
-            evidence: evidence.chars().take(MAX_EVIDENCE_CHARS).collect(),
-            was_commander: trigger == Trigger::Commander,
-            absences: 0,
-            is_pending: false,
-            outcome: None,
-        };
+        let name = node.map(|node| step.dictionary.name_of(node)).unwrap_or_default();
+        let subject = Subject::new(node, name, trigger, evidence);
         if let Some(subject) = self.edit(index).add_subject(subject, step.at_ms, step.now_ms) {
             then(subject);
         }

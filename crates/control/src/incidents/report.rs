@@ -10,8 +10,8 @@ use super::wording;
 use crate::election::Published;
 use crate::event_log::{EventLog, RecordedEvent};
 use keyval_messages::events::EventKind;
-use keyval_messages::node::HealthProblem;
 use keyval_messages::node::report::{Symptom, Worst};
+use keyval_messages::node::{Forecast, HealthProblem};
 use keyval_messages::status::EventStatus;
 use keyval_types::{FeatureLevel, NodeId, Now};
 
@@ -148,6 +148,8 @@ pub struct Reporter<'a> {
     pub published: &'a Published,
     /// The health problems that each node reports. The end of a problem is no event, so only this tells that one lasts.
     pub problems: &'a BTreeMap<NodeId, Vec<HealthProblem>>,
+    /// The commander's forecast. Only this tells that an announced spread is still near.
+    pub forecast: Option<&'a Forecast>,
 }
 
 impl<'a> Reporter<'a> {
@@ -209,7 +211,7 @@ impl<'a> Reporter<'a> {
     fn status(&self, incident: &Incident) -> IncidentStatus {
         let now_ms = self.now.wall_ms;
         let unhealthy: Vec<&Subject> = incident.subjects.iter().filter(|it| self.still_reports(incident, it)).collect();
-        let ended_ms = incident.ended_ms.filter(|_| unhealthy.is_empty());
+        let ended_ms = incident.ended_ms.filter(|_| unhealthy.is_empty() && !self.is_still_announced(incident));
         let state = match ended_ms {
             Some(_) => State::Closed,
             None if incident.is_exposed() || !unhealthy.is_empty() => State::Open,
@@ -225,7 +227,10 @@ impl<'a> Reporter<'a> {
             title: wording::title(incident),
             cause: wording::cause(incident),
             impact: wording::impact(incident, now_ms),
-            repair: wording::repair(incident, &unhealthy),
+            repair: match incident.announces_spread() {
+                true => wording::announcement_outcome(ended_ms.is_some()),
+                false => wording::repair(incident, &unhealthy),
+            },
             data,
             data_text: wording::data(data, incident.losses),
             began_ms: incident.began_ms,
@@ -241,6 +246,13 @@ impl<'a> Reporter<'a> {
             symptom: None,
             worst: None,
         }
+    }
+
+    /// Whether an incident is the newest about a spread, and announces one that is still near.
+    fn is_still_announced(&self, incident: &Incident) -> bool {
+        incident.announces_spread()
+            && self.forecast.is_some_and(|forecast| forecast.will_spread.is_some())
+            && !self.recorded().any(|later| later.id > incident.id && later.spread.is_some())
     }
 
     /// Whether a node still has the fault for which this is its newest failure.

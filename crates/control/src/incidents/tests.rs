@@ -9,7 +9,7 @@ use crate::election::Published;
 use crate::event_log::{EventLog, UnrecordedEvent};
 use crate::history::History;
 use keyval_messages::events::{Observation, Observations};
-use keyval_messages::node::HealthProblem;
+use keyval_messages::node::{Forecast, HealthProblem};
 use keyval_messages::ownership::ReplicaState::{Loading, Serving};
 use keyval_messages::ownership::{Applied, MeshSettings, Replica, ReplicaState};
 use keyval_messages::status::EventStatus;
@@ -28,6 +28,7 @@ struct Mesh {
     term: Term,
     sequence: u64,
     problems: BTreeMap<NodeId, Vec<HealthProblem>>,
+    forecast: Forecast,
     unrecorded: Vec<UnrecordedEvent>,
 }
 
@@ -45,6 +46,7 @@ impl Mesh {
             term: Term(2),
             sequence: 0,
             problems: BTreeMap::new(),
+            forecast: Forecast::default(),
             unrecorded: Vec::new(),
         };
         for node in [2, 3] {
@@ -147,7 +149,13 @@ impl Mesh {
             seats: Default::default(),
         };
         let now = Now { instant: Instant(u64::MAX / 2), wall_ms: self.now_ms };
-        read(&Reporter { now, log: &log, published: &published, problems: &self.problems })
+        read(&Reporter {
+            now,
+            log: &log,
+            published: &published,
+            problems: &self.problems,
+            forecast: Some(&self.forecast),
+        })
     }
 
     /// The incidents after the mesh was formed.
@@ -443,4 +451,30 @@ fn a_merge_is_no_incident_whether_it_is_called_off_or_done() {
     mesh.history.track_applied(mesh.now_ms, &merge, &events, &mesh.dictionary);
     assert_eq!(mesh.dictionary.shards().count(), 1);
     assert_eq!(*mesh.history.incidents(), before);
+}
+
+#[test]
+fn a_spread_is_an_incident_when_it_is_announced_and_another_when_it_begins() {
+    let mut mesh = Mesh::new();
+    let reason = "it is nearly full; up to 30% of its commands cost more";
+    mesh.forecast.will_spread = Some(reason.into());
+    let announcement = mesh.event(EventKind::Noticed, 2, 1, &format!("{ANNOUNCEMENT}{reason}"));
+    mesh.observe(1, 0, Event { node: None, ..announcement });
+    let announced = mesh.only();
+    assert_eq!((announced.state, announced.title.as_str()), (State::Open, "The mesh is close to spreading"));
+    assert!(announced.cause.contains(reason) && announced.repair.contains("placement.spread never"), "{announced:?}");
+
+    let begun = Event { node: None, ..mesh.event(EventKind::SettingChanged, 2, 1, "the mesh is being spread") };
+    let proposal = GroupChange::SpreadUrgently(reason.into()).to_proposal();
+    mesh.history.track_applied(mesh.now_ms, &proposal, &[begun], &mesh.dictionary);
+    let states = |mesh: &Mesh| mesh.incidents().iter().map(|it| it.state).collect::<Vec<_>>();
+    assert_eq!(states(&mesh), [State::Closed, State::Open]);
+    mesh.set_chains(&[(1, Serving), (2, Serving), (3, Loading)], Cause::Placement);
+    mesh.set_chains(&[(1, Serving), (2, Serving), (3, Serving)], Cause::CaughtUp(NodeId(3)));
+    assert_eq!(states(&mesh), [State::Closed, State::Closed]);
+    let spread = mesh.incidents().remove(1);
+    assert_eq!(spread.title, "The mesh was spread");
+    assert!(spread.cause.contains(reason) && spread.repair.contains("packs it again"), "{spread:?}");
+    let history = Arc::new(mesh.history);
+    assert_eq!(decode_snapshot(&encode_snapshot(&mesh.dictionary, &history)).unwrap().1, history);
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Trigger;
 use super::incident::{Exposure, Incident, Losses, MAX_SUBJECTS, Outcome, Subject};
 use super::report::Data;
+use crate::spread::{HOW_TO_PREVENT, HOW_TO_UNDO};
 
 /// A duration such as `120ms`, `3.5s` or `2h 5m`.
 pub fn span(ms: u64) -> String {
@@ -18,6 +19,8 @@ pub fn span(ms: u64) -> String {
 
 pub(super) fn title(incident: &Incident) -> String {
     match incident.subjects.as_slice() {
+        _ if incident.announces_spread() => "The mesh is close to spreading".into(),
+        _ if incident.spread.is_some() => "The mesh was spread".into(),
         _ if incident.is_whole_mesh => "The whole mesh restarted".into(),
         _ if incident.has_more_subjects => {
             format!("More than {MAX_SUBJECTS} nodes {}", if incident.is_failure() { "failed" } else { "changed" })
@@ -63,6 +66,11 @@ fn headline(subject: &Subject) -> &'static str {
 }
 
 pub(super) fn cause(incident: &Incident) -> String {
+    if let Some(spread) = &incident.spread {
+        let others = incident.subjects.iter().filter(|it| it.trigger != Trigger::Rebalance).map(cause_of);
+        let own = format!("placement.spread is auto, and {}.", spread.reason);
+        return std::iter::once(own).chain(others).collect::<Vec<_>>().join(" ");
+    }
     let is_unobserved =
         incident.subjects.first().is_some_and(|it| it.trigger == Trigger::Restarted && !it.was_commander);
     match incident.is_whole_mesh {
@@ -111,7 +119,10 @@ pub(super) fn impact(incident: &Incident, now_ms: u64) -> String {
         let (count, time) = (ranges(exposure.ranges), span(exposure.total_ms(now_ms)));
         (exposure.ranges > 0).then(|| format!("{count} {what} for {time}{so_far}."))
     };
+    let cost = "Across shards, scripts, transactions and commands on several keys take many times the CPU, unless their \
+                keys share a key group or a hash tag.";
     let parts = [
+        incident.spread.is_some().then(|| cost.to_owned()),
         exposure(incident.unserved, "without a head"),
         exposure(incident.under_replicated, "short of copies"),
         (incident.leaderless_ms > 0).then(|| format!("No commander for {}.", span(incident.leaderless_ms))),
@@ -148,7 +159,12 @@ pub(super) fn repair(incident: &Incident, unhealthy: &[&Subject]) -> String {
         Some(_) if incident.is_failure() => "The fault is no longer reported.",
         Some(_) => "Finished.",
     };
-    sentences(parts, otherwise)
+    let repair = sentences(parts, otherwise);
+    if incident.spread.is_some() { format!("{repair} {HOW_TO_UNDO}.") } else { repair }
+}
+
+pub(super) fn announcement_outcome(has_ended: bool) -> String {
+    if has_ended { "The mesh has spread, or the reason has passed.".into() } else { format!("{HOW_TO_PREVENT}.") }
 }
 
 fn ending(subject: &Subject) -> Option<&'static str> {

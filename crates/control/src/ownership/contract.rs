@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::election::Proposed;
+use crate::groups::NodeLoad;
 use crate::heartbeat::Adoption;
 use keyval_messages::chain::ReplicaDigest;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::node::{CommanderMessage, HealthProblem, MeshOrder, Proposal, ShardMessage};
+use keyval_messages::node::{CommanderMessage, Forecast, HealthProblem, MeshOrder, Proposal, ShardMessage};
 use keyval_messages::ownership::{NodeDescriptor, OwnershipMessage};
 use keyval_messages::status::Verification;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp, Version};
@@ -180,6 +181,8 @@ pub enum Input {
         /// The stamp of the last write.
         seal: Stamp,
     },
+    /// A node, which may be this one, has reported its load to the commander.
+    Load(NodeId, Box<NodeLoad>),
 }
 
 /// What the `Ownership` state machine asks its actor to do.
@@ -292,6 +295,8 @@ pub enum Effect {
         /// The ranges that are still moving.
         left: u32,
     },
+    /// Report the commander's new forecast to the `heartbeat` state machine, which passes it on to all nodes. None if it is empty.
+    Forecast(Option<Arc<Forecast>>),
     /// Record an event for operators.
     Note(Event),
     /// The mesh has declared this incarnation dead (guard G24), so it cannot hold ranges any more. The process must restart with

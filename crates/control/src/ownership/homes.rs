@@ -84,6 +84,10 @@ impl HomeRanges {
         }
     }
 
+    pub fn contains(&self, range: RangeId, node: NodeId) -> bool {
+        self.0.get(&range).is_some_and(|homes| homes.iter().any(|home| home.node == node))
+    }
+
     /// After planning: forgets returned drones that did not get their range back, because they will soon discard their copy.
     pub fn forget_unplanned(&mut self, plan: &[Vec<NodeId>], is_here: impl Fn(NodeId) -> bool) {
         for (range, homes) in &mut self.0 {

@@ -12,13 +12,14 @@ use crate::dictionary::Dictionary;
 use crate::election::{Proposed, Published};
 use crate::groups::GroupChange;
 use crate::placement::Drone;
-use crate::spread::{has_drones_to_spread_over, reason_from_drones};
+use crate::spread::has_drones_to_spread_over;
 use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Chain, Command, OwnershipMessage, SetChain};
 use keyval_types::{Incarnation, Instant, NodeId, RangeId, Term};
 
 use super::Effect;
 use super::allowed_regroups::AllowedRegroups;
+use super::forecast::Forecaster;
 use super::layout::{is_at, next_merge};
 use super::lease_terms::Adoptions;
 use super::liveness::Liveness;
@@ -31,6 +32,7 @@ use super::proposals::ProposalSlot;
 use super::regrouping::{Regrouper, SealState};
 use super::reports::{NodeIncarnation, ReplicaReports};
 use super::restarts::PlannedRestarts;
+use super::room::{Fit, Room};
 use super::roster::{PendingRequests, Requester};
 use super::settled::SettledRanges;
 use super::steps::{NextStep, StepContext, Urgency, WaitReason};
@@ -78,6 +80,10 @@ pub(super) struct LeaderState {
     pub regrouper: Regrouper,
     /// The workers that incarnations have reported, until the dictionary has them.
     pub reported_workers: BTreeMap<NodeId, (Incarnation, u16)>,
+    /// The nodes' loads, and what follows from them.
+    pub forecaster: Forecaster,
+    /// The memory that the drones have for repairs, as of the current pass of the reconciliation loop.
+    room: Room,
     /// The Raft proposal in flight about anything other than existing chains, such as the roster or settings.
     nodes: ProposalSlot,
     /// The proposal in flight that changes chains.
@@ -144,6 +150,8 @@ impl LeaderState {
             regroups: false,
             regrouper: Regrouper::default(),
             reported_workers: BTreeMap::new(),
+            forecaster: Forecaster::default(),
+            room: Room::default(),
             nodes: ProposalSlot::default(),
             chains: ProposalSlot::default(),
             target: Plan::default(),
@@ -221,14 +229,15 @@ impl LeaderState {
         if let Some(end) = self.adoptions.update(now, self.me, dictionary).filter(|end| now < *end) {
             self.review_by(end);
         }
+        self.forecaster.review(now, self.term, dictionary, effects);
         self.review_roster(now, dictionary, last_id, effects);
-        if self.settled {
-            return;
+        if !self.settled {
+            self.liveness.forget_removed(dictionary);
+            self.reports.forget(now, dictionary, timing.sole_lease());
+            self.plan(now, dictionary);
+            self.review_ranges(now, dictionary, last_id, effects);
         }
-        self.liveness.forget_removed(dictionary);
-        self.reports.forget(now, dictionary, timing.sole_lease());
-        self.plan(now, dictionary);
-        self.review_ranges(now, dictionary, last_id, effects);
+        self.forecaster.publish(dictionary, self.waits.full_drones(), effects);
     }
 
     fn review_roster(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
@@ -243,7 +252,7 @@ impl LeaderState {
             .or_else(|| self.create_ranges(now, dictionary).map(Proposal::from))
             .or_else(|| self.record_workers(dictionary))
             .or_else(|| ends_urgency.then(|| GroupChange::EndUrgency.to_proposal()))
-            .or_else(|| reason_from_drones(dictionary).map(|reason| GroupChange::Spread(reason).to_proposal()));
+            .or_else(|| self.forecaster.spread().map(|change| change.to_proposal()));
         if let Some(proposal) = proposal {
             self.nodes.propose(now, last_id, proposal, effects);
         }
@@ -266,6 +275,7 @@ impl LeaderState {
 
     fn review_ranges(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
         self.pacer.is_lifted = dictionary.is_spreading_urgently();
+        self.room = self.forecaster.room(now, dictionary);
         self.advance_regroup(now, dictionary, last_id, effects);
         let allowed = match self.regroups {
             true => AllowedRegroups::new(now, dictionary, &self.liveness, &self.restarting, &self.target),
@@ -383,8 +393,8 @@ impl LeaderState {
         eligible: &'a [Drone],
         healthy: &'a [(NodeId, Incarnation)],
     ) -> StepContext<'a> {
-        let Self { liveness, reports, regrouper, target, .. } = self;
-        StepContext { now, dictionary, liveness, reports, regrouper, target, eligible, healthy }
+        let Self { liveness, reports, regrouper, target, room, .. } = self;
+        StepContext { now, dictionary, liveness, reports, regrouper, target, room, eligible, healthy }
     }
 
     fn gather(&mut self, now: Instant, dictionary: &Dictionary, allowed: AllowedRegroups) -> PendingSteps {
@@ -438,6 +448,10 @@ impl LeaderState {
                 NextStep::Change(urgency, change) => steps.changes.push((urgency, change)),
                 NextStep::Join(change) => steps.joins.push(Join {
                     lacks: dictionary.needs_replica(chain),
+                    needs_room: change
+                        .holders
+                        .last()
+                        .is_some_and(|joiner| context.needs_room(range, chain, joiner.node)),
                     copies: chain.serving().filter(|replica| self.stays(dictionary, replica.node)).count(),
                     change,
                 }),
@@ -472,11 +486,15 @@ impl LeaderState {
         joins.sort_by_key(|join| (!join.lacks, join.copies, join.change.range));
         let mut loading = self.loading(dictionary, &chosen);
         let mut all: usize = loading.values().map(|load| load.all).sum();
-        for Join { lacks, change, .. } in joins {
+        for Join { lacks, needs_room, change, .. } in joins {
             let joiner = change.holders.last().expect("a join appends a replica").node;
             let load = loading.entry(joiner).or_default();
             if chosen.len() >= MAX_BATCH || all >= MAX_LOADING_IN_MESH {
                 break;
+            }
+            // Each copy fits by itself, but the earlier ones may have taken the room.
+            if needs_room && self.room.fit(change.range, joiner) != Fit::Yes {
+                continue;
             }
             let is_exempt = self.is_exempt(dictionary, dictionary.chain(change.range));
             // An urgent copy (exempt from the rate limit) counts only other urgent copies against its limit, so a rebalance cannot
@@ -485,6 +503,7 @@ impl LeaderState {
             if has_room && (is_exempt || self.pacer.may_begin(now, lacks)) {
                 load.add(is_exempt);
                 all += 1;
+                self.room.reserve(change.range, joiner);
                 chosen.push(change);
             }
         }

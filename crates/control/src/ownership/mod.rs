@@ -21,6 +21,7 @@
 //! | `leader`, `proposals`, `pacing` | the commander's loop, its proposals in flight, and the rate limit on moves |
 //! | `plan`, `homes`, `broken_links` | the target replicas of each range |
 //! | `layout`, `allowed_regroups` | the target of each shard, and which split or merge when |
+//! | `forecast`, `room` | what follows from the nodes' loads: when to spread, and which repairs fit |
 //! | `steps`, `settled` | the next step for one shard, and a cache of the shards that need none |
 //! | `regrouping`, `shard_messages` | a split or merge, on the commander and at the heads |
 //! | `liveness`, `reports` | what the failure detector and the replicas have reported |
@@ -39,6 +40,7 @@ mod config;
 mod contract;
 mod databases;
 mod drain;
+mod forecast;
 mod forwarding;
 mod homes;
 mod layout;
@@ -55,6 +57,7 @@ mod proposals;
 mod regrouping;
 mod reports;
 mod restarts;
+mod room;
 mod roster;
 mod scripts;
 mod settings;
@@ -87,6 +90,7 @@ use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, Stamp, Term};
 
 pub use contract::{Effect, Input, OrderError};
 pub(crate) use drain::describe_moves;
+use forecast::{Forecaster, LoadReports};
 use forwarding::OrderForwarder;
 pub(crate) use layout::needs_regroup;
 use leader::LeaderState;
@@ -140,6 +144,8 @@ pub struct Ownership {
     adoption_reporter: AdoptionReporter,
     /// This node's part in splits and merges.
     shards: ShardRelay,
+    /// Present if the nodes report their loads to the commander.
+    load_reports: Option<LoadReports>,
 }
 
 impl Ownership {
@@ -164,6 +170,7 @@ impl Ownership {
             reported_dead: false,
             adoption_reporter: AdoptionReporter::default(),
             shards: ShardRelay::default(),
+            load_reports: None,
         }
     }
 
@@ -186,6 +193,15 @@ impl Ownership {
     #[must_use]
     pub fn with_regrouping(mut self, workers: usize) -> Self {
         self.shards.workers = Some(workers.clamp(1, u16::MAX.into()) as u16);
+        self
+    }
+
+    /// Makes this node wait for [`Input::Load`] as the commander, before it decides what depends on
+    /// the loads. `has_memory_limit` tells whether the node's own settings have a `memory.max`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_load_reports(mut self, has_memory_limit: bool) -> Self {
+        self.load_reports = Some(LoadReports { has_memory_limit });
         self
     }
 
@@ -220,6 +236,7 @@ impl Ownership {
                 let me = self.own_incarnation();
                 let leader = self.leader.insert(LeaderState::new(me, published.term, self.pacer, now));
                 leader.requests.peer_key = self.peer_key;
+                leader.forecaster = Forecaster::new(now, self.load_reports);
                 leader.regroups = self.shards.workers.is_some();
                 self.announce_at = now;
             }
@@ -657,6 +674,11 @@ impl Machine for Ownership {
                 self.on_shard_message(now, NodeIncarnation { node: from, incarnation }, message, effects);
             }
             Input::Sealed { shard, seal } => self.report_on_shards(now, ShardMessage::Sealed { shard, seal }, effects),
+            Input::Load(node, load) => {
+                if let (Some(leader), Some(published)) = (&mut self.leader, &self.published) {
+                    leader.forecaster.record(now, &published.dictionary, node, *load);
+                }
+            }
         }
         self.advance(now, effects);
     }

@@ -49,6 +49,8 @@ pub(super) enum QueryKind {
 pub(super) struct Join {
     /// The range is under-replicated, or will be once the draining nodes have left.
     pub lacks: bool,
+    /// The copy is made only if it fits the joiner's memory.
+    pub needs_room: bool,
     /// The number of serving replicas that are neither draining nor restarting.
     pub copies: usize,
     pub change: SetChain,

@@ -52,6 +52,11 @@ impl Plan {
         self.shards.get(shard).unwrap_or(&self.plan[usize::from(shard.0)])
     }
 
+    /// Whether a drone had this range before it was absent.
+    pub fn is_home(&self, range: RangeId, node: NodeId) -> bool {
+        self.homes.contains(range, node)
+    }
+
     /// For each planned range, where its shard was going.
     fn followed(&self, dictionary: &Dictionary) -> Vec<Vec<NodeId>> {
         let ranges = dictionary.ranges().zip(&self.plan);
@@ -250,7 +255,9 @@ pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<C
         return placement::plan_by_load(input(ranges), sharded, dictionary.footprints(), dictionary.affinities());
     }
     let pinned = ranges.split_off(sharded.min(ranges.len()));
-    let mut plan = placement::plan(&input(ranges));
+    let has_shards = drones.iter().any(|drone| dictionary.workers_of(drone.node).is_some());
+    let planner = if has_shards { placement::plan_with_few_chains } else { placement::plan };
+    let mut plan = planner(&input(ranges));
     if !pinned.is_empty() {
         plan.extend(placement::plan_small(input(pinned), sharded, dictionary.affinities()));
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyval_messages::events::{Event, EventKind};
-use keyval_types::{RangeId, Term};
+use keyval_types::{NodeId, RangeId, Term};
 
 use super::Effect;
 use super::steps::WaitReason;
@@ -59,8 +59,11 @@ impl Waits {
                     | WaitReason::Member(node)
                     | WaitReason::Copy(node)
                     | WaitReason::Archive(node) => Some(*node),
-                    WaitReason::Partitioned(node, _) | WaitReason::ArchiveFailed(node) => Some(*node),
+                    WaitReason::Partitioned(node, _) | WaitReason::ArchiveFailed(node) | WaitReason::Memory(node) => {
+                        Some(*node)
+                    }
                     WaitReason::Loading
+                    | WaitReason::Loads
                     | WaitReason::Busy
                     | WaitReason::Regrouping
                     | WaitReason::Operator
@@ -83,6 +86,11 @@ impl Waits {
         self.ranges.clone_from(waiting);
     }
 
+    /// The drones for whose memory ranges wait.
+    pub fn full_drones(&self) -> impl Iterator<Item = NodeId> {
+        self.ranges.keys().filter_map(|why| if let WaitReason::Memory(node) = why { Some(*node) } else { None })
+    }
+
     /// One line for each reason.
     pub fn activity(&self, dictionary: &Dictionary) -> Vec<String> {
         let mut lines: Vec<String> = Vec::new();
@@ -90,6 +98,7 @@ impl Waits {
             let text = describe_wait(dictionary, *why).unwrap_or_else(|| match why {
                 WaitReason::Busy => "the head was too busy to hand over; retrying soon".into(),
                 WaitReason::Regrouping => "their shard is being split or merged".into(),
+                WaitReason::Loads => "the drones have yet to report their memory".into(),
                 _ => "a joiner is receiving its copy".into(),
             });
             lines.push(format!("{ranges} ranges: {text}"));
@@ -101,7 +110,11 @@ impl Waits {
 /// Describes why ranges wait. None for waits that end without outside help.
 fn describe_wait(dictionary: &Dictionary, why: WaitReason) -> Option<String> {
     Some(match why {
-        WaitReason::Loading | WaitReason::Busy | WaitReason::Regrouping => return None,
+        WaitReason::Loading | WaitReason::Busy | WaitReason::Regrouping | WaitReason::Loads => return None,
+        WaitReason::Memory(node) => format!(
+            "{} lacks the memory for a further copy; add a drone, raise memory.max or delete keys",
+            dictionary.name_of(node)
+        ),
         WaitReason::Partitioned(one, other) => format!(
             "{} and {} cannot reach each other; check the network between them",
             dictionary.name_of(one),

@@ -9,20 +9,26 @@
 //! result, so a new commander needs no state from the old one. The `ownership` state machine decides when each move is safe.
 //!
 //! `by_load` builds on this for a mesh with large or busy key groups or pinned databases, and for heads that follow their clients.
+//! `few_chains` does for a mesh with shards.
 
 mod by_load;
+mod few_chains;
 mod heads;
 mod quotas;
 mod replicas;
 mod ring;
+mod shares;
 #[cfg(test)]
 mod tests;
 
 use keyval_types::NodeId;
 
 pub(crate) use by_load::{plan_by_load, plan_small};
+pub(crate) use few_chains::plan_with_few_chains;
 use quotas::{Quotas, Weights, Zones};
 use ring::Ring;
+#[doc(hidden)]
+pub use shares::shares;
 
 /// A drone that is eligible to hold ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]

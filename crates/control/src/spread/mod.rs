@@ -1,13 +1,18 @@
 //! `placement.spread`: whether a mesh is *packed* into one shard, or *spread* over its drones.
 //!
-//! The dictionary stores the setting, and placement follows it. With `auto`, the commander spreads a
-//! packed mesh for one of three reasons, and never packs it again by itself. The number of drones
-//! follows from the dictionary. Memory and load follow from the nodes' reports (`spreader`).
+//! The dictionary stores the setting, and placement follows it. Work on several keys costs many times
+//! more across shards, so with `auto` the commander spreads a packed mesh as late as is safe, and
+//! never packs it again by itself. The `spreader` decides that from the dictionary and the nodes'
+//! reports, for one of three reasons: `memory`, further drones, or a busy worker. The last two count
+//! only if the `command_mix` has little work on several keys.
 
+mod command_mix;
+mod memory;
 mod prospect;
 mod report;
-mod shard_size;
 mod spreader;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,8 +22,16 @@ use serde::{Deserialize, Serialize};
 use crate::dictionary::Dictionary;
 pub use prospect::Prospect;
 pub use report::{ShardCounts, ShardsStatus};
-pub use shard_size::review_shard_size;
-pub use spreader::{Decision, Spreader};
+pub(crate) use spreader::{Decision, Spreader};
+
+/// How the event begins that announces a spread. The reason follows.
+pub(crate) const ANNOUNCEMENT: &str = "the mesh is close to spreading, because ";
+
+/// How an operator keeps a mesh from spreading.
+pub const HOW_TO_PREVENT: &str = "`keyval ctl config set placement.spread never` keeps it packed, and so does a higher memory.max if memory is the reason";
+
+/// How an operator undoes a spread.
+pub const HOW_TO_UNDO: &str = "`keyval ctl config set placement.spread never` packs it again if its data fits one node";
 
 /// The value of `placement.spread`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,12 +99,4 @@ pub(crate) fn has_drones_to_spread_over(dictionary: &Dictionary) -> bool {
 /// While every drone holds every key, spreading gains no memory.
 pub(crate) fn gains_memory_by_spreading(dictionary: &Dictionary) -> bool {
     usable_drones(dictionary) > usize::from(dictionary.settings.factor)
-}
-
-/// Why the mesh should be spread for its number of drones, if so.
-pub(crate) fn reason_from_drones(dictionary: &Dictionary) -> Option<String> {
-    let drones = usable_drones(dictionary);
-    let most = max_packed_drones(dictionary);
-    (dictionary.may_spread() && drones > most)
-        .then(|| format!("it reached {drones} drones, and one shard needs no more than {most}"))
 }

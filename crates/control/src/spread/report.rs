@@ -5,10 +5,8 @@ use std::collections::BTreeMap;
 use keyval_types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::shard_size::MAX_SHARD_BYTES;
-use super::{Spread, max_packed_drones};
+use super::{HOW_TO_UNDO, Spread, max_packed_drones};
 use crate::dictionary::Dictionary;
-use crate::groups::show_bytes;
 use crate::ownership::needs_regroup;
 
 /// The field `shards` of `MESH STATUS`.
@@ -71,11 +69,10 @@ fn describe(dictionary: &Dictionary, total: usize) -> String {
     match (dictionary.spread(), dictionary.spread_reason()) {
         (Spread::Never, _) => format!("{packed} because {key} is never"),
         (Spread::Auto, None) => format!(
-            "{packed}; spreads with {} drones, at a third of memory.max or {}, or if its worker stays busy",
-            max_packed_drones(dictionary) + 1,
-            show_bytes(MAX_SHARD_BYTES)
+            "{packed}; spreads with {} drones or a busy worker, unless commands use several keys, and before memory.max",
+            max_packed_drones(dictionary) + 1
         ),
-        (Spread::Auto, Some(reason)) => format!("{total}, spread because {reason}"),
+        (Spread::Auto, Some(reason)) => format!("{total}, spread because {reason}; {HOW_TO_UNDO}"),
         (Spread::Always, _) => format!("{total}, spread because {key} is always"),
     }
 }

@@ -143,6 +143,12 @@ impl Tally {
         fork.collect(|observation| self.observe(observation));
     }
 
+    /// Counts the commands that follow like steps of a cross-range transaction, or no longer.
+    #[inline(always)]
+    pub fn set_step(&mut self, is_step: bool) {
+        self.is_step = is_step;
+    }
+
     /// Marks the present state.
     #[inline(always)]
     pub fn mark(&self) -> TallyMark {

@@ -4,7 +4,7 @@ use keyval_engine::commands::tally::Tally;
 use keyval_types::{NodeId, RangeId};
 
 use crate::store::Store;
-use keyval_control::groups::RangeLoad;
+use keyval_control::groups::{Evidence, RangeLoad};
 
 impl Store {
     /// The keyspace hits, misses and sampled keys since the store's actor last collected them.
@@ -29,6 +29,12 @@ impl Store {
     #[doc(hidden)]
     pub fn range_loads(&self) -> Vec<RangeLoad> {
         self.replicas.ranges().filter_map(|replica| replica.execution.load(replica.replication, &self.shared)).collect()
+    }
+
+    /// The keys that the commands of a packed mesh have used together since the last call.
+    #[doc(hidden)]
+    pub fn take_evidence(&mut self) -> Evidence {
+        std::mem::take(&mut self.shared.evidence)
     }
 
     /// Counts a direct command that another node has forwarded. Requests are counted as they run.

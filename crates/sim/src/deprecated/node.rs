@@ -21,7 +21,7 @@ use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Now, RangeId};
 use keyval_wire::legacy;
 
 use crate::network::Host;
-use crate::node::{MachineId, Node, NodeInput, Output, Setup};
+use crate::node::{CommanderDuties, MachineId, Node, NodeInput, Output, Setup};
 use crate::world::World;
 
 #[deprecated(note = "use `MachineInput`")]
@@ -134,7 +134,9 @@ impl Node {
         now: Now,
         out: &mut Vec<Out>,
     ) -> Self {
-        converting(out, |out| Self::start_at(FeatureLevel::HIGHEST, false, setup, known, archived, now, out))
+        converting(out, |out| {
+            Self::start_at(FeatureLevel::HIGHEST, CommanderDuties::default(), setup, known, archived, now, out)
+        })
     }
 
     pub fn handle(&mut self, mail: MachineInput, now: Now, out: &mut Vec<Out>) {

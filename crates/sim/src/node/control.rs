@@ -100,6 +100,7 @@ impl Node {
             heartbeat::Effect::Full(full) => self.send_to_stores(|| store::Input::Full(full.clone())),
             // The simulator ignores the progress of replica transfers. The end of a long one is also reported as an event.
             heartbeat::Effect::Progress(_) => {}
+            heartbeat::Effect::Forecast(forecast) => self.forecast = forecast,
             heartbeat::Effect::Note(event) => self.observe(event, out),
         }
     }
@@ -142,6 +143,9 @@ impl Node {
             ownership::Effect::Verified { id, result } => out.push(Output::Verified(id, result)),
             ownership::Effect::Moves { done, left } => {
                 self.post(NodeInput::Heartbeat(heartbeat::Input::Moves { done, left }));
+            }
+            ownership::Effect::Forecast(forecast) => {
+                self.post(NodeInput::Heartbeat(heartbeat::Input::Forecast(forecast)))
             }
             ownership::Effect::Note(event) => self.observe(event, out),
             ownership::Effect::BeginAgain(reason) => out.push(Output::BeginAgain(reason)),

@@ -99,6 +99,11 @@ pub(super) fn start_mesh(
         Some(other) => return Err(format!("observations={other}: expected yes").into()),
     };
     world.spread = spread(arguments)?;
+    world.reports_loads = match arguments.key("loads").as_deref() {
+        None => false,
+        Some("yes") => true,
+        Some(other) => return Err(format!("loads={other}: expected yes").into()),
+    };
     let start = arguments.key("start").unwrap_or("founder".into());
     let limits = match arguments.key("parts").as_deref() {
         None => Limits::default(),

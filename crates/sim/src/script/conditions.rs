@@ -163,16 +163,18 @@ fn is_settled(world: &World, count: usize) -> bool {
         && world.commander().is_some()
         && is_whole(world)
         && find_imbalance(dictionary).is_none()
-        && (world.spread.is_none() || has_final_shards(dictionary))
+        && (world.spread.is_none() || has_final_shards(world, dictionary))
         && is_agreed(world)
         && world.is_served()
 }
 
 /// Whether the commander has no reason left to spread the mesh, or to split or merge a shard.
-fn has_final_shards(dictionary: &Dictionary) -> bool {
+fn has_final_shards(world: &World, dictionary: &Dictionary) -> bool {
     let shards = ShardsStatus::of(dictionary);
     let has_second_spare = drones(dictionary) > usize::from(dictionary.settings.factor) + 1;
-    let will_spread = shards.packed && shards.spread == Spread::Auto && has_second_spare;
+    let mut forecasts = world.places.iter().filter_map(|place| place.node.as_ref()?.forecast.as_deref());
+    let stays_packed = forecasts.any(|forecast| forecast.stays_packed.is_some());
+    let will_spread = shards.packed && shards.spread == Spread::Auto && has_second_spare && !stays_packed;
     !will_spread && !shards.regrouping
 }
 

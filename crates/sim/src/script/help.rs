@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 /// The syntax and description of each scenario command. See also [`SHOWS`] and [`CONDITIONS`].
 pub const COMMANDS: &[(&str, &str)] = &[
     (
-        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [packed=960] [sweep=256] [archive=through] [shared=yes] [ranges=16] [spread=always] [shards=no] [db=1] [voters=5] [witness=1] [level=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [observations=yes] [commander=bare]",
-        "creates a mesh and waits until it is settled; `start=together` starts all nodes at once, `start=none` none; `wait=no` does not wait; `spread=` is `placement.spread`, by default `auto`: one shard, until there are more drones than copies and a spare; with `shards=no` every range keeps a log of its own; without `observations=yes` the history gets only the events of Raft commands; with `parts=small` keys are streamed byte by byte, and one recent write is kept; `packed=` is the size up to which a collection is packed; `sweep=` is how many orphans or expired keys a range deletes per step; `memory=` limits the bytes of keys and values per worker; with `commander=bare` the last node, which must be a voter, is the commander and has so little weight that it holds no range",
+        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [packed=960] [sweep=256] [archive=through] [shared=yes] [ranges=16] [spread=always] [shards=no] [db=1] [voters=5] [witness=1] [level=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [observations=yes] [loads=yes] [commander=bare]",
+        "creates a mesh and waits until it is settled; `start=together` starts all nodes at once, `start=none` none; `wait=no` does not wait; `spread=` is `placement.spread`, by default `auto`: one shard, until there are more drones than copies and a spare; with `shards=no` every range keeps a log of its own; without `observations=yes` the history gets only the events of Raft commands; with `loads=yes` the commander learns the nodes' memory and commands; with `parts=small` keys are streamed byte by byte, and one recent write is kept; `packed=` is the size up to which a collection is packed; `sweep=` is how many orphans or expired keys a range deletes per step; `memory=` limits the bytes of keys and values per worker; with `commander=bare` the last node, which must be a voter, is the commander and has so little weight that it holds no range",
     ),
     (
         "new n4 [join=n2] [role=witness] [level=1] [weight=100] [zone=a] [workers=1] [memory=100000] [policy=allkeys-lru]",
@@ -123,6 +123,7 @@ pub const SHOWS: &[(&str, &str)] = &[
     ("head KEY", "the head of a key's range"),
     ("show commander, roster, heads, seats, terms", "from the newest committed state; the term of each node"),
     ("show groups", "whether database 0 is pinned, and the state of each rule of the key groups"),
+    ("show forecast", "what the commander concludes from the loads, as the last node that has any finding knows it"),
     ("show memory", "how full each node is"),
     (
         "show transfers",
@@ -176,7 +177,7 @@ mod tests {
         partition n1 n2\nheal\nhold n1 n2\nrelease n1 n2\nreset n1 n2\nweather\ndisk n1 ok\nclock n1\ntimeout n4\n\
         stall n1 store 1ms\nuntil commander\nadvance 1ms\nexpect commander\nremember\nanswers\nclients 4\nadvance 2s\n\
         rest\nfill n1\nhello n1\nrumour n3 n2\nlines\ncast color\nhelp cut\nhead color\nshow commander\nshow roster\n\
-        show heads\nshow seats\nshow terms\nshow memory\nshow level\nshow votes\nshow holders color\nshow elements color\nshow transfers\nshow chain color\n\
+        show heads\nshow seats\nshow terms\nshow memory\nshow forecast\nshow level\nshow votes\nshow holders color\nshow elements color\nshow transfers\nshow chain color\n\
         show events\nshow history at=n1\nshow clocks\nshow state\nstepdown\ntakeover n3\nuntil commander\ndrop n4\ndrain n3\nabort n3\npromote n3\ndemote n3\n\
         weight n3\nzone n3\nrebalance\nconfig node_expiry 1h\npausewrites\nresumewrites\nverify\ntamper n2 color\n\
         group add jobs job\nshow groups\npin\nunpin";

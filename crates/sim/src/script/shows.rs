@@ -9,6 +9,7 @@ use crate::clock::Time;
 use crate::node::Node;
 use crate::world::{HostState, World};
 use keyval_machines::store::Store;
+use keyval_messages::node::Forecast;
 use keyval_messages::ownership::{Chain, ReplicaState};
 use keyval_messages::status::{ComparisonResult, Verification};
 use keyval_types::RangeId;
@@ -124,6 +125,20 @@ fn show_topic(world: &World, what: &str, arguments: &mut Arguments) -> Result<St
                 let held: usize = node.stores().iter().map(Store::used_bytes).sum();
                 let limit = place.spec.limits.memory.saturating_mul(node.stores().len());
                 writeln!(output, "{}: {}% full", place.name, (held * 100 + limit / 2) / limit)?;
+            }
+        }
+        "forecast" => {
+            let known = world.places.iter().filter_map(|place| place.node.as_ref()?.forecast.as_deref());
+            let Forecast { will_spread, stays_packed, repair_waits, cannot_repair } =
+                known.last().cloned().unwrap_or_default();
+            let findings = [
+                ("will spread", will_spread),
+                ("stays packed", stays_packed),
+                ("repair waits", repair_waits),
+                ("cannot repair", cannot_repair),
+            ];
+            for (name, text) in findings {
+                writeln!(output, "{name}: {}", text.as_deref().unwrap_or("no"))?;
             }
         }
         "votes" => {

@@ -24,6 +24,9 @@ const QUEUE_SAMPLE_PERIOD: u64 = 4;
 /// Every nth snapshot also includes the digest of each replica, which reads all keys.
 const DIGEST_SAMPLE_PERIOD: u64 = 40;
 
+/// With every nth snapshot, the nodes report their loads.
+const LOAD_SAMPLE_PERIOD: u64 = 20;
+
 /// The most by which a simulated timer fires late.
 const MAX_TIMER_DELAY: Duration = Duration::from_millis(1);
 
@@ -252,6 +255,9 @@ impl World {
             self.sample_groups();
             self.sample_affinities();
             self.check_scope_growth();
+        }
+        if self.reports_loads && self.samples.is_multiple_of(LOAD_SAMPLE_PERIOD) {
+            self.report_loads();
         }
     }
 

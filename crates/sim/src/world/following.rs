@@ -55,23 +55,12 @@ impl World {
 #[cfg(test)]
 mod tests {
     use keyval_control::following::{Decision, Follower};
-    use keyval_control::groups::{Loads, NodeLoad};
-    use keyval_types::{Database, Instant, NodeId};
+    use keyval_control::groups::Loads;
+    use keyval_types::{Database, Instant};
 
     use super::*;
     use crate::client::Workload;
     use crate::network::Host;
-
-    /// What the node on a host would report to the commander.
-    fn load_of(world: &World, host: Host, at: Instant) -> (NodeId, NodeLoad) {
-        let node = world.places[host.0].node.as_ref().expect("it runs");
-        let mut load = NodeLoad { at, ..NodeLoad::default() };
-        for store in node.stores() {
-            store.range_loads().into_iter().for_each(|range| load.add(range, world.settings.ranges.into()));
-            load.forwarded.extend(store.forwarded_commands());
-        }
-        (node.me().0, load)
-    }
 
     #[test]
     fn a_head_follows_its_clients_to_a_node_without_a_replica_and_no_command_fails() {
@@ -94,7 +83,7 @@ mod tests {
                 world.advance(Duration::from_millis(10));
             }
             let now = Instant::default() + Duration::from_secs(second);
-            for (node, load) in world.hosts().map(|host| load_of(&world, host, now)) {
+            for (node, load) in world.hosts().filter_map(|host| world.load_of(host)) {
                 loads.record(now, node, load);
             }
             for decision in follower.review(now, world.newest_dictionary().expect("a mesh"), &loads, true, None) {

@@ -12,7 +12,7 @@ use crate::checker::Fact;
 use crate::clock::{Clock, Time};
 use crate::disk::{Disk, Health, Identity};
 use crate::network::{Context, Host};
-use crate::node::{Node, NodeInput, Output, Setup};
+use crate::node::{CommanderDuties, Node, NodeInput, Output, Setup};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election;
 use keyval_faults::sites::SiteState;
@@ -221,8 +221,8 @@ impl World {
         let known = known.mesh.map(|(mesh, settings)| (mesh, settings, recovered));
         let place = &mut self.places[host.0];
         let archived: Vec<RangeId> = place.archive.copies().map(|(range, ..)| range).collect();
-        let mut process =
-            Node::start_at(place.feature_level, self.spread.is_some(), setup, known, &archived, now, &mut out);
+        let duties = CommanderDuties { regroups: self.spread.is_some(), expects_loads: self.reports_loads };
+        let mut process = Node::start_at(place.feature_level, duties, setup, known, &archived, now, &mut out);
         process.describe_archive(&place.archive.copies().map(|(range, copy, _)| (range, copy)).collect());
         place.node = Some(process);
         place.ended = None;

@@ -13,6 +13,7 @@ mod groups;
 mod hosts;
 mod inspect;
 mod job_queue;
+mod loads;
 mod peers;
 mod pipelines;
 mod pressure;
@@ -75,6 +76,8 @@ pub struct World {
     /// The `placement.spread` with which a node founds a mesh. With None, no commander regroups, so
     /// every range keeps a log of its own.
     pub(crate) spread: Option<Spread>,
+    /// Whether the nodes report their loads to the commander.
+    pub(crate) reports_loads: bool,
     /// The database that all connections select.
     pub database: Database,
     /// Whether nodes drop the events that they report for the mesh's history. See [`crate::node::Setup::loses_observations`].
@@ -158,6 +161,7 @@ impl World {
             settings,
             database: Database::ZERO,
             spread: None,
+            reports_loads: false,
             loses_observations: false,
             network: Network::default(),
             checkers: Checkers::default(),

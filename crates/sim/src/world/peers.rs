@@ -21,7 +21,7 @@ use keyval_control::{heartbeat, ownership};
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::election::ElectionMessage;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::node::{ControlMessage, NodeMessage};
+use keyval_messages::node::{ControlMessage, LivenessMessage, NodeMessage};
 use keyval_messages::peer::{Lane, PROTOCOL, PeerRefusal};
 use keyval_messages::request::RelayMessage;
 use keyval_types::{FeatureLevel, Incarnation, NodeId, Version};
@@ -78,10 +78,11 @@ impl World {
 
     fn parcel(&mut self, message: NodeMessage) -> FramePayload {
         self.messages_sent += 1;
-        let is_unchanged = matches!(
-            message,
-            NodeMessage::Chain(_) | NodeMessage::Control(ControlMessage::Election(_) | ControlMessage::Heartbeat(_))
-        );
+        let is_unchanged = match &message {
+            NodeMessage::Control(ControlMessage::Heartbeat(LivenessMessage::Beacon(body))) => body.forecast.is_none(),
+            NodeMessage::Control(ControlMessage::Election(_) | ControlMessage::Heartbeat(_)) => true,
+            other => matches!(other, NodeMessage::Chain(_)),
+        };
         let mut bytes = BytesMut::new();
         if !is_unchanged || self.messages_sent.is_multiple_of(ENCODE_PERIOD) {
             bytes.reserve(TYPICAL_FRAME_BYTES);

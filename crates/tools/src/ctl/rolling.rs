@@ -35,6 +35,7 @@ fn advice(code: &str, is_grave: bool) -> Option<Advice> {
         "peer-port-open" | "password-unused" | "tls-optional" | "tls-expiring" => Advice::Proceed,
         "secret-rotation-waiting" | "secret-next-accepted" | "secret-previous-unused" => Advice::Proceed,
         "mirror-behind" | "read-only" => Advice::Proceed,
+        "spread-near" | "stays-packed" | "no-room-for-repair" => Advice::Proceed,
         _ if code.starts_with("backup-") => Advice::Proceed,
         _ => return None,
     })

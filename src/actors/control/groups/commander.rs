@@ -6,8 +6,7 @@ use std::time::Duration;
 use actix_rt::time::timeout;
 use keyval_control::following::Follower;
 use keyval_control::groups::{GroupChange, GroupsReport, Weigher};
-use keyval_control::spread::{Decision, Spreader, review_shard_size};
-use keyval_messages::events::{Event, EventKind};
+use keyval_control::ownership;
 use keyval_messages::node::ServiceResponse;
 use keyval_messages::node::load::{GroupsRequest, GroupsStatus};
 use keyval_types::Instant;
@@ -28,11 +27,10 @@ const REPORT_AGE: Duration = Duration::from_millis(250);
 struct Reviewers {
     weigher: Weigher,
     follower: Follower,
-    spreader: Spreader,
 }
 
 /// Handles the messages about groups and follows the table, on every node. On the commander it also
-/// reviews the footprints, where the clients are, and whether a packed mesh should spread.
+/// reviews the footprints and where the clients are.
 pub async fn watch(node: Arc<Node>) {
     let mut reported = (Instant::default(), 0);
     let mut reviewers = Reviewers::default();
@@ -51,6 +49,7 @@ pub async fn watch(node: Arc<Node>) {
 fn on_input(node: &Arc<Node>, input: GroupsInput) {
     match input {
         GroupsInput::Status(from, GroupsStatus { load, evidence }) => {
+            offer(&node.actors().ownership, ownership::Input::Load(from, Box::new(load.clone())));
             lock(&node.groups.learner).record(node.now().instant, from, load, evidence);
         }
         GroupsInput::Request(caller, GroupsRequest::Report) => {
@@ -91,23 +90,9 @@ fn review(node: &Node, reported: &mut (Instant, u64), reviewers: &mut Reviewers)
         *lock(&node.groups.report) = None;
         return;
     }
-    let mut changes = Vec::from_iter(reviewers.weigher.review(now, dictionary, learner.loads(), &learner.backlogs()));
-    changes.extend(review_shard_size(dictionary, learner.loads()));
-    match reviewers.spreader.review(now, dictionary, learner.loads()) {
-        Some(Decision::Spread(reason)) => changes.push(GroupChange::Spread(reason)),
-        Some(Decision::SpreadUrgently(reason)) => changes.push(GroupChange::SpreadUrgently(reason)),
-        Some(Decision::StayPacked(text)) => node.observe_event(Event {
-            kind: EventKind::Noticed,
-            term: published.term,
-            version: dictionary.version,
-            node: None,
-            ranges: Vec::new(),
-            text,
-        }),
-        None => {}
-    }
+    let footprints = reviewers.weigher.review(now, dictionary, learner.loads(), &learner.backlogs());
     let moves = following::review(node, &published, learner.loads(), &mut reviewers.follower);
-    for order in changes.iter().map(GroupChange::to_order).chain(moves) {
+    for order in footprints.iter().map(GroupChange::to_order).chain(moves) {
         // A change that has no effect is repeated, so the answer is not needed.
         offer(&node.actors().orders, OrderRequest { order, answer: oneshot::channel().0 });
     }

@@ -27,7 +27,7 @@ pub async fn learn(node: Arc<Node>) {
         node.wait_until(Node::is_commander).await;
         sleep(INTERVAL).await; // polling interval
         let Some(published) = node.published() else { continue };
-        let situation = Situation::new(&published.dictionary, policy(&node));
+        let situation = situation(&node, &published.dictionary);
         let questions = lock(&node.groups.learner).prepare(node.now().instant, situation);
         if let Some(questions) = questions {
             answer(&node, &published.dictionary, questions).await;
@@ -38,6 +38,11 @@ pub async fn learn(node: Arc<Node>) {
             }
         }
     }
+}
+
+fn situation<'a>(node: &Node, dictionary: &'a Dictionary) -> Situation<'a> {
+    let will_spread = node.health.forecast.get().is_some_and(|forecast| forecast.will_spread.is_some());
+    Situation::new(dictionary, policy(node), will_spread)
 }
 
 /// If the estimate fails, the learner asks again in the next round.
@@ -51,7 +56,7 @@ async fn answer(node: &Node, dictionary: &Dictionary, Questions { patterns, exam
 /// Orders the learner's next changes. Returns whether it had any.
 async fn order_next(node: &Node) -> bool {
     let Some(published) = node.published().filter(|published| published.commanding) else { return false };
-    let situation = Situation::new(&published.dictionary, policy(node));
+    let situation = situation(node, &published.dictionary);
     let changes = lock(&node.groups.learner).decide(node.now().instant, situation);
     let has_changes = !changes.is_empty();
     for change in changes {
@@ -76,7 +81,7 @@ pub async fn review(node: Arc<Node>) {
         node.wait_until(Node::is_commander).await;
         sleep(INTERVAL / 4).await; // polling interval
         let Some(published) = node.published() else { continue };
-        let situation = Situation::new(&published.dictionary, policy(&node));
+        let situation = situation(&node, &published.dictionary);
         let doubts = lock(&node.groups.learner).review(node.now().instant, situation);
         for doubt in doubts {
             examine(&node, &published.dictionary, doubt).await;

@@ -47,17 +47,19 @@ pub async fn measure(node: &Node, dictionary: &Dictionary, takes_evidence: bool)
         deliver(router, SampleGroups { takes_evidence, answer });
         samples.push(sample);
     }
+    let mut ranges = Vec::new();
     for sample in samples {
         let Ok(sample) = sample.await else { continue };
         if dictionary.is_packed() {
             load.packed = load.packed.or(PackedLoad::of(&sample.loads, sample.cpu_us));
         }
-        sample.loads.into_iter().for_each(|range| load.add(range, dictionary.sharded_ranges()));
+        ranges.extend(sample.loads);
         load.forwarded.extend(sample.forwarded);
         load.moves.extend(sample.moves);
         load.scopes.extend(sample.scopes);
         evidence.merge(sample.evidence);
     }
+    load.set_ranges(ranges, dictionary.sharded_ranges());
     lock(&node.groups.scope_usage).clone_from(&load.scopes);
     (load, evidence)
 }

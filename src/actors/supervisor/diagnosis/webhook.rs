@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::sleep;
-use keyval_control::incidents::{IncidentStatus, Reporter};
+use keyval_control::incidents::{IncidentStatus, Kind, Reporter};
 use keyval_types::Instant;
 use serde_json::json;
 
@@ -65,16 +65,27 @@ pub(super) async fn run(node: Arc<Node>) {
 
 fn incidents(node: &Node) -> Vec<IncidentStatus> {
     with_view(node, |view| {
-        let reporter = |published| Reporter { now: view.now, log: view.chronicle, published, problems: view.ailing };
+        let reporter = |published| Reporter {
+            now: view.now,
+            log: view.chronicle,
+            published,
+            problems: view.ailing,
+            forecast: view.forecast,
+        };
         view.published.map(|published| reporter(published).list().incidents).unwrap_or_default()
     })
 }
 
 async fn post(node: &Node, is_end: bool, incident: &IncidentStatus) -> Result<(), String> {
     let event = if is_end { "ended" } else { "started" };
+    let mut text = format!("keyval incident {} {event}: {}. {}", incident.id, incident.title, incident.impact);
+    // The title of a change that no node has caused does not give the reason.
+    if incident.kind == Kind::Change && incident.nodes.is_empty() {
+        text = format!("{text} {} {}", incident.cause, incident.repair);
+    }
     // Chat services show `text`. Keys and clients do not leave the mesh.
     let body = json!({
-        "text": format!("keyval incident {} {event}: {}. {}", incident.id, incident.title, incident.impact),
+        "text": text,
         "event": event,
         "mesh": node.mesh().map(|mesh| mesh.to_string()),
         "node": node.me.name,

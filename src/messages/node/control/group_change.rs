@@ -63,8 +63,8 @@ pub enum GroupChange {
     Spread(String),
     /// Like `Spread`, but the shard's memory is running out, so moves are not throttled.
     SpreadUrgently(String),
-    /// Sets the most ranges in a shard of a spread mesh, which bounds its bytes. Needs feature
-    /// level 10. The table and its version stay as they are.
+    /// Sets the most ranges in a shard of a spread mesh, which bounds its bytes. Only release
+    /// 0.4.0 orders it. The table and its version stay as they are.
     LimitShards(NonZeroU16),
     /// The moves of `SpreadUrgently` have ended, or cannot go on.
     EndUrgency,

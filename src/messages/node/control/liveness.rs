@@ -1,10 +1,12 @@
 //! Heartbeats, lease grants, probes and failure reports, and the health problems in heartbeats.
 
 use std::fmt;
+use std::sync::Arc;
 
 use keyval_types::{Incarnation, NodeId, Term, Version};
 use serde::{Deserialize, Serialize};
 
+use super::Forecast;
 use crate::heartbeat::{ARCHIVE_FAILED, FailureReason, Grant, LeaseRequestId, MemoryLevels, Progress};
 
 /// The messages for failure detection and leases. They use the control connection between two nodes.
@@ -72,6 +74,9 @@ pub struct HeartbeatBody {
     /// From the commander: nodes whose wall clock is far from its own, and by how many milliseconds each is ahead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skewed_clocks: Vec<(NodeId, i64)>,
+    /// From the commander: its forecast, unless that is empty. Release 0.4.0 ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forecast: Option<Arc<Forecast>>,
 }
 
 /// A problem that a node reports about itself.

@@ -1,11 +1,16 @@
 //! The sizes and traffic that nodes report, from which the commander learns key groups and places
 //! ranges.
 
+use std::cmp::Reverse;
+
 use keyval_types::{Instant, NodeId, RangeId};
 use serde::{Deserialize, Serialize};
 
 use super::evidence::EvidenceReport;
 use crate::node::rule_edit::Scope;
+
+/// The most ranges in [`NodeLoad::large_ranges`].
+const MAX_LARGE_RANGES: usize = 32;
 
 /// What each node sends the commander once a second.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +63,10 @@ pub struct NodeLoad {
     /// Present if the mesh is packed and the node heads its shard, which needs feature level 10.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub packed: Option<PackedLoad>,
+    /// The sharded ranges that are far larger than the others, with their bytes. They are part of
+    /// `sharded`. Release 0.4.0 neither sends nor reads them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub large_ranges: Vec<(RangeId, u64)>,
 }
 
 /// The load of a packed mesh's one shard.
@@ -99,16 +108,23 @@ pub struct ShardedLoad {
 }
 
 impl NodeLoad {
-    /// Adds a range that the node heads, in a mesh with this many sharded ranges.
-    pub fn add(&mut self, load: RangeLoad, sharded_ranges: usize) {
-        if usize::from(load.range.0) >= sharded_ranges {
-            self.ranges.push(load);
-            return;
-        }
-        self.sharded.ranges += 1;
-        self.sharded.keys += load.keys;
-        self.sharded.bytes += load.bytes;
-        self.sharded.commands += load.commands;
+    /// Fills in all ranges that the node heads, in a mesh with this many sharded ranges.
+    pub fn set_ranges(&mut self, ranges: Vec<RangeLoad>, sharded_ranges: usize) {
+        let (sharded, others): (Vec<RangeLoad>, Vec<RangeLoad>) =
+            ranges.into_iter().partition(|load| usize::from(load.range.0) < sharded_ranges);
+        let sum = |figure: fn(&RangeLoad) -> u64| sharded.iter().map(figure).sum();
+        self.ranges = others;
+        self.sharded = ShardedLoad {
+            ranges: sharded.len() as u64,
+            keys: sum(|load| load.keys),
+            bytes: sum(|load| load.bytes),
+            commands: sum(|load| load.commands),
+        };
+        let average = self.sharded.bytes / self.sharded.ranges.max(1);
+        let large = sharded.iter().filter(|load| load.bytes > 2 * average);
+        self.large_ranges = large.map(|load| (load.range, load.bytes)).collect();
+        self.large_ranges.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        self.large_ranges.truncate(MAX_LARGE_RANGES);
     }
 }
 

@@ -1,5 +1,6 @@
 //! The problems in `MESH STATUS`: what is wrong and what the mesh is doing about it, worded so that an operator can act.
 
+mod forecast;
 mod outages;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +38,8 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             let availability = availability(view, published);
             found.extend(outages::unserved(view, published, availability));
             found.extend(outages::too_few_drones(&published.dictionary));
-            under_replicated(published, availability, &mut found);
+            under_replicated(view, published, availability, &mut found);
+            found.extend(view.forecast.into_iter().flat_map(|it| forecast::problems(it, &published.dictionary)));
             found.extend(view.progress.map(moving));
             changes_in_progress(&published.dictionary, &mut found);
             found.extend(changing_lease_terms(&published.dictionary));
@@ -182,7 +184,7 @@ fn suspect_action(published: &Published, member: &Member) -> String {
     doing.join("; ")
 }
 
-fn under_replicated(published: &Published, availability: Availability<'_>, found: &mut Vec<Problem>) {
+fn under_replicated(view: &View<'_>, published: &Published, availability: Availability<'_>, found: &mut Vec<Problem>) {
     let dictionary = &published.dictionary;
     let settings = &dictionary.settings;
     let drones = dictionary
@@ -219,7 +221,8 @@ fn under_replicated(published: &Published, availability: Availability<'_>, found
     }
     if !few.is_empty() {
         let what = format!("{}: fewer than {wanted} replicas", count(&few));
-        found.push(problem(true, "few-copies", what, repair_action(dictionary)));
+        let doing = view.forecast.and_then(forecast::waiting_repair).unwrap_or_else(|| repair_action(dictionary));
+        found.push(problem(true, "few-copies", what, doing));
     }
 }
 

@@ -20,9 +20,11 @@ fn store_jobs(mesh: &mut Mesh, bytes: u64) {
     mesh.store("bull:invoices:1", 1000, bytes);
 }
 
+/// The drone is so full that the group is dissolved at its share of 128 MiB.
 fn mesh_with_a_group() -> Mesh {
     let mut mesh = Mesh::new();
     mesh.memory_limit = 1024 * MIB;
+    mesh.other_bytes = 700 * MIB;
     store_jobs(&mut mesh, MIB);
     mesh.run(20, 10, invoices);
     assert_eq!(mesh.groups().len(), 1);
@@ -90,12 +92,41 @@ fn the_size_bound_holds_while_learning_is_off() {
 }
 
 #[test]
-fn a_learned_group_may_take_an_eighth_of_the_limit_of_database_zero() {
+fn a_learned_group_may_fill_three_quarters_of_the_limit_of_database_zero() {
     let mut mesh = mesh_with_a_group();
     mesh.database_limit = Some(16 * MIB);
-    store_jobs(&mut mesh, 3 * MIB);
+    store_jobs(&mut mesh, 4 * MIB);
     mesh.idle(2);
-    assert_eq!(mesh.removals(), ["It has grown to 3.0 MiB, and a learned group may hold 2.0 MiB."]);
+    assert!(mesh.removals().is_empty());
+    store_jobs(&mut mesh, 13 * MIB);
+    mesh.idle(2);
+    assert_eq!(mesh.removals(), ["It has grown to 13.0 MiB, and a learned group may hold 12.0 MiB."]);
+}
+
+#[test]
+fn a_backlog_of_separate_jobs_keeps_its_group_until_memory_lacks() {
+    let mut mesh = mesh_with_a_group();
+    mesh.other_bytes = 100 * MIB;
+    for mebibytes in (10..=600).step_by(10) {
+        mesh.store("bull:invoices:1", mebibytes * 256, mebibytes * MIB);
+        mesh.run(1, 10, invoices);
+    }
+    assert_eq!(mesh.learner.backlogs(), [mesh.table.groups()[0].range], "placement makes room for it");
+    mesh.run(20, 10, |job| [invoices(job), round(&["queues queue:default"])].concat());
+    assert_eq!(mesh.groups(), ["bull:invoices:*", "queue:default queues"]);
+
+    mesh.other_bytes = 200 * MIB;
+    mesh.idle(2);
+    assert_eq!(mesh.removals(), ["It has grown to 600.0 MiB, and a learned group may hold 568.0 MiB."]);
+}
+
+#[test]
+fn no_size_dissolves_a_group_without_a_limit() {
+    let mut mesh = mesh_with_a_group();
+    mesh.memory_limit = 0;
+    store_jobs(&mut mesh, 20_000 * MIB);
+    mesh.run(30, 10, invoices);
+    assert!(mesh.removals().is_empty());
 }
 
 #[test]

@@ -45,6 +45,8 @@ struct Mesh {
     database_limit: Option<u64>,
     now: Instant,
     memory_limit: u64,
+    /// What the drone holds beside the groups.
+    other_bytes: u64,
     /// The number and the bytes of the keys for which each name stands.
     stored: BTreeMap<Bytes, (u64, u64)>,
     reads: Vec<Reads>,
@@ -72,6 +74,7 @@ impl Mesh {
             database_limit: None,
             now: Instant(0),
             memory_limit: 0,
+            other_bytes: 0,
             stored: BTreeMap::new(),
             reads: Vec::new(),
             recent_keys: RecentKeys::default(),
@@ -200,7 +203,7 @@ impl Mesh {
             RangeLoad { range: group.range, keys, bytes, commands, multi_key }
         };
         let ranges: Vec<RangeLoad> = self.table.groups().iter().map(load).collect();
-        let memory_used = ranges.iter().map(|load| load.bytes).sum();
+        let memory_used = self.other_bytes + ranges.iter().map(|load| load.bytes).sum::<u64>();
         NodeLoad {
             at: self.now,
             memory_limit: self.memory_limit,

@@ -199,6 +199,31 @@ fn a_busy_queue_displaces_the_group_that_saves_least() {
 }
 
 #[test]
+fn the_empty_groups_of_a_busier_rate_limiter_make_room_for_a_queue() {
+    for (prefix, users) in [("limit:", 8), ("", 8), ("limit:", 30), ("", 12)] {
+        let limiter = |request: u64| {
+            let user = format!("{prefix}{}", name(request % users));
+            round(&[&format!("{user}:count {user}:time")])
+        };
+        // The queue runs about 100 scripts a second, and each user 99.
+        let rate = 99 * users;
+        let both = |number: u64| {
+            let job = number.is_multiple_of(3 * users).then(|| invoices(number));
+            [limiter(number), job.unwrap_or_default()].concat()
+        };
+        let mut mesh = Mesh::new();
+        mesh.policy.max_learned = 8;
+        mesh.run(60, rate, limiter);
+        mesh.run(60, rate, both);
+        assert!(mesh.range_of(b"bull:invoices:wait").is_some(), "{users} of {prefix:?}: {:?}", mesh.groups());
+        mesh.assert_serves(rate, both);
+        let changes = mesh.changes.len();
+        mesh.run(60, rate, both);
+        assert_eq!(mesh.changes.len(), changes, "the table is stable");
+    }
+}
+
+#[test]
 fn work_of_the_same_rate_displaces_nothing() {
     let mut mesh = mesh_with_four_users();
     mesh.run(300, 40, |request| user_limit(request % 8));
@@ -210,6 +235,7 @@ fn work_of_the_same_rate_displaces_nothing() {
 fn mesh_with_lists(lists: u64) -> Mesh {
     let mut mesh = Mesh::new();
     mesh.memory_limit = 128 * MIB;
+    mesh.other_bytes = 88 * MIB;
     mesh.store("job:1", 500, MIB);
     mesh.run(20, 10, |job| round(&[&format!("queue:{} job:{job}", job % lists)]));
     assert_eq!(mesh.groups(), ["job:* queue:*"]);

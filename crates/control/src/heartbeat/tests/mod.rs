@@ -153,6 +153,7 @@ fn heartbeat_of(life: Incarnation, number: u64) -> LivenessMessage {
         others_ailing: Vec::new(),
         wall_ms: None,
         skewed_clocks: Vec::new(),
+        forecast: None,
         progress: None,
     })
 }

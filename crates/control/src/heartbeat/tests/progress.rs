@@ -109,3 +109,16 @@ fn a_restarted_node_s_streamed_bytes_count_from_zero() {
     let effects = without_times(node.until(node.now + Duration::from_millis(200)));
     assert_eq!(shown(&effects).last().copied().flatten().map(|progress| progress.bytes), Some(500));
 }
+
+#[test]
+fn other_nodes_show_the_commander_s_forecast_until_the_commander_changes() {
+    let forecast = Some(Arc::new(Forecast { will_spread: Some("it is full".into()), ..Forecast::default() }));
+    let LivenessMessage::Beacon(body) = heartbeat(1) else { unreachable!("the fixture is a heartbeat") };
+    let message = LivenessMessage::Beacon(HeartbeatBody { forecast: forecast.clone(), ..body });
+    let shown = Effect::Forecast(forecast);
+    let mut node = Node::new(TWO);
+    node.publish(published(1, &[chain(&[ONE, TWO], 1)], Some(ONE), TWO));
+    assert!(!node.receive(THREE, message.clone()).contains(&shown), "node 3 is not the commander");
+    assert!(node.receive(ONE, message).contains(&shown));
+    assert!(node.publish(published(2, &[chain(&[ONE, TWO], 1)], Some(THREE), TWO)).contains(&Effect::Forecast(None)));
+}

@@ -16,6 +16,7 @@ use super::liveness::Liveness;
 use super::plan::Plan;
 use super::regrouping::{Regrouper, SealState};
 use super::reports::ReplicaReports;
+use super::room::{Fit, Room};
 
 /// The inputs from which a range's next step is computed.
 pub(super) struct StepContext<'a> {
@@ -25,6 +26,7 @@ pub(super) struct StepContext<'a> {
     pub reports: &'a ReplicaReports,
     pub regrouper: &'a Regrouper,
     pub target: &'a Plan,
+    pub room: &'a Room,
     /// The drones eligible for ranges, including absent ones that may return soon.
     pub eligible: &'a [Drone],
     /// The healthy incarnations, sorted. Chains that list only these skip the failure checks. Empty if any network partition was
@@ -77,6 +79,10 @@ pub(super) enum WaitReason {
     Archive(NodeId),
     /// The node that should receive a copy cannot archive it.
     ArchiveFailed(NodeId),
+    /// The node that should receive a missing copy lacks the memory for it.
+    Memory(NodeId),
+    /// A new commander does not know yet whether a missing copy fits.
+    Loads,
     /// All serving replicas are dead, and `replication.on_total_loss` leaves the decision to an operator.
     Operator,
     /// All serving replicas are dead, and no drone is available to recreate the range.
@@ -101,7 +107,9 @@ impl NextStep {
     pub fn is_progressing(&self) -> bool {
         match self {
             Self::Nothing => false,
-            Self::Wait(why) => matches!(why, WaitReason::Loading | WaitReason::Busy | WaitReason::Regrouping),
+            Self::Wait(why) => {
+                matches!(why, WaitReason::Loading | WaitReason::Busy | WaitReason::Regrouping | WaitReason::Loads)
+            }
             Self::Change(..)
             | Self::Join(_)
             | Self::Vouch(..)
@@ -145,7 +153,7 @@ impl StepContext<'_> {
     }
 
     /// Whether a shard's chain allows a split or merge (guard S3): all its replicas serve and are
-    /// known to be well, it needs no repair, and its head is not handing over.
+    /// known to be well, it needs no repair that could begin, and its head is not handing over.
     pub fn can_regroup(&self, shard: RangeId) -> bool {
         let chain = self.dictionary.chain(shard);
         let settings = &self.dictionary.settings;
@@ -156,10 +164,28 @@ impl StepContext<'_> {
                 && !self.has_failed_archive(replica.node)
         };
         let copies = usize::from(settings.factor).min(self.eligible.len()).max(settings.min_copies.into());
-        chain.holders.len() >= copies
+        // The parts of a shard may fit where the whole does not.
+        (chain.holders.len() >= copies || self.waits_for_memory(shard, chain))
             && chain.holders.iter().all(is_well)
             && !self.is_parked(shard, chain)
             && (self.is_chain_healthy(chain) || self.repair(shard, chain).is_none())
+    }
+
+    /// Whether a copy to `joiner` is a repair that waits unless it fits. An overfilled drone would
+    /// evict or refuse writes for all its ranges. A chain that is left with too few replicas to accept
+    /// writes does not wait, and neither does a drone that takes its own ranges back.
+    pub fn needs_room(&self, shard: RangeId, chain: &Chain, joiner: NodeId) -> bool {
+        let stays = |replica: &&Replica| self.eligible.iter().any(|drone| drone.node == replica.node);
+        self.dictionary.is_under_replicated(chain)
+            && chain.serving().filter(stays).count() >= usize::from(self.dictionary.settings.min_copies).max(1)
+            && chain.former.iter().all(|former| former.node != joiner)
+            && !self.target.is_home(shard, joiner)
+    }
+
+    fn waits_for_memory(&self, shard: RangeId, chain: &Chain) -> bool {
+        let is_missing = |node: &&NodeId| chain.holders.iter().all(|replica| replica.node != **node);
+        let missing = self.target.of_shard(shard).iter().find(is_missing);
+        missing.is_some_and(|node| self.needs_room(shard, chain, *node) && self.room.fit(shard, *node) == Fit::No)
     }
 
     /// Whether the chain has a serving replica, and all its replicas are healthy and reach each other.
@@ -349,6 +375,13 @@ impl StepContext<'_> {
                 }
             }
         };
+        if self.needs_room(range, chain, node) {
+            match self.room.fit(range, node) {
+                Fit::Yes => {}
+                Fit::No => return NextStep::Wait(WaitReason::Memory(node)),
+                Fit::Unknown => return NextStep::Wait(WaitReason::Loads),
+            }
+        }
         let incarnation = self.dictionary.roster[&node].node.incarnation;
         let joiner = Replica { node, incarnation, state: ReplicaState::Loading };
         let mut holders = self.marked(range, &chain.holders);

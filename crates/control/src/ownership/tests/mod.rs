@@ -5,6 +5,7 @@ mod failed_archives;
 pub(crate) mod groups;
 mod homes;
 mod large;
+mod room;
 mod settings;
 mod shards;
 mod successor;

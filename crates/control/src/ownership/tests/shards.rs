@@ -272,6 +272,17 @@ fn auto_spreads_for_a_fourth_drone_and_never_packs_by_itself() {
 }
 
 #[test]
+fn a_packed_mesh_spreads_to_one_shard_for_each_drone_and_worker() {
+    for (nodes, factor, workers) in [(3, 2, 1), (3, 2, 2), (4, 2, 1), (5, 2, 1)] {
+        let mut mesh = TestMesh::with_shards(Spread::Never, nodes, factor, workers);
+        set_spread(&mut mesh, Spread::Always);
+        mesh.settle();
+        assert_regrouped(&mesh, &Vec::from_iter(1..=nodes));
+        assert_eq!(shards(&mesh), nodes as usize * workers);
+    }
+}
+
+#[test]
 fn only_the_loss_of_a_range_changes_the_epoch_in_which_it_began() {
     let begun = |mesh: &TestMesh| -> Vec<Epoch> {
         mesh.dictionary.ranges().map(|(range, chain)| mesh.dictionary.shard(range).begun_of(range, chain)).collect()

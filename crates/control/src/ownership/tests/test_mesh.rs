@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::Machine;
 use crate::dictionary::Dictionary;
 use crate::election::{Proposed, Published};
+use crate::groups::{NodeLoad, PackedLoad, RangeLoad};
 use crate::heartbeat::Adoption;
 use crate::log_entry;
 use crate::ownership::{Effect, Input, Ownership};
@@ -16,7 +17,7 @@ use crate::spread::Spread;
 use keyval_messages::election::Membership;
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::node::{HealthProblem, LogEntry, MeshOrder, Proposal, Regroup};
+use keyval_messages::node::{Forecast, HealthProblem, LogEntry, MeshOrder, Proposal, Regroup};
 use keyval_messages::ownership::{
     Addresses, Applied, Chain, Command, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
@@ -102,6 +103,10 @@ pub struct TestMesh {
     pub regroups: Vec<Regroup>,
     /// Interrupts the mesh after this many further inputs, until it is None again.
     pub inputs_left: Option<usize>,
+    /// Whether the nodes that start from now on expect [`TestMesh::report_loads`] as the commander.
+    expects_loads: bool,
+    /// The commander's last forecast.
+    pub forecast: Forecast,
     orders: u64,
 }
 
@@ -124,6 +129,37 @@ impl TestMesh {
         (2..=nodes).for_each(|id| mesh.join(id));
         mesh.settle();
         mesh
+    }
+
+    /// Like [`TestMesh::with_shards`] with one worker, for nodes that have a memory limit and report their loads.
+    pub fn with_load_reports(spread: Spread, nodes: u64, factor: u8) -> Self {
+        let mut mesh = Self::with_shards(spread, nodes, factor, 1);
+        mesh.expects_loads = true;
+        for (node, mut fake) in std::mem::take(&mut mesh.nodes) {
+            fake.machine = fake.machine.with_load_reports(true);
+            mesh.nodes.insert(node, fake);
+        }
+        mesh.elect(1);
+        mesh
+    }
+
+    /// Sends the commander the load of each node that is up. Each replica of a range takes `bytes`, and
+    /// `overhead` times that on its node.
+    pub fn report_loads(&mut self, limit: impl Fn(u64) -> u64, bytes: impl Fn(RangeId) -> u64, overhead: u64) {
+        for (node, fake) in self.nodes.iter().filter(|(_, fake)| fake.up) {
+            let is_own = |replica: &Replica| replica.node == *node && replica.incarnation == fake.incarnation;
+            let held = self.dictionary.ranges().filter(|(_, chain)| chain.serving().any(is_own));
+            let memory_used = held.map(|(range, _)| bytes(range) * overhead).sum();
+            let headed = self.dictionary.ranges().filter(|(_, chain)| chain.head().is_some_and(is_own));
+            let range_load = |(range, _)| RangeLoad { range, keys: 1, bytes: bytes(range), commands: 0, multi_key: 0 };
+            let ranges: Vec<RangeLoad> = headed.map(range_load).collect();
+            let packed = PackedLoad::of(&ranges, 0).filter(|_| self.dictionary.is_packed());
+            let mut load =
+                NodeLoad { at: self.now, memory_limit: limit(node.0), memory_used, packed, ..NodeLoad::default() };
+            load.set_ranges(ranges, self.dictionary.sharded_ranges());
+            self.queue.push_back((self.commander, Input::Load(*node, Box::new(load))));
+        }
+        self.drain();
     }
 
     /// Like [`TestMesh::of`]. With a number of workers, the commander regroups.
@@ -157,6 +193,8 @@ impl TestMesh {
             slow_seals: BTreeSet::new(),
             regroups: Vec::new(),
             inputs_left: None,
+            expects_loads: false,
+            forecast: Forecast::default(),
             orders: 0,
         };
         let dictionary = Arc::clone(&mesh.dictionary);
@@ -200,6 +238,9 @@ impl TestMesh {
         let mut machine = Ownership::new(candidate, id.0).with_mesh(MeshId(7));
         if let Some(workers) = self.workers {
             machine = machine.with_regrouping(workers);
+        }
+        if self.expects_loads {
+            machine = machine.with_load_reports(true);
         }
         let fake = FakeNode {
             machine,
@@ -269,6 +310,7 @@ impl TestMesh {
         self.commander = NodeId(id);
         self.elected_at = self.now;
         self.reported.clear();
+        self.forecast = Forecast::default();
         self.adopt_all();
         self.drain();
     }
@@ -481,6 +523,7 @@ impl TestMesh {
             // These tests neither compare replicas nor read archives.
             Effect::Count { .. } | Effect::Verified { .. } | Effect::Recollect { .. } => {}
             Effect::Moves { done, left } => self.moves.push((done, left)),
+            Effect::Forecast(forecast) => self.forecast = forecast.as_deref().cloned().unwrap_or_default(),
             Effect::BeginAgain(_) => self.nodes.get_mut(&node).expect("the node exists").must_restart = true,
         }
     }

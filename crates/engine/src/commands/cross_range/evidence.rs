@@ -30,6 +30,14 @@ pub struct JoinedKeys {
 }
 
 impl JoinedKeys {
+    /// Whether a command may be evidence. The multi-key commands of a cache are not, because a cache must stay spread.
+    #[inline]
+    pub fn may_come_from(call: Call<'_>) -> bool {
+        let is_of_cache =
+            || matches!(call.command.name, "mget" | "mset" | "msetnx" | "del" | "unlink" | "exists" | "touch");
+        call.command.work.is_compound || !is_of_cache() && call.first_key().is_some()
+    }
+
     /// The keys that a command of database 0 names, if they belong to several ranges.
     pub fn of(call: Call<'_>, map: Locator<'_>) -> Option<Self> {
         let mut witness = Witness::default();
@@ -38,11 +46,7 @@ impl JoinedKeys {
     }
 
     /// The same for the keys of database 0 that a command or an `EXEC` has used, unless the request is no evidence.
-    pub(super) fn of_request<'k>(
-        request: Args<'_>,
-        keys: impl Iterator<Item = &'k [u8]>,
-        map: Locator<'_>,
-    ) -> Option<Self> {
+    pub fn of_request<'k>(request: Args<'_>, keys: impl Iterator<Item = &'k [u8]>, map: Locator<'_>) -> Option<Self> {
         let mut witness = Witness::of(request)?;
         keys.take(MAX_OBSERVED_STEPS).for_each(|key| witness.add(key, map));
         witness.finish()
@@ -60,13 +64,7 @@ pub(super) struct Witness {
 impl Witness {
     /// None for a request that has only the multi-key commands of a cache, which must stay spread, or commands without keys.
     pub fn of(request: Args<'_>) -> Option<Self> {
-        let counts = |args: Args<'_>| {
-            Call::new(args).is_some_and(|call| {
-                let is_of_cache =
-                    matches!(call.command.name, "mget" | "mset" | "msetnx" | "del" | "unlink" | "exists" | "touch");
-                call.command.work.is_compound || !is_of_cache && call.first_key().is_some()
-            })
-        };
+        let counts = |args: Args<'_>| Call::new(args).is_some_and(JoinedKeys::may_come_from);
         transaction::any_queued(request, counts).unwrap_or_else(|| counts(request)).then(Self::default)
     }
 

@@ -22,6 +22,7 @@ use super::replication::{ArchiveQueue, Budget, ExtendedBacklogs, HeldLeases, Rep
 use crate::large_transfers::LargeTransfers;
 use crate::store::{Config, Effect, Outcomes};
 use keyval_control::dictionary::Dictionary;
+use keyval_control::groups::Evidence;
 use keyval_engine::commands::{ChangeLog, Options};
 use keyval_messages::pool::Pool;
 use keyval_messages::request::Outcome;
@@ -76,6 +77,8 @@ pub struct StoreContext {
     pub databases: DatabaseLayout,
     /// Where the keys of database 0 are.
     pub(crate) groups: GroupView,
+    /// In a packed mesh: the keys that commands have used together, which a spread would separate.
+    pub(crate) evidence: Evidence,
     /// The moving keys that are known to be absent at their sources.
     pub(crate) cleared: Cleared,
     /// The sessions whose further requests in this step are relocated.
@@ -155,6 +158,7 @@ impl StoreContext {
             mesh: MeshView::default(),
             databases: DatabaseLayout::default(),
             groups: GroupView::default(),
+            evidence: Evidence::default(),
             cleared: Cleared::default(),
             cascades: Cascades::default(),
             replica_reads: ReplicaReads::default(),

@@ -13,7 +13,8 @@
 
 use std::time::Duration;
 
-use keyval_engine::commands::cross_range::{is_oversized_by, watched_ranges};
+use bytes::Bytes;
+use keyval_engine::commands::cross_range::{JoinedKeys, is_oversized_by, watched_ranges};
 use keyval_engine::commands::groups::GroupTable;
 use keyval_engine::commands::scripting::Retry;
 use keyval_engine::commands::transaction::{WatchRequest, exec_routing_key};
@@ -28,7 +29,7 @@ use keyval_messages::writes::{Ending, Target, WriteRef};
 use keyval_types::{Database, Epoch, RangeId};
 use smallvec::SmallVec;
 
-use crate::chain::context::Context;
+use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::execute::{Handled, Invocation, Operation, Status, done, respond};
 use crate::chain::execution::memory::{refuse_growth, waits_for_memory};
 use crate::chain::execution::queue::{PendingRequest, Session};
@@ -43,6 +44,9 @@ pub(in crate::chain) const LOCK_PATIENCE: Duration = Duration::from_millis(50);
 
 /// A larger buffer for the entries of a write is freed instead of reused.
 const MAX_REUSED_BYTES: usize = 64 << 10;
+
+/// Only the first keys of a command are evidence for key groups.
+const MAX_SAMPLED_KEYS: usize = 64;
 
 /// What a command on a shard has found out while it ran, and its way to the other ranges.
 pub(super) struct Span<'a, 's> {
@@ -117,6 +121,8 @@ struct Gate<'a, 's> {
     /// The key that was opened last. A handler asks for one key several times in a row.
     last_key: SmallVec<[u8; 128]>,
     last_place: Option<(Database, RangeId)>,
+    /// The keys of database 0 that were opened, if the command is a sample for key groups.
+    sampled_keys: Option<Vec<Bytes>>,
 }
 
 impl std::fmt::Debug for Gate<'_, '_> {
@@ -188,6 +194,12 @@ impl Shard for Gate<'_, '_> {
         self.last_key.clear();
         self.last_key.extend_from_slice(key);
         self.last_place = Some((database, range));
+        if let Some(keys) = &mut self.sampled_keys
+            && database == Database::ZERO
+            && keys.len() < MAX_SAMPLED_KEYS
+        {
+            keys.push(Bytes::copy_from_slice(key));
+        }
         Some(range)
     }
 
@@ -302,6 +314,9 @@ impl Execution {
         let scripting = may_run_script.then(|| ctx.shared.scripting(invocation.is_direct()));
         let options = ctx.shared.options(home);
         let shared = &mut *ctx.shared;
+        // A spread would make this command a cross-range transaction, so it is counted like one.
+        let is_evidence = shared.groups.is_packed() && JoinedKeys::may_come_from(call);
+        let sample_weight = if is_evidence { shared.evidence.sample_packed() } else { None };
         let mut gate = Gate {
             ranges: AllRanges { home: self, siblings: span.siblings },
             replication,
@@ -314,8 +329,10 @@ impl Execution {
             obstacle: None,
             last_key: SmallVec::new(),
             last_place: None,
+            sampled_keys: sample_weight.map(|_| Vec::new()),
         };
         let log = shared.change_log.as_deref_mut().expect("no commit is under way");
+        log.tally.set_step(is_evidence);
         let mut txn = Txn::on_shard(&mut gate, (home, shared.groups.database_of(home)), options, log, ctx.now);
         if let Some(scripting) = &scripting {
             txn.set_scripting(scripting);
@@ -336,12 +353,18 @@ impl Execution {
             } else {
                 call.run(&mut txn, reply)
             };
-        if txn.has_escaped() {
+        let has_escaped = txn.has_escaped();
+        log.tally.set_step(false);
+        if has_escaped {
             return Err(gate.obstacle.unwrap_or(Obstacle::Foreign));
         }
         if let Err(error) = result.and_then(|()| check_write_size(log, reply)) {
             log.roll_back(&mut gate);
             reply.replace(error.into());
+        }
+        if let Some((keys, weight)) = gate.sampled_keys.take().zip(sample_weight) {
+            drop(gate);
+            record_evidence(call, &keys, weight, shared);
         }
         Ok(scripting.and_then(|scripting| scripting.retry()))
     }
@@ -451,6 +474,14 @@ impl Execution {
         });
         replication.append(Target { range: self.range, ending }, write, ctx);
         self.charge_sweep(part.changes());
+    }
+}
+
+#[cold]
+fn record_evidence(call: Call<'_>, keys: &[Bytes], weight: u64, shared: &mut StoreContext) {
+    let locator = shared.groups.locator(shared.groups.key_map(Database::ZERO));
+    if let Some(joined) = JoinedKeys::of_request(call.args, keys.iter().map(|key| &key[..]), locator) {
+        shared.evidence.record_sample(&joined.keys, weight);
     }
 }
 

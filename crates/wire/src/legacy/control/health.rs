@@ -71,6 +71,7 @@ pub fn decode_liveness(message: HeartbeatMessage) -> LivenessMessage {
             stores: body.stores,
             wall_ms: body.wall_ms,
             skewed_clocks: body.skewed_clocks,
+            forecast: None,
         }),
         HeartbeatMessage::Grant(grant) => LivenessMessage::Grant(grant),
         HeartbeatMessage::Probe(id) => LivenessMessage::Probe(id),

@@ -83,6 +83,7 @@ fn health_problems_keep_both_forms() {
         stores: Default::default(),
         wall_ms: None,
         skewed_clocks: Vec::new(),
+        forecast: None,
     }));
     assert_bytes(
         &message,

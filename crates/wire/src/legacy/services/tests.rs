@@ -50,6 +50,7 @@ fn load() -> NodeLoad {
         workers: 15,
         moves: vec![(range, MoveProgress { permille: 16, keys_moved: 17 })],
         packed: None,
+        large_ranges: Vec::new(),
     }
 }
 

@@ -1,0 +1,214 @@
+//! Whether a drone has the memory for a further copy.
+//!
+//! A drone's reported use lags behind the copies that it receives, and includes outdated ones. So its
+//! use is estimated from the dictionary instead: the sizes of the ranges that it holds or loads, times
+//! the overhead that the drones have shown, such as that of search indexes.
+
+use std::collections::BTreeMap;
+
+use keyval_messages::ownership::{Member, Replica};
+use keyval_types::{NodeId, RangeId};
+
+use crate::dictionary::Dictionary;
+use crate::groups::{Loads, show_bytes};
+use crate::placement::shares;
+
+/// A repair may fill this part of a drone's limit. The rest is for the writes that go on.
+const MAX_FILL: f64 = 0.95;
+
+/// A full node is over its limit by a little, because it evicts or refuses only there.
+const FULL: f64 = 1.05;
+
+/// Shares of the ranges are even only to within one range.
+const UNEVENNESS: f64 = 1.1;
+
+/// The memory of the keys of each range.
+#[derive(Debug)]
+struct RangeSizes {
+    /// The pinned and group ranges, and the large sharded ones.
+    known: BTreeMap<RangeId, u64>,
+    /// Of the other sharded ranges.
+    average: f64,
+}
+
+impl RangeSizes {
+    /// None unless the reports cover all sharded ranges.
+    fn of(dictionary: &Dictionary, loads: &Loads) -> Option<Self> {
+        let mut known = BTreeMap::new();
+        let mut reported = 0.0;
+        let mut others = 0.0;
+        let mut bytes = 0.0;
+        for (_, load) in loads.nodes() {
+            known.extend(load.ranges.iter().map(|range| (range.range, range.bytes)));
+            known.extend(load.large_ranges.iter().copied());
+            reported += load.sharded.ranges as f64;
+            others += load.sharded.ranges as f64 - load.large_ranges.len() as f64;
+            bytes += load.sharded.bytes as f64 - load.large_ranges.iter().map(|(_, bytes)| *bytes as f64).sum::<f64>();
+        }
+        let average = bytes.max(0.0) / others.max(1.0);
+        (reported >= dictionary.sharded_ranges() as f64).then_some(Self { known, average })
+    }
+
+    fn of_shard(&self, dictionary: &Dictionary, shard: RangeId) -> f64 {
+        let size = |range: &RangeId| match self.known.get(range) {
+            Some(bytes) => *bytes as f64,
+            None if usize::from(range.0) < dictionary.sharded_ranges() => self.average,
+            None => 0.0,
+        };
+        dictionary.shard(shard).ranges().iter().map(size).sum()
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct NodeMemory {
+    /// Zero if the node has none.
+    limit: u64,
+    /// Its memory in use, over that of its keys. None if it has none.
+    overhead: Option<f64>,
+}
+
+/// The last known figures. They outlast a gap in the reports, which must not let a waiting repair begin.
+#[derive(Debug, Default)]
+pub(super) struct MemoryFigures {
+    nodes: BTreeMap<NodeId, NodeMemory>,
+    sizes: Option<RangeSizes>,
+}
+
+impl MemoryFigures {
+    /// Notes that `loads` has a new report from this node.
+    pub fn record(&mut self, dictionary: &Dictionary, loads: &Loads, node: NodeId) {
+        let Some(load) = loads.node(node) else { return };
+        let mut memory = NodeMemory { limit: load.memory_limit, overhead: None };
+        self.nodes.retain(|known, _| dictionary.member(*known).is_some());
+        if memory.limit > 0 || self.has_limit() {
+            self.sizes = RangeSizes::of(dictionary, loads).or(self.sizes.take());
+        }
+        if let Some(sizes) = &self.sizes {
+            let is_own = |replica: &Replica| replica.node == node && !dictionary.is_dead(node, replica.incarnation);
+            let served = dictionary.shards().filter(|(_, chain)| chain.serving().any(is_own));
+            let key_bytes: f64 = served.map(|(shard, _)| sizes.of_shard(dictionary, shard)).sum();
+            memory.overhead = (key_bytes > 0.0).then(|| load.memory_used as f64 / key_bytes);
+        }
+        self.nodes.insert(node, memory);
+    }
+
+    pub fn has_limit(&self) -> bool {
+        self.nodes.values().any(|memory| memory.limit > 0)
+    }
+
+    /// `are_reports_due` tells that a missing figure is about to be reported.
+    pub fn room(&self, dictionary: &Dictionary, are_reports_due: bool) -> Room {
+        let mut room = Room { are_reports_due, ..Room::default() };
+        let up = dictionary.drones().filter(|member| member.serves());
+        let reported = up.filter_map(|member| Some((member.node.id, *self.nodes.get(&member.node.id)?)));
+        let mut overheads = Vec::new();
+        for (node, memory) in reported {
+            room.drones.insert(node, DroneUse { limit: memory.limit, bytes: 0.0 });
+            overheads.extend(memory.overhead);
+        }
+        let Some(sizes) = &self.sizes else { return room };
+        // The other figures include copies that are incomplete or outdated.
+        let overhead = overheads.into_iter().reduce(f64::min).unwrap_or(1.0).max(1.0);
+        for (shard, chain) in dictionary.shards() {
+            room.shards.insert(shard, sizes.of_shard(dictionary, shard) * overhead);
+            let alive = chain.holders.iter().filter(|replica| !dictionary.is_dead(replica.node, replica.incarnation));
+            alive.for_each(|replica| room.reserve(shard, replica.node));
+        }
+        room
+    }
+
+    /// Describes a drone that would lack the memory for its copies if another were lost.
+    pub fn unrepairable_loss(&self, dictionary: &Dictionary) -> Option<String> {
+        if !self.has_limit() || dictionary.under_replicated_count() > 0 {
+            return None;
+        }
+        let drones: Vec<&Member> = dictionary.drones().filter(|member| member.serves() && !member.drains).collect();
+        let factor = dictionary.settings.factor;
+        // With one copy nothing is left to copy, and with one on each drone there is nowhere to put it.
+        if factor == 1 || drones.len() <= usize::from(factor) {
+            return None;
+        }
+        let room = self.room(dictionary, false);
+        let bytes: f64 = room.shards.values().sum();
+        let describe = |lost: NodeId, drone: NodeId, needed: f64| {
+            format!(
+                "if {} were lost, {} would need about {}, and its memory.max is {}",
+                dictionary.name_of(lost),
+                dictionary.name_of(drone),
+                show_bytes(needed as u64),
+                show_bytes(room.drones[&drone].limit)
+            )
+        };
+        if dictionary.is_packed() {
+            let chain = dictionary.chain(Dictionary::PACKED_SHARD);
+            let is_spare = |node: &NodeId| chain.holders.iter().all(|replica| replica.node != *node);
+            let mut spares = drones.iter().map(|member| member.node.id).filter(is_spare);
+            let spare = spares.find(|node| room.fit(Dictionary::PACKED_SHARD, *node) == Fit::No)?;
+            return Some(describe(chain.head()?.node, spare, bytes));
+        }
+        drones.iter().find_map(|lost| {
+            let weight = |member: &&Member| if member.node.id == lost.node.id { 0 } else { member.weight() };
+            let weights: Vec<u32> = drones.iter().map(weight).collect();
+            drones.iter().zip(shares(&weights, factor)).find_map(|(member, share)| {
+                let needed = bytes * share;
+                let is_too_much = room.drones.get(&member.node.id)?.fill(needed) > MAX_FILL;
+                is_too_much.then(|| describe(lost.node.id, member.node.id, needed))
+            })
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct DroneUse {
+    limit: u64,
+    bytes: f64,
+}
+
+impl DroneUse {
+    /// The part of the limit that so many bytes take. Zero without a limit.
+    fn fill(&self, bytes: f64) -> f64 {
+        if self.limit == 0 { 0.0 } else { bytes / self.limit as f64 }
+    }
+}
+
+/// Whether a copy fits a drone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fit {
+    Yes,
+    No,
+    /// The figures are about to be reported.
+    Unknown,
+}
+
+/// The estimated memory of each shard and drone. By default everything fits.
+#[derive(Debug, Default)]
+pub(super) struct Room {
+    drones: BTreeMap<NodeId, DroneUse>,
+    shards: BTreeMap<RangeId, f64>,
+    are_reports_due: bool,
+}
+
+impl Room {
+    /// A copy also fits if it leaves the drone about as full as another one is. Otherwise a full cache
+    /// could never replace a node.
+    pub fn fit(&self, shard: RangeId, node: NodeId) -> Fit {
+        let (drone, bytes) = match (self.drones.get(&node), self.shards.get(&shard)) {
+            (Some(drone), _) if drone.limit == 0 => return Fit::Yes,
+            (Some(drone), Some(bytes)) => (drone, bytes),
+            _ => return if self.are_reports_due { Fit::Unknown } else { Fit::Yes },
+        };
+        let before = drone.fill(drone.bytes);
+        let after = drone.fill(drone.bytes + bytes);
+        let others = self.drones.iter().filter(|(other, _)| **other != node);
+        let fullest = others.map(|(_, other)| other.fill(other.bytes)).fold(0.0, f64::max).min(FULL);
+        let catches_up = f64::midpoint(before, after) <= fullest && after <= fullest * UNEVENNESS;
+        if after <= MAX_FILL || catches_up { Fit::Yes } else { Fit::No }
+    }
+
+    /// Counts a copy that a drone has, or is about to receive.
+    pub fn reserve(&mut self, shard: RangeId, node: NodeId) {
+        if let (Some(drone), Some(bytes)) = (self.drones.get_mut(&node), self.shards.get(&shard)) {
+            drone.bytes += bytes;
+        }
+    }
+}
