@@ -269,6 +269,11 @@ fn a_data_directory_with_shards_keeps_all_its_state() {
 }
 
 #[test]
+fn a_data_directory_of_feature_level_11_keeps_all_its_state() {
+    assert_keeps_the_state_of_level_10("state-11");
+}
+
+#[test]
 fn a_data_directory_of_0_4_0_keeps_all_its_state() {
     assert_keeps_the_state_of_level_10("0.4.0-state");
 }

@@ -64,6 +64,12 @@ impl SiteState {
         sites
     }
 
+    /// Whether any site is enabled.
+    #[doc(hidden)]
+    pub fn is_any_enabled(&self) -> bool {
+        self.on != 0
+    }
+
     /// Disables all sites, and keeps the counts.
     pub fn disable_all(&mut self) {
         self.on = 0;

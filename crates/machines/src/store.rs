@@ -82,7 +82,7 @@ pub struct Store {
     ranges: Option<usize>,
     /// The state that the ranges share.
     pub(crate) shared: StoreContext,
-    /// The node's own limits, without overrides by `CONFIG SET`.
+    /// An equal share of the node's own limits for each worker, without overrides by `CONFIG SET`.
     limits: Limits,
     /// This store's part in keeping nodes within their memory limits.
     evictor: Evictor,
@@ -503,7 +503,7 @@ impl Store {
         if let Some(before) = before {
             self.drop_forgotten_ranges(now, (before, &dictionary), effects);
         }
-        self.adopt_config(&dictionary.config);
+        self.adopt_limits(&dictionary);
         self.adopt_databases(&dictionary);
         let groups_before = self.shared.groups.version();
         self.shared.adopt(now.instant, &dictionary);
@@ -548,7 +548,7 @@ impl Store {
 
     fn on_archived(&mut self, number: u64) {
         let limits = &self.limits.clone();
-        let was_full = self.shared.archive.is_full(&self.limits);
+        let was_full = self.shared.archive.is_full(&self.shared.limits);
         let settled = self.shared.archive.settle(number);
         for (turn, (range, place)) in settled.iter().copied().enumerate() {
             let ahead = settled.get(turn + 4).and_then(|(range, _)| self.replica(*range));
@@ -558,7 +558,7 @@ impl Store {
                 self.touched.push(range);
             }
         }
-        if was_full && !self.shared.archive.is_full(&self.limits) {
+        if was_full && !self.shared.archive.is_full(&self.shared.limits) {
             self.touched.extend(self.replicas.shards().map(ShardReplica::id));
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::groups::Locator;
 use keyval_machines::exactly_once::{Numbers, Sender};
 use keyval_machines::store::{Config, Store};
@@ -50,10 +51,17 @@ impl WorkerState {
         self.is_elsewhere(store, || Some(first_command(input, client.locator(store)?)?.0))
     }
 
-    /// `range` is not called if this is the only worker of the mesh.
+    /// Whether no other worker of this node has a shard.
+    #[inline]
+    pub(crate) fn has_all_shards(&self, dictionary: &Dictionary) -> bool {
+        self.number == 0 && dictionary.workers_with_shards(self.workers) == 1
+    }
+
+    /// `range` is not called if this is the only worker of the mesh that has shards.
     #[inline]
     fn is_elsewhere(&mut self, store: &Store, range: impl FnOnce() -> Option<RangeId>) -> bool {
-        let dictionary = store.dictionary().filter(|dictionary| self.workers > 1 || dictionary.roster.len() > 1);
+        let dictionary =
+            store.dictionary().filter(|dictionary| dictionary.roster.len() > 1 || !self.has_all_shards(dictionary));
         let Some((dictionary, range)) = dictionary.and_then(|it| Some((it, range()?))) else { return false };
         self.routes.adopt(dictionary);
         let route = self.routes.of(range, dictionary);

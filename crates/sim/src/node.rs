@@ -161,6 +161,8 @@ pub struct Node {
     deadlines: Vec<Option<Instant>>,
     /// One bit for each entry of `deadlines` that must be refreshed.
     stale_deadlines: u32,
+    /// How many workers this node has last wanted for shards.
+    wanted_workers: usize,
 }
 
 /// What a node does as the commander. See the fields of [`Node`].
@@ -276,6 +278,7 @@ impl Node {
             stalled: BTreeMap::new(),
             deadlines: vec![None; NON_STORE_MACHINES + setup.workers],
             stale_deadlines: u32::MAX,
+            wanted_workers: setup.workers,
             feature_level,
             regroups,
             expects_loads,
@@ -361,6 +364,7 @@ impl Node {
             if machine_id == MachineId::Heartbeat {
                 let streamed = self.stores.iter().map(|store| store.transfers().bytes_streamed).sum();
                 self.post(NodeInput::Heartbeat(heartbeat::Input::Streamed(streamed)));
+                self.vary_wanted_workers(now);
             }
             self.take_input(self.timer_of(machine_id), now, out);
             if let Some(next) = self.deadlines[index].filter(due) {
@@ -369,6 +373,16 @@ impl Node {
                     "{machine_id:?} handled its deadline {deadline} but did not advance it: {next}"
                 );
             }
+        }
+    }
+
+    /// Imitates a load that comes and goes on all nodes at once, for as long as fault sites are on.
+    fn vary_wanted_workers(&mut self, now: Now) {
+        const PHASE_MS: u64 = 25_000;
+        let is_calm = now.wall_ms / PHASE_MS % 2 == 1;
+        let wanted = if is_calm { 1 } else { self.setup.workers };
+        if self.setup.luck.is_any_enabled() && std::mem::replace(&mut self.wanted_workers, wanted) != wanted {
+            self.post(NodeInput::Ownership(ownership::Input::WantWorkers(wanted as u16)));
         }
     }
 

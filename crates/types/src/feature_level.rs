@@ -112,9 +112,13 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const OPERATIONS: Self = Self::COMPATIBILITY;
 
+    /// Lets the dictionary choose each shard's worker, so that a mesh uses only as many as its load needs.
+    #[doc(hidden)]
+    pub const ACTIVE_WORKERS: Self = Self(11);
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
-    pub const HIGHEST: Self = Self::COMPATIBILITY;
+    pub const HIGHEST: Self = Self::ACTIVE_WORKERS;
 
     /// The peer protocol version of this level.
     pub const fn protocol_version(self) -> u16 {

@@ -93,6 +93,7 @@ impl Dictionary {
             let chain = self.new_chain(holders.clone());
             self.counts.add(&chain);
             self.chains.push(Arc::new(chain));
+            self.choose_first_worker(range);
             if is_for_group && self.groups.of_range(range).is_none() {
                 fillers.push(range);
                 continue;

@@ -3,7 +3,8 @@
 //! is a shard of its own.
 //!
 //! Shards split and merge by a [`Regroup`], under the guards S1 to S6 of
-//! docs/internals/protocol.md.
+//! docs/internals/protocol.md. A shard keeps its worker for life, so it moves to another one by a
+//! regroup with one parent and one child.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,6 +37,17 @@ pub(super) struct ShardRecord {
     /// that is the chain's `begun` for all of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     begun: Vec<Epoch>,
+    /// The index of the shard's worker, which each node takes modulo its number of workers. If it is
+    /// absent, as always below feature level 11, the shard's id is that index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    worker: Option<u16>,
+}
+
+impl ShardRecord {
+    /// The record of a shard that has no parents.
+    fn first(ranges: Vec<RangeId>, worker: Option<u16>) -> Self {
+        Self { ranges, base: Stamp::default(), seals: Vec::new(), begun: Vec::new(), worker }
+    }
 }
 
 impl Shard {
@@ -90,13 +102,18 @@ impl Shard {
     }
 }
 
-/// The shards that have come from a split or merge, or have had several ranges from the start.
+/// The shards that have come from a split or merge, or have had several ranges or a chosen worker
+/// from the start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Shards {
     /// Indexed by range. The ranges beyond the end are shards of their own.
     by_range: Vec<Option<Arc<ShardRecord>>>,
     /// The shard of each of those ranges, for routing.
     ids: Vec<RangeId>,
+    /// The worker index of each of those ranges, for routing.
+    workers: Vec<u16>,
+    /// The highest of `workers`.
+    highest_worker: u16,
 }
 
 impl Shards {
@@ -104,11 +121,19 @@ impl Shards {
         let length = record.ranges.last().map_or(0, |last| usize::from(last.0) + 1).max(self.ids.len());
         self.by_range.resize(length, None);
         self.ids.extend((self.ids.len()..length).map(|range| RangeId(range as u16)));
+        self.workers.extend((self.workers.len()..length).map(|range| range as u16));
         let record = Arc::new(record);
         for range in &record.ranges {
             self.by_range[usize::from(range.0)] = Some(Arc::clone(&record));
             self.ids[usize::from(range.0)] = record.ranges[0];
+            self.workers[usize::from(range.0)] = record.worker.unwrap_or(record.ranges[0].0);
         }
+        self.highest_worker = self.workers.iter().copied().max().unwrap_or_default();
+    }
+
+    /// Whether any shard has a chosen worker, which needs feature level 11.
+    pub fn has_chosen_workers(&self) -> bool {
+        self.by_range.iter().flatten().any(|record| record.worker.is_some())
     }
 
     /// Each record once, for a snapshot.
@@ -167,18 +192,47 @@ impl Dictionary {
     #[doc(hidden)]
     #[inline]
     pub fn worker_of(&self, range: RangeId, workers: usize) -> usize {
-        self.shard_id(range).worker(workers)
+        usize::from(self.worker_index(range)) % workers
+    }
+
+    #[inline]
+    fn worker_index(&self, range: RangeId) -> u16 {
+        self.shards.workers.get(usize::from(range.0)).copied().unwrap_or(range.0)
+    }
+
+    /// How many workers may have shards, on a node with this many. They are the first ones.
+    #[doc(hidden)]
+    #[inline]
+    pub fn workers_with_shards(&self, workers: usize) -> usize {
+        // The index of a range without a record is its id.
+        let has_all_records = self.chains.len() <= self.shards.workers.len();
+        let count = if has_all_records { usize::from(self.shards.highest_worker) + 1 } else { self.chains.len() };
+        count.clamp(1, workers)
+    }
+
+    /// The worker index that a new shard with this id gets. None if the dictionary cannot choose one.
+    fn planned_worker(&self, shard: RangeId) -> Option<u16> {
+        let workers = if self.is_packed() { 1 } else { self.max_workers() };
+        let can_choose = self.feature_level >= FeatureLevel::ACTIVE_WORKERS && self.knows_workers();
+        can_choose.then(|| shard.worker(workers) as u16)
+    }
+
+    /// Whether a shard would get another worker if it began now.
+    pub(crate) fn is_on_wrong_worker(&self, shard: RangeId) -> bool {
+        self.planned_worker(shard).is_some_and(|planned| planned != self.worker_index(shard))
+    }
+
+    /// Chooses the worker of a range that has just been created.
+    pub(super) fn choose_first_worker(&mut self, range: RangeId) {
+        if let Some(worker) = self.planned_worker(range) {
+            Arc::make_mut(&mut self.shards).insert(ShardRecord::first(vec![range], Some(worker)));
+        }
     }
 
     /// Makes the ranges of a new mesh one shard. They have the same chain and no writes.
     pub(super) fn found_one_shard(&mut self) {
         let ranges = self.ranges().map(|(range, _)| range).collect();
-        Arc::make_mut(&mut self.shards).insert(ShardRecord {
-            ranges,
-            base: Stamp::default(),
-            seals: Vec::new(),
-            begun: Vec::new(),
-        });
+        Arc::make_mut(&mut self.shards).insert(ShardRecord::first(ranges, None));
     }
 
     pub(super) fn regroup(&mut self, change: &Regroup) -> Result<Vec<Event>, String> {
@@ -195,6 +249,7 @@ impl Dictionary {
                 base,
                 seals: ranges.iter().map(|range| seals[&self.shard_id(*range)]).collect(),
                 begun: if begun.iter().all(|epoch| *epoch == chain.begun) { Vec::new() } else { begun },
+                worker: self.planned_worker(ranges[0]),
             }
         };
         let records: Vec<ShardRecord> = change.children.iter().map(record).collect();
@@ -203,6 +258,7 @@ impl Dictionary {
             Arc::make_mut(&mut self.shards).insert(record);
         }
         let text = match (change.parents.len(), change.children.len()) {
+            (1, 1) => "a shard moved to another worker".into(),
             (1, children) => format!("a shard was split into {children}"),
             (parents, 1) => format!("{parents} shards were merged"),
             (parents, children) => format!("{parents} shards were regrouped into {children}"),

@@ -255,6 +255,9 @@ impl TryFrom<Snapshot> for Dictionary {
             return Err("the search indexes contradict the feature level".into());
         }
         let shards = Arc::new(Shards::restore(snapshot.shards, &mut chains)?);
+        if feature_level < FeatureLevel::ACTIVE_WORKERS && shards.has_chosen_workers() {
+            return Err("the workers of the shards contradict the feature level".into());
+        }
         Ok(Self {
             mesh,
             shards,

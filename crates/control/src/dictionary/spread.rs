@@ -20,7 +20,7 @@ pub(super) struct Layout {
     spread: Spread,
     /// Why a mesh with `auto` is spread. None while it is packed, and with the other values.
     reason: Option<String>,
-    /// The workers of each drone, as it has last reported them.
+    /// How many workers each drone wants for shards. Below feature level 11, that is all it has.
     workers: BTreeMap<NodeId, u16>,
     /// The most ranges in a shard of a spread mesh. Only a commander of release 0.4.0 sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -111,14 +111,19 @@ impl Dictionary {
         self.is_packed() && self.spread() == Spread::Auto
     }
 
-    /// The number of a drone's workers. None until it has reported that.
+    /// Whether any drone has reported its workers.
+    pub(super) fn knows_workers(&self) -> bool {
+        !self.layout.workers.is_empty()
+    }
+
+    /// How many workers a drone wants for shards. None until it has reported that.
     pub(crate) fn workers_of(&self, node: NodeId) -> Option<u16> {
         self.layout.workers.get(&node).copied()
     }
 
-    /// The highest number of workers among the drones. In a spread mesh, the ranges of a shard are
-    /// equal modulo this number, so that every worker has shards. It is the same for all chains,
-    /// so that a failover regroups nothing.
+    /// The most workers that any drone wants for shards. In a spread mesh, the ranges of a shard are
+    /// equal modulo this number, so that each of these workers has shards. It is the same for all
+    /// chains, so that a failover regroups nothing.
     pub(crate) fn max_workers(&self) -> usize {
         self.drones().filter_map(|member| self.workers_of(member.node.id)).max().map_or(1, usize::from)
     }

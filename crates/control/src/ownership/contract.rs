@@ -164,6 +164,8 @@ pub enum Input {
     },
     /// A local router has commands for a pinned (single-range) database whose range does not exist yet.
     CreateRange(RangeId),
+    /// This node's load calls for this many workers with shards.
+    WantWorkers(u16),
     /// A message about shards from another node on the roster.
     Shards {
         /// The node that sent the message.

@@ -97,13 +97,24 @@ pub(super) fn next_merge(dictionary: &Dictionary, settled: impl Iterator<Item = 
     })
 }
 
+/// Finds a settled shard that belongs on another worker. Call it once no merge is left, because a
+/// merge also chooses the worker. The shards of a packed mesh all wait for their merge.
+pub(super) fn next_worker_change(
+    dictionary: &Dictionary,
+    mut settled: impl Iterator<Item = RangeId>,
+) -> Option<RangeId> {
+    settled.find(|shard| !dictionary.is_packed() && dictionary.is_on_wrong_worker(*shard))
+}
+
 /// Whether some shards would still split or merge if no range had to move.
 pub(crate) fn needs_regroup(dictionary: &Dictionary) -> bool {
     let shards = || dictionary.shards().map(|(id, _)| id);
     let workers = dictionary.max_workers();
     let needs_split = |id: RangeId| by_worker(dictionary, workers, dictionary.shard(id).ranges()).len() > 1;
     dictionary.feature_level() >= FeatureLevel::SHARDS
-        && (next_merge(dictionary, shards()).is_some() || !dictionary.is_packed() && shards().any(needs_split))
+        && (next_merge(dictionary, shards()).is_some()
+            || next_worker_change(dictionary, shards()).is_some()
+            || !dictionary.is_packed() && shards().any(needs_split))
 }
 
 /// Whether a chain has the target's head and replicas. The order of the others does not matter.

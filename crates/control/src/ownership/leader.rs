@@ -20,7 +20,7 @@ use keyval_types::{Incarnation, Instant, NodeId, RangeId, Term};
 use super::Effect;
 use super::allowed_regroups::AllowedRegroups;
 use super::forecast::Forecaster;
-use super::layout::{is_at, next_merge};
+use super::layout::{is_at, next_merge, next_worker_change};
 use super::lease_terms::Adoptions;
 use super::liveness::Liveness;
 use super::node_changes::NodeChange;
@@ -368,15 +368,18 @@ impl LeaderState {
         self.regrouper = regrouper;
     }
 
-    /// Begins the next split or, once no shard moves, the next merge. Returns whether there is one,
-    /// even if it cannot begin yet.
+    /// Begins the next split or, once no shard moves, the next merge or change of worker. Returns
+    /// whether there is one, even if it cannot begin yet.
     fn begin_regroup(&mut self, now: Instant, dictionary: &Dictionary, steps: &PendingSteps) -> bool {
         let (parents, children) = match steps.splits.first() {
             Some(shard) => (vec![*shard], self.target.shards.split_of(*shard).cloned()),
             None if !steps.moving.is_empty() => return false,
             None => match next_merge(dictionary, steps.mergeable.iter().copied()) {
                 Some(parents) => (parents, None),
-                None => return false,
+                None => match next_worker_change(dictionary, steps.mergeable.iter().copied()) {
+                    Some(shard) => (vec![shard], Some(vec![dictionary.shard(shard).ranges().to_vec()])),
+                    None => return false,
+                },
             },
         };
         // A chain change in flight might be for one of these shards.

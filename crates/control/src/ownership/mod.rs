@@ -193,6 +193,15 @@ impl Ownership {
     #[must_use]
     pub fn with_regrouping(mut self, workers: usize) -> Self {
         self.shards.workers = Some(workers.clamp(1, u16::MAX.into()) as u16);
+        self.shards.wanted_workers = self.shards.workers;
+        self
+    }
+
+    /// Makes this node want more than one worker for shards only after [`Input::WantWorkers`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_workers_on_demand(mut self) -> Self {
+        self.shards.wanted_workers = None;
         self
     }
 
@@ -673,6 +682,7 @@ impl Machine for Ownership {
             Input::Shards { from, incarnation, message } => {
                 self.on_shard_message(now, NodeIncarnation { node: from, incarnation }, message, effects);
             }
+            Input::WantWorkers(count) => self.shards.wanted_workers = Some(count),
             Input::Sealed { shard, seal } => self.report_on_shards(now, ShardMessage::Sealed { shard, seal }, effects),
             Input::Load(node, load) => {
                 if let (Some(leader), Some(published)) = (&mut self.leader, &self.published) {

@@ -17,6 +17,9 @@ use crate::dictionary::Dictionary;
 pub(super) struct ShardRelay {
     /// The number of this node's workers. None if the node neither reports that nor regroups.
     pub workers: Option<u16>,
+    /// How many of them it wants for shards. With None it keeps the number that it has last reported,
+    /// also in an earlier run.
+    pub wanted_workers: Option<u16>,
     /// When the node may report its workers again.
     report_at: Instant,
     /// The requests to seal in an epoch that this node has not adopted yet. The stores would ignore
@@ -80,9 +83,14 @@ impl Ownership {
         let is_wanted = self.me.role == Role::Drone
             && dictionary.feature_level() >= FeatureLevel::SHARDS
             && dictionary.member(self.me.id).is_some_and(|member| member.node.incarnation == self.me.incarnation);
-        let count =
-            self.shards.workers.filter(|count| is_wanted && dictionary.workers_of(self.me.id) != Some(*count))?;
-        Some((self.shards.report_at, count))
+        let workers = self.shards.workers.filter(|_| is_wanted)?;
+        let reported = dictionary.workers_of(self.me.id);
+        let count = if dictionary.feature_level() < FeatureLevel::ACTIVE_WORKERS {
+            workers
+        } else {
+            self.shards.wanted_workers.or(reported).unwrap_or(1).clamp(1, workers)
+        };
+        (reported != Some(count)).then_some((self.shards.report_at, count))
     }
 
     pub(super) fn report_workers(&mut self, now: Instant, dictionary: &Dictionary, effects: &mut Vec<Effect>) {

@@ -1,6 +1,6 @@
 //! Applies the node's own limits and the parameters of `CONFIG SET` to a store.
 
-use keyval_messages::config::RuntimeConfig;
+use keyval_control::dictionary::Dictionary;
 
 use super::Store;
 use crate::own_limits::OwnLimits;
@@ -13,13 +13,26 @@ impl Store {
         self.limits.memory = limits.worker_memory;
     }
 
-    /// Applies the mesh-wide memory limit and eviction policy. Where one is not set, the node's own setting in `self.limits` applies.
-    pub(super) fn adopt_config(&mut self, config: &RuntimeConfig) {
-        self.shared.limits.memory = match config.max_memory {
+    /// The memory limit of the whole node: the mesh-wide one if that is set, and otherwise its own.
+    pub(super) fn node_memory(&self, dictionary: &Dictionary) -> Option<usize> {
+        let workers = self.config.workers;
+        let share = match dictionary.config.max_memory {
             None => self.limits.memory,
             Some(0) => usize::MAX,
-            Some(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX).div_ceil(self.config.workers),
+            Some(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX).div_ceil(workers),
         };
-        self.shared.limits.eviction = config.eviction.unwrap_or(self.limits.eviction);
+        (share != usize::MAX).then(|| share.saturating_mul(workers))
+    }
+
+    /// Divides the node's limits among the workers that have shards, and applies the eviction policy.
+    pub(super) fn adopt_limits(&mut self, dictionary: &Dictionary) {
+        let workers = self.config.workers;
+        let sharers = dictionary.workers_with_shards(workers);
+        let memory = self.node_memory(dictionary);
+        let limits = &mut self.shared.limits;
+        limits.memory = memory.map_or(usize::MAX, |bytes| bytes / sharers);
+        limits.unarchived_bytes = self.limits.unarchived_bytes.saturating_mul(workers) / sharers;
+        limits.moving = self.limits.moving.map(|rate| rate.saturating_mul(workers as u64) / sharers as u64);
+        limits.eviction = dictionary.config.eviction.unwrap_or(self.limits.eviction);
     }
 }

@@ -124,7 +124,7 @@ impl Store {
         self.hand_off(now, ranges, dictionary, effects);
         let known = ranges.iter().filter(|range| usize::from(range.0) < dictionary.chains.len());
         for id in known.map(|range| dictionary.shard_id(*range)).collect::<BTreeSet<_>>() {
-            if id.worker(self.config.workers) == self.config.worker {
+            if dictionary.worker_of(id, self.config.workers) == self.config.worker {
                 self.adopt_shard(now, &dictionary.shard(id), &adoption, effects);
             }
         }

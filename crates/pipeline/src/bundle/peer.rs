@@ -39,9 +39,9 @@ pub(super) struct PeerPart {
 /// A peer's batch of commands split by worker: each worker's number with its share.
 pub type PeerBundles = SmallVec<[(usize, Bundle); 1]>;
 
-/// Splits a peer's batch of commands among the workers. If it is invalid, returns the reply that none of them has run. With only one
-/// worker the commands are not parsed here, so an invalid one is declined when it is reached. Otherwise `store`, which is that of
-/// any worker, finds their ranges.
+/// Splits a peer's batch of commands among the workers. If it is invalid, returns the reply that none of them has run. `store`, which
+/// is that of any worker, finds their ranges. If one worker has all shards, the commands are not parsed here, so an invalid one is
+/// declined when it is reached.
 pub fn divide(
     from: NodeId,
     batch: &CommandBatch,
@@ -60,12 +60,12 @@ pub fn divide(
         let part = PeerPart { id: batch.id, from, positions, is_left_to_tail: false };
         Bundle { peer: Some(part), numbering: batch.numbering, groups: batch.groups, ..Bundle::new(settings, commands) }
     };
-    if workers == 1 {
+    let dictionary = store.and_then(|store| store.dictionary());
+    if dictionary.map_or(workers, |known| known.workers_with_shards(workers)) == 1 {
         return Ok([(0, bundle(batch.commands.clone(), Bytes::new()))].into());
     }
     let commands = &batch.commands;
     let locator = store.and_then(|store| store.locator_for(database, true)).filter(|_| !commands.is_empty());
-    let dictionary = store.and_then(|store| store.dictionary());
     if let Some(worker) =
         locator.zip(dictionary).and_then(|(locator, known)| only_worker(commands, locator, known, workers))
     {

@@ -89,7 +89,7 @@ fn assemble_for<H: Host>(
     let store: &Store = store;
     let dictionary = store.dictionary()?;
     let locator = client.locator(store)?;
-    let is_alone = worker.workers == 1 && (dictionary.roster.len() == 1 || !client.forwards);
+    let is_alone = worker.has_all_shards(dictionary) && (dictionary.roster.len() == 1 || !client.forwards);
     if is_alone && (batch.stages().is_empty() || batch.stages().ordering() == Ordering::Slot) {
         return None;
     }

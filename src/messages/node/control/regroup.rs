@@ -4,7 +4,7 @@ use keyval_types::{Epoch, RangeId, Stamp};
 use serde::{Deserialize, Serialize};
 
 /// Replaces sealed shards that have the same chain by other shards of the same ranges. A split has
-/// one parent, and a merge one child.
+/// one parent, and a merge one child. One of each moves a shard to another worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Regroup {
     /// The id of each shard that ends, with the stamp of its seal. The stamp's epoch must be the
@@ -31,6 +31,7 @@ pub enum ShardMessage {
         /// The stamp of that write.
         seal: Stamp,
     },
-    /// To the commander: the sender has this many workers. Repeated until the dictionary says so.
+    /// To the commander: the sender wants this many workers for shards. Repeated until the dictionary
+    /// says so.
     Workers(u16),
 }

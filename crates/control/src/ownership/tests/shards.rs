@@ -84,9 +84,42 @@ fn an_upgraded_mesh_merges_its_ranges_and_moves_none() {
         mesh.settle();
         assert_regrouped(&mesh, &Vec::from_iter(1..=nodes));
         assert_eq!(placement(&mesh), before);
-        assert!(mesh.events.iter().all(|event| event.text.ends_with("were merged")), "{:?}", mesh.events);
+        let is_regroup = |text: &str| text.ends_with("were merged") || text.ends_with("to another worker");
+        assert!(mesh.events.iter().all(|event| is_regroup(&event.text)), "{:?}", mesh.events);
         assert_eq!(mesh.moves, []);
     }
+}
+
+#[test]
+fn shards_follow_the_most_workers_that_any_drone_wants() {
+    let mut mesh = TestMesh::with_shards(Spread::Always, 3, 2, 4);
+    mesh.create_range(RangeId(RANGES + 3));
+    let mut want = |counts: [u16; 3]| {
+        (1..=3).zip(counts).for_each(|(id, count)| mesh.want_workers(id, count));
+        mesh.run(Duration::from_secs(5));
+        mesh.settle();
+        let dictionary = &mesh.dictionary;
+        let workers = dictionary.workers_with_shards(4);
+        assert!(dictionary.ranges().all(|(range, _)| dictionary.worker_of(range, 4) == range.worker(workers)));
+        assert_eq!(codec::decode::<Dictionary>(&codec::encode(&**dictionary)).as_ref(), Ok(&**dictionary));
+        assert_eq!(mesh.sealed(), []);
+        (workers, dictionary.shards().filter(|(shard, _)| shard.0 < RANGES).count())
+    };
+    assert_eq!(want([1, 1, 1]), (1, 6));
+    assert_eq!(want([1, 2, 1]).0, 2);
+    assert_eq!(want([1, 2, 4]).0, 4);
+    assert_eq!(want([1, 1, 1]), (1, 6));
+}
+
+#[test]
+fn a_mesh_of_level_10_uses_all_workers_for_shards() {
+    let settings = MeshSettings { ranges: RANGES, ..MeshSettings::default() };
+    let dictionary = Dictionary::bootstrap_at(FeatureLevel::SHARDS, MeshId(7), settings, candidate(1, 1));
+    let mut mesh = TestMesh::with_workers(dictionary.founded_with(Spread::Always), Some(4));
+    mesh.want_workers(1, 1);
+    mesh.run(Duration::from_secs(5));
+    assert_eq!(shards(&mesh), 4);
+    assert!((0..RANGES).map(RangeId).all(|range| mesh.dictionary.worker_of(range, 4) == range.worker(4)));
 }
 
 #[test]

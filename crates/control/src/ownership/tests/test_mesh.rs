@@ -323,6 +323,12 @@ impl TestMesh {
         id
     }
 
+    /// Has a node want this many workers for shards, as its load would.
+    pub fn want_workers(&mut self, id: u64, count: u16) {
+        self.queue.push_back((NodeId(id), Input::WantWorkers(count)));
+        self.drain();
+    }
+
     /// Asks the commander for the range of a pinned database, as a router does.
     pub fn create_range(&mut self, range: RangeId) {
         self.queue.push_back((self.commander, Input::CreateRange(range)));

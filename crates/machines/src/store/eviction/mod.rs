@@ -202,9 +202,8 @@ impl Store {
 
     /// Adopts the limits and policies of a dictionary, after its `CONFIG SET` parameters.
     pub(super) fn adopt_memory_rules(&mut self, now: Now, dictionary: &Dictionary) {
-        let (workers, share) = (self.config.workers, self.shared.limits.memory);
-        let limit = (share != usize::MAX).then_some(share.saturating_mul(workers));
-        let policies = Policies::new(dictionary, limit, self.shared.limits.eviction);
+        let workers = self.config.workers;
+        let policies = Policies::new(dictionary, self.node_memory(dictionary), self.shared.limits.eviction);
         if let Some(arbiter) = &mut self.evictor.duties.arbiter {
             arbiter.forget_ended(self.shared.memory.policies().limits(), policies.limits());
             arbiter.adopt(now.instant, policies.limits(), dictionary, self.config.me);

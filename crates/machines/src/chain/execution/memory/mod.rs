@@ -290,11 +290,11 @@ impl Memory {
         if !self.is_coordinated {
             return own.max(self.pressure_of_debt(shard, me));
         }
-        let others = shard.chain().serving().filter_map(|holder| self.pressure_at(holder.node, range, shard.id()));
+        let others = shard.chain().serving().filter_map(|holder| self.pressure_at(holder.node, range));
         others.fold(own, |worst, other| if other.0 > worst.0 { other } else { worst })
     }
 
-    fn pressure_at(&self, node: NodeId, range: RangeId, shard: RangeId) -> Option<(Pressure, NodeId, Quota)> {
+    fn pressure_at(&self, node: NodeId, range: RangeId) -> Option<(Pressure, NodeId, Quota)> {
         if let Some(status) = self.statuses.get(&node) {
             let covering = [Quota::Node, Quota::Scope(self.policies.scope_of(range))];
             let closed = status.closed.iter().filter(|(quota, _)| covering.contains(quota));
@@ -302,7 +302,7 @@ impl Memory {
         }
         // The node's status is late, or its arbiter is stalled and evicts nothing.
         let pressure = if self.evicts() || self.mesh_may_make_room { Pressure::Wait } else { Pressure::Refuse };
-        (self.full.get(&node)?.of(shard) >= FULL_LEVEL).then_some((pressure, node, Quota::Node))
+        (self.full.get(&node)?.highest() >= FULL_LEVEL).then_some((pressure, node, Quota::Node))
     }
 
     fn pressure_of_debt(&self, shard: &Replication, me: NodeId) -> (Pressure, NodeId, Quota) {
