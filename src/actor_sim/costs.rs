@@ -1,4 +1,4 @@
-//! What a command costs on a spread mesh of three nodes, in counts over all nodes that no noise can change.
+//! What a command costs on a mesh of three nodes, in counts over all nodes that no noise can change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_control::dictionary::Dictionary;
+use keyval_control::spread::Spread;
 use keyval_messages::client::Reply;
 use keyval_sim::world::RequestOutcome;
 use keyval_types::RangeId;
@@ -29,15 +30,15 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 const VALUE: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
-/// Runs `steps` once the mesh has spread.
-fn on_spread_mesh<T>(plan: Plan, steps: impl AsyncFnOnce(&mut World) -> T) -> T {
+/// Runs `steps` once the mesh has reached its layout.
+fn on_settled_mesh<T>(plan: Plan, steps: impl AsyncFnOnce(&mut World) -> T) -> T {
     let settle = async |world: &mut World| {
         world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_healthy).await.unwrap();
         let mut version = None;
         while version.replace(dictionary(world).version) != Some(dictionary(world).version) {
             world.advance(Duration::from_secs(3)).await.unwrap();
         }
-        assert!(shards_of(world, &keys("key", 1_000)) >= 3, "the mesh has not spread");
+        assert_eq!(shards_of(world, &keys("key", 1_000)) >= 3, plan.spread == Spread::Always, "the layout is wrong");
         steps(world).await
     };
     run_simulation(7, |_| plan, settle)
@@ -133,7 +134,7 @@ fn allocations_of_run(name: &str, width: usize, reply: &Reply, busy: usize) -> u
         }
         world.advance(Duration::from_secs(1)).await.unwrap();
     };
-    allocation_counter::measure(|| on_spread_mesh(MESH, load)).count_total
+    allocation_counter::measure(|| on_settled_mesh(MESH, load)).count_total
 }
 
 /// The allocations of one command with `width` keys, once the buffers have grown.
@@ -168,7 +169,7 @@ fn an_mset_of_ten_keys_makes_at_most_120_allocations() {
 /// Before its reply, a transaction of `n` rounds sends each shard `n` requests. One more follows the reply.
 #[test]
 fn a_write_that_needs_no_other_shards_data_takes_one_round_and_two_writes_in_each_shard() {
-    on_spread_mesh(MESH, async |world| {
+    on_settled_mesh(MESH, async |world| {
         let mut connection = connect(world, 0).await;
         for (count, commands) in [(10, 20), (20_000, 4)] {
             let keys = keys("key", count);
@@ -201,7 +202,7 @@ fn a_write_that_needs_no_other_shards_data_takes_one_round_and_two_writes_in_eac
 #[test]
 fn a_forwarded_set_changes_its_thread_at_most_twice_with_four_workers() {
     const WORKERS: usize = 4;
-    on_spread_mesh(Plan { workers: WORKERS, ..MESH }, async |world| {
+    on_settled_mesh(Plan { workers: WORKERS, ..MESH }, async |world| {
         // Clients are assigned to workers in turn.
         for client in 0..WORKERS {
             let mut connection = connect(world, client).await;
@@ -222,4 +223,36 @@ fn a_forwarded_set_changes_its_thread_at_most_twice_with_four_workers() {
         }
         assert!(total(world, |stats| &stats.thread_changes).await > 0, "the changes are not counted");
     });
+}
+
+/// The network's deliveries, and the wake-ups of one worker by another, for a mix of commands from every node.
+fn sends_and_wake_ups(spread: Spread, workers: usize) -> (u64, u64) {
+    on_settled_mesh(Plan { workers, uses_all_workers: false, spread, ..MESH }, async |world| {
+        let before = world.network.digest().1;
+        for client in 0..21 {
+            let address = world.servers[client % 3].settings.client.listen;
+            let mut connection = Connection::to(&world.network, client, address).await.expect("it listens");
+            let keys = keys(&format!("client{client}"), 10);
+            for key in keys.chunks(1) {
+                assert_eq!(ask(&mut connection, vec![command("SET", key)]).await, Reply::ok());
+                assert_eq!(ask(&mut connection, vec![command("GET", key)]).await, Reply::text(VALUE));
+            }
+            assert_eq!(ask(&mut connection, vec![command("MSET", &keys)]).await, Reply::ok());
+            assert_eq!(ask(&mut connection, vec![command("DEL", &keys)]).await, Reply::Integer(10));
+        }
+        let sends = world.network.digest().1 - before;
+        assert!(world.servers.iter().all(|server| server.node().expect("it runs").workers_in_use() == 1));
+        (sends, total(world, |stats| &stats.thread_changes).await)
+    })
+}
+
+#[test]
+fn inactive_workers_cause_no_wake_ups_and_no_further_sends() {
+    for spread in [Spread::Auto, Spread::Always] {
+        let (with_one, _) = sends_and_wake_ups(spread, 1);
+        let (with_seven, wake_ups) = sends_and_wake_ups(spread, 7);
+        eprintln!("{spread}: {with_one} sends with one worker, and {with_seven} with seven");
+        assert_eq!(wake_ups, 0, "{spread}");
+        assert!(with_one > 1_000 && with_seven * 10 <= with_one * 11, "{spread}: {with_seven} against {with_one}");
+    }
 }

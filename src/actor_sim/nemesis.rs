@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use keyval_control::ownership;
+use keyval_control::workers::ConnectionPlan;
 use keyval_sim::network::{Host, between};
 use rand::Rng;
 use rand::seq::SliceRandom;
 
 use super::network::EventKind;
+use super::server::Server;
 use super::world::World;
 use crate::actors::runtime::faults::{Fault, Target};
 
@@ -56,9 +59,11 @@ impl World {
             let kind = *KINDS.choose(&mut self.random).expect("some");
             let index = self.random.gen_range(0..self.servers.len());
             self.network.record_event(EventKind::Process, index as u64, 2 + kind as u64);
+            self.vary_workers();
             self.inject(kind, index);
             let span = between(&mut self.random, FAULT_DURATION);
             self.advance(span).await?;
+            self.vary_workers();
             self.clear_faults(index);
             let rest = between(&mut self.random, QUIET_DURATION);
             self.advance(rest).await?;
@@ -66,6 +71,23 @@ impl World {
             self.may_fail[index] = false;
         }
         Ok(())
+    }
+
+    /// Imitates a change of the load. Each node moves its sessions, and sometimes all ask for other workers for shards.
+    pub fn vary_workers(&mut self) {
+        if self.plan.uses_all_workers {
+            return;
+        }
+        let workers = self.plan.workers;
+        let for_shards = self.random.gen_ratio(1, 4).then(|| self.random.gen_range(1..=workers as u16));
+        for node in self.servers.iter().filter_map(Server::node).filter(|node| node.election().is_some()) {
+            let is_busy = self.random.gen_ratio(1, 2);
+            let plan = if is_busy { ConnectionPlan::on_all(workers) } else { ConnectionPlan::on_first(workers) };
+            node.adopt_connection_plan(&plan);
+            if let Some(count) = for_shards {
+                node.actors().ownership.do_send(ownership::Input::WantWorkers(count));
+            }
+        }
     }
 
     fn inject(&mut self, kind: Kind, index: usize) {

@@ -1,8 +1,11 @@
 //! Random seeds, and scenarios with one kind of fault each.
 
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use keyval_control::spread::Spread;
 use keyval_messages::client::Reply;
 use keyval_messages::peer::PROTOCOL;
 use keyval_settings::MultiKey;
@@ -92,6 +95,27 @@ pub(super) fn scenario(plan: Plan, steps: impl AsyncFnOnce(&mut World) -> Result
         },
     );
     result.unwrap_or_else(|why| panic!("{why}"));
+}
+
+#[test]
+fn sessions_and_shards_that_keep_changing_their_workers_break_no_rule() {
+    for spread in [Spread::Auto, Spread::Always] {
+        scenario(Plan { workers: 3, uses_all_workers: false, spread, ..Plan::DEFAULT }, async |world| {
+            let mut most_connections = 0;
+            let mut with_shards = BTreeSet::new();
+            for _ in 0..60 {
+                world.vary_workers();
+                world.advance(Duration::from_millis(100)).await?;
+                for node in world.servers.iter().map(|server| server.node().expect("it runs")) {
+                    most_connections = most_connections.max(node.stats[2].connections.load(Ordering::Relaxed));
+                    with_shards.insert(node.published().expect("it has joined").dictionary.workers_with_shards(3));
+                }
+            }
+            assert!(most_connections > 0, "no session has moved");
+            assert_eq!(with_shards.len() > 1, spread == Spread::Always, "{with_shards:?} workers had shards");
+            Ok(())
+        });
+    }
 }
 
 #[test]

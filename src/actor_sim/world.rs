@@ -48,6 +48,9 @@ pub struct Plan {
     /// The replication factor.
     pub copies: u8,
     pub workers: usize,
+    /// Whether all workers are active whatever the load. Simulated threads have none.
+    pub uses_all_workers: bool,
+    pub spread: Spread,
     /// The mailbox capacity.
     pub mailbox: usize,
     pub clients: usize,
@@ -62,6 +65,8 @@ impl Plan {
         servers: 3,
         copies: 2,
         workers: 2,
+        uses_all_workers: true,
+        spread: Spread::Always,
         mailbox: 4096,
         clients: 6,
         on_term: OnTerm::Restart,
@@ -79,6 +84,7 @@ impl Plan {
             clients: random.gen_range(4..=8),
             on_term: if random.gen_ratio(1, 3) { OnTerm::Leave } else { OnTerm::Restart },
             read_any: random.gen_ratio(1, 3),
+            uses_all_workers: random.gen_ratio(1, 2),
             ..Self::DEFAULT
         }
     }
@@ -308,7 +314,10 @@ fn settings(plan: Plan, index: usize) -> AllSettings {
     let at = |index: usize, port| SocketAddr::from((Ipv4Addr::new(127, 0, 1, index as u8 + 1), port));
     let mut settings = AllSettings::default();
     settings.archive.mode = ArchiveMode::Off;
-    settings.placement_spread = Spread::Always;
+    settings.placement_spread = plan.spread;
+    if plan.uses_all_workers {
+        settings.node_activate_workers_at = keyval_settings::WorkerThreshold::NONE;
+    }
     settings.node.name = format!("n{}", index + 1);
     settings.node.workers = Some(plan.workers);
     settings.node.on_term = plan.on_term;

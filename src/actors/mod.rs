@@ -4,6 +4,7 @@
 //! ```text
 //! Supervisor                     main thread      supervisor/
 //! ├── Console                    main thread      console/
+//! ├── worker balancer            main thread      client/
 //! ├── backup scheduler           main thread      supervisor/ a backup runs on a thread of its own
 //! ├── Joining                    control thread   control/   until the node belongs to a mesh
 //! ├── Election                   control thread   control/   from then on

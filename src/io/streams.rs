@@ -213,6 +213,21 @@ impl Stream {
         }
     }
 
+    /// The inverse of [`Stream::split`], except for the local address of a simulated connection.
+    pub(crate) fn join(reader: Reader, writer: Writer) -> Self {
+        match (reader, writer) {
+            (Reader::Socket(reader), Writer::Socket(writer)) => {
+                Self::Socket(reader.reunite(writer).expect("both halves are of one connection"))
+            }
+            (Reader::Tls(reader), Writer::Tls(writer)) => Self::Tls(Box::new(tls::join(reader, writer))),
+            #[cfg(test)]
+            (Reader::Pipe(reader), Writer::Pipe(writer)) => {
+                Self::Pipe(Pipe { reader, writer, local: SocketAddr::from(([0; 4], 0)) })
+            }
+            _ => unreachable!("both halves are of one connection"),
+        }
+    }
+
     /// Detaches the connection from the current thread's runtime.
     ///
     /// # Errors

@@ -209,11 +209,23 @@ pub struct TlsReader(Arc<Mutex<TlsStream>>);
 
 /// The writing half of a connection. Dropping it closes that direction.
 #[derive(Debug)]
-pub struct TlsWriter(TlsReader);
+pub struct TlsWriter {
+    shared: TlsReader,
+    /// The halves are being joined, so the connection stays open.
+    is_joined: bool,
+}
 
 pub(super) fn split(stream: TlsStream) -> (TlsReader, TlsWriter) {
     let shared = Arc::new(Mutex::new(stream));
-    (TlsReader(shared.clone()), TlsWriter(TlsReader(shared)))
+    (TlsReader(shared.clone()), TlsWriter { shared: TlsReader(shared), is_joined: false })
+}
+
+/// The inverse of [`split`].
+pub(super) fn join(reader: TlsReader, mut writer: TlsWriter) -> TlsStream {
+    writer.is_joined = true;
+    drop(writer);
+    let stream = Arc::into_inner(reader.0).expect("both halves are of one connection");
+    stream.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl TlsReader {
@@ -224,12 +236,14 @@ impl TlsReader {
 
 impl TlsWriter {
     pub(super) fn stream(&self) -> MutexGuard<'_, TlsStream> {
-        self.0.stream()
+        self.shared.stream()
     }
 }
 
 impl Drop for TlsWriter {
     fn drop(&mut self) {
-        let _ = self.stream().shut_down();
+        if !self.is_joined {
+            let _ = self.stream().shut_down();
+        }
     }
 }

@@ -92,6 +92,7 @@ mod upgrade;
 mod users;
 mod webhook;
 mod whole_mesh;
+mod workers;
 
 use keyval::cli::chaos::proxy;
 

@@ -87,6 +87,12 @@ impl Plan {
         self.environment.push((key.to_owned(), value.to_owned()));
         self
     }
+
+    /// A plan that names a number of workers is about all of them, unless it names a threshold too.
+    fn all_workers(&self) -> Option<(&'static str, &'static str)> {
+        let names_workers = self.environment.iter().any(|(key, _)| key == "KEYVAL__NODE__WORKERS");
+        names_workers.then_some(("KEYVAL__NODE__ACTIVATE_WORKERS_AT", "0%"))
+    }
 }
 
 /// One line of nodes.json.
@@ -387,6 +393,7 @@ impl Mesh {
             .env("KEYVAL__MESH__JOIN", join)
             .envs(IN_MEMORY)
             .envs(chosen_layout())
+            .envs(self.plan.all_workers().filter(|_| !is_released_binary(&self.binary)))
             .envs(self.plan.environment.iter().map(|(key, value)| (key, value)))
             .env("KEYVAL__REPLICATION__FACTOR", self.plan.copies.to_string())
             .envs(&node.settings)
@@ -595,6 +602,7 @@ fn local(plan: &Plan, port: u16, folder: &Path) -> Child {
         .arg(folder.join("mesh"))
         .envs(IN_MEMORY)
         .envs(chosen_layout())
+        .envs(plan.all_workers())
         .envs(plan.environment.iter().map(|(key, value)| (key, value)))
         .stdin(Stdio::null())
         .stdout(output)

@@ -11,13 +11,14 @@ use crate::resp::Connection;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-const SETTINGS: [(&str, &str); 5] = [
+const SETTINGS: [(&str, &str); 6] = [
     // A failover on a busy machine would make replies differ.
     ("KEYVAL__FAILURE_TIMEOUT", "5s"),
     ("KEYVAL__CLIENT__PARK", "30s"),
     // Every round flushes, scans and verifies all ranges.
     ("KEYVAL__MESH__RANGES", "16"),
     ("KEYVAL__NODE__WORKERS", "2"),
+    ("KEYVAL__NODE__ACTIVATE_WORKERS_AT", "0%"),
     // Keys stay on all nodes, unless a test groups them.
     ("KEYVAL__GROUPS__AUTO", "false"),
 ];

@@ -142,7 +142,11 @@ pub(super) fn start(
 ) -> Result<Vec<Peer>, String> {
     let mut peers = Vec::new();
     for program in stage.programs() {
-        peers.push(servers::alone(program, folder, &[("node.workers", &workers.to_string())], cores)?);
+        let workers = workers.to_string();
+        let mut settings = vec![("node.workers", workers.as_str())];
+        // A measurement is too short to activate workers. A baseline may be too old for the setting.
+        settings.extend(program.is_none().then_some(("node.activate_workers_at", "0%")));
+        peers.push(servers::alone(program, folder, &settings, cores)?);
     }
     for name in stage.others(&["redis", "valkey"]) {
         match servers::redis(name, folder, &[], cores)? {

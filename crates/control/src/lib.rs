@@ -32,6 +32,7 @@ pub mod ownership;
 pub mod placement;
 pub mod preview;
 pub mod spread;
+pub mod workers;
 
 /// A state machine without I/O, clock or threads: it turns each input into effects, which its actor performs.
 pub trait Machine {

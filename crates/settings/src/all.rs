@@ -18,6 +18,8 @@ use crate::{BackupSettings, Container, Discovery, Key, Secret, Settings, SocketP
 pub struct AllSettings {
     /// The settings of release 0.2.0.
     pub released: Settings,
+    /// `node.activate_workers_at`.
+    pub node_activate_workers_at: WorkerThreshold,
     /// `client.socket`.
     pub client_socket: Option<PathBuf>,
     /// `client.socket_permissions`.
@@ -100,6 +102,29 @@ impl Deref for AllSettings {
 impl DerefMut for AllSettings {
     fn deref_mut(&mut self) -> &mut Settings {
         &mut self.released
+    }
+}
+
+/// The part of a core from which a worker counts as saturated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WorkerThreshold {
+    /// In parts per million.
+    pub ppm: u32,
+}
+
+impl WorkerThreshold {
+    /// All workers are active, whatever the load.
+    pub const NONE: Self = Self { ppm: 0 };
+
+    /// The part of a core. None if all workers are always active.
+    pub fn fraction(self) -> Option<f64> {
+        (self != Self::NONE).then(|| f64::from(self.ppm) / 1e6)
+    }
+}
+
+impl Default for WorkerThreshold {
+    fn default() -> Self {
+        Self { ppm: 750_000 }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::log_level::LogLevel;
 use super::sentinel::ServiceNames;
-use super::text::{self, Bytes, Drift, Text, TimeLimit};
+use super::text::{self, Bytes, Fraction, Text, TimeLimit};
 use super::{AllSettings, redis_conf};
 
 /// A setting key.
@@ -79,7 +79,7 @@ macro_rules! keys {
 }
 
 keys! {
-    Founding "clock_drift" times.clock_drift as Drift,
+    Founding "clock_drift" times.clock_drift as Fraction,
     Mesh "failure_timeout" times.failure_timeout,
     Mesh "node_expiry" times.node_expiry,
     Node "node.name" node.name,
@@ -88,6 +88,7 @@ keys! {
     Node "node.zone" node.zone,
     Node "node.weight" node.weight,
     Node "node.workers" node.workers,
+    Node "node.activate_workers_at" node_activate_workers_at as Fraction,
     Node "node.on_term" node.on_term,
     Node "node.grace" node.grace,
     Node "node.rejoin_after_drop" node.rejoin_after_drop,

@@ -8,7 +8,9 @@ use keyval_control::spread::Spread;
 use keyval_messages::ownership::{GiveUp, OnTotalLoss, ReplicationMode, Role};
 use keyval_types::Eviction;
 
-use super::{ArchiveMode, Discovery, ListScope, LogFormat, MultiKey, OnTerm, Ordering, Secret, TlsMode, units};
+use super::{
+    ArchiveMode, Discovery, ListScope, LogFormat, MultiKey, OnTerm, Ordering, Secret, TlsMode, WorkerThreshold, units,
+};
 
 /// The default port for addresses in `mesh.join`.
 const PEER_PORT: u16 = 16234;
@@ -55,9 +57,9 @@ pub(super) fn expand_home(text: &str) -> Result<PathBuf, String> {
 #[derive(Clone, Copy)]
 pub(super) struct Bytes(usize);
 
-/// A clock drift in parts per million.
+/// A fraction from 0 to 1, in parts per million.
 #[derive(Clone, Copy)]
-pub(super) struct Drift(u32);
+pub(super) struct Fraction(u32);
 
 impl Text for String {
     fn read(text: &str) -> Result<Self, String> {
@@ -341,7 +343,7 @@ impl From<Bytes> for usize {
     }
 }
 
-impl Text for Drift {
+impl Text for Fraction {
     fn read(text: &str) -> Result<Self, String> {
         let text = clean(text);
         let (number, scale) = match text.strip_suffix('%') {
@@ -359,14 +361,26 @@ impl Text for Drift {
     }
 }
 
-impl From<u32> for Drift {
+impl From<u32> for Fraction {
     fn from(ppm: u32) -> Self {
         Self(ppm)
     }
 }
 
-impl From<Drift> for u32 {
-    fn from(drift: Drift) -> Self {
-        drift.0
+impl From<WorkerThreshold> for Fraction {
+    fn from(threshold: WorkerThreshold) -> Self {
+        Self(threshold.ppm)
+    }
+}
+
+impl From<Fraction> for WorkerThreshold {
+    fn from(fraction: Fraction) -> Self {
+        Self { ppm: fraction.0 }
+    }
+}
+
+impl From<Fraction> for u32 {
+    fn from(fraction: Fraction) -> Self {
+        fraction.0
     }
 }

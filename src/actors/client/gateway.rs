@@ -1,4 +1,4 @@
-//! Accepts client connections and distributes them over the workers.
+//! Accepts client connections, and passes new and moving ones to the workers that should serve them.
 //!
 //! Each worker has a gateway that owns the sessions of its thread. The first gateway also listens on the client and
 //! cluster ports, and on the Unix socket. Once a second, each looks for sessions past their deadline: no first command,
@@ -10,31 +10,35 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message, WrapFuture};
 use actix_rt::time::{sleep, timeout};
 use keyval_commands::errors;
 use keyval_commands::view::PortKind;
+use keyval_control::workers::WorkerLoad;
 use keyval_messages::client::Reply;
 use keyval_resp::{self as resp, Protocol};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
 use crate::actors::client::acl_actions;
 use crate::actors::client::announcer;
+use crate::actors::client::balancer;
+use crate::actors::client::load_meter::LoadMeter;
 use crate::actors::client::mesh_clients;
 use crate::actors::client::router::Router;
 use crate::actors::client::sentinel;
-use crate::actors::client::session::{Announce, IdleTimeoutChanged, Overdue, Part, ReplyCache, Session};
+use crate::actors::client::session::{IdleTimeoutChanged, Overdue, Part, Place, PortableState, ReplyCache, Session};
 use crate::actors::runtime::accept::{ACCEPT_RETRY_DELAY, Handshakes};
 use crate::actors::runtime::environment::Thread;
 use crate::actors::runtime::mailbox::{deliver, offer};
-use crate::actors::state::addresses::{GatewayAddress, for_client};
+use crate::actors::state::addresses::GatewayAddress;
 use crate::actors::state::clients::Client;
-use crate::actors::state::messages::{Close, Evict, Unblock, UsersChanged};
+use crate::actors::state::messages::{Close, UsersChanged, WorkersChanged};
 use crate::actors::state::node::Node;
 use crate::actors::state::tls::{Port, Tls};
 use crate::actors::store::worker::Worker;
@@ -50,15 +54,35 @@ const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const TLS_REQUIRED: &[u8] = b"-ERR this port requires TLS; connect with --tls or a rediss:// URL\r\n";
 
-/// Hands a new connection to the gateway actor of the worker that will serve it.
-#[derive(Debug, Message)]
+/// Hands a connection to the gateway actor of the worker that will serve it.
+#[derive(Message)]
 #[rtype(result = "()")]
-struct Accepted {
+struct Connected {
     stream: DetachedStream,
     client: Arc<Client>,
-    /// The stream is a Unix socket, which has no TCP options.
-    is_unix: bool,
+    origin: Origin,
 }
+
+/// Where a connection comes from.
+enum Origin {
+    Tcp,
+    UnixSocket,
+    OtherWorker(Box<PortableState>),
+}
+
+/// A session of this worker has stopped, to go on at another worker.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(super) struct Departed {
+    pub stream: DetachedStream,
+    pub client: Arc<Client>,
+    pub state: Box<PortableState>,
+}
+
+/// Asks for the load of the gateway's worker since the previous request.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub(super) struct MeasureLoad(pub oneshot::Sender<WorkerLoad>);
 
 /// Starts accepting connections and distributing them over `gateways`.
 #[derive(Debug, Message)]
@@ -79,6 +103,9 @@ pub struct Gateway {
     worker: usize,
     router: Addr<Router>,
     sessions: BTreeMap<u64, (Arc<Client>, Addr<Session>)>,
+    /// The gateways of all workers, once they have started.
+    gateways: Arc<OnceLock<Vec<Addr<Gateway>>>>,
+    load: LoadMeter,
     sweeping: bool,
     /// The idle timeout setting when the sessions' deadlines were last checked, to detect a change.
     idle_timeout: Option<Duration>,
@@ -95,10 +122,15 @@ impl Gateway {
         cluster: Option<Listener>,
         socket: Option<UnixSocket>,
     ) -> Vec<Addr<Self>> {
+        let all = Arc::new(OnceLock::new());
         let start = |(worker, thread): (usize, &Thread)| {
-            let (node, router) = (node.clone(), routers[worker].clone());
+            let node = node.clone();
+            let router = routers[worker].clone();
+            let gateways = Arc::clone(&all);
             thread.start(move |_| Self {
                 idle_timeout: node.server.idle_timeout(),
+                load: LoadMeter::new(&node.environment),
+                gateways,
                 node,
                 worker,
                 router,
@@ -108,17 +140,28 @@ impl Gateway {
             })
         };
         let gateways: Vec<Addr<Self>> = node.actors().threads.iter().enumerate().map(start).collect();
+        all.get_or_init(|| gateways.clone());
         let address = |gateway: &Addr<Self>| GatewayAddress {
             close: gateway.clone().recipient(),
-            evict: gateway.clone().recipient(),
-            unblock: gateway.clone().recipient(),
             users_changed: gateway.clone().recipient(),
+            workers_changed: gateway.clone().recipient(),
         };
         node.set_gateways(gateways.iter().map(address).collect());
         let ports = [(client, PortKind::Plain), (cluster, PortKind::Cluster)];
         let listeners = ports.into_iter().filter_map(|(listener, kind)| Some((listener?, kind))).collect();
         deliver(&gateways[0], Open { listeners, socket, gateways: gateways.clone() });
+        actix_rt::spawn(balancer::run(node.clone(), gateways.clone()));
         gateways
+    }
+
+    fn forget(&mut self, client: u64) {
+        self.sessions.remove(&client);
+        self.load.remove_client(client);
+        self.publish_connections();
+    }
+
+    fn publish_connections(&self) {
+        self.node.stats[self.worker].connections.store(self.sessions.len() as u64, Ordering::Relaxed);
     }
 
     fn sweep(&mut self, context: &mut Context<Self>) {
@@ -199,7 +242,7 @@ async fn listen_on_socket(node: Arc<Node>, socket: UnixSocket, gateways: Rc<[Add
         } else {
             let client = node.clients.register(node.me.id, from, from, PortKind::Plain, node.now().wall_ms);
             client.socket_address.get_or_init(|| address.clone());
-            deliver(for_client(&gateways[..], client.id), Accepted { stream, client, is_unix: true });
+            send_to_worker(&node, &gateways, Connected { stream, client, origin: Origin::UnixSocket });
         }
     }
 }
@@ -245,7 +288,11 @@ fn hand_over(node: &Node, stream: Stream, from: SocketAddr, port: PortKind, gate
     let local = stream.local_addr().unwrap_or(from);
     let Ok(stream) = stream.detach() else { return };
     let client = node.clients.register(node.me.id, from, local, port, node.now().wall_ms);
-    deliver(for_client(gateways, client.id), Accepted { stream, client, is_unix: false });
+    send_to_worker(node, gateways, Connected { stream, client, origin: Origin::Tcp });
+}
+
+fn send_to_worker(node: &Node, gateways: &[Addr<Gateway>], connected: Connected) {
+    deliver(&gateways[node.active_workers.worker_for(connected.client.id)], connected);
 }
 
 /// Starts an ordinary session on behalf of the client at `from`, and returns the client's end of its connection.
@@ -267,7 +314,7 @@ pub fn connect_in_process(
     let pair = UnixStream::pair().and_then(|(ours, theirs)| Ok((ours, detach_unix(theirs)?)));
     let (ours, stream) = pair.map_err(|error| Reply::error(format!("TRYAGAIN cannot open a session: {error}")))?;
     let client = node.clients.register(node.me.id, from, local, PortKind::Plain, node.now().wall_ms);
-    deliver(for_client(gateways, client.id), Accepted { stream, client, is_unix: true });
+    send_to_worker(node, gateways, Connected { stream, client, origin: Origin::UnixSocket });
     Ok(ours)
 }
 
@@ -286,7 +333,7 @@ pub fn connect_internal(node: &Node, gateways: &[Addr<Gateway>]) -> io::Result<s
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let client = node.clients.register(node.me.id, address, address, PortKind::Plain, node.now().wall_ms);
     node.clients.mark_internal(&client);
-    deliver(for_client(gateways, client.id), Accepted { stream, client, is_unix: true });
+    send_to_worker(node, gateways, Connected { stream, client, origin: Origin::UnixSocket });
     Ok(ours)
 }
 
@@ -339,34 +386,38 @@ impl Handler<Open> for Gateway {
         if let Some(socket) = socket {
             context.spawn(listen_on_socket(self.node.clone(), socket, gateways.clone()).into_actor(self));
         }
-        let recipients = gateways.iter().cloned().map(Addr::recipient).collect();
-        context.spawn(announcer::run(self.node.clone(), recipients).into_actor(self));
+        context.spawn(announcer::run(self.node.clone()).into_actor(self));
         context.spawn(mesh_clients::serve(self.node.clone()).into_actor(self));
         context.spawn(sentinel::announce_switches(self.node.clone()).into_actor(self));
         context.spawn(sentinel::record_primary(self.node.clone()).into_actor(self));
     }
 }
 
-impl Handler<Accepted> for Gateway {
+impl Handler<Connected> for Gateway {
     type Result = ();
 
-    fn handle(&mut self, accepted: Accepted, context: &mut Context<Self>) {
-        let Accepted { stream, client, is_unix } = accepted;
-        let tune = |stream: Stream| if is_unix { Ok(stream) } else { stream.tune_client().map(|()| stream) };
-        let stream = stream.attach().and_then(tune);
-        let stream = match stream {
-            Ok(stream) => stream,
-            Err(error) => {
-                tracing::debug!(%error, "a client disconnected before its session started");
-                self.node.clients.unregister(client.id);
-                return;
-            }
+    fn handle(&mut self, Connected { stream, client, origin }: Connected, context: &mut Context<Self>) {
+        let mut stream = stream.attach();
+        if matches!(origin, Origin::Tcp) {
+            stream = stream.and_then(|stream| stream.tune_client().map(|()| stream));
+        }
+        let stream =
+            stream.inspect_err(|error| tracing::debug!(%error, "a client disconnected before its session started"));
+        let state = match origin {
+            Origin::Tcp | Origin::UnixSocket => PortableState::new(&self.node, &client),
+            Origin::OtherWorker(state) => *state,
         };
-        let worker = Worker::find(&self.node, self.worker).expect("stores start before gateways");
-        let (node, shared) = (self.node.clone(), (self.reply_cache.clone(), worker));
-        let session =
-            Session::new(node, client.clone(), self.router.clone(), stream, context.address(), shared).start();
+        let place = Place {
+            node: self.node.clone(),
+            worker: Worker::find(&self.node, self.worker).expect("stores start before gateways"),
+            router: self.router.clone(),
+            gateway: context.address(),
+            reply_cache: self.reply_cache.clone(),
+        };
+        let session = Session::new(place, client.clone(), stream.ok(), state).start();
+        self.load.add_client(&client);
         self.sessions.insert(client.id, (client, session));
+        self.publish_connections();
         if !self.sweeping {
             self.sweeping = true;
             context.run_later(SWEEP_INTERVAL, Self::sweep);
@@ -378,18 +429,38 @@ impl Handler<Ended> for Gateway {
     type Result = ();
 
     fn handle(&mut self, Ended(id): Ended, _context: &mut Context<Self>) {
-        self.sessions.remove(&id);
+        self.forget(id);
         self.node.clients.unregister(id);
     }
 }
 
-impl Handler<Evict> for Gateway {
+impl Handler<Departed> for Gateway {
     type Result = ();
 
-    fn handle(&mut self, evict: Evict, _context: &mut Context<Self>) {
-        if let Some((_, session)) = self.sessions.get(&evict.0) {
-            deliver(session, evict);
+    fn handle(&mut self, Departed { stream, client, state }: Departed, _context: &mut Context<Self>) {
+        self.forget(client.id);
+        let gateways = self.gateways.get().expect("all gateways have started before a connection is accepted");
+        send_to_worker(&self.node, gateways, Connected { stream, client, origin: Origin::OtherWorker(state) });
+    }
+}
+
+impl Handler<WorkersChanged> for Gateway {
+    type Result = ();
+
+    fn handle(&mut self, changed: WorkersChanged, _context: &mut Context<Self>) {
+        for (id, (_, session)) in &self.sessions {
+            if self.node.active_workers.worker_for(*id) != self.worker {
+                deliver(session, changed);
+            }
         }
+    }
+}
+
+impl Handler<MeasureLoad> for Gateway {
+    type Result = ();
+
+    fn handle(&mut self, MeasureLoad(answer): MeasureLoad, _context: &mut Context<Self>) {
+        let _ = answer.send(self.load.measure(&self.node.environment));
     }
 }
 
@@ -398,26 +469,6 @@ impl Handler<UsersChanged> for Gateway {
 
     fn handle(&mut self, changed: UsersChanged, _context: &mut Context<Self>) {
         self.sessions.values().for_each(|(_, session)| deliver(session, changed));
-    }
-}
-
-impl Handler<Unblock> for Gateway {
-    type Result = ();
-
-    fn handle(&mut self, unblock: Unblock, _context: &mut Context<Self>) {
-        if let Some((_, session)) = self.sessions.get(&unblock.client) {
-            deliver(session, unblock);
-        }
-    }
-}
-
-impl Handler<Announce> for Gateway {
-    type Result = ();
-
-    fn handle(&mut self, announce: Announce, _context: &mut Context<Self>) {
-        for (_, session) in self.sessions.values().filter(|(client, _)| client.port == PortKind::Cluster) {
-            deliver(session, announce.clone());
-        }
     }
 }
 

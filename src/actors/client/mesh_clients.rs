@@ -25,7 +25,6 @@ use keyval_types::{FeatureLevel, NodeId};
 use tokio::task::yield_now;
 
 use crate::actors::state::client_ids::is_of_node;
-use crate::actors::state::messages::Unblock;
 use crate::actors::state::node::Node;
 
 /// How long a peer that is believed to be up may take to answer one request.
@@ -245,7 +244,7 @@ fn apply(node: &Node, effect: ClientEffect, id: u64) -> bool {
         ClientEffect::Unblock { .. } if !client.waits_for_keys() => return false,
         ClientEffect::Unblock { with_error } => {
             let interruption = if with_error { Interruption::Error } else { Interruption::Timeout };
-            node.unblock_client(Unblock { client: id, interruption });
+            node.unblock_client(id, interruption);
         }
     }
     true

@@ -1,11 +1,13 @@
 //! Client connections. A `Gateway` accepts them, a `Session` serves each one, and a `Router` sends commands to the node
-//! and worker that own their ranges.
+//! and worker that own their ranges. `balancer` decides which worker serves which connection.
 
 pub mod acl_actions;
 pub mod admin;
 mod announcer;
+mod balancer;
 pub mod gateway;
 mod group_orders;
+mod load_meter;
 mod mesh_clients;
 mod pin_zero;
 pub mod router;

@@ -31,6 +31,8 @@ use crate::actors::client::session::Session;
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
 use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine_accessors};
 use crate::actors::runtime::mailbox::{deliver, offer};
+use crate::actors::state::client_signals::Signal;
+use crate::actors::state::clients::Client;
 pub use crate::actors::state::messages::Query;
 use crate::actors::state::messages::{GroupsSample, OrderRequest, SampleGroups};
 use crate::actors::state::node::Node;
@@ -83,14 +85,9 @@ pub struct SubmitBlocking {
     pub request: RangeRequest,
     /// Whether to forward the request if it is for another node, instead of replying MOVED.
     pub forwards: bool,
-    /// The session and the blocking command that wait for the reply. `None` discards the reply.
-    pub reply_to: Option<(Addr<Session>, WaiterId)>,
+    /// The client and the blocking command that wait for the reply. `None` discards the reply.
+    pub reply_to: Option<(Arc<Client>, WaiterId)>,
 }
-
-/// The reply to one request of the blocking command with this id.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct BlockingAnswer(pub WaiterId, pub Response);
 
 struct PendingBatch {
     reply_to: ReplyTo,
@@ -99,7 +96,7 @@ struct PendingBatch {
 
 enum ReplyTo {
     Session(Addr<Session>),
-    BlockingCommand(Addr<Session>, WaiterId),
+    BlockingCommand(Arc<Client>, WaiterId),
     Query(UnboundedSender<Vec<(u32, Reply)>>),
 }
 
@@ -179,8 +176,8 @@ impl Router {
         pending.unanswered = pending.unanswered.saturating_sub(answers.len());
         match &pending.reply_to {
             ReplyTo::Session(session) => deliver(session, Answers(answers)),
-            ReplyTo::BlockingCommand(session, id) => {
-                answers.into_iter().for_each(|(_, reply)| deliver(session, BlockingAnswer(*id, reply)));
+            ReplyTo::BlockingCommand(client, id) => {
+                answers.into_iter().for_each(|(_, reply)| client.signals.send(Signal::BlockingAnswer(*id, reply)));
             }
             ReplyTo::Query(channel) => {
                 _ = channel.send(answers.into_iter().map(|(place, response)| (place, response.into_reply())).collect());
@@ -309,9 +306,8 @@ impl Handler<SubmitBlocking> for Router {
     ) {
         self.last_ticket += 1;
         let (ticket, session) = (self.last_ticket, request.session);
-        if let Some((session, id)) = reply_to {
-            self.pending
-                .insert(ticket, PendingBatch { reply_to: ReplyTo::BlockingCommand(session, id), unanswered: 1 });
+        if let Some((client, id)) = reply_to {
+            self.pending.insert(ticket, PendingBatch { reply_to: ReplyTo::BlockingCommand(client, id), unanswered: 1 });
         }
         self.step(Input::Submit { ticket, session, requests: vec![request], passes_on, reads_here: false }, context);
     }

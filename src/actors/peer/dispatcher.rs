@@ -175,7 +175,7 @@ impl Dispatcher {
     }
 
     async fn on_watches(&self, from: Remote, handover: WatchHandover) -> bool {
-        let store = handover.shard.worker(self.node.workers);
+        let store = self.node.range_workers()(handover.shard);
         let input = store::Input::Watches { from: from.node, incarnation: from.incarnation, handover };
         if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
             worker.process([input]);

@@ -1,8 +1,8 @@
 //! Keeps three outbound connections (control, data and bulk) to each peer on the roster, and none to other nodes.
 //!
 //! Control links run on the control thread and the others on a worker, so that no heartbeat waits behind data. From feature level 10,
-//! several workers also get a data connection each, which the peer serves on its worker with the same index. A shard has the same
-//! worker on both nodes, so its writes stay on one thread.
+//! each further worker gets a data connection when it first becomes active, which the peer serves on its worker with the same index.
+//! A shard has the same worker on both nodes, so its writes stay on one thread.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::actors::peer::dispatcher::Dispatcher;
 use crate::actors::peer::link::{Link, PeerAddress};
 use crate::actors::runtime::macros::critical_actor;
 use crate::actors::state::connections::Lanes;
-use crate::actors::state::messages::RosterChanged;
+use crate::actors::state::messages::{RosterChanged, WorkersChanged};
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{LinkState, Outbox};
 use crate::actors::store::addresses::Stores;
@@ -34,7 +34,8 @@ struct Peer {
     /// Clearing the address stops the links.
     address: Arc<PeerAddress>,
     seen: Arc<Notify>,
-    has_worker_links: bool,
+    /// The workers below this index need no further link.
+    linked_workers: usize,
 }
 
 impl LinkManager {
@@ -45,8 +46,10 @@ impl LinkManager {
     fn start_links(&self, id: NodeId, index: u16, address: &str) -> Peer {
         tracing::debug!(peer = %id, at = address, "starting links");
         let address = Arc::new(PeerAddress::new(address.to_string()));
-        let peer = Peer { id, address, seen: Arc::default(), has_worker_links: false };
-        let worker = Some(usize::from(index) % self.node.workers);
+        // Worker 0 has the shared links at both ends, unless they are dealt out among all workers.
+        let are_dealt_out = self.node.workers > 1 && self.node.active_workers.are_all_active();
+        let peer = Peer { id, address, seen: Arc::default(), linked_workers: if are_dealt_out { 0 } else { 1 } };
+        let worker = Some(self.node.worker_for_peer(index.into()));
         let lanes = Lanes {
             control: self.start_link(&peer, Lane::Control, None, DataLink::Shared),
             data: self.start_link(&peer, Lane::Data, worker, DataLink::Shared),
@@ -56,11 +59,20 @@ impl LinkManager {
         peer
     }
 
-    fn start_worker_links(&self, peer: &mut Peer) {
+    /// Starts the missing links of the workers that are in use.
+    fn start_worker_links(&mut self) {
+        if self.node.published().is_none_or(|it| it.dictionary.feature_level() < FeatureLevel::WORKER_LINKS) {
+            return;
+        }
         let workers = self.node.workers;
-        let start = |worker| self.start_link(peer, Lane::Data, Some(worker), DataLink::Worker { worker, workers });
-        self.node.connections.add_worker_links(peer.id, (0..workers).map(start).collect());
-        peer.has_worker_links = true;
+        let in_use = self.node.workers_in_use();
+        for peer in self.peers.values() {
+            for worker in peer.linked_workers..in_use {
+                let outbox = self.start_link(peer, Lane::Data, Some(worker), DataLink::Worker { worker, workers });
+                self.node.connections.add_worker_link(peer.id, worker, outbox);
+            }
+        }
+        self.peers.values_mut().for_each(|peer| peer.linked_workers = peer.linked_workers.max(in_use));
     }
 
     /// Starts a link on a worker, or on this thread. Returns its queue.
@@ -104,16 +116,20 @@ impl Handler<RosterChanged> for LinkManager {
             }
         }
         let me = self.node.me.id;
-        let needs_worker_links =
-            self.node.workers > 1 && published.dictionary.feature_level() >= FeatureLevel::WORKER_LINKS;
         for (id, member) in roster.iter().filter(|(id, _)| **id != me) {
             let address = &member.node.addresses.peer;
-            let mut peer = self.peers.remove(id).unwrap_or_else(|| self.start_links(*id, member.index, address));
+            let peer = self.peers.remove(id).unwrap_or_else(|| self.start_links(*id, member.index, address));
             peer.address.set(Some(address));
-            if needs_worker_links && !peer.has_worker_links {
-                self.start_worker_links(&mut peer);
-            }
             self.peers.insert(*id, peer);
         }
+        self.start_worker_links();
+    }
+}
+
+impl Handler<WorkersChanged> for LinkManager {
+    type Result = ();
+
+    fn handle(&mut self, _: WorkersChanged, _context: &mut Context<Self>) {
+        self.start_worker_links();
     }
 }

@@ -178,7 +178,7 @@ fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established, role:
         Err(error) => return tracing::warn!(%error, "cannot move a peer connection to a worker"),
     };
     let worker = match role {
-        DataLink::Shared => (remote.node.0 % node.workers as u64) as usize,
+        DataLink::Shared => node.worker_for_peer(remote.node.0),
         DataLink::Worker { worker, .. } => worker % node.workers,
     };
     node.actors().threads[worker].clone().spawn(async move {

@@ -9,8 +9,8 @@ use keyval_machines::{router, store};
 
 use crate::actors::runtime::environment::Thread;
 use crate::actors::state::messages::{
-    Close, Evict, HealthCheck, Healthy, JoinRequest, OrderRequest, Query, ReportWanted, RosterChanged, SampleGroups,
-    TaskWanted, Unblock, UsersChanged, VerifyRequest,
+    Close, HealthCheck, Healthy, JoinRequest, OrderRequest, Query, ReportWanted, RosterChanged, SampleGroups,
+    TaskWanted, UsersChanged, VerifyRequest, WorkersChanged,
 };
 
 /// The actors that run for the whole life of the process.
@@ -30,6 +30,8 @@ pub struct Actors {
     /// The ownership actor, for other nodes that ask to run a task.
     pub tasks: Recipient<TaskWanted>,
     pub link_manager: Recipient<RosterChanged>,
+    /// The link manager, for the links of newly active workers.
+    pub worker_links: Recipient<WorkersChanged>,
     /// The first worker's router, for the node's own requests.
     pub queries: Recipient<Query>,
     /// The store actors, indexed by worker. The lists below are indexed the same way.
@@ -45,12 +47,6 @@ pub struct Actors {
 /// The addresses of one worker's gateway, the actor that owns that worker's client sessions.
 pub struct GatewayAddress {
     pub close: Recipient<Close>,
-    pub evict: Recipient<Evict>,
-    pub unblock: Recipient<Unblock>,
     pub users_changed: Recipient<UsersChanged>,
-}
-
-/// The element of a per-worker list that serves this client.
-pub fn for_client<T>(per_worker: &[T], client: u64) -> &T {
-    &per_worker[(client % per_worker.len() as u64) as usize]
+    pub workers_changed: Recipient<WorkersChanged>,
 }

@@ -53,6 +53,10 @@ impl ClientMeter {
         self.unencoded.store(buffers.unencoded, Relaxed);
     }
 
+    pub fn commands(&self) -> u64 {
+        self.commands.load(Relaxed)
+    }
+
     pub fn input_bytes(&self) -> usize {
         self.input.load(Relaxed)
     }

@@ -23,6 +23,7 @@ use crate::actors::state::client_memory::ClientMemory;
 use crate::actors::state::client_meter::ClientMeter;
 use crate::actors::state::client_pause::ClientPause;
 use crate::actors::state::client_requests::ClientRequests;
+use crate::actors::state::client_signals::{Signal, SignalQueue};
 use crate::actors::state::client_waits::{Wait, WaitCounts};
 use crate::actors::state::pushes::PushQueue;
 
@@ -42,6 +43,7 @@ pub struct Client {
     /// The port to which the client connected.
     pub port: PortKind,
     pub pushes: PushQueue,
+    pub signals: SignalQueue,
     pub meter: ClientMeter,
     since_ms: u64,
     active_ms: AtomicU64,
@@ -168,6 +170,7 @@ impl Clients {
             socket_address: OnceLock::new(),
             port,
             pushes: PushQueue::default(),
+            signals: SignalQueue::default(),
             since_ms,
             active_ms,
             deadline,
@@ -201,6 +204,18 @@ impl Clients {
 
     pub fn find(&self, id: u64) -> Option<Arc<Client>> {
         lock(&self.all).get(&id).cloned()
+    }
+
+    /// Sends a signal to the session of a client, unless it has gone.
+    pub fn signal(&self, id: u64, signal: Signal) {
+        if let Some(client) = self.find(id) {
+            client.signals.send(signal);
+        }
+    }
+
+    /// The clients that have connected to a port.
+    pub fn of_port(&self, port: PortKind) -> Vec<Arc<Client>> {
+        lock(&self.all).values().filter(|client| client.port == port).cloned().collect()
     }
 
     /// Marks a client as killed, which hides it from the list.

@@ -4,8 +4,8 @@
 //! the outbox for that peer and lane. A peer that is not on the known roster has no outbound connection, as happens while a new node
 //! waits for the log. Messages to it use its inbound connection.
 //!
-//! On a node with several workers, each also has a data connection of its own to each peer, for its replication frames and its
-//! forwarded commands. While that is down, they use the shared one.
+//! A worker may also have a data connection of its own to each peer, for its replication frames and its forwarded commands.
+//! Without one, or while it is down, they use the shared one.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -86,8 +86,8 @@ pub struct ConnectionTable {
 #[derive(Debug)]
 struct Links {
     lanes: Lanes,
-    /// The data connection of each worker. Empty if they have none.
-    of_workers: Vec<Arc<Outbox>>,
+    /// The data connections of single workers.
+    of_workers: BTreeMap<usize, Arc<Outbox>>,
     peer_seen: Arc<Notify>,
 }
 
@@ -102,7 +102,12 @@ impl ConnectionTable {
     /// The queue for a worker's replication frames and forwarded commands to a peer.
     pub fn outbox_of_worker(&self, to: NodeId, worker: usize) -> Option<Arc<Outbox>> {
         let link = read(&self.links).get(&to).map(|links| {
-            links.of_workers.get(worker).filter(|own| own.state() == LinkState::Up).unwrap_or(&links.lanes.data).clone()
+            links
+                .of_workers
+                .get(&worker)
+                .filter(|own| own.state() == LinkState::Up)
+                .unwrap_or(&links.lanes.data)
+                .clone()
         });
         link.or_else(|| self.inbound_outbox(to, Lane::Data))
     }
@@ -157,13 +162,13 @@ impl ConnectionTable {
 
     /// Registers the outbound connections to a peer. `peer_seen` is notified when they should redial without delay.
     pub fn add_links(&self, peer: NodeId, lanes: Lanes, peer_seen: Arc<Notify>) {
-        write(&self.links).insert(peer, Links { lanes, of_workers: Vec::new(), peer_seen });
+        write(&self.links).insert(peer, Links { lanes, of_workers: BTreeMap::new(), peer_seen });
     }
 
-    /// Registers the data connection of each worker to a peer.
-    pub fn add_worker_links(&self, peer: NodeId, of_workers: Vec<Arc<Outbox>>) {
+    /// Registers a worker's data connection to a peer.
+    pub fn add_worker_link(&self, peer: NodeId, worker: usize, outbox: Arc<Outbox>) {
         if let Some(links) = write(&self.links).get_mut(&peer) {
-            links.of_workers = of_workers;
+            links.of_workers.insert(worker, outbox);
         }
     }
 
@@ -370,7 +375,8 @@ mod tests {
         connections.add_links(peer, Lanes { control, data: data.clone(), bulk }, Arc::default());
         let is_used = |worker, outbox| Arc::ptr_eq(&connections.outbox_of_worker(peer, worker).unwrap(), outbox);
         assert!(is_used(1, &data));
-        connections.add_worker_links(peer, vec![Outbox::for_lane(Lane::Data, LinkState::Dialling), up.clone()]);
+        connections.add_worker_link(peer, 0, Outbox::for_lane(Lane::Data, LinkState::Dialling));
+        connections.add_worker_link(peer, 1, up.clone());
         assert!(is_used(0, &data) && is_used(1, &up));
     }
 

@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use actix::Message;
-use keyval_commands::blocking::Interruption;
 use keyval_control::election::Published;
 use keyval_control::groups::{Evidence, MoveProgress, RangeLoad};
 use keyval_control::memory_rules::{Scope, ScopeUsage};
@@ -47,6 +46,11 @@ pub struct Healthy {
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct RosterChanged(pub Arc<Published>);
+
+/// The plan of which worker serves which client connection has changed.
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct WorkersChanged;
 
 /// A node asks to join the mesh.
 #[derive(Debug, Message)]
@@ -136,19 +140,6 @@ pub struct GroupsSample {
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Close;
-
-/// Disconnects the client with this id, because `client.memory_limit` is exceeded.
-#[derive(Clone, Copy, Debug, Message)]
-#[rtype(result = "()")]
-pub struct Evict(pub u64);
-
-/// Ends the blocking command of a client, for `CLIENT UNBLOCK`.
-#[derive(Clone, Copy, Debug, Message)]
-#[rtype(result = "()")]
-pub struct Unblock {
-    pub client: u64,
-    pub interruption: Interruption,
-}
 
 /// Tells the sessions that the ACL users have changed, or that the node has just learned them.
 #[derive(Clone, Copy, Debug, Message)]

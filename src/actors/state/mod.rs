@@ -3,6 +3,7 @@
 //! Everything imports this module, so it imports none of its users: actors are reached through the type-erased
 //! addresses in `addresses`, with the plain messages in `messages`.
 
+pub mod active_workers;
 pub mod activity;
 pub mod addresses;
 pub mod archive;
@@ -12,6 +13,7 @@ pub mod client_memory;
 pub mod client_meter;
 pub mod client_pause;
 pub mod client_requests;
+pub mod client_signals;
 pub mod client_waits;
 pub mod clients;
 pub mod connections;

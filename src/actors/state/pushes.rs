@@ -2,8 +2,8 @@
 //! drains it.
 
 use std::collections::VecDeque;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, OnceLock};
 
 use actix::{Message, Recipient};
 use bytes::Bytes;
@@ -27,12 +27,17 @@ pub struct PushQueue {
     bytes: AtomicUsize,
     /// Set once the session is closing, and writes no more pushes.
     is_closed: AtomicBool,
-    session: OnceLock<Recipient<Pushed>>,
+    session: Mutex<Option<Recipient<Pushed>>>,
 }
 
 impl PushQueue {
+    /// Names the session to wake from now on, and wakes it if the previous one has left it something to do.
     pub fn set_session(&self, session: Recipient<Pushed>) {
-        assert!(self.session.set(session).is_ok(), "a session starts once");
+        let pushes = lock(&self.pushes);
+        if !pushes.is_empty() || self.has_overflowed() {
+            deliver(&session, Pushed);
+        }
+        *lock(&self.session) = Some(session);
     }
 
     /// Adds a push. Beyond `limit` bytes the queue is dropped, and the session must disconnect its client.
@@ -50,7 +55,9 @@ impl PushQueue {
             pushes.push_back(push);
             self.bytes.store(bytes, Ordering::Release);
         }
-        if let Some(session) = self.session.get().filter(|_| was_empty || bytes > limit) {
+        if (was_empty || bytes > limit)
+            && let Some(session) = &*lock(&self.session)
+        {
             deliver(session, Pushed);
         }
     }

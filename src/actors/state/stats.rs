@@ -41,6 +41,8 @@ pub struct WorkerStats {
     pub search_jobs: AtomicU64,
     /// How often commands, replicated writes or replies have passed between this worker and another, outside the router.
     pub thread_changes: AtomicU64,
+    /// The client connections that this worker serves.
+    pub connections: AtomicU64,
     /// Forwarded writes that a replica of this node has answered in place of the head.
     pub tail_replies: AtomicU64,
     /// Bytes of changes that are not archived yet.

@@ -1,4 +1,4 @@
-//! The store actor. Each worker thread has one, for the ranges whose number modulo the worker count is its own.
+//! The store actor. Each worker thread has one, for the shards that the dictionary gives it.
 //!
 //! It takes batches of requests from this node's routers and from other nodes, and answers each in parts as outcomes become certain. It
 //! also executes the raw commands (`Bundle`) that sessions on other threads and nodes send, and owns the state machine's timer.

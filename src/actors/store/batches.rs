@@ -20,10 +20,11 @@ pub struct Runs {
 /// Returns one batch for each worker that owns any of the requests' ranges.
 pub fn split(requests: Vec<RangeRequest>, node: &Node, requester: &Requester) -> Vec<(usize, Batch)> {
     let workers = node.workers;
-    if workers == 1 {
-        return vec![(0, Batch { requester: requester.clone(), requests, places: None })];
-    }
     let worker_of = node.range_workers();
+    let first = requests.first().map_or(0, |request| worker_of(request.range));
+    if workers == 1 || requests.iter().all(|request| worker_of(request.range) == first) {
+        return vec![(first, Batch { requester: requester.clone(), requests, places: None })];
+    }
     let mut parts: Vec<(Vec<RangeRequest>, Vec<u32>)> = (0..workers).map(|_| (Vec::new(), Vec::new())).collect();
     for (place, request) in requests.into_iter().enumerate() {
         let (requests, places) = &mut parts[worker_of(request.range)];

@@ -58,6 +58,7 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
         reports: ownership.clone().recipient(),
         tasks: ownership.clone().recipient(),
         link_manager: link_manager.clone().recipient(),
+        worker_links: link_manager.clone().recipient(),
         queries: routers[0].clone().recipient(),
         stores: recipients(&store_addresses),
         health_checks: recipients(&store_addresses),
@@ -165,7 +166,7 @@ fn store_machine(node: &Node, worker: usize, archive: Option<&dyn Archive>) -> s
     machine
 }
 
-/// One worker's share of the node's limits.
+/// An equal share of the node's limits for each worker. A store takes more while fewer workers have shards.
 fn store_limits(node: &Node, has_archive: bool) -> store::Limits {
     let (settings, workers, defaults) = (&node.settings, node.workers, store::Limits::default());
     let moving = settings.placement.budget.div_ceil(workers) as u64;

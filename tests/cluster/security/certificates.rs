@@ -86,10 +86,14 @@ impl Authority {
         [("KEYVAL__TLS__CERT", &node.cert), ("KEYVAL__TLS__KEY", &node.key), ("KEYVAL__TLS__CA", &self.file)]
     }
 
-    /// A client that trusts this authority's file.
     pub(super) fn access(&self, client: Option<&Identity>) -> Access {
+        Access(Some(self.connector(client)))
+    }
+
+    /// A client that trusts this authority's file.
+    pub fn connector(&self, client: Option<&Identity>) -> Connector {
         let (cert, key) = client.map(|client| (Path::new(&client.cert), Path::new(&client.key))).unzip();
         let options = ConnectorOptions { ca: Some(Path::new(&self.file)), cert, key, name: None };
-        Access(Some(Connector::new(options).expect("usable files")))
+        Connector::new(options).expect("usable files")
     }
 }

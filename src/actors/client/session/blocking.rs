@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actix::{AsyncContext, Context, Handler, Message, SpawnHandle};
+use actix::{Addr, AsyncContext, Context, Handler, Message, SpawnHandle};
 use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
 use keyval_commands::precedence;
 use keyval_commands::{Flags, Plan, Spec, errors, keys};
@@ -11,14 +11,14 @@ use keyval_machines::{Machine, router};
 use keyval_messages::client::Request;
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
+use keyval_messages::response::Response;
 use keyval_types::{FeatureLevel, Instant};
 
 use super::Session;
 use super::scripting::Suspension;
-use crate::actors::client::router::{BlockingAnswer, SubmitBlocking};
+use crate::actors::client::router::{Router, SubmitBlocking};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::client_waits::{Wait, key_hash};
-use crate::actors::state::messages::Unblock;
 
 /// A session's state for blocking commands.
 #[derive(Default)]
@@ -28,6 +28,8 @@ pub(super) struct Blocking {
     next_attempt: u64,
     /// What the latest command waits for, if it blocks.
     wait: Option<Wait>,
+    /// The router of the running command, if the session has moved to another worker since that began.
+    earlier_router: Option<Addr<Router>>,
 }
 
 impl Blocking {
@@ -39,6 +41,14 @@ impl Blocking {
     /// Whether an attempt may have run, and its reply is still to come.
     pub fn is_in_doubt(&self) -> bool {
         self.command.as_ref().is_some_and(|command| command.is_in_doubt())
+    }
+
+    /// Lets the running command go on with this router after the session has moved. Its timer ends with the session's actor.
+    pub fn prepare_move(&mut self, router: &Addr<Router>) {
+        self.timer = None;
+        if self.is_running() {
+            self.earlier_router.get_or_insert_with(|| router.clone());
+        }
     }
 }
 
@@ -125,10 +135,22 @@ impl Session {
     }
 
     /// Removes the blocking command from the head's queue of waiters, because the session has stopped.
-    pub(super) fn abandon_blocking(&mut self, context: &mut Context<Self>) {
+    pub(super) fn abandon_blocking(&mut self) {
         let Some(command) = self.blocking.command.take() else { return };
         self.node.clients.set_wait(&self.client, None);
-        command.on_close().into_iter().for_each(|effect| self.perform_blocking(command.id(), effect, context));
+        command.on_close().into_iter().for_each(|effect| self.perform_blocking(command.id(), effect));
+    }
+
+    pub(super) fn on_blocking_answer(&mut self, id: WaiterId, reply: Response, context: &mut Context<Self>) {
+        if self.blocking.command.as_ref().is_some_and(|command| command.id() == id) {
+            self.step_blocking(Input::Reply(reply), context);
+        }
+    }
+
+    pub(super) fn on_unblock(&mut self, interruption: Interruption, context: &mut Context<Self>) {
+        if self.blocking.command.as_ref().is_some_and(|command| command.is_blocked()) {
+            self.step_blocking(Input::Interrupt(interruption), context);
+        }
     }
 
     fn step_blocking(&mut self, input: Input, context: &mut Context<Self>) {
@@ -146,22 +168,22 @@ impl Session {
         }
         // Pushes are held during an attempt, and nothing else writes them if the client stays blocked.
         self.answered |= self.client.pushes.bytes() > 0 && !self.draining;
-        effects.into_iter().for_each(|effect| self.perform_blocking(id, effect, context));
+        effects.into_iter().for_each(|effect| self.perform_blocking(id, effect));
         self.arm_blocking_timer(context);
     }
 
-    fn perform_blocking(&mut self, id: WaiterId, effect: Effect, context: &mut Context<Self>) {
+    fn perform_blocking(&mut self, id: WaiterId, effect: Effect) {
+        let router = self.blocking.earlier_router.as_ref().unwrap_or(&self.router);
         // `deliver` ignores the mailbox capacity, but a client queues at most one request, plus the `Leave` of its previous command.
         match effect {
             Effect::Send { request, may_redirect } => {
-                let (forwards, reply_to) = (self.connection.forwards() || !may_redirect, Some((context.address(), id)));
-                deliver(&self.router, SubmitBlocking { request, forwards, reply_to });
+                let forwards = self.connection.forwards() || !may_redirect;
+                deliver(router, SubmitBlocking { request, forwards, reply_to: Some((self.client.clone(), id)) });
             }
-            Effect::Notify(request) => {
-                deliver(&self.router, SubmitBlocking { request, forwards: true, reply_to: None })
-            }
-            Effect::Withdraw => deliver(&self.router, router::Input::Withdraw(self.client.id)),
+            Effect::Notify(request) => deliver(router, SubmitBlocking { request, forwards: true, reply_to: None }),
+            Effect::Withdraw => deliver(router, router::Input::Withdraw(self.client.id)),
             Effect::Finish(reply) => {
+                self.blocking.earlier_router = None;
                 (self.blocking.command, self.suspension, self.answered) = (None, Suspension::None, true);
                 self.node.clients.set_wait(&self.client, None);
                 self.closing |= reply.is_none();
@@ -172,7 +194,7 @@ impl Session {
         }
     }
 
-    fn arm_blocking_timer(&mut self, context: &mut Context<Self>) {
+    pub(super) fn arm_blocking_timer(&mut self, context: &mut Context<Self>) {
         let deadline = self.blocking.command.as_ref().and_then(|command| command.deadline());
         if let Some((_, handle)) = self.blocking.timer.take_if(|(at, _)| Some(*at) != deadline) {
             context.cancel_future(handle);
@@ -180,16 +202,6 @@ impl Session {
         if let (None, Some(at)) = (self.blocking.timer, deadline) {
             let delay = at.since(self.node.now().instant);
             self.blocking.timer = Some((at, context.run_later(delay, |_, context| deliver(&context.address(), Tick))));
-        }
-    }
-}
-
-impl Handler<BlockingAnswer> for Session {
-    type Result = ();
-
-    fn handle(&mut self, BlockingAnswer(id, reply): BlockingAnswer, context: &mut Context<Self>) {
-        if self.blocking.command.as_ref().is_some_and(|command| command.id() == id) {
-            self.step_blocking(Input::Reply(reply), context);
         }
     }
 }
@@ -203,15 +215,5 @@ impl Handler<Tick> for Session {
             context.cancel_future(handle);
         }
         self.step_blocking(Input::Timer, context);
-    }
-}
-
-impl Handler<Unblock> for Session {
-    type Result = ();
-
-    fn handle(&mut self, unblock: Unblock, context: &mut Context<Self>) {
-        if self.blocking.command.as_ref().is_some_and(|command| command.is_blocked()) {
-            self.step_blocking(Input::Interrupt(unblock.interruption), context);
-        }
     }
 }

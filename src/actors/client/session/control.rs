@@ -12,7 +12,6 @@ use super::Session;
 use crate::actors::client::server_actions;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::client_waits::Wait;
-use crate::actors::state::messages::Unblock;
 
 /// How often a session whose command is held by `CLIENT PAUSE` checks whether the pause is over.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -72,7 +71,7 @@ impl Session {
             // Nothing needs to be awaited: commands whose replies wait go through `run_alone`, or through `exec_tail`.
             Action::Server(action) => drop(server_actions::start(&self.node, action)),
             Action::Unpause => self.node.clients.pause.end(),
-            Action::Unblock(client, interruption) => self.node.unblock_client(Unblock { client, interruption }),
+            Action::Unblock(client, interruption) => self.node.unblock_client(client, interruption),
         }
     }
 }

@@ -6,6 +6,7 @@
 //! commands wait in the socket's buffer, so a client that sends faster than the mesh answers is slowed down rather than refused.
 //! Replies are written as soon as they are known. A client that does not read them is disconnected by a limit on their bytes, and
 //! until then its input is buffered (`read_ahead`). The commands of a client that has gone still run (`departure`).
+//! Between two batches a session can move to another worker (`migration`).
 
 mod blocking;
 mod census;
@@ -20,6 +21,7 @@ mod host;
 mod input;
 mod login;
 mod message_order;
+mod migration;
 mod monitor;
 mod multi_key;
 mod notable;
@@ -62,8 +64,8 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::read_batching::ClientActivity;
 use crate::actors::state::client_memory::STEP;
 use crate::actors::state::client_meter::Buffers;
+use crate::actors::state::client_signals::{Signal, Signalled};
 use crate::actors::state::clients::Client;
-use crate::actors::state::messages::Evict;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 use crate::actors::store::bundle::SessionAddress;
 use crate::actors::store::waiting::ReplyInbox;
@@ -75,6 +77,8 @@ use connection::Connection;
 use draining::Draining;
 use login::Login;
 use message_order::MessageOrder;
+pub use migration::PortableState;
+use migration::Residence;
 use pubsub::Listening;
 use read_ahead::ReadAhead;
 use reading::Reading;
@@ -82,7 +86,6 @@ pub use reply_cache::ReplyCache;
 use scripting::Suspension;
 pub use server::IdleTimeoutChanged;
 use statistics::Statistics;
-pub use topology::Announce;
 use topology::Notices;
 
 /// A session refills and writes its output buffer about this many times before it yields, however fast the client reads.
@@ -121,12 +124,22 @@ pub(crate) struct Later {
     reply: Reply,
 }
 
-/// The actor of one connection.
+/// What a session uses of its worker.
+pub struct Place {
+    pub node: Arc<Node>,
+    pub worker: Rc<Worker>,
+    pub router: Addr<Router>,
+    pub gateway: Addr<Gateway>,
+    pub reply_cache: Rc<RefCell<ReplyCache>>,
+}
+
+/// The actor of one connection. What outlasts a batch also belongs in [`PortableState`].
 pub struct Session {
     node: Arc<Node>,
     client: Arc<Client>,
     router: Addr<Router>,
     gateway: Addr<Gateway>,
+    residence: Residence,
     reader: Option<Reader>,
     /// The write half of the socket. `None` once nothing more will be written.
     writer: Option<Writer>,
@@ -189,51 +202,42 @@ pub struct Session {
 }
 
 impl Session {
-    /// Creates the session of a new connection.
-    pub fn new(
-        node: Arc<Node>,
-        client: Arc<Client>,
-        router: Addr<Router>,
-        stream: Stream,
-        gateway: Addr<Gateway>,
-        (reply_cache, worker): (Rc<RefCell<ReplyCache>>, Rc<Worker>),
-    ) -> Self {
-        let (reader, writer) = stream.split();
-        let mut connection = Connection::new(&client);
-        let login = Login::new(&node, &mut connection, client.is_internal());
-        let parser = Parser::new(connection.limits());
-        let pipeline = Pipeline::new(connection.ordering(&node));
-        let statistics = Statistics::new(node.clone(), worker.clone(), client.from);
-        let timeout = if connection.is_authenticated() { node.server.idle_timeout() } else { Some(Duration::ZERO) };
-        client.set_deadline(timeout.map(|timeout| node.now().instant + timeout.max(FIRST_COMMAND_TIMEOUT)));
+    /// Creates the session of a new connection, or of one that has moved here. Without a stream it
+    /// only releases what the client holds.
+    pub fn new(place: Place, client: Arc<Client>, stream: Option<Stream>, state: PortableState) -> Self {
+        let Place { node, worker, router, gateway, reply_cache } = place;
+        let (reader, writer) = stream.map(Stream::split).unzip();
+        let statistics = Statistics::new(node.clone(), worker.clone(), client.from, state.statistics);
         Self {
             node,
             client,
             router,
             gateway,
-            reader: Some(reader),
-            writer: Some(writer),
-            parser,
-            input: BytesMut::new(),
-            read_ahead: ReadAhead::default(),
-            unparsed: false,
-            pipeline,
+            // The plan may have changed since the connection was sent here.
+            residence: Residence::Unsettled,
+            reader,
+            writer,
+            parser: state.parser,
+            input: state.input,
+            read_ahead: state.read_ahead,
+            unparsed: state.unparsed,
+            pipeline: state.pipeline,
             statistics,
-            parsed: 0,
-            held: 0,
-            connection,
-            login,
-            transaction: Transaction::default(),
+            parsed: state.parsed,
+            held: state.held,
+            connection: state.connection,
+            login: state.login,
+            transaction: state.transaction,
             exec_tail: None,
-            listening: Listening::default(),
-            message_order: MessageOrder::default(),
+            listening: state.listening,
+            message_order: state.message_order,
             held_command: None,
-            suspension: Suspension::None,
-            blocking: Blocking::default(),
+            suspension: state.suspension,
+            blocking: state.blocking,
             other_clients: None,
             has_caught_up: false,
-            is_suspended_mute: false,
-            notices: Notices::default(),
+            is_suspended_mute: state.is_suspended_mute,
+            notices: state.notices,
             reply_cache,
             worker,
             reply_inbox: Rc::default(),
@@ -493,14 +497,19 @@ impl Actor for Session {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Context<Self>) {
-        let reader = self.reader.take().expect("started once");
+        let Some(reader) = self.reader.take() else { return context.stop() };
         self.client.pushes.set_session(context.address().recipient());
+        self.client.signals.set_session(context.address().recipient());
         context.spawn(Settling);
-        context.spawn(Reading(reader));
+        context.spawn(Reading::new(reader));
+        self.arrive(context);
     }
 
-    fn stopped(&mut self, context: &mut Context<Self>) {
-        self.abandon_blocking(context);
+    fn stopped(&mut self, _context: &mut Context<Self>) {
+        if self.residence == Residence::Moved {
+            return;
+        }
+        self.abandon_blocking();
         self.close_pipeline();
         self.reset_transaction();
         self.stop_listening();
@@ -538,11 +547,19 @@ impl Handler<Overdue> for Session {
     }
 }
 
-impl Handler<Evict> for Session {
+impl Handler<Signalled> for Session {
     type Result = ();
 
-    fn handle(&mut self, _: Evict, context: &mut Context<Self>) {
-        if self.client.is_killed() { context.stop() } else { self.evict(context) }
+    fn handle(&mut self, _: Signalled, context: &mut Context<Self>) {
+        for signal in self.client.signals.take() {
+            match signal {
+                Signal::Evict if self.client.is_killed() => context.stop(),
+                Signal::Evict => self.evict(context),
+                Signal::Unblock(interruption) => self.on_unblock(interruption, context),
+                Signal::BlockingAnswer(id, reply) => self.on_blocking_answer(id, reply, context),
+                Signal::Notice(notice) => self.on_notice(notice),
+            }
+        }
     }
 }
 

@@ -26,7 +26,10 @@ const MAX_COPIED_BYTES: usize = 20 << 10;
 const MAX_READS_PER_TURN: usize = 16;
 
 /// The future that reads from the socket while the session accepts input.
-pub(super) struct Reading(pub Reader);
+pub(super) struct Reading {
+    /// None only once the session has moved, and the future has ended.
+    reader: Option<Reader>,
+}
 
 /// The result of one read.
 enum ReadResult {
@@ -65,6 +68,10 @@ impl ActorFuture<Session> for Reading {
                 task.waker().wake_by_ref();
                 return Poll::Pending;
             }
+            if let Some(reader) = self.reader.take_if(|_| session.is_ready_to_move() && context.state().alive()) {
+                session.move_away(reader, context);
+                return Poll::Ready(());
+            }
             if session.unparsed && session.accepts_commands() {
                 if had_turn {
                     break;
@@ -81,7 +88,7 @@ impl ActorFuture<Session> for Reading {
                 return Poll::Pending;
             }
             let needs_socket = session.read_ahead.is_empty() && !session.input_closed;
-            let ready = if needs_socket { ready!(self.0.poll_read_ready(task)) } else { Ok(()) };
+            let ready = if needs_socket { ready!(self.reader().poll_read_ready(task)) } else { Ok(()) };
             if had_turn {
                 break;
             }
@@ -109,6 +116,15 @@ impl ActorFuture<Session> for Reading {
 }
 
 impl Reading {
+    pub fn new(reader: Reader) -> Self {
+        Self { reader: Some(reader) }
+    }
+
+    #[inline]
+    fn reader(&mut self) -> &mut Reader {
+        self.reader.as_mut().expect("a future that has ended is not polled")
+    }
+
     /// Reads once, and passes the input to the session.
     fn read_once(
         &mut self,
@@ -205,6 +221,6 @@ impl Reading {
     }
 
     fn receive(&mut self, buffer: &mut BytesMut, task: &mut Task<'_>) -> Poll<io::Result<usize>> {
-        pin!(self.0.read_buf(&mut buffer.limit(MAX_READ_BYTES))).poll(task)
+        pin!(self.reader().read_buf(&mut buffer.limit(MAX_READ_BYTES))).poll(task)
     }
 }

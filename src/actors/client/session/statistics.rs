@@ -48,6 +48,14 @@ pub(super) struct Statistics {
     in_flight: Option<Box<InFlight>>,
 }
 
+/// The part of [`Statistics`] that moves to another worker with its session.
+#[derive(Default)]
+pub(super) struct ClientStatistics {
+    client_name: String,
+    database: Database,
+    in_flight: Option<Box<InFlight>>,
+}
+
 /// The sizes and times of one finished command, for the statistics and the slow log.
 #[derive(Clone, Copy, Debug)]
 struct Measurement {
@@ -65,8 +73,14 @@ fn nanos_between(start: Instant, end: Instant) -> u64 {
 }
 
 impl Statistics {
-    pub fn new(node: Arc<Node>, worker: Rc<Worker>, client: SocketAddr) -> Self {
-        Self { node, worker, client, client_name: String::new(), database: Database::ZERO, in_flight: None }
+    pub fn new(node: Arc<Node>, worker: Rc<Worker>, client: SocketAddr, so_far: ClientStatistics) -> Self {
+        let ClientStatistics { client_name, database, in_flight } = so_far;
+        Self { node, worker, client, client_name, database, in_flight }
+    }
+
+    pub fn take_client(&mut self) -> ClientStatistics {
+        let client_name = std::mem::take(&mut self.client_name);
+        ClientStatistics { client_name, database: self.database, in_flight: self.in_flight.take() }
     }
 
     pub fn set_client(&mut self, name: &str, database: Database) {

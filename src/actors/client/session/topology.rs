@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use actix::{Context, Handler, Message};
 use keyval_commands::topology::Notice;
 use keyval_resp::Protocol;
 
@@ -10,11 +9,6 @@ use super::{MAX_UNREAD_BYTES, Session};
 
 /// The most slot migration notices queued for one client. Beyond that it loses the oldest, and learns of those moves from `MOVED`.
 const MAX_QUEUED_NOTICES: usize = 16;
-
-/// Passes a notice about moved slots to the clients of the cluster port.
-#[derive(Clone, Debug, Message)]
-#[rtype(result = "()")]
-pub struct Announce(pub Notice);
 
 #[derive(Debug, Default)]
 pub(super) struct Notices {
@@ -39,12 +33,8 @@ impl Session {
     fn wants_notices(&self) -> bool {
         self.connection.state.wants_topology && self.connection.protocol() == Protocol::Resp3
     }
-}
 
-impl Handler<Announce> for Session {
-    type Result = ();
-
-    fn handle(&mut self, Announce(notice): Announce, _context: &mut Context<Self>) {
+    pub(super) fn on_notice(&mut self, notice: Notice) {
         if !self.wants_notices() {
             return;
         }

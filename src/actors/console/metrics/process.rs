@@ -14,9 +14,18 @@ pub fn encode(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Resu
     out.gauge("uptime_seconds", "Time since the process started.", facts.uptime_s)?;
     out.gauge("memory_resident_bytes", "Resident set size.", facts.rss_bytes)?;
     out.counter("cpu_seconds", "User and system CPU time.", facts.cpu_user_s + facts.cpu_system_s)?;
+    workers(out, node)?;
     clients(out, facts)?;
     secrets(out, node)?;
     tls(out, node)
+}
+
+fn workers(out: &mut Output<'_>, node: &Node) -> fmt::Result {
+    out.gauge("workers_active", "Workers that may have connections or shards.", node.workers_in_use())?;
+    let names: Vec<String> = (0..node.workers).map(|worker| worker.to_string()).collect();
+    let counts = node.stats.iter().map(|stats| stats.connections.load(Ordering::Relaxed) as f64);
+    let series = names.iter().map(|name| [("worker", name.as_str())]).zip(counts);
+    out.gauges("worker_connections", "Client connections that a worker serves.", series)
 }
 
 fn clients(out: &mut Output<'_>, facts: &NodeStats) -> fmt::Result {

@@ -108,6 +108,17 @@ impl Node {
         move |range| adopted.as_ref().map_or(range.worker(workers), |it| it.dictionary.worker_of(range, workers))
     }
 
+    /// How many workers may have connections or shards. They are the first ones.
+    pub fn workers_in_use(&self) -> usize {
+        let with_shards = self.published().map_or(1, |it| it.dictionary.workers_with_shards(self.workers));
+        with_shards.max(self.active_workers.with_connections())
+    }
+
+    /// The worker that serves the shared links with a peer, given a number that differs among peers.
+    pub fn worker_for_peer(&self, number: u64) -> usize {
+        if self.active_workers.are_all_active() { (number % self.workers as u64) as usize } else { 0 }
+    }
+
     /// Completes the next time that this node's view of the mesh (`published` or `adopted`) changes.
     pub fn changed(&self) -> Notified<'_> {
         self.view.changed.notified()

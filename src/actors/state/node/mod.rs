@@ -20,8 +20,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use actix::Recipient;
+use keyval_commands::blocking::Interruption;
 use keyval_control::election;
 use keyval_control::event_log::EventLog;
+use keyval_control::workers::ConnectionPlan;
 use keyval_messages::ownership::NodeDescriptor;
 use keyval_settings::AllSettings;
 use keyval_types::{Instant, Now};
@@ -31,9 +33,11 @@ use crate::actors::runtime::environment::Environment;
 #[cfg(test)]
 use crate::actors::runtime::faults::Faults;
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::active_workers::ActiveWorkers;
 use crate::actors::state::activity::NodeActivity;
-use crate::actors::state::addresses::{Actors, GatewayAddress, for_client};
+use crate::actors::state::addresses::{Actors, GatewayAddress};
 use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
+use crate::actors::state::client_signals::Signal;
 use crate::actors::state::clients::Clients;
 use crate::actors::state::connections::ConnectionTable;
 use crate::actors::state::cursors::Cursors;
@@ -44,7 +48,7 @@ use crate::actors::state::large_keys::LargeKeys;
 use crate::actors::state::large_transfers::TransferTracker;
 use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::lost_peers::LostPeers;
-use crate::actors::state::messages::{Evict, Shutdown, Unblock};
+use crate::actors::state::messages::{Shutdown, WorkersChanged};
 use crate::actors::state::pubsub::PubSub;
 use crate::actors::state::scripts::NodeScripts;
 use crate::actors::state::secrets::MeshSecrets;
@@ -72,6 +76,7 @@ pub struct Node {
     pub me: NodeDescriptor,
     /// The number of worker threads.
     pub workers: usize,
+    pub active_workers: ActiveWorkers,
     pub started: Instant,
     pub connections: ConnectionTable,
     pub lost_peers: LostPeers,
@@ -136,6 +141,7 @@ impl Node {
             peer_keys: PeerKeys::new(&settings),
             secrets: MeshSecrets::open(&settings),
             activity: NodeActivity::new(workers, keyval_settings::statistics(&settings)),
+            active_workers: ActiveWorkers::new(&settings, workers),
             settings: NodeSettings::new(&settings, &me, workers),
             environment,
             tls,
@@ -207,9 +213,16 @@ impl Node {
         self.gateways.get().map(Vec::as_slice).unwrap_or_default()
     }
 
+    /// Makes new connections follow a plan at once, and the others as soon as their sessions can move.
+    pub fn adopt_connection_plan(&self, plan: &ConnectionPlan) {
+        self.active_workers.adopt(plan);
+        deliver(&self.actors().worker_links, WorkersChanged);
+        self.gateways().iter().for_each(|gateway| deliver(&gateway.workers_changed, WorkersChanged));
+    }
+
     /// Disconnects a client of any worker, to enforce `client.memory_limit`.
     pub fn evict_client(&self, id: u64) {
-        deliver(&for_client(self.gateways(), id).evict, Evict(id));
+        self.clients.signal(id, Signal::Evict);
     }
 
     /// Disconnects a client of any worker, for `CLIENT KILL`.
@@ -219,9 +232,9 @@ impl Node {
     }
 
     /// Ends the blocking command of a client of any worker. The client stops counting as blocked at once.
-    pub fn unblock_client(&self, unblock: Unblock) {
-        self.clients.mark_unblocked(unblock.client);
-        deliver(&for_client(self.gateways(), unblock.client).unblock, unblock);
+    pub fn unblock_client(&self, id: u64, interruption: Interruption) {
+        self.clients.mark_unblocked(id);
+        self.clients.signal(id, Signal::Unblock(interruption));
     }
 
     pub fn set_archive(&self, archive: ArchiveHandle) {

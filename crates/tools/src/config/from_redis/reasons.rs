@@ -71,7 +71,11 @@ const REASONS: &[(Verdict, &str, &str)] = &[
     ),
     (NoEquivalent, "shutdown-*", "A node always hands over and syncs its archive before it exits, within node.grace."),
     (NoEquivalent, "*cpulist oom-score-adj*", "Set this in the service manager."),
-    (Unnecessary, "io-threads* prefetch-* events-per-io-thread lookahead", "keyval uses all cores: see node.workers."),
+    (
+        Unnecessary,
+        "io-threads* prefetch-* events-per-io-thread lookahead",
+        "keyval uses more cores as its load grows: see node.workers.",
+    ),
     (Unnecessary, "stream-node-*", "It only decides the steps in which `~` trims a stream. CONFIG SET changes that."),
     (
         Unnecessary,
