@@ -22,6 +22,7 @@ pub(crate) struct Request {
     pub finish: Cancellation,
     /// Receives the time of the last cut that is stored.
     pub as_of_ms: Arc<AtomicU64>,
+    pub on_gap: Box<dyn Fn(u64, u64) + Send>,
 }
 
 /// Why the thread has ended.
@@ -45,7 +46,7 @@ pub(crate) fn start(request: Request) -> (Cancellation, oneshot::Receiver<Ending
     let _ = thread::Builder::new().name("backup-log".into()).spawn(move || {
         let on_panic = end.clone();
         panics::report_to(move |panic| on_panic(format!("internal error: {panic}"), true));
-        let Request { target, mesh, connect, skipped, is_stopping, finish, as_of_ms } = request;
+        let Request { target, mesh, connect, skipped, is_stopping, finish, as_of_ms, on_gap } = request;
         let job = Target::of(target).map(|target| Job {
             target,
             mesh,
@@ -54,6 +55,7 @@ pub(crate) fn start(request: Request) -> (Cancellation, oneshot::Receiver<Ending
             is_stopping,
             finish,
             as_of_ms,
+            on_gap,
             cancellation,
         });
         end(job.map_or_else(|why| why, |job| log::follow(&job).to_string()), false);

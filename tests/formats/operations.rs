@@ -6,6 +6,7 @@ use keyval_messages::node::traces::{GetSlowest, Phase, TraceCommand, TraceReques
 use keyval_messages::node::{LogEntry, MeshOrder, Proposal, ServiceRequest, ServiceResponse};
 use keyval_messages::ownership::Command;
 use keyval_messages::shard_log::{Cursor, Cut, LogRequest, LogWrites, ShardPosition};
+use keyval_messages::status::Problem;
 use keyval_types::{Epoch, FeatureLevel, NodeId, RangeId, Sequence, Stamp};
 
 use super::golden::{Golden, case, wrap};
@@ -27,10 +28,20 @@ fn reports_logs_and_traces_keep_their_bytes() {
         count: 5,
         detail: "OOM".into(),
         worst: Worst { commands: offenders(), keys: Vec::new(), clients: offenders() },
+        problem: None,
+        undoable_until_ms: None,
     };
     let progress = |follower| Report::Progress(follower, Some(FollowerProgress { as_of_ms: 1, reported_ms: 2 }));
-    let mut reports =
-        wrap(variants!(Symptom: Memory, Pause, Errors, Latency), |it| Report::Disturbance(disturbance(it)));
+    let mut reports = wrap(variants!(Symptom: Memory, Pause, Errors, Latency, Problem, Flush), |symptom| {
+        let problem = Problem { code: "code".into(), grave: true, what: "what".into(), doing: "doing".into() };
+        Report::Disturbance(Disturbance {
+            problem: (symptom == Symptom::Problem).then_some(problem),
+            undoable_until_ms: (symptom == Symptom::Flush).then_some(6),
+            ..disturbance(symptom)
+        })
+    });
+    let of_level_11 = reports.split_off(4);
+    Golden::open("problem-incidents.txt").cbor(wrap(of_level_11, |report| Proposal::Report(Box::new(report)))).finish();
     reports.extend(wrap(variants!(Follower: BackupLog, Mirror("east".into())), progress));
 
     let mut dictionary = Dictionary::bootstrap_at(FeatureLevel::OPERATIONS, MESH, settings(), candidate(A));

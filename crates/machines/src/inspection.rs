@@ -27,6 +27,16 @@ pub fn expired_flushes(store: &Store) -> Vec<Flush> {
     store.shared.flushed.expired()
 }
 
+/// The id of the store's latest flush. Zero before the first.
+pub fn last_flush_id(store: &Store) -> u64 {
+    store.shared.flushed.last_id()
+}
+
+/// The Unix time of the oldest flush whose keys the store keeps.
+pub fn oldest_kept_flush_ms(store: &Store) -> Option<u64> {
+    store.shared.flushed.oldest_kept_ms()
+}
+
 /// The memory of the flushed keys that the store keeps.
 pub fn flushed_bytes(store: &Store) -> usize {
     store.shared.flushed.bytes()

@@ -116,6 +116,10 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const ACTIVE_WORKERS: Self = Self(11);
 
+    /// Makes incidents of flushes and of the problems in status. It arrived together with the level above.
+    #[doc(hidden)]
+    pub const PROBLEM_INCIDENTS: Self = Self::ACTIVE_WORKERS;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::ACTIVE_WORKERS;

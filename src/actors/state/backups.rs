@@ -1,11 +1,29 @@
-//! The finding that this node's `backup.schedule` has no effect.
+//! The findings about backups that only this node knows of.
 
-use keyval_control::backups::BackupStatus;
+use keyval_control::backups::{BackupStatus, describe_span, describe_time};
 use keyval_messages::ownership::Role;
 use keyval_messages::status::Problem;
 use keyval_types::FeatureLevel;
 
 use crate::actors::state::node::Node;
+
+/// For how long status shows a gap in the continuous backup.
+const GAP_NOTICE_MS: u64 = 10 * 60_000;
+
+/// A problem if the continuous backup has recently had a gap.
+pub fn log_gap(node: &Node) -> Option<Problem> {
+    let (from_ms, to_ms) = node.health.backup_log_gap.get()?;
+    (node.now().wall_ms.saturating_sub(to_ms) < GAP_NOTICE_MS).then(|| Problem {
+        code: "backup-log-gap".into(),
+        grave: false,
+        what: format!(
+            "the continuous backup cannot restore the {} after {}",
+            describe_span(to_ms.saturating_sub(from_ms)),
+            describe_time(from_ms)
+        ),
+        doing: "it has caught up, and can restore the times before and after".into(),
+    })
+}
 
 /// A problem if this node has a schedule, and the mesh takes no backups all the same.
 pub fn unscheduled(node: &Node) -> Option<Problem> {

@@ -43,6 +43,8 @@ pub struct Health {
     /// Other meshes that have keys in the shared archive database and no longer write to it.
     pub idle_meshes: Latest<Vec<MeshId>>,
     pub other_meshes: OtherMeshes,
+    /// The Unix times between which the continuous backup last had a gap, if this node has seen one end.
+    pub backup_log_gap: Latest<Option<(u64, u64)>>,
     /// Why the journal cannot be written.
     pub journal_error: Latest<Option<String>>,
     /// Why the archive cannot be written.

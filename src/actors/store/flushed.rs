@@ -5,9 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use keyval_control::incidents::FlushedKeys;
 use keyval_engine::commands::errors;
 use keyval_engine::keyspace::RecordKey;
-use keyval_machines::inspection::{expired_flushes, flushed_bytes, flushed_keys, flushes, trim_flushed};
+use keyval_machines::inspection::{
+    expired_flushes, flushed_bytes, flushed_keys, flushes, last_flush_id, oldest_kept_flush_ms, trim_flushed,
+};
 use keyval_messages::client::Reply;
 use keyval_messages::flushes::{FlushList, KeptFlush, MARK_BYTES};
 use keyval_messages::follow::{FollowPosition, FollowReply};
@@ -46,6 +49,23 @@ impl Worker {
         let own = node.stats[self.number].flushed_bytes.load(Ordering::Relaxed);
         let used = node.sum(|stats| &stats.held) + node.sum(|stats| &stats.flushed_bytes) - own;
         self.limit_flushed(node.settings.keep_flushed(), memory_limit(node).saturating_sub(used));
+        self.count_flushes();
+    }
+
+    fn count_flushes(&self) {
+        let stats = &self.node.stats[self.number];
+        let store = self.store();
+        let counted = stats.counted_flush.swap(last_flush_id(&store), Ordering::Relaxed);
+        if let Some(dictionary) = store.dictionary().filter(|_| counted != last_flush_id(&store)) {
+            let is_head = |range: RangeId| {
+                let head = dictionary.chains.get(usize::from(range.0)).and_then(|chain| chain.head());
+                head.is_some_and(|head| head.node == self.node.me.id)
+            };
+            let all = flushes(&store).into_iter().chain(expired_flushes(&store));
+            let keys = all.filter(|flush| flush.id > counted && is_head(flush.range)).map(|flush| flush.keys as u64);
+            stats.flushed_keys.fetch_add(keys.sum(), Ordering::Relaxed);
+        }
+        stats.oldest_kept_flush_ms.store(oldest_kept_flush_ms(&store).unwrap_or(0), Ordering::Relaxed);
     }
 
     fn limit_flushed(&self, keep: Duration, room: u64) {
@@ -76,6 +96,17 @@ impl Worker {
         let in_elements = last.as_ref().is_some_and(|last| last.is_element);
         let place = FollowPosition { applied: Stamp::default(), after: last.map(|last| last.key), in_elements };
         Some(FollowReply { anew: after.is_none(), changes: records.changes, place, behind: 0 })
+    }
+}
+
+/// What flushes have done to this node's replicas, as of the workers' last health checks.
+pub fn summary(node: &Node) -> FlushedKeys {
+    let times = node.stats.iter().map(|stats| stats.oldest_kept_flush_ms.load(Ordering::Relaxed));
+    let oldest_ms = times.filter(|wall_ms| *wall_ms > 0).min();
+    let keep_ms = node.settings.keep_flushed().as_millis() as u64;
+    FlushedKeys {
+        total: node.sum(|stats| &stats.flushed_keys),
+        undoable_until_ms: oldest_ms.map(|wall_ms| wall_ms.saturating_add(keep_ms)),
     }
 }
 

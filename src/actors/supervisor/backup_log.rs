@@ -101,6 +101,7 @@ fn request(
     let (connecting, gateways) = (node.clone(), gateways.to_vec());
     let (skipping, skip) = (node.clone(), settings.skip.clone());
     let stopping = node.clone();
+    let observing = node.clone();
     Some(Request {
         target,
         mesh: published.dictionary.mesh,
@@ -109,6 +110,7 @@ fn request(
         is_stopping: Box::new(move || stopping.is_stopping()),
         finish: Cancellation::default(),
         as_of_ms: as_of_ms.clone(),
+        on_gap: Box::new(move |from_ms, to_ms| observing.health.backup_log_gap.set(Some((from_ms, to_ms)))),
     })
 }
 

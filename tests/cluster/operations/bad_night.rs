@@ -82,6 +82,7 @@ fn slow_scripts_full_memory_errors_and_a_pause_are_incidents_on_the_first_page_a
     });
 
     let Some(program) = Program::find("browser/night.js") else { return };
+    run(&mut reports, "FLUSHALL");
     run(&mut reports, "MESH GROUP ADD a-group-with-a-long-name PREFIX application:production:queues:notifications:");
     program.start(&[&format!("http://{}/", mesh.nodes[1].console)], &[], mesh.folder()).finish();
 }

@@ -1,4 +1,4 @@
-// Opens the console after a night of slow scripts, errors, a pause and full memory.
+// Opens the console after a night of slow scripts, errors, a pause, full memory and a flush.
 // If KEYVAL_SCREENSHOTS is the absolute path of a folder, it saves pictures of the pages there.
 
 const assert = require("node:assert/strict");
@@ -25,6 +25,7 @@ async function inspect(page) {
   await page.goto(url);
   const recent = page.getByRole("region", { name: "Recent incidents" });
   for (const name of CAUSES) await recent.getByRole("link", { name }).first().waitFor();
+  await page.getByText(/Keys were flushed.*keyval restore --flushed.*for another \d/).waitFor();
   await save(page, "night");
 
   await page.goto(`${url}#/hotspots?order=duration_us`);

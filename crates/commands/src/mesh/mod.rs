@@ -50,6 +50,8 @@ pub use groups::{groups_reply, lists_groups};
 pub use incidents::without_worst;
 #[doc(hidden)]
 pub use memory::{lists_memory, memory_reply};
+#[doc(hidden)]
+pub use problems::problems;
 pub use reports::{MAX_REPORT_ENTRIES, reports_reply};
 #[doc(hidden)]
 pub use settings::{SavedGroup, SavedRule, SettingsReport};
@@ -301,7 +303,7 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
 
 /// The health of the mesh, as this node sees it.
 pub fn status(view: &View<'_>) -> Status {
-    let problems = problems::problems(view);
+    let problems = problems(view);
     let (mesh, term, version) = match view.published {
         Some(published) => {
             (Some(published.dictionary.mesh.to_string()), published.term.0, published.dictionary.version.0)

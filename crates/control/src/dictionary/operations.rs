@@ -29,7 +29,11 @@ impl Dictionary {
     }
 
     pub(crate) fn is_new_report(&self, report: &Report) -> Result<bool, String> {
-        self.require_feature_level(FeatureLevel::OPERATIONS).map_err(|why| format!("a report {why}"))?;
+        let level = match report {
+            Report::Disturbance(report) => report.symptom.feature_level(),
+            _ => FeatureLevel::OPERATIONS,
+        };
+        self.require_feature_level(level).map_err(|why| format!("a report {why}"))?;
         self.operations.is_new(report, |node| Some(self.roster.get(&node)?.node.incarnation))
     }
 

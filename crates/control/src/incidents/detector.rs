@@ -7,7 +7,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use keyval_messages::node::report::{Disturbance, Offender, Symptom, Worst};
+use keyval_messages::status::Problem;
 use keyval_types::NodeId;
+
+use super::alarms::{Alarms, FlushedKeys};
 
 pub(super) const UPDATE_INTERVAL_MS: u64 = 60_000;
 
@@ -54,6 +57,12 @@ pub struct Reading {
     pub refused: Vec<Sample>,
     /// Some of those that failed otherwise.
     pub failed: Vec<Sample>,
+    /// The alarming problems in the node's status, each with whether an incident explains it already.
+    pub problems: Vec<(Problem, bool)>,
+    /// Whether the node is the commander.
+    pub is_commander: bool,
+    /// What flushes have done to the node's replicas.
+    pub flushed: FlushedKeys,
 }
 
 /// One command. The names are shortened and escaped.
@@ -79,6 +88,7 @@ pub struct Detector {
     /// A pause may begin a reading later than its command.
     earlier_pauser: Option<Sample>,
     episodes: BTreeMap<Symptom, Episode>,
+    alarms: Alarms,
 }
 
 #[derive(Debug, Default)]
@@ -130,7 +140,7 @@ impl Episode {
 
     fn has_reached_threshold(&self, symptom: Symptom) -> bool {
         match symptom {
-            Symptom::Memory => true,
+            Symptom::Memory | Symptom::Problem | Symptom::Flush => true,
             Symptom::Pause => self.last_ms.saturating_sub(self.began_ms) >= MIN_PAUSE_MS,
             Symptom::Errors => self.count >= MIN_ERRORS,
             Symptom::Latency => self.total_us >= MIN_SLOW_US,
@@ -148,12 +158,14 @@ impl Detector {
             average_errors: 0.0,
             earlier_pauser: None,
             episodes: BTreeMap::new(),
+            alarms: Alarms::new(node),
         }
     }
 
     /// Takes a reading, and returns the reports that are due.
     pub fn step(&mut self, reading: Reading) -> Vec<Disturbance> {
         let now_ms = reading.wall_ms;
+        let mut reports = self.alarms.step(&reading);
         self.watch_pauses(&reading);
         self.watch_errors(&reading);
         if let Some(pause) = self.episodes.get_mut(&Symptom::Pause) {
@@ -167,7 +179,12 @@ impl Detector {
         self.errors = reading.errors;
         self.earlier_pauser = reading.pauser;
         let symptoms: Vec<Symptom> = self.episodes.keys().copied().collect();
-        symptoms.into_iter().filter_map(|symptom| self.report(symptom, now_ms)).collect()
+        reports.extend(symptoms.into_iter().filter_map(|symptom| self.report(symptom, now_ms)));
+        for report in &mut reports {
+            self.next_number += 1;
+            report.number = self.next_number;
+        }
+        reports
     }
 
     fn episode(&mut self, symptom: Symptom, began_ms: u64, now_ms: u64) -> &mut Episode {
@@ -222,11 +239,10 @@ impl Detector {
             return None;
         }
         episode.reported_ms = Some(now_ms);
-        self.next_number += 1;
         let [commands, keys, clients] = episode.offenders.each_ref().map(|all| rank(all.iter().cloned()));
         let report = Disturbance {
             node: self.node,
-            number: self.next_number,
+            number: 0,
             symptom,
             began_ms: episode.began_ms,
             last_ms: episode.last_ms,
@@ -239,6 +255,8 @@ impl Detector {
                 .map(|(it, _)| it.clone())
                 .unwrap_or_default(),
             worst: Worst { commands, keys, clients },
+            problem: None,
+            undoable_until_ms: None,
         };
         self.episodes.retain(|other, _| *other != symptom || !is_over);
         Some(report)

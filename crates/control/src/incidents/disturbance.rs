@@ -1,13 +1,14 @@
-//! The incidents in which clients suffer although no node has failed. The reports of all nodes about
-//! one symptom form one incident, as long as they follow each other within a minute.
+//! The incidents in which no node has failed. The reports of all nodes about one symptom or problem
+//! form one incident, as long as they follow each other within a minute.
 
 use std::sync::Arc;
 
 use keyval_messages::node::report::{Disturbance, Offender, Symptom, Worst};
+use keyval_messages::status::Problem;
 use serde::{Deserialize, Serialize};
 
 use super::detector::{UPDATE_INTERVAL_MS, rank};
-use super::report::{Data, IncidentStatus, RangeTime, State};
+use super::report::{Data, FlushStatus, IncidentStatus, RangeTime, State};
 use super::{Kind, Losses, span};
 
 const JOINS_WITHIN_MS: u64 = 60_000;
@@ -40,7 +41,11 @@ impl Disturbances {
     /// Adds a report. With an `id` it may open an incident, whose title is returned.
     pub fn add(&mut self, id: Option<u64>, report: &Disturbance, name: String) -> Option<String> {
         let Disturbance { symptom, began_ms, last_ms, .. } = *report;
-        let joins = |it: &Arc<Record>| it.symptom == symptom && began_ms <= it.last_ms.saturating_add(JOINS_WITHIN_MS);
+        let code = report.problem.as_ref().map(|problem| &problem.code);
+        let joins = |it: &Arc<Record>| {
+            let is_same_kind = it.symptom == symptom && it.problem().map(|problem| &problem.code) == code;
+            is_same_kind && began_ms <= it.last_ms.saturating_add(JOINS_WITHIN_MS)
+        };
         let joined = self.0.iter().rposition(joins);
         if joined.is_none() {
             self.0.push(Arc::new(Record { id: id?, symptom, began_ms, last_ms, parts: Vec::new(), other_count: 0 }));
@@ -87,8 +92,15 @@ impl Record {
         self.parts.iter().max_by_key(|(_, part)| part.count).map_or("", |(_, part)| &part.detail)
     }
 
+    /// The problem as it was last reported.
+    fn problem(&self) -> Option<&Problem> {
+        self.parts.last()?.1.problem.as_ref()
+    }
+
     fn title(&self) -> String {
         match self.symptom {
+            Symptom::Problem => format!("Status shows {}", self.problem().map_or("a problem", |it| &it.code)),
+            Symptom::Flush => "Keys were flushed".into(),
             Symptom::Memory => "Memory was full".into(),
             Symptom::Pause => format!("Clients were paused by {}", self.detail()),
             Symptom::Errors => format!("A burst of {} errors", self.detail()),
@@ -109,11 +121,30 @@ impl Record {
         let ended_ms = (!self.parts.iter().any(|(_, part)| lasts(part))).then_some(self.last_ms);
         let duration_ms = ended_ms.unwrap_or(now_ms).saturating_sub(self.began_ms);
         let count = self.other_count + self.parts.iter().map(|(_, part)| part.count).sum::<u64>();
-        let count = if count == 1 { "1 command".to_owned() } else { format!("{count} commands") };
+        let noun = if self.symptom == Symptom::Flush { "key" } else { "command" };
+        let count = if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") };
+        let deadlines =
+            self.parts.iter().filter(|(_, part)| lasts(part)).filter_map(|(_, part)| part.undoable_until_ms);
+        let undoable_until_ms = deadlines.filter(|until_ms| *until_ms > now_ms).min();
+        let (what, doing) = self.problem().map(|it| (sentence(&it.what), sentence(&it.doing))).unwrap_or_default();
+        let undo = match undoable_until_ms {
+            Some(until_ms) => {
+                format!("`keyval restore --flushed` brings them back for another {}.", span(until_ms - now_ms))
+            }
+            None => "Only a backup can bring them back.".into(),
+        };
         let worst = self.worst();
         let commands = worst.commands.iter().map(|it| it.name.to_uppercase()).collect::<Vec<_>>().join(", ");
         let above_all = if commands.is_empty() { String::new() } else { format!(", above all {commands}") };
         let (cause, impact, advice) = match self.symptom {
+            Symptom::Problem => {
+                ("The problem has lasted, and no other incident explains it.".into(), what, doing.as_str())
+            }
+            Symptom::Flush => (
+                "FLUSHALL, FLUSHDB or SWAPDB was sent. `keyval ctl watch --once` names the client.".into(),
+                format!("{count} left their database."),
+                undo.as_str(),
+            ),
             Symptom::Memory => (
                 "A memory limit was reached, and no key could be evicted.".into(),
                 format!("{count} got an OOM error{above_all}."),
@@ -136,17 +167,19 @@ impl Record {
                 "Commands are still slow.",
             ),
         };
+        // Released tools refuse a symptom that they do not know.
+        let is_released = !matches!(self.symptom, Symptom::Problem | Symptom::Flush);
         let no_ranges = RangeTime { ranges: 0, ms: 0 };
         IncidentStatus {
             id: self.id,
-            kind: Kind::Failure,
+            kind: if self.symptom == Symptom::Flush { Kind::Change } else { Kind::Failure },
             state: if ended_ms.is_some() { State::Closed } else { State::Open },
             title: self.title(),
             cause,
             impact: format!("{impact} Seen on {}.", self.nodes()),
             repair: if ended_ms.is_some() { "It has ended." } else { advice }.into(),
             data: Data::Intact,
-            data_text: "No data was lost.".into(),
+            data_text: if self.symptom == Symptom::Flush { undo.clone() } else { "No data was lost.".into() },
             began_ms: self.began_ms,
             ended_ms,
             duration_ms,
@@ -157,8 +190,15 @@ impl Record {
             whole_mesh: false,
             nodes: Vec::new(),
             event_count: 1,
-            symptom: Some(self.symptom),
-            worst: Some(worst),
+            symptom: is_released.then_some(self.symptom),
+            worst: is_released.then_some(worst),
+            problem: self.problem().map(|problem| problem.code.clone()),
+            flush: (self.symptom == Symptom::Flush).then_some(FlushStatus { undoable_until_ms }),
         }
     }
+}
+
+/// The texts of a problem have no full stop. They may begin with a name, which keeps its case.
+fn sentence(text: &str) -> String {
+    format!("{text}.")
 }

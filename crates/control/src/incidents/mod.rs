@@ -10,10 +10,12 @@
 //! - An event belongs to at most one incident.
 //! - From feature level 10, what clients suffer without a failure is a `disturbance`, which each node's `detector` reports.
 //! - A spread that the mesh has decided on is an incident of its own, and so is its announcement.
+//! - From feature level 11, flushes and the problems in status are reported in the same way (`alarms`).
 //! - Failures and changes each have their own size limit, and events displace neither.
 //!
 //! These rules are part of the state machine: builds that differ in them show different incidents.
 
+mod alarms;
 mod coverage;
 mod detector;
 mod disturbance;
@@ -42,10 +44,13 @@ use keyval_messages::node::report::{Disturbance, Report, Symptom};
 use keyval_messages::ownership::{Cause, Command, MemberState, SetChain};
 use keyval_types::{FeatureLevel, NodeId, Term};
 
+pub use alarms::{FlushedKeys, is_alarming, is_explained};
 pub use detector::{Detector, Reading, Sample};
 pub use incident::{Kind, Losses, Outcome};
 pub use keyval_messages::node::Trigger;
-pub use report::{Data, IncidentDetails, IncidentList, IncidentStatus, NodePart, RangeTime, Reporter, State};
+pub use report::{
+    Data, FlushStatus, IncidentDetails, IncidentList, IncidentStatus, NodePart, RangeTime, Reporter, State,
+};
 pub use wording::span;
 
 /// A node that fails again within this time is flapping.

@@ -82,6 +82,19 @@ pub struct IncidentStatus {
     /// With a symptom, the commands, keys and clients involved. Only users who may read the slow log get them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worst: Option<Worst>,
+    /// Present if it is about a problem in status: the problem's code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// Present if it is about flushes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flush: Option<FlushStatus>,
+}
+
+/// What an incident knows of its flushes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FlushStatus {
+    /// When the first of the kept keys are given up. None if none are kept.
+    pub undoable_until_ms: Option<u64>,
 }
 
 /// How far an incident is.
@@ -245,6 +258,8 @@ impl<'a> Reporter<'a> {
             event_count: incident.event_count,
             symptom: None,
             worst: None,
+            problem: None,
+            flush: None,
         }
     }
 

@@ -19,7 +19,8 @@ pub(super) fn run(session: &mut Session<'_>, id: Option<u64>) -> Result<bool, Cl
 }
 
 fn is_open_failure(incident: &IncidentStatus) -> bool {
-    incident.kind == Kind::Failure && incident.symptom.is_none() && incident.state == State::Open
+    let is_about_nodes = incident.symptom.is_none() && incident.problem.is_none();
+    incident.kind == Kind::Failure && is_about_nodes && incident.state == State::Open
 }
 
 fn list(list: &IncidentList) -> String {

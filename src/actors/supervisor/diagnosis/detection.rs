@@ -4,15 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::sleep;
-use keyval_control::incidents::{Detector, Reading};
+use keyval_commands::mesh;
+use keyval_control::incidents::{Detector, Reading, is_alarming, is_explained};
 use keyval_messages::client::Reply;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::{Disturbance, Report};
-use keyval_types::FeatureLevel;
+use keyval_messages::status::Problem;
 use tokio::sync::mpsc::{self, Receiver};
 
-use crate::actors::client::admin::send_order;
+use super::incidents;
+use crate::actors::client::admin::{send_order, with_view};
 use crate::actors::state::node::Node;
+use crate::actors::store::flushed;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -36,13 +39,28 @@ pub(super) async fn run(node: Arc<Node>) {
             errors: node.clients.errors(),
             pause: client_pause.or(is_mesh_paused.then_some("MESH PAUSE")),
             frozen_ms: now.instant.since(due).as_millis() as u64,
+            problems: alarming_problems(&node),
+            is_commander: node.is_commander(),
+            flushed: flushed::summary(&node),
             ..node.activity.samples.take()
         };
-        let is_recording = published.is_some_and(|it| it.dictionary.feature_level() >= FeatureLevel::OPERATIONS);
-        for report in detector.step(reading).into_iter().filter(|_| is_recording) {
+        let level = published.map(|it| it.dictionary.feature_level());
+        for report in detector.step(reading).into_iter().filter(|it| level >= Some(it.symptom.feature_level())) {
             let _ = reports.try_send(report);
         }
     }
+}
+
+/// Each with whether an incident explains it already.
+fn alarming_problems(node: &Node) -> Vec<(Problem, bool)> {
+    let mut problems = with_view(node, mesh::problems);
+    problems.retain(is_alarming);
+    let incidents = if problems.is_empty() { Vec::new() } else { incidents(node) };
+    let with_verdict = |problem: Problem| {
+        let is_explained = is_explained(&problem, &incidents);
+        (problem, is_explained)
+    };
+    problems.into_iter().map(with_verdict).collect()
 }
 
 async fn send(node: Arc<Node>, mut waiting: Receiver<Disturbance>) {

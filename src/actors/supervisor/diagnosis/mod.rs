@@ -1,4 +1,4 @@
-//! The tasks that tell an operator what went wrong: `detection` makes incidents of what clients suffer, `slow_commands`
+//! The tasks that tell an operator what went wrong: `detection` makes incidents of what clients suffer and status shows, `slow_commands`
 //! finds out where their time went with the help of each head's `phases`, and `webhook` posts the incidents.
 
 mod detection;
@@ -8,6 +8,9 @@ mod webhook;
 
 use std::sync::Arc;
 
+use keyval_control::incidents::{IncidentStatus, Reporter};
+
+use crate::actors::client::admin::with_view;
 use crate::actors::state::node::Node;
 
 /// Starts the tasks on the current thread, once the node belongs to a mesh.
@@ -22,4 +25,14 @@ pub fn start(node: &Arc<Node>) {
     if node.settings.alerts_webhook.is_set() {
         actix_rt::spawn(webhook::run(node.clone()));
     }
+}
+
+/// The incidents as this node sees them now.
+fn incidents(node: &Node) -> Vec<IncidentStatus> {
+    with_view(node, |view| {
+        let Some(published) = view.published else { return Vec::new() };
+        let reporter =
+            Reporter { now: view.now, log: view.chronicle, published, problems: view.ailing, forecast: view.forecast };
+        reporter.list().incidents
+    })
 }

@@ -1,7 +1,9 @@
 //! What nodes and mirrors report to the commander, so that every node can show it.
 
-use keyval_types::NodeId;
+use keyval_types::{FeatureLevel, NodeId};
 use serde::{Deserialize, Serialize};
+
+use crate::status::Problem;
 
 /// A report. The variants are numbered in the Raft log, so new ones go last.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +34,7 @@ pub struct FollowerProgress {
     pub reported_ms: u64,
 }
 
-/// How clients suffer although no node has failed.
+/// What an operator must know of although no node has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Symptom {
@@ -44,6 +46,20 @@ pub enum Symptom {
     Errors,
     /// Commands are slow.
     Latency,
+    /// Status shows a problem that needs an operator.
+    Problem,
+    /// A flush has deleted keys.
+    Flush,
+}
+
+impl Symptom {
+    /// The level from which every node can read a report of it.
+    pub fn feature_level(self) -> FeatureLevel {
+        match self {
+            Self::Memory | Self::Pause | Self::Errors | Self::Latency => FeatureLevel::OPERATIONS,
+            Self::Problem | Self::Flush => FeatureLevel::PROBLEM_INCIDENTS,
+        }
+    }
 }
 
 /// One node's account of a symptom, from its start until now.
@@ -61,12 +77,18 @@ pub struct Disturbance {
     pub last_ms: u64,
     /// Whether it has ended.
     pub is_over: bool,
-    /// The number of failed or slow commands.
+    /// The number of failed or slow commands, or of flushed keys.
     pub count: u64,
     /// The most frequent error code, or the kind of pause.
     pub detail: String,
     /// Who was involved.
     pub worst: Worst,
+    /// The problem, for [`Symptom::Problem`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<Problem>,
+    /// For [`Symptom::Flush`], the Unix time at which the node gives up the oldest flushed keys that it keeps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undoable_until_ms: Option<u64>,
 }
 
 /// The commands, keys and clients that took the most time or failed most often, the worst first.

@@ -25,7 +25,7 @@ const MAX_NAMED_RUNS: usize = 3;
 const MAX_BRIEF_PAUSE_MS: u64 = 3_000;
 
 /// All problems, the serious ones first.
-pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
+pub fn problems(view: &View<'_>) -> Vec<Problem> {
     let mut found = Vec::new();
     match view.published {
         None => found.push(no_mesh(view)),

@@ -53,6 +53,17 @@ impl Flushed {
         self.bytes
     }
 
+    /// The id of the latest flush. Zero before the first.
+    pub fn last_id(&self) -> u64 {
+        self.last_id
+    }
+
+    /// The Unix time of the oldest flush whose keys are kept.
+    pub fn oldest_kept_ms(&self) -> Option<u64> {
+        let kept = self.ranges.values().flatten().filter(|entry| entry.keyspace.is_some());
+        kept.map(|entry| entry.flush.wall_ms).min()
+    }
+
     #[cold]
     pub fn add(&mut self, range: RangeId, keyspace: Keyspace, now: Now, garbage: &mut Garbage) {
         self.last_id += 1;

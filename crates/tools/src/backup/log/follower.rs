@@ -195,6 +195,11 @@ impl Follower<'_> {
             return Ok(false);
         }
         self.output.append(&Record::Cut { wall_ms: began_ms, is_complete, duration_ms })?;
+        if let [.., before, after] = &self.output.state.spans[..]
+            && after.from_ms == began_ms
+        {
+            (self.job.on_gap)(before.to_ms, after.from_ms);
+        }
         self.output.store_cut(wall_ms())?;
         Ok(true)
     }

@@ -6,6 +6,7 @@ import * as format from "../lib/format.js";
 import { tick } from "../lib/mesh.js";
 import { link, setParameters } from "../lib/page.js";
 import { Resource } from "../lib/resource.js";
+import { withCode } from "../parts/health.js";
 import { icon } from "../parts/icons.js";
 import { badge, button, card, empty, facts, itemList, loaded, notice } from "../parts/widgets.js";
 
@@ -52,6 +53,14 @@ export function incidentList(parameters, eventRows) {
   });
 }
 
+/** For the overview: a flush that can still be undone, with the time left and the command. */
+export function undoableFlush() {
+  const incident = incidents().data?.incidents.findLast((it) => it.flush?.undoable_until_ms);
+  if (!incident) return null;
+  const text = `${incident.title} at ${format.time(incident.began_ms)}. ${incident.impact} ${incident.repair}`;
+  return notice("warn", withCode(text));
+}
+
 /** For the overview: the last failures of a day, each with its cause. Nothing if there were none. */
 export function recentIncidents() {
   const isRecent = (it) => it.kind === "failure" && (it.ended_ms ?? Infinity) > Date.now() - DAY_MS;
@@ -68,7 +77,7 @@ export function recentIncidents() {
       h(
         "span",
         {},
-        incident.symptom ? incident.impact : incident.cause,
+        incident.symptom || incident.problem ? incident.impact : incident.cause,
         worst.map(([kind, names]) => [` ${kind}: `, h("bdi", {}, names), "."]),
       ),
     );

@@ -11,12 +11,13 @@ import { assess, moveProgress, problemList } from "../parts/health.js";
 import { icon } from "../parts/icons.js";
 import { periodBar } from "../parts/period.js";
 import { card, meter, nodeLabel, notice, stateBadge, table, tileRow } from "../parts/widgets.js";
-import { recentIncidents } from "./incidents.js";
+import { recentIncidents, undoableFlush } from "./incidents.js";
 
 export function overview() {
   const history = followHistory();
   const isRefused = activity.error?.status > 0;
   return [
+    undoableFlush(),
     summary(mesh.data),
     isRefused && notice("warn", `Traffic figures are not available: ${activity.error.message}`),
     tiles(activity.data),
