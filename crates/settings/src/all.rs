@@ -58,6 +58,8 @@ pub struct AllSettings {
     pub recovery: RecoverySettings,
     /// `alerts.webhook`.
     pub alerts_webhook: Secret,
+    /// `alerts.format`.
+    pub alerts_format: WebhookFormat,
     /// `client.listen` is "off". The address in `client` is then unused.
     pub is_client_port_off: bool,
     /// `cluster.listen` is "off". The address in `cluster` is then unused.
@@ -149,6 +151,18 @@ pub enum MultiKey {
     Atomic,
     /// As an independent command for each range.
     Split,
+}
+
+/// The receiver for which the posts to `alerts.webhook` are made.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WebhookFormat {
+    /// Any program: the whole incident.
+    #[default]
+    Keyval,
+    /// An incoming webhook of Slack, or of a service that imitates it.
+    Slack,
+    /// `/api/v2/alerts` of Prometheus's Alertmanager.
+    Alertmanager,
 }
 
 /// Whose clients `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK` cover on the client port.

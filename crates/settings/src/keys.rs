@@ -169,6 +169,7 @@ keys! {
     Node "backup.skip" backup.skip,
     Node "recovery.keep_flushed" recovery.keep_flushed,
     Node "alerts.webhook" alerts_webhook,
+    Node "alerts.format" alerts_format,
     Node "placement.budget" placement.budget as Bytes,
     Node "placement.follow_clients" placement_follow_clients.is_on,
     Mesh "placement.spread" placement_spread,

@@ -44,7 +44,7 @@ use keyval_types::{Incarnation, NodeId, Timing, Version};
 
 pub use all::{
     AllSettings, GroupSettings, ListScope, MultiKey, OnByDefault, Ordering, RecoverySettings, ScriptSettings,
-    WorkerThreshold,
+    WebhookFormat, WorkerThreshold,
 };
 pub use backup::{BackupSettings, Skipped};
 pub use check::MIN_MEMORY;

@@ -9,7 +9,8 @@ use keyval_messages::ownership::{GiveUp, OnTotalLoss, ReplicationMode, Role};
 use keyval_types::Eviction;
 
 use super::{
-    ArchiveMode, Discovery, ListScope, LogFormat, MultiKey, OnTerm, Ordering, Secret, TlsMode, WorkerThreshold, units,
+    ArchiveMode, Discovery, ListScope, LogFormat, MultiKey, OnTerm, Ordering, Secret, TlsMode, WebhookFormat,
+    WorkerThreshold, units,
 };
 
 /// The default port for addresses in `mesh.join`.
@@ -247,6 +248,7 @@ words!(OnTotalLoss: "recover" => Self::Recover, "wait" => Self::Wait);
 words!(ArchiveMode: "off" => Self::Off, "behind" => Self::Behind, "through" => Self::Through);
 words!(Discovery: "auto" => Self::Auto, "all" => Self::All, "off" => Self::Off);
 words!(TlsMode: "required" => Self::Required, "optional" => Self::Optional);
+words!(WebhookFormat: "keyval" => Self::Keyval, "slack" => Self::Slack, "alertmanager" => Self::Alertmanager);
 words!(ListScope: "mesh" => Self::Mesh, "node" => Self::Node);
 words!(Spread: "always" => Self::Always, "never" => Self::Never, "auto" => Self::Auto);
 words!(MultiKey: "atomic" => Self::Atomic, "split" => Self::Split);
