@@ -148,6 +148,36 @@ fn write_through_acknowledges_no_write_during_a_disk_fault() {
 
 const PATIENCE: Duration = Duration::from_secs(40);
 
+#[test]
+fn the_trace_of_a_slow_write_names_the_replica_whose_disk_stalled() {
+    let plan = Plan::of(2, 2).with_fixed_heads().with_spread("never").with("KEYVAL__ARCHIVE__MODE", "through");
+    let mut mesh = Mesh::without_nodes(plan.with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__FAILURE_TIMEOUT", "5s"));
+    let Some(disk) = Disk::mount(&mesh.folder().join("disk"), mesh.folder().join("node-2")) else { return skip() };
+    mesh.add(0);
+    mesh.until_well(0, 1, Duration::from_secs(60));
+    mesh.add(0);
+    mesh.until_well(0, 2, Duration::from_secs(60));
+    mesh.until_settled(0, Duration::from_secs(60));
+    assert_eq!((mesh.holders(0, "slow"), set(&mesh, "first", "1")), (vec![0, 1], "OK".into()));
+
+    disk.set(Fault::Stalled, true);
+    std::thread::scope(|scope| {
+        let write = scope.spawn(|| set(&mesh, "slow", "1"));
+        std::thread::sleep(MIN_FAULT_DURATION); // deliberate delay: the stall
+        disk.set(Fault::Stalled, false);
+        assert_eq!(write.join().expect("no panic"), "OK");
+    });
+    let mut longest = serde_json::Value::Null;
+    until("the write is traced", Duration::from_secs(60), || {
+        let logs = mesh.ctl(0, &["slowlog", "-n", "100"]).unwrap_or_default();
+        let reports = logs["nodes"].as_array().into_iter().flatten().filter_map(|node| node["report"].as_array());
+        let entry = reports.flatten().find(|entry| entry["arguments"][1] == "slow");
+        longest = entry.map(|entry| entry["trace"]["phases"][0].clone()).unwrap_or_default();
+        longest.is_object()
+    });
+    assert!(longest["phase"] == "archive" && longest["node"] == "node-2", "{longest}");
+}
+
 fn persistence(mesh: &Mesh, node: usize) -> String {
     mesh.ask(node, &["INFO", "persistence"]).ok().and_then(|reply| reply.text()).unwrap_or_default()
 }

@@ -65,7 +65,7 @@ fn reports_logs_and_traces_keep_their_bytes() {
         range_count: 8,
     };
     let traces = variants!(TraceRequest:
-        Command(TraceCommand { id: 1, shards: vec![range], ago_us: 2, duration_us: 3, is_cheap: true }),
+        Command(TraceCommand { id: 1, shards: vec![range], ago_us: 2, duration_us: 3, is_cheap: true, is_for_replica: false }),
         Slowest(GetSlowest { count: 4 }),
     );
     let phases = variants!(Phase: Forwarding, Replication, Archive, Queue, Locks, Execution);

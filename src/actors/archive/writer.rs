@@ -207,6 +207,9 @@ impl Writer {
             return None;
         }
         self.node.activity.logs.record_latency(LatencyEvent::ArchiveSync, start, self.node.now());
+        if self.node.settings.archive.mode == ArchiveMode::Through {
+            self.node.activity.archive_writes.note(start, self.node.now().instant);
+        }
         // Measure the queue before acknowledging. Afterwards the acknowledged clients write again, and would be counted twice.
         self.next.fill(&self.queue);
         if let Some(delay) = &mut self.delay {

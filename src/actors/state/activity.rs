@@ -37,6 +37,8 @@ pub struct NodeActivity {
     pub logs: Logs,
     pub samples: Samples,
     pub traces: Traces,
+    /// The slow writes of the archive, if clients wait for them.
+    pub archive_writes: Executions,
     pub transactions: TransactionCounters,
     /// Denied logins and commands, by the reason in `ACL LOG`.
     pub acl_denials: Mutex<BTreeMap<&'static str, u64>>,
@@ -50,6 +52,7 @@ impl NodeActivity {
         Self {
             workers: (0..workers).map(|_| WorkerActivity::default()).collect(),
             logs: Logs::new(config),
+            archive_writes: Executions::default(),
             samples: Samples::default(),
             traces: Traces::default(),
             transactions: TransactionCounters::default(),

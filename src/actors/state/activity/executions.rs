@@ -1,4 +1,4 @@
-//! Remembers when a worker has recently run something long, so that a slow command can be explained afterwards.
+//! Remembers when a thread has recently run something long, so that a slow command can be explained afterwards.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;

@@ -1,4 +1,4 @@
-//! A head's account of a slow command. Commands carry no trace, which would cost all of them time. Instead, each
+//! A node's account of a slow command. Commands carry no trace, which would cost all of them time. Instead, each
 //! worker remembers what its shards have waited for, and those delays are matched with the time in which the command ran.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +51,11 @@ pub(super) async fn account(node: &Arc<Node>, command: &TraceCommand) -> Vec<(Ph
     let Some(published) = node.published() else { return Vec::new() };
     let end = Instant(node.now().instant.0.saturating_sub(command.ago_us.saturating_mul(1000)));
     let start = Instant(end.0.saturating_sub(command.duration_us.saturating_mul(1000)));
+    if command.is_for_replica {
+        let writes = node.activity.archive_writes.recent();
+        let spans: Vec<Span> = writes.into_iter().map(|(from, until)| (Phase::Archive, from, until)).collect();
+        return overlay(&spans, start, end);
+    }
     let known = command.shards.iter().filter(|shard| usize::from(shard.0) < published.dictionary.chains.len());
     let workers: BTreeSet<usize> = known.map(|shard| published.dictionary.worker_of(*shard, node.workers)).collect();
     let mut spans = Vec::new();

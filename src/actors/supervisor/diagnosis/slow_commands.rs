@@ -92,19 +92,28 @@ fn heads_of(command: &Untraced, dictionary: &Dictionary) -> BTreeMap<NodeId, Vec
     heads
 }
 
+/// The replica whose archive took the longest while the command ran, and that time in microseconds.
+fn slowest_disk(accounts: Vec<(NodeId, Vec<(Phase, u64)>)>) -> Option<(NodeId, u64)> {
+    let disk_time = |(node, phases): (NodeId, Vec<(Phase, u64)>)| {
+        phases.into_iter().find(|(phase, _)| *phase == Phase::Archive).map(|(_, us)| (node, us))
+    };
+    accounts.into_iter().filter_map(disk_time).max_by_key(|(_, us)| *us)
+}
+
 async fn trace(node: &Arc<Node>, command: &Untraced) -> Option<Trace> {
     let published = node.published().filter(|it| it.dictionary.feature_level() >= FeatureLevel::OPERATIONS)?;
     let id = u64::from_le_bytes(node.environment.random());
     let duration_us = command.entry.value;
-    let ask = |(head, shards): (NodeId, Vec<RangeId>)| async move {
+    let ask = async |at: NodeId, shards: Vec<RangeId>, is_for_replica: bool| {
         let ago_us = node.now().instant.since(command.ended).as_micros() as u64;
-        let request = TraceCommand { id, shards, ago_us, duration_us, is_cheap: command.is_cheap };
-        match head == node.me.id {
-            true => (head, phases::account(node, &request).await),
-            false => (head, node.call(head, request, CALL_TIMEOUT).await.unwrap_or_default()),
+        let request = TraceCommand { id, shards, ago_us, duration_us, is_cheap: command.is_cheap, is_for_replica };
+        match at == node.me.id {
+            true => (at, phases::account(node, &request).await),
+            false => (at, node.call(at, request, CALL_TIMEOUT).await.unwrap_or_default()),
         }
     };
-    let accounts = join_all(heads_of(command, &published.dictionary).into_iter().map(ask)).await;
+    let heads = heads_of(command, &published.dictionary);
+    let accounts = join_all(heads.iter().map(|(head, shards)| ask(*head, shards.clone(), false))).await;
     let total = |phases: &[(Phase, u64)]| phases.iter().map(|(_, us)| *us).sum::<u64>();
     // The heads work at the same time, so the client has waited for the slowest.
     let is_local = accounts.iter().all(|(head, _)| *head == node.me.id) && !accounts.is_empty();
@@ -113,6 +122,15 @@ async fn trace(node: &Arc<Node>, command: &Untraced) -> Option<Trace> {
     let rest = duration_us.saturating_sub(total(&at_head));
     let mut times: BTreeMap<(NodeId, Phase), u64> =
         at_head.into_iter().map(|(phase, us)| ((head, phase), us)).collect();
+    if let Some(replication_us) = times.get(&(head, Phase::Replication)).copied() {
+        let chains = heads.get(&head).into_iter().flatten().map(|shard| published.dictionary.chain(*shard));
+        let replicas: BTreeSet<NodeId> = chains.flat_map(|chain| chain.serving()).map(|it| it.node).collect();
+        let others = replicas.into_iter().filter(|replica| *replica != head);
+        if let Some((replica, disk_us)) = slowest_disk(join_all(others.map(|at| ask(at, Vec::new(), true))).await) {
+            times.insert((head, Phase::Replication), replication_us.saturating_sub(disk_us));
+            times.insert((replica, Phase::Archive), disk_us.min(replication_us));
+        }
+    }
     *times.entry((node.me.id, if is_local { Phase::Queue } else { Phase::Forwarding })).or_default() += rest;
     let describe = |((at, phase), duration_us)| PhaseTime { phase, node: node.name_of(at), duration_us };
     let mut phases: Vec<PhaseTime> = times.into_iter().filter(|(_, us)| *us > 0).map(describe).collect();

@@ -12,7 +12,7 @@ pub enum TraceRequest {
     Slowest(GetSlowest),
 }
 
-/// Asks a head what held up the commands of some shards while a slow command ran.
+/// Asks a node what held up the commands of some shards while a slow command ran.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceCommand {
     /// The id under which both nodes log the command.
@@ -25,6 +25,9 @@ pub struct TraceCommand {
     pub duration_us: u64,
     /// Whether it takes constant time, so that a long execution was another command's.
     pub is_cheap: bool,
+    /// The asked node is another replica than the head, and so accounts only for its archive.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_for_replica: bool,
 }
 
 /// Asks for the slowest commands of the last day, in JSON.
@@ -42,7 +45,7 @@ pub enum Phase {
     Forwarding,
     /// Waiting for the other replicas.
     Replication,
-    /// Waiting for the head's archive.
+    /// Waiting for a node's disk.
     Archive,
     /// Behind other commands, a pause or a lack of memory.
     Queue,
