@@ -275,6 +275,25 @@ fn a_restart_with_replace_keeps_a_target_that_was_promoted_or_cut_over() {
     mirror(at, to, &["--replace"]).fails_with("works only once");
 }
 
+#[test]
+fn the_way_back_to_the_first_site_works_each_time_and_a_restarted_mirror_empties_nothing() {
+    let sites = [start_mesh(1), start_mesh(1)];
+    let [first, second] = sites.each_ref().map(|mesh| mesh.nodes[0].client.as_str());
+    run(&mut connect(first), "SET ours 1");
+    drop(follow(first, second, &["--replace"]));
+    mirror(first, second, &["--promote"]).succeeds();
+    for round in 1..=2 {
+        run(&mut connect(second), "INCR theirs");
+        mirror(first, second, &["--replace"]).fails_with("works only once");
+        mirror(second, first, &["--replace", "--read-only", "--cut-over"]).succeeds();
+        mirror(second, first, &["--replace"]).fails_with("works only once");
+
+        let original = follow(first, second, &["--replace"]);
+        until_reply(second, &["GET", "theirs"], &Reply::text(round.to_string()));
+        original.cut_over();
+    }
+}
+
 /// Prints how long a write takes to appear in the target. `KEYVAL_RATE` sets the writes per second, and `KEYVAL_SECONDS` the length.
 #[test]
 #[ignore = "manual: a measurement; run it alone with --nocapture"]

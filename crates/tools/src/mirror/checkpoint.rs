@@ -22,7 +22,11 @@ use crate::backup::staging::tag_of;
 /// The hash tag keeps a target mesh from learning key groups from the mirror's transactions.
 pub const KEY: &str = "keyval-mirror:{state}";
 /// Marks a target whose mirror was started with `--replace`. It outlasts the mirror, so that the same command cannot empty the target again.
+/// Each mirror gives it another value.
 pub const REPLACED_KEY: &str = "keyval-mirror:{state}:replaced";
+/// After a cut-over, the value that [`REPLACED_KEY`] had in the source. The target then has all data of that source, so a mirror in the
+/// other direction may empty it once more.
+pub const TOOK_OVER_KEY: &str = "keyval-mirror:{state}:took-over";
 /// The set of keys that `--repair` wants copied again. A member is the number of the database, a colon and the key.
 pub const REPAIR_KEY: &str = "keyval-mirror:{state}:repair";
 const OWN_PREFIX: &str = "keyval-mirror:{";

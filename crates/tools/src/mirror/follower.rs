@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use keyval_engine::keyspace::updates::{Response, Update};
 use keyval_engine::rdb;
+use keyval_messages::client::Reply;
 use keyval_os::clock::wall_ms;
 use keyval_types::{Database, RangeId, Stamp};
 
@@ -50,6 +51,9 @@ const MAX_REFUSALS: u32 = 3;
 
 /// The shortest pause between two attempts to make room in a full target.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long the source may be unavailable when the mirror asks for a mark.
+const SOURCE_PATIENCE: Duration = Duration::from_secs(10);
 
 pub struct Options {
     /// The name under which the source shows the mirror's lag.
@@ -215,13 +219,24 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
+    /// One of the mirror's own strings in the source. None also if the source does not show it to this user.
+    fn source_value(&mut self, key: &str) -> Result<Option<Bytes>> {
+        let reply = self.source.server.retry(SOURCE_PATIENCE, |server| server.call(0, &["GET", key]));
+        match reply {
+            Ok(Reply::Bulk(value)) => Ok(Some(value)),
+            Ok(_) | Err(Error::Refused(..)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     fn databases_to_empty(&mut self, replace: bool) -> Result<Vec<u64>> {
         let (mirrored, theirs) =
             self.source.server.retry(Duration::MAX, |server| Ok((upstream(server)?, server.libraries()?)))?;
         if mirrored.is_some() && mirrored == self.target.server.mesh {
             return Err(Error::Input("the source is a mirror of the target; cut that over or promote it first".into()));
         }
-        if self.target.was_replaced()? {
+        let mark = self.target.replaced_mark()?;
+        if mark.is_some() && !(replace && self.source_value(checkpoint::TOOK_OVER_KEY)? == mark) {
             return Err(Error::Input(format!(
                 "the target was cut over or promoted, or mirrors another mesh, and --replace works only once; \
                  to delete its data again, first delete the key {} in it",
@@ -576,6 +591,10 @@ impl Following for Follower<'_> {
 
     fn complete(&mut self) -> Result<()> {
         self.target.release(&Checkpoint::default())?;
+        // The cut-over is complete even if the source has gone by now. The way back then needs its mark deleted.
+        if let Ok(Some(mark)) = self.source_value(checkpoint::REPLACED_KEY) {
+            self.target.record_takeover(&mark)?;
+        }
         let _ = self.source.server.call(0, &["MESH", "MIRROR", "FORGET", &self.options.name]);
         Ok(())
     }

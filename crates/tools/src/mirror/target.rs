@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use keyval_client::{Client, ClientError, command};
 use keyval_messages::client::Reply;
 use keyval_os::output::complain;
@@ -92,15 +93,25 @@ impl Target {
         })
     }
 
-    /// Whether a mirror with `--replace` has claimed the target before.
-    pub fn was_replaced(&mut self) -> Result<bool> {
-        let reply = self.server.retry(FOREVER, |server| server.call(0, &["EXISTS", checkpoint::REPLACED_KEY]))?;
-        Ok(reply != Reply::Integer(0))
+    /// The mark of the last mirror with `--replace` that has claimed the target, if any.
+    pub fn replaced_mark(&mut self) -> Result<Option<Bytes>> {
+        match self.server.retry(FOREVER, |server| server.call(0, &["GET", checkpoint::REPLACED_KEY]))? {
+            Reply::Bulk(mark) => Ok(Some(mark)),
+            Reply::Error(why) => Err(Error::Refused(Side::Target, why.into_owned())),
+            _ => Ok(None),
+        }
+    }
+
+    /// Records that the target has all data of a source that has this mark.
+    pub fn record_takeover(&mut self, mark: &[u8]) -> Result<()> {
+        let arguments: [&[u8]; 3] = [b"SET", checkpoint::TOOK_OVER_KEY.as_bytes(), mark];
+        self.server.retry(FOREVER, |server| server.call(0, &arguments)).map(drop)
     }
 
     /// Empties these databases, and makes the target a mirror of `source` that only this process writes to.
     pub fn claim(&mut self, source: &str, emptied: &[u64], marks_replaced: bool) -> Result<()> {
-        let (flush, mark) = (command(&["FLUSHDB", "ASYNC"]), command(&["SET", checkpoint::REPLACED_KEY, source]));
+        let flush = command(&["FLUSHDB", "ASYNC"]);
+        let mark = command(&["SET", checkpoint::REPLACED_KEY, &format!("{source} {:016x}", rand::random::<u64>())]);
         let mut commands: Vec<(u64, &[u8])> = emptied.iter().map(|database| (*database, &flush[..])).collect();
         commands.extend(marks_replaced.then_some((0, &mark[..])));
         for reply in self.commit(&commands, &[checkpoint::source_field(source)])?.into_iter().flatten() {
