@@ -5,7 +5,7 @@ use keyval_control::indexes::{IndexChange, IndexEdit};
 use keyval_control::log_entry;
 use keyval_machines::search::protocol::{KeyFilter, QueryText, ShardReply, ShardRequest, Task};
 use keyval_messages::node::{LogEntry, MeshOrder, Proposal};
-use keyval_search::{IndexStatistics, QueryKind, TermStatistics};
+use keyval_search::{IndexStatistics, Loading, QueryKind, TermStatistics};
 use keyval_types::{Database, FeatureLevel};
 
 use super::golden::{Golden, case, wrap};
@@ -36,7 +36,16 @@ fn indexes_and_searches_keep_their_bytes() {
     let text = || QueryText { kind: QueryKind::Aggregate, arguments: vec!["*".into()] };
     let filters = variants!(KeyFilter: All, Departing, Staying([KEY].into()));
     let tasks = variants!(Task: Describe, Count(text()), Collect(text(), TermStatistics::default(), KeyFilter::All));
-    let request = |task| ShardRequest { id: (5, 2), index: 1, groups: 7, ranges: [RANGE].into_iter().collect(), task };
+    let request = |task| ShardRequest {
+        id: (5, 2),
+        index: 1,
+        groups: 7,
+        ranges: [RANGE].into_iter().collect(),
+        task,
+        loading: Loading::Eager,
+        cancels: false,
+    };
+    let loadings = variants!(Loading: Eager, Late, Keys(vec![(3, KEY)]));
     let replies = variants!(ShardReply:
         Running,
         Again,
@@ -53,5 +62,7 @@ fn indexes_and_searches_keep_their_bytes() {
         .cbor(filters)
         .cbor(wrap(tasks, request))
         .cbor(replies)
+        .cbor(wrap(loadings, |loading| ShardRequest { loading, ..request(Task::Describe) }))
+        .cbor(case("ShardRequest/cancels", ShardRequest { cancels: true, ..request(Task::Describe) }))
         .finish();
 }

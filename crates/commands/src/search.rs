@@ -53,6 +53,15 @@ pub(super) const COMMANDS: &[Spec] = &[
         ..READ
     },
     Spec {
+        name: "ft.hybrid",
+        arity: -7,
+        since: "8.4.0",
+        summary: "Fuses the best results of a text query and a vector query.",
+        complexity: "O(N) in the number of documents that may match",
+        ..READ
+    },
+    Spec { name: "ft.config", arity: -3, summary: "Returns the fixed settings of search.", ..READ },
+    Spec {
         name: "ft.cursor",
         arity: -4,
         summary: "Reads the next rows of an aggregation, or discards them.",

@@ -18,7 +18,9 @@ pub const COMMANDS: &[&str] = &[
     "FT.ALIASDEL",
     "FT.SEARCH",
     "FT.AGGREGATE",
+    "FT.HYBRID",
     "FT.CURSOR",
+    "FT.CONFIG",
 ];
 
 /// The commands of Redis that keyval leaves out, each with the feature that its error names.
@@ -33,12 +35,15 @@ pub const UNSUPPORTED_COMMANDS: &[(&str, &str)] = &[
     ("FT.DICTADD", "spell checking"),
     ("FT.DICTDEL", "spell checking"),
     ("FT.DICTDUMP", "spell checking"),
-    ("FT.HYBRID", "rank fusion"),
     ("FT.EXPLAIN", "query plans"),
     ("FT.EXPLAINCLI", "query plans"),
     ("FT.PROFILE", "query plans"),
     ("FT.TAGVALS", "tag listing"),
-    ("FT.CONFIG", "module settings"),
+    ("FT.ADD", "replaced by HSET"),
+    ("FT.DEL", "replaced by DEL"),
+    ("FT.GET", "replaced by HGETALL"),
+    ("FT.MGET", "replaced by HGETALL"),
+    ("FT.DROP", "replaced by FT.DROPINDEX"),
 ];
 
 /// An `FT.*` command. An `index` may be the name of an index or an alias.
@@ -61,6 +66,10 @@ pub enum Command<'a> {
     DeleteAlias { alias: &'a Bytes },
     /// `FT.SEARCH` or `FT.AGGREGATE`, with the arguments for [`Query::parse`](crate::Query::parse).
     Query { kind: QueryKind, index: &'a Bytes, arguments: &'a [Bytes] },
+    /// `FT.HYBRID`, with the arguments for [`HybridQuery::parse`](crate::HybridQuery::parse).
+    Hybrid { index: &'a Bytes, arguments: &'a [Bytes] },
+    /// `FT.CONFIG GET`, which [`describe_settings`](crate::describe_settings) answers.
+    GetSettings { name: &'a Bytes },
     /// `FT.CURSOR READ`.
     ReadCursor { index: &'a Bytes, cursor: u64, count: Option<usize> },
     /// `FT.CURSOR DEL`.
@@ -92,6 +101,11 @@ impl<'a> Command<'a> {
             ("FT.SEARCH", [index, _, ..]) => Self::Query { kind: QueryKind::Search, index, arguments: &arguments[1..] },
             ("FT.AGGREGATE", [index, _, ..]) => {
                 Self::Query { kind: QueryKind::Aggregate, index, arguments: &arguments[1..] }
+            }
+            ("FT.HYBRID", [index, _, ..]) => Self::Hybrid { index, arguments: &arguments[1..] },
+            ("FT.CONFIG", [action, name]) if keyword(action) == "GET" => Self::GetSettings { name },
+            ("FT.CONFIG", [action, _, ..]) if keyword(action) != "GET" => {
+                return Err(Error::unsupported(format!("FT.CONFIG {}", keyword(action))));
             }
             ("FT.CURSOR", [action, index, _, ..]) => Self::parse_cursor(action, index, Arguments(&arguments[2..]))?,
             (known, _) if COMMANDS.contains(&known) => return Err(Error::Arity(name.to_lowercase())),

@@ -56,6 +56,12 @@ pub trait Source {
     /// The current document of a key.
     fn document(&self, partition: u32, key: &[u8]) -> Option<Box<dyn Document + '_>>;
 
+    /// Whether the documents of a partition can be read now. If not, a query leaves those that it
+    /// must read until later, and [`document`](Self::document) is not called.
+    fn is_readable(&self, _partition: u32) -> bool {
+        true
+    }
+
     /// Whether the query is to look at a key of the index. It asks at most once for each key.
     fn includes(&self, _partition: u32, _key: &Bytes) -> bool {
         true

@@ -25,6 +25,12 @@ pub enum Error {
     /// A query has met an index, or the result of a query, with another definition than its own.
     #[error("The index was changed while the query was running")]
     IndexChanged,
+    /// A document has changed between the query that found it and the one that loads it.
+    #[error("TRYAGAIN a document of the result has changed meanwhile")]
+    RowChanged,
+    /// A query has run for longer than its `TIMEOUT`.
+    #[error("Timeout limit was reached")]
+    Timeout,
     /// A command has too few or too many arguments.
     #[error("ERR wrong number of arguments for '{0}' command")]
     Arity(String),

@@ -27,6 +27,11 @@
 //!    few [`Partial`]s: the count and the first rows, or the groups of the first `GROUPBY`.
 //! 3. The client's node puts all partials into a [`Merge`], which runs the rest of an aggregation.
 //!    The resulting [`Rows`] become a [`Reply`], or the pages of a cursor.
+//! 4. With [`Loading::Late`], most rows have only their keys and what they are sorted by. For those
+//!    of a reply, the workers run the query again with [`Loading::Keys`], and a [`Completion`] puts
+//!    the results in.
+//!
+//! A [`HybridQuery`] is two such queries, whose rows are fused before the last stages.
 //!
 //! All of this proceeds in slices, each of which does the work that a [`Budget`] allows. Between
 //! two slices the worker serves other clients, and the index may change. Before each slice, the
@@ -44,6 +49,7 @@
 //!   go to the lesser key, and sums are exact until their last rounding.
 //! - No document, definition or query causes a panic. What exceeds the [`limits`] is an [`Error`],
 //!   or for a document a failure that `FT.INFO` counts.
+//! - A slice exceeds its budget by at most one pass over one document or row, whatever the query.
 //! - Nothing reads a clock. Times are numbers on any one clock of the caller's.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -64,6 +70,7 @@ mod record;
 mod reply;
 mod run;
 mod scanner;
+mod settings;
 mod text;
 mod value;
 mod vector;
@@ -74,6 +81,7 @@ pub use definition::{Definition, IndexStatistics, KeyType, PathCheck};
 pub use document::{Document, FieldValue, PlainHash, Source};
 pub use error::Error;
 pub use index::{Index, Partitions};
-pub use query::{CursorOptions, Query, QueryKind, TermStatistics};
+pub use query::{CursorOptions, HybridQuery, Query, QueryKind, TermStatistics};
 pub use reply::{Protocol, Reply};
-pub use run::{Merge, Partial, Partials, QueryRun, Rows, StatisticsRun};
+pub use run::{Completion, Loading, Merge, Partial, Partials, QueryRun, Rows, StatisticsRun};
+pub use settings::describe_settings;

@@ -38,6 +38,8 @@ pub const MAX_ROWS: usize = 1_000_000;
 pub const MAX_REPLY_ROWS: usize = 100_000;
 /// Rows of one page of a cursor. A greater `COUNT` gets this many.
 pub const MAX_PAGE_ROWS: usize = 10_000;
+/// Rows that `FT.HYBRID` takes from each of its queries.
+pub const MAX_WINDOW: usize = 10_000;
 /// Bytes of the rows or groups that one step of a query holds.
 pub const MAX_RESULT_BYTES: usize = 256 << 20;
 /// Open cursors of one index on one node. The server enforces this limit.

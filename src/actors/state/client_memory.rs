@@ -3,9 +3,12 @@
 //! Per-connection limits are not enough, because ten thousand connections within them could use any amount of memory.
 //! The largest users are evicted, so clients with short commands and replies are safe. Evicting another client frees its memory only
 //! once its session gets the message, so the client that crosses the limit is evicted itself unless another uses twice as much.
+//! Search queries count toward the same limit, but fail before they reach it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use keyval_machines::search::QueryMemory;
 
 use crate::actors::runtime::sync::lock;
 
@@ -13,7 +16,10 @@ use crate::actors::runtime::sync::lock;
 pub const STEP: usize = 16 << 10;
 
 #[derive(Debug, Default)]
-pub struct ClientMemory(Mutex<Usage>);
+pub struct ClientMemory {
+    usage: Mutex<Usage>,
+    pub queries: Arc<QueryMemory>,
+}
 
 #[derive(Debug, Default)]
 struct Usage {
@@ -26,6 +32,10 @@ struct Usage {
 }
 
 impl ClientMemory {
+    pub fn new(limit: usize) -> Self {
+        Self { usage: Mutex::default(), queries: Arc::new(QueryMemory::new(limit)) }
+    }
+
     /// Sets a client's memory use, and returns the client to evict if the total exceeds `limit`. One eviction is enough, because the
     /// victim uses at least as much as this call added.
     pub fn hold(&self, client: u64, bytes: usize, limit: usize) -> Option<u64> {
@@ -33,36 +43,36 @@ impl ClientMemory {
         if usage.evicted.contains(&client) {
             return Some(client);
         }
-        usage.set(client, bytes);
-        if usage.total <= limit {
+        self.set(&mut usage, client, bytes);
+        if usage.total + self.queries.bytes() <= limit {
             return None;
         }
         let (&largest, &largest_bytes) = usage.by_client.iter().max_by_key(|(_, bytes)| **bytes)?;
         let victim = if largest_bytes / 2 >= bytes { largest } else { client };
-        usage.set(victim, 0);
+        self.set(&mut usage, victim, 0);
         usage.evicted.insert(victim);
         Some(victim)
     }
 
     pub fn forget(&self, client: u64) {
         let mut usage = self.lock();
-        usage.set(client, 0);
+        self.set(&mut usage, client, 0);
         usage.evicted.remove(&client);
     }
 
+    /// The bytes of the buffers and of the queries.
     pub fn bytes(&self) -> usize {
-        self.lock().total
+        self.lock().total + self.queries.bytes()
     }
 
     fn lock(&self) -> MutexGuard<'_, Usage> {
-        lock(&self.0)
+        lock(&self.usage)
     }
-}
 
-impl Usage {
-    fn set(&mut self, client: u64, bytes: usize) {
-        let before = if bytes == 0 { self.by_client.remove(&client) } else { self.by_client.insert(client, bytes) };
-        self.total = self.total - before.unwrap_or(0) + bytes;
+    fn set(&self, usage: &mut Usage, client: u64, bytes: usize) {
+        let before = if bytes == 0 { usage.by_client.remove(&client) } else { usage.by_client.insert(client, bytes) };
+        usage.total = usage.total - before.unwrap_or(0) + bytes;
+        self.queries.set_client_buffers(usage.total);
     }
 }
 

@@ -145,6 +145,10 @@ impl Client {
 }
 
 impl Clients {
+    pub fn new(memory_limit: usize) -> Self {
+        Self { buffers: ClientMemory::new(memory_limit), ..Self::default() }
+    }
+
     pub fn set_index(&self, index: Option<u16>) {
         *lock(&self.index) = index;
     }

@@ -35,6 +35,7 @@ pub mod outbox;
 pub mod pubsub;
 pub mod pushes;
 pub mod scripts;
+pub mod search_cache;
 pub mod secrets;
 pub mod security;
 pub mod sentinel;

@@ -131,6 +131,7 @@ impl Worker {
         store.allow_script_jobs(script_clock);
         keyval_machines::scripts::configure_store(&mut store, node.script_limits(), node.scripts.long_scripts.clone());
         keyval_machines::scripts::set_server(&mut store, ScriptServer::for_store(node));
+        keyval_machines::search::set_query_memory(&mut store, node.clients.buffers.queries.clone());
         store.set_listeners(node.pubsub.clone(), node.pubsub.has_trackers.clone());
         store.tally().enable(node.pubsub.has_monitors.clone());
         let config = store_config(node, number);

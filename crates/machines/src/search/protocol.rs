@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_search::{IndexStatistics, QueryKind, TermStatistics};
+use keyval_search::{IndexStatistics, Loading, QueryKind, TermStatistics};
 use keyval_types::RangeId;
 use keyval_wire::codec;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ pub const MAX_DEPARTING_KEYS: usize = 50_000;
 /// The payload of `RangeOperation::Search`. A request that is sent again continues its job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ShardRequest {
-    /// Unique on the sending node.
+    /// The id of the search, which is unique on the sending node, and the number of the request.
     pub id: (u64, u32),
     /// The id of the index.
     pub index: u64,
@@ -25,10 +25,16 @@ pub struct ShardRequest {
     pub ranges: RangeSet,
     /// What to do in them.
     pub task: Task,
+    /// What [`Task::Collect`] loads. A head that does not know the field loads all its rows, which is a valid answer to each choice.
+    #[serde(default, skip_serializing_if = "Loading::is_eager")]
+    pub loading: Loading,
+    /// Whether the head only ends the jobs of the same search. For a head that does not know the field, the request has no ranges.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancels: bool,
 }
 
 /// Ranges as a bitmap. Range 0 is the lowest bit of the first byte.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeSet(Bytes);
 
 /// What a head does with an index.
@@ -84,8 +90,10 @@ pub enum ShardReply {
 impl RangeSet {
     /// The ranges in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = RangeId> {
-        let count = (8 * self.0.len()).min(usize::from(u16::MAX));
-        (0..count).filter(|range| self.0[range / 8] >> (range % 8) & 1 == 1).map(|range| RangeId(range as u16))
+        let bytes = (0..=u16::MAX / 8).zip(self.0.iter().copied()).filter(|(_, byte)| *byte != 0);
+        bytes.flat_map(|(position, byte)| {
+            (0..8).filter(move |bit| byte >> bit & 1 == 1).map(move |bit| RangeId(8 * position + bit))
+        })
     }
 }
 

@@ -1,23 +1,29 @@
 //! Gives a worker's time to its search indexes and to the queries on them, in slices between which other clients are served.
 //!
-//! A slice first indexes the queued keys. Only with empty queues do the jobs take turns, so a query sees every earlier write (guard Q1 in
+//! A slice first indexes the queued keys. Only with an empty queue do the jobs take turns, so a query sees every earlier write (guard Q1 in
 //! docs/internals/protocol.md). What is left goes to the backfills. Work is counted and not timed, so that a simulation repeats itself.
 
 mod check;
 mod job;
+mod scope;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use check::find_divergence;
-use job::{Job, Turn};
+use job::{Job, Leftovers, Turn, failed};
 use keyval_messages::request::{NotApplied, Outcome};
 use keyval_search::Budget;
-use keyval_types::{Instant, Now};
+use keyval_types::{Instant, Now, RangeId, Version};
+use keyval_wire::codec;
+use scope::Scopes;
 
 use super::{Effect, Store};
-use crate::chain::{Context, PendingRequest, RangeRef, ReplyTo};
-use crate::search::protocol::ShardReply;
+use crate::chain::indexes::WorkerKeys;
+use crate::chain::{Context, PendingRequest, ReplyTo};
+use crate::search::protocol::{ShardReply, ShardRequest};
+use crate::search::{QueryMemory, Reservation};
 
 /// The work after which the worker rests, and the work of one job's turn. A unit is about a nanosecond.
 const SLICE_UNITS: u64 = 4_000_000;
@@ -27,7 +33,7 @@ const TURN_UNITS: u64 = 500_000;
 const WINDOW: Duration = Duration::from_millis(8);
 const REST: Duration = Duration::from_micros(300);
 
-/// When the next step follows while there is work, and how often a job looks whether the intents in its way are gone.
+/// When the next step follows while there is work, and how often a job looks whether the intents or scripts in its way are gone.
 const SOON: Duration = Duration::from_micros(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -41,7 +47,12 @@ const MAX_JOBS: usize = 4_096;
 pub(super) struct Searches {
     /// In the order of their turns.
     jobs: VecDeque<Job>,
+    leftovers: Vec<Leftovers>,
+    scopes: Scopes,
+    memory: Arc<QueryMemory>,
     pace: Pace,
+    /// Whether the last slice has done all that could be done while scripts have some ranges.
+    is_blocked: bool,
     wake_at: Option<Instant>,
 }
 
@@ -99,12 +110,24 @@ pub struct IndexUsage {
     pub queued_keys: usize,
     /// The parts of queries that are running.
     pub jobs: usize,
+    /// The version of the store's dictionary, unless the store has yet to index a replica that it has received.
+    pub indexed_version: Option<Version>,
 }
 
 /// What a store's search indexes hold.
 pub fn index_usage(store: &Store) -> IndexUsage {
     let indexes = &store.shared.indexes;
-    IndexUsage { bytes: indexes.memory(), queued_keys: indexes.queued(), jobs: store.searches.jobs.len() }
+    IndexUsage {
+        bytes: indexes.memory(),
+        queued_keys: indexes.queued(),
+        jobs: store.searches.jobs.len(),
+        indexed_version: (!indexes.lacks_new_ranges()).then(|| store.shared.mesh.version()),
+    }
+}
+
+/// Has a store's queries count toward the limit of its node.
+pub fn set_query_memory(store: &mut Store, memory: Arc<QueryMemory>) {
+    store.searches.memory = memory;
 }
 
 impl Store {
@@ -118,98 +141,142 @@ impl Store {
         self.searches.wake_at
     }
 
-    /// Takes a request for a shard that this store heads. It starts a job, or asks for the result of one that is running.
+    /// Takes a request for a shard that this store heads.
     #[cold]
     pub(super) fn on_search(&mut self, now: Now, pending: PendingRequest, effects: &mut Vec<Effect>) {
         let waiter = ReplyTo { ticket: pending.ticket, place: pending.place, since: now.instant };
-        let job = Job::new(&pending, &self.replicas, &self.shared, now.instant);
-        let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
-        let jobs = &mut self.searches.jobs;
-        let mut job = match job {
-            Ok(job) => job,
-            Err(reply) => {
-                let mut home = self.replicas.range_mut(pending.request.range).expect("the store heads the range");
-                home.reply_when_clean(waiter, reply.encode(Vec::new()), &mut ctx);
-                return self.touched.push(pending.request.range);
-            }
-        };
-        if let Some(running) = jobs.iter_mut().find(|running| running.id == job.id) {
-            running.waiter.replace(waiter).into_iter().for_each(|earlier| send_back(earlier, &mut ctx));
-        } else if jobs.len() < MAX_JOBS {
-            ctx.shared.indexes.enroll(job.ranges().iter().copied());
-            job.waiter = Some(waiter);
-            jobs.push_back(job);
-        } else {
-            pending.refuse_busy(&mut ctx);
-        }
+        let range = pending.request.range;
         self.searches.wake_at = Some(now.instant);
+        let outcome = self.job_for(now, &pending);
+        let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
+        match outcome {
+            Ok(Some(position)) => {
+                let earlier = self.searches.jobs[position].waiter.replace(waiter);
+                earlier.into_iter().for_each(|earlier| send_back(earlier, &mut ctx));
+            }
+            Ok(None) => pending.refuse_busy(&mut ctx),
+            Err(reply) => {
+                let mut home = self.replicas.range_mut(range).expect("the store heads the range");
+                home.reply_when_clean(waiter, reply.encode(Vec::new()), &mut ctx);
+                self.touched.push(range);
+            }
+        }
+    }
+
+    /// The position of the job that a request starts or asks for again, or None if there are too many. An error is the reply to a
+    /// request that needs no job.
+    #[expect(clippy::result_large_err, reason = "a request has one such result")]
+    fn job_for(&mut self, now: Now, pending: &PendingRequest) -> Result<Option<usize>, ShardReply> {
+        let request: ShardRequest = codec::decode(&pending.request.contents()[0]).map_err(|error| failed(&error))?;
+        let Searches { jobs, scopes, memory, .. } = &mut self.searches;
+        if request.cancels {
+            let cancelled = failed(&"ERR the query was cancelled");
+            let own = jobs.iter_mut().filter(|job| job.id.0 == pending.from && job.id.1.0 == request.id.0);
+            own.for_each(|job| job.cancel(&cancelled));
+            return Err(cancelled);
+        }
+        if let Some(position) = jobs.iter().position(|job| job.id == (pending.from, request.id)) {
+            return Ok(Some(position));
+        }
+        if jobs.len() >= MAX_JOBS {
+            return Ok(None);
+        }
+        let home = pending.request.range;
+        let shard = self.replicas.shard(home).expect("the store heads the range");
+        let scope = scopes.get(home, shard, &request.ranges).ok_or(ShardReply::Again)?;
+        let indexes = &mut self.shared.indexes;
+        jobs.push_back(Job::new(
+            (pending, request),
+            scope,
+            &self.replicas,
+            indexes,
+            Reservation::new(memory),
+            now.instant,
+        )?);
+        Ok(Some(jobs.len() - 1))
     }
 
     /// Does the work that the pace allows. The step must settle afterwards.
     #[inline(never)]
     pub(super) fn advance_searches(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        // A long script has taken keys to its own thread, where no index can read them.
-        let is_paused = !self.shared.scripts.lent.is_empty();
         let allowance = self.searches.pace.allowance(now.instant);
-        if allowance > 0 && !is_paused {
+        self.searches.is_blocked = false;
+        if allowance > 0 {
             let mut budget = Budget::new(allowance);
             self.run_slice(now, &mut budget);
             self.searches.pace.set_left(budget.left());
+            self.searches.is_blocked = !budget.is_spent() && !self.shared.scripts.lent.is_empty();
         }
         self.answer_jobs(now, effects);
         let indexes = &mut self.shared.indexes;
         let is_behind = indexes.queued() > if self.searches.jobs.is_empty() { MAX_QUEUED_KEYS } else { 0 };
-        // Only a slice that could not empty the queues holds writes for a query.
-        let holds_writes = is_behind && !is_paused && (allowance > 0 || indexes.holds_writes);
+        // Only a slice that could not empty the queue holds writes for a query.
+        let holds_writes = is_behind && (allowance > 0 || indexes.holds_writes);
         let has_released = std::mem::replace(&mut indexes.holds_writes, holds_writes) && !holds_writes;
         self.shared.memory.set_index_bytes(indexes.memory());
-        if has_released {
+        if self.update_awaited_ranges() || has_released {
             self.touch_stalled();
         }
     }
 
-    /// Sets the timer at the end of a step, in which held writes may have added to the queues.
+    /// Tells the scripts which ranges the jobs are waiting for. Returns whether that has changed.
+    fn update_awaited_ranges(&mut self) -> bool {
+        let asked_for = self.searches.jobs.iter().filter(|job| job.waiter.is_some());
+        let awaited: BTreeSet<RangeId> = asked_for.flat_map(|job| &job.awaited).copied().collect();
+        let has_changed = awaited.iter().ne(&self.shared.scripts.awaited);
+        if has_changed {
+            self.shared.scripts.awaited = awaited.into_iter().collect();
+        }
+        has_changed
+    }
+
+    /// Sets the timer at the end of a step, in which held writes may have added to the queue.
     #[inline(never)]
     pub(super) fn schedule_searches(&mut self, now: Instant) {
-        let Searches { jobs, pace, wake_at } = &mut self.searches;
+        let Searches { jobs, leftovers, pace, is_blocked, wake_at, .. } = &mut self.searches;
+        let indexes = &self.shared.indexes;
         let has_work =
-            self.shared.indexes.has_work() || self.shared.indexes.holds_writes || jobs.iter().any(Job::is_runnable);
-        let slice = (has_work && self.shared.scripts.lent.is_empty()).then(|| pace.next_slice(now));
-        let poll = (!jobs.is_empty()).then(|| now + POLL_INTERVAL);
-        *wake_at = slice.or(poll);
+            indexes.has_work() || indexes.holds_writes || !leftovers.is_empty() || jobs.iter().any(Job::is_runnable);
+        let can_work = has_work && (!*is_blocked || indexes.queued() > 0);
+        *wake_at = match () {
+            () if can_work => Some(pace.next_slice(now)),
+            () if has_work || !jobs.is_empty() => Some(now + POLL_INTERVAL),
+            () => None,
+        };
     }
 
     fn run_slice(&mut self, now: Now, budget: &mut Budget) {
-        let keyspace_of = |range| self.replicas.range(range).map(RangeRef::keyspace);
+        let keys = WorkerKeys { replica_of: &|range| self.replicas.range(range), wall_ms: now.wall_ms };
         let indexes = &mut self.shared.indexes;
         if std::mem::take(&mut indexes.may_lack_ranges) {
             indexes.enroll(self.replicas.ranges().map(|replica| replica.execution.range()));
         }
-        indexes.drain(&keyspace_of, now.wall_ms, budget);
+        indexes.drain(keys, budget);
         if indexes.queued() > 0 {
             return;
         }
-        let jobs = &mut self.searches.jobs;
-        // The jobs get a turn even if the queues have taken the whole slice, because the next writes will fill them again.
+        let Searches { jobs, leftovers, .. } = &mut self.searches;
+        leftovers.retain_mut(|it| budget.is_spent() || !it.rows.reclaim(budget));
+        // The jobs get a turn even if the queue has taken the whole slice, because the next writes will fill it again.
         *budget = Budget::new(budget.left().max(u64::from(!jobs.is_empty())));
         let mut idle_turns = 0;
         while idle_turns < jobs.len() && !budget.is_spent() {
             let mut turn = Budget::new(TURN_UNITS);
             let outcome = jobs[0].take_turn(&self.replicas, &mut self.shared, now, &mut turn);
             idle_turns = if outcome == Turn::Worked { 0 } else { idle_turns + 1 };
-            budget.spend((TURN_UNITS - turn.left()) as usize);
+            budget.spend(turn.spent());
             jobs.rotate_left(1);
         }
-        self.shared.indexes.work_in_background(&keyspace_of, now.wall_ms, budget);
+        self.shared.indexes.work_in_background(keys, budget);
     }
 
     /// Sends the results, tells the waiters of long jobs to ask again before their routers give up, and drops the jobs that no one asks for.
     fn answer_jobs(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let park = self.shared.park;
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
-        self.searches.jobs.retain_mut(|job| {
+        let mut goes_on = |job: &mut Job| {
             let Some(waiter) = job.waiter else {
-                return now.instant < job.asked_at + ctx.shared.write_timeout() + 2 * park;
+                return !job.is_cancelled && now.instant < job.asked_at + ctx.shared.write_timeout() + 2 * park;
             };
             if !job.is_at_head(&self.replicas) {
                 send_back(waiter, &mut ctx);
@@ -229,7 +296,16 @@ impl Store {
                 job.asked_at = now.instant;
             }
             true
-        });
+        };
+        let Searches { jobs, leftovers, .. } = &mut self.searches;
+        let mut position = 0;
+        while let Some(job) = jobs.get_mut(position) {
+            if goes_on(job) {
+                position += 1;
+            } else {
+                leftovers.extend(jobs.remove(position).and_then(Job::into_leftovers));
+            }
+        }
     }
 }
 

@@ -13,6 +13,18 @@ use crate::vector::{ALGORITHMS, Algorithm, ELEMENTS, METRICS, VectorType};
 const TYPE_NAMES: [&str; 5] = ["TEXT", "TAG", "NUMERIC", "GEO", "VECTOR"];
 const PHONETIC_MATCHERS: [&str; 4] = ["dm:en", "dm:fr", "dm:pt", "dm:es"];
 
+/// The integer attributes of an `SVS-VAMANA` field. They have no effect, and are not kept.
+const VAMANA_SIZES: [&str; 8] = [
+    "GRAPH_MAX_DEGREE",
+    "CONSTRUCTION_WINDOW_SIZE",
+    "SEARCH_WINDOW_SIZE",
+    "SEARCH_BUFFER_CAPACITY",
+    "MAX_CANDIDATE_POOL_SIZE",
+    "TRAINING_THRESHOLD",
+    "REDUCE",
+    "NUM_THREADS",
+];
+
 /// The options without a value, in an order that Redis accepts in `FT.CREATE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Flag {
@@ -241,10 +253,9 @@ impl Field {
 
 fn parse_vector(arguments: &mut Arguments<'_>) -> Result<FieldType> {
     let name = keyword(arguments.value("vector similarity algorithm")?);
-    if name == "SVS-VAMANA" {
-        return Err(Error::unsupported("SVS-VAMANA (a graph index)"));
-    }
-    let algorithm = lookup(ALGORITHMS, name.as_bytes());
+    // Both kinds of graph stand for the approximate scan, so the definition has one name for them.
+    let is_vamana = name == "SVS-VAMANA";
+    let algorithm = if is_vamana { Some(Algorithm::Hnsw) } else { lookup(ALGORITHMS, name.as_bytes()) };
     let algorithm = algorithm.ok_or_else(|| bad_arguments("vector similarity algorithm", "Unknown argument"))?;
     let (attributes, []) = arguments.list("vector similarity number of parameters")?.as_chunks() else {
         return Err(Error::invalid("Bad number of arguments for vector similarity index: expected an even number"));
@@ -269,6 +280,8 @@ fn parse_vector(arguments: &mut Arguments<'_>) -> Result<FieldType> {
                 metric = lookup(METRICS, value);
                 metric.is_some()
             }
+            ("COMPRESSION" | "USE_SEARCH_HISTORY", _) if is_vamana => true,
+            (option, _) if is_vamana && VAMANA_SIZES.contains(&option) => parse::<u64>(value).is_some(),
             ("INITIAL_CAP" | "BLOCK_SIZE", _) | ("M" | "EF_CONSTRUCTION" | "EF_RUNTIME", Algorithm::Hnsw) => {
                 tuning.insert(attribute.clone(), value.clone());
                 parse::<u64>(value).is_some()

@@ -103,6 +103,11 @@ impl Definition {
         altered.checked()
     }
 
+    /// Whether these arguments of [`Definition::alter`] have `SKIPINITIALSCAN`.
+    pub fn alteration_skips_scan(arguments: &[Bytes]) -> bool {
+        Arguments(arguments).eat(SKIP_INITIAL_SCAN)
+    }
+
     /// Refuses a definition whose canonical form is too long, or means something else, as it can
     /// if fields are named like keywords.
     fn checked(self) -> Result<Self> {
@@ -208,6 +213,8 @@ impl Definition {
             "STOPWORDS" => {
                 self.stop_words = Some(arguments.list(&option)?.iter().map(|word| text::fold(word).into()).collect());
             }
+            // Existing keys are always indexed in the background.
+            "ASYNC" => {}
             "TEMPORARY" | "PAYLOAD_FIELD" => return Err(Error::unsupported(option)),
             _ => {
                 let flag = FLAGS.into_iter().find(|flag| *flag == option);

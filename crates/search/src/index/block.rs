@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::record::Record;
+use crate::record::{Expiry, Record};
 use crate::vector::Column;
 
 /// The ids of a block differ in their lowest byte.
@@ -15,12 +15,14 @@ pub(crate) const BLOCK_IDS: u32 = 256;
 pub(crate) struct Slot {
     pub key: Bytes,
     pub record: Record,
+    /// Of the values that the record was made of.
+    pub(super) digest: Option<u64>,
     /// The position of its partition in the index's table.
     pub(super) handle: u32,
     /// The version of the index that gave the document its id.
     pub(super) created: u64,
     /// The version of the index that last wrote the document.
-    pub(super) changed: u64,
+    pub changed: u64,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +55,14 @@ impl Block {
         }
         self.changed = slot.changed;
         self.slots[offset] = Some(slot);
+    }
+
+    /// Notes a write that has kept a document's terms and vectors. Returns its former expiry.
+    pub(super) fn renew(&mut self, offset: u8, expiry: Expiry, version: u64) -> Expiry {
+        let slot = self.slots[usize::from(offset)].as_mut().expect("each id of a partition has a slot");
+        slot.changed = version;
+        self.changed = version;
+        std::mem::replace(&mut slot.record.expiry, expiry)
     }
 
     /// Removes a document with its vectors.

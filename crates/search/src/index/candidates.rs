@@ -13,6 +13,7 @@ use super::{BLOCK_IDS, Index};
 use crate::budget::Budget;
 use crate::query::{Condition, Node, TermSet};
 use crate::record::term::Term;
+use crate::text::Retry;
 use crate::vector::Offsets;
 
 /// Checking a candidate costs about as much as reading this many terms of a range. An intersection
@@ -31,6 +32,8 @@ pub(crate) struct Gathering {
     next: usize,
     /// The last term that was read from the current span.
     last_term: Option<Term>,
+    /// Where the test of that term goes on, if it is unfinished.
+    retry: Option<Retry>,
     /// `None` until there is a result.
     found: Option<RoaringBitmap>,
     child: Option<Box<Gathering>>,
@@ -154,15 +157,21 @@ impl Gathering {
         while let Some(span) = terms.spans.get(self.next - terms.exact.len()) {
             budget.spend(POSTING_LOOKUP);
             let last_term = self.last_term.take();
-            let start = last_term.as_deref().map_or(Bound::Included(&span.start[..]), Bound::Excluded);
+            let mut retry = self.retry.take();
+            let start = match last_term.as_deref() {
+                None => Bound::Included(&span.start[..]),
+                Some(term) if retry.is_some() => Bound::Included(term),
+                Some(term) => Bound::Excluded(term),
+            };
             for (term, posting) in index.postings.range(start, &span.end) {
-                let mut work = 0;
-                if span.accepts(term, &mut work) {
+                // The term of an unfinished test may have left the index.
+                retry = retry.filter(|_| last_term.as_ref() == Some(term));
+                if span.accepts(term, &mut retry, budget) == Poll::Ready(true) {
                     visit(self, posting, budget);
                 }
-                budget.spend(work);
                 if budget.is_spent() {
                     self.last_term = Some(term.clone());
+                    self.retry = retry;
                     return Poll::Pending;
                 }
             }

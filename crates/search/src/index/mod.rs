@@ -12,29 +12,42 @@ use std::sync::Arc;
 use bytes::Bytes;
 use roaring::RoaringBitmap;
 
-use block::{BLOCK_IDS, Block, Slot};
+pub(crate) use block::Slot;
+use block::{BLOCK_IDS, Block};
 pub(crate) use candidates::Gathering;
 use postings::{Posting, Postings};
-pub(crate) use walk::{View, Walk};
+pub(crate) use walk::Walk;
 
 use crate::budget::Budget;
 use crate::definition::{Definition, IndexStatistics};
 use crate::document::Document;
 use crate::record::term::{self, Kind};
-use crate::record::{Analysis, Record, analyze};
+use crate::record::{Analysis, Expiry, Record, analyze, digest};
 
 /// Bytes of a key's entry in its partition, with the count of its references.
 const KEY_BYTES: usize = 100;
 /// The units of a [`Budget`] for adding or removing one term of one document.
 const POSTING_WORK: usize = 600;
 
-/// A set of partitions.
+/// A set of partitions, as a bitmap. Cloning is cheap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Partitions(RoaringBitmap);
+pub struct Partitions(Arc<[u64]>);
+
+impl Partitions {
+    fn contains(&self, partition: u32) -> bool {
+        self.0.get(partition as usize / 64).is_some_and(|word| word >> (partition % 64) & 1 == 1)
+    }
+}
 
 impl FromIterator<u32> for Partitions {
     fn from_iter<I: IntoIterator<Item = u32>>(partitions: I) -> Self {
-        Self(partitions.into_iter().collect())
+        let mut words = Vec::new();
+        for partition in partitions {
+            let position = partition as usize / 64;
+            words.resize(words.len().max(position + 1), 0);
+            words[position] |= 1 << (partition % 64);
+        }
+        Self(words.into())
     }
 }
 
@@ -103,6 +116,13 @@ impl Index {
     /// Indexes the current document of a key, in place of any earlier one, and spends the work from
     /// `budget`. A document that does not fit the schema is left out, and counted as a failure.
     pub fn upsert(&mut self, partition: u32, key: &[u8], document: &dyn Document, budget: &mut Budget) {
+        let digest = digest(&self.definition, document, budget);
+        if let Some(id) = self.id_of(partition, key)
+            && digest.is_some()
+            && self.slot(id).is_some_and(|slot| slot.digest == digest)
+        {
+            return self.renew(id, Expiry::of(document), budget);
+        }
         let Some(outcome) = analyze(&self.definition, key, document).transpose() else {
             return self.remove(partition, key, budget);
         };
@@ -121,7 +141,7 @@ impl Index {
             }
         };
         let id = match outcome {
-            Ok(analysis) => Some(self.write(handle, key.clone(), old_id, analysis, budget)),
+            Ok(analysis) => Some(self.write(handle, key.clone(), old_id, analysis, digest, budget)),
             Err(error) => {
                 // How far the analysis got is not known.
                 budget.spend(50_000);
@@ -225,7 +245,7 @@ impl Index {
     }
 
     fn chosen(&self, partitions: &Partitions) -> impl Iterator<Item = &Partition> {
-        self.partitions.iter().filter(|partition| partition.number.is_some_and(|number| partitions.0.contains(number)))
+        self.partitions.iter().filter(|partition| partition.number.is_some_and(|number| partitions.contains(number)))
     }
 
     /// The documents of these partitions and the sum of their lengths, expired or not.
@@ -235,6 +255,22 @@ impl Index {
 
     pub(crate) fn slot(&self, id: u32) -> Option<&Slot> {
         self.blocks.get((id / BLOCK_IDS) as usize)?.slot(id as u8)
+    }
+
+    pub(crate) fn id_of(&self, partition: u32, key: &[u8]) -> Option<u32> {
+        *self.partitions[*self.handles.get(&partition)? as usize].keys.get(key)?
+    }
+
+    /// The partition of a document, if it is one of these.
+    pub(crate) fn partition_among(&self, slot: &Slot, partitions: &Partitions) -> Option<u32> {
+        self.partitions[slot.handle as usize].number.filter(|number| partitions.contains(*number))
+    }
+
+    /// Notes a write that has changed at most the expiry of what the index has of a document.
+    fn renew(&mut self, id: u32, expiry: Expiry, budget: &mut Budget) {
+        self.version += 1;
+        let former = self.blocks[(id / BLOCK_IDS) as usize].renew(id as u8, expiry, self.version);
+        self.repost_expiry(id, Some(former), Some(expiry), budget);
     }
 
     fn handle(&mut self, partition: u32) -> u32 {
@@ -249,7 +285,15 @@ impl Index {
     }
 
     /// Stores a document under its old id, or under a new one, which it returns.
-    fn write(&mut self, handle: u32, key: Bytes, old_id: Option<u32>, analysis: Analysis, budget: &mut Budget) -> u32 {
+    fn write(
+        &mut self,
+        handle: u32,
+        key: Bytes,
+        old_id: Option<u32>,
+        analysis: Analysis,
+        digest: Option<u64>,
+        budget: &mut Budget,
+    ) -> u32 {
         budget.spend(analysis.work());
         let Analysis { record, vectors, .. } = analysis;
         let old = old_id.map(|id| self.take_slot(id));
@@ -262,7 +306,7 @@ impl Index {
         partition.records += record.len() as u64;
         self.document_bytes += record.size();
         let created = old.map_or(self.version, |slot| slot.created);
-        let slot = Slot { key, record, handle, created, changed: self.version };
+        let slot = Slot { key, record, digest, handle, created, changed: self.version };
         let definition = self.definition.clone();
         self.edit_block(id, |block| {
             block.put(id as u8, slot);
@@ -324,8 +368,23 @@ impl Index {
         result
     }
 
+    fn repost_expiry(&mut self, id: u32, old: Option<Expiry>, new: Option<Expiry>, budget: &mut Budget) {
+        if old == new {
+            return;
+        }
+        for term in old.into_iter().flat_map(Expiry::terms) {
+            self.postings.remove(&term, id);
+            budget.spend(POSTING_WORK);
+        }
+        for term in new.into_iter().flat_map(Expiry::terms) {
+            self.postings.insert(&term, id);
+            budget.spend(POSTING_WORK);
+        }
+    }
+
     /// Updates the postings of the terms that only one of the two records has.
     fn repost(&mut self, id: u32, old: Option<&Record>, new: Option<&Record>, budget: &mut Budget) {
+        self.repost_expiry(id, old.map(|record| record.expiry), new.map(|record| record.expiry), budget);
         let mut old = old.into_iter().flat_map(Record::posted_terms).peekable();
         for term in new.into_iter().flat_map(Record::posted_terms) {
             while let Some(gone) = old.next_if(|old| *old < term) {

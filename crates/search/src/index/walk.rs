@@ -8,31 +8,10 @@
 use std::task::{Poll, ready};
 
 use super::candidates::{Candidates, Gathering, Scope, offsets_from};
-use super::{BLOCK_IDS, Block, Index, Partitions, Slot};
+use super::{BLOCK_IDS, Block, Index, Slot};
 use crate::budget::Budget;
 use crate::query::Condition;
 use crate::vector::Offsets;
-
-/// The partitions that a query covers, for the length of a slice.
-pub(crate) struct View<'a> {
-    index: &'a Index,
-    partitions: &'a Partitions,
-    /// By handle: whether the partition is covered, once that has been looked up.
-    covered: Vec<Option<bool>>,
-}
-
-impl<'a> View<'a> {
-    pub fn new(index: &'a Index, partitions: &'a Partitions) -> Self {
-        Self { index, partitions, covered: vec![None; index.partitions.len()] }
-    }
-
-    /// The partition of a document, if the query covers it.
-    pub fn partition(&mut self, slot: &Slot) -> Option<u32> {
-        let handle = slot.handle as usize;
-        let number = self.index.partitions[handle].number?;
-        self.covered[handle].get_or_insert_with(|| self.partitions.0.contains(number)).then_some(number)
-    }
-}
 
 #[derive(Debug)]
 pub(crate) struct Walk {
@@ -99,13 +78,18 @@ impl Walk {
         Poll::Ready(None)
     }
 
-    /// The document at an offset of the current block, unless it was added after the start.
-    pub fn slot<'a>(&self, block: &'a Block, offset: u8) -> Option<&'a Slot> {
-        block.slot(offset).filter(|slot| slot.created <= self.version)
+    /// The id at an offset of the current block.
+    pub fn id(&self, offset: u8) -> u32 {
+        self.next_id / BLOCK_IDS * BLOCK_IDS + u32::from(offset)
+    }
+
+    /// The document with an id, unless it was added after the start.
+    pub fn slot<'a>(&self, index: &'a Index, id: u32) -> Option<&'a Slot> {
+        index.slot(id).filter(|slot| slot.created <= self.version)
     }
 
     /// Moves on to just after an offset of the current block.
     pub fn pass(&mut self, offset: u8) {
-        self.next_id = self.next_id / BLOCK_IDS * BLOCK_IDS + u32::from(offset) + 1;
+        self.next_id = self.id(offset) + 1;
     }
 }

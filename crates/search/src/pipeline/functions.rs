@@ -119,7 +119,8 @@ fn substring(values: &[Value]) -> Option<Value> {
     let start = if offset < 0.0 { size + offset } else { offset };
     let start = if (0.0..size).contains(&start) { start as usize } else { text.len() };
     let end = if length < 0.0 { size + length } else { start as f64 + length } as usize;
-    Some(Value::Text(text.slice(start..end.clamp(start, text.len()))))
+    // A slice would keep the whole string in memory, uncounted.
+    Some(Value::copy_of(&text[start..end.clamp(start, text.len())]))
 }
 
 /// Stops once the result is too long, which [`Function::call`] then refuses.
@@ -155,7 +156,7 @@ fn split(values: &[Value]) -> Option<Value> {
     let parts = text.split(byte_set(1, ",")?).filter_map(|part| {
         let start = part.iter().position(|byte| !is_trimmed(byte))?;
         let end = part.iter().rposition(|byte| !is_trimmed(byte))?;
-        Some(Value::Text(text.slice_ref(&part[start..=end])))
+        Some(Value::copy_of(&part[start..=end]))
     });
     Some(Value::List(parts.take(MAX_TERMS + 1).collect()))
 }

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use expression::Expression;
 pub(crate) use property::{Missing, Property};
 pub(crate) use reducer::Reducer;
-pub(crate) use sink::{Item, Rank, Sink};
+pub(crate) use sink::{Item, Sink};
 
 use crate::error::{Result, check_limit};
 use crate::limits::MAX_RESULT_BYTES;
@@ -45,14 +45,32 @@ impl Plan {
     pub fn uses_scores(&self) -> bool {
         self.inputs.iter().any(|input| input.origin == Origin::Score)
     }
+
+    pub fn inputs_for(&self, usage: Usage) -> impl Iterator<Item = &Input> {
+        self.inputs.iter().filter(move |input| input.usage == Some(usage))
+    }
+
+    /// Whether the reply has anything from the documents that no stage reads.
+    pub fn has_shown_inputs(&self) -> bool {
+        self.loads_all || self.inputs_for(Usage::Shown).next().is_some()
+    }
 }
 
 #[derive(Debug)]
 pub(crate) struct Input {
     pub column: usize,
     pub origin: Origin,
-    /// Whether the column is read from the document only for the rows that the first stage keeps.
-    pub is_deferred: bool,
+    /// `None` if the value does not come from the stored document.
+    pub usage: Option<Usage>,
+}
+
+/// What first needs a value of a document. The later that is, the fewer documents are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Usage {
+    FirstStage,
+    LaterStage,
+    /// Only the reply.
+    Shown,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +81,10 @@ pub(crate) enum Origin {
     Distance(usize),
     /// What `KNN` ranks by.
     Rank,
+    /// The score in the text query of `FT.HYBRID`.
+    TextScore,
+    /// The score in its vector query.
+    Similarity,
     /// Of the field at this position.
     SortValue(usize),
     /// A hash field or a JSONPath. With `is_number`, a number is read as one, not as its text.
@@ -147,6 +169,20 @@ pub(crate) struct Row {
     pub values: Vec<Value>,
     /// The whole document, if the plan loads it.
     pub fields: Vec<(Bytes, Bytes)>,
+    /// Whether the row lacks `fields` and the inputs that are only [shown](Usage::Shown).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
+    /// Known only on the worker that has made the row.
+    #[serde(skip)]
+    pub version: DocumentVersion,
+}
+
+/// Tells one write of an indexed document from all others.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DocumentVersion {
+    pub id: u32,
+    /// The version of the index that the write gave.
+    pub changed: u64,
 }
 
 impl Row {

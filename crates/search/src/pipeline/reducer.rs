@@ -14,7 +14,7 @@ use crate::error::{Error, Result, check_limit};
 use crate::value::Value;
 
 const MAX_SAMPLE: usize = 1000;
-/// Distinct values that travel together, so that merging them is a short piece of work.
+/// Distinct values that are summarized in one step.
 const PIECE_VALUES: usize = 1024;
 /// Bytes of a tree's entry, apart from its values.
 const ENTRY_BYTES: usize = 48;
@@ -66,17 +66,35 @@ pub(crate) struct Summary {
 }
 
 impl State {
-    /// Splits off a part of the values, if there are many. Merging it back restores the state.
-    pub fn split(&mut self) -> Option<Self> {
-        let boundary =
-            self.values.keys().nth_back(PIECE_VALUES - 1).filter(|_| self.values.len() > PIECE_VALUES)?.clone();
-        Some(Self { values: self.values.split_off(&boundary), ..Self::default() })
+    /// Takes out values until their bytes have used up `room`, and all else. Merging the piece back
+    /// restores the state.
+    pub fn take_piece(&mut self, room: &mut usize) -> Self {
+        let mut piece = Self {
+            count: std::mem::take(&mut self.count),
+            sum: std::mem::take(&mut self.sum),
+            extreme: self.extreme.take(),
+            ..Self::default()
+        };
+        while *room > 0
+            && let Some((value, count)) = self.values.pop_first()
+        {
+            *room = room.saturating_sub(ENTRY_BYTES + value.size());
+            piece.values.insert(value, count);
+        }
+        while *room > 0
+            && let Some((rank, value)) = self.chosen.pop_first()
+        {
+            *room = room.saturating_sub(chosen_bytes(&rank, &value));
+            piece.chosen.insert(rank, value);
+        }
+        piece
     }
 
     /// Bytes of memory.
     pub fn size(&self) -> usize {
-        let values = self.values.keys().chain(self.chosen.values());
-        size_of::<Self>() + values.map(|value| ENTRY_BYTES + value.size()).sum::<usize>()
+        let values = self.values.keys().map(|value| ENTRY_BYTES + value.size());
+        let chosen = self.chosen.iter().map(|(rank, value)| chosen_bytes(rank, value));
+        size_of::<Self>() + values.chain(chosen).sum::<usize>()
     }
 
     /// Returns the bytes by which the state has grown.
@@ -90,11 +108,15 @@ impl State {
 
     /// Returns the bytes by which the state has grown.
     fn choose(&mut self, rank: Rank, value: Value, capacity: usize) -> usize {
-        let size = ENTRY_BYTES + value.size();
+        let size = chosen_bytes(&rank, &value);
         self.chosen.insert(rank, value);
         let dropped = (self.chosen.len() > capacity).then(|| self.chosen.pop_last()).flatten();
-        size.saturating_sub(dropped.map_or(0, |(_, value)| ENTRY_BYTES + value.size()))
+        size.saturating_sub(dropped.map_or(0, |(rank, value)| chosen_bytes(&rank, &value)))
     }
+}
+
+fn chosen_bytes(rank: &Rank, value: &Value) -> usize {
+    ENTRY_BYTES + rank.size() + value.size()
 }
 
 impl Reducer {

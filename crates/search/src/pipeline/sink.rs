@@ -14,6 +14,12 @@ use crate::error::{Error, Result, check_limit};
 use crate::limits::{MAX_ROWS, MAX_TERMS};
 use crate::value::Value;
 
+/// A group with more bytes of values travels in pieces, so that merging one is little work.
+const PIECE_BYTES: usize = 128 << 10;
+/// Bytes of a row or a group apart from its values: its entry in a tree whose nodes are half full,
+/// and the allocations of its key and its rank.
+const ENTRY_BYTES: usize = 2 * size_of::<(Rank, Row)>() + 96;
+
 /// The place of a row in an order. Ties go to the earlier row, and then to the lesser key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Rank {
@@ -51,6 +57,11 @@ impl Rank {
         let values = keys.iter().map(|key| Directed { descending: key.descending, value: key.read(row).into_owned() });
         Self { values: values.collect(), sequence, key: row.key.clone() }
     }
+
+    /// Bytes on the heap.
+    pub fn size(&self) -> usize {
+        self.key.len() + self.values.iter().map(|directed| directed.value.size()).sum::<usize>()
+    }
 }
 
 /// A part of a sink, on its way to another.
@@ -76,9 +87,21 @@ pub(crate) struct Sink {
     rows: BTreeMap<Rank, Row>,
     groups: BTreeMap<Vec<Value>, Vec<State>>,
     bytes: usize,
+    ungrouped: Option<Ungrouped>,
     /// The results of the first group's reducers that have finished, and the progress of the next.
     reduced: Vec<Value>,
     summary: Summary,
+}
+
+/// A row that has not reached all its groups yet. It belongs to one for each item of a list.
+#[derive(Debug)]
+struct Ungrouped {
+    row: Row,
+    size: usize,
+    sequence: u64,
+    groups: usize,
+    next_group: usize,
+    next_reducer: usize,
 }
 
 impl End {
@@ -97,9 +120,10 @@ impl Sink {
         self.rows.len()
     }
 
-    /// Bytes of memory, for a sink without groups.
-    pub fn row_bytes(&self) -> usize {
-        self.bytes + self.rows.len() * size_of::<(Rank, Row)>()
+    /// Bytes of memory.
+    pub fn memory(&self) -> usize {
+        let ungrouped = self.ungrouped.as_ref().map_or(0, |ungrouped| ungrouped.size);
+        self.bytes + ungrouped + ENTRY_BYTES * (self.rows.len() + self.groups.len())
     }
 
     /// The first sort value of the last row, once the sink is full.
@@ -120,34 +144,66 @@ impl Sink {
             })
     }
 
-    /// Adds a row. Returns the rank of the row that had to go, if any.
-    pub fn add(&mut self, end: &End, row: Row, sequence: u64, work: &mut usize) -> Result<Option<Rank>> {
-        let mut dropped = None;
+    /// Adds a row. The caller must then [`settle`](Self::settle) the sink.
+    pub fn add(&mut self, end: &End, row: Row, sequence: u64, work: &mut usize) -> Result<()> {
+        assert!(self.is_settled(), "the last row has not reached its groups");
+        let size = row.size();
+        *work += 600 + size / 8;
         match end {
             End::Arrange { keys, .. } => {
-                let size = row.size();
-                *work += 600 + size / 8;
                 self.bytes += size;
                 let replaced = self.rows.insert(Rank::new(keys, &row, sequence), row);
                 self.bytes -= replaced.map_or(0, |row| row.size());
                 if self.rows.len() > end.capacity()
-                    && let Some((rank, row)) = self.rows.pop_last()
+                    && let Some((_, row)) = self.rows.pop_last()
                 {
                     self.bytes -= row.size();
-                    dropped = Some(rank);
                 }
             }
-            End::Group { keys, reducers } => {
-                for key in group_keys(keys, &row)? {
-                    *work += 400 + (100 + row.size()) * reducers.len();
-                    let states = self.group(key, reducers);
-                    let growth = reducers.iter().zip(states).map(|(reducer, state)| reducer.add(state, &row, sequence));
-                    self.bytes += growth.sum::<usize>();
-                    self.check()?;
-                }
+            End::Group { keys, .. } => {
+                let lengths = keys.iter().map(|column| group_items(&row, *column).len());
+                let groups = lengths.fold(1, usize::saturating_mul);
+                check_limit("The number of group keys of one row", groups.saturating_mul(keys.len()), MAX_TERMS)?;
+                self.ungrouped = Some(Ungrouped { row, size, sequence, groups, next_group: 0, next_reducer: 0 });
             }
         }
-        self.check().map(|()| dropped)
+        self.check()
+    }
+
+    pub fn is_settled(&self) -> bool {
+        self.ungrouped.is_none()
+    }
+
+    /// Gives the last row to the reducers of its groups, as far as the budget goes.
+    pub fn settle(&mut self, end: &End, budget: &mut Budget) -> Result<()> {
+        let End::Group { keys, reducers } = end else { return Ok(()) };
+        let Some(mut ungrouped) = self.ungrouped.take() else { return Ok(()) };
+        loop {
+            let key = group_key(keys, &ungrouped.row, ungrouped.next_group);
+            budget.spend(400 + key.iter().map(Value::size).sum::<usize>());
+            let mut growth = 0;
+            for (reducer, state) in reducers.iter().zip(self.group(key, reducers)).skip(ungrouped.next_reducer) {
+                growth += reducer.add(state, &ungrouped.row, ungrouped.sequence);
+                ungrouped.next_reducer += 1;
+                budget.spend(100 + ungrouped.size);
+                if budget.is_spent() {
+                    break;
+                }
+            }
+            self.bytes += growth;
+            self.check()?;
+            if ungrouped.next_reducer == reducers.len() {
+                ungrouped.next_reducer = 0;
+                ungrouped.next_group += 1;
+            }
+            if ungrouped.next_group == ungrouped.groups {
+                return Ok(());
+            }
+            if budget.is_spent() {
+                self.ungrouped = Some(ungrouped);
+                return Ok(());
+            }
+        }
     }
 
     fn group(&mut self, key: Vec<Value>, reducers: &[Reducer]) -> &mut Vec<State> {
@@ -162,24 +218,26 @@ impl Sink {
         check_result_size(self.bytes)
     }
 
-    /// Lets `load` complete a row, or removes the row if it returns false. Returns the row's size.
-    pub fn complete(&mut self, rank: &Rank, load: impl FnOnce(&mut Row) -> bool) -> Result<usize> {
-        let Some(row) = self.rows.get_mut(rank) else { return Ok(0) };
-        self.bytes -= row.size();
-        if !load(row) {
-            self.rows.remove(rank);
-            return Ok(0);
+    /// Lets `load` add to the first rows, until it has been given rows of so many bytes.
+    pub fn complete_first(&mut self, mut room: usize, mut load: impl FnMut(&mut Row) -> Result<()>) -> Result<()> {
+        for row in self.rows.values_mut() {
+            if room == 0 {
+                break;
+            }
+            self.bytes -= row.size();
+            let outcome = load(row);
+            self.bytes += row.size();
+            outcome?;
+            room = room.saturating_sub(ENTRY_BYTES + row.size());
         }
-        let size = row.size();
-        self.bytes += size;
-        self.check().map(|()| size)
+        self.check()
     }
 
     /// Adds an item of another sink of the first stage.
     pub fn merge(&mut self, end: &End, item: Item, work: &mut usize) -> Result<()> {
         *work += item.size();
         match (end, item) {
-            (End::Arrange { .. }, Item::Row(row)) => self.add(end, row, 0, work).map(drop),
+            (End::Arrange { .. }, Item::Row(row)) => self.add(end, row, 0, work),
             (End::Group { keys, reducers }, Item::Group { key, states })
                 if key.len() == keys.len() && states.len() == reducers.len() =>
             {
@@ -204,13 +262,12 @@ impl Sink {
             return Some(Item::Row(row));
         }
         let mut group = self.groups.first_entry()?;
-        let pieces: Vec<_> = group.get_mut().iter_mut().map(State::split).collect();
-        if pieces.iter().any(Option::is_some) {
-            let states = pieces.into_iter().map(Option::unwrap_or_default).collect();
-            return Some(Item::Group { key: group.key().clone(), states });
-        }
-        let (key, states) = group.remove_entry();
-        Some(Item::Group { key, states })
+        let mut room = PIECE_BYTES;
+        let states = group.get_mut().iter_mut().map(|state| state.take_piece(&mut room)).collect();
+        let key = if room == 0 { group.key().clone() } else { group.remove_entry().0 };
+        let item = Item::Group { key, states };
+        self.bytes = self.bytes.saturating_sub(item.size());
+        Some(item)
     }
 
     /// Takes out the next finished row. A large group takes several calls.
@@ -239,21 +296,21 @@ impl Sink {
     }
 }
 
-/// The groups of a row. It belongs to one for each item of a list.
-fn group_keys(columns: &[usize], row: &Row) -> Result<Vec<Vec<Value>>> {
-    let items = |column: &usize| match row.get(*column).items() {
+/// The values that a column gives to the keys of a row's groups.
+fn group_items(row: &Row, column: usize) -> &[Value] {
+    match row.get(column).items() {
         [] => &[Value::Null],
         items => items,
-    };
-    let groups = columns.iter().fold(1, |groups: usize, column| groups.saturating_mul(items(column).len()));
-    check_limit("The number of group keys of one row", groups.saturating_mul(columns.len()), MAX_TERMS)?;
-    let key = |mut number: usize| {
-        let values = columns.iter().map(items).map(|items| {
-            let item = &items[number % items.len()];
-            number /= items.len();
-            item.clone()
-        });
-        values.collect()
-    };
-    Ok((0..groups).map(key).collect())
+    }
+}
+
+/// The key of one of a row's groups.
+fn group_key(columns: &[usize], row: &Row, mut number: usize) -> Vec<Value> {
+    let values = columns.iter().map(|column| {
+        let items = group_items(row, *column);
+        let item = &items[number % items.len()];
+        number /= items.len();
+        item.clone()
+    });
+    values.collect()
 }

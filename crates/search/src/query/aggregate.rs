@@ -32,70 +32,95 @@ struct Reduction<'a> {
     name: Option<&'a Bytes>,
 }
 
+/// What a command does with the documents that it has found.
+#[derive(Default)]
+pub(super) struct Processing<'a> {
+    steps: Vec<Step<'a>>,
+    /// Each field or path, with its name in the result.
+    loads: Vec<(&'a [u8], &'a [u8])>,
+    loads_all: bool,
+}
+
 pub(super) fn parse(
     definition: &Arc<Definition>,
     mut common: Common<'_>,
     mut arguments: Arguments<'_>,
 ) -> Result<Query> {
-    let mut steps = Vec::new();
-    let mut loads = Vec::new();
-    let mut loads_all = false;
+    let mut processing = Processing::default();
     let mut adds_scores = false;
     let mut cursor = None;
     while let Some(argument) = arguments.next() {
         match keyword(argument).as_str() {
-            "LOAD" if steps.iter().any(|step| matches!(step, Step::Group { .. })) => {
-                return Err(Error::invalid("LOAD cannot be applied after projectors or reducers"));
-            }
-            "LOAD" if arguments.eat("*") => loads_all = true,
-            "LOAD" => loads.extend(parse_projection("LOAD", arguments.list("LOAD")?)?),
             "ADDSCORES" => adds_scores = true,
             "WITHCURSOR" => cursor = Some(parse_cursor(&mut arguments)?),
-            "APPLY" => {
-                let expression = arguments.value("APPLY")?;
-                let name = if arguments.eat("AS") { arguments.value("AS")? } else { expression };
-                steps.push(Step::Apply { expression, name });
-            }
-            "FILTER" => steps.push(Step::Filter(arguments.value("FILTER")?)),
-            "GROUPBY" => steps.push(parse_group(&mut arguments)?),
-            "SORTBY" => {
-                let properties = arguments.list("SORTBY")?;
-                let max = arguments.eat("MAX").then(|| arguments.number("MAX")).transpose()?;
-                check_limit("MAX", max.unwrap_or(0), MAX_ROWS)?;
-                steps.push(Step::Sort { properties, max: max.filter(|max| *max > 0) });
-            }
-            "LIMIT" => steps.push(Step::Limit(parse_limit(&mut arguments)?)),
+            option if processing.parse_option(option, &mut arguments)? => {}
             _ => common.parse_option(argument, &mut arguments)?,
         }
-        check_limit("The number of steps", steps.len(), MAX_STEPS)?;
-        check_limit("The number of properties", loads.len(), MAX_PROPERTIES)?;
     }
-    let expression_bytes = steps.iter().map(|step| match step {
-        Step::Apply { expression, .. } | Step::Filter(expression) => expression.len(),
-        _ => 0,
-    });
-    check_limit("The length of the expressions", expression_bytes.sum(), MAX_QUERY_BYTES)?;
-
     let condition = common.condition(definition, |_| Ok(Vec::new()))?;
     let mut planner = Planner::new(definition, &condition, common.options.dialect)?;
     if adds_scores {
         planner.add_scores()?;
     }
-    for (source, name) in loads {
-        planner.load(source, name, true)?;
+    processing.plan(&mut planner)?;
+    Ok(common.into_query(definition, condition, planner.finish(), Layout::Aggregate { cursor }))
+}
+
+impl<'a> Processing<'a> {
+    /// Reads the arguments of `LOAD` or of a step. Returns false if `option` is neither.
+    pub fn parse_option(&mut self, option: &str, arguments: &mut Arguments<'a>) -> Result<bool> {
+        match option {
+            "LOAD" if self.steps.iter().any(|step| matches!(step, Step::Group { .. })) => {
+                return Err(Error::invalid("LOAD cannot be applied after projectors or reducers"));
+            }
+            "LOAD" if arguments.eat("*") => self.loads_all = true,
+            "LOAD" => self.loads.extend(parse_projection("LOAD", arguments.list("LOAD")?)?),
+            "APPLY" => {
+                let expression = arguments.value("APPLY")?;
+                let name = if arguments.eat("AS") { arguments.value("AS")? } else { expression };
+                self.steps.push(Step::Apply { expression, name });
+            }
+            "FILTER" => self.steps.push(Step::Filter(arguments.value("FILTER")?)),
+            "GROUPBY" => self.steps.push(parse_group(arguments)?),
+            "SORTBY" => {
+                let properties = arguments.list("SORTBY")?;
+                let max = arguments.eat("MAX").then(|| arguments.number("MAX")).transpose()?;
+                check_limit("MAX", max.unwrap_or(0), MAX_ROWS)?;
+                self.steps.push(Step::Sort { properties, max: max.filter(|max| *max > 0) });
+            }
+            "LIMIT" => self.steps.push(Step::Limit(parse_limit(arguments)?)),
+            _ => return Ok(false),
+        }
+        check_limit("The number of steps", self.steps.len(), MAX_STEPS)?;
+        check_limit("The number of properties", self.loads.len(), MAX_PROPERTIES)?;
+        Ok(true)
     }
-    if loads_all {
-        planner.load_all();
+
+    pub fn has_loads(&self) -> bool {
+        self.loads_all || !self.loads.is_empty()
     }
-    plan_steps(&mut planner, &steps)?;
-    let plan = planner.finish();
-    Ok(Query {
-        definition: definition.clone(),
-        condition,
-        scorer: common.scorer,
-        plan,
-        layout: Layout::Aggregate { cursor },
-    })
+
+    /// Ends the steps with a `LIMIT` of so many rows, unless they have one.
+    pub fn limit_by_default(&mut self, count: usize) {
+        if !self.steps.iter().any(|step| matches!(step, Step::Limit(_))) {
+            self.steps.push(Step::Limit((0, count)));
+        }
+    }
+
+    pub fn plan(&self, planner: &mut Planner<'_>) -> Result<()> {
+        let expression_bytes = self.steps.iter().map(|step| match step {
+            Step::Apply { expression, .. } | Step::Filter(expression) => expression.len(),
+            _ => 0,
+        });
+        check_limit("The length of the expressions", expression_bytes.sum(), MAX_QUERY_BYTES)?;
+        for (source, name) in &self.loads {
+            planner.load(source, name, true)?;
+        }
+        if self.loads_all {
+            planner.load_all();
+        }
+        plan_steps(planner, &self.steps)
+    }
 }
 
 fn parse_cursor(arguments: &mut Arguments<'_>) -> Result<CursorOptions> {

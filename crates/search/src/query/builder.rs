@@ -44,17 +44,33 @@ pub(super) struct Builder<'a> {
     pub options: &'a QueryOptions,
     words: Vec<TermSet>,
     pub vectors: Vec<VectorClause>,
+    stored_fields: BTreeSet<usize>,
     terms: usize,
     expanding_terms: usize,
 }
 
 impl<'a> Builder<'a> {
     pub fn new(definition: &'a Definition, options: &'a QueryOptions) -> Self {
-        Self { definition, options, words: Vec::new(), vectors: Vec::new(), terms: 0, expanding_terms: 0 }
+        Self {
+            definition,
+            options,
+            words: Vec::new(),
+            vectors: Vec::new(),
+            stored_fields: BTreeSet::new(),
+            terms: 0,
+            expanding_terms: 0,
+        }
     }
 
     pub fn finish(self, root: Node, nearest: Option<Nearest>) -> Condition {
-        Condition { root, words: self.words, vectors: self.vectors, nearest }
+        Condition {
+            root,
+            words: self.words,
+            vectors: self.vectors,
+            nearest,
+            stored_fields: self.stored_fields,
+            terms: self.terms,
+        }
     }
 
     /// The fields that a word without `@field:` is looked for in.
@@ -131,6 +147,7 @@ impl<'a> Builder<'a> {
         let needs_document = indexed.len() < words.len() && self.options.dialect > 1;
         Ok(match intersection(indexed, Proximity::PHRASE) {
             Some(phrase) if needs_document => {
+                self.stored_fields.extend(fields);
                 Node::And(vec![phrase, Node::Wording { fields: fields.to_vec(), words }], Proximity::PHRASE)
             }
             Some(phrase) => phrase,
@@ -258,6 +275,7 @@ impl<'a> Builder<'a> {
             )));
         }
         let probe = Probe::exact(vector_type, vector_type.decode_blob(blob)?);
+        self.stored_fields.insert(field);
         self.vectors.push(VectorClause { field, probe, name: None });
         Ok(self.vectors.len() - 1)
     }

@@ -361,7 +361,10 @@ impl<'b> Clauses<'_, '_, 'b> {
                 return Ok(());
             }
             "HYBRID_POLICY" => ["ADHOC_BF", "BATCHES"].contains(&keyword(&value).as_str()),
-            "BATCH_SIZE" | "EPSILON" | "SHARD_K_RATIO" => parse_float(&value).is_some_and(|number| number > 0.0),
+            "USE_SEARCH_HISTORY" => ["ON", "OFF", "AUTO"].contains(&keyword(&value).as_str()),
+            "BATCH_SIZE" | "EPSILON" | "SHARD_K_RATIO" | "SEARCH_WINDOW_SIZE" | "SEARCH_BUFFER_CAPACITY" => {
+                parse_float(&value).is_some_and(|number| number > 0.0)
+            }
             _ => return Err(Error::invalid("Error parsing vector similarity parameters: Invalid option")),
         };
         if is_valid { Ok(()) } else { Err(invalid_attribute(name, &value)) }

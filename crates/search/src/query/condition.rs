@@ -1,13 +1,15 @@
 //! What a query string means: a tree of conditions on terms and vectors.
 
 use std::collections::BTreeSet;
+use std::task::{Poll, ready};
 
 use bytes::Bytes;
 
+use crate::budget::Budget;
 use crate::geo::Circle;
 use crate::record::Record;
 use crate::record::term::{self, Term};
-use crate::text::{Glob, is_within_edits};
+use crate::text::{Glob, Retry, is_within_edits};
 use crate::vector::Probe;
 
 /// A parsed query string.
@@ -19,6 +21,10 @@ pub(crate) struct Condition {
     pub words: Vec<TermSet>,
     pub vectors: Vec<VectorClause>,
     pub nearest: Option<Nearest>,
+    /// The fields whose values are read from a document, because its record does not have them.
+    pub stored_fields: BTreeSet<usize>,
+    /// What it counts for against [`MAX_TERMS`](crate::limits::MAX_TERMS).
+    pub terms: usize,
 }
 
 #[derive(Debug)]
@@ -97,6 +103,16 @@ pub(crate) struct TermSet {
     pub spans: Vec<Span>,
 }
 
+/// How far a record has been searched for a [`TermSet`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TermCursor {
+    is_past_exact_terms: bool,
+    span: usize,
+    /// The position of the record's next term, once the span is begun.
+    entry: Option<usize>,
+    retry: Option<Retry>,
+}
+
 /// The terms from `start` to just before `end` that pass a test.
 #[derive(Debug)]
 pub(crate) struct Span {
@@ -118,21 +134,21 @@ impl Span {
         Self { start: prefix.clone(), end: term::after(prefix), test }
     }
 
-    /// Tests a term between `start` and `end`, and adds the cost to `work`.
-    pub fn accepts(&self, term: &[u8], work: &mut usize) -> bool {
-        *work += 20;
-        match &self.test {
+    /// Tests a term between `start` and `end`. See [`Glob::matches`] for `retry`.
+    pub fn accepts(&self, term: &[u8], retry: &mut Option<Retry>, budget: &mut Budget) -> Poll<bool> {
+        budget.spend(20);
+        Poll::Ready(match &self.test {
             Test::Always => true,
-            Test::Glob(glob) => glob.matches(term::value(term), work),
+            Test::Glob(glob) => return glob.matches(term::value(term), retry, budget),
             Test::Fuzzy { word, edits } => {
-                *work += 15 * term.len();
+                budget.spend(15 * term.len());
                 is_within_edits(word, term::value(term), *edits)
             }
             Test::Inside(circle) => {
-                *work += 100;
+                budget.spend(100);
                 term::decode_point(term::value(term)).is_some_and(|point| circle.contains(point))
             }
-        }
+        })
     }
 }
 
@@ -144,23 +160,45 @@ impl TermSet {
     }
 
     /// Calls `visit` with each term of the record that is in the set, and its payload, until it
-    /// returns true. Returns whether it did.
-    pub fn find(&self, record: &Record, work: &mut usize, mut visit: impl FnMut(&[u8], &[u8]) -> bool) -> bool {
-        *work += 80 * (self.exact.len().min(record.len()) + self.spans.len());
-        let found = if self.exact.len() <= record.len() {
-            self.exact.iter().any(|term| record.payload(term).is_some_and(|payload| visit(term, payload)))
-        } else {
-            let is_listed = |term: &[u8]| self.exact.binary_search_by(|listed| listed[..].cmp(term)).is_ok();
-            record.entries_from(&[]).any(|(term, payload)| is_listed(term) && visit(term, payload))
-        };
-        found
-            || self.spans.iter().any(|span| {
-                let mut entries = record.entries_from(&span.start).take_while(|(term, _)| *term < &span.end[..]);
-                entries.any(|(term, payload)| span.accepts(term, work) && visit(term, payload))
-            })
-    }
-
-    pub fn is_in(&self, record: &Record, work: &mut usize) -> bool {
-        self.find(record, work, |_, _| true)
+    /// returns true. Returns whether it did. A pending search continues with the same `cursor`.
+    pub fn find(
+        &self,
+        record: &Record,
+        cursor: &mut TermCursor,
+        budget: &mut Budget,
+        mut visit: impl FnMut(&[u8], &[u8], &mut Budget) -> bool,
+    ) -> Poll<bool> {
+        if !std::mem::replace(&mut cursor.is_past_exact_terms, true) {
+            budget.spend(80 * self.exact.len().min(record.len()));
+            let found = if self.exact.len() <= record.len() {
+                self.exact.iter().any(|term| record.payload(term).is_some_and(|payload| visit(term, payload, budget)))
+            } else {
+                let is_listed = |term: &[u8]| self.exact.binary_search_by(|listed| listed[..].cmp(term)).is_ok();
+                record.entries_from(&[]).any(|(term, payload)| is_listed(term) && visit(term, payload, budget))
+            };
+            if found {
+                return Poll::Ready(true);
+            }
+        }
+        while let Some(span) = self.spans.get(cursor.span) {
+            budget.spend(80);
+            for position in cursor.entry.unwrap_or_else(|| record.position_of(&span.start))..record.len() {
+                let (term, payload) = record.entry(position);
+                if term >= &span.end[..] {
+                    break;
+                }
+                cursor.entry = Some(position);
+                if ready!(span.accepts(term, &mut cursor.retry, budget)) && visit(term, payload, budget) {
+                    return Poll::Ready(true);
+                }
+                if budget.is_spent() {
+                    cursor.entry = Some(position + 1);
+                    return Poll::Pending;
+                }
+            }
+            cursor.entry = None;
+            cursor.span += 1;
+        }
+        Poll::Ready(false)
     }
 }

@@ -1,9 +1,17 @@
 //! Decides whether one document matches a condition, and with which score and distances.
+//!
+//! A large condition on a large document takes many slices. When the budget is spent, each node
+//! from the current one up to the root pushes a `Frame`. The next slice descends the same way, and
+//! each node pops its own.
+
+use std::task::Poll;
 
 use smallvec::SmallVec;
 
-use super::condition::{Condition, Node, Proximity};
+use super::condition::{Condition, Node, Proximity, TermCursor, TermSet};
+use super::placement::Placement;
 use super::score::Scoring;
+use crate::budget::Budget;
 use crate::definition::Definition;
 use crate::document::{FieldValue, LazyDocument};
 use crate::record::{self, Record, term};
@@ -19,18 +27,46 @@ pub(crate) struct Evaluation<'a> {
     pub document: LazyDocument<'a>,
     /// With `KNN` on an index, the lower bound of the rank that the scan of the vectors gave.
     pub rank_bound: Option<f64>,
+    pub progress: &'a mut Progress,
+    pub budget: Budget,
+}
+
+/// What an [`Evaluation`] keeps from one slice to the next.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// The root's is the last.
+    frames: Vec<Frame>,
     /// The distance of each vector clause that the document has matched, after the clause's
     /// position.
-    pub distances: SmallVec<[(usize, f64); 2]>,
-    /// In the units of a [`Budget`](crate::Budget).
-    pub work: usize,
+    distances: SmallVec<[(usize, f64); 2]>,
+}
+
+/// How far one node has been evaluated.
+#[derive(Debug, Default)]
+struct Frame {
+    next_child: usize,
+    /// The score of the children so far, or the frequency of a word.
+    sum: Option<f64>,
+    cursor: TermCursor,
+    placement: Option<Box<Placement>>,
+}
+
+impl Progress {
+    pub fn distance(&self, clause: usize) -> Option<f64> {
+        self.distances.iter().find(|(matched, _)| *matched == clause).map(|(_, distance)| *distance)
+    }
+
+    /// Bytes of memory.
+    pub fn memory(&self) -> usize {
+        self.frames.iter().filter_map(|frame| frame.placement.as_deref()).map(Placement::memory).sum()
+    }
 }
 
 impl Evaluation<'_> {
     /// The score of the document, if it matches.
-    pub fn score(&mut self) -> Option<f64> {
-        let sum = self.node(&self.condition.root)?;
-        Some(self.scoring.map_or(0.0, |scoring| scoring.document(sum, self.record)))
+    pub fn score(&mut self) -> Poll<Option<f64>> {
+        let Poll::Ready(sum) = self.node(&self.condition.root) else { return Poll::Pending };
+        Poll::Ready(sum.map(|sum| self.scoring.map_or(0.0, |scoring| scoring.document(sum, self.record))))
     }
 
     /// What `KNN` ranks the document by, if it has a vector within `limit`.
@@ -45,7 +81,7 @@ impl Evaluation<'_> {
             _ => probe.rank(vector, *distance),
         });
         let rank = ranks.reduce(f64::min)?;
-        self.distances.push((clause, distances.into_iter().fold(f64::INFINITY, f64::min)));
+        self.progress.distances.push((clause, distances.into_iter().fold(f64::INFINITY, f64::min)));
         Some(rank)
     }
 
@@ -55,122 +91,117 @@ impl Evaluation<'_> {
         let values = document.values(&self.definition.fields[clause.field].identifier);
         let vector_type = clause.probe.vector_type();
         let vectors = record::vectors(vector_type, self.definition.key_type, &values).unwrap_or_default();
-        self.work += 500 + 20 * vectors.len() * vector_type.dimensions;
+        self.budget.spend(500 + 20 * vectors.len() * vector_type.dimensions);
         vectors
     }
 
-    fn node(&mut self, node: &Node) -> Option<f64> {
-        self.work += 5;
+    fn node(&mut self, node: &Node) -> Poll<Option<f64>> {
+        self.budget.spend(5);
         match node {
-            Node::All => Some(1.0),
-            Node::Terms(terms) => terms.is_in(self.record, &mut self.work).then_some(1.0),
+            Node::All => Poll::Ready(Some(1.0)),
+            Node::Terms(terms) => self.has_any(terms).map(|found| found.then_some(1.0)),
             Node::Word(word) => self.word(*word),
-            Node::Within { clause, radius } => {
-                let probe = &self.condition.vectors[*clause].probe;
-                let distance = self.vectors(*clause).iter().map(|vector| probe.distance(vector)).reduce(f64::min)?;
-                (distance <= *radius).then(|| self.distances.push((*clause, distance))).map(|()| 0.0)
-            }
-            Node::Keys(keys) => keys.contains(self.key).then_some(0.0),
-            Node::Wording { fields, words } => self.has_wording(fields, words).then_some(0.0),
-            Node::And(children, proximity) => {
-                let sum = children.iter().map(|child| self.node(child)).sum::<Option<f64>>()?;
-                (*proximity == Proximity::default() || self.are_near(children, *proximity)).then_some(sum)
-            }
-            Node::Or(children) => {
-                let scoring = self.scoring;
-                let needs_all = scoring.is_some() || !self.condition.vectors.is_empty();
-                let mut scores = children.iter().filter_map(|child| self.node(child));
-                if !needs_all {
-                    return scores.next();
-                }
-                scores.reduce(|left, right| scoring.map_or(0.0, |scoring| scoring.union(left, right)))
-            }
-            Node::Not(inner) => self.node(inner).is_none().then_some(0.0),
-            Node::Optional(inner) => self.node(inner).or(Some(0.0)),
-            Node::Weighted(weight, inner) => self.node(inner).map(|score| weight * score),
+            Node::Within { clause, radius } => Poll::Ready(self.is_within(*clause, *radius).then_some(0.0)),
+            Node::Keys(keys) => Poll::Ready(keys.contains(self.key).then_some(0.0)),
+            Node::Wording { fields, words } => Poll::Ready(self.has_wording(fields, words).then_some(0.0)),
+            Node::And(children, proximity) => self.resume(|this, frame| this.intersection(children, *proximity, frame)),
+            Node::Or(children) => self.resume(|this, frame| this.union(children, frame)),
+            Node::Not(inner) => self.node(inner).map(|score| score.is_none().then_some(0.0)),
+            Node::Optional(inner) => self.node(inner).map(|score| score.or(Some(0.0))),
+            Node::Weighted(weight, inner) => self.node(inner).map(|score| score.map(|score| weight * score)),
         }
     }
 
-    fn word(&mut self, word: usize) -> Option<f64> {
+    /// Runs `work` with the frame that it has left in the last slice, or with a new one.
+    fn resume<T>(&mut self, work: impl FnOnce(&mut Self, &mut Frame) -> Poll<T>) -> Poll<T> {
+        let mut frame = self.progress.frames.pop().unwrap_or_default();
+        let outcome = work(self, &mut frame);
+        if outcome.is_pending() {
+            self.progress.frames.push(frame);
+        }
+        outcome
+    }
+
+    fn intersection(&mut self, children: &[Node], proximity: Proximity, frame: &mut Frame) -> Poll<Option<f64>> {
+        while let Some(child) = children.get(frame.next_child) {
+            match self.node(child) {
+                Poll::Ready(Some(score)) => *frame.sum.get_or_insert(0.0) += score,
+                missing_or_pending => return missing_or_pending,
+            }
+            frame.next_child += 1;
+            if self.budget.is_spent() {
+                return Poll::Pending;
+            }
+        }
+        let sum = frame.sum.unwrap_or(0.0);
+        if proximity == Proximity::default() {
+            return Poll::Ready(Some(sum));
+        }
+        let placement = frame.placement.get_or_insert_with(|| Box::new(Placement::new(children, proximity)));
+        placement.step(&self.condition.words, self.record, &mut self.budget).map(|is_near| is_near.then_some(sum))
+    }
+
+    fn union(&mut self, children: &[Node], frame: &mut Frame) -> Poll<Option<f64>> {
+        let needs_all = self.scoring.is_some() || !self.condition.vectors.is_empty();
+        while let Some(child) = children.get(frame.next_child) {
+            let Poll::Ready(score) = self.node(child) else { return Poll::Pending };
+            frame.sum = match (frame.sum, score) {
+                (Some(left), Some(right)) => Some(self.scoring.map_or(0.0, |scoring| scoring.union(left, right))),
+                (left, right) => left.or(right),
+            };
+            if frame.sum.is_some() && !needs_all {
+                break;
+            }
+            frame.next_child += 1;
+            if self.budget.is_spent() {
+                return Poll::Pending;
+            }
+        }
+        Poll::Ready(frame.sum)
+    }
+
+    fn has_any(&mut self, terms: &TermSet) -> Poll<bool> {
+        self.resume(|this, frame| terms.find(this.record, &mut frame.cursor, &mut this.budget, |_, _, _| true))
+    }
+
+    fn word(&mut self, word: usize) -> Poll<Option<f64>> {
         let terms = &self.condition.words[word];
-        let Some(scoring) = self.scoring else { return terms.is_in(self.record, &mut self.work).then_some(0.0) };
-        let mut frequency = None;
-        let mut bytes = 0;
-        terms.find(self.record, &mut self.work, |term, payload| {
-            let weight = self.definition.fields[term::field(term)].weight();
-            *frequency.get_or_insert(0.0) += f64::from(weight) * record::frequency(payload) as f64;
-            bytes += payload.len();
-            false
+        let Some(scoring) = self.scoring else { return self.has_any(terms).map(|found| found.then_some(0.0)) };
+        let definition = self.definition;
+        let record = self.record;
+        let frequency = self.resume(|this, frame| {
+            let search = terms.find(record, &mut frame.cursor, &mut this.budget, |term, payload, budget| {
+                let weight = definition.fields[term::field(term)].weight();
+                *frame.sum.get_or_insert(0.0) += f64::from(weight) * record::frequency(payload) as f64;
+                budget.spend(payload.len());
+                false
+            });
+            search.map(|_| frame.sum)
         });
-        self.work += bytes;
-        let frequency = frequency?;
-        Some(scoring.word(word, if self.definition.counts_words() { frequency } else { 1.0 }, self.record))
+        let score = |frequency| scoring.word(word, if definition.counts_words() { frequency } else { 1.0 }, record);
+        frequency.map(|frequency| frequency.map(score))
+    }
+
+    fn is_within(&mut self, clause: usize, radius: f64) -> bool {
+        let probe = &self.condition.vectors[clause].probe;
+        let nearest = self.vectors(clause).iter().map(|vector| probe.distance(vector)).reduce(f64::min);
+        let Some(distance) = nearest.filter(|distance| *distance <= radius) else { return false };
+        self.progress.distances.push((clause, distance));
+        true
     }
 
     fn has_wording(&mut self, fields: &[usize], words: &[Vec<u8>]) -> bool {
         let Some(document) = (self.document)() else { return false };
         for field in fields.iter().map(|field| &self.definition.fields[*field]).filter(|field| field.is_indexed()) {
-            self.work += 500;
+            self.budget.spend(500);
             for value in record::scalars(&document.values(&field.identifier)) {
                 let FieldValue::Text(text) = value else { continue };
-                self.work += 30 * text.len();
+                self.budget.spend(30 * text.len() + words.len());
                 if text::occurrences(text::words(text), words) > 0 {
                     return true;
                 }
             }
         }
         false
-    }
-
-    fn are_near(&mut self, children: &[Node], proximity: Proximity) -> bool {
-        let mut lists = Vec::new();
-        for child in children {
-            let mut positions = Vec::new();
-            self.add_positions(child, &mut positions);
-            positions.sort_unstable();
-            self.work += 50 + (20 + children.len()) * positions.len();
-            if !positions.is_empty() {
-                lists.push(positions);
-            }
-        }
-        lists.len() < 2 || has_window(lists.iter().map(Vec::as_slice).collect(), proximity)
-    }
-
-    fn add_positions(&mut self, node: &Node, positions: &mut Vec<u32>) {
-        match node {
-            Node::Word(word) => {
-                self.condition.words[*word].find(self.record, &mut self.work, |_, payload| {
-                    positions.extend(record::positions(payload));
-                    false
-                });
-            }
-            Node::And(children, _) | Node::Or(children) => {
-                children.iter().for_each(|child| self.add_positions(child, positions));
-            }
-            Node::Weighted(_, inner) => self.add_positions(inner, positions),
-            _ => {}
-        }
-    }
-}
-
-/// Whether one position can be chosen from each sorted list so that they meet `proximity`.
-fn has_window(mut lists: Vec<&[u32]>, proximity: Proximity) -> bool {
-    let widest = u64::from(proximity.slop.unwrap_or(u32::MAX)) + lists.len() as u64 - 1;
-    loop {
-        let mut lowest = (u32::MAX, 0);
-        let mut highest = None;
-        for (number, list) in lists.iter_mut().enumerate() {
-            if proximity.in_order {
-                *list = &list[list.iter().take_while(|position| Some(**position) <= highest).count()..];
-            }
-            let Some(&position) = list.first() else { return false };
-            lowest = lowest.min((position, number));
-            highest = highest.max(Some(position));
-        }
-        let (start, first_list) = lowest;
-        if highest.is_some_and(|end| u64::from(end - start) <= widest) {
-            return true;
-        }
-        lists[first_list] = &lists[first_list][1..];
     }
 }

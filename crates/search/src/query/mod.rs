@@ -5,18 +5,22 @@ mod builder;
 mod clauses;
 mod condition;
 mod evaluation;
+mod hybrid;
 mod parser;
+mod placement;
 mod planner;
 mod score;
 mod search;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use builder::{Builder, QueryOptions};
-pub(crate) use condition::{Condition, Node, Span, TermSet, Test};
-pub(crate) use evaluation::Evaluation;
+pub(crate) use condition::{Condition, Node, Span, TermCursor, TermSet, Test};
+pub(crate) use evaluation::{Evaluation, Progress};
+pub use hybrid::HybridQuery;
 pub use score::TermStatistics;
 pub(crate) use score::{Scorer, Scoring};
 
@@ -24,8 +28,15 @@ use crate::arguments::{Arguments, keyword};
 use crate::definition::Definition;
 use crate::error::{Error, Result, check_limit, printable};
 use crate::limits::{MAX_ROWS, MAX_TERMS};
-use crate::pipeline::Plan;
+use crate::pipeline::{End, Plan};
 use crate::text::Language;
+
+/// A longer page is worth loading at once, unless most rows before it are skipped. Loading it late
+/// would check each of its documents twice.
+const MAX_SHORT_PAGE_ROWS: usize = 1_000;
+
+/// Bytes of a parsed term, for estimates.
+const TERM_BYTES: usize = 128;
 
 /// The command that a query comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -58,6 +69,7 @@ pub(crate) enum Layout {
     Aggregate {
         cursor: Option<CursorOptions>,
     },
+    Hybrid,
 }
 
 /// A parsed `FT.SEARCH` or `FT.AGGREGATE`. Every node that parses the same arguments with the same
@@ -69,6 +81,8 @@ pub struct Query {
     pub(crate) scorer: Scorer,
     pub(crate) plan: Plan,
     pub(crate) layout: Layout,
+    timeout: Option<Duration>,
+    argument_bytes: usize,
 }
 
 impl Query {
@@ -76,8 +90,7 @@ impl Query {
     pub fn parse(definition: &Arc<Definition>, kind: QueryKind, arguments: &[Bytes]) -> Result<Arc<Self>> {
         let mut arguments = Arguments(arguments);
         let text = arguments.value("the query")?;
-        let options = QueryOptions { dialect: 1, language: definition.language, ..QueryOptions::default() };
-        let common = Common { text, options, scorer: Scorer::default(), arguments: arguments.0.len() };
+        let common = Common::new(definition, text, arguments);
         let parse = if kind == QueryKind::Search { search::parse } else { aggregate::parse };
         parse(definition, common, arguments).map(Arc::new)
     }
@@ -90,6 +103,26 @@ impl Query {
     /// The options of `WITHCURSOR`, if the query has it.
     pub fn cursor(&self) -> Option<CursorOptions> {
         if let Layout::Aggregate { cursor } = self.layout { cursor } else { None }
+    }
+
+    /// The time after which the client wants an error instead of a result.
+    pub fn timeout(&self) -> Option<Duration> {
+        self.timeout
+    }
+
+    /// An estimate of the bytes that the query and its arguments take.
+    pub fn memory(&self) -> usize {
+        4 * self.argument_bytes + TERM_BYTES * self.condition.terms
+    }
+
+    /// Whether the workers should use [`Loading::Late`](crate::Loading::Late), because the next
+    /// reply may show few of the rows that they keep.
+    pub fn loads_late(&self) -> bool {
+        let shows_few = self.plan.stages.iter().any(|stage| match stage.end {
+            End::Arrange { offset, count: Some(count), .. } => count <= offset.max(MAX_SHORT_PAGE_ROWS),
+            _ => false,
+        });
+        self.plan.has_shown_inputs() && (shows_few || self.cursor().is_some())
     }
 
     /// The words whose documents must be counted. If the client sees no score and every match has
@@ -116,9 +149,28 @@ struct Common<'a> {
     scorer: Scorer,
     /// The number of arguments after the query string.
     arguments: usize,
+    argument_bytes: usize,
+    timeout: Option<Duration>,
 }
 
-impl Common<'_> {
+impl<'a> Common<'a> {
+    /// `rest` follows the query string.
+    fn new(definition: &Definition, text: &'a Bytes, rest: Arguments<'_>) -> Self {
+        Self {
+            text,
+            options: QueryOptions { dialect: 1, language: definition.language, ..QueryOptions::default() },
+            scorer: Scorer::default(),
+            arguments: rest.0.len(),
+            argument_bytes: text.len() + rest.0.iter().map(Bytes::len).sum::<usize>(),
+            timeout: None,
+        }
+    }
+
+    fn into_query(self, definition: &Arc<Definition>, condition: Condition, plan: Plan, layout: Layout) -> Query {
+        let Self { scorer, timeout, argument_bytes, .. } = self;
+        Query { definition: definition.clone(), condition, scorer, plan, layout, timeout, argument_bytes }
+    }
+
     /// Reads the option that begins with `argument`, which the command itself does not know.
     fn parse_option(&mut self, argument: &[u8], rest: &mut Arguments<'_>) -> Result<()> {
         let option = keyword(argument);
@@ -135,8 +187,11 @@ impl Common<'_> {
                 let message = "DIALECT requires a non negative integer >=1 and <= 4";
                 self.options.dialect = dialect.ok_or_else(|| Error::invalid(message))?;
             }
-            // A result is always complete and counted.
-            "TIMEOUT" => _ = rest.number::<u64>("TIMEOUT")?,
+            "TIMEOUT" => {
+                let milliseconds = rest.number::<u64>("TIMEOUT")?.min(u32::MAX.into());
+                self.timeout = (milliseconds > 0).then(|| Duration::from_millis(milliseconds));
+            }
+            // A result is always counted.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
             "FORMAT" if rest.eat("STRING") => {}
             "HIGHLIGHT" | "SUMMARIZE" => return Err(Error::unsupported(format!("{option} (highlighting)"))),

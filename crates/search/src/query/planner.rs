@@ -8,10 +8,10 @@ use super::Condition;
 use crate::definition::{Definition, FieldType, KeyType};
 use crate::error::{Error, Result, check_limit, printable};
 use crate::limits::MAX_PROPERTIES;
-use crate::pipeline::{End, Expression, Input, Missing, Origin, Plan, Property, Reducer, SortKey, Stage, Step};
+use crate::pipeline::{End, Expression, Input, Missing, Origin, Plan, Property, Reducer, SortKey, Stage, Step, Usage};
 
-const KEY_PROPERTY: &[u8] = b"__key";
-const SCORE_PROPERTY: &[u8] = b"__score";
+pub(super) const KEY_PROPERTY: &[u8] = b"__key";
+pub(super) const SCORE_PROPERTY: &[u8] = b"__score";
 
 pub(super) struct Planner<'a> {
     definition: &'a Definition,
@@ -77,15 +77,26 @@ impl<'a> Planner<'a> {
     /// A column without a name.
     pub fn input(&mut self, origin: Origin) -> Result<usize> {
         let column = self.new_column()?;
-        let is_deferred = matches!(origin, Origin::Stored { .. } | Origin::SortValue(_));
+        let usage = match origin {
+            Origin::Stored { .. } => Some(Usage::Shown),
+            Origin::SortValue(field) if !self.definition.fields[field].is_sortable() => Some(Usage::Shown),
+            _ => None,
+        };
         if self.plan.wraps_json && matches!(origin, Origin::Stored { .. }) {
             self.wrapped.insert(column);
         }
-        self.plan.inputs.push(Input { column, origin, is_deferred });
+        self.plan.inputs.push(Input { column, origin, usage });
         Ok(column)
     }
 
-    fn named_input(&mut self, name: &[u8], origin: Origin) -> Result<usize> {
+    /// A column that steps can name, but that the reply does not show.
+    pub fn hidden_input(&mut self, name: &[u8], origin: Origin) -> Result<usize> {
+        let column = self.input(origin)?;
+        self.properties.insert(Bytes::copy_from_slice(name), column);
+        Ok(column)
+    }
+
+    pub fn named_input(&mut self, name: &[u8], origin: Origin) -> Result<usize> {
         let column = self.input(origin)?;
         self.show(name, column);
         Ok(column)
@@ -94,10 +105,9 @@ impl<'a> Planner<'a> {
     /// Gives a column a name, and a place in the reply: that of the column which had the name.
     fn show(&mut self, name: &[u8], column: usize) {
         let name = Bytes::copy_from_slice(name);
-        match self.properties.insert(name.clone(), column) {
-            Some(_) => {
-                self.plan.outputs.iter_mut().filter(|output| output.0 == name).for_each(|output| output.1 = column)
-            }
+        self.properties.insert(name.clone(), column);
+        match self.plan.outputs.iter_mut().find(|output| output.0 == name) {
+            Some(output) => output.1 = column,
             None => self.plan.outputs.push((name, column)),
         }
     }
@@ -106,13 +116,10 @@ impl<'a> Planner<'a> {
     fn read(&mut self, column: usize) -> usize {
         if self.has_documents {
             self.used.insert(column);
-        }
-        if self.plan.stages.is_empty() {
-            self.plan
-                .inputs
-                .iter_mut()
-                .filter(|input| input.column == column)
-                .for_each(|input| input.is_deferred = false);
+            let usage = if self.plan.stages.is_empty() { Usage::FirstStage } else { Usage::LaterStage };
+            if let Some(input) = self.plan.inputs.iter_mut().find(|input| input.column == column) {
+                input.usage = input.usage.map(|earlier| earlier.min(usage));
+            }
         }
         column
     }
@@ -163,7 +170,9 @@ impl<'a> Planner<'a> {
             .get(source)
             .and_then(|column| self.plan.inputs.iter().find(|input| input.column == *column));
         let origin = match (named.map(|input| &input.origin), self.definition.field(source)) {
-            (Some(origin @ (Origin::Distance(_) | Origin::Score)), _) => origin.clone(),
+            (Some(origin @ (Origin::Distance(_) | Origin::Score | Origin::TextScore | Origin::Similarity)), _) => {
+                origin.clone()
+            }
             (_, Some((_, field))) => {
                 let is_number = parses_numbers && (is_json || field.kind == FieldType::Numeric);
                 Origin::Stored { identifier: field.identifier.clone(), is_number }
@@ -225,7 +234,10 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    pub fn arrange(&mut self, keys: Vec<SortKey>, offset: usize, count: Option<usize>) {
+    pub fn arrange(&mut self, mut keys: Vec<SortKey>, offset: usize, count: Option<usize>) {
+        // A repeated key changes no order, but every row would hold and compare its value again.
+        let mut columns = BTreeSet::new();
+        keys.retain(|key| columns.insert(key.property.column));
         for key in &keys {
             self.read(key.property.column);
         }

@@ -72,7 +72,7 @@ pub(super) fn parse(
     let condition =
         common.condition(definition, |builder| filters.iter().map(|filter| filter.node(builder)).collect())?;
     let (plan, layout) = options.plan(definition, &condition, common.options.dialect)?;
-    Ok(Query { definition: definition.clone(), condition, scorer: common.scorer, plan, layout })
+    Ok(common.into_query(definition, condition, plan, layout))
 }
 
 fn take<'a, const N: usize>(arguments: &mut Arguments<'a>, option: &str) -> Result<&'a [Bytes; N]> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::term::{self, Kind, Term};
-use super::{Record, encode_positions, encode_sort_value};
+use super::{Expiry, Record, encode_positions, encode_sort_value};
 use crate::arguments::parse_float;
 use crate::definition::{Definition, Field, FieldType, Filter, KeyType};
 use crate::document::{Document, FieldValue};
@@ -62,14 +62,12 @@ pub(crate) fn analyze(definition: &Definition, key: &[u8], document: &dyn Docume
     for position in 0..definition.fields.len() {
         analyzer.add_field(definition, position, document)?;
     }
-    let instants = [(Kind::Expiry, document.expires_at()), (Kind::FieldExpiry, document.next_field_expiry())];
-    analyzer.entries.extend(instants.into_iter().filter_map(|(kind, at)| Some((kind.instant(at?), Vec::new()))));
     let record = Record {
         table: Record::table(&analyzer.entries),
         words: analyzer.length,
         top_frequency: analyzer.frequencies.into_values().max().unwrap_or(0) as f32,
         score: score.unwrap_or(definition.score),
-        expires_at: document.expires_at().unwrap_or(u64::MAX),
+        expiry: Expiry::of(document),
     };
     Ok(Some(Analysis { record, vectors: analyzer.vectors, words: analyzer.words }))
 }

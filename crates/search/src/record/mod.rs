@@ -3,32 +3,58 @@
 //! Whether a document matches is always decided on its record, with or without an index.
 
 mod analysis;
+mod digest;
 pub(crate) mod term;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 pub(crate) use analysis::{Analysis, analyze, scalars, sort_value, vectors};
+pub(crate) use digest::digest;
 use term::{Kind, Term};
 
+use crate::document::Document;
 use crate::value::Value;
 
 /// The terms of a document, each with a payload: the positions of a word, or a sort value.
-#[derive(Debug)]
+/// Cloning is cheap.
+#[derive(Clone, Debug)]
 pub(crate) struct Record {
     /// One allocation: the offset of each entry and of the end, as `u32`, then the entries. An
     /// entry is the length of its term as `u16`, the term, and the payload.
-    table: Box<[u8]>,
+    table: Arc<[u8]>,
     /// The length of the document: the sum of the weights of its words, without stop words.
     pub words: u32,
     /// The greatest weighted frequency of a word.
     pub top_frequency: f32,
     pub score: f64,
-    /// `u64::MAX` if the key does not expire.
-    pub expires_at: u64,
+    pub expiry: Expiry,
+}
+
+/// When a key and its next field expire. `u64::MAX` stands for never.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Expiry {
+    pub key: u64,
+    next_field: u64,
+}
+
+impl Expiry {
+    pub fn of(document: &dyn Document) -> Self {
+        Self {
+            key: document.expires_at().unwrap_or(u64::MAX),
+            next_field: document.next_field_expiry().unwrap_or(u64::MAX),
+        }
+    }
+
+    /// The terms under which the inverted index lists a document with these times.
+    pub fn terms(self) -> impl Iterator<Item = Term> {
+        let instants = [(Kind::Expiry, self.key), (Kind::FieldExpiry, self.next_field)];
+        instants.into_iter().filter(|(_, at)| *at != u64::MAX).map(|(kind, at)| kind.instant(at))
+    }
 }
 
 impl Record {
-    fn table(entries: &BTreeMap<Term, Vec<u8>>) -> Box<[u8]> {
+    fn table(entries: &BTreeMap<Term, Vec<u8>>) -> Arc<[u8]> {
         let mut offset = 4 * (entries.len() + 1);
         let size: usize = entries.iter().map(|(term, payload)| 2 + term.len() + payload.len()).sum();
         let mut table = Vec::with_capacity(offset + size);
@@ -54,13 +80,19 @@ impl Record {
         self.offset(0) / 4 - 1
     }
 
-    fn entry(&self, position: usize) -> (&[u8], &[u8]) {
+    /// A term and its payload.
+    pub fn entry(&self, position: usize) -> (&[u8], &[u8]) {
         let entry = &self.table[self.offset(position)..self.offset(position + 1)];
         entry[2..].split_at(usize::from(u16::from_le_bytes([entry[0], entry[1]])))
     }
 
     /// The terms from `start` on, with their payloads.
     pub fn entries_from(&self, start: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> + use<'_> {
+        (self.position_of(start)..self.len()).map(|position| self.entry(position))
+    }
+
+    /// The position of the first term from `start` on.
+    pub fn position_of(&self, start: &[u8]) -> usize {
         let mut unknown = 0..self.len();
         while !unknown.is_empty() {
             let middle = unknown.start.midpoint(unknown.end);
@@ -70,14 +102,14 @@ impl Record {
                 unknown.end = middle;
             }
         }
-        (unknown.start..self.len()).map(|position| self.entry(position))
+        unknown.start
     }
 
     pub fn payload(&self, term: &[u8]) -> Option<&[u8]> {
         self.entries_from(term).next().filter(|(found, _)| *found == term).map(|(_, payload)| payload)
     }
 
-    /// The terms under which the inverted index lists the document.
+    /// The terms under which the inverted index lists the document, apart from those of its expiry.
     pub fn posted_terms(&self) -> impl Iterator<Item = &[u8]> {
         self.entries_from(&[]).map(|(term, _)| term).filter(|term| !Kind::SortValue.is_kind_of(term))
     }

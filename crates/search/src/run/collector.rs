@@ -1,54 +1,61 @@
 //! Makes rows of the documents that match, and runs the first stage of the plan on them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::task::Poll;
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 
-use crate::arguments::parse_float;
+use super::inputs;
+use super::snapshot::Snapshot;
 use crate::budget::Budget;
-use crate::definition::KeyType;
-use crate::document::{Document, FieldValue, LazyDocument};
+use crate::document::{Document, LazyDocument};
 use crate::error::Result;
-use crate::pipeline::{End, Origin, Rank, Row, Sink, check_result_size};
-use crate::query::{Evaluation, Query, Scoring, TermStatistics};
-use crate::record::{self, Record};
+use crate::pipeline::{DocumentVersion, Origin, Row, Sink, Usage, check_result_size};
+use crate::query::{Evaluation, Progress, Query, Scoring, TermStatistics};
+use crate::record::Record;
 use crate::value::Value;
-
-/// The units of a [`Budget`] for reading a value from a document, apart from its bytes.
-const READ_WORK: usize = 700;
 
 #[derive(Debug)]
 pub(super) struct Collector {
     query: Arc<Query>,
     scoring: Option<Scoring>,
+    /// The inputs up to this usage are loaded. Rows that lack others are partial.
+    latest_usage: Usage,
     pub sink: Sink,
     /// The rows that have reached the sink, whether it has kept them or not.
     pub count: u64,
-    /// Whether the plan reads anything from the documents of the rows that the sink keeps.
-    has_deferred_inputs: bool,
-    /// The partition of each row in the sink that still lacks those inputs. Most rows are pushed
-    /// out again, so they are loaded late, but always within the slice in which they matched.
-    unloaded: BTreeMap<Rank, u32>,
+    suspended: Option<Box<Suspended>>,
     /// Reused for the next document unless the sink takes it.
     row: Row,
 }
 
+/// A live document that may match.
+#[derive(Clone, Copy)]
+pub(super) struct Candidate<'a> {
+    pub key: &'a Bytes,
+    pub record: &'a Record,
+    pub version: DocumentVersion,
+    /// See [`Evaluation::rank_bound`].
+    pub rank_bound: Option<f64>,
+}
+
+/// A candidate whose check has outlasted a slice, as it was when the check began.
+#[derive(Debug)]
+struct Suspended {
+    key: Bytes,
+    record: Record,
+    version: DocumentVersion,
+    rank_bound: Option<f64>,
+    document: Option<Snapshot>,
+    progress: Progress,
+}
+
 impl Collector {
-    pub fn new(query: Arc<Query>, statistics: &TermStatistics) -> Self {
+    pub fn new(query: Arc<Query>, statistics: &TermStatistics, loads_late: bool) -> Self {
         let plan = &query.plan;
         let scoring = plan.uses_scores().then(|| Scoring::new(query.scorer, query.condition.words.len(), statistics));
-        let has_deferred_inputs = plan.loads_all || plan.inputs.iter().any(|input| input.is_deferred);
-        Self {
-            query,
-            scoring,
-            sink: Sink::default(),
-            count: 0,
-            has_deferred_inputs,
-            unloaded: BTreeMap::new(),
-            row: Row::default(),
-        }
+        let latest_usage = if loads_late && plan.has_shown_inputs() { Usage::LaterStage } else { Usage::Shown };
+        Self { query, scoring, latest_usage, sink: Sink::default(), count: 0, suspended: None, row: Row::default() }
     }
 
     /// With `KNN`, the greatest rank that can still enter the result.
@@ -60,172 +67,145 @@ impl Collector {
         }
     }
 
-    pub fn unloaded_rows(&self) -> usize {
-        self.unloaded.len()
+    pub fn makes_partial_rows(&self) -> bool {
+        self.latest_usage < Usage::Shown
     }
 
-    /// Checks a live document, and adds its row if it matches.
-    pub fn offer(
+    /// Whether a candidate's record may not be enough for [`offer`](Self::offer).
+    pub fn reads_documents(&self) -> bool {
+        let Query { condition, plan, .. } = &*self.query;
+        !condition.stored_fields.is_empty()
+            || plan.inputs.iter().any(|input| input.usage.is_some_and(|usage| usage <= self.latest_usage))
+            || plan.loads_all && !self.makes_partial_rows()
+    }
+
+    /// Bytes of memory.
+    pub fn memory(&self) -> usize {
+        let suspended = self.suspended.as_deref().map_or(0, |suspended| {
+            let document = suspended.document.as_ref().map_or(0, Snapshot::memory);
+            suspended.record.size() + document + suspended.progress.memory()
+        });
+        self.sink.memory() + suspended
+    }
+
+    /// Whether the last candidate is unfinished. The budget has then been spent.
+    pub fn is_busy(&self) -> bool {
+        self.suspended.is_some() || !self.sink.is_settled()
+    }
+
+    /// Checks a candidate, and adds its row if it matches. The collector must not be busy.
+    pub fn offer(&mut self, candidate: Candidate<'_>, document: LazyDocument<'_>, budget: &mut Budget) -> Result<()> {
+        let mut progress = Progress::default();
+        if self.check(candidate, document, &mut progress, budget)?.is_ready() {
+            return Ok(());
+        }
+        let document = match self.reads_documents().then(document).flatten() {
+            Some(document) => Some(Snapshot::new(&self.query, self.latest_usage, document, budget)?),
+            None => None,
+        };
+        let Candidate { key, record, version, rank_bound } = candidate;
+        let suspended = Suspended { key: key.clone(), record: record.clone(), version, rank_bound, document, progress };
+        self.suspended = Some(Box::new(suspended));
+        Ok(())
+    }
+
+    /// Continues with the last candidate.
+    pub fn resume(&mut self, budget: &mut Budget) -> Result<()> {
+        let Some(mut suspended) = self.suspended.take() else {
+            return self.sink.settle(&self.query.plan.stages[0].end, budget);
+        };
+        let Suspended { key, record, version, rank_bound, document, progress } = &mut *suspended;
+        let candidate = Candidate { key, record, version: *version, rank_bound: *rank_bound };
+        let document = document.as_ref().map(|snapshot| snapshot as &dyn Document);
+        if self.check(candidate, &|| document, progress, budget)?.is_pending() {
+            check_result_size(progress.memory())?;
+            self.suspended = Some(suspended);
+        }
+        Ok(())
+    }
+
+    fn check(
         &mut self,
-        partition: u32,
-        key: &Bytes,
-        record: &Record,
+        candidate: Candidate<'_>,
         document: LazyDocument<'_>,
-        rank_bound: Option<f64>,
+        progress: &mut Progress,
         budget: &mut Budget,
-    ) -> Result<()> {
+    ) -> Result<Poll<()>> {
         let query = &*self.query;
-        // The closure shortens the lifetime of the document to that of the other references.
-        let document = &|| document();
+        let rank_limit = self.rank_limit();
         let mut evaluation = Evaluation {
             definition: &query.definition,
             condition: &query.condition,
             scoring: self.scoring.as_ref(),
-            key,
-            record,
-            document,
-            rank_bound,
-            distances: SmallVec::new(),
-            work: 60,
+            key: candidate.key,
+            record: candidate.record,
+            // The closure shortens the lifetime of the document to that of the other references.
+            document: &|| document(),
+            rank_bound: candidate.rank_bound,
+            progress,
+            budget: budget.for_document(),
         };
-        let is_match = fill_row(query, &mut evaluation, self.rank_limit(), &mut self.row)?;
-        let mut work = evaluation.work;
-        drop(evaluation);
-        let stage = &query.plan.stages[0];
-        if is_match && stage.process(&mut self.row, &mut work)? {
-            self.count += 1;
-            if self.sink.admits(&stage.end, &self.row, key) {
-                let row = Row { key: key.clone(), ..std::mem::take(&mut self.row) };
-                if let (End::Arrange { keys, .. }, true) = (&stage.end, self.has_deferred_inputs) {
-                    self.unloaded.insert(Rank::new(keys, &row, 0), partition);
-                }
-                if let Some(dropped) = self.sink.add(&stage.end, row, 0, &mut work)? {
-                    self.unloaded.remove(&dropped);
-                }
-            }
+        let score = evaluation.score();
+        let is_match =
+            score.map(|score| score.is_some_and(|it| fill_row(query, &mut evaluation, it, rank_limit, &mut self.row)));
+        budget.spend(60 + evaluation.budget.spent());
+        if is_match == Poll::Ready(true) {
+            self.add_row(candidate, document, budget)?;
         }
-        budget.spend(work);
-        Ok(())
+        Ok(is_match.map(drop))
     }
 
-    /// Loads the deferred inputs of the rows that lack them. `read` calls its last argument with
-    /// the document of a partition and a key, if there is one.
-    pub fn load(
-        &mut self,
-        read: impl Fn(u32, &[u8], &mut dyn FnMut(&dyn Document)),
-        budget: &mut Budget,
-    ) -> Result<()> {
+    /// Loads what the row of a match needs from its document, and runs the first stage on it.
+    fn add_row(&mut self, candidate: Candidate<'_>, document: LazyDocument<'_>, budget: &mut Budget) -> Result<()> {
         let query = &*self.query;
-        while let Some((rank, partition)) = self.unloaded.pop_first() {
-            let mut exists = false;
-            let size = self.sink.complete(&rank, |row| {
-                read(partition, &row.key.clone(), &mut |document| {
-                    load_row(query, document, row);
-                    exists = true;
-                });
-                exists
-            })?;
-            self.count -= u64::from(!exists);
-            budget.spend(READ_WORK * (1 + query.plan.inputs.len()) + 4 * size);
+        let stage = &query.plan.stages[0];
+        // Returns false if the document is missing.
+        let load = |usage: Usage, row: &mut Row, budget: &mut Budget| {
+            let has_inputs =
+                query.plan.inputs_for(usage).next().is_some() || usage == Usage::Shown && query.plan.loads_all;
+            if !has_inputs || usage > self.latest_usage {
+                return Ok(true);
+            }
+            let Some(document) = document() else { return Ok(false) };
+            inputs::load(query, usage, document, row, budget).map(|()| true)
+        };
+        let mut work = 0;
+        let passes = load(Usage::FirstStage, &mut self.row, budget)? && stage.process(&mut self.row, &mut work)?;
+        if passes && self.sink.admits(&stage.end, &self.row, candidate.key) {
+            let mut row = std::mem::take(&mut self.row);
+            row.key = candidate.key.clone();
+            row.version = candidate.version;
+            row.is_partial = self.latest_usage < Usage::Shown;
+            if load(Usage::LaterStage, &mut row, budget)? && load(Usage::Shown, &mut row, budget)? {
+                self.count += 1;
+                self.sink.add(&stage.end, row, 0, &mut work)?;
+            }
+        } else {
+            self.count += u64::from(passes);
         }
-        Ok(())
+        budget.spend(work);
+        self.sink.settle(&stage.end, budget)
     }
 }
 
-/// Returns whether the document matches, and if so sets the columns that the first stage needs.
-fn fill_row(query: &Query, evaluation: &mut Evaluation<'_>, rank_limit: f64, row: &mut Row) -> Result<bool> {
-    let Some(score) = evaluation.score() else { return Ok(false) };
+/// Sets the columns that need no stored document. Returns false if `KNN` excludes the row.
+fn fill_row(query: &Query, evaluation: &mut Evaluation<'_>, score: f64, rank_limit: f64, row: &mut Row) -> bool {
     let rank = match query.condition.nearest.map(|nearest| evaluation.rank(nearest.clause, rank_limit)) {
-        Some(None) => return Ok(false),
+        Some(None) => return false,
         rank => rank.flatten(),
     };
     row.values.clear();
-    let mut bytes = 0;
-    for input in query.plan.inputs.iter().filter(|input| !input.is_deferred) {
+    for input in query.plan.inputs.iter().filter(|input| input.usage.is_none()) {
         let value = match &input.origin {
             Origin::Key => Value::copy_of(evaluation.key),
             Origin::Score => Value::number(score),
             Origin::Rank => rank.map_or(Value::Null, Value::number),
-            Origin::Distance(clause) => {
-                let found = evaluation.distances.iter().find(|(matched, _)| matched == clause);
-                found.map_or(Value::Null, |(_, distance)| Value::number(*distance))
-            }
-            Origin::SortValue(field) if query.definition.fields[*field].is_sortable() => {
-                evaluation.work += 100;
-                evaluation.record.sort_value(*field)
-            }
-            origin => {
-                let Some(document) = (evaluation.document)() else { return Ok(false) };
-                evaluation.work += READ_WORK;
-                read_value(query, origin, document)
-            }
+            Origin::Distance(clause) => evaluation.progress.distance(*clause).map_or(Value::Null, Value::number),
+            Origin::SortValue(field) => evaluation.record.sort_value(*field),
+            Origin::Stored { .. } | Origin::TextScore | Origin::Similarity => Value::Null,
         };
-        bytes += value.size();
-        check_result_size(bytes)?;
+        evaluation.budget.spend(30 + value.size());
         row.set(input.column, value);
     }
-    evaluation.work += bytes;
-    Ok(true)
-}
-
-/// Stops once the row is too large for a result, which the sink then refuses.
-fn load_row(query: &Query, document: &dyn Document, row: &mut Row) {
-    let mut bytes = 0;
-    for input in query.plan.inputs.iter().filter(|input| input.is_deferred) {
-        row.set(input.column, read_value(query, &input.origin, document));
-        bytes += row.get(input.column).size();
-        if check_result_size(bytes).is_err() {
-            return;
-        }
-    }
-    if query.plan.loads_all {
-        row.fields = match query.definition.key_type {
-            KeyType::Hash => document.fields(),
-            KeyType::Json => {
-                Vec::from_iter(read_json(query, b"$", false, document).to_text().map(|json| ("$".into(), json)))
-            }
-        };
-    }
-}
-
-fn read_value(query: &Query, origin: &Origin, document: &dyn Document) -> Value {
-    match origin {
-        Origin::SortValue(field) => {
-            record::sort_value(query.definition.key_type, &query.definition.fields[*field], document)
-        }
-        Origin::Stored { identifier, is_number } => match query.definition.key_type {
-            KeyType::Hash => parsed(first_text(identifier, document), *is_number),
-            KeyType::Json => read_json(query, identifier, *is_number, document),
-        },
-        Origin::Key | Origin::Score | Origin::Distance(_) | Origin::Rank => Value::Null,
-    }
-}
-
-fn parsed(value: Value, is_number: bool) -> Value {
-    match value {
-        Value::Text(text) if is_number => parse_float(&text).map_or(Value::Text(text), Value::number),
-        value => value,
-    }
-}
-
-fn first_text(identifier: &[u8], document: &dyn Document) -> Value {
-    if let Some(FieldValue::Text(text)) = document.values(identifier).first() {
-        Value::copy_of(text)
-    } else {
-        Value::Null
-    }
-}
-
-/// The first match of a path: a string without its quotes, a boolean as a digit, and any other
-/// value as JSON.
-fn read_json(query: &Query, path: &[u8], is_number: bool, document: &dyn Document) -> Value {
-    let matches = document.json(path);
-    let Some(first) = matches.first() else { return Value::Null };
-    match &first[..] {
-        _ if query.plan.wraps_json => Value::Text([b"[", &matches.join(&b',')[..], b"]"].concat().into()),
-        [b'"', ..] => first_text(path, document),
-        b"true" | b"false" => Value::boolean(first == "true"),
-        b"null" => Value::Null,
-        _ => parsed(Value::Text(first.clone()), is_number),
-    }
+    true
 }

@@ -16,7 +16,7 @@ use crate::query::Query;
 #[derive(Debug)]
 pub struct Merge {
     query: Arc<Query>,
-    unmerged: VecDeque<std::vec::IntoIter<Item>>,
+    unmerged: Unmerged,
     /// The stage whose sink is `full`, once all partials are merged into that of the first.
     stage: usize,
     full: Sink,
@@ -27,14 +27,57 @@ pub struct Merge {
     /// The sink of the following stage, and the rows that have reached it.
     next: Sink,
     next_count: u64,
+    /// The rows that have left the sink of the last stage.
+    result: Rows,
+}
+
+/// The items of partials that are still to be read.
+#[derive(Debug, Default)]
+pub(super) struct Unmerged {
+    lists: VecDeque<std::vec::IntoIter<Item>>,
+    bytes: usize,
+}
+
+impl Unmerged {
+    pub fn add(&mut self, partial: Partial) {
+        self.bytes += partial.memory();
+        self.lists.push_back(partial.items.into_iter());
+    }
+
+    pub fn pop(&mut self) -> Option<Item> {
+        loop {
+            if let Some(item) = self.lists.front_mut()?.next() {
+                self.bytes -= item.size();
+                return Some(item);
+            }
+            self.lists.pop_front();
+        }
+    }
+
+    /// Bytes of memory.
+    pub fn memory(&self) -> usize {
+        self.bytes
+    }
+
+    /// Frees some items. Returns true once none is left.
+    pub fn reclaim(&mut self, budget: &mut Budget) -> bool {
+        while let Some(item) = self.pop() {
+            budget.spend(item.size());
+            if budget.is_spent() {
+                return false;
+            }
+        }
+        true
+    }
 }
 
 impl Merge {
     /// A merge without partials, whose result is empty.
     pub fn new(query: Arc<Query>) -> Self {
         Self {
+            result: Rows::new(query.clone(), 0),
             query,
-            unmerged: VecDeque::new(),
+            unmerged: Unmerged::default(),
             stage: 0,
             full: Sink::default(),
             count: 0,
@@ -48,7 +91,12 @@ impl Merge {
     /// must cover each partition once.
     pub fn add(&mut self, partial: Partial) {
         self.count = self.count.saturating_add(partial.count);
-        self.unmerged.push_back(partial.items.into_iter());
+        self.unmerged.add(partial);
+    }
+
+    /// Bytes of memory.
+    pub fn memory(&self) -> usize {
+        self.unmerged.memory() + self.full.memory() + self.next.memory() + self.result.memory()
     }
 
     /// Does some of the work, and returns the result once it is complete. The merge is then used
@@ -56,11 +104,10 @@ impl Merge {
     pub fn step(&mut self, budget: &mut Budget) -> Result<Option<Rows>> {
         loop {
             let mut work = 0;
-            if !self.advance(&mut work)? {
-                if self.query.cursor().is_none() {
-                    check_limit("The number of rows in a reply without a cursor", self.full.rows(), MAX_REPLY_ROWS)?;
-                }
-                return Ok(Some(Rows::new(self.query.clone(), std::mem::take(&mut self.full), self.count)));
+            if !self.next.is_settled() {
+                self.next.settle(&self.query.plan.stages[self.stage + 1].end, budget)?;
+            } else if !self.advance(&mut work)? {
+                return Ok(Some(self.take_result()));
             }
             budget.spend(work);
             if budget.is_spent() {
@@ -71,24 +118,26 @@ impl Merge {
 
     /// Frees a part of a merge that has failed or is abandoned. Returns true once nothing is left.
     pub fn reclaim(&mut self, budget: &mut Budget) -> bool {
-        while let Some(items) = self.unmerged.pop_front() {
-            budget.spend(items.map(|item| item.size()).sum());
-            if budget.is_spent() {
-                return false;
-            }
-        }
-        self.full.reclaim(budget) && self.next.reclaim(budget)
+        self.unmerged.reclaim(budget)
+            && self.full.reclaim(budget)
+            && self.next.reclaim(budget)
+            && self.result.reclaim(budget)
     }
 
-    /// Moves one item or row. Returns false if `full` is the result.
+    fn take_result(&mut self) -> Rows {
+        let mut rows = std::mem::replace(&mut self.result, Rows::new(self.query.clone(), 0));
+        // With `KNN`, the workers count the documents that they had to look at, not the neighbours.
+        let counts_rows = self.stage == 0 && self.query.condition.nearest.is_some();
+        rows.total = if counts_rows { rows.len() as u64 } else { self.count };
+        rows
+    }
+
+    /// Moves one item or row. Returns false if the result is complete.
     fn advance(&mut self, work: &mut usize) -> Result<bool> {
         let stages = &self.query.plan.stages;
         let end = &stages[self.stage].end;
-        if let Some(items) = self.unmerged.front_mut() {
-            match items.next() {
-                Some(item) => self.full.merge(end, item, work)?,
-                None => drop(self.unmerged.pop_front()),
-            }
+        if let Some(item) = self.unmerged.pop() {
+            self.full.merge(end, item, work)?;
             return Ok(true);
         }
         let skips = matches!(end, End::Arrange { offset, .. } if self.taken < *offset);
@@ -97,11 +146,13 @@ impl Merge {
             return Ok(true);
         }
         let Some(stage) = stages.get(self.stage + 1) else {
-            if self.stage == 0 && self.query.condition.nearest.is_some() {
-                // The workers count the documents that they had to look at, not the neighbours.
-                self.count = self.full.rows() as u64;
+            if self.query.cursor().is_none() {
+                check_limit("The number of rows in a reply without a cursor", self.full.rows(), MAX_REPLY_ROWS)?;
             }
-            return Ok(false);
+            let Poll::Ready(Some(row)) = self.full.pop_row(end, work) else { return Ok(false) };
+            *work += row.size() / 8;
+            self.result.push(row);
+            return Ok(true);
         };
         let Poll::Ready(row) = self.full.pop_row(end, work) else { return Ok(true) };
         if let Some(mut row) = row {

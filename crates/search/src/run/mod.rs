@@ -1,12 +1,17 @@
 //! The phases of a query, from the workers' statistics to the reply.
 
 mod collector;
+mod completion;
+mod fusion;
+mod inputs;
 mod merge;
 mod rows;
+mod snapshot;
 mod statistics;
 mod worker;
 
+pub use completion::Completion;
 pub use merge::Merge;
 pub use rows::Rows;
 pub use statistics::StatisticsRun;
-pub use worker::{Partial, Partials, QueryRun};
+pub use worker::{Loading, Partial, Partials, QueryRun};

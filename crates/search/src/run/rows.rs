@@ -1,37 +1,119 @@
 //! The result of a query, and its replies.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
 
 use crate::budget::Budget;
 use crate::definition::Definition;
 use crate::limits::MAX_PAGE_ROWS;
-use crate::pipeline::{End, Item, Row, Sink};
+use crate::pipeline::{End, Row};
 use crate::query::{Layout, Query};
 use crate::reply::{Protocol, Reply};
 use crate::value::Value;
 
+/// Bytes of a built result apart from its values.
+const RESULT_BYTES: usize = 4 * size_of::<Reply>();
+
 /// The rows of a finished query. For a query with a [cursor](Query::cursor), the server keeps them
-/// under an id of its choice, and takes a [`page`](Self::page) for each read.
-#[derive(Debug)]
+/// under an id of its choice, and takes a [page](Self::take_page) for each read.
+///
+/// Rows with [missing keys](Self::missing_keys) need a [`Completion`](crate::Completion) before
+/// they become a reply.
+#[derive(Clone, Debug)]
 pub struct Rows {
-    query: Arc<Query>,
-    sink: Sink,
+    pub(super) query: Arc<Query>,
+    entries: VecDeque<Entry>,
+    /// Of the entries and the results.
+    bytes: usize,
     /// The rows before the last `LIMIT`.
-    total: u64,
-    /// The results of the next reply, as far as they are built.
+    pub(super) total: u64,
+    /// The results of the reply, as far as they are built.
     results: Vec<Reply>,
 }
 
+#[derive(Clone, Debug)]
+pub(super) enum Entry {
+    Row(Box<Row>),
+    /// All that a cursor keeps of a partial row.
+    Key(Box<[u8]>),
+}
+
+impl Entry {
+    /// Bytes on the heap.
+    fn size(&self) -> usize {
+        match self {
+            Self::Row(row) => size_of::<Row>() + row.size(),
+            Self::Key(key) => key.len().next_multiple_of(16),
+        }
+    }
+}
+
 impl Rows {
-    pub(super) fn new(query: Arc<Query>, sink: Sink, total: u64) -> Self {
-        Self { query, sink, total, results: Vec::new() }
+    pub(super) fn new(query: Arc<Query>, total: u64) -> Self {
+        Self { query, entries: VecDeque::new(), bytes: 0, total, results: Vec::new() }
     }
 
-    /// Builds a part of [`into_reply`](Self::into_reply) ahead, so that a long reply takes several
-    /// slices. Returns true once all is built.
+    pub(super) fn push(&mut self, row: Row) {
+        let keeps_key = row.is_partial && self.query.cursor().is_some();
+        let entry = if keeps_key { Entry::Key(row.key[..].into()) } else { Entry::Row(Box::new(row)) };
+        self.bytes += entry.size();
+        self.entries.push_back(entry);
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Entry> {
+        let entry = self.entries.pop_front()?;
+        self.bytes -= entry.size();
+        Some(entry)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// The keys of the rows that the workers have not loaded.
+    pub fn missing_keys(&self) -> Vec<Bytes> {
+        let missing = self.entries.iter().filter_map(|entry| match entry {
+            Entry::Row(row) => row.is_partial.then(|| row.key.clone()),
+            Entry::Key(key) => Some(Bytes::copy_from_slice(key)),
+        });
+        missing.collect()
+    }
+
+    /// Takes out the rows for `FT.AGGREGATE ... WITHCURSOR` or for `FT.CURSOR READ`.
+    #[must_use]
+    pub fn take_page(&mut self, count: Option<usize>) -> Self {
+        let count = count.filter(|count| *count > 0).or(self.query.cursor().map(|options| options.count));
+        let count = count.unwrap_or(MAX_PAGE_ROWS).min(MAX_PAGE_ROWS).min(self.entries.len());
+        let mut page = Self::new(self.query.clone(), self.total);
+        page.entries = self.entries.drain(..count).collect();
+        page.bytes = page.entries.iter().map(Entry::size).sum();
+        self.bytes -= page.bytes;
+        if self.entries.len() <= self.entries.capacity() / 2 {
+            self.entries.shrink_to_fit();
+        }
+        page
+    }
+
+    /// Undoes [`take_page`](Self::take_page).
+    pub fn put_back(&mut self, page: Self) {
+        self.bytes += page.bytes;
+        page.entries.into_iter().rev().for_each(|entry| self.entries.push_front(entry));
+    }
+
+    /// Builds a part of the reply ahead, so that a long one takes several slices. Returns true once
+    /// all is built.
     pub fn prepare(&mut self, protocol: Protocol, budget: &mut Budget) -> bool {
-        while let Some(size) = self.add_result(protocol) {
-            budget.spend(500 + size);
+        while let Some(entry) = self.pop() {
+            let row = match entry {
+                Entry::Row(row) if !row.is_partial => *row,
+                _ => panic!("a row has not been loaded"),
+            };
+            self.bytes += RESULT_BYTES + row.size() + size_of::<Reply>() * self.query.plan.outputs.len();
+            budget.spend(500 + row.size());
+            self.add_result(row, protocol);
             if budget.is_spent() {
                 break;
             }
@@ -40,16 +122,37 @@ impl Rows {
     }
 
     /// The reply of a query without a cursor.
-    pub fn into_reply(mut self, protocol: Protocol) -> Reply {
-        self.take(usize::MAX, protocol)
+    pub fn into_reply(self, protocol: Protocol) -> Reply {
+        let total = Reply::count(self.total);
+        let mut results = self.into_results(protocol);
+        match protocol {
+            Protocol::Resp2 => {
+                results.insert(0, total);
+                Reply::Array(results)
+            }
+            Protocol::Resp3 => protocol.record([
+                ("attributes", Reply::Array(Vec::new())),
+                ("total_results", total),
+                ("format", Reply::text("STRING")),
+                ("results", Reply::Array(results)),
+                ("warning", Reply::Array(Vec::new())),
+            ]),
+        }
     }
 
-    /// The reply of `FT.AGGREGATE ... WITHCURSOR` or of `FT.CURSOR READ`. It names `cursor` if rows
-    /// remain, and else 0.
-    pub fn page(&mut self, count: Option<usize>, cursor: u64, protocol: Protocol) -> Reply {
-        let count = count.filter(|count| *count > 0).or(self.query.cursor().map(|options| options.count));
-        let page = self.take(count.unwrap_or(MAX_PAGE_ROWS).min(MAX_PAGE_ROWS), protocol);
-        Reply::Array(vec![page, Reply::count(if self.is_empty() { 0 } else { cursor })])
+    /// The reply for a page. `cursor` is 0 after the last one.
+    pub fn into_page_reply(self, cursor: u64, protocol: Protocol) -> Reply {
+        Reply::Array(vec![self.into_reply(protocol), Reply::count(cursor)])
+    }
+
+    /// The reply of `FT.HYBRID`.
+    pub fn into_hybrid_reply(self, elapsed: Duration, protocol: Protocol) -> Reply {
+        protocol.record([
+            ("total_results", Reply::count(self.total)),
+            ("results", Reply::Array(self.into_results(protocol))),
+            ("warnings", Reply::Array(Vec::new())),
+            ("execution_time", protocol.double(elapsed.as_micros() as f64 / 1000.0)),
+        ])
     }
 
     /// The definition of the index that the rows come from.
@@ -59,47 +162,37 @@ impl Rows {
 
     /// Whether all rows have been taken.
     pub fn is_empty(&self) -> bool {
-        self.sink.rows() == 0
+        self.entries.is_empty()
     }
 
-    /// Bytes of the rows that remain.
+    /// Bytes of the rows that remain, and of the reply so far.
     pub fn memory(&self) -> usize {
-        self.sink.row_bytes()
+        self.bytes + size_of::<Entry>() * self.entries.capacity()
     }
 
-    /// Frees some rows of an abandoned cursor. Returns true once none is left.
+    /// Frees some rows that are not needed. Returns true once none is left.
     pub fn reclaim(&mut self, budget: &mut Budget) -> bool {
-        self.sink.reclaim(budget)
-    }
-
-    /// Moves the next row into `results`, and returns its size.
-    fn add_result(&mut self, protocol: Protocol) -> Option<usize> {
-        let Item::Row(row) = self.sink.pop_item()? else { return None };
-        let size = row.size();
-        let parts = describe(&self.query, row, protocol).into_iter();
-        match protocol {
-            Protocol::Resp2 => self.results.extend(parts.map(|(_, part)| part)),
-            Protocol::Resp3 => self.results.push(protocol.record(parts.chain([("values", Reply::Array(Vec::new()))]))),
-        }
-        Some(size)
-    }
-
-    fn take(&mut self, count: usize, protocol: Protocol) -> Reply {
-        (0..count).map_while(|_| self.add_result(protocol)).for_each(drop);
-        let mut results = std::mem::take(&mut self.results);
-        match protocol {
-            Protocol::Resp2 => {
-                results.insert(0, Reply::count(self.total));
-                Reply::Array(results)
+        while self.pop().is_some() || self.results.pop().is_some() {
+            budget.spend(500);
+            if budget.is_spent() {
+                return false;
             }
-            Protocol::Resp3 => protocol.record([
-                ("attributes", Reply::Array(Vec::new())),
-                ("total_results", Reply::count(self.total)),
-                ("format", Reply::text("STRING")),
-                ("results", Reply::Array(results)),
-                ("warning", Reply::Array(Vec::new())),
-            ]),
         }
+        true
+    }
+
+    fn add_result(&mut self, row: Row, protocol: Protocol) {
+        let parts = describe(&self.query, row, protocol).into_iter();
+        if protocol == Protocol::Resp2 || matches!(self.query.layout, Layout::Hybrid) {
+            self.results.extend(parts.map(|(_, part)| part));
+        } else {
+            self.results.push(protocol.record(parts.chain([("values", Reply::Array(Vec::new()))])));
+        }
+    }
+
+    fn into_results(mut self, protocol: Protocol) -> Vec<Reply> {
+        self.prepare(protocol, &mut Budget::new(u64::MAX));
+        self.results
     }
 }
 
@@ -120,13 +213,11 @@ fn describe(query: &Query, row: Row, protocol: Protocol) -> Vec<(&'static str, R
     let is_group = query.plan.stages.iter().any(|stage| matches!(stage.end, End::Group { .. }));
     let outputs = query.plan.outputs.iter().filter(|(_, column)| is_group || !row.get(*column).is_null());
     let mut properties: Vec<_> =
-        outputs.map(|(name, column)| (Reply::Bulk(name.clone()), row.get(*column).to_reply())).collect();
-    let named = properties.len();
-    for (name, value) in row.fields {
-        let name = Reply::Bulk(name);
-        if properties[..named].iter().all(|(other, _)| *other != name) {
-            properties.push((name, Reply::Bulk(value)));
-        }
+        outputs.clone().map(|(name, column)| (Reply::Bulk(name.clone()), row.get(*column).to_reply())).collect();
+    if !row.fields.is_empty() {
+        let named: BTreeSet<&Bytes> = outputs.map(|(name, _)| name).collect();
+        let others = row.fields.into_iter().filter(|(name, _)| !named.contains(name));
+        properties.extend(others.map(|(name, value)| (Reply::Bulk(name), Reply::Bulk(value))));
     }
     parts.push(("extra_attributes", protocol.map(properties)));
     parts

@@ -7,8 +7,8 @@ use roaring::RoaringBitmap;
 
 use crate::budget::Budget;
 use crate::document::Document;
-use crate::index::{Gathering, Index, Partitions, View};
-use crate::query::{Query, Span, TermSet, TermStatistics, Test};
+use crate::index::{Gathering, Index, Partitions};
+use crate::query::{Query, Span, TermCursor, TermSet, TermStatistics, Test};
 use crate::record::analyze;
 use crate::record::term::{self, Kind};
 
@@ -50,6 +50,11 @@ impl StatisticsRun {
         }
     }
 
+    /// Bytes of memory.
+    pub fn memory(&self) -> usize {
+        self.query.memory() + self.uncounted.as_ref().map_or(0, RoaringBitmap::serialized_size)
+    }
+
     /// Counts some documents of the index. Returns true once all are counted.
     pub fn step(&mut self, index: &Index, now: u64, budget: &mut Budget) -> bool {
         while self.word <= self.statistics.frequencies.len() {
@@ -79,11 +84,10 @@ impl StatisticsRun {
                 self.uncounted.insert(ready!(self.gathering.terms(terms, index, None, budget)))
             }
         };
-        let mut view = View::new(index, &self.partitions);
         for id in uncounted.iter() {
-            if let Some(slot) = index.slot(id).filter(|slot| view.partition(slot).is_some()) {
+            if let Some(slot) = index.slot(id).filter(|slot| index.partition_among(slot, &self.partitions).is_some()) {
                 match self.statistics.frequencies.get_mut(self.word) {
-                    Some(frequency) => *frequency += u64::from(slot.record.expires_at > now),
+                    Some(frequency) => *frequency += u64::from(slot.record.expiry.key > now),
                     None => {
                         self.expired_documents += 1;
                         self.expired_words += u64::from(slot.record.words);
@@ -101,18 +105,19 @@ impl StatisticsRun {
 
     /// Counts one document of a partition that is not indexed.
     pub fn scan(&mut self, key: &[u8], document: &dyn Document, now: u64, budget: &mut Budget) {
-        let mut work = 1000;
+        let mut work = Budget::new(u64::MAX);
         if let Ok(Some(analysis)) = analyze(&self.query.definition, key, document) {
-            work += analysis.work();
-            if analysis.record.expires_at > now {
+            work.spend(analysis.work());
+            if analysis.record.expiry.key > now {
                 self.statistics.documents += 1;
                 self.statistics.words += u64::from(analysis.record.words);
                 for (terms, frequency) in self.query.counted_words().iter().zip(&mut self.statistics.frequencies) {
-                    *frequency += u64::from(terms.is_in(&analysis.record, &mut work));
+                    let found = terms.find(&analysis.record, &mut TermCursor::default(), &mut work, |_, _, _| true);
+                    *frequency += u64::from(found == Poll::Ready(true));
                 }
             }
         }
-        budget.spend(work);
+        budget.spend(1000 + work.spent());
     }
 
     /// The counts of the stepped and the scanned partitions.

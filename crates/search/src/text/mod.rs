@@ -5,7 +5,7 @@ mod phonetic;
 
 use frostem::{Algorithm, Stemmer};
 
-pub(crate) use pattern::{Glob, Piece, is_within_edits, occurrences};
+pub(crate) use pattern::{Glob, Piece, Retry, is_within_edits, occurrences};
 pub(crate) use phonetic::sound;
 
 use crate::error::{Error, Result};

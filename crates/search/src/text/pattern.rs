@@ -1,6 +1,10 @@
 //! Matching: wildcards, edit distances and runs within a text.
 
+use std::task::Poll;
+
 use smallvec::SmallVec;
+
+use crate::budget::Budget;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Piece {
@@ -14,6 +18,13 @@ pub(crate) enum Piece {
 /// A term with wildcards. Prefixes, suffixes and infixes are such terms too.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Glob(Vec<Piece>);
+
+/// Where a match goes on after a mismatch: what follows the latest `*`, and the text to try it at.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Retry {
+    pieces_left: usize,
+    bytes_left: usize,
+}
 
 impl Glob {
     pub fn literal(text: &[u8]) -> Self {
@@ -62,32 +73,41 @@ impl Glob {
         self.0.iter().map(|piece| if let Piece::Literal(literal) = piece { literal.len() } else { 1 }).sum()
     }
 
-    /// Adds the number of comparisons to `work`.
-    pub fn matches(&self, term: &[u8], work: &mut usize) -> bool {
-        let mut pieces = &self.0[..];
-        let mut rest = term;
-        // What follows the latest `*`, and the text at which it was last tried.
-        let mut retry = None;
+    /// The time can be the product of the two lengths. So a match that has spent the budget leaves
+    /// its place in `suspended`, and the next call for the same term continues there.
+    pub fn matches(&self, term: &[u8], suspended: &mut Option<Retry>, budget: &mut Budget) -> Poll<bool> {
+        let mut retry = suspended.take();
+        let mut pieces = &self.0[retry.map_or(0, |retry| self.0.len() - retry.pieces_left)..];
+        let mut rest = &term[retry.map_or(0, |retry| term.len() - retry.bytes_left)..];
         loop {
-            *work += 5;
+            budget.spend(5);
             let after = match pieces.split_off_first() {
-                None if rest.is_empty() => return true,
+                None if rest.is_empty() => return Poll::Ready(true),
                 None => None,
-                Some(Piece::Any) if pieces.is_empty() => return true,
+                Some(Piece::Any) if pieces.is_empty() => return Poll::Ready(true),
                 Some(Piece::Any) => {
-                    retry = Some((pieces, rest));
+                    retry = Some(Retry { pieces_left: pieces.len(), bytes_left: rest.len() });
                     Some(rest)
                 }
                 Some(Piece::One) => skip_character(rest),
-                Some(Piece::Literal(literal)) => rest.strip_prefix(&literal[..]),
+                Some(Piece::Literal(literal)) => {
+                    budget.spend(literal.len().min(rest.len()) / 16);
+                    rest.strip_prefix(&literal[..])
+                }
             };
             if let Some(after) = after {
                 rest = after;
                 continue;
             }
-            retry = retry.and_then(|(pieces, tried)| Some((pieces, skip_character(tried)?)));
-            let Some(next_try) = retry else { return false };
-            (pieces, rest) = next_try;
+            let Some(Retry { pieces_left, bytes_left }) = retry else { return Poll::Ready(false) };
+            let Some(shorter) = skip_character(&term[term.len() - bytes_left..]) else { return Poll::Ready(false) };
+            retry = Some(Retry { pieces_left, bytes_left: shorter.len() });
+            if budget.is_spent() {
+                *suspended = retry;
+                return Poll::Pending;
+            }
+            pieces = &self.0[self.0.len() - pieces_left..];
+            rest = shorter;
         }
     }
 }
@@ -210,7 +230,14 @@ mod tests {
                 }
             }
             for text in strings("aé", 4) {
-                assert_eq!(glob.matches(String::from_iter(&text).as_bytes(), &mut 0), fits(&pattern, &text));
+                let term = String::from_iter(&text);
+                for units in [0, u64::MAX] {
+                    let mut suspended = None;
+                    let steps = std::iter::repeat_with(|| {
+                        glob.matches(term.as_bytes(), &mut suspended, &mut Budget::new(units))
+                    });
+                    assert_eq!(steps.take(10).find(Poll::is_ready), Some(Poll::Ready(fits(&pattern, &text))));
+                }
             }
         }
     }

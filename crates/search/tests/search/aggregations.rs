@@ -79,7 +79,10 @@ fn expressions_have_the_usual_precedence_and_functions() {
 #[test]
 fn a_cursor_returns_each_row_once_and_then_ends() {
     let mut rows = sales().run(QueryKind::Aggregate, &arguments("* LOAD 1 amount WITHCURSOR COUNT 2")).unwrap();
-    let pages = [None, Some(1), None].map(|count| show(&rows.page(count, 7, Protocol::Resp2)));
+    let pages = [None, Some(1), None].map(|count| {
+        let page = rows.take_page(count);
+        show(&page.into_page_reply(if rows.is_empty() { 0 } else { 7 }, Protocol::Resp2))
+    });
     assert_eq!(pages, ["[[4 [amount 3] [amount 10]] 7]", "[[4 [amount 8]] 7]", "[[4 [amount 1]] 0]"]);
     assert_eq!(rows.memory(), 0);
 }

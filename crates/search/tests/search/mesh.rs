@@ -1,12 +1,13 @@
 //! Workers with indexes, driven through the phases of a query as a server does.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use keyval_search::{
-    Budget, Definition, Error, Index, Merge, Partitions, PlainHash, Protocol, Query, QueryKind, QueryRun, Reply, Rows,
-    StatisticsRun, TermStatistics,
+    Budget, Completion, Definition, Error, Index, Loading, Merge, Partial, Partitions, PlainHash, Protocol, Query,
+    QueryKind, QueryRun, Reply, Rows, StatisticsRun, TermStatistics,
 };
 
 /// Splits at spaces, except between backticks.
@@ -46,11 +47,15 @@ pub fn show(reply: &Reply) -> String {
     }
 }
 
+fn transmitted(partial: &Partial) -> Partial {
+    serde_cbor::from_slice(&serde_cbor::to_vec(partial).unwrap()).unwrap()
+}
+
 /// Merges the results of the runs, which travel as they would between nodes.
 pub fn merge(query: &Arc<Query>, runs: impl IntoIterator<Item = QueryRun>, slice: u64) -> Result<Rows, Error> {
     let mut merge = Merge::new(query.clone());
     for partial in runs.into_iter().flat_map(QueryRun::finish) {
-        merge.add(serde_cbor::from_slice(&serde_cbor::to_vec(&partial).unwrap()).unwrap());
+        merge.add(transmitted(&partial));
     }
     loop {
         if let Some(rows) = merge.step(&mut Budget::new(slice))? {
@@ -69,6 +74,8 @@ pub struct Mesh {
     pub indexed_partitions: u32,
     pub slice: u64,
     pub now: u64,
+    /// The most work that a slice of a query has done.
+    pub longest_slice: Cell<usize>,
 }
 
 impl Mesh {
@@ -83,6 +90,7 @@ impl Mesh {
             indexed_partitions: partitions,
             slice: 2000,
             now: 0,
+            longest_slice: Cell::new(0),
         }
     }
 
@@ -124,24 +132,79 @@ impl Mesh {
         })
     }
 
-    pub fn run(&self, kind: QueryKind, arguments: &[Bytes]) -> Result<Rows, Error> {
-        let query = Query::parse(&self.definition, kind, arguments)?;
-        let budget = || Budget::new(self.slice);
+    /// Does one slice of some work.
+    fn sliced<T>(&self, work: impl FnOnce(&mut Budget) -> T) -> T {
+        let mut budget = Budget::new(self.slice);
+        let outcome = work(&mut budget);
+        self.longest_slice.set(self.longest_slice.get().max(budget.spent()));
+        outcome
+    }
+
+    pub fn statistics(&self, query: &Arc<Query>) -> TermStatistics {
         let mut statistics = TermStatistics::default();
         for (worker, index) in self.workers.iter().enumerate().filter(|_| query.needs_statistics()) {
             let mut run = StatisticsRun::new(query.clone(), self.share(worker));
-            while !run.step(index, self.now, &mut budget()) {}
-            self.unindexed(worker).for_each(|(key, document)| run.scan(key, document, self.now, &mut budget()));
+            while !self.sliced(|budget| run.step(index, self.now, budget)) {}
+            self.unindexed(worker).for_each(|(key, document)| run.scan(key, document, self.now, &mut Budget::slice()));
             statistics.add(&run.finish());
         }
-        let mut runs = Vec::new();
+        statistics
+    }
+
+    fn partials(
+        &self,
+        query: &Arc<Query>,
+        statistics: &TermStatistics,
+        loading: &Loading,
+    ) -> Result<Vec<Partial>, Error> {
+        let mut partials = Vec::new();
         for (worker, index) in self.workers.iter().enumerate() {
-            let mut run = QueryRun::new(query.clone(), self.share(worker), &statistics);
-            while !run.step(index, &self.documents, self.now, &mut budget())? {}
-            self.unindexed(worker).try_for_each(|(key, document)| run.scan(key, document, self.now, &mut budget()))?;
-            runs.push(run);
+            let mut run = QueryRun::with_loading(query.clone(), self.share(worker), statistics, loading.clone());
+            while !self.sliced(|budget| run.step(index, &self.documents, self.now, budget))? {}
+            for (key, document) in self.unindexed(worker) {
+                run.scan(key, document, self.now, &mut Budget::new(self.slice))?;
+            }
+            partials.extend(run.finish().map(|partial| transmitted(&partial)));
         }
-        merge(&query, runs, self.slice)
+        Ok(partials)
+    }
+
+    pub fn finish(&self, mut merge: Merge) -> Result<Rows, Error> {
+        loop {
+            if let Some(rows) = self.sliced(|budget| merge.step(budget))? {
+                return Ok(rows);
+            }
+        }
+    }
+
+    /// The first round of a query. Its rows may have missing keys.
+    pub fn find(&self, query: &Arc<Query>, statistics: &TermStatistics) -> Result<Rows, Error> {
+        let is_late = query.loads_late() && self.indexed_partitions == self.partitions;
+        let mut merge = Merge::new(query.clone());
+        let partials = self.partials(query, statistics, &if is_late { Loading::Late } else { Loading::Eager })?;
+        partials.into_iter().for_each(|partial| merge.add(partial));
+        self.finish(merge)
+    }
+
+    /// The second round.
+    pub fn complete(&self, query: &Arc<Query>, statistics: &TermStatistics, rows: Rows) -> Result<Rows, Error> {
+        let keys: Vec<_> = rows.missing_keys().into_iter().map(|key| (self.partition(&key), key)).collect();
+        if keys.is_empty() {
+            return Ok(rows);
+        }
+        let mut completion = Completion::new(rows);
+        self.partials(query, statistics, &Loading::Keys(keys))?.into_iter().for_each(|partial| completion.add(partial));
+        loop {
+            if let Some(rows) = self.sliced(|budget| completion.step(budget))? {
+                return Ok(rows);
+            }
+        }
+    }
+
+    pub fn run(&self, kind: QueryKind, arguments: &[Bytes]) -> Result<Rows, Error> {
+        let query = Query::parse(&self.definition, kind, arguments)?;
+        let statistics = self.statistics(&query);
+        self.complete(&query, &statistics, self.find(&query, &statistics)?)
     }
 
     /// The reply in RESP2, or the error.

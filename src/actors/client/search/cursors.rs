@@ -1,4 +1,4 @@
-//! Opens, reads and ends the cursors of `FT.AGGREGATE`.
+//! Opens, reads and ends the cursors of `FT.AGGREGATE`. A cursor keeps the keys of its rows, and each read loads one page.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,12 +7,12 @@ use actix_rt::time::sleep;
 use keyval_acl::KeyAccess;
 use keyval_machines::search::to_reply;
 use keyval_messages::client::Reply;
-use keyval_search::{Budget, CursorOptions, Error, Rows};
-use tokio::task::yield_now;
+use keyval_search::{CursorOptions, Error, Rows};
 
-use super::{Searcher, refusal};
+use super::runner::{self, Runner, out_of_memory};
+use super::{Searcher, outdated, refusal};
 use crate::actors::runtime::sync::lock;
-use crate::actors::state::cursors::Cursor;
+use crate::actors::state::cursors::{Cursor, PreparedQuery};
 use crate::actors::state::node::Node;
 
 /// An id fits an integer of JavaScript. It is random, so that another node does not take it for one of its own.
@@ -23,35 +23,80 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Searcher {
     /// Replies with the first page, and keeps the other rows.
-    pub(super) fn open_cursor(&self, index: u64, mut rows: Rows, options: CursorOptions) -> Result<Reply, Reply> {
-        let id = (u64::from_le_bytes(self.node.environment.random()) >> (u64::BITS - ID_BITS)) + 1;
-        let page = to_reply(rows.page(None, id, self.protocol));
+    pub(super) async fn open_cursor(
+        &self,
+        runner: &Runner<'_>,
+        mut query: PreparedQuery,
+        options: CursorOptions,
+    ) -> Result<Reply, Reply> {
+        let loads_late = query.query.loads_late();
+        let mut rows = runner.find_rows(&mut query, loads_late).await?;
+        let page = rows.take_page(None);
         if rows.is_empty() {
-            return Ok(page);
+            return self.page_reply(runner, &query, page, 0).await;
         }
-        let max_idle = Duration::from_millis(options.max_idle_ms);
-        let cursor = Cursor { index, user: self.user_name.clone(), rows, max_idle, read_at: self.node.now().instant };
+        let id = (u64::from_le_bytes(self.node.environment.random()) >> (u64::BITS - ID_BITS)) + 1;
+        let mut cursor = Cursor {
+            query: Arc::new(query),
+            user: self.user_name.clone(),
+            rows,
+            memory: runner.reserve(0)?,
+            max_idle: Duration::from_millis(options.max_idle_ms),
+            read_at: self.node.now().instant,
+        };
+        let mut reply = match cursor.memory.resize_lasting(cursor.bytes()) {
+            Ok(()) => self.page_reply(runner, &cursor.query, page, id).await,
+            Err(error) => Err(out_of_memory(error)),
+        };
         let mut cursors = lock(&self.node.cursors);
-        if !cursors.has_room(&cursor) {
-            actix_rt::spawn(free(cursor));
-            return Err(refusal(&Error::TooManyCursors));
+        if !cursors.has_room(cursor.query.index.id) {
+            reply = Err(refusal(&Error::TooManyCursors));
         }
-        cursors.insert(id, cursor);
-        actix_rt::spawn(expire(self.node.clone(), id, max_idle));
-        Ok(page)
+        if reply.is_ok() {
+            actix_rt::spawn(expire(self.node.clone(), id, cursor.max_idle));
+            cursors.insert(id, Cursor { read_at: self.node.now().instant, ..cursor });
+        } else {
+            actix_rt::spawn(free(cursor));
+        }
+        reply
     }
 
-    pub(super) fn read_cursor(&self, id: u64, count: Option<usize>) -> Result<Reply, Reply> {
+    /// A read that fails leaves its page in the cursor, unless the index has changed and the rows can never be loaded.
+    pub(super) async fn read_cursor(&self, id: u64, count: Option<usize>) -> Result<Reply, Reply> {
+        let (query, page, is_last) = {
+            let mut cursors = lock(&self.node.cursors);
+            let cursor = cursors.get_mut(id).filter(|cursor| cursor.user == self.user_name);
+            let cursor = cursor.ok_or_else(|| refusal(&Error::UnknownCursor(id)))?;
+            self.permissions.check(&[cursor.rows.definition()], KeyAccess::READ)?;
+            cursor.read_at = self.node.now().instant;
+            (cursor.query.clone(), cursor.rows.take_page(count), cursor.rows.is_empty())
+        };
+        let runner = Runner::for_query(self, query.query.timeout());
+        let reply = self.page_reply(&runner, &query, page.clone(), if is_last { 0 } else { id }).await;
+        let has_lost_index = reply.as_ref().is_err_and(|error| *error == outdated());
         let mut cursors = lock(&self.node.cursors);
-        let cursor = cursors.get_mut(id).filter(|cursor| cursor.user == self.user_name);
-        let cursor = cursor.ok_or_else(|| refusal(&Error::UnknownCursor(id)))?;
-        self.permissions.check(&[cursor.rows.definition()], KeyAccess::READ)?;
-        cursor.read_at = self.node.now().instant;
-        let page = cursor.rows.page(count, id, self.protocol);
-        if cursor.rows.is_empty() {
-            cursors.remove(id);
+        if has_lost_index || is_last && reply.is_ok() {
+            cursors.remove(id).into_iter().for_each(|cursor| _ = actix_rt::spawn(free(cursor)));
+        } else if let Some(cursor) = cursors.get_mut(id) {
+            cursor.read_at = self.node.now().instant;
+            match &reply {
+                // The cursor has shrunk, unless another reader has put a page back.
+                Ok(_) => _ = cursor.memory.resize_lasting(cursor.bytes()),
+                Err(_) => cursor.rows.put_back(page),
+            }
         }
-        Ok(to_reply(page))
+        if has_lost_index { Err(refusal(&Error::IndexChanged)) } else { reply }
+    }
+
+    async fn page_reply(
+        &self,
+        runner: &Runner<'_>,
+        query: &PreparedQuery,
+        page: Rows,
+        cursor: u64,
+    ) -> Result<Reply, Reply> {
+        let page = runner.complete(query, page).await?;
+        Ok(to_reply(runner.prepare(page, self.protocol).await?.into_page_reply(cursor, self.protocol)))
     }
 
     pub(super) fn delete_cursor(&self, id: u64) -> Result<Reply, Reply> {
@@ -79,8 +124,8 @@ async fn expire(node: Arc<Node>, id: u64, max_idle: Duration) {
     }
 }
 
-async fn free(mut cursor: Cursor) {
-    while !cursor.rows.reclaim(&mut Budget::slice()) {
-        yield_now().await;
-    }
+/// The rows count as memory until they are gone.
+async fn free(cursor: Cursor) {
+    runner::free(cursor.rows).await;
+    drop(cursor.memory);
 }

@@ -1,11 +1,14 @@
 //! Runs the `FT.*` commands for a session, which is suspended meanwhile.
 //!
-//! `definitions` has the commander change the indexes, `queries` asks the heads, and `cursors` keeps the rows of an aggregation.
+//! `definitions` has the commander change the indexes, `queries` answers queries, and `cursors` keeps the rows of an aggregation.
+//! Both ask the heads through a `runner`, which an `interruption` can stop.
 
 mod cursors;
 pub mod definitions;
+mod interruption;
 mod permissions;
 mod queries;
+mod runner;
 
 use std::sync::Arc;
 
@@ -19,10 +22,12 @@ use keyval_engine::documents::{is_valid_path, parse_definition};
 use keyval_machines::search::protocol::QueryText;
 use keyval_machines::search::to_reply;
 use keyval_messages::client::Reply;
-use keyval_search::{Command, Definition, Error, Protocol};
+use keyval_search::{Command, Definition, Error, Protocol, describe_settings};
 use keyval_types::{Database, FeatureLevel};
 
+pub use self::interruption::{ClientDeadline, QueryControl};
 pub use self::permissions::Permissions;
+use self::runner::Runner;
 use super::router::Router;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
@@ -39,6 +44,7 @@ pub struct Searcher {
     pub protocol: Protocol,
     pub user_name: Bytes,
     pub permissions: Permissions,
+    pub deadline: ClientDeadline,
 }
 
 /// An index that the client may use.
@@ -79,15 +85,23 @@ impl Searcher {
             Command::List => return self.list().await,
             Command::Info { index } => return self.info(index).await,
             Command::Query { kind, index, arguments } => {
-                let index = self.open(index, KeyAccess::READ, Error::no_such_index(index)).await?;
+                let index = self.open_for_query(index).await?;
                 return self.answer_query(&index, QueryText { kind, arguments: arguments.to_vec() }).await;
             }
-            Command::ReadCursor { cursor, count, .. } => return self.read_cursor(cursor, count),
+            Command::Hybrid { index, arguments } => {
+                let index = self.open_for_query(index).await?;
+                return self.answer_hybrid(&index, arguments).await;
+            }
+            Command::GetSettings { name } => return Ok(to_reply(describe_settings(name, self.protocol))),
+            Command::ReadCursor { cursor, count, .. } => return self.read_cursor(cursor, count).await,
             Command::DeleteCursor { cursor, .. } => return self.delete_cursor(cursor),
             Command::Create { arguments } => return self.create(arguments).await,
             Command::Alter { index, arguments } => {
                 let index = self.open(index, KeyAccess::READ, Error::UnknownIndex).await?;
                 let altered = index.definition.alter(arguments, &is_valid_path).map_err(|error| refusal(&error))?;
+                if Definition::alteration_skips_scan(arguments) {
+                    self.check_nothing_to_skip(&index).await?;
+                }
                 IndexEdit::Alter(index.stored.id, altered.to_arguments())
             }
             Command::Drop { index, delete_documents } => {
@@ -116,10 +130,11 @@ impl Searcher {
     }
 
     fn find(&self, name: &[u8], access: KeyAccess) -> Result<Option<OpenIndex>, Reply> {
-        let Some(stored) = self.dictionary()?.indexes().find(self.database, name).cloned() else { return Ok(None) };
-        let definition = parse_definition(&stored.arguments).map_err(|error| refusal(&error))?;
+        let dictionary = self.dictionary()?;
+        let Some(stored) = dictionary.indexes().find(self.database, name).cloned() else { return Ok(None) };
+        let definition = self.node.search_cache.definition(&dictionary, &stored).map_err(|error| refusal(&error))?;
         self.permissions.check(&[&definition], access)?;
-        Ok(Some(OpenIndex { stored, definition: Arc::new(definition) }))
+        Ok(Some(OpenIndex { stored, definition }))
     }
 
     /// Fails with `missing` only if the commander does not know the name either.
@@ -129,6 +144,10 @@ impl Searcher {
         }
         definitions::catch_up(&self.node).await;
         self.find(name, access)?.ok_or_else(|| refusal(&missing))
+    }
+
+    async fn open_for_query(&self, name: &[u8]) -> Result<OpenIndex, Reply> {
+        self.open(name, KeyAccess::READ, Error::no_such_index(name)).await
     }
 
     /// A user may change an alias only if it may read both its index and its new `target`.
@@ -145,21 +164,35 @@ impl Searcher {
         definitions::commit(&self.node, self.database, IndexEdit::Create(canonical.clone())).await?;
         // The tools send canonical arguments, to copy an index whose keys may arrive later.
         if definition.skips_initial_scan() && arguments != canonical {
-            // The index exists whatever happens here. If it keeps the option, it only refuses `DD`.
-            let _ = self.remove_needless_skip(&definition).await;
+            self.resolve_skip(&definition).await?;
         }
         Ok(Reply::ok())
     }
 
-    /// Takes `SKIPINITIALSCAN` from a new index that has no documents to skip, so that
+    /// Drops a new index with `SKIPINITIALSCAN` again if it has documents to skip. Otherwise takes the option away, so that
     /// `FT.DROPINDEX DD` can delete the later ones.
-    async fn remove_needless_skip(&self, created: &Definition) -> Result<(), Reply> {
-        let index = self.open(created.name(), KeyAccess::READ, Error::UnknownIndex).await?;
-        if *index.definition == *created && self.first_keys(&index, 1).await?.is_empty() {
-            let edit = IndexEdit::Alter(index.stored.id, created.with_initial_scan().to_arguments());
-            definitions::commit(&self.node, self.database, edit).await?;
+    async fn resolve_skip(&self, created: &Definition) -> Result<(), Reply> {
+        let index = self.find(created.name(), KeyAccess::READ)?;
+        let Some(index) = index.filter(|index| *index.definition == *created) else { return Ok(()) };
+        if let Err(error) = self.check_nothing_to_skip(&index).await {
+            definitions::commit(&self.node, self.database, IndexEdit::Drop(index.stored.id)).await?;
+            return Err(error);
         }
+        let edit = IndexEdit::Alter(index.stored.id, created.with_initial_scan().to_arguments());
+        // The index is usable whatever happens here. If it keeps the option, it only refuses `DD`.
+        let _ = definitions::commit(&self.node, self.database, edit).await;
         Ok(())
+    }
+
+    /// An index is a function of the keys, and nothing tells those that were written before it from later ones.
+    async fn check_nothing_to_skip(&self, index: &OpenIndex) -> Result<(), Reply> {
+        if self.first_keys(index, 1).await?.is_empty() {
+            return Ok(());
+        }
+        Err(Reply::error(
+            "ERR SKIPINITIALSCAN cannot skip the keys that the index would cover; \
+            leave it out to index them, or choose a prefix that has no keys",
+        ))
     }
 
     async fn list(&self) -> Result<Reply, Reply> {
@@ -171,7 +204,8 @@ impl Searcher {
 
     async fn info(&self, name: &[u8]) -> Result<Reply, Reply> {
         let index = self.open(name, KeyAccess::READ, Error::UnknownIndex).await?;
-        let mut statistics = self.ask_heads(&index, None).await?.statistics;
+        let runner = Runner::for_query(self, None);
+        let mut statistics = runner.ask_heads(self.database, &index.stored, 0, |search, _| search).await?.statistics;
         statistics.cursors = lock(&self.node.cursors).count(index.stored.id) as u64;
         Ok(to_reply(index.definition.info(&statistics, self.protocol)))
     }

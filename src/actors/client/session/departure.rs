@@ -3,6 +3,7 @@
 //! - Every complete command that has arrived runs, also those that are still in the socket. Only its reply may be dropped.
 //! - A blocking command ends without taking anything, unless its result is already on the way. Without a result the input
 //!   ends with it, as in Valkey: the commands behind it may rely on that result.
+//! - A search query ends with an error: at once if its reply cannot be sent, and otherwise after a moment.
 
 use actix::Context;
 
@@ -18,12 +19,14 @@ impl Session {
     pub(super) fn lose_output(&mut self, context: &mut Context<Self>) {
         (self.output_lost, self.stuck) = (true, false);
         self.cancel_blocking(context);
+        self.end_queries_if_departed();
         self.output.clear();
     }
 
     /// Handles the end of the socket's input while the session is not ready for more commands.
     pub(super) fn note_end_of_input(&mut self, context: &mut Context<Self>) {
         self.input_closed = true;
+        self.end_queries_if_departed();
         if self.blocking.is_running() {
             self.cancel_blocking(context);
             self.settle(context);

@@ -60,6 +60,7 @@ use keyval_resp::Parser;
 
 use crate::actors::client::gateway::{Ended, Gateway};
 use crate::actors::client::router::Router;
+use crate::actors::client::search::QueryControl;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::read_batching::ClientActivity;
 use crate::actors::state::client_memory::STEP;
@@ -165,6 +166,7 @@ pub struct Session {
     held_command: Option<CommandArgsVec>,
     suspension: Suspension,
     blocking: Blocking,
+    queries: QueryControl,
     /// The clients of other nodes that the commands of the current `EXEC` select.
     other_clients: Option<other_clients::Prepared>,
     /// Set when a command is dispatched again after a wait (for the commander, for example), so that it does not wait a second time.
@@ -234,6 +236,7 @@ impl Session {
             held_command: None,
             suspension: state.suspension,
             blocking: state.blocking,
+            queries: QueryControl::default(),
             other_clients: None,
             has_caught_up: false,
             is_suspended_mute: state.is_suspended_mute,

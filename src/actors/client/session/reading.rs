@@ -81,7 +81,8 @@ impl ActorFuture<Session> for Reading {
             }
             if !session.accepts_commands() && session.writer.is_some() {
                 let watches = session.blocking.is_running() && !session.closing;
-                let reads = !session.input_closed && (watches || session.reads_ahead());
+                let reads =
+                    !session.input_closed && (watches || session.reads_ahead() || session.watches_for_departure());
                 if reads && self.buffer_input(session, context, task) {
                     break;
                 }

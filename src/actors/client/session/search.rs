@@ -15,6 +15,9 @@ use super::Session;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::search::{Permissions, Searcher, definitions};
 
+/// How much input is buffered during a search.
+const MAX_WATCHED_BYTES: usize = 128 << 10;
+
 impl Session {
     pub(super) fn on_search(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
         if !self.pipeline.batch.is_done() {
@@ -27,11 +30,14 @@ impl Session {
 
     /// The reply to a search command.
     pub(super) fn start_search(
-        &self,
+        &mut self,
         spec: &'static Spec,
         arguments: CommandArgsVec,
     ) -> impl Future<Output = Reply> + use<> {
+        let deadline = self.queries.start();
+        self.end_queries_if_departed();
         let searcher = Searcher {
+            deadline,
             node: self.node.clone(),
             router: self.router.clone(),
             client: self.client.id,
@@ -50,6 +56,21 @@ impl Session {
             },
         };
         async move { searcher.run(&arguments).await }
+    }
+
+    /// Whether to read the socket during a search, which is how the session notices that the client has gone. A long pipeline is
+    /// left in the socket.
+    #[inline]
+    pub(super) fn watches_for_departure(&self) -> bool {
+        self.queries.is_running() && self.read_ahead.held() < MAX_WATCHED_BYTES
+    }
+
+    pub(super) fn end_queries_if_departed(&mut self) {
+        if self.output_lost {
+            self.queries.end();
+        } else if self.input_closed {
+            self.queries.end_soon(self.node.now().instant);
+        }
     }
 
     /// Returns the arguments if the command may start. As in Redis, a flush drops the indexes of its databases, which it does first.

@@ -51,6 +51,7 @@ use crate::actors::state::lost_peers::LostPeers;
 use crate::actors::state::messages::{Shutdown, WorkersChanged};
 use crate::actors::state::pubsub::PubSub;
 use crate::actors::state::scripts::NodeScripts;
+use crate::actors::state::search_cache::SearchCache;
 use crate::actors::state::secrets::MeshSecrets;
 use crate::actors::state::sentinel::SentinelQueries;
 use crate::actors::state::server::ServerState;
@@ -87,6 +88,7 @@ pub struct Node {
     pub users: NodeUsers,
     pub scripts: NodeScripts,
     pub cursors: Mutex<Cursors>,
+    pub search_cache: SearchCache,
     pub pubsub: Arc<PubSub>,
     pub sentinel: SentinelQueries,
     pub server: ServerState,
@@ -131,6 +133,7 @@ impl Node {
         Self {
             scripts: NodeScripts::default(),
             cursors: Mutex::default(),
+            search_cache: SearchCache::default(),
             pubsub: Arc::new(PubSub::new(me.id, settings.client.output_limit)),
             sentinel: SentinelQueries::default(),
             server: ServerState::new(&settings, environment.now()),
@@ -149,7 +152,7 @@ impl Node {
             workers,
             connections: ConnectionTable::default(),
             lost_peers: LostPeers::default(),
-            clients: Clients::default(),
+            clients: Clients::new(settings.client.memory_limit),
             users: NodeUsers::default(),
             stats: (0..workers).map(|_| WorkerStats::default()).collect(),
             timeseries: NodeTimeseries::default(),

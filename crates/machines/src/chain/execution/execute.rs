@@ -288,6 +288,7 @@ impl Execution {
     fn may_start_thread(&mut self, replication: &Replication, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
         !invocation.is_direct()
             && !ctx.shared.scripts.is_reclaiming
+            && !ctx.shared.scripts.is_awaited(self.range)
             && (self.locks.holder_count() == 0 || self.may_lend(replication, invocation, ctx))
     }
 

@@ -20,7 +20,7 @@ use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
     Args, Audience, Call, CallRules, ChangeLog, Keyspaces, Options, ReplyWriter, Txn, arg_list, check_write_size,
 };
-use keyval_engine::keyspace::Keyspace;
+use keyval_engine::keyspace::{Keyspace, Ledger};
 use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::response::{Rejection, Response};
 use keyval_messages::scripts::Scripts;
@@ -66,6 +66,9 @@ pub struct ScriptState {
     jobs: VecDeque<ScriptJob>,
     /// Whether a deferred input waits for all scripts to return their keyspaces, so that no new long script may start.
     pub(crate) is_reclaiming: bool,
+    /// The ranges that queries are waiting to read, in ascending order. No new long script may borrow them, or a series of scripts
+    /// would starve the queries.
+    pub(crate) awaited: Vec<RangeId>,
     /// The changes and reply of a script that has finished on its thread, while its request is executed again to commit them.
     finished: Option<Box<(ChangeLog, Response)>>,
 }
@@ -75,6 +78,10 @@ impl ScriptState {
     #[inline]
     pub(super) fn has_finished(&self) -> bool {
         self.finished.is_some()
+    }
+
+    pub(super) fn is_awaited(&self, range: RangeId) -> bool {
+        self.awaited.binary_search(&range).is_ok()
     }
 
     /// The next long script to start, unless too many are running.
@@ -229,6 +236,9 @@ impl Execution {
             keyspaces.insert(range, std::mem::take(&mut sibling.keyspace));
             sibling.loan = Some(Box::new(Loan { pending: None, stop: stop.clone(), is_killed: false }));
         }
+        for (range, _) in keyspaces.iter().filter(|(_, keyspace)| !keyspace.has_ledger(Ledger::Intents)) {
+            ctx.shared.indexes.rule_out_intents(*range);
+        }
         ctx.shared.scripts.lent.extend(keyspaces.keys());
         ctx.shared.scripts.borrowers += 1;
         let job = ScriptJob {
@@ -285,6 +295,7 @@ impl Execution {
         pending.needs_all_ranges |= job.needs_all_ranges;
         ctx.shared.scripts.lent.retain(|range| !job.keyspaces.contains_key(range));
         ctx.shared.scripts.borrowers -= 1;
+        ctx.shared.indexes.resume_deferred();
         for (range, keyspace) in job.keyspaces {
             let Some(sibling) = siblings.get_mut(range) else {
                 assert_eq!(range, self.range, "a shard keeps the ranges that are lent");

@@ -384,6 +384,9 @@ impl Execution {
         let mut others = if pending.needs_all_ranges { span.siblings.ranges().collect() } else { span.used.to_vec() };
         others.sort_unstable();
         others.dedup();
+        if others.iter().chain([&self.range]).any(|range| ctx.shared.scripts.is_awaited(*range)) {
+            return Ok(Handled::MustWait);
+        }
         let mut ranges = AllRanges { home: self, siblings: span.siblings };
         for range in others.iter().copied().chain([ranges.home.range]) {
             let execution = ranges.opened(range);
