@@ -125,6 +125,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
     }
     node_problems.extend(backups::unscheduled(node));
     node_problems.extend(backups::log_gap(node));
+    node_problems.extend(published.as_ref().and_then(|it| node.health.indexing_problem(&it.dictionary)));
     let settings = node.effective_settings();
     let memory_warning = settings.memory_warning().filter(|_| settings.compatibility >= Compatibility::V0_3);
     node_problems.extend(memory_warning.map(|warning| keyval_messages::status::Problem {

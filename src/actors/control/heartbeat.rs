@@ -12,7 +12,7 @@ use keyval_control::heartbeat::{self, Effect, Input};
 use keyval_control::{election, ownership};
 use keyval_machines::{router, store};
 use keyval_messages::node::{ControlMessage, HealthProblem};
-use keyval_types::Instant;
+use keyval_types::{Instant, Version};
 
 use super::archive_outage::ArchiveOutage;
 use crate::actors::runtime::machine_actor::{Driver, MachineActor, Start};
@@ -32,6 +32,8 @@ pub struct Heartbeat {
     /// This node's health as last reported to the state machine: the number of problems, and whether a failed archive is among them.
     reported: (usize, bool),
     archive_outage: ArchiveOutage,
+    /// Whether the mesh had search indexes at the last health check.
+    has_indexes: bool,
 }
 
 impl Heartbeat {
@@ -45,6 +47,7 @@ impl Heartbeat {
             last_reply,
             reported: (0, false),
             archive_outage: ArchiveOutage::default(),
+            has_indexes: false,
         }
     }
 
@@ -66,12 +69,32 @@ impl Heartbeat {
         self.node.health.clocks.set(clocks);
     }
 
+    /// Tells the state machine how far the workers have indexed their replicas, by their last health checks.
+    fn report_own_indexing(&mut self, context: &mut Context<Self>) {
+        if let Some(lowest) = self.node.stats.iter().map(|stats| stats.indexed_version.load(Ordering::Relaxed)).min() {
+            self.step(Input::Indexed(Version(lowest)), context);
+        }
+    }
+
+    /// Passes on how far all nodes have indexed their replicas, for the status and for the moves of heads.
+    fn publish_indexing(&mut self, now: Instant) {
+        let machine = self.driver.machine();
+        self.node.health.indexed_version.set(machine.mesh_indexed_version(now));
+        let versions = machine.indexed_versions();
+        let had_indexes = std::mem::replace(&mut self.has_indexes, !versions.is_empty());
+        if had_indexes || self.has_indexes {
+            deliver(&self.node.actors().ownership, ownership::Input::Indexed(versions));
+        }
+    }
+
     /// Reports changes in this node's health to the state machine, and sends the next health checks to the workers.
     fn check_health(&mut self, context: &mut Context<Self>) {
         let now = self.node.now().instant;
         activity::sample(&self.node);
         self.update_observed();
         self.update_clocks(now);
+        self.report_own_indexing(context);
+        self.publish_indexing(now);
         let timing = self.node.timing();
         let timeout = timing.failure_timeout * 2;
         // The checks must already be frequent enough when a shorter failure timeout takes effect.
@@ -136,8 +159,11 @@ impl Handler<Start> for Heartbeat {
 impl Handler<Healthy> for Heartbeat {
     type Result = ();
 
-    fn handle(&mut self, Healthy { worker }: Healthy, _context: &mut Context<Self>) {
+    fn handle(&mut self, Healthy { worker }: Healthy, context: &mut Context<Self>) {
         self.last_reply[worker] = self.node.now().instant;
+        if self.has_indexes {
+            self.report_own_indexing(context);
+        }
     }
 }
 

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use keyval_control::dictionary::Dictionary;
 use keyval_control::heartbeat::{Clocks, Leases};
 use keyval_messages::heartbeat::{FullNodes, Progress};
 use keyval_messages::node::{Forecast, HealthProblem};
-use keyval_types::{Instant, MeshId, NodeId};
+use keyval_messages::status::Problem;
+use keyval_types::{Instant, MeshId, NodeId, Version};
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::other_meshes::OtherMeshes;
@@ -40,6 +42,8 @@ pub struct Health {
     pub full: Latest<Arc<FullNodes>>,
     /// How wall clocks compare with the commander's. `offset_ms` is this node's.
     pub clocks: Latest<Clocks>,
+    /// The newest dictionary version whose replicas all running nodes have indexed, if the mesh has search indexes.
+    pub indexed_version: Latest<Option<Version>>,
     /// Other meshes that have keys in the shared archive database and no longer write to it.
     pub idle_meshes: Latest<Vec<MeshId>>,
     pub other_meshes: OtherMeshes,
@@ -54,6 +58,18 @@ pub struct Health {
 }
 
 impl Health {
+    /// The status problem while a replica may not be ready to answer queries.
+    pub fn indexing_problem(&self, dictionary: &Dictionary) -> Option<Problem> {
+        dictionary.indexes().iter().next()?;
+        let indexed = self.indexed_version.get().unwrap_or(Version(0));
+        dictionary.chains.iter().any(|chain| chain.changed > indexed).then(|| Problem {
+            code: "ranges-indexing".into(),
+            grave: false,
+            what: "new replicas are indexing their keys for search".into(),
+            doing: "the current heads answer queries meanwhile".into(),
+        })
+    }
+
     /// The archive's error, or a warning if its current operation has taken longer than `timeout`.
     pub fn archive_problem(&self, now: Instant, timeout: Duration) -> Option<String> {
         self.archive_error.get().or_else(|| {

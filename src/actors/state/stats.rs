@@ -43,6 +43,8 @@ pub struct WorkerStats {
     pub index_bytes: AtomicU64,
     /// Written keys that are still to be indexed.
     pub index_queue: AtomicU64,
+    /// The newest dictionary version whose replicas the worker has indexed.
+    pub indexed_version: AtomicU64,
     /// The parts of searches that are running.
     pub search_jobs: AtomicU64,
     /// How often commands, replicated writes or replies have passed between this worker and another, outside the router.

@@ -40,6 +40,9 @@ impl Worker {
         stats.index_bytes.store(usage.bytes as u64, Ordering::Relaxed);
         stats.index_queue.store(usage.queued_keys as u64, Ordering::Relaxed);
         stats.search_jobs.store(usage.jobs as u64, Ordering::Relaxed);
+        if let Some(version) = usage.indexed_version {
+            stats.indexed_version.store(version.0, Ordering::Relaxed);
+        }
     }
 
     fn count_transactions(&self) {

@@ -42,6 +42,7 @@ mod failure_detector;
 mod forecast;
 mod grantor;
 mod health;
+mod indexing;
 mod lease_holder;
 mod links;
 mod memory;
@@ -135,6 +136,8 @@ pub enum Input {
     Ailing(Vec<HealthProblem>),
     /// The total bytes that this process has streamed to joining replicas.
     Streamed(u64),
+    /// This node's stores have indexed all replicas that they had at this dictionary version.
+    Indexed(Version),
     /// The memory usage of one worker thread's store.
     Filled {
         /// The index of the worker thread that owns the store.
@@ -262,6 +265,8 @@ pub struct Heartbeat {
     health_problems: Vec<HealthProblem>,
     /// Bytes that this node has streamed to joining replicas.
     streamed: u64,
+    /// The last [`Input::Indexed`].
+    indexed: Option<Version>,
     /// Bytes that all nodes have streamed, each counted from its first heartbeat to this node.
     mesh_streamed: u64,
     /// The memory usage of this node's stores, and the nodes that are out of memory.
@@ -307,6 +312,7 @@ impl Machine for Heartbeat {
             Input::Again { ask } => self.grantor.on_unconfirmed(ask),
             Input::Ailing(ailing) => self.on_health_problems(ailing, effects),
             Input::Streamed(bytes) => self.on_streamed(bytes),
+            Input::Indexed(version) => self.indexed = Some(version),
             Input::Filled { worker, workers, level } => self.on_memory_level(now, (worker, workers), level, effects),
             Input::Moves { done, left } => self.on_moves(now, done, left, effects),
             Input::Forecast(forecast) => self.on_forecast(self.me, forecast, effects),
@@ -352,6 +358,7 @@ impl Heartbeat {
             commander_hint: None,
             health_problems: Vec::new(),
             streamed: 0,
+            indexed: None,
             mesh_streamed: 0,
             memory: MemoryState::default(),
             rebalancing: None,
@@ -426,6 +433,8 @@ impl Heartbeat {
             wall_ms: self.wall_ms_to_send(),
             skewed_clocks: self.skewed_clocks(now),
             forecast: self.forecast.clone().filter(|_| self.commander_since.is_some()),
+            indexed: self.own_indexed_version(),
+            all_indexed: self.commander_since.and_then(|_| self.lowest_indexed_version(now)),
         };
         effects.extend(to.iter().map(|to| send(*to, LivenessMessage::Beacon(heartbeat.clone()))));
     }
@@ -478,6 +487,8 @@ impl Heartbeat {
         let has_new_terms = peer.version < terms && terms <= heartbeat.version;
         peer.last_request = Some((heartbeat.ask, now));
         peer.version = heartbeat.version;
+        peer.indexed = heartbeat.indexed;
+        peer.all_indexed = heartbeat.all_indexed;
         peer.health_problems.clone_from(&heartbeat.ailing);
         peer.relayed_problems.clone_from(&heartbeat.others_ailing);
         self.on_peer_memory(from.0, &heartbeat, effects);

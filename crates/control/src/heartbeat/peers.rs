@@ -29,6 +29,10 @@ pub(super) struct Peer {
     pub last_request: Option<(LeaseRequestId, Instant)>,
     /// The dictionary version in the peer's last heartbeat.
     pub version: Version,
+    /// The `indexed` of the peer's last heartbeat.
+    pub indexed: Option<Version>,
+    /// The `all_indexed` of that heartbeat.
+    pub all_indexed: Option<Version>,
     /// The peer's own health problems.
     pub health_problems: Vec<HealthProblem>,
     /// The health problems of other nodes that the peer has relayed.
@@ -59,6 +63,8 @@ impl Peer {
             grace_from: now,
             last_request: None,
             version: Version(0),
+            indexed: None,
+            all_indexed: None,
             health_problems: Vec::new(),
             relayed_problems: Vec::new(),
             streamed: None,

@@ -1,5 +1,6 @@
 //! The inputs and effects of the `Ownership` state machine, which manages the roster and the replicas of each range.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -185,6 +186,8 @@ pub enum Input {
     },
     /// A node, which may be this one, has reported its load to the commander.
     Load(NodeId, Box<NodeLoad>),
+    /// From the `heartbeat` state machine: for the nodes that report it, the newest dictionary version whose replicas each has indexed.
+    Indexed(BTreeMap<NodeId, Version>),
 }
 
 /// What the `Ownership` state machine asks its actor to do.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::dictionary::Dictionary;
 use keyval_messages::node::HealthProblem;
-use keyval_messages::ownership::{Member, MemberState, Replica, Role};
-use keyval_types::{Incarnation, Instant, NodeId, Timing};
+use keyval_messages::ownership::{Chain, Member, MemberState, Replica, Role};
+use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
 
 use super::broken_links::BrokenLinks;
 use super::reports::NodeIncarnation;
@@ -32,6 +32,8 @@ pub(super) struct Liveness {
     unhealthy: BTreeMap<NodeId, Unhealthy>,
     /// For each node, the names of the peers to which it reports a broken link.
     unreached: BTreeMap<NodeId, Vec<String>>,
+    /// For the nodes that report it, the newest dictionary version whose replicas each has indexed.
+    indexed: BTreeMap<NodeId, Version>,
 }
 
 #[derive(Debug)]
@@ -81,6 +83,7 @@ impl Liveness {
             partitions: BTreeMap::new(),
             unhealthy: BTreeMap::new(),
             unreached: BTreeMap::new(),
+            indexed: BTreeMap::new(),
         }
     }
 
@@ -108,6 +111,15 @@ impl Liveness {
             let archive_failed = problems.contains(&HealthProblem::ArchiveFailed);
             self.unhealthy.insert(node, Unhealthy { incarnation, archive_failed });
         }
+    }
+
+    pub fn on_indexed(&mut self, versions: BTreeMap<NodeId, Version>) {
+        self.indexed = versions;
+    }
+
+    /// Whether queries might have to wait for a node to index its replica in this chain.
+    pub fn may_be_indexing(&self, node: NodeId, chain: &Chain) -> bool {
+        self.indexed.get(&node).is_some_and(|version| *version < chain.changed)
     }
 
     /// Whether a node has asked to be relieved of its ranges, because its archive takes no writes.

@@ -683,6 +683,7 @@ impl Machine for Ownership {
                 self.on_shard_message(now, NodeIncarnation { node: from, incarnation }, message, effects);
             }
             Input::WantWorkers(count) => self.shards.wanted_workers = Some(count),
+            Input::Indexed(versions) => self.update_and_review(now, |leader| leader.liveness.on_indexed(versions)),
             Input::Sealed { shard, seal } => self.report_on_shards(now, ShardMessage::Sealed { shard, seal }, effects),
             Input::Load(node, load) => {
                 if let (Some(leader), Some(published)) = (&mut self.leader, &self.published) {

@@ -47,6 +47,11 @@ impl Plan {
         self.inputs.as_ref().map_or(&[], |(eligible, ..)| eligible)
     }
 
+    /// Whether a node had announced a restart at the time of planning.
+    pub fn is_restarting(&self, node: NodeId) -> bool {
+        self.inputs.as_ref().is_some_and(|(.., restarting)| restarting.contains(&node))
+    }
+
     /// The replicas that a shard should have, head first.
     pub fn of_shard(&self, shard: RangeId) -> &[NodeId] {
         self.shards.get(shard).unwrap_or(&self.plan[usize::from(shard.0)])

@@ -65,6 +65,7 @@ impl Waits {
                     WaitReason::Loading
                     | WaitReason::Loads
                     | WaitReason::Busy
+                    | WaitReason::Indexing
                     | WaitReason::Regrouping
                     | WaitReason::Operator
                     | WaitReason::Drones => None,
@@ -97,6 +98,7 @@ impl Waits {
         for (why, ranges) in &self.ranges {
             let text = describe_wait(dictionary, *why).unwrap_or_else(|| match why {
                 WaitReason::Busy => "the head was too busy to hand over; retrying soon".into(),
+                WaitReason::Indexing => "the next head is indexing its keys for search".into(),
                 WaitReason::Regrouping => "their shard is being split or merged".into(),
                 WaitReason::Loads => "the drones have yet to report their memory".into(),
                 _ => "a joiner is receiving its copy".into(),
@@ -110,7 +112,9 @@ impl Waits {
 /// Describes why ranges wait. None for waits that end without outside help.
 fn describe_wait(dictionary: &Dictionary, why: WaitReason) -> Option<String> {
     Some(match why {
-        WaitReason::Loading | WaitReason::Busy | WaitReason::Regrouping | WaitReason::Loads => return None,
+        WaitReason::Loading | WaitReason::Busy | WaitReason::Indexing | WaitReason::Regrouping | WaitReason::Loads => {
+            return None;
+        }
         WaitReason::Memory(node) => format!(
             "{} lacks the memory for a further copy; add a drone, raise memory.max or delete keys",
             dictionary.name_of(node)

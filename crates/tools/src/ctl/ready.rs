@@ -4,8 +4,16 @@ use keyval_messages::status::Status;
 
 /// The status problems that a restart causes, and that readiness waits for. Problems of other nodes, such as `node-suspect` and
 /// `memory-full`, are left out.
-const CATCHING_UP: [&str; 7] =
-    ["no-commander", "silenced", "seats-changing", "ranges-unserved", "too-few-copies", "few-copies", "ranges-loading"];
+const CATCHING_UP: [&str; 8] = [
+    "no-commander",
+    "silenced",
+    "seats-changing",
+    "ranges-unserved",
+    "too-few-copies",
+    "few-copies",
+    "ranges-loading",
+    "ranges-indexing",
+];
 
 /// Why the node is not ready. Empty if it is.
 pub(super) fn obstacles(status: &Status) -> Vec<String> {

@@ -21,7 +21,7 @@ fn advice(code: &str, is_grave: bool) -> Option<Advice> {
         }
         "node-suspect" | "node-ailing" | "node-joining" | "node-draining" | "link-broken" => Advice::Wait,
         "ranges-unserved" | "too-few-copies" | "few-copies" | "settings-changing" => Advice::Wait,
-        "ranges-moving" | "ranges-loading" | "ranges-leaving" | "address-shared" => Advice::Wait,
+        "ranges-moving" | "ranges-loading" | "ranges-indexing" | "ranges-leaving" | "address-shared" => Advice::Wait,
         // The node would not start again, or its peers would not accept its new connections.
         "tls-expired" | "tls-reload-failed" | "secret-reload-failed" => Advice::Fix,
         // The only drone would take all data offline.

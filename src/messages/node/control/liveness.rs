@@ -77,6 +77,12 @@ pub struct HeartbeatBody {
     /// From the commander: its forecast, unless that is empty. Release 0.4.0 ignores it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forecast: Option<Arc<Forecast>>,
+    /// In a mesh with search indexes: the sender has indexed all replicas that it had at this dictionary version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub indexed: Option<Version>,
+    /// From the commander: the lowest `indexed` of all nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub all_indexed: Option<Version>,
 }
 
 /// A problem that a node reports about itself.

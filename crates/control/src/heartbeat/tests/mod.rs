@@ -154,6 +154,8 @@ fn heartbeat_of(life: Incarnation, number: u64) -> LivenessMessage {
         wall_ms: None,
         skewed_clocks: Vec::new(),
         forecast: None,
+        indexed: None,
+        all_indexed: None,
         progress: None,
     })
 }

@@ -62,6 +62,8 @@ pub(super) enum WaitReason {
     Loading,
     /// The head did not pause for a hand-over in time. The hand-over is retried later.
     Busy,
+    /// The next head has not indexed its replica for search.
+    Indexing,
     /// The shard is being split or merged, or is next in line for a split.
     Regrouping,
     /// These nodes are both up but cannot reach each other, so one cannot copy the range from the other.
@@ -108,7 +110,14 @@ impl NextStep {
         match self {
             Self::Nothing => false,
             Self::Wait(why) => {
-                matches!(why, WaitReason::Loading | WaitReason::Busy | WaitReason::Regrouping | WaitReason::Loads)
+                matches!(
+                    why,
+                    WaitReason::Loading
+                        | WaitReason::Busy
+                        | WaitReason::Indexing
+                        | WaitReason::Regrouping
+                        | WaitReason::Loads
+                )
             }
             Self::Change(..)
             | Self::Join(_)
@@ -454,6 +463,13 @@ impl StepContext<'_> {
     fn hand_over(&self, range: RangeId, chain: &Chain, to: NodeId) -> NextStep {
         let timing = &self.dictionary.settings.timing;
         let head = chain.holders[0];
+        // A head that is about to exit cannot wait (guard Q5).
+        if self.liveness.may_be_indexing(to, chain)
+            && !self.is_parked(range, chain)
+            && !self.target.is_restarting(head.node)
+        {
+            return NextStep::Wait(WaitReason::Indexing);
+        }
         let leaves = !self.wants(range, head.node) && chain.holders.get(1).is_some_and(|next| next.node == to);
         let change = if leaves {
             self.change(range, chain, without(chain, &head), Cause::HandedOver { from: head.node, to })

@@ -72,6 +72,8 @@ pub fn decode_liveness(message: HeartbeatMessage) -> LivenessMessage {
             wall_ms: body.wall_ms,
             skewed_clocks: body.skewed_clocks,
             forecast: None,
+            indexed: None,
+            all_indexed: None,
         }),
         HeartbeatMessage::Grant(grant) => LivenessMessage::Grant(grant),
         HeartbeatMessage::Probe(id) => LivenessMessage::Probe(id),

@@ -84,6 +84,8 @@ fn health_problems_keep_both_forms() {
         wall_ms: None,
         skewed_clocks: Vec::new(),
         forecast: None,
+        indexed: None,
+        all_indexed: None,
     }));
     assert_bytes(
         &message,
