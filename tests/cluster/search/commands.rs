@@ -135,3 +135,31 @@ fn an_index_counts_toward_the_memory_limit_and_is_freed_with_it() {
     expect(&mut client, &[("FT.DROPINDEX books", "OK")]);
     until("the node has room", PATIENCE, || ask(&mut client, "SET probe 1") == "OK");
 }
+
+#[test]
+fn a_hybrid_query_has_one_reply_on_every_node_and_layout() {
+    let command = "FT.HYBRID h SEARCH red VSIM @v $v KNN 2 K 2 COMBINE RRF 4 CONSTANT 1 WINDOW 2 \
+        LOAD 2 @__key @__score PARAMS 2 v A";
+    for mesh in [single_node(), spread_mesh()] {
+        expect(
+            &mut connect(&mesh, 0),
+            &[
+                ("FT.CREATE h SCHEMA t TEXT v VECTOR SVS-VAMANA 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2", "OK"),
+                ("HSET a t blue v A", "2"),
+                ("HSET b t red v B", "2"),
+                ("HSET c t red,hat v C", "2"),
+                ("HSET d t red,hat,band v D", "2"),
+                ("FT.CONFIG GET timeout", "[[TIMEOUT 0]]"),
+                ("FT.GET h a", "-ERR FT.GET (replaced by HGETALL) is not supported by keyval (see docs/search.md)"),
+            ],
+        );
+        for node in 0..mesh.nodes.len() {
+            let reply = ask(&mut connect(&mesh, node), command);
+            let rows = "[__key b __score 0.833333333333] [__key a __score 0.5] [__key c __score 0.333333333333]";
+            assert!(
+                reply.starts_with(&format!("[total_results 3 results [{rows}] warnings [] execution_time ")),
+                "{reply}"
+            );
+        }
+    }
+}

@@ -11,7 +11,7 @@ use crate::pinned::{self, ask};
 use crate::{groups, shards};
 
 /// Sets a flag when it is dropped, also by a panic.
-struct Ending<'a>(&'a AtomicBool);
+pub(super) struct Ending<'a>(pub &'a AtomicBool);
 
 impl Drop for Ending<'_> {
     fn drop(&mut self) {

@@ -2,7 +2,9 @@
 
 mod commands;
 mod faults;
+mod guests;
 mod protection;
+mod restarts;
 mod tools;
 
 use std::time::Duration;
