@@ -13,8 +13,19 @@ use super::journal;
 const WORLD: u32 = 0o007;
 
 /// How the names of a node's own entries in its data directory begin.
-const OWN_NAMES: [&str; 8] =
-    [journal::FILE, "archive", "backup-staging", "console-history", "drained", "leaving", "rejoin", "removed-"];
+const OWN_NAMES: &[&str] = &[
+    journal::FILE,
+    "abandoned-mesh",
+    "archive",
+    "backup-staging",
+    "console-history",
+    "drained",
+    "leaving",
+    "rejoin",
+    "removed-",
+    "slowest.",
+    "unconfirmed-mesh",
+];
 
 /// Makes every file and directory that this process creates private to its user.
 pub fn create_files_privately() {
