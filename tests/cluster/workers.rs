@@ -143,16 +143,16 @@ fn assert_sessions_move_and_return(target: &Target<'_>) {
         } else {
             let Reply::Integer(id) = id else { panic!("{id:?} is no id") };
             assert_eq!(admin.call(&["CLIENT", "UNBLOCK", &id.to_string()]).unwrap(), Reply::Integer(1));
-            assert_eq!(client.receive().unwrap(), Reply::NullArray);
+            assert_eq!(client.receive().unwrap(), Reply::Null);
         }
-        assert_eq!(client.ask(&["BLPOP", &key, "0.01"]).unwrap(), Reply::NullArray);
+        assert_eq!(client.ask(&["BLPOP", &key, "0.01"]).unwrap(), Reply::Null);
     }
     for (number, client) in watching.iter_mut().enumerate() {
         let is_changed = number < GROUP / 2;
         if is_changed {
             admin.call(&["SET", &format!("key:{number}"), "other"]).unwrap();
         }
-        let expected = if is_changed { Reply::NullArray } else { Reply::Array(vec![Reply::ok()]) };
+        let expected = if is_changed { Reply::Null } else { Reply::Array(vec![Reply::ok()]) };
         assert_eq!(client.ask(&["EXEC"]).unwrap(), expected);
     }
     for client in &mut halfway {

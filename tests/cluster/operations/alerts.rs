@@ -37,7 +37,7 @@ fn flushes_a_failing_backup_and_a_lagging_mirror_are_posted() {
     for _ in 0..3 {
         run(client, "MSET a 1 b 2\nFLUSHALL");
     }
-    tool(at, &["ctl", "config", "set", "backup.schedule", "1h"]).unwrap();
+    tool(at, &["ctl", "config", "set", "backup.schedule", "1s"]).unwrap();
     let is_about = |code: &'static str| move |incident: &Value| incident["problem"] == code;
     run(client, "MESH MIRROR REPORT east 300000");
     until("the lag is posted", PATIENCE, || events(&posted, is_about("mirror-behind")) == ["started"]);
