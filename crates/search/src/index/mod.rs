@@ -85,6 +85,8 @@ pub struct Index {
     next_id: u32,
     free_ids: RoaringBitmap,
     postings: Postings,
+    /// The documents that have a field with an expiry. Every query asks for those that are outdated.
+    with_expiring_fields: usize,
     document_bytes: usize,
     vector_bytes: usize,
 }
@@ -103,6 +105,7 @@ impl Index {
             next_id: 0,
             free_ids: RoaringBitmap::new(),
             postings: Postings::default(),
+            with_expiring_fields: 0,
             document_bytes: 0,
             vector_bytes: 0,
         }
@@ -204,6 +207,9 @@ impl Index {
     /// The partition and the key of a hash that has lost a field by `now` since it was indexed.
     /// Before a slice of a query, the server upserts or removes such keys until there are none.
     pub fn next_outdated(&self, now: u64) -> Option<(u32, Bytes)> {
+        if self.with_expiring_fields == 0 {
+            return None;
+        }
         let end = term::after(Kind::FieldExpiry.instant(now));
         let outdated = self.postings.range(Bound::Included(&Kind::FieldExpiry.instant(0)), &end);
         outdated.map(|(_, posting)| posting).find_map(|posting| {
@@ -374,10 +380,12 @@ impl Index {
         }
         for term in old.into_iter().flat_map(Expiry::terms) {
             self.postings.remove(&term, id);
+            self.with_expiring_fields -= usize::from(Kind::FieldExpiry.is_kind_of(&term));
             budget.spend(POSTING_WORK);
         }
         for term in new.into_iter().flat_map(Expiry::terms) {
             self.postings.insert(&term, id);
+            self.with_expiring_fields += usize::from(Kind::FieldExpiry.is_kind_of(&term));
             budget.spend(POSTING_WORK);
         }
     }

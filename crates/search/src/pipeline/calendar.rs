@@ -1,5 +1,7 @@
 //! Unix timestamps as dates in UTC.
 
+use chrono::{DateTime, Datelike, Month, NaiveDate};
+
 use crate::arguments::parse;
 
 /// In seconds.
@@ -12,20 +14,6 @@ const CYCLE_DAYS: i64 = 146_097;
 const MAX_TEXT_BYTES: usize = 1023;
 
 const WEEKDAYS: [&str; 7] = ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
-const MONTHS: [(&str, i64); 12] = [
-    ("January", 31),
-    ("February", 28),
-    ("March", 31),
-    ("April", 30),
-    ("May", 31),
-    ("June", 30),
-    ("July", 31),
-    ("August", 31),
-    ("September", 30),
-    ("October", 31),
-    ("November", 30),
-    ("December", 31),
-];
 
 pub(super) struct Date {
     /// Since 1970.
@@ -38,20 +26,8 @@ pub(super) struct Date {
     /// From 0.
     pub day_of_year: i64,
     second_of_day: i64,
-}
-
-fn days_before(year: i64) -> i64 {
-    let leap_days = |year: i64| year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400);
-    365 * (year - 1970) + leap_days(year - 1) - leap_days(1969)
-}
-
-fn year_of(days: i64) -> i64 {
-    // The estimate is off by at most one year.
-    let mut year = 1971 + (days * 400).div_euclid(CYCLE_DAYS);
-    while days_before(year) > days {
-        year -= 1;
-    }
-    year
+    /// The same day in the 400 years from 1970 on, because chrono's years end long before those of Redis.
+    in_first_cycle: NaiveDate,
 }
 
 /// What a conversion of `strftime` prints.
@@ -67,20 +43,16 @@ impl Date {
     pub fn from_timestamp(timestamp: f64) -> Option<Self> {
         let seconds = (timestamp.abs() <= MAX_TIMESTAMP).then_some(timestamp as i64)?;
         let days = seconds.div_euclid(DAY);
-        let year = year_of(days);
-        let leap_day = days_before(year + 1) - days_before(year) - 365;
-        let day_of_year = days - days_before(year);
-        let mut date =
-            Self { days, year, month: 1, day: day_of_year + 1, day_of_year, second_of_day: seconds.rem_euclid(DAY) };
-        for (_, length) in MONTHS {
-            let length = length + if date.month == 2 { leap_day } else { 0 };
-            if date.day <= length {
-                break;
-            }
-            date.day -= length;
-            date.month += 1;
-        }
-        Some(date)
+        let date = DateTime::from_timestamp(days.rem_euclid(CYCLE_DAYS) * DAY, 0)?.date_naive();
+        Some(Self {
+            days,
+            year: i64::from(date.year()) + 400 * days.div_euclid(CYCLE_DAYS),
+            month: date.month().into(),
+            day: date.day().into(),
+            day_of_year: date.ordinal0().into(),
+            second_of_day: seconds.rem_euclid(DAY),
+            in_first_cycle: date,
+        })
     }
 
     pub fn timestamp(&self) -> i64 {
@@ -89,10 +61,11 @@ impl Date {
 
     /// Sunday is 0.
     pub fn weekday(&self) -> i64 {
-        (self.days + 4).rem_euclid(7)
+        self.in_first_cycle.weekday().num_days_from_sunday().into()
     }
 
-    /// The date as glibc's `strftime` prints it in the C locale, unless that is too long.
+    /// The date as glibc's `strftime` prints it in the C locale, unless that is too long. chrono's own
+    /// formats have neither widths nor the flag `^`, and fail on an unknown conversion.
     pub fn format(&self, mut format: &[u8]) -> Option<Vec<u8>> {
         let mut text = Vec::new();
         while let Some(&byte) = format.split_off_first() {
@@ -139,13 +112,12 @@ impl Date {
         use Conversion::{Format, Number, Text};
         let two_digits = |number| Number(number, 2, b'0');
         let weekday = WEEKDAYS[self.weekday() as usize];
-        let month = MONTHS[self.month as usize - 1].0;
+        let month = Month::try_from(self.month as u8).ok()?.name();
         let hour = self.second_of_day / 3600;
         let clock_hour = (hour + 11) % 12 + 1;
         let since_monday = (self.weekday() + 6) % 7;
-        // An ISO week belongs to the year of its Thursday.
-        let thursday = self.days - since_monday + 3;
-        let week_year = year_of(thursday);
+        let week = self.in_first_cycle.iso_week();
+        let week_year = self.year + i64::from(week.year() - self.in_first_cycle.year());
         Some(match name {
             b'a' => Text(&weekday[..3]),
             b'A' => Text(weekday),
@@ -177,7 +149,7 @@ impl Date {
             b'T' | b'X' => Format("%H:%M:%S"),
             b'u' => Number(since_monday + 1, 1, b'0'),
             b'U' => two_digits((self.day_of_year + 7 - self.weekday()) / 7),
-            b'V' => two_digits((thursday - days_before(week_year)) / 7 + 1),
+            b'V' => two_digits(week.week().into()),
             b'w' => Number(self.weekday(), 1, b'0'),
             b'W' => two_digits((self.day_of_year + 7 - since_monday) / 7),
             b'y' => two_digits(self.year.rem_euclid(100)),

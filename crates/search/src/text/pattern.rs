@@ -118,7 +118,8 @@ fn skip_character(text: &[u8]) -> Option<&[u8]> {
 }
 
 /// Whether the Levenshtein distance of two words is at most `edits`. Only the cells of the matrix
-/// within `edits` of its diagonal are computed, so the time is linear.
+/// within `edits` of its diagonal are computed, so the time is linear. strsim computes all of them,
+/// which for two long words would take many slices.
 pub(crate) fn is_within_edits(word: &[char], term: &[u8], edits: usize) -> bool {
     if term.len() + edits < word.len() {
         return false;

@@ -3,7 +3,7 @@
 use fearless_simd::{Level, Simd, dispatch};
 
 use super::VectorType;
-use super::probe::{LANES, Probe, Rounding, quantize};
+use super::probe::{CentredProbe, LANES, Probe, Rounding, quantize, quantize_near, scaled};
 use super::sketch::sketch;
 use crate::budget::Budget;
 
@@ -49,11 +49,18 @@ pub(crate) struct Column {
     roundings: Vec<Rounding>,
     codes: Vec<i8>,
     sketches: Vec<u64>,
+    /// A [`scaled`] vector that the block has or had. It stays while a row is centred on it.
+    centre: Vec<f64>,
 }
 
 impl Column {
     pub fn push(&mut self, vector_type: &VectorType, owner: u8, vector: &[f64]) {
-        let (codes, rounding) = quantize(vector, vector_type.metric, i8::MAX.into());
+        let point = scaled(vector, vector_type.metric);
+        let near = quantize_near(&point, &self.centre);
+        if near.is_none() && !self.roundings.iter().any(Rounding::is_centred) {
+            self.centre = point;
+        }
+        let (codes, rounding) = near.unwrap_or_else(|| quantize(vector, vector_type.metric, i8::MAX.into()));
         self.owners.push(owner);
         self.roundings.push(rounding);
         self.codes.extend(codes.iter().map(|code| *code as i8));
@@ -72,12 +79,18 @@ impl Column {
                 swap_remove_row(&mut self.sketches, row, rows);
             }
         }
+        if self.owners.is_empty() {
+            self.centre = Vec::new();
+        }
     }
 
     /// Bytes on the heap.
     pub fn size(&self) -> usize {
         let roundings = self.roundings.capacity() * size_of::<Rounding>();
-        self.owners.capacity() + roundings + self.codes.capacity() + 8 * self.sketches.capacity()
+        self.owners.capacity()
+            + roundings
+            + self.codes.capacity()
+            + 8 * (self.sketches.capacity() + self.centre.capacity())
     }
 
     /// Those of the `wanted` documents that may rank within `limit`, in order, each with a lower
@@ -85,8 +98,10 @@ impl Column {
     pub fn scan(&self, probe: &Probe, wanted: Offsets, limit: f64, budget: &mut Budget) -> Vec<(u8, f64)> {
         let level = Level::new();
         let rows = dispatch!(level, _ => self.likely_rows(probe, wanted, limit));
-        let mut found = dispatch!(level, simd => self.possible_owners(simd, probe, &rows, limit));
+        let mut centred = None;
+        let mut found = dispatch!(level, simd => self.possible_owners(simd, probe, &mut centred, &rows, limit));
         let dimensions = probe.vector_type().dimensions;
+        budget.spend(centred.map_or(0, |_| 4 * dimensions));
         budget.spend(50 + self.owners.len() * (2 + 2 * probe.sketch.len()) + rows.len() * (10 + dimensions / 5));
         found.sort_unstable_by(|left, right| left.0.cmp(&right.0).then(left.1.total_cmp(&right.1)));
         found.dedup_by_key(|(owner, _)| *owner);
@@ -113,9 +128,16 @@ impl Column {
         rows
     }
 
-    /// The owners of those rows that their codes do not exclude either.
+    /// The owners of those rows that their codes do not exclude either. The first centred row sets `centred`.
     #[inline(always)]
-    fn possible_owners<S: Simd>(&self, simd: S, probe: &Probe, rows: &[(usize, f64)], limit: f64) -> Vec<(u8, f64)> {
+    fn possible_owners<S: Simd>(
+        &self,
+        simd: S,
+        probe: &Probe,
+        centred: &mut Option<CentredProbe>,
+        rows: &[(usize, f64)],
+        limit: f64,
+    ) -> Vec<(u8, f64)> {
         let width = probe.vector_type().dimensions.next_multiple_of(LANES);
         let codes = |row: usize| &self.codes[row * width..][..width];
         let prefetch = |row: usize| {
@@ -130,7 +152,14 @@ impl Column {
             if let Some((ahead, _)) = rows.get(position + PREFETCHED_ROWS) {
                 prefetch(*ahead);
             }
-            let bound = likely.max(probe.certain_bound(simd, codes(row), &self.roundings[row]));
+            let rounding = &self.roundings[row];
+            let certain = if rounding.is_centred() {
+                let centred = centred.get_or_insert_with(|| probe.centred(&self.centre));
+                probe.centred_bound(simd, centred, codes(row), rounding)
+            } else {
+                probe.certain_bound(simd, codes(row), rounding)
+            };
+            let bound = likely.max(certain);
             if bound <= limit {
                 found.push((self.owners[row], bound));
             }

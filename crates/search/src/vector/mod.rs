@@ -4,6 +4,10 @@
 //! give a lower bound of a vector's distance from the query. Only a vector whose bound is close
 //! enough is read from the keyspace and measured, so the result is exact.
 //!
+//! Vectors that are nearly the same would have the same bytes. So a block has a *centre*, and keeps
+//! the bytes of the difference from it for the vectors close by. The centre depends on the order of
+//! the writes, but only decides how many vectors are read, not the result.
+//!
 //! An `HNSW` field also keeps a *sketch* of one bit for each dimension. It gives a much cheaper
 //! bound, which holds with high probability. `KNN` ranks such a vector by the greater of that bound
 //! and its distance. A vector is missed only where the bound fails, and the rank depends only on
@@ -15,6 +19,8 @@ mod sketch;
 
 pub(crate) use column::{Column, Offsets};
 pub(crate) use probe::Probe;
+
+use half::{bf16, f16};
 
 use crate::document::FieldValue;
 use crate::error::{Error, Result};
@@ -95,8 +101,8 @@ impl VectorType {
             )));
         }
         checked(match self.element {
-            Element::Float16 => each(blob, |bytes| decode_float16(u16::from_le_bytes(bytes))),
-            Element::BFloat16 => each(blob, |[low, high]| f32::from_le_bytes([0, 0, low, high]).into()),
+            Element::Float16 => each(blob, |bytes| f16::from_le_bytes(bytes).into()),
+            Element::BFloat16 => each(blob, |bytes| bf16::from_le_bytes(bytes).into()),
             Element::Float32 => each(blob, |bytes| f32::from_le_bytes(bytes).into()),
             Element::Float64 => each(blob, f64::from_le_bytes),
             Element::Int8 => each(blob, |bytes| i8::from_le_bytes(bytes).into()),
@@ -115,8 +121,8 @@ impl VectorType {
             )));
         }
         let round = |item: &FieldValue<'_>| match (item, self.element) {
-            (FieldValue::Number(number), Element::Float16) if number.abs() < 65_520.0 => round_to(*number, 10, -14),
-            (FieldValue::Number(number), Element::BFloat16) => f64::from(round_to(*number, 7, -126) as f32),
+            (FieldValue::Number(number), Element::Float16) => nearest_float16(*number),
+            (FieldValue::Number(number), Element::BFloat16) => bf16::from_f64(with_sticky_bit(*number)).into(),
             (FieldValue::Number(number), Element::Float32) => f64::from(*number as f32),
             (FieldValue::Number(number), Element::Float64) => *number,
             (FieldValue::Number(number), Element::Int8) if f64::from(*number as i8) == *number => *number,
@@ -157,25 +163,16 @@ fn checked(mut vector: Vec<f64>) -> Result<Vec<f64>> {
     }
 }
 
-fn power_of_two(exponent: i32) -> f64 {
-    f64::from_bits(((exponent + 1023) as u64) << 52)
+/// `f16::from_f64` would round differently on different processors.
+fn nearest_float16(number: f64) -> f64 {
+    f16::from_f64_const(with_sticky_bit(number)).into()
 }
 
-fn decode_float16(bits: u16) -> f64 {
-    let fraction = f64::from(bits & 0x3ff);
-    let magnitude = match i32::from(bits >> 10 & 0x1f) {
-        0 => fraction * power_of_two(-24),
-        31 => f64::NAN,
-        exponent => (1024.0 + fraction) * power_of_two(exponent - 25),
-    };
-    if bits >> 15 == 0 { magnitude } else { -magnitude }
-}
-
-/// Rounds to the nearest number of a narrower floating-point type.
-fn round_to(number: f64, fraction_bits: i32, min_exponent: i32) -> f64 {
-    let exponent = (number.to_bits() >> 52 & 0x7ff) as i32 - 1023;
-    let step = power_of_two(exponent.max(min_exponent) - fraction_bits);
-    (number / step).round_ties_even() * step
+/// `half` ignores the low 32 bits of a number, and would take one just above a tie for the tie. This
+/// sets the next bit if any of them is set.
+fn with_sticky_bit(number: f64) -> f64 {
+    let bits = number.to_bits();
+    f64::from_bits(bits | u64::from(bits as u32 != 0) << 32)
 }
 
 /// Sums in eight lanes, which the compiler vectorizes. The order is fixed, so that every processor
@@ -202,12 +199,12 @@ mod tests {
 
     #[test]
     fn json_numbers_round_to_the_nearest_half_precision_number() {
-        assert_eq!([0x3c00, 0xc000, 0x7bff, 0x0001].map(decode_float16), [1.0, -2.0, 65_504.0, power_of_two(-24)]);
         for bits in 0..0x7bff {
-            let low = decode_float16(bits);
-            let high = decode_float16(bits + 1);
-            assert_eq!(round_to(low + 0.4 * (high - low), 10, -14), low);
-            assert_eq!(round_to(low.midpoint(high), 10, -14), if bits % 2 == 0 { low } else { high });
+            let low = f64::from(f16::from_bits(bits));
+            let high = f64::from(f16::from_bits(bits + 1));
+            assert_eq!(nearest_float16(low + 0.4 * (high - low)), low);
+            assert_eq!(nearest_float16(low.midpoint(high)), if bits % 2 == 0 { low } else { high });
+            assert_eq!(nearest_float16(low.midpoint(high).next_up()), high);
         }
     }
 }

@@ -11,6 +11,12 @@ pub(super) const LANES: usize = 32;
 /// Covers the rounding of distances to `f32`, relative to the terms that make up a distance.
 const SLACK: f64 = 1e-6;
 
+/// Covers the rounding of a cosine in `f64`.
+const COSINE_SLACK: f64 = 1e-10;
+/// A vector is close to a centre within this share of its length. Others gain too little to pay for
+/// rounding the query again.
+const CLOSENESS: f64 = 0.25;
+
 /// How integer codes relate to the vector that they were rounded from.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rounding {
@@ -20,6 +26,36 @@ pub(super) struct Rounding {
     error: f64,
     /// The length of the vector.
     pub length: f64,
+    /// The length of what was rounded: the vector, or its shorter difference from a centre.
+    coded_length: f64,
+}
+
+impl Rounding {
+    pub fn is_centred(&self) -> bool {
+        self.coded_length < self.length
+    }
+}
+
+/// A vector as its codes describe it. For the cosine, it is scaled to length 1.
+pub(super) fn scaled(vector: &[f64], metric: Metric) -> Vec<f64> {
+    let length = dot(vector, vector).sqrt();
+    let scale = if metric == Metric::Cosine && length > 0.0 { 1.0 / length } else { 1.0 };
+    vector.iter().map(|element| element * scale).collect()
+}
+
+fn difference(point: &[f64], centre: &[f64]) -> Vec<f64> {
+    point.iter().zip(centre).map(|(element, middle)| element - middle).collect()
+}
+
+/// Rounds the difference of a [`scaled`] vector from a centre to bytes, if the two are close.
+pub(super) fn quantize_near(point: &[f64], centre: &[f64]) -> Option<(Vec<i16>, Rounding)> {
+    let length = dot(point, point).sqrt();
+    let difference = difference(point, centre);
+    if centre.is_empty() || dot(&difference, &difference).sqrt() >= CLOSENESS * length {
+        return None;
+    }
+    let (codes, rounding) = quantize(&difference, Metric::L2, i8::MAX.into());
+    Some((codes, Rounding { length, ..rounding }))
 }
 
 /// Rounds a vector to codes of at most `max_code`. For the cosine, it is scaled to length 1 first.
@@ -34,15 +70,49 @@ pub(super) fn quantize(vector: &[f64], metric: Metric, max_code: i16) -> (Vec<i1
     let error = errors.map(|error| error * error).sum::<f64>().sqrt();
     codes.resize(vector.len().next_multiple_of(LANES), 0);
     let scale = if metric == Metric::Cosine && length > 0.0 { 1.0 / length } else { 1.0 };
-    (codes, Rounding { step: step * scale, error: error * scale, length: length * scale })
+    let length = length * scale;
+    (codes, Rounding { step: step * scale, error: error * scale, length, coded_length: length })
+}
+
+/// The codes of a query's vector, or of its difference from a centre.
+#[derive(Debug)]
+pub(super) struct QueryCodes {
+    codes: Vec<i16>,
+    rounding: Rounding,
+}
+
+impl QueryCodes {
+    fn new(vector: &[f64], metric: Metric) -> Self {
+        // The dot product of the codes must fit an `i32`.
+        let max_code = i32::MAX as usize / (i8::MAX as usize * vector.len());
+        let (codes, rounding) = quantize(vector, metric, max_code.try_into().unwrap_or(i16::MAX));
+        Self { codes, rounding }
+    }
+
+    /// The greatest dot product that what was rounded on both sides can have.
+    #[inline(always)]
+    fn greatest_product<S: Simd>(&self, simd: S, codes: &[i8], stored: &Rounding) -> f64 {
+        let own = &self.rounding;
+        let estimate = f64::from(dot_codes(simd, codes, &self.codes)) * stored.step * own.step;
+        // By the Cauchy-Schwarz inequality, for each side's rounding error.
+        estimate + stored.error * own.coded_length + own.error * (stored.coded_length + stored.error)
+    }
+}
+
+/// A query as seen from the centre of a block.
+#[derive(Debug)]
+pub(super) enum CentredProbe {
+    /// For `L2` and the cosine, which follow from the distance of the two differences.
+    Difference(QueryCodes),
+    /// For the inner product: that of the query and the centre.
+    Product(f64),
 }
 
 #[derive(Debug)]
 pub(crate) struct Probe {
     vector_type: VectorType,
     vector: Vec<f64>,
-    codes: Vec<i16>,
-    rounding: Rounding,
+    own: QueryCodes,
     /// Empty if the search is exact.
     pub(super) sketch: Vec<u64>,
     likely_cosines: Vec<f64>,
@@ -50,15 +120,13 @@ pub(crate) struct Probe {
 
 impl Probe {
     pub fn exact(vector_type: VectorType, vector: Vec<f64>) -> Self {
-        // The dot product of the codes must fit an `i32`.
-        let max_code = i32::MAX as usize / (i8::MAX as usize * vector.len());
-        let (codes, rounding) = quantize(&vector, vector_type.metric, max_code.try_into().unwrap_or(i16::MAX));
-        Self { vector_type, vector, codes, rounding, sketch: Vec::new(), likely_cosines: Vec::new() }
+        let own = QueryCodes::new(&vector, vector_type.metric);
+        Self { vector_type, vector, own, sketch: Vec::new(), likely_cosines: Vec::new() }
     }
 
     /// Uses the sketches, if the field has them.
     pub fn approximate(mut self, ef_runtime: u64) -> Self {
-        if self.vector_type.is_sketched() && self.rounding.length > 0.0 {
+        if self.vector_type.is_sketched() && self.own.rounding.length > 0.0 {
             self.sketch = sketch(&self.vector);
             self.likely_cosines = likely_cosines(self.vector.len(), ef_runtime);
         }
@@ -89,28 +157,52 @@ impl Probe {
             return 1.0 - cosine;
         }
         let length = length();
-        self.bound(cosine * length * self.rounding.length, length)
+        self.bound(cosine * length * self.own.rounding.length, length)
     }
 
     /// A distance that the vector with these codes is certainly not below.
     #[inline(always)]
     pub(super) fn certain_bound<S: Simd>(&self, simd: S, codes: &[i8], stored: &Rounding) -> f64 {
-        let own = &self.rounding;
-        let estimate = f64::from(dot_codes(simd, codes, &self.codes)) * stored.step * own.step;
-        // By the Cauchy-Schwarz inequality, for each side's rounding error.
-        let error = stored.error * own.length + own.error * (stored.length + stored.error);
-        self.bound(estimate + error, stored.length)
+        self.bound(self.own.greatest_product(simd, codes, stored), stored.length)
+    }
+
+    pub(super) fn centred(&self, centre: &[f64]) -> CentredProbe {
+        match self.vector_type.metric {
+            Metric::InnerProduct => CentredProbe::Product(dot(&self.vector, centre)),
+            metric => {
+                let difference = difference(&scaled(&self.vector, metric), centre);
+                CentredProbe::Difference(QueryCodes::new(&difference, Metric::L2))
+            }
+        }
+    }
+
+    /// Like [`Probe::certain_bound`], for the codes of a difference from the centre.
+    #[inline(always)]
+    pub(super) fn centred_bound<S: Simd>(
+        &self,
+        simd: S,
+        centred: &CentredProbe,
+        codes: &[i8],
+        stored: &Rounding,
+    ) -> f64 {
+        match centred {
+            CentredProbe::Product(product) => {
+                self.bound(product + self.own.greatest_product(simd, codes, stored), stored.length)
+            }
+            CentredProbe::Difference(own) => {
+                let product = own.greatest_product(simd, codes, stored);
+                let square = least_square(product, stored.coded_length, own.rounding.length);
+                if self.vector_type.metric == Metric::Cosine { square / 2.0 - COSINE_SLACK } else { square }
+            }
+        }
     }
 
     /// The least distance of a vector of this length whose dot product is at most `product`.
     #[inline(always)]
     fn bound(&self, product: f64, length: f64) -> f64 {
-        let own_length = self.rounding.length;
+        let own_length = self.own.rounding.length;
         match self.vector_type.metric {
-            Metric::L2 => {
-                let squares = length * length + own_length * own_length;
-                squares - 2.0 * product - SLACK * squares - f64::from(f32::MIN_POSITIVE)
-            }
+            Metric::L2 => least_square(product, length, own_length),
             Metric::InnerProduct | Metric::Cosine => {
                 let bound = 1.0 - product - SLACK * (1.0 + length * own_length);
                 // Below the range of `f32`, the distance is rounded to minus infinity.
@@ -118,6 +210,13 @@ impl Probe {
             }
         }
     }
+}
+
+/// The least square of the distance of two vectors whose dot product is at most `product`.
+#[inline(always)]
+fn least_square(product: f64, length: f64, other_length: f64) -> f64 {
+    let squares = length * length + other_length * other_length;
+    squares - 2.0 * product - SLACK * squares - f64::from(f32::MIN_POSITIVE)
 }
 
 #[inline(always)]

@@ -102,6 +102,14 @@ impl Source for Counting<'_> {
     }
 }
 
+fn documents_read(mesh: &Mesh, text: &str, vector: Bytes) -> usize {
+    let query = Query::parse(&mesh.definition, QueryKind::Search, &with_vector(text, vector)).unwrap();
+    let mut run = QueryRun::new(query, (0..mesh.partitions).collect(), &TermStatistics::default());
+    let source = Counting(&mesh.documents, Cell::new(0));
+    while !run.step(&mesh.workers[0], &source, 0, &mut Budget::slice()).unwrap() {}
+    source.1.get()
+}
+
 #[test]
 fn hnsw_fields_have_a_high_recall_that_does_not_depend_on_the_layout() {
     let mut random = ChaCha8Rng::seed_from_u64(2);
@@ -125,12 +133,27 @@ fn hnsw_fields_have_a_high_recall_that_does_not_depend_on_the_layout() {
     }
     assert!(hits >= 95, "{hits} of 100");
 
-    let arguments = with_vector("`*=>[KNN 3 @v $v]` NOCONTENT", encode("FLOAT32", &vector(0)));
-    let query = Query::parse(&mesh.definition, QueryKind::Search, &arguments).unwrap();
-    let mut run = QueryRun::new(query, (0..4).collect(), &TermStatistics::default());
-    let source = Counting(&mesh.documents, Cell::new(0));
-    while !run.step(&mesh.workers[0], &source, 0, &mut Budget::slice()).unwrap() {}
-    assert!(source.1.get() < 70, "{} of 700 vectors were read", source.1.get());
+    let read = documents_read(&mesh, "`*=>[KNN 3 @v $v]` NOCONTENT", encode("FLOAT32", &vector(0)));
+    assert!(read < 70, "{read} of 700 vectors were read");
+}
+
+#[test]
+fn few_of_many_near_duplicates_are_read_to_find_the_nearest() {
+    let mut random = ChaCha8Rng::seed_from_u64(3);
+    for metric in ["L2", "IP", "COSINE"] {
+        let mut mesh =
+            Mesh::new(&format!("i SCHEMA v VECTOR FLAT 6 TYPE FLOAT64 DIM 64 DISTANCE_METRIC {metric}"), 1, 4);
+        let original: Vec<f64> = (0..64).map(|_| random.gen_range(-1.0..1.0)).collect();
+        let mut copy = || original.iter().map(|it| it + random.gen_range(-0.003..0.003)).collect::<Vec<_>>();
+        let vectors: Vec<_> = (0..1_000).map(|_| copy()).collect();
+        vectors.iter().enumerate().for_each(|(number, vector)| put(&mut mesh, number, encode("FLOAT64", vector)));
+
+        let query = copy();
+        let nearest: Vec<_> = by_distance(metric, &vectors, &query)[..5].iter().map(|(_, number)| *number).collect();
+        assert_eq!(found(&mesh, "`*=>[KNN 5 @v $v]`", encode("FLOAT64", &query)), nearest, "{metric}");
+        let read = documents_read(&mesh, "`*=>[KNN 5 @v $v]` NOCONTENT", encode("FLOAT64", &query));
+        assert!(read < 100, "{metric}: {read} of 1,000 vectors were read");
+    }
 }
 
 #[test]
