@@ -40,6 +40,12 @@ fn data_types_are_measured_and_a_missing_peer_gets_an_install_hint() {
 }
 
 #[test]
+fn searches_are_measured() {
+    let text = measure("search", "A tag,last page");
+    assert_has(&text, &["## Search", "| A tag with one hit |", "| The last page, sorted |"]);
+}
+
+#[test]
 fn the_cluster_ports_are_measured() {
     let text = measure("cluster", "GET pipeline=1 connections");
     assert_has(

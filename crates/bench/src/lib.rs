@@ -29,6 +29,7 @@ mod relay;
 mod replicated;
 mod report;
 mod results;
+mod search;
 mod servers;
 mod setups;
 mod sink;
@@ -136,6 +137,8 @@ enum Part {
     Ordering,
     /// Single and multi-key commands on a packed and a spread mesh with one and four workers, against Valkey with a replica.
     Layouts,
+    /// Queries by tag and by word, and paging, on one node. Redis takes part if it has its search module.
+    Search,
 }
 
 /// A program and the process it ends with.
@@ -221,6 +224,7 @@ impl Part {
             Self::CrossRange => cross_range::run(stage, results),
             Self::Ordering => ordering::run(stage, results),
             Self::Layouts => layouts::run(stage, results),
+            Self::Search => search::run(stage, results),
         }
     }
 }

@@ -118,11 +118,14 @@ impl Stage {
 
 /// The absolute path of the baseline, if it exists and all `parts` can use it.
 fn check_baseline(path: &Path, parts: &[Part]) -> Result<PathBuf, String> {
-    let is_supported =
-        |part: &Part| matches!(part, Part::Headline | Part::Cluster | Part::Types | Part::Queues | Part::Compare);
+    let is_supported = |part: &Part| {
+        matches!(part, Part::Headline | Part::Cluster | Part::Types | Part::Queues | Part::Compare | Part::Search)
+    };
     if parts.is_empty() || !parts.iter().all(is_supported) {
-        return Err("--baseline works with the parts headline, cluster, types, queues and compare; name some of them"
-            .to_owned());
+        return Err(
+            "--baseline works with the parts headline, cluster, types, queues, compare and search; name some of them"
+                .to_owned(),
+        );
     }
     std::fs::canonicalize(path).map_err(|error| format!("--baseline {}: {error}", path.display()))
 }

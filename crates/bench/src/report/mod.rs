@@ -10,6 +10,7 @@ mod layouts;
 mod ordering;
 mod other_parts;
 mod queues;
+mod search;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -103,6 +104,7 @@ fn sections(runs: &[Results]) -> Vec<Section> {
         Section::text(queues::section(runs)),
         Section::text(cross_range::section(runs)),
         Section::text(ordering::section(runs)),
+        Section::text(search::section(runs)),
         failover::section(newest(runs, |run| !run.failovers.is_empty())),
         Section::text(other_parts::sections(runs)),
         Section::text(other_parts::hardware(runs)),

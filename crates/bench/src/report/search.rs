@@ -1,0 +1,21 @@
+//! The table of the search part.
+
+use super::format::{plain, short, spread, table};
+use super::newest_with;
+use crate::results::{Case, Results};
+use crate::search::PART;
+
+const HEADING: &str = "## Search\n\nOne node with one worker, and an index of hashes with 41 words each.\n\n";
+
+/// Empty if none of `runs` has this part.
+pub(super) fn section(runs: &[Results]) -> String {
+    let Some(run) = newest_with(runs, PART) else { return String::new() };
+    let head = ["Command", "keyval, µs of CPU", "CPU, keyval / Redis"];
+    format!("{HEADING}{}", table(&head, run.cases_of(PART).filter_map(row)))
+}
+
+fn row(case: &Case) -> Option<Vec<String>> {
+    let microseconds = case.peers.get("keyval")?.cpu_ns.median / 1e3;
+    let ratio = case.ratios.get("redis").map(|ratios| spread(&ratios.cpu)).unwrap_or_default();
+    Some(vec![plain(&case.what), short(microseconds), ratio])
+}
