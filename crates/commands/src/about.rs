@@ -7,7 +7,7 @@ use keyval_resp as resp;
 use super::errors;
 use super::help::{HELP, help};
 use super::spec::{DEFAULTS, Flags, Spec, Work};
-use super::view::{KEYVAL_VERSION, REDIS_VERSION};
+use super::view::{KEYVAL_VERSION, View};
 
 const ADMIN: Flags = Flags::ADMIN.and(Flags::NOSCRIPT);
 const REFUSED: Spec = Spec {
@@ -36,7 +36,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: Flags::READONLY.and(Flags::FAST),
         since: "5.0.0",
         summary: "Returns the version of keyval, and the version of Redis that it reports to clients.",
-        work: Work::Connection(|_, _, args| lolwut(&args[1..]).into()),
+        work: Work::Connection(|_, view, args| lolwut(view, &args[1..]).into()),
         ..DEFAULTS
     },
 ];
@@ -59,11 +59,12 @@ const MODULE: &[Spec] = &[
 ];
 
 /// `LOLWUT [VERSION version] [argument ...]`. Clients look for `Redis ver.` in the reply.
-fn lolwut(options: &[Bytes]) -> Reply {
+fn lolwut(view: &View, options: &[Bytes]) -> Reply {
+    let redis_version = view.redis_version();
     match options {
         [name, version, ..] if name.eq_ignore_ascii_case(b"VERSION") && resp::integer(version).is_none() => {
             errors::not_an_integer()
         }
-        _ => Reply::Verbatim(format!("keyval ver. {KEYVAL_VERSION}, compatible with Redis ver. {REDIS_VERSION}\n")),
+        _ => Reply::Verbatim(format!("keyval ver. {KEYVAL_VERSION}, compatible with Redis ver. {redis_version}\n")),
     }
 }

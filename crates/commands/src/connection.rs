@@ -14,7 +14,7 @@ use super::permissions::log_in;
 use super::pubsub::tracking;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::state::ReplyMode;
-use super::view::{ClientInfo, ConnectionState, PortKind, REDIS_VERSION, View};
+use super::view::{ClientInfo, ConnectionState, PortKind, View};
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Role;
 use keyval_resp::{self as resp, Protocol};
@@ -376,7 +376,7 @@ fn hello_reply(state: &ConnectionState, view: &View) -> Reply {
     let is_replica = Roles::of_port(view).is_some_and(|roles| roles.is_replica());
     let standard = [
         ("server", text("keyval")),
-        ("version", text(REDIS_VERSION)),
+        ("version", Reply::text(view.redis_version().to_string())),
         ("proto", Reply::Integer(state.protocol.number())),
         ("id", count(state.id)),
         ("mode", text(if view.door == PortKind::Plain { "standalone" } else { "cluster" })),

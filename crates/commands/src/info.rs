@@ -9,7 +9,7 @@ use super::cluster::roles::{OFFSET, Roles, endpoint};
 use super::measurements::CommandStats;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::state::PauseMode;
-use super::view::{ConnectionState, KEYVAL_VERSION, NodeStats, PortKind, REDIS_VERSION, View};
+use super::view::{ConnectionState, KEYVAL_VERSION, NodeStats, PortKind, View};
 use keyval_control::memory_rules::Scope;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Member;
@@ -130,7 +130,7 @@ macro_rules! lines {
 fn server(&Input { view, facts, .. }: &Input<'_>, text: &mut String) {
     let mode = if view.door == PortKind::Plain { "standalone" } else { "cluster" };
     lines!(text,
-        "redis_version": REDIS_VERSION,
+        "redis_version": view.redis_version(),
         "keyval_version": KEYVAL_VERSION,
         "redis_mode": mode,
         "server_mode": mode,

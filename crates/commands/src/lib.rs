@@ -83,5 +83,6 @@ pub use keyval_engine::commands::{Executed, KeyMap, errors};
 pub use keyval_engine::deprecated::commands::{Ask, Brief, Fact, brief, brief_at, brief_of};
 pub use merge::Merge;
 pub use plan::{Plan, plan};
+pub use search::{IndexAccess, with_categories_of};
 pub use spec::{Flags, Join, KeyPlaces, Route, Spec, Work, is_search, keys, precedence};
 pub use table::{TABLE, admit, find, lookup, resolve};

@@ -1,9 +1,13 @@
 //! The table entries of the `FT.*` commands. The session runs them in the background, because they need the commander or all heads.
 
+use bytes::Bytes;
+use keyval_acl::{KeyAccess, User};
+use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 use keyval_search::UNSUPPORTED_COMMANDS;
+use keyval_types::Database;
 
-use super::spec::{DEFAULTS, Flags, SEARCH_GROUP, Spec, Work};
+use super::spec::{DEFAULTS, Flags, SEARCH_GROUP, Spec, Work, is_search};
 
 const READ: Spec = Spec {
     flags: Flags::READONLY.and(Flags::NOSCRIPT),
@@ -27,7 +31,21 @@ pub(super) const COMMANDS: &[Spec] = &[
         complexity: "O(1), or O(N) in the number of documents with DD",
         ..WRITE
     },
-    Spec { name: "ft.info", arity: 2, summary: "Returns the definition and the figures of an index.", ..READ },
+    Spec {
+        name: "ft.tagvals",
+        arity: 3,
+        categories: &["search", "dangerous"],
+        summary: "Returns the distinct values of a tag field.",
+        complexity: "O(N) in the number of documents",
+        ..READ
+    },
+    Spec {
+        name: "ft.info",
+        arity: 2,
+        flags: Flags::READONLY,
+        summary: "Returns the definition and the figures of an index.",
+        ..READ
+    },
     Spec {
         name: "ft._list",
         arity: 1,
@@ -69,6 +87,70 @@ pub(super) const COMMANDS: &[Spec] = &[
         ..READ
     },
 ];
+
+/// The same entries with the ACL categories of Redis 8, which do not follow from the flags.
+static REDIS_8_COMMANDS: [Spec; COMMANDS.len()] = {
+    let mut entries = [READ; COMMANDS.len()];
+    let mut index = 0;
+    while index < COMMANDS.len() {
+        let spec = COMMANDS[index];
+        let categories: &[&str] = match spec.name.as_bytes() {
+            b"ft.search" | b"ft.hybrid" | b"ft.cursor" => &["search", "read"],
+            b"ft.aggregate" => &["search", "read", "fast"],
+            b"ft.tagvals" => &["search", "read", "slow", "dangerous"],
+            b"ft.dropindex" => &["search", "write", "slow", "dangerous"],
+            b"ft._list" => &["search", "admin", "slow"],
+            b"ft.config" => &["search", "admin"],
+            _ => &["search"],
+        };
+        entries[index] = Spec { categories, flags: spec.flags.and(Flags::LISTED_CATEGORIES), ..spec };
+        index += 1;
+    }
+    entries
+};
+
+/// The entry of a command with the ACL categories that it has in a mesh.
+#[inline]
+pub fn with_categories_of(spec: &Spec, compatibility: Compatibility) -> &Spec {
+    if compatibility < Compatibility::V0_5 || !is_search(spec) {
+        return spec;
+    }
+    REDIS_8_COMMANDS.iter().find(|entry| entry.name == spec.name).expect("every search command has both entries")
+}
+
+/// A search command that is to be checked against the keys of its indexes, which its arguments do not name.
+#[derive(Clone, Copy, Debug)]
+pub struct IndexAccess<'a> {
+    /// Its entry, from [`with_categories_of`].
+    pub spec: &'a Spec,
+    /// A rule such as `+ft.search|books` allows a command only with this argument.
+    pub first_argument: Option<&'a [u8]>,
+    /// The selected database.
+    pub database: Database,
+    /// What it does with the keys.
+    pub access: KeyAccess,
+}
+
+impl IndexAccess<'_> {
+    /// The reply to a user that lacks a prefix.
+    pub const DENIED: &'static str = "NOPERM User does not have the required permissions to query the index";
+
+    /// As for any command, a single selector must allow all of it: the command, the database and every prefix. If none does, returns
+    /// the prefix at which the furthest selector has stopped. An index has at least one prefix.
+    pub fn denied_prefix<'p>(&self, user: &User, prefixes: &[&'p Bytes]) -> Option<&'p Bytes> {
+        let categories: Vec<_> = self.spec.all_categories().collect();
+        let mut furthest = 0;
+        for selector in user.selectors() {
+            if selector.allows_database(self.database)
+                && selector.allows_command(self.spec.name, &categories, self.first_argument)
+            {
+                let denied = prefixes.iter().position(|prefix| !selector.allows_prefix(prefix, self.access))?;
+                furthest = furthest.max(denied);
+            }
+        }
+        Some(prefixes[furthest])
+    }
+}
 
 /// The error for a search command of Redis that keyval leaves out.
 pub(super) fn refuse_unsupported(name: &[u8]) -> Option<Reply> {

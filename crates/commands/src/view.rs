@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use keyval_control::compatibility::Compatibility;
 use keyval_control::election::Published;
 use keyval_control::memory_rules::{MemoryRules, Scope};
+use keyval_control::redis_version::RedisVersion;
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Addresses, Member, MemberState, Role};
 use keyval_messages::statistics::Config;
@@ -16,7 +18,7 @@ use super::state::{PauseMode, ReplyMode, Subscriptions, Tracking};
 
 pub use crate::deprecated::view::*;
 
-/// The Redis version that keyval reports. Client libraries decide by it which commands they may use.
+/// The Redis version that a mesh reports by default if its compatibility is 0.4 or lower. `INFO` has the one in effect.
 pub const REDIS_VERSION: &str = "7.2.4";
 /// The version of keyval.
 pub const KEYVAL_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -304,6 +306,16 @@ impl View {
     /// What `CONFIG SET` has set, if a mesh is known.
     pub fn config(&self) -> Option<&RuntimeConfig> {
         self.published.as_ref().map(|published| &published.dictionary.config)
+    }
+
+    /// The release whose defaults the mesh uses.
+    pub(crate) fn compatibility(&self) -> Compatibility {
+        self.published.as_ref().map_or(Compatibility::NEWEST, |published| Compatibility::of(&published.dictionary))
+    }
+
+    /// The Redis version that the mesh reports.
+    pub(crate) fn redis_version(&self) -> RedisVersion {
+        self.published.as_ref().map(|published| RedisVersion::of(&published.dictionary)).unwrap_or_default()
     }
 
     /// The memory limit in effect, in bytes. Zero is no limit.

@@ -18,6 +18,7 @@ use keyval_types::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
 use crate::dictionary::Dictionary;
+use crate::redis_version::RedisVersion;
 
 /// A release that changed defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -29,9 +30,12 @@ pub enum Compatibility {
     #[serde(rename = "0.3")]
     V0_3,
     /// Release 0.4.0.
-    #[default]
     #[serde(rename = "0.4")]
     V0_4,
+    /// Release 0.5.0.
+    #[default]
+    #[serde(rename = "0.5")]
+    V0_5,
 }
 
 impl Compatibility {
@@ -39,10 +43,10 @@ impl Compatibility {
     pub const KEY: &str = "compatibility";
 
     /// All values, oldest first.
-    pub const ALL: [Self; 3] = [Self::V0_2, Self::V0_3, Self::V0_4];
+    pub const ALL: [Self; 4] = [Self::V0_2, Self::V0_3, Self::V0_4, Self::V0_5];
 
     /// The value of a new mesh.
-    pub const NEWEST: Self = Self::V0_4;
+    pub const NEWEST: Self = Self::V0_5;
 
     /// The value in effect in a mesh.
     pub fn of(dictionary: &Dictionary) -> Self {
@@ -51,12 +55,22 @@ impl Compatibility {
 
     /// The value of a mesh that is founded at this feature level.
     pub(crate) fn of_level(level: FeatureLevel) -> Self {
-        if level >= FeatureLevel::COMPATIBILITY {
-            Self::NEWEST
+        if level >= FeatureLevel::REDIS_VERSION {
+            Self::V0_5
+        } else if level >= FeatureLevel::COMPATIBILITY {
+            Self::V0_4
         } else if level >= FeatureLevel::KEY_GROUPS {
             Self::V0_3
         } else {
             Self::V0_2
+        }
+    }
+
+    /// The feature level at which every node can read the value from the dictionary.
+    pub(crate) fn required_level(self) -> FeatureLevel {
+        match self {
+            Self::V0_2 | Self::V0_3 | Self::V0_4 => FeatureLevel::COMPATIBILITY,
+            Self::V0_5 => FeatureLevel::REDIS_VERSION,
         }
     }
 
@@ -66,6 +80,7 @@ impl Compatibility {
             Self::V0_2 => "0.2",
             Self::V0_3 => "0.3",
             Self::V0_4 => "0.4",
+            Self::V0_5 => "0.5",
         }
     }
 
@@ -286,6 +301,24 @@ pub const CHANGED_DEFAULTS: &[ChangedDefault] = &[
         after: "10m",
         effect: "Flushed keys stay in spare memory for ten minutes, so that `keyval restore --flushed` can bring them back.",
     },
+    ChangedDefault {
+        release: Compatibility::V0_5,
+        subject: Subject::Parameter,
+        name: RedisVersion::PARAMETER,
+        before: "7.2.4",
+        after: "8.4.0",
+        effect: "Libraries use the commands of Redis 8, so redis-om lets fields expire. For a missing index, FT.INFO says \
+                 \"no such index\".",
+    },
+    ChangedDefault {
+        release: Compatibility::V0_5,
+        subject: Subject::Behaviour,
+        name: "the ACL categories of FT.*",
+        before: "by their flags",
+        after: "as in Redis 8",
+        effect: "@read and @write no longer cover FT.INFO, FT.CREATE, FT.ALTER and the alias commands, whether a rule allows or \
+                 denies them. FT._LIST and FT.CONFIG are in @admin.",
+    },
 ];
 
 /// The parameters of `CONFIG SET`, with the mesh's old defaults for those that are not set.
@@ -306,9 +339,9 @@ mod tests {
         for text in ["0.3", "0.3.0", "v0.3.12", " 0.3\n"] {
             assert_eq!(text.parse(), Ok(Compatibility::V0_3), "{text:?}");
         }
-        for text in ["", "0.30", "0.3.", "0.5", "3", "0.3.x"] {
+        for text in ["", "0.30", "0.3.", "0.6", "3", "0.3.x"] {
             let error = text.parse::<Compatibility>().unwrap_err();
-            assert!(error.contains("one of 0.2, 0.3, 0.4"), "{error}");
+            assert!(error.contains("one of 0.2, 0.3, 0.4, 0.5"), "{error}");
         }
     }
 
@@ -319,9 +352,10 @@ mod tests {
             releases.dedup();
             releases
         };
-        let [second, third, fourth] = Compatibility::ALL;
+        let [second, third, fourth, fifth] = Compatibility::ALL;
         assert_eq!(releases(second, third), [third]);
         assert_eq!(releases(fourth, second), [third, fourth]);
+        assert_eq!(releases(fourth, fifth), [fifth]);
         assert!(releases(third, third).is_empty());
         assert_eq!(Compatibility::NEWEST.kept_defaults().count(), 0);
     }

@@ -5,14 +5,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 pub use keyval_messages::node::index_change::{IndexChange, IndexEdit};
-use keyval_types::Database;
+use keyval_types::{Database, FeatureLevel};
 use serde::{Deserialize, Serialize};
 
-/// The limits for all databases together. Every node holds all definitions, and checks each written key against those of its database.
-const MAX_INDEXES: usize = 1_024;
+/// The limits for all databases together. Every node holds all definitions.
+const MAX_INDEXES: usize = 16_384;
 const MAX_DEFINITION_BYTES: usize = 8 << 20;
 const MAX_ALIASES: usize = 4_096;
 const MAX_ALIAS_BYTES: usize = 1_024;
+
+/// The limit below [`FeatureLevel::EXTENDED_SEARCH`]. Every node checks a change when it applies it, so all must have the same limit.
+const FORMER_MAX_INDEXES: usize = 1_024;
 
 /// How many of the latest changes a repeated order can be recognized for.
 const KEPT_TOKENS: usize = 1_024;
@@ -114,7 +117,8 @@ impl Indexes {
     }
 
     /// Whether a change has yet to be applied. A refusal is the client's error, in the words that Redis's clients look for.
-    pub(crate) fn check(&self, IndexChange { token, database, edit }: &IndexChange) -> Result<bool, String> {
+    pub(crate) fn check(&self, change: &IndexChange, level: FeatureLevel) -> Result<bool, String> {
+        let IndexChange { token, database, edit } = change;
         if self.tokens.contains(token) {
             return Ok(false);
         }
@@ -126,8 +130,9 @@ impl Indexes {
                 if is_index(name) || is_alias(name) {
                     return Err("Index already exists".into());
                 }
-                if self.definitions.len() >= MAX_INDEXES {
-                    return Err(format!("The number of indexes exceeds maximum of {MAX_INDEXES}"));
+                let limit = if level >= FeatureLevel::EXTENDED_SEARCH { MAX_INDEXES } else { FORMER_MAX_INDEXES };
+                if self.definitions.len() >= limit {
+                    return Err(format!("The number of indexes exceeds maximum of {limit}"));
                 }
                 self.check_size(arguments, &[])?;
             }
@@ -191,7 +196,9 @@ mod tests {
 
     fn change(indexes: &mut Indexes, token: u64, edit: IndexEdit) -> Result<bool, String> {
         let change = IndexChange { token, database: Database::ZERO, edit };
-        indexes.check(&change).inspect(|is_pending| _ = is_pending.then(|| indexes.apply(&change)))
+        indexes
+            .check(&change, FeatureLevel::HIGHEST)
+            .inspect(|is_pending| _ = is_pending.then(|| indexes.apply(&change)))
     }
 
     fn create(name: &str) -> IndexEdit {
@@ -221,9 +228,21 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_indexes_is_limited() {
+    fn the_limit_on_indexes_rises_with_the_feature_level() {
+        let creation = |token: usize| IndexChange {
+            token: token as u64,
+            database: Database::ZERO,
+            edit: create(&token.to_string()),
+        };
         let mut indexes = Indexes::default();
-        let is_created = |number: &u64| change(&mut indexes, *number, create(&number.to_string())).is_ok();
-        assert_eq!((0..2_000).filter(is_created).count(), MAX_INDEXES);
+        for (level, limit) in [(FeatureLevel::SEARCH, 1_024), (FeatureLevel::EXTENDED_SEARCH, 16_384)] {
+            for number in indexes.definitions.len()..limit - 1 {
+                indexes.apply(&creation(number));
+            }
+            assert_eq!(indexes.check(&creation(limit - 1), level), Ok(true));
+            indexes.apply(&creation(limit - 1));
+            let refusal = format!("The number of indexes exceeds maximum of {limit}");
+            assert_eq!(indexes.check(&creation(limit), level), Err(refusal));
+        }
     }
 }

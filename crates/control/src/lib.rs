@@ -31,6 +31,7 @@ pub mod operations;
 pub mod ownership;
 pub mod placement;
 pub mod preview;
+pub mod redis_version;
 pub mod spread;
 pub mod workers;
 

@@ -92,6 +92,15 @@ impl Exchange {
     }
 }
 
+/// Redis 7.2.4. The top level of a library always sees it, because it must register the same functions whenever a node loads it.
+pub(crate) const DEFAULT_REDIS_VERSION: u32 = 0x07_02_04;
+
+pub(crate) fn set_redis_version(api: &Table, version: u32) -> Result<()> {
+    let [_, major, minor, patch] = version.to_be_bytes();
+    api.raw_set("REDIS_VERSION", format!("{major}.{minor}.{patch}"))?;
+    api.raw_set("REDIS_VERSION_NUM", version)
+}
+
 /// The table that running scripts and functions see.
 pub(crate) fn for_scripts(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     let module = common(lua, state)?;
@@ -129,10 +138,10 @@ fn common<'a>(lua: &'a Lua, state: &'a Rc<State>) -> Result<Module<'a>> {
     for (level, name) in ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"].into_iter().enumerate() {
         module.table.raw_set(name, level)?;
     }
-    for (name, text) in [("SERVER_NAME", "keyval"), ("REDIS_VERSION", "7.2.4"), ("VALKEY_VERSION", "9.1.0")] {
+    for (name, text) in [("SERVER_NAME", "keyval"), ("VALKEY_VERSION", "9.1.0")] {
         module.table.raw_set(name, text)?;
     }
-    module.table.raw_set("REDIS_VERSION_NUM", 0x07_02_04)?;
+    set_redis_version(&module.table, DEFAULT_REDIS_VERSION)?;
     module.table.raw_set("VALKEY_VERSION_NUM", 0x09_01_00)?;
     Ok(module)
 }

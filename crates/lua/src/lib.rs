@@ -48,6 +48,11 @@ pub trait Host {
 
     /// Whether the script's user may run a command. None if there is no such command.
     fn is_allowed(&self, args: &[&[u8]]) -> Option<bool>;
+
+    /// The Redis version that the script sees, with a byte for each of its numbers. None for the default.
+    fn redis_version(&self) -> Option<u32> {
+        None
+    }
 }
 
 /// Appends a double in the form that the store's replies use.

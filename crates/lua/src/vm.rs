@@ -64,6 +64,9 @@ pub struct Vm {
     lua: Lua,
     state: Rc<State>,
     environment: Table,
+    /// The table behind the read-only `redis` of running scripts, and the version in it.
+    api: Table,
+    redis_version: u32,
     run_script: Function,
     run_function: Function,
     run_library: Function,
@@ -104,7 +107,9 @@ impl Vm {
             registered: RefCell::new(None),
             failure: Cell::new(None),
         });
-        let parts = (base::natives(&lua, &state)?, libraries::all(&lua, &state)?, api::for_loading(&lua, &state)?);
+        let libraries = libraries::all(&lua, &state)?;
+        let api = libraries.get("server")?;
+        let parts = (base::natives(&lua, &state)?, libraries, api::for_loading(&lua, &state)?);
         let sandbox = lua.load(include_str!("sandbox.lua")).set_name(format!("={}", errors::SANDBOX));
         let entry: Table = sandbox.call(parts)?;
         let hooked = state.clone();
@@ -114,6 +119,8 @@ impl Vm {
         })?;
         Ok(Self {
             environment: entry.get("environment")?,
+            api,
+            redis_version: api::DEFAULT_REDIS_VERSION,
             run_script: entry.get("run_script")?,
             run_function: entry.get("run_function")?,
             run_library: entry.get("run_library")?,
@@ -130,6 +137,7 @@ impl Vm {
     /// When it does not compile, raises an error or is stopped.
     pub fn run(&mut self, invocation: &Invocation<'_>, host: &mut dyn Host) -> Result<Reply, Error> {
         let result = self.within(invocation.limits, |vm| {
+            vm.show_redis_version(host.redis_version().unwrap_or(api::DEFAULT_REDIS_VERSION))?;
             let (runner, code) = match invocation.program {
                 Program::Script { sha, source } => (vm.run_script.clone(), vm.script(sha, source)?),
                 Program::Function { library, name } => (vm.run_function.clone(), vm.function(library, name)?),
@@ -143,6 +151,14 @@ impl Vm {
             compiled.registered = None;
         }
         result
+    }
+
+    fn show_redis_version(&mut self, version: u32) -> mlua::Result<()> {
+        if self.redis_version != version {
+            api::set_redis_version(&self.api, version)?;
+            self.redis_version = version;
+        }
+        Ok(())
     }
 
     /// Compiles a script without running it.

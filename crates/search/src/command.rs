@@ -21,6 +21,7 @@ pub const COMMANDS: &[&str] = &[
     "FT.HYBRID",
     "FT.CURSOR",
     "FT.CONFIG",
+    "FT.TAGVALS",
 ];
 
 /// The commands of Redis that keyval leaves out, each with the feature that its error names.
@@ -38,7 +39,6 @@ pub const UNSUPPORTED_COMMANDS: &[(&str, &str)] = &[
     ("FT.EXPLAIN", "query plans"),
     ("FT.EXPLAINCLI", "query plans"),
     ("FT.PROFILE", "query plans"),
-    ("FT.TAGVALS", "tag listing"),
     ("FT.ADD", "replaced by HSET"),
     ("FT.DEL", "replaced by DEL"),
     ("FT.GET", "replaced by HGETALL"),
@@ -64,7 +64,7 @@ pub enum Command<'a> {
     SetAlias { alias: &'a Bytes, index: &'a Bytes, replace: bool },
     /// `FT.ALIASDEL`.
     DeleteAlias { alias: &'a Bytes },
-    /// `FT.SEARCH` or `FT.AGGREGATE`, with the arguments for [`Query::parse`](crate::Query::parse).
+    /// `FT.SEARCH`, `FT.AGGREGATE` or `FT.TAGVALS`, with the arguments for [`Query::parse`](crate::Query::parse).
     Query { kind: QueryKind, index: &'a Bytes, arguments: &'a [Bytes] },
     /// `FT.HYBRID`, with the arguments for [`HybridQuery::parse`](crate::HybridQuery::parse).
     Hybrid { index: &'a Bytes, arguments: &'a [Bytes] },
@@ -102,6 +102,7 @@ impl<'a> Command<'a> {
             ("FT.AGGREGATE", [index, _, ..]) => {
                 Self::Query { kind: QueryKind::Aggregate, index, arguments: &arguments[1..] }
             }
+            ("FT.TAGVALS", [index, _]) => Self::Query { kind: QueryKind::TagValues, index, arguments: &arguments[1..] },
             ("FT.HYBRID", [index, _, ..]) => Self::Hybrid { index, arguments: &arguments[1..] },
             ("FT.CONFIG", [action, name]) if keyword(action) == "GET" => Self::GetSettings { name },
             ("FT.CONFIG", [action, _, ..]) if keyword(action) != "GET" => {

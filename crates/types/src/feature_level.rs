@@ -120,6 +120,14 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const PROBLEM_INCIDENTS: Self = Self::ACTIVE_WORKERS;
 
+    /// Adds the parameter `redis-version` and the compatibility 0.5. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const REDIS_VERSION: Self = Self::ACTIVE_WORKERS;
+
+    /// Adds `FT.TAGVALS`, and allows more search indexes. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const EXTENDED_SEARCH: Self = Self::ACTIVE_WORKERS;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::ACTIVE_WORKERS;

@@ -121,6 +121,46 @@ fn a_juicefs_volume_of_0_3_0_still_finds_the_cluster_that_its_keys_are_named_for
     assert_eq!([0, 1].map(is_cluster), [true; 2]);
 }
 
+/// The Redis version that a node reports, which must be the same wherever a client looks.
+fn redis_version(mesh: &Mesh, node: usize) -> Option<String> {
+    let version = setting(mesh, node, "redis-version");
+    let mut client = connect(&mesh.nodes[node].client, 0);
+    let in_script = pinned::show(client.ask(&["EVAL", "return redis.REDIS_VERSION", "0"]).expect("a reply"));
+    let agrees = in_script == version
+        && ask(&mut client, "INFO server").contains(&format!("redis_version:{version}"))
+        && ask(&mut client, "HELLO 2").contains(&format!(" version {version} "));
+    agrees.then_some(version)
+}
+
+#[test]
+fn a_mesh_of_0_4_0_stays_redis_7_for_its_clients_until_its_compatibility_is_raised() {
+    let mesh = upgraded("0.4.0-state", plan(2, 1));
+    change_to(&mesh, "0.4");
+    let until_reported = |version: &str| {
+        until("all nodes report the version", PATIENCE, || {
+            (0..2).all(|node| redis_version(&mesh, node).is_some_and(|it| it == version))
+        });
+    };
+    let mut admin = connect(&mesh.nodes[1].client, 0);
+    let mut user = connect(&mesh.nodes[1].client, 0);
+    pinned::expect(&mut admin, &[("ACL SETUSER app on nopass ~* +@read +@write", "OK")]);
+    pinned::expect(&mut user, &[("AUTH app x", "OK"), ("FT.CREATE fresh PREFIX 1 fresh: SCHEMA t TEXT", "OK")]);
+    until_reported("7.2.4");
+    pinned::expect(&mut user, &[("FT.INFO absent", "-Unknown index name")]);
+    assert!(ask(&mut admin, "ACL CAT write").contains("ft.create"));
+
+    change_to(&mesh, "0.5");
+    until_reported("8.4.0");
+    pinned::expect(&mut admin, &[("FT.INFO absent", "-absent: no such index")]);
+    let denied = "-NOPERM User app has no permissions to run the 'ft.alter' command";
+    pinned::expect(&mut user, &[("FT.SEARCH fresh *", "[0]"), ("FT.ALTER fresh SCHEMA ADD u TEXT", denied)]);
+    assert!(!ask(&mut admin, "ACL CAT write").contains("ft.create"));
+    assert!(ask(&mut admin, "COMMAND INFO ft._list").contains("[@admin @slow @search]"));
+
+    pinned::expect(&mut admin, &[("CONFIG SET redis-version 7.4.1", "OK")]);
+    until_reported("7.4.1");
+}
+
 #[test]
 fn the_tools_follow_the_defaults_of_the_mesh_and_a_restore_brings_them_along() {
     let old = pinned::start(plan(1, 1));
@@ -138,7 +178,7 @@ fn the_tools_follow_the_defaults_of_the_mesh_and_a_restore_brings_them_along() {
 
     keyval(&["ctl", "--at", at, "backup", &path("backup")]);
     keyval(&["restore", &path("backup"), "--at", &new.nodes[0].client]);
-    assert_eq!(setting(&new, 0, "compatibility"), "0.4");
+    assert_eq!(setting(&new, 0, "compatibility"), "0.5");
     keyval(&["restore", &path("backup"), "--over", "--settings", "--at", &new.nodes[0].client]);
     assert_eq!(setting(&new, 0, "compatibility"), "0.2");
 }

@@ -1,6 +1,7 @@
 //! What a client sees of the `FT.*` commands, whichever node it asks.
 
 use super::{CREATE, PATIENCE, count, single_node, spread_mesh, write_books};
+use crate::client::Client;
 use crate::cross_range::loads::{counter, write_all};
 use crate::cross_range::{connect, pipeline};
 use crate::mesh::until;
@@ -32,6 +33,7 @@ fn a_search_on_any_node_sees_existing_keys_and_every_earlier_write() {
             ),
         ],
     );
+    expect(&mut second, &[("FT.TAGVALS books genre", "[manual new novel]")]);
     let scores =
         [0, 1, 2].map(|node| ask(&mut connect(&mesh, node), "FT.SEARCH books word7|word48 WITHSCORES NOCONTENT"));
     assert!(scores[0].starts_with("[11 ") && scores.iter().all(|it| *it == scores[0]), "{scores:?}");
@@ -45,7 +47,25 @@ fn a_search_on_any_node_sees_existing_keys_and_every_earlier_write() {
     );
     expect(&mut first, &[("FT.ALIASADD current books", "OK")]);
     expect(&mut second, &[("FT.DROPINDEX current DD", "OK"), ("DBSIZE", "2")]);
-    expect(&mut first, &[("FT.SEARCH current *", "-current: no such index"), ("FT.INFO books", "-Unknown index name")]);
+    expect(
+        &mut first,
+        &[("FT.SEARCH current *", "-current: no such index"), ("FT.INFO books", "-books: no such index")],
+    );
+}
+
+#[test]
+fn a_script_reads_the_definition_of_an_index_that_its_user_may_use() {
+    let mesh = single_node();
+    let mut client = connect(&mesh, 0);
+    let describe = |client: &mut Client, index: &str| {
+        let script = "local info = redis.pcall('FT.INFO', KEYS[1]) return info.err or {info[2], #info[8]}";
+        pinned::show(client.ask(&["EVAL_RO", script, "1", index]).expect("a reply"))
+    };
+    expect(&mut client, &[(CREATE, "OK"), ("ACL SETUSER narrow on nopass +@all ~books", "OK")]);
+    assert_eq!(describe(&mut client, "books"), "[books 3]");
+    assert_eq!(describe(&mut client, "films"), "films: no such index");
+    expect(&mut client, &[("AUTH narrow x", "OK")]);
+    assert!(describe(&mut client, "books").starts_with("NOPERM"));
 }
 
 #[test]

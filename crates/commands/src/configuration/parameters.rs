@@ -6,6 +6,7 @@ mod tuning;
 use keyval_acl::ChannelDefault;
 use keyval_acl::log::Log;
 use keyval_control::compatibility::effective_config;
+use keyval_control::redis_version::RedisVersion;
 use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_engine::values::stream::NodeLimits;
 use keyval_messages::config::ConfigChange;
@@ -174,6 +175,9 @@ static PARAMETERS: &[Parameter] = &[
     remembered(ChannelDefault::PARAMETER, "resetchannels", |text| {
         values::one_of(text, &["allchannels", "resetchannels"])
     }),
+    remembered(RedisVersion::PARAMETER, RedisVersion::DEFAULT, |text| {
+        Ok(String::from_utf8_lossy(text).parse::<RedisVersion>()?.to_string())
+    }),
     remembered("save", "", values::save_points),
     remembered("hz", "10", |text| Ok(values::integer(text, 0..=INT_MAX)?.clamp(1, 500).to_string())),
     remembered("hash-max-listpack-entries", "512", count),
@@ -215,6 +219,7 @@ impl Parameter {
         match self.kind {
             Kind::Script(..) => FeatureLevel::LARGE_TRANSACTIONS,
             _ if [Log::LENGTH_PARAMETER, ChannelDefault::PARAMETER].contains(&self.name) => FeatureLevel::KEY_GROUPS,
+            _ if self.name == RedisVersion::PARAMETER => FeatureLevel::REDIS_VERSION,
             Kind::Statistic(..) => FeatureLevel::OBSERVABILITY,
             _ => FeatureLevel::TRANSACTIONS,
         }

@@ -1,7 +1,6 @@
 //! Applies an operator's change of the release whose defaults the mesh uses.
 
 use keyval_messages::events::{Event, EventKind};
-use keyval_types::FeatureLevel;
 
 use crate::compatibility::Compatibility;
 use crate::dictionary::Dictionary;
@@ -14,7 +13,7 @@ impl Dictionary {
             return Ok(None);
         }
         let key = Compatibility::KEY;
-        self.require_feature_level(FeatureLevel::COMPATIBILITY).map_err(|why| format!("changing {key} {why}"))?;
+        self.require_feature_level(wanted.required_level()).map_err(|why| format!("changing {key} {why}"))?;
         Ok(Some(wanted))
     }
 
@@ -31,12 +30,13 @@ impl Dictionary {
 mod tests {
     use keyval_messages::config::ConfigChange;
     use keyval_messages::ownership::{Applied, Command, MeshSettings};
-    use keyval_types::MeshId;
+    use keyval_types::{FeatureLevel, MeshId};
     use keyval_wire::codec;
 
     use super::*;
     use crate::compatibility::effective_config;
     use crate::dictionary::tests::{candidate, changed};
+    use crate::redis_version::RedisVersion;
 
     /// A mesh that was founded at the first of these feature levels, and has committed the others.
     fn mesh(levels: &[u16]) -> Dictionary {
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn an_upgraded_mesh_keeps_the_value_of_its_last_release_also_in_a_snapshot() {
-        let histories: [(&[u16], &str); 7] = [
+        let histories: [(&[u16], &str); 9] = [
             (&[1], "0.2"),
             (&[1, 8, 10], "0.2"),
             (&[8, 10], "0.2"),
@@ -62,6 +62,8 @@ mod tests {
             (&[8, 9, 10], "0.3"),
             (&[9, 10], "0.3"),
             (&[10], "0.4"),
+            (&[10, 11], "0.4"),
+            (&[11], "0.5"),
         ];
         for (levels, expected) in histories {
             let dictionary = mesh(levels);
@@ -82,6 +84,18 @@ mod tests {
             changed(&mut dictionary, set(value));
             assert_eq!(dictionary.compatibility.name(), value);
         }
+    }
+
+    #[test]
+    fn an_upgraded_mesh_reports_redis_8_only_once_every_node_can_and_the_operator_asks() {
+        let version = |dictionary: &Dictionary| RedisVersion::of(dictionary).to_string();
+        let mut dictionary = mesh(&[10]);
+        assert!(dictionary.would_configure(Compatibility::KEY, "0.5").unwrap_err().contains("needs feature level 11"));
+        changed(&mut dictionary, Command::RaiseFeatureLevel(FeatureLevel::REDIS_VERSION));
+        assert_eq!(version(&dictionary), "7.2.4");
+        changed(&mut dictionary, set("0.5"));
+        assert_eq!(version(&dictionary), "8.4.0");
+        assert_eq!(version(&mesh(&[11])), "8.4.0");
     }
 
     #[test]

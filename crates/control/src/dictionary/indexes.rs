@@ -26,6 +26,6 @@ impl Dictionary {
 
     pub(crate) fn would_change_indexes(&self, change: &IndexChange) -> Result<bool, String> {
         self.require_feature_level(FeatureLevel::SEARCH).map_err(|why| format!("ERR a search index {why}"))?;
-        self.indexes.check(change)
+        self.indexes.check(change, self.feature_level())
     }
 }

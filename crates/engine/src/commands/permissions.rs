@@ -156,7 +156,7 @@ impl<'a, W> Request<'a, W> {
     fn uses_database(&self, categories: &[&str]) -> bool {
         let has_keys = self.spec.keys != KeyPlaces::NONE || self.movable_keys.is_some();
         has_keys && !self.spec.flags.has(Flags::PUBSUB)
-            || categories.iter().any(|name| matches!(*name, "keyspace" | "read" | "write"))
+            || categories.iter().any(|name| matches!(*name, "keyspace" | "read" | "write" | "search"))
     }
 
     #[inline]

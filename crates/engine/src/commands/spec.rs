@@ -136,6 +136,9 @@ impl Flags {
     pub const NO_MANDATORY_KEYS: Self = Self(1 << 25);
     /// Runs a script, which may change keys, or publishes. `COMMAND INFO` does not report it.
     pub const MAY_WRITE: Self = Self(1 << 26);
+    /// Is in no ACL category besides those that it lists, like the command of a Redis module. `COMMAND INFO` does not report it.
+    #[doc(hidden)]
+    pub const LISTED_CATEGORIES: Self = Self(1 << 30);
     /// Belongs to pub/sub.
     pub const PUBSUB: Self = Self(1 << 29);
 
@@ -253,7 +256,8 @@ impl<W> CommandSpec<W> {
         let applies = move |(name, implied): &(&str, Option<Flags>)| {
             // Permission to read does not include running scripts.
             let implied = implied.filter(|_| *name != "read" || !own.contains(&"scripting"));
-            own.contains(name) || implied.is_some_and(|flag| flags.has(flag)) || *name == "slow" && is_slow
+            let is_implied = implied.is_some_and(|flag| flags.has(flag)) || *name == "slow" && is_slow;
+            own.contains(name) || is_implied && !flags.has(Flags::LISTED_CATEGORIES)
         };
         CATEGORIES.into_iter().filter(applies).map(|(name, _)| name)
     }

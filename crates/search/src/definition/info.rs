@@ -10,6 +10,17 @@ use crate::reply::{Protocol, Reply};
 use crate::text::Language;
 use crate::vector::{ALGORITHMS, Algorithm, ELEMENTS, METRICS};
 
+const GC_FIGURES: [&str; 7] = [
+    "bytes_collected",
+    "total_ms_run",
+    "total_cycles",
+    "average_cycle_time_ms",
+    "last_run_time_ms",
+    "gc_numeric_trees_missed",
+    "gc_blocks_denied",
+];
+const DIALECTS: [&str; 4] = ["dialect_1", "dialect_2", "dialect_3", "dialect_4"];
+
 /// The figures of an index, which add up over workers.
 /// [`Index::statistics`](crate::Index::statistics) counts most of them, and the server sets the
 /// last three.
@@ -64,8 +75,8 @@ impl IndexStatistics {
 impl Definition {
     /// The reply of `FT.INFO`.
     ///
-    /// Clients read it by position, so it has Redis's order, and zeros for the figures of
-    /// structures that keyval does not have.
+    /// Older clients read it by position, so it has the order of RediSearch 2.4, and the later
+    /// fields at its end. What keyval does not have or does not count is zero.
     pub fn info(&self, statistics: &IndexStatistics, protocol: Protocol) -> Reply {
         let megabytes = |bytes: u64| protocol.double(bytes as f64 / f64::from(1 << 20));
         let ratio = |sum: u64, count: u64| sum as f64 / count.max(1) as f64;
@@ -78,11 +89,8 @@ impl Definition {
             ("index_capacity", Reply::count(MAX_CURSORS as u64)),
             ("index_total", Reply::count(statistics.cursors)),
         ];
-        let mut info = vec![
-            ("index_name", Reply::Bulk(self.name.clone())),
-            ("index_options", Reply::Array(self.flags.iter().map(|option| Reply::text(option)).collect())),
-            ("index_definition", self.describe(protocol)),
-            ("attributes", Reply::Array(self.fields.iter().map(|field| describe_field(field, protocol)).collect())),
+        let mut info = self.outline_entries(protocol);
+        info.extend([
             ("num_docs", Reply::count(statistics.documents)),
             ("max_doc_id", Reply::count(statistics.documents)),
             ("num_terms", Reply::count(statistics.terms)),
@@ -101,10 +109,10 @@ impl Definition {
             ("hash_indexing_failures", Reply::count(statistics.failures)),
             ("indexing", Reply::count(statistics.unindexed_partitions.min(1))),
             ("percent_indexed", protocol.double(1.0 - ratio(statistics.unindexed_partitions, statistics.partitions))),
-            ("gc_stats", protocol.record([("bytes_collected", zero())])),
+            ("gc_stats", protocol.record(GC_FIGURES.map(|name| (name, zero())))),
             ("cursor_stats", protocol.record(cursors)),
-        ];
-        info.extend(self.stop_words.iter().map(|words| ("stopwords_list", Reply::strings(words))));
+        ]);
+        info.extend(self.stop_words_entry());
         info.push(("total_index_memory_sz_mb", megabytes(total_bytes)));
 
         let (key, reason) = statistics.last_failure.clone().unwrap_or_else(|| ("N/A".into(), "N/A".into()));
@@ -112,9 +120,39 @@ impl Definition {
             ("indexing failures", Reply::count(statistics.failures)),
             ("last indexing error", Reply::Bulk(reason.into())),
             ("last indexing error key", Reply::Bulk(key)),
+            ("background indexing status", Reply::text("OK")),
         ];
         info.push(("Index Errors", protocol.record(errors)));
+        let field_names = self.fields.iter().map(|field| protocol.record(names_of(field)));
+        info.extend([
+            ("tag_overhead_sz_mb", zero()),
+            ("text_overhead_sz_mb", zero()),
+            ("geoshapes_sz_mb", zero()),
+            ("total_indexing_time", zero()),
+            ("number_of_uses", Reply::count(0)),
+            ("cleaning", Reply::count(0)),
+            ("dialect_stats", protocol.record(DIALECTS.map(|name| (name, Reply::count(0))))),
+            ("field statistics", Reply::Array(field_names.collect())),
+        ]);
         protocol.record(info)
+    }
+
+    /// The reply of `FT.INFO` without its figures.
+    pub fn outline(&self, protocol: Protocol) -> Reply {
+        protocol.record(self.outline_entries(protocol).into_iter().chain(self.stop_words_entry()))
+    }
+
+    fn outline_entries(&self, protocol: Protocol) -> Vec<(&'static str, Reply)> {
+        vec![
+            ("index_name", Reply::Bulk(self.name.clone())),
+            ("index_options", Reply::Array(self.flags.iter().map(|option| Reply::text(option)).collect())),
+            ("index_definition", self.describe(protocol)),
+            ("attributes", Reply::Array(self.fields.iter().map(|field| describe_field(field, protocol)).collect())),
+        ]
+    }
+
+    fn stop_words_entry(&self) -> Option<(&'static str, Reply)> {
+        self.stop_words.as_ref().map(|words| ("stopwords_list", Reply::strings(words)))
     }
 
     fn describe(&self, protocol: Protocol) -> Reply {
@@ -127,17 +165,19 @@ impl Definition {
             ("language_field", self.language_field.clone().map(Reply::Bulk)),
             ("default_score", Some(protocol.double(self.score))),
             ("score_field", self.score_field.clone().map(Reply::Bulk)),
+            ("indexes_all", Some(Reply::text("false"))),
         ];
         protocol.record(entries.into_iter().filter_map(|(name, value)| Some((name, value?))))
     }
 }
 
+fn names_of(field: &Field) -> Vec<(&'static str, Reply)> {
+    vec![("identifier", Reply::Bulk(field.identifier.clone())), ("attribute", Reply::Bulk(field.name.clone()))]
+}
+
 fn describe_field(field: &Field, protocol: Protocol) -> Reply {
-    let mut entries = vec![
-        ("identifier", Reply::Bulk(field.identifier.clone())),
-        ("attribute", Reply::Bulk(field.name.clone())),
-        ("type", Reply::text(field.type_name())),
-    ];
+    let mut entries = names_of(field);
+    entries.push(("type", Reply::text(field.type_name())));
     match &field.kind {
         FieldType::Text { weight, .. } => entries.push(("WEIGHT", protocol.double(*weight))),
         FieldType::Tag { separator } => entries.push(("SEPARATOR", Reply::Bulk(separator.iter().copied().collect()))),

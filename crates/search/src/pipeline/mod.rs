@@ -87,6 +87,8 @@ pub(crate) enum Origin {
     Similarity,
     /// Of the field at this position.
     SortValue(usize),
+    /// The list of the indexed tags of the field at this position.
+    Tags(usize),
     /// A hash field or a JSONPath. With `is_number`, a number is read as one, not as its text.
     Stored {
         identifier: Bytes,

@@ -11,6 +11,7 @@ mod placement;
 mod planner;
 mod score;
 mod search;
+mod tag_values;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +46,8 @@ pub enum QueryKind {
     Search,
     /// `FT.AGGREGATE`.
     Aggregate,
+    /// `FT.TAGVALS`.
+    TagValues,
 }
 
 /// What `WITHCURSOR` asks for.
@@ -70,6 +73,7 @@ pub(crate) enum Layout {
         cursor: Option<CursorOptions>,
     },
     Hybrid,
+    TagValues,
 }
 
 /// A parsed `FT.SEARCH` or `FT.AGGREGATE`. Every node that parses the same arguments with the same
@@ -86,13 +90,17 @@ pub struct Query {
 }
 
 impl Query {
-    /// Reads the arguments that follow the name of the index, beginning with the query string.
+    /// Reads the arguments that follow the name of the index, beginning with the query string or the tag field.
     pub fn parse(definition: &Arc<Definition>, kind: QueryKind, arguments: &[Bytes]) -> Result<Arc<Self>> {
         let mut arguments = Arguments(arguments);
         let text = arguments.value("the query")?;
         let common = Common::new(definition, text, arguments);
-        let parse = if kind == QueryKind::Search { search::parse } else { aggregate::parse };
-        parse(definition, common, arguments).map(Arc::new)
+        let query = match kind {
+            QueryKind::Search => search::parse(definition, common, arguments),
+            QueryKind::Aggregate => aggregate::parse(definition, common, arguments),
+            QueryKind::TagValues => tag_values::parse(definition, text),
+        };
+        query.map(Arc::new)
     }
 
     /// Whether the workers need the sum of their [`TermStatistics`] before they run the query.

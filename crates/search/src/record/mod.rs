@@ -123,6 +123,13 @@ impl Record {
         }
     }
 
+    /// The tags of a field, as a list.
+    pub fn tags(&self, field: usize) -> Value {
+        let prefix = Kind::Tag.term(field, &[]);
+        let entries = self.entries_from(&prefix).take_while(|(tag, _)| tag.starts_with(&prefix));
+        Value::List(entries.map(|(tag, _)| Value::copy_of(term::value(tag))).collect())
+    }
+
     /// Bytes on the heap.
     pub fn size(&self) -> usize {
         self.table.len()

@@ -202,6 +202,7 @@ fn fill_row(query: &Query, evaluation: &mut Evaluation<'_>, score: f64, rank_lim
             Origin::Rank => rank.map_or(Value::Null, Value::number),
             Origin::Distance(clause) => evaluation.progress.distance(*clause).map_or(Value::Null, Value::number),
             Origin::SortValue(field) => evaluation.record.sort_value(*field),
+            Origin::Tags(field) => evaluation.record.tags(*field),
             Origin::Stored { .. } | Origin::TextScore | Origin::Similarity => Value::Null,
         };
         evaluation.budget.spend(30 + value.size());

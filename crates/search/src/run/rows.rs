@@ -124,8 +124,10 @@ impl Rows {
     /// The reply of a query without a cursor.
     pub fn into_reply(self, protocol: Protocol) -> Reply {
         let total = Reply::count(self.total);
+        let is_bare = matches!(self.query.layout, Layout::TagValues);
         let mut results = self.into_results(protocol);
         match protocol {
+            _ if is_bare => Reply::Array(results),
             Protocol::Resp2 => {
                 results.insert(0, total);
                 Reply::Array(results)
@@ -182,6 +184,11 @@ impl Rows {
     }
 
     fn add_result(&mut self, row: Row, protocol: Protocol) {
+        if matches!(self.query.layout, Layout::TagValues) {
+            // The documents without tags form a group whose value is missing.
+            self.results.extend(row.get(0).to_text().map(Reply::Bulk));
+            return;
+        }
         let parts = describe(&self.query, row, protocol).into_iter();
         if protocol == Protocol::Resp2 || matches!(self.query.layout, Layout::Hybrid) {
             self.results.extend(parts.map(|(_, part)| part));

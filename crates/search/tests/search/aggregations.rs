@@ -94,3 +94,12 @@ fn a_large_group_is_merged_and_reduced_in_pieces() {
     let reducers = "REDUCE COUNT_DISTINCT 1 @n AS d REDUCE QUANTILE 2 @n 0.9 AS q REDUCE COUNT 0 AS c";
     assert_eq!(mesh.aggregate(&format!("* GROUPBY 0 {reducers}")), "[1 [d 2500 q 2199 c 3000]]");
 }
+
+#[test]
+fn tag_values_are_those_that_the_index_has_in_any_document() {
+    let schema = "i SCHEMA g TAG c TAG CASESENSITIVE SEPARATOR ; t TEXT";
+    let mut mesh = Mesh::with(schema, &["g `B, a` c X,y;z", "g a,c", "t none", "g d"]);
+    mesh.put("4", hash("g a"));
+    let values = |field| mesh.answer(QueryKind::TagValues, &arguments(field));
+    assert_eq!(["g", "c", "t", "x"].map(values), ["[a b c]", "[X,y z]", "Not a tag field", "No such field"]);
+}

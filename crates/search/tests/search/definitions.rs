@@ -126,10 +126,15 @@ fn a_document_that_does_not_fit_is_reported_until_it_is_corrected() {
     mesh.put("2", hash("t b n two"));
     assert_eq!(mesh.search("* NOCONTENT"), "[1 1]");
     let reply = info(&mesh, Protocol::Resp2);
-    let start = "[index_name i index_options [] index_definition [key_type HASH prefixes [] default_score 1] attributes \
-        [[identifier t attribute title type TEXT WEIGHT 1 SORTABLE] [identifier n attribute n type NUMERIC]] num_docs 1 ";
+    let start = "[index_name i index_options [] index_definition [key_type HASH prefixes [] default_score 1 \
+        indexes_all false] attributes [[identifier t attribute title type TEXT WEIGHT 1 SORTABLE] \
+        [identifier n attribute n type NUMERIC]] num_docs 1 ";
     assert!(reply.starts_with(start), "{reply}");
-    assert!(reply.ends_with("failures 1 last indexing error Invalid numeric value: 'two' last indexing error key 2]]"));
+    assert!(reply.contains("failures 1 last indexing error Invalid numeric value: 'two' last indexing error key 2 "));
+    assert!(
+        reply.ends_with("field statistics [[identifier t attribute title] [identifier n attribute n]]]"),
+        "{reply}"
+    );
 
     mesh.put("2", hash("t b n 2"));
     let reply = info(&mesh, Protocol::Resp3);

@@ -18,11 +18,12 @@ use keyval_acl::KeyAccess;
 use keyval_commands::errors;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::indexes::{IndexEdit, OUTDATED, StoredIndex};
+use keyval_control::redis_version::RedisVersion;
 use keyval_engine::documents::{is_valid_path, parse_definition};
 use keyval_machines::search::protocol::QueryText;
 use keyval_machines::search::to_reply;
 use keyval_messages::client::Reply;
-use keyval_search::{Command, Definition, Error, Protocol, describe_settings};
+use keyval_search::{Command, Definition, Error, Protocol, QueryKind, describe_settings};
 use keyval_types::{Database, FeatureLevel};
 
 pub use self::interruption::{ClientDeadline, QueryControl};
@@ -84,6 +85,9 @@ impl Searcher {
         let edit = match command {
             Command::List => return self.list().await,
             Command::Info { index } => return self.info(index).await,
+            Command::Query { kind: QueryKind::TagValues, index, arguments } => {
+                return self.tag_values(index, arguments).await;
+            }
             Command::Query { kind, index, arguments } => {
                 let index = self.open_for_query(index).await?;
                 return self.answer_query(&index, QueryText { kind, arguments: arguments.to_vec() }).await;
@@ -202,8 +206,20 @@ impl Searcher {
         Ok(Reply::Set(own.map(|(_, index)| Reply::Bulk(index.name())).collect()))
     }
 
+    async fn tag_values(&self, name: &[u8], arguments: &[Bytes]) -> Result<Reply, Reply> {
+        let level = self.dictionary()?.require_feature_level(FeatureLevel::EXTENDED_SEARCH);
+        level.map_err(|why| Reply::error(format!("ERR 'ft.tagvals' {why}")))?;
+        let index = self.open_for_query(name).await?;
+        let text = QueryText { kind: QueryKind::TagValues, arguments: arguments.to_vec() };
+        let Reply::Array(tags) = self.answer_query(&index, text).await? else { unreachable!("tags are an array") };
+        Ok(Reply::Set(tags))
+    }
+
     async fn info(&self, name: &[u8]) -> Result<Reply, Reply> {
-        let index = self.open(name, KeyAccess::READ, Error::UnknownIndex).await?;
+        // Clients tell by this text whether an index exists, and expect that of the reported version.
+        let is_redis_8 = RedisVersion::of(&*self.dictionary()?).major() >= 8;
+        let missing = if is_redis_8 { Error::no_such_index(name) } else { Error::UnknownIndex };
+        let index = self.open(name, KeyAccess::READ, missing).await?;
         let runner = Runner::for_query(self, None);
         let mut statistics = runner.ask_heads(self.database, &index.stored, 0, |search, _| search).await?.statistics;
         statistics.cursors = lock(&self.node.cursors).count(index.stored.id) as u64;

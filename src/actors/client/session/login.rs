@@ -12,7 +12,7 @@ use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_acl::log::Refusal;
 use keyval_acl::{User, Users};
-use keyval_commands::{Flags, Spec, Work, acl, errors, mesh, resolve};
+use keyval_commands::{Flags, Spec, Work, acl, errors, mesh, resolve, with_categories_of};
 use keyval_engine::commands::permissions::{Denial, FastPermissions};
 use keyval_engine::commands::scripting::{caller_argument, with_reads_request};
 use keyval_engine::commands::{Args, Call, arg_list};
@@ -177,6 +177,7 @@ impl Session {
         {
             return None;
         }
+        let spec = with_categories_of(spec, self.node.settings.compatibility);
         match acl::check(&self.login.user, spec, Args(&args), database) {
             Ok(()) if self.transaction.is_open() => None,
             Ok(()) => acl::check_patterns(&self.login.user, spec, Args(&args), database).err(),
@@ -247,6 +248,7 @@ impl Session {
             }
             if self.login.restrictions.is_some() {
                 let args = arg_list(arguments);
+                let spec = with_categories_of(spec, self.node.settings.compatibility);
                 if let Err(denial) = acl::check(&self.login.user, spec, Args(&args), database) {
                     self.log_denial(denial, true);
                     return Err(acl::denied_at_exec(denial));

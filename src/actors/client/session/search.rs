@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use actix::Context;
 use bytes::Bytes;
-use keyval_commands::Spec;
+use keyval_commands::{Spec, with_categories_of};
 use keyval_control::indexes::IndexEdit;
 use keyval_engine::commands::{Args, arg_list, flush};
 use keyval_messages::client::{CommandArgsVec, Reply};
@@ -49,13 +49,14 @@ impl Session {
             user_name: Bytes::copy_from_slice(self.connection.state.user_name()),
             permissions: Permissions {
                 user: self.login.user(),
-                spec,
+                spec: with_categories_of(spec, self.node.settings.compatibility),
                 first_argument: arguments.get(1).cloned(),
                 database: self.connection.database(),
                 log_denial: Rc::new(self.key_denial_logger()),
             },
         };
-        async move { searcher.run(&arguments).await }
+        // The future is large, and would be copied at each step of spawning it.
+        Box::pin(async move { searcher.run(&arguments).await })
     }
 
     /// Whether to read the socket during a search, which is how the session notices that the client has gone. A long pipeline is

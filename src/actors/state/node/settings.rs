@@ -3,12 +3,13 @@
 use std::borrow::Cow;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use keyval_commands::view::Identity;
 use keyval_control::compatibility::Compatibility;
 use keyval_control::dictionary::Dictionary;
+use keyval_control::redis_version::RedisVersion;
 use keyval_engine::commands::scripting::ScriptLimits;
 use keyval_machines::own_limits::OwnLimits;
 use keyval_messages::ownership::NodeDescriptor;
@@ -23,6 +24,7 @@ pub struct NodeSettings {
     current: AtomicUsize,
     park_us: AtomicU64,
     keep_flushed_ms: AtomicU64,
+    redis_version: AtomicU32,
     workers: usize,
 }
 
@@ -42,6 +44,7 @@ impl NodeSettings {
             current: AtomicUsize::new(Compatibility::NEWEST as usize),
             park_us: AtomicU64::new(own.park(own.times.failure_timeout).as_micros() as u64),
             keep_flushed_ms: AtomicU64::new(0),
+            redis_version: AtomicU32::new(RedisVersion::default().to_number()),
             workers,
         }
     }
@@ -53,6 +56,7 @@ impl NodeSettings {
         let has_changed = self.current.swap(index, Ordering::Relaxed) != index;
         let keep_flushed = self.with_overrides_of(dictionary).recovery.keep_flushed;
         self.keep_flushed_ms.store(keep_flushed.as_millis() as u64, Ordering::Relaxed);
+        self.redis_version.store(RedisVersion::of(dictionary).to_number(), Ordering::Relaxed);
         has_changed
     }
 
@@ -69,6 +73,11 @@ impl NodeSettings {
     /// `recovery.keep_flushed` in effect.
     pub fn keep_flushed(&self) -> Duration {
         Duration::from_millis(self.keep_flushed_ms.load(Ordering::Relaxed))
+    }
+
+    /// The reported Redis version as a number, which every script gets.
+    pub fn redis_version(&self) -> u32 {
+        self.redis_version.load(Ordering::Relaxed)
     }
 
     /// The settings as a new mesh would use them.

@@ -5,17 +5,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use keyval_acl::User;
+use keyval_acl::{KeyAccess, User};
 use keyval_broker::Scope;
 use keyval_commands::pubsub::Command;
 use keyval_commands::view::{ConnectionState, PortKind};
-use keyval_commands::{Flags, Work, acl, find};
+use keyval_commands::{Flags, IndexAccess, Spec, Work, acl, errors, find, with_categories_of};
 use keyval_control::dictionary::scripts::EvictionRisk;
 use keyval_engine::commands::Args;
 use keyval_engine::commands::scripting::{Server, Sha};
+use keyval_machines::search::to_reply;
 use keyval_messages::activity::escape;
 use keyval_messages::client::Reply;
 use keyval_messages::scripts::{Script, Scripts};
+use keyval_search::{Error, Protocol};
 use keyval_types::{Database, FeatureLevel};
 
 use crate::actors::runtime::sync::lock;
@@ -63,6 +65,28 @@ impl ScriptServer {
         }
         risk.1.threatens(script)
     }
+
+    /// `FT.INFO` without the figures, which only the heads of all shards together know. A script cannot wait for them.
+    fn describe_index(
+        &self,
+        spec: &Spec,
+        name: &[u8],
+        database: Database,
+        user: Option<&User>,
+    ) -> Result<Reply, Reply> {
+        let refusal = |error: Error| Reply::error(error.to_string());
+        let published = self.node.adopted().ok_or_else(errors::joining)?;
+        let dictionary = &published.dictionary;
+        let stored = dictionary.indexes().find(database, name).ok_or_else(|| refusal(Error::no_such_index(name)))?;
+        let definition = self.node.search_cache.definition(dictionary, stored).map_err(refusal)?;
+        let prefixes: Vec<_> = definition.prefixes().iter().collect();
+        let command = IndexAccess { spec, first_argument: Some(name), database, access: KeyAccess::READ };
+        if user.is_some_and(|user| command.denied_prefix(user, &prefixes).is_some()) {
+            return Err(Reply::error(IndexAccess::DENIED));
+        }
+        let outline = |protocol| to_reply(definition.outline(protocol));
+        Ok(Reply::by_protocol(outline(Protocol::Resp2), outline(Protocol::Resp3)))
+    }
 }
 
 impl Server for ScriptServer {
@@ -76,6 +100,10 @@ impl Server for ScriptServer {
                 Err(current) => last_us = current,
             }
         }
+    }
+
+    fn redis_version(&self) -> u32 {
+        self.node.settings.redis_version()
     }
 
     fn note_use(&self, sha: Sha, script: &Script, scripts: &Scripts) {
@@ -96,7 +124,7 @@ impl Server for ScriptServer {
     fn query(&self, args: Args<'_>, database: Database, caller: Option<(&[u8], &User)>) -> Option<Reply> {
         let arguments: Vec<Bytes> = args.0.iter().copied().map(Bytes::copy_from_slice).collect();
         let spec = match find(&arguments) {
-            Ok(spec) if spec.takes(arguments.len()) => spec,
+            Ok(spec) if spec.takes(arguments.len()) => with_categories_of(spec, self.node.settings.compatibility),
             Ok(_) => return Some(Reply::error("ERR Wrong number of args calling command from script")),
             Err(error) => return Some(error),
         };
@@ -111,6 +139,10 @@ impl Server for ScriptServer {
         match spec.work {
             Work::PubSub(Command::Query(query)) => {
                 Some(self.node.pubsub.with(|broker, _| query(broker, Scope::Mesh, &arguments)))
+            }
+            Work::Connection(_) if spec.name == "ft.info" => {
+                let user = caller.map(|(_, user)| user);
+                Some(self.describe_index(spec, &arguments[1], database, user).unwrap_or_else(|error| error))
             }
             Work::Connection(_) => {
                 // A script sees what a new connection to the client port would.

@@ -25,6 +25,7 @@ const SERVER_COMMANDS: &[&str] = &[
     "config",
     "discard",
     "exec",
+    "ft.info",
     "function",
     "hello",
     "info",
@@ -256,5 +257,9 @@ impl Host for TxnHost<'_, '_> {
         }
         // A head does not know the categories of these.
         SERVER_COMMANDS.iter().any(is_named).then_some(self.caller.is_none())
+    }
+
+    fn redis_version(&self) -> Option<u32> {
+        Some(self.txn.scripting()?.server.as_ref()?.redis_version())
     }
 }

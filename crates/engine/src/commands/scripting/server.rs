@@ -13,6 +13,9 @@ pub trait Server: std::fmt::Debug + Send + Sync {
     /// The Unix time in microseconds. No two calls return the same, because scripts use the time as a unique member of a sorted set.
     fn time_us(&self) -> u64;
 
+    /// The Redis version that the mesh reports, with a byte for each of its numbers.
+    fn redis_version(&self) -> u32;
+
     /// Reports that one of the stored `scripts` runs, so that it is not evicted.
     fn note_use(&self, sha: Sha, script: &Script, scripts: &Scripts);
 
