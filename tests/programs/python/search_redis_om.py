@@ -1,7 +1,8 @@
-"""redis-om: models in hashes and JSON, found by tags, numbers, words, places and vectors."""
+"""redis-om: models in hashes and JSON, found by tags, numbers, words, places and vectors, and fields that expire."""
 
 import os
 import struct
+import time
 
 from redis import Redis
 from redis_om import (
@@ -27,6 +28,14 @@ class Customer(HashModel, index=True):
     email: str = Field(index=True)
     age: int = Field(sortable=True)
     bio: str = Field(full_text_search=True)
+
+    class Meta:
+        database = client
+
+
+class Login(HashModel, index=True):
+    name: str = Field(index=True)
+    code: str | None = Field(None, index=True, expire=600)
 
     class Meta:
         database = client
@@ -70,6 +79,19 @@ def customers():
     assert Customer.find().count() == 1
 
 
+def logins():
+    """redis-om sets the expiry of a field only if the server reports Redis 7.4 or later."""
+    login = Login(name="Ada", code="secret").save()
+    assert 0 < login.field_ttl("code") <= 600
+    assert names(Login.find(Login.code == "secret")) == ["Ada"]
+    login.expire_field("code", 1)
+    deadline = time.monotonic() + 30
+    while Login.find(Login.code == "secret").count() > 0:
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+    assert Login.find(Login.name == "Ada").first().code is None
+
+
 def shops():
     oslo = {"address": Address(city="Oslo"), "place": (59.9, 10.7)}
     Shop(name="Bakery", goods=["bread", "cake"], is_open=True, taste=[1, 0], **oslo).save()
@@ -86,4 +108,5 @@ def shops():
 def main():
     Migrator(conn=client).run()
     customers()
+    logins()
     shops()

@@ -1,5 +1,6 @@
 """RedisVL's index, semantic cache, message history and router."""
 
+import math
 import os
 
 import numpy
@@ -8,7 +9,15 @@ from redisvl.extensions.cache.llm import SemanticCache
 from redisvl.extensions.message_history import SemanticMessageHistory
 from redisvl.extensions.router import Route, SemanticRouter
 from redisvl.index import SearchIndex
-from redisvl.query import AggregateHybridQuery, CountQuery, FilterQuery, TextQuery, VectorQuery, VectorRangeQuery
+from redisvl.query import (
+    AggregateHybridQuery,
+    CountQuery,
+    FilterQuery,
+    HybridQuery,
+    TextQuery,
+    VectorQuery,
+    VectorRangeQuery,
+)
 from redisvl.query.filter import Geo, GeoRadius, Num, Tag, Text
 from redisvl.utils.vectorize import CustomVectorizer
 from search_embeddings import DIMENSIONS, embed
@@ -26,6 +35,31 @@ PRODUCTS = [
     },
     {"name": "kettle", "text": "Boils water for tea in a minute", "kind": "kitchen", "price": 30, "shop": "10.8,59.9"},
 ]
+
+
+def fusions(index, walking):
+    """The words find only the kettle, which is the farthest by its vector."""
+    distances = index.query(VectorQuery(walking, "vector", ["name"]))
+    similarities = {row["name"]: 1 - float(row["vector_distance"]) / 2 for row in distances}
+    assert list(similarities) == ["boots", "tent", "kettle"]
+
+    def fused(**options):
+        options |= {"return_fields": ["name"], "stopwords": None, "yield_combined_score_as": "combined"}
+        query = HybridQuery("boiling tea", "text", walking, "vector", yield_text_score_as="words", **options)
+        return index.query(query)
+
+    by_rank = fused(combination_method="RRF", rrf_constant=1)
+    assert {row["name"] for row in by_rank} == set(similarities)
+    for row in by_rank:
+        # The text query is optional, so the two others follow the kettle in the order of their keys.
+        ranks = [order.index(row["name"]) + 1 for order in (["kettle", "boots", "tent"], list(similarities))]
+        assert math.isclose(float(row["combined"]), sum(1 / (1 + rank) for rank in ranks), rel_tol=1e-5), by_rank
+
+    weighted = fused(combination_method="LINEAR", linear_alpha=0.6)
+    assert [row["name"] for row in weighted] == ["kettle", "boots", "tent"]
+    for row in weighted:
+        expected = 0.6 * float(row["words"]) + 0.4 * similarities[row["name"]]
+        assert math.isclose(float(row["combined"]), expected, rel_tol=1e-5), weighted
 
 
 def products(storage, algorithm, protocol):
@@ -59,6 +93,7 @@ def products(storage, algorithm, protocol):
     assert names(TextQuery("boiling tea", "text", return_fields=["name"], stopwords=None)) == ["kettle"]
     hybrid = AggregateHybridQuery("shoes", "text", walking, "vector", return_fields=["name"], stopwords=None)
     assert names(hybrid)[0] == "boots"
+    fusions(index, walking)
     oslo = Geo("shop") == GeoRadius(10.75, 59.9, 20, "km")
     assert names(FilterQuery(oslo, ["name"], sort_by="price")) == ["kettle", "tent"]
     assert index.query(CountQuery((Tag("kind") != "kitchen") & (Text("text") % "camp*"))) == 1
@@ -100,5 +135,6 @@ def router(vectorizer):
 def main():
     products("hash", "flat", 2)
     products("json", "hnsw", None)
+    products("hash", "svs-vamana", None)
     for check in (cache, history, router):
         check(CustomVectorizer(embed))
