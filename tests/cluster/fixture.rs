@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::backup::{keyval, verify};
 use crate::events::history;
-use crate::mesh::{Mesh, Plan, until};
+use crate::mesh::{Mesh, Plan, binary, until};
 use crate::pinned::{self, connect, expect};
 
 const EXPIRY_MS: i64 = 4_102_444_800_000;
@@ -61,7 +61,7 @@ fn assert_reply(stream: &mut TcpStream, command: &str, key: &[u8], expected: &[u
 }
 
 /// Every node serves every key, and the mesh holds nothing else.
-fn assert_serves_fixture(mesh: &Mesh, fixture: &Path) {
+pub fn assert_serves_fixture(mesh: &Mesh, fixture: &Path) {
     let keys = expected_keys();
     for node in &mesh.nodes {
         let mut stream = TcpStream::connect(&node.client).expect("a connection");
@@ -77,14 +77,25 @@ fn assert_serves_fixture(mesh: &Mesh, fixture: &Path) {
     assert_eq!((&now["digest"], &now["keys"]), (&released["digest"], &keys.len().into()));
 }
 
-fn assert_data_directories_open(fixture: &str) {
-    let mut mesh = Mesh::without_nodes(Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));
+/// Starts a build on the first data directories of a fixture that has three.
+pub fn start_fixture(build: &Path, fixture: &str, nodes: usize) -> Mesh {
+    let mut plan = Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind");
+    if nodes < 3 {
+        plan = plan.with("KEYVAL__ARCHIVE__WAIT_FOR_MEMBERS", "5s");
+    }
+    let mut mesh = Mesh::without_nodes(plan);
+    mesh.binary = build.into();
     unpack(fixture, mesh.folder());
     // The recorded addresses are stale, so the nodes find each other through `mesh.join`.
     let join = [0, 1, 2].map(|place| mesh.peer_address(place)).join(",");
-    for _ in 0..3 {
+    for _ in 0..nodes {
         mesh.add_with(0, &[("KEYVAL__MESH__JOIN", &join)]);
     }
+    mesh
+}
+
+fn assert_data_directories_open(fixture: &str) {
+    let mesh = start_fixture(binary().as_ref(), fixture, 3);
     (0..3).for_each(|node| mesh.until_well(node, 3, TIMEOUT));
     assert_serves_fixture(&mesh, mesh.folder());
     until("the mesh is at the highest feature level", TIMEOUT, || {

@@ -33,6 +33,7 @@ mod following;
 mod forwarding;
 mod founder;
 mod front_door;
+mod full_stop;
 mod group_backups;
 mod groups;
 mod growth;

@@ -14,7 +14,7 @@ use keyval_types::FeatureLevel;
 
 #[derive(Clone, Copy)]
 pub struct Release {
-    version: &'static str,
+    pub version: &'static str,
     /// The highest feature level that it supports.
     pub level: FeatureLevel,
 }
