@@ -7,16 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval_machines::forwarding::GRACE;
 use keyval_messages::client::Reply;
-use keyval_messages::peer::PROTOCOL;
 use keyval_settings::OnTerm;
 use keyval_sim::network::Host;
 use keyval_sim::world::RequestOutcome;
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::RangeId;
 use tokio::task::{JoinHandle, spawn_local};
 
 use super::client::Connection;
-use super::tests::{key_headed_by, replace, scenario};
-use super::world::{Plan, RANGES, RECOVERY_TIMEOUT, World, run_simulation};
+use super::tests::{key_headed_by, scenario};
+use super::world::{Plan, RANGES, RECOVERY_TIMEOUT, World};
 use crate::actors::runtime::faults::{Fault, Target};
 
 const IDLE: Plan = Plan { clients: 0, ..Plan::DEFAULT };
@@ -74,36 +73,6 @@ async fn counters(world: &mut World) -> Result<[String; 3], String> {
     Ok(keys)
 }
 
-/// Whether a read of another node's key is answered while the router stands still.
-async fn bypasses_the_router(world: &mut World) -> Result<bool, String> {
-    world.advance(SPREADING).await?;
-    let key = key_headed_by(world, "n2", |_| true).await;
-    world.servers[0].node().expect("it runs").faults.inject(Target::Router, Fault::Stall(MOMENT * 10));
-    world.advance(MOMENT).await?;
-    let read = send(world, &[format!("GET {key}")]).await;
-    world.advance(MOMENT * 2).await?;
-    let is_answered = read.is_finished();
-    assert_eq!(replies(world, read).await?, ["Reply(Null)"]);
-    Ok(is_answered)
-}
-
-#[test]
-fn batches_are_used_once_the_last_node_supports_them() {
-    let older = (PROTOCOL.0, FeatureLevel::BATCHED_FORWARDING.protocol_version() - 1);
-    let upgrade = async |world: &mut World| {
-        world.servers.iter_mut().for_each(|server| server.versions = older);
-        world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_healthy).await?;
-        for index in 0..3 {
-            assert!(!bypasses_the_router(world).await?, "{index} of 3 nodes are upgraded");
-            replace(world, index, PROTOCOL).await?;
-            world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_healthy).await?;
-        }
-        assert!(bypasses_the_router(world).await?);
-        world.recover().await
-    };
-    run_simulation(7, |_| Plan { workers: 1, ..IDLE }, upgrade).unwrap_or_else(|why| panic!("{why}"));
-}
-
 #[test]
 fn with_read_any_a_write_behind_a_read_of_its_range_bypasses_the_router() {
     scenario(Plan { servers: 2, workers: 1, read_any: true, ..IDLE }, async |world| {
@@ -120,19 +89,6 @@ fn with_read_any_a_write_behind_a_read_of_its_range_bypasses_the_router() {
         assert_eq!(replies(world, pipeline).await?, ["1", "Reply(Null)", "1"]);
         Ok(())
     });
-}
-
-/// Runs `steps` on a mesh whose nodes do not number their writes.
-fn below_exactly_once(steps: impl AsyncFnOnce(&mut World) -> Result<(), String>) {
-    let older = (PROTOCOL.0, FeatureLevel::EXACTLY_ONCE.protocol_version() - 1);
-    let run = async |world: &mut World| {
-        world.servers.iter_mut().for_each(|server| server.versions = older);
-        world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_healthy).await?;
-        world.advance(Duration::from_secs(1)).await?;
-        steps(world).await?;
-        world.recover().await
-    };
-    run_simulation(7, |_| IDLE, run).unwrap_or_else(|why| panic!("{why}"));
 }
 
 /// The replies to a pipeline whose only write is for a head that is killed before it reads it.
@@ -154,15 +110,6 @@ fn the_commands_of_a_killed_head_run_at_the_next_one_in_their_order() {
     });
 }
 
-#[test]
-fn below_feature_level_9_a_killed_head_makes_only_its_own_writes_uncertain() {
-    below_exactly_once(async |world| {
-        // The first read cannot be sent again: it might see the write after it.
-        assert_eq!(replies_with_a_killed_head(world).await?, ["TRYAGAIN", "1", "UNCERTAIN", "1", "1"]);
-        Ok(())
-    });
-}
-
 /// The replies to an increment and a read, whose first replies are lost with the link.
 async fn replies_with_a_broken_link(world: &mut World) -> Result<Vec<String>, String> {
     let [_, _, key] = counters(world).await?;
@@ -178,14 +125,6 @@ async fn replies_with_a_broken_link(world: &mut World) -> Result<Vec<String>, St
 fn a_write_whose_reply_is_lost_with_the_link_gets_that_reply_and_is_applied_once() {
     scenario(IDLE, async |world| {
         assert_eq!(replies_with_a_broken_link(world).await?, ["2", "2"]);
-        Ok(())
-    });
-}
-
-#[test]
-fn below_feature_level_9_a_write_whose_reply_is_lost_with_the_link_is_not_sent_again() {
-    below_exactly_once(async |world| {
-        assert_eq!(replies_with_a_broken_link(world).await?, ["UNCERTAIN", "2"]);
         Ok(())
     });
 }

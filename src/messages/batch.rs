@@ -1,4 +1,4 @@
-//! Batches of client commands that a node forwards as the client sent them. They need `FeatureLevel::BATCHED_FORWARDING`.
+//! Batches of client commands that a node forwards as the client sent them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ pub enum BatchMessage {
     Commands(CommandBatch),
     /// The head's replies, sent on the connection that brought the commands.
     Replies(BatchReplies),
-    /// Coordinates eviction between the stores of two nodes. Needs `FeatureLevel::KEY_GROUPS`, and may be lost.
+    /// Coordinates eviction between the stores of two nodes. It may be lost.
     Memory(MemoryMessage),
 }
 

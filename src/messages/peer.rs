@@ -20,7 +20,8 @@ pub use crate::deprecated::peer::*;
 pub const MAGIC: [u8; 4] = *b"KVL1";
 
 /// The versions of the peer protocol that this build supports, oldest and newest: one for each feature level.
-pub const PROTOCOL: (u16, u16) = (FeatureLevel::BASE.protocol_version(), FeatureLevel::HIGHEST.protocol_version());
+pub const PROTOCOL: (u16, u16) =
+    (FeatureLevel::OLDEST_LIVE.protocol_version(), FeatureLevel::HIGHEST.protocol_version());
 
 /// A class of traffic between two nodes: control, data or bulk. Each lane has its own connection, so that a heartbeat never waits
 /// behind a snapshot.

@@ -34,7 +34,7 @@ pub struct RangeRequest {
     #[serde(default, skip_serializing_if = "is_default")]
     pub operation: RangeOperation,
     /// Whether the command may use every range of the shard, and not only `range`. An `EXEC` then has
-    /// the form of one for a coordinator. Needs feature level 10.
+    /// the form of one for a coordinator.
     #[serde(default, skip_serializing_if = "is_default")]
     pub spans_shard: bool,
 }
@@ -117,17 +117,14 @@ pub enum RangeOperation {
     /// Runs the command.
     #[default]
     Command,
-    /// Runs an `EXEC` and keeps a receipt with its reply, so that it may be sent again. For meshes without numbered requests.
-    Once(TransactionId),
+    /// Never sent. It keeps the numbers of the later variants.
+    RetiredOnce,
     /// One step of a blocking command.
     Blocking(WaiterId, BlockingStep),
     /// A request of a cross-range transaction's coordinator. Holds the engine's `ParticipantRequest` in CBOR.
     Participant(Bytes),
-    /// Runs a read, and also reports for how long its keys have been unchanged. Only nodes of feature level 9 send it.
-    Aged {
-        /// Only the first try of a read counts in the statistics of hits and misses.
-        is_first: bool,
-    },
+    /// Never sent, likewise.
+    RetiredAged,
     /// Lists the keys that must leave the range for another. It waits for the intents on such keys.
     ListMoving {
         /// Zero, or where the previous listing has ended.
@@ -135,24 +132,24 @@ pub enum RangeOperation {
         /// The most keys to look at.
         count: usize,
     },
-    /// Replies with the number of keys, and the number of those with an expiry. Needs feature level 7.
+    /// Replies with the number of keys, and the number of those with an expiry.
     KeyCount,
     /// Moves these keys to their destinations, and replies with the number that it has moved. A head
-    /// moves only keys within its shard, which needs feature level 10. A coordinator moves any.
+    /// moves only keys within its shard. A coordinator moves any.
     Pull(Vec<Bytes>),
     /// For a coordinator: counts the keys of these sharded ranges' slots, in groups or not.
     CountSlots(Vec<RangeId>),
     /// What a coordinator asks of the range's shard for any number of transactions, in the encoding of the engine's
-    /// `cross_range::batch`. Needs feature level 10.
+    /// `cross_range::batch`.
     Batch(BatchKind, Bytes),
-    /// Runs a read of one moving key, at its destination or at a source that still has it. Needs feature level 10.
+    /// Runs a read of one moving key, at its destination or at a source that still has it.
     ReadMoving {
         /// The sender's version of the key groups.
         groups: u64,
     },
-    /// A shard's part of a search, as the machines' `search::ShardRequest` in CBOR. Needs feature level 10.
+    /// A shard's part of a search, as the machines' `search::ShardRequest` in CBOR.
     Search(Bytes),
-    /// A [`LogRequest`](crate::shard_log::LogRequest) for the range's shard, in CBOR. Needs feature level 10.
+    /// A [`LogRequest`](crate::shard_log::LogRequest) for the range's shard, in CBOR.
     Log(Bytes),
 }
 
@@ -172,19 +169,6 @@ impl BatchKind {
     pub const ALL: [Self; 3] = [Self::Resolve, Self::Prepare, Self::Snapshot];
 }
 
-/// Names one transaction among those that a node forwards.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TransactionId {
-    /// The incarnation of the client's node.
-    pub incarnation: Incarnation,
-    /// The client id.
-    pub client: u64,
-    /// Rises with each transaction of the client.
-    pub number: u64,
-    /// Whether the transaction was sent before, with an unknown outcome.
-    pub is_resent: bool,
-}
-
 /// Names one blocking command among those of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WaiterId {
@@ -201,7 +185,7 @@ pub struct WaiterId {
 pub enum BlockingStep {
     /// Runs the request's command, or puts the waiter in line. Holds the attempt's number.
     Attempt(u64),
-    /// Puts the waiter in line without running the request's command, which a coordinator does instead. Needs feature level 8.
+    /// Puts the waiter in line without running the request's command, which a coordinator does instead.
     Join,
     /// Replies when it is the waiter's turn, or after this time.
     Await(#[serde(with = "keyval_types::span")] Duration),
@@ -209,7 +193,7 @@ pub enum BlockingStep {
     Leave,
     /// Returns the result of the attempt with this number, and ensures that it does not run later.
     Recall(u64),
-    /// Like `Join`, at the place in line that the coordinator's first client would have. Needs feature level 10.
+    /// Like `Join`, at the place in line that the coordinator's first client would have.
     JoinFor(FirstClient),
 }
 

@@ -27,7 +27,7 @@ pub enum Rejection {
     Escaped,
     /// The command copies too much for one step of the head. A coordinator must run it.
     Oversized,
-    /// Below feature level 9: the request was routed by an outdated value of `databases.pin_zero`.
+    /// No longer sent. The request was routed by an outdated value of `databases.pin_zero`.
     DatabaseMoved,
     /// An earlier write of the same pipeline has failed, and this command may rely on it.
     BehindFailure,

@@ -4,7 +4,7 @@ use keyval_types::{Epoch, RangeId};
 use serde::{Deserialize, Serialize};
 
 /// What a head that hands its shard over tells the other replicas, once it accepts no more writes
-/// (guard G34 in docs/internals/protocol.md). Needs `FeatureLevel::SHARDS`, and may be lost.
+/// (guard G34 in docs/internals/protocol.md). It may be lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchHandover {
     /// The id of the shard.

@@ -1,5 +1,4 @@
-//! A mesh of released binaries is upgraded node by node while clients write. `make test-long` starts from the last release, and
-//! `make test-weekly` from the older ones.
+//! A mesh of the previous release is upgraded node by node while clients write.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +12,7 @@ use serde_json::Value;
 use crate::backup::verify;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
-use crate::releases::{Release, V0_1, V0_2, V0_3, V0_4};
+use crate::releases::{Release, V0_1, V0_4};
 use crate::shift::{Bell, Shift};
 
 const NODES: usize = 3;
@@ -87,12 +86,6 @@ fn assert_held_back_by(mesh: &Mesh, release: Release, at: usize, names: &[&str])
         assert_eq!(level["committed"], release.level.0);
         level["held_back_by"].as_array().into_iter().flatten().map(|node| &node["name"]).eq(names)
     });
-    if release.level == FeatureLevel::BASE {
-        let Ok(Reply::Error(refusal)) = mesh.ask(at, &["HSET", "hash", "field", "value"]) else {
-            panic!("HSET is not refused")
-        };
-        assert!(refusal.contains("needs feature level") && refusal.ends_with(&names.join(", ")), "{refusal}");
-    }
 }
 
 /// Has each node coordinate a script over several ranges and types, and checks that no earlier run is lost.
@@ -105,7 +98,7 @@ fn run_cross_range_scripts(mesh: &Mesh, runs: &mut usize) {
     }
 }
 
-fn assert_exits_with(mesh: &mut Mesh, node: usize, message: &str) {
+pub fn assert_exits_with(mesh: &mut Mesh, node: usize, message: &str) {
     assert!(mesh.ended(node).is_some_and(|code| code != 0));
     let log = fs::read_to_string(&mesh.nodes[node].log).expect("a log");
     let line = log.lines().rfind(|line| line.contains(message));
@@ -119,9 +112,7 @@ fn upgrade(mesh: &mut Mesh, release: Release, acknowledged: &Acknowledged) {
     let mut replace = |mesh: &mut Mesh, node, build| {
         replace(mesh, node, build);
         settle(mesh, acknowledged);
-        if release.level >= V0_2.level {
-            run_cross_range_scripts(mesh, &mut runs);
-        }
+        run_cross_range_scripts(mesh, &mut runs);
     };
     make_commander(mesh, 0);
     replace(mesh, 1, &new);
@@ -168,9 +159,7 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
         replace(&mut mesh, 0, &old);
         if raises_level {
             // The old build now stops at the snapshot, and the node is unharmed by the attempt.
-            let knows_levels = release.level > FeatureLevel::BASE;
-            let advice = if knows_levels { "upgrade this node" } else { "needs a keyval that supports feature level" };
-            assert_exits_with(&mut mesh, 0, advice);
+            assert_exits_with(&mut mesh, 0, "upgrade this node");
             mesh.binary = new;
             mesh.restart(0);
         }
@@ -188,12 +177,7 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
         }
     }
     assert_eq!(verify(&mesh)["well"], true);
-    let kept = match release.level {
-        level if level < V0_3.level => "0.2",
-        level if level < V0_4.level => "0.3",
-        _ => "0.4",
-    };
-    assert_eq!(mesh.ctl(0, &["compatibility"]).expect("a report")["compatibility"], kept);
+    assert_eq!(mesh.ctl(0, &["compatibility"]).expect("a report")["compatibility"], "0.4");
 
     mesh.binary = old;
     let joiner = mesh.add(0);
@@ -203,24 +187,6 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
     } else {
         mesh.until_well(joiner, NODES + 1, TIMEOUT);
     }
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn a_mesh_of_0_1_0_is_upgraded_node_by_node_without_losing_a_write() {
-    assert_upgrades_without_losing_a_write(V0_1);
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn a_mesh_of_0_2_0_is_upgraded_node_by_node_without_losing_a_write() {
-    assert_upgrades_without_losing_a_write(V0_2);
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn a_mesh_of_0_3_0_is_upgraded_node_by_node_without_losing_a_write() {
-    assert_upgrades_without_losing_a_write(V0_3);
 }
 
 #[test]

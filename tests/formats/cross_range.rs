@@ -42,12 +42,6 @@ fn requests_and_replies_keep_their_bytes() {
         Run { id: ID, priority: 77, token: Some(TOKEN), steps: Vec::new(), plan: None, groups: 0 },
         Renew(ID),
         Validate(ID, TOKEN),
-        Prepare { id: ID, token: TOKEN, primary: RANGE },
-        Commit { id: ID, token: TOKEN, others: others() },
-        Status { id: ID, is_final: true },
-        Apply(ID),
-        Abort(ID),
-        Forget(vec![ID]),
     );
     let steps = variants!(Step:
         Command { arguments: vec!["GET".into(), KEY], needs_memory: true, is_scripted: false },
@@ -70,7 +64,7 @@ fn requests_and_replies_keep_their_bytes() {
         Ran { token: TOKEN, results: Vec::new(), writes: true, clock: 78, waited: Some(Duration::from_micros(1_500)), draft_bytes: None },
         Done,
         Lost,
-        Pending,
+        Retired,
         Paused,
         Refused(Reply::error("OOM full")),
         Stale,

@@ -8,21 +8,25 @@ use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchReplies, MemoryMessage, ReplyInfo};
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{
-    BatchKind, BlockingStep, FirstClient, NotApplied, Outcome, RangeOperation, RangeRequest, RelayMessage,
-    TransactionId, WaiterId,
+    BatchKind, BlockingStep, FirstClient, NotApplied, Outcome, RangeOperation, RangeRequest, RelayMessage, WaiterId,
 };
 use keyval_messages::response::Rejection;
 use keyval_messages::write_id::{Attempt, Sender, WriteId};
-use keyval_types::FeatureLevel;
 use keyval_wire::frame::Frames;
-use keyval_wire::{codec, envelope};
+use keyval_wire::{codec, envelope, legacy};
 
 use super::golden::{Cases, Golden, case, wrap};
 use super::samples::*;
 
-pub fn frame(message: &NodeMessage, level: FeatureLevel) -> Vec<u8> {
+pub fn frame(message: &NodeMessage) -> Vec<u8> {
     let mut buffer = BytesMut::new();
-    envelope::push(message, level, &mut buffer).expect("the frame fits");
+    envelope::push(message, &mut buffer).expect("the frame fits");
+    buffer.to_vec()
+}
+
+fn legacy_frame(message: &NodeMessage) -> Vec<u8> {
+    let mut buffer = BytesMut::new();
+    keyval_wire::frame::push_message(&legacy::encode(message.clone()), &mut buffer).expect("the frame fits");
     buffer.to_vec()
 }
 
@@ -35,8 +39,8 @@ pub fn read(bytes: &[u8], expected: &NodeMessage) -> NodeMessage {
 /// The hand-written encodings must agree with the general codec, and each message must also survive its form at level 9.
 fn check_frames(file: &'static str, cases: Cases<NodeMessage>) {
     let encode = |message: &NodeMessage| {
-        assert_eq!(&read(&frame(message, FeatureLevel(9)), message), message);
-        let bytes = frame(message, FeatureLevel::TYPED_MESSAGES);
+        assert_eq!(&read(&legacy_frame(message), message), message);
+        let bytes = frame(message);
         assert!(bytes.ends_with(&codec::encode(message)), "{message:?}");
         bytes
     };
@@ -54,12 +58,12 @@ fn requests_and_outcomes_keep_their_bytes() {
     let mut steps = variants!(BlockingStep: Attempt(4), Join, Await(Duration::from_millis(1_500)), Leave, Recall(4), JoinFor(first));
     // No node sends this step below level 10, so it has no older form.
     Golden::open("ordered-waiters.txt").cbor(steps.split_off(steps.len() - 1)).finish();
-    let operations = variants!(RangeOperation:
+    let mut operations = variants!(RangeOperation:
         Command,
-        Once(TransactionId { incarnation: LIFE, client: 17, number: 3, is_resent: true }),
+        RetiredOnce,
         Blocking(waiter, BlockingStep::Leave),
         Participant(DATA),
-        Aged { is_first: true },
+        RetiredAged,
         ListMoving { cursor: 256, count: 100 },
         KeyCount,
         Pull(vec![KEY]),
@@ -69,6 +73,7 @@ fn requests_and_outcomes_keep_their_bytes() {
         Search(DATA),
         Log(DATA),
     );
+    operations.retain(|(name, _)| !name.contains("Retired"));
     let operations = [operations, wrap(steps, |step| RangeOperation::Blocking(waiter, step))].concat();
     let command = RangeRequest { session: 17, ..RangeRequest::command(RANGE, vec!["GET".into(), KEY].into(), false) };
     let requests = [

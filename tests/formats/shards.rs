@@ -42,7 +42,7 @@ fn shards_keep_their_bytes() {
     let packed =
         Dictionary::bootstrap_at(FeatureLevel::SHARDS, MESH, settings(), candidate(A)).founded_with(Spread::Auto);
     Golden::open("shards.txt")
-        .check(messages.concat(), |message| frame(message, FeatureLevel::SHARDS), read)
+        .check(messages.concat(), frame, read)
         .cbor(case("Proposal::Regroup", Proposal::Regroup(regroup)))
         .cbor(case("Proposal::Workers", Proposal::Workers(vec![(A, 4)])))
         .cbor(variants!(Spread: Always, Never, Auto))

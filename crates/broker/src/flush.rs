@@ -129,7 +129,7 @@ impl Flushes {
 impl Broker {
     /// Begins a flush of the messages that have left `source`, or any node if that is None. Returns None if there is nothing to wait for.
     pub fn flush(&mut self, now: Instant, source: Option<NodeId>, effects: &mut Vec<Effect>) -> Option<Flush> {
-        if !self.peers.mesh().can_flush || !self.has_subscribers() && self.knows_peers(now) {
+        if !self.peers.mesh().is_enabled || !self.has_subscribers() && self.knows_peers(now) {
             return None;
         }
         self.flushes.latest += 1;

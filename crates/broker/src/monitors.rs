@@ -8,7 +8,7 @@ use keyval_types::Instant;
 use super::{Broker, Effect, Listeners, Push, Scope};
 
 impl Broker {
-    /// Starts `MONITOR` for a client, and pushes `OK` ahead of the first line. [`Scope::Mesh`] needs feature level 7.
+    /// Starts `MONITOR` for a client, and pushes `OK` ahead of the first line.
     pub fn add_monitor(&mut self, now: Instant, client: u64, scope: Scope, effects: &mut Vec<Effect>) {
         effects.push(Effect::Push(client, Push::Monitor(Bytes::from_static(b"OK"))));
         // If the mesh-wide subscription exceeds a limit, the client still sees this node's commands.

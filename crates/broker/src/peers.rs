@@ -6,7 +6,7 @@ use std::time::Duration;
 use keyval_messages::node::BrokerMessage;
 use keyval_messages::ownership::MemberState;
 use keyval_messages::pubsub::{Interest, Topic};
-use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId};
+use keyval_types::{Incarnation, Instant, NodeId};
 
 use super::{Broker, Effect, Scope};
 use keyval_control::dictionary::Dictionary;
@@ -14,10 +14,8 @@ use keyval_control::dictionary::Dictionary;
 /// What a broker needs to know of the dictionary.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mesh {
-    /// Whether the mesh's feature level allows pub/sub messages between nodes.
+    /// Whether this node has a dictionary. Until then it sends its peers nothing.
     pub is_enabled: bool,
-    /// Whether the mesh's feature level allows [`Broker::flush`].
-    pub can_flush: bool,
     /// The nodes that are not suspected.
     pub up: BTreeSet<NodeId>,
     /// The longest that a command waits for a peer to confirm a subscription or a flush, or to send its own subscriptions.
@@ -29,8 +27,7 @@ impl Mesh {
     pub fn of(dictionary: &Dictionary) -> Self {
         let up = dictionary.roster.iter().filter(|(_, member)| member.standing != MemberState::Suspect);
         Self {
-            is_enabled: dictionary.feature_level() >= FeatureLevel::TRANSACTIONS,
-            can_flush: dictionary.feature_level() >= FeatureLevel::EXACTLY_ONCE,
+            is_enabled: true,
             up: up.map(|(node, _)| *node).collect(),
             patience: 2 * dictionary.settings.timing.failure_timeout,
         }

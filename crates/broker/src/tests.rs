@@ -22,7 +22,7 @@ fn id(node: usize) -> NodeId {
 }
 
 fn mesh(nodes: usize) -> Mesh {
-    Mesh { is_enabled: true, can_flush: true, up: (0..nodes).map(id).collect(), patience: PATIENCE }
+    Mesh { is_enabled: true, up: (0..nodes).map(id).collect(), patience: PATIENCE }
 }
 
 fn names(text: &'static str) -> Vec<Bytes> {
@@ -123,7 +123,7 @@ fn a_new_connection_replaces_the_interests_of_the_old_one() {
 }
 
 #[test]
-fn nothing_is_sent_below_the_feature_level() {
+fn nothing_is_sent_without_a_dictionary() {
     let (mut broker, mut effects) = (Broker::new(id(0)), Vec::new());
     broker.set_mesh(NOW, Mesh { is_enabled: false, ..mesh(2) }, &mut effects);
     broker.link_up(NOW, id(1), &mut effects);

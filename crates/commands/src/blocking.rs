@@ -134,7 +134,7 @@ impl Machine for BlockingCommand {
                 self.relocate(now, effects)
             }
             Input::Reply(reply) => {
-                let is_transient = reply.is_for_waiting() && !reply.is(Rejection::DatabaseMoved);
+                let is_transient = reply.is_for_waiting();
                 if let Some(result) = self.on_reply(now, reply.into_reply().into(), is_transient) {
                     return effects.push(Effect::Finish(Some(result)));
                 }

@@ -114,7 +114,7 @@ fn set(view: &View, pairs: &[Bytes]) -> Result<CommandOutcome, Reply> {
     let mut seen = BTreeSet::new();
     let find = |pair: &[Bytes]| find(view, &pair[0], &mut seen);
     let found: Vec<(String, &Parameter)> = pairs.chunks(2).map(find).collect::<Result<_, _>>()?;
-    let level = found.iter().map(|(_, parameter)| parameter.level()).fold(FeatureLevel::TRANSACTIONS, Ord::max);
+    let level = found.iter().map(|(_, parameter)| parameter.level()).fold(FeatureLevel::OLDEST_LIVE, Ord::max);
     let mut changes: Vec<ConfigChange> = Vec::new();
     for ((name, parameter), pair) in found.into_iter().zip(pairs.chunks(2)) {
         changes.extend(parameter.change(view, &pair[1]).map_err(|why| failed(&name, &why))?);

@@ -37,39 +37,26 @@ pub struct Layout {
     pub total: usize,
     /// The selected database.
     pub database: Database,
-    /// Whether the mesh has cross-range transactions.
-    pub coordinates: bool,
 }
 
 impl Layout {
     /// The layout by a dictionary.
     pub fn of(dictionary: &Dictionary, database: Database) -> Self {
         let (sharded, total) = (dictionary.sharded_ranges(), dictionary.chains.len());
-        let coordinates = dictionary.feature_level() >= FeatureLevel::CROSS_RANGE;
-        Self { map: dictionary.key_map(database), sharded, total, database, coordinates }
+        Self { map: dictionary.key_map(database), sharded, total, database }
     }
 
     /// The layout that a node assumes from its own settings, before it has a dictionary.
     pub fn assumed(sharded: usize, pin_zero: bool, database: Database) -> Self {
-        Self {
-            map: KeyMap::of_database(database, sharded, pin_zero),
-            sharded,
-            total: sharded,
-            database,
-            coordinates: true,
-        }
+        Self { map: KeyMap::of_database(database, sharded, pin_zero), sharded, total: sharded, database }
     }
 }
 
 /// SELECT index
-pub(super) fn select(state: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> CommandOutcome {
-    ran(parse_index(&arguments[1]).and_then(|database| {
-        if let Some(published) = view.published.as_ref().filter(|_| database != Database::ZERO) {
-            let level = published.dictionary.require_feature_level(FeatureLevel::TRANSACTIONS);
-            level.map_err(|why| Reply::error(format!("ERR database {database} {why}")))?;
-        }
+pub(super) fn select(state: &mut ConnectionState, _view: &View, arguments: &[Bytes]) -> CommandOutcome {
+    ran(parse_index(&arguments[1]).map(|database| {
         state.database = database;
-        Ok(Reply::ok())
+        Reply::ok()
     }))
 }
 
@@ -220,7 +207,7 @@ impl<'a> Planner<'a> {
     /// The range of a command whose keys need not share a slot or a database, because a coordinator can run it if no single range can.
     fn coordinated_range(self, spec: &Spec, arguments: &[Bytes], reach: Reach<'_>) -> Option<RangeId> {
         let (Work::Data(route, command), layout) = (spec.work, self.layout) else { return None };
-        if !layout.coordinates || arguments.len() > command.work.max_arguments {
+        if arguments.len() > command.work.max_arguments {
             return None;
         }
         let args = arg_list(arguments);

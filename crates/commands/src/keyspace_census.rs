@@ -4,13 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use keyval_control::availability::Availability;
 use keyval_control::election::Published;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{Database, FeatureLevel, NodeId, RangeId};
+use keyval_types::{Database, NodeId, RangeId};
 
 pub use super::info::reports_keyspace;
 use super::view::NodeStats;
@@ -21,8 +20,7 @@ struct Count {
     /// The number of the census that asked.
     census: u64,
     keys: u64,
-    /// None from a head below feature level 7.
-    expiring: Option<u64>,
+    expiring: u64,
 }
 
 /// What a node last heard of each range.
@@ -46,10 +44,7 @@ fn ranges(published: &Published, head: Option<NodeId>) -> impl Iterator<Item = (
 
 /// One request for each range that is served. See [`Availability::new`] for `commander_lease_expired`.
 pub fn requests(published: &Published, head: Option<NodeId>, commander_lease_expired: bool) -> Vec<RangeRequest> {
-    let request = |range| match published.dictionary.feature_level() >= FeatureLevel::OBSERVABILITY {
-        true => RangeRequest::without_command(range, RangeOperation::KeyCount, false),
-        false => RangeRequest::command(range, vec![Bytes::from_static(b"DBSIZE")].into(), false),
-    };
+    let request = |range| RangeRequest::without_command(range, RangeOperation::KeyCount, false);
     let availability = Availability::new(published, commander_lease_expired);
     let is_served = |range: &RangeId| availability.is_served(&published.dictionary.chains[usize::from(range.0)]);
     let served = ranges(published, head).map(|(_, range)| range).filter(is_served);
@@ -65,29 +60,22 @@ impl KeyCounts {
 
     /// Takes the reply of a range, unless it is an error or a later census has one.
     pub fn record(&mut self, census: u64, range: RangeId, reply: &Reply) {
-        let (keys, expiring) = match reply {
-            Reply::Integer(keys) => (*keys as u64, None),
-            Reply::Array(counts) => match counts[..] {
-                [Reply::Integer(keys), Reply::Integer(expiring)] => (keys as u64, Some(expiring as u64)),
-                _ => return,
-            },
-            _ => return,
-        };
+        let Reply::Array(counts) = reply else { return };
+        let [Reply::Integer(keys), Reply::Integer(expiring)] = counts[..] else { return };
         if self.ranges.get(&range).is_none_or(|known| known.census < census) {
-            self.ranges.insert(range, Count { census, keys, expiring });
+            self.ranges.insert(range, Count { census, keys: keys as u64, expiring: expiring as u64 });
         }
     }
 
-    /// Replaces the node's own counts in `facts`. Where a head has not counted expiries, they are assumed to be as frequent as here.
+    /// Replaces the node's own counts in `facts`.
     pub fn apply(&self, facts: &mut NodeStats, published: &Published, head: Option<NodeId>) {
-        let share = facts.expiring as f64 / facts.keys.max(1) as f64;
-        let mut sums = [(0, 0.0); Database::COUNT];
+        let mut sums = [(0, 0); Database::COUNT];
         for (number, count) in ranges(published, head).filter_map(|(number, it)| Some((number, self.ranges.get(&it)?)))
         {
             sums[number].0 += count.keys;
-            sums[number].1 += count.expiring.map_or(count.keys as f64 * share, |expiring| expiring as f64);
+            sums[number].1 += count.expiring;
         }
-        facts.by_database = sums.map(|(keys, expiring)| (keys, expiring.round() as u64));
+        facts.by_database = sums;
         (facts.keys, facts.expiring) = facts.by_database.iter().fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
     }
 }

@@ -78,8 +78,8 @@ fn is(view: &View, flag: fn(&NodeStats) -> bool) -> bool {
 }
 
 /// The drones whose archives a command covers. A cluster client sends the command to every node itself.
-fn archives(view: &View, name: &str) -> Result<Vec<NodeId>, Reply> {
-    require_feature_level(view, name, FeatureLevel::TRANSACTIONS)?;
+fn archives(view: &View) -> Result<Vec<NodeId>, Reply> {
+    view.published.as_ref().ok_or_else(errors::joining)?;
     let drones = view.published.iter().flat_map(|published| published.dictionary.drones());
     let covered = drones.filter(|it| it.node.id == view.me.node || view.door == PortKind::Plain && it.serves());
     let id = |Member { node, .. }: &Member| match node.archives {
@@ -91,7 +91,7 @@ fn archives(view: &View, name: &str) -> Result<Vec<NodeId>, Reply> {
 
 /// SAVE
 fn save(view: &View) -> Result<CommandOutcome, Reply> {
-    Ok(ServerAction::Save(archives(view, "save")?).then(Reply::ok()))
+    Ok(ServerAction::Save(archives(view)?).then(Reply::ok()))
 }
 
 /// `BGSAVE [SCHEDULE | CANCEL]`
@@ -108,7 +108,7 @@ fn bgsave(view: &View, options: &[Bytes]) -> Result<CommandOutcome, Reply> {
         (false, true) => Err(Reply::error("ERR Background save already in progress")),
         (false, false) => {
             let started = Reply::Simple("Background saving started".into());
-            Ok(ServerAction::SaveInBackground(archives(view, "bgsave")?).then(started))
+            Ok(ServerAction::SaveInBackground(archives(view)?).then(started))
         }
     }
 }
@@ -119,7 +119,7 @@ fn bgrewriteaof(view: &View) -> Result<CommandOutcome, Reply> {
         return Err(Reply::error("ERR Background append only file rewriting already in progress"));
     }
     let started = Reply::Simple("Background append only file rewriting started".into());
-    Ok(ServerAction::Compact(archives(view, "bgrewriteaof")?).then(started))
+    Ok(ServerAction::Compact(archives(view)?).then(started))
 }
 
 /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER]` or `SHUTDOWN ABORT`

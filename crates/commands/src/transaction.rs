@@ -18,7 +18,7 @@ use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::scripting::Sha;
 use keyval_engine::commands::transaction::watch_request;
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
-use keyval_types::{Database, FeatureLevel, NodeId, RangeId};
+use keyval_types::{Database, NodeId, RangeId};
 
 use super::database::{Layout, Planner};
 use super::errors;
@@ -55,12 +55,7 @@ impl<'a> Routing<'a> {
 
     /// Whether the connection's transactions may span ranges and databases.
     fn coordinates(&self) -> bool {
-        self.layout.coordinates && self.redirects_from.is_none()
-    }
-
-    fn require_feature_level(&self, name: &str) -> Result<(), Reply> {
-        let level = self.dictionary.map_or(Ok(()), |it| it.require_feature_level(FeatureLevel::TRANSACTIONS));
-        level.map_err(|why| Reply::error(format!("ERR '{name}' {why}")))
+        self.redirects_from.is_none()
     }
 }
 
@@ -266,7 +261,6 @@ impl Transaction {
     }
 
     fn watch(&mut self, keys: &[Bytes], routing: &Routing<'_>) -> Result<Step, Reply> {
-        routing.require_feature_level("watch")?;
         if !routing.coordinates() {
             routing.layout.map.shared_range(keys)?;
         }

@@ -35,7 +35,7 @@ pub(crate) struct Resend {
 
 impl Routing {
     pub fn new(dictionary: &Arc<Dictionary>) -> Self {
-        let is_numbered = dictionary.roster.len() > 1 && exactly_once::is_supported(dictionary);
+        let is_numbered = exactly_once::needs_numbers(dictionary);
         Self { dictionary: dictionary.clone(), is_numbered }
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use keyval_control::dictionary::Dictionary;
 use keyval_messages::ownership::Replica;
-use keyval_types::{FeatureLevel, Incarnation, NodeId, RangeId, Version};
+use keyval_types::{Incarnation, NodeId, RangeId, Version};
 
 use crate::resending::Routing;
 
@@ -118,7 +118,7 @@ impl Routes {
 
     fn index_of_peer(&mut self, head: &Replica, dictionary: &Dictionary) -> Option<u16> {
         let Replica { node, incarnation, .. } = *head;
-        if dictionary.feature_level() < FeatureLevel::BATCHED_FORWARDING || dictionary.is_dead(node, incarnation) {
+        if dictionary.is_dead(node, incarnation) {
             return None;
         }
         let peer = Destination::Peer(Peer { node, incarnation });

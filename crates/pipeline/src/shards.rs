@@ -10,7 +10,7 @@ use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::request::{RangeOperation, RangeRequest};
-use keyval_types::{Database, FeatureLevel, RangeId, Stamp, Version};
+use keyval_types::{Database, RangeId, Stamp, Version};
 
 /// What decides whether the requests of a connection to the client port go to whole shards.
 #[derive(Clone, Copy, Debug)]
@@ -29,13 +29,12 @@ impl<'a> Shards<'a> {
     /// `open` is [`Batch::open_shard`](crate::Batch::open_shard). Any command for that shard is sent
     /// to the same range, whose queues then keep the order without a further round trip.
     pub fn address(self, request: RangeRequest, open: Option<RangeId>) -> RangeRequest {
-        let Self { dictionary, database, .. } = self;
         let is_plain = request.operation == RangeOperation::Command && request.groups == 0 && !request.spans_shard;
-        if dictionary.feature_level() < FeatureLevel::SHARDS || !is_plain {
+        if !is_plain {
             return request;
         }
         let Some(home) = self.home_of(&request, open) else { return request };
-        let words = if request.is_spanning() { request.words.clone() } else { widen(&request, database).words };
+        let words = if request.is_spanning() { request.words.clone() } else { widen(&request, self.database).words };
         RangeRequest { range: home, words, spans_shard: true, ..request }
     }
 

@@ -120,6 +120,11 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const PROBLEM_INCIDENTS: Self = Self::ACTIVE_WORKERS;
 
+    /// The level of the previous release, which is the lowest at which a mesh serves. A commander
+    /// raises an older mesh to it before anything else.
+    #[doc(hidden)]
+    pub const OLDEST_LIVE: Self = Self(10);
+
     /// Adds the parameter `redis-version` and the compatibility 0.5. It arrived together with the levels above.
     #[doc(hidden)]
     pub const REDIS_VERSION: Self = Self::ACTIVE_WORKERS;

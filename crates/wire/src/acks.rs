@@ -1,4 +1,4 @@
-//! One frame for the acknowledgements of many ranges. It needs `FeatureLevel::KEY_GROUPS`, and means the same as its `Ack` messages in order.
+//! One frame for the acknowledgements of many ranges. It means the same as its `Ack` messages in order.
 //!
 //! The frame is a CBOR byte string with a four-byte length, which no other message is. It holds a record for each acknowledgement: the
 //! range in two big-endian bytes, and the epoch, the sequence and `unkept` in eight each.

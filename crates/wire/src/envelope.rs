@@ -1,8 +1,8 @@
 //! Encodes and decodes the frames of [`NodeMessage`]s.
 //!
-//! A connection whose two ends support [`FeatureLevel::TYPED_MESSAGES`] carries the message itself, behind two bytes that begin no
-//! [`PeerMessage`]. Any other connection carries its [`legacy`] form. A replication frame has the same form at all levels. A node reads
-//! both forms on every connection, because it queues frames before it knows what the peer supports.
+//! A frame carries the message itself, behind two bytes that begin no [`PeerMessage`]. A replication
+//! frame has the form of a `PeerMessage`. A node also reads the [`legacy`] form of any message,
+//! because 0.4.0 uses it for the frames that it queues while it dials.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use keyval_messages::chain::ChainFrame;
@@ -10,7 +10,6 @@ use keyval_messages::node::{NodeMessage, lane_of};
 use keyval_messages::peer::Lane;
 #[cfg(doc)]
 use keyval_messages::peer::PeerMessage;
-use keyval_types::FeatureLevel;
 
 use crate::frame::{self, FrameError, ReservingWriter};
 use crate::{codec, fast_path, legacy};
@@ -21,16 +20,13 @@ const TYPED: &[u8] = &[0xa1, 8];
 /// The CBOR header of [`PeerMessage::Chain`].
 const CHAIN: &[u8] = b"\xa1\x65Chain";
 
-/// Appends a message as a frame, for a connection whose ends both support `level`.
+/// Appends a message as a frame.
 ///
 /// # Errors
 /// If the encoded message exceeds the frame limit of its lane.
-pub fn push(message: &NodeMessage, level: FeatureLevel, buffer: &mut BytesMut) -> Result<(), FrameError> {
+pub fn push(message: &NodeMessage, buffer: &mut BytesMut) -> Result<(), FrameError> {
     if let NodeMessage::Chain(frame) = message {
         return push_chain(frame, buffer);
-    }
-    if level < FeatureLevel::TYPED_MESSAGES && message.has_legacy_form() {
-        return frame::push_message(&legacy::encode(message.clone()), buffer);
     }
     frame::push_with(frame::limit(message.lane()), buffer, |buffer| {
         buffer.put_slice(TYPED);

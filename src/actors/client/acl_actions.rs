@@ -20,7 +20,6 @@ use keyval_commands::{Spec, errors};
 use keyval_engine::commands::signal::{is_try_again, is_uncertain};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::ownership::Order;
-use keyval_types::FeatureLevel;
 
 use super::script_orders::{send_order, uncertain};
 use crate::actors::runtime::sync::lock;
@@ -113,8 +112,7 @@ pub(super) async fn load_at_start(node: Arc<Node>) {
         Ok(users) => users,
         Err(why) => return node.fail(format!("acl.file: {why}")),
     };
-    node.wait_until(|node| node.observed().is_some_and(|it| it.dictionary.feature_level() >= FeatureLevel::SECURITY))
-        .await;
+    node.wait_until(|node| node.observed().is_some()).await;
     while node.known_users().is_unused() {
         match commit(&node, 0, UserEdit::Replace(users.clone())).await {
             Ok(()) => return tracing::info!(users = users.len(), "loaded acl.file"),
@@ -135,8 +133,7 @@ async fn commit(node: &Node, revision: u64, edit: UserEdit) -> Result<(), Reply>
 /// Sends a change of the users to the commander (`None` only asks for the current revision). Then waits until this node has
 /// applied the revision in the reply.
 async fn order(node: &Node, change: Option<UserChange>) -> Result<(), Reply> {
-    let level = node.observed().ok_or_else(errors::joining)?.dictionary.require_feature_level(FeatureLevel::SECURITY);
-    level.map_err(|why| Reply::error(format!("ERR changing users {why}")))?;
+    node.observed().ok_or_else(errors::joining)?;
     let revision = send_order(node, Order::Users(change)).await?;
     node.wait_until(|node| node.known_users().revision() >= revision).await;
     Ok(())

@@ -1,4 +1,4 @@
-//! Extends `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK` to the clients of the other nodes. Needs feature level 9.
+//! Extends `CLIENT LIST`, `CLIENT KILL` and `CLIENT UNBLOCK` to the clients of the other nodes.
 //!
 //! First each peer *selects*: it runs the command on its clients without any effect, and returns the lines or the ids, a page at a
 //! time. Then the asked node has the peer *act* on those ids.
@@ -21,7 +21,7 @@ use keyval_messages::node::clients::{ActOnClients, ClientEffect, ClientPage, Cli
 use keyval_messages::node::{Call, ServiceResponse};
 use keyval_messages::ownership::Member;
 use keyval_resp as resp;
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::NodeId;
 use tokio::task::yield_now;
 
 use crate::actors::state::client_ids::is_of_node;
@@ -65,7 +65,7 @@ pub fn is_mesh_wide(spec: &Spec) -> bool {
 
 /// The other nodes that can be asked.
 pub fn peers(node: &Node) -> Vec<NodeId> {
-    let observed = node.observed().filter(|it| it.dictionary.feature_level() >= FeatureLevel::MESH_CLIENTS);
+    let observed = node.observed();
     let members = observed.iter().flat_map(|observed| observed.dictionary.roster.values());
     members.filter(|member| member.serves()).map(|member| member.node.id).filter(|id| *id != node.me.id).collect()
 }

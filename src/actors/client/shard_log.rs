@@ -15,7 +15,7 @@ use keyval_engine::commands::errors;
 use keyval_machines::cuts;
 use keyval_messages::client::Reply;
 use keyval_messages::shard_log::{Cursor, Cut, LogRequest, LogWrites, ShardPosition};
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::RangeId;
 use keyval_wire::codec;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::unbounded_channel;
@@ -34,9 +34,6 @@ const NO_CLIENT: u64 = (1 << 48) + 1;
 pub async fn run(node: Arc<Node>, arguments: Vec<Bytes>) -> Reply {
     let Some(published) = node.published() else { return joining() };
     let dictionary = &*published.dictionary;
-    if let Err(why) = dictionary.require_feature_level(FeatureLevel::OPERATIONS) {
-        return Reply::error(format!("REFUSED a continuous backup {why}"));
-    }
     match &arguments[..] {
         [action] if action.eq_ignore_ascii_case(b"cut") => Reply::bulk(codec::encode(&cut(&node, dictionary).await)),
         [action, cursors] if action.eq_ignore_ascii_case(b"read") => match codec::decode(cursors) {

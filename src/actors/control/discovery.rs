@@ -70,8 +70,11 @@ async fn probe(node: &Arc<Node>, target: SocketAddr) -> Option<MeshId> {
     match connect_to_address(node, target, None, Lane::Control).await {
         Ok(established) => node.connections.record_address(established.peer.node, target),
         Err(ConnectError::Refused(refused)) if refused.by == Side::Theirs => {
-            if let PeerRefusal::WrongMesh { mine } = refused.why {
-                return mine;
+            match refused.why {
+                PeerRefusal::WrongMesh { mine } => return mine,
+                // The version is checked before the mesh, so that node may be no member.
+                PeerRefusal::BadVersion { .. } => return None,
+                _ => {}
             }
             // No peer dials a removed node, so this may be the only way for it to find out.
             node.on_refusal(&refused.why);

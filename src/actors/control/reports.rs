@@ -11,7 +11,7 @@ use keyval_messages::monitoring::ReportRequest;
 use keyval_messages::node::ServiceResponse;
 use keyval_messages::node::traces::{GetSlowest, TracedCommand};
 use keyval_messages::status::NodeName;
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::NodeId;
 
 use crate::actors::state::activity;
 use crate::actors::state::messages::ReportWanted;
@@ -54,11 +54,9 @@ where
 }
 
 async fn slowest_of(node: Arc<Node>, target: NodeId, count: u16) -> Result<String, String> {
-    let Some(published) = node.published().filter(|_| target != node.me.id) else {
+    if target == node.me.id || node.published().is_none() {
         return Ok(own_slowest(&node, count));
-    };
-    let level = published.dictionary.require_feature_level(FeatureLevel::OPERATIONS);
-    level.map_err(|too_low| format!("this report from another node {too_low}"))?;
+    }
     node.call(target, GetSlowest { count }, TIMEOUT).await.map_err(|error| error.to_string())
 }
 
@@ -78,10 +76,6 @@ pub async fn send_report(node: Arc<Node>, ReportWanted { caller, request }: Repo
 async fn report_of(node: Arc<Node>, target: NodeId, request: ReportRequest) -> Result<String, String> {
     if target == node.me.id {
         return Ok(own_report(&node, request).await);
-    }
-    if let Some(published) = node.published() {
-        let level = published.dictionary.require_feature_level(FeatureLevel::OBSERVABILITY);
-        level.map_err(|too_low| format!("a report from another node {too_low}"))?;
     }
     node.call(target, request, TIMEOUT).await.map_err(|error| error.to_string())
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use actix_rt::time::sleep;
 use keyval_messages::node::{ControlMessage, LivenessMessage};
 use keyval_messages::peer::Lane;
-use keyval_types::FeatureLevel;
 
 use crate::actors::state::node::Node;
 
@@ -26,10 +25,6 @@ pub async fn run(node: Arc<Node>) {
 }
 
 fn notify_peers(node: &Node, left: Duration) {
-    // Send nothing below this feature level, because a node of an older release cannot decode the notice.
-    if node.published().is_none_or(|published| published.dictionary.feature_level() < FeatureLevel::REJOINING) {
-        return;
-    }
     let notice = LivenessMessage::Transferring { for_ms: left.as_millis() as u32 };
     for peer in node.connections.connected_peers(Lane::Control) {
         let _ = node.send(peer, ControlMessage::Heartbeat(notice.clone()));

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::peer::Lane;
-use keyval_types::{FeatureLevel, Incarnation, NodeId};
+use keyval_types::{Incarnation, NodeId};
 use keyval_wire::frame::{FrameError, Frames};
 use keyval_wire::{acks, envelope};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -39,8 +39,6 @@ pub struct Remote {
     pub node: NodeId,
     pub incarnation: Incarnation,
     pub lane: Lane,
-    /// The highest feature level that both ends support.
-    pub level: FeatureLevel,
 }
 
 #[derive(Debug, thiserror::Error)]

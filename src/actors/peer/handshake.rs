@@ -73,11 +73,6 @@ impl Established {
     }
 }
 
-/// Whether the caller's first frame on a connection is a `DataLink`.
-pub fn has_role(lane: Lane, established: &Established) -> bool {
-    lane == Lane::Data && established.peer.version >= keyval_types::FeatureLevel::WORKER_LINKS.protocol_version()
-}
-
 /// Resolves `host:port` to sorted, distinct addresses.
 pub async fn resolve(address: &str) -> Result<Vec<SocketAddr>, ConnectError> {
     let found = timeout(CONNECT_TIMEOUT * 2, lookup_host(address))

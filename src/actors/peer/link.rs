@@ -28,7 +28,7 @@ use tokio::sync::Notify;
 
 use crate::actors::peer::connection::{CloseReason, Connection, Remote};
 use crate::actors::peer::dispatcher::Dispatcher;
-use crate::actors::peer::handshake::{ConnectError, Established, connect, connect_to_address, has_role};
+use crate::actors::peer::handshake::{ConnectError, Established, connect, connect_to_address};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::connections::LastReceived;
@@ -211,13 +211,11 @@ impl LinkTask {
     /// Connects, and tells the peer which data connection this is.
     async fn dial(&self, address: &str) -> Result<Established, ConnectError> {
         let mut established = self.connect(address).await?;
-        if has_role(self.lane, &established) {
+        if self.lane == Lane::Data {
             let mut role = BytesMut::new();
             frame::push(&self.role, frame::HANDSHAKE_LIMIT, &mut role).expect("a role fits in a frame");
             established.stream.write_all_buf(&mut role).await?;
             established.stream.flush().await?;
-        } else if self.role != DataLink::Shared {
-            return Err(ConnectError::Closed);
         }
         Ok(established)
     }
@@ -237,11 +235,11 @@ impl LinkTask {
         tracing::debug!(peer = %self.peer, lane = ?self.lane, incarnation = %peer.incarnation, "link up");
         self.logged_error = None;
         let level = FeatureLevel::of_protocol_version(peer.version);
-        let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: self.lane, level };
+        let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: self.lane };
         if let (Lane::Control, Some(election)) = (self.lane, self.node.election()) {
             deliver(election, election::Input::PeerLevel { node: peer.node, incarnation: peer.incarnation, level });
         }
-        self.outbox.set_up(level);
+        self.outbox.set_state(LinkState::Up);
         // Tell the stores of every data connection, but of a bulk connection (full syncs) only if frames were lost before it.
         if self.lane == Lane::Data || std::mem::take(&mut self.has_lost_frames) {
             self.report_up();

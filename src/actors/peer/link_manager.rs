@@ -1,7 +1,7 @@
 //! Keeps three outbound connections (control, data and bulk) to each peer on the roster, and none to other nodes.
 //!
-//! Control links run on the control thread and the others on a worker, so that no heartbeat waits behind data. From feature level 10,
-//! each further worker gets a data connection when it first becomes active, which the peer serves on its worker with the same index.
+//! Control links run on the control thread and the others on a worker, so that no heartbeat waits behind data. Each
+//! further worker gets a data connection when it first becomes active, which the peer serves on its worker with the same index.
 //! A shard has the same worker on both nodes, so its writes stay on one thread.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use actix::{Actor, Context, Handler};
 use keyval_messages::node::DataLink;
 use keyval_messages::peer::Lane;
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::NodeId;
 use tokio::sync::Notify;
 
 use crate::actors::peer::dispatcher::Dispatcher;
@@ -61,9 +61,6 @@ impl LinkManager {
 
     /// Starts the missing links of the workers that are in use.
     fn start_worker_links(&mut self) {
-        if self.node.published().is_none_or(|it| it.dictionary.feature_level() < FeatureLevel::WORKER_LINKS) {
-            return;
-        }
         let workers = self.node.workers;
         let in_use = self.node.workers_in_use();
         for peer in self.peers.values() {

@@ -13,7 +13,6 @@ use keyval_machines::store;
 use keyval_messages::joining::{JoinAnswer, JoinMessage};
 use keyval_messages::node::DataLink;
 use keyval_messages::peer::{Lane, PeerRefusal};
-use keyval_types::FeatureLevel;
 use keyval_types::NodeId;
 use keyval_wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 use serde::de::DeserializeOwned;
@@ -22,7 +21,7 @@ use tokio::sync::oneshot;
 
 use crate::actors::peer::connection::{CloseReason, Connection, Remote};
 use crate::actors::peer::dispatcher::Dispatcher;
-use crate::actors::peer::handshake::{ConnectError, Established, accept, has_role};
+use crate::actors::peer::handshake::{ConnectError, Established, accept};
 use crate::actors::runtime::accept::{Permit, accept_loop};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::state::connections::{Inbound, LastReceived};
@@ -132,7 +131,7 @@ async fn answer_join(node: &Arc<Node>, inbound: Established) -> Result<(), Conne
 }
 
 async fn read_role(inbound: &mut Established) -> Option<DataLink> {
-    if !has_role(inbound.peer.lane, inbound) {
+    if inbound.peer.lane != Lane::Data {
         return Some(DataLink::Shared);
     }
     timeout(FIRST_FRAME_TIMEOUT, read_first_frame(&mut inbound.stream, &mut inbound.input)).await.ok()?.ok()?
@@ -166,8 +165,7 @@ struct Caller {
 /// Serves a control connection on this thread, and any other on a worker.
 fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established, role: DataLink) {
     let Established { peer, authentication, stream, input } = inbound;
-    let level = FeatureLevel::of_protocol_version(peer.version);
-    let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: peer.lane, level };
+    let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: peer.lane };
     let caller = Caller { remote, role, shares_key: peer.shares_key, authentication };
     if remote.lane == Lane::Control {
         actix_rt::spawn(serve(node, stores, None, caller, stream, input));
@@ -200,7 +198,6 @@ async fn serve(
     let Caller { remote, role, shares_key, authentication } = caller;
     let dispatcher = Dispatcher::new(node.clone(), stores, worker);
     let replies = Outbox::for_lane(remote.lane, LinkState::Up);
-    replies.set_up(remote.level);
     worker.into_iter().for_each(|worker| replies.set_worker(worker));
     let last_received = Arc::new(LastReceived::new(node.now().instant));
     if role == DataLink::Shared {

@@ -18,7 +18,7 @@ use keyval_messages::chain::ChainFrame;
 use keyval_messages::node::{ControlMessage, NodeMessage, lane_of};
 use keyval_messages::peer::Lane;
 use keyval_messages::request::RelayMessage;
-use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId};
+use keyval_types::{Incarnation, Instant, NodeId};
 use keyval_wire::frame::FrameError;
 use keyval_wire::{acks, envelope};
 use tokio::sync::Notify;
@@ -113,15 +113,10 @@ impl ConnectionTable {
     }
 
     /// Sends a worker's replication frames and leaves the list empty. The frames for one connection keep their order and are queued
-    /// under one lock, because taking a lock stalls until the thread's pending memory writes have completed. If the
-    /// mesh's `level` allows it, consecutive acknowledgements share a frame. `on_send` sees each queue that is used.
-    pub fn send_frames(
-        &self,
-        frames: &mut Vec<(NodeId, ChainFrame)>,
-        (worker, level): (usize, FeatureLevel),
-        on_send: impl Fn(&Outbox),
-    ) {
-        let is_joined = |(_, frame): &(NodeId, ChainFrame)| level >= FeatureLevel::KEY_GROUPS && acks::holds(frame);
+    /// under one lock, because taking a lock stalls until the thread's pending memory writes have completed.
+    /// Consecutive acknowledgements share a frame. `on_send` sees each queue that is used.
+    pub fn send_frames(&self, frames: &mut Vec<(NodeId, ChainFrame)>, worker: usize, on_send: impl Fn(&Outbox)) {
+        let is_joined = |(_, frame): &(NodeId, ChainFrame)| acks::holds(frame);
         let connection = |(to, frame): &(NodeId, ChainFrame)| (*to, lane_of(frame));
         frames.sort_by_key(connection);
         for group in frames.chunk_by(|one, next| connection(one) == connection(next)) {
@@ -228,7 +223,7 @@ impl ConnectionTable {
 
 /// Encodes a message into an outbox. After an error, no byte of the message will be sent.
 pub fn push(outbox: &Outbox, message: &NodeMessage) -> Result<(), SendError> {
-    outbox.push(kind(message), |level, bytes| envelope::push(message, level, bytes))
+    outbox.push(kind(message), |bytes| envelope::push(message, bytes))
 }
 
 /// Encodes one frame, for a run of acknowledgements or for any single message.
@@ -335,7 +330,7 @@ mod tests {
             sent.push((NodeId(peer), ChainFrame { range: RangeId(1), epoch: Epoch(1), message }));
         }
         let mut left = sent.clone();
-        connections.send_frames(&mut left, (0, FeatureLevel::HIGHEST), |_| {});
+        connections.send_frames(&mut left, 0, |_| {});
         assert!(left.is_empty());
         for (peer, lane, outbox) in outboxes {
             let (mut expected, mut buffer) = (BytesMut::new(), FrameBuffer::default());
@@ -349,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn consecutive_acknowledgements_share_a_frame_once_every_node_can_read_it() {
+    fn consecutive_acknowledgements_share_a_frame() {
         let (connections, peer) = (ConnectionTable::default(), NodeId(2));
         let [control, data, bulk] =
             [Lane::Control, Lane::Data, Lane::Bulk].map(|lane| Outbox::for_lane(lane, LinkState::Up));
@@ -359,12 +354,11 @@ mod tests {
             let message = if range == 3 { ChainMessage::Released } else { ack };
             (peer, ChainFrame { range: RangeId(range), epoch: Epoch(1), message })
         };
-        for (level, frames) in [(FeatureLevel::BATCHED_FORWARDING, 6), (FeatureLevel::KEY_GROUPS, 3)] {
-            let (mut sent, mut buffer) = ((0..6).map(to_peer).collect::<Vec<_>>(), FrameBuffer::default());
-            connections.send_frames(&mut sent, (0, level), |_| {});
-            actix_rt::System::new().block_on(data.take(&mut buffer));
-            assert_eq!(buffer.kinds_from(0).count(), frames, "level {level}");
-        }
+        let mut sent: Vec<_> = (0..6).map(to_peer).collect();
+        let mut buffer = FrameBuffer::default();
+        connections.send_frames(&mut sent, 0, |_| {});
+        actix_rt::System::new().block_on(data.take(&mut buffer));
+        assert_eq!(buffer.kinds_from(0).count(), 3);
     }
 
     #[test]

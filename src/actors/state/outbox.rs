@@ -15,7 +15,6 @@ use std::task::Poll;
 
 use bytes::BytesMut;
 use keyval_messages::peer::Lane;
-use keyval_types::FeatureLevel;
 use keyval_wire::frame::FrameError;
 use tokio::sync::Notify;
 
@@ -126,8 +125,6 @@ pub struct Outbox {
 #[derive(Debug)]
 struct State {
     link: LinkState,
-    /// The highest feature level that both ends of the connection support. The lowest while there is no connection.
-    level: FeatureLevel,
     queued: FrameBuffer,
     /// Whether a replication frame was dropped because the queue was full, so that the connection must be closed.
     broken: bool,
@@ -207,14 +204,7 @@ impl Outbox {
     }
 
     fn new(limits: Limits, link: LinkState) -> Self {
-        let state = State {
-            link,
-            level: FeatureLevel::BASE,
-            queued: FrameBuffer::default(),
-            broken: false,
-            wanted: false,
-            busy: false,
-        };
+        let state = State { link, queued: FrameBuffer::default(), broken: false, wanted: false, busy: false };
         Self { limits, state: Mutex::new(state), wake: Notify::new(), worker: OnceLock::new() }
     }
 
@@ -232,11 +222,10 @@ impl Outbox {
     pub fn push(
         &self,
         kind: FrameKind,
-        encode: impl FnOnce(FeatureLevel, &mut BytesMut) -> Result<(), FrameError>,
+        encode: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
     ) -> Result<(), SendError> {
         let mut state = self.lock();
-        let level = state.level;
-        let result = state.push(kind, |bytes| encode(level, bytes), self.limits);
+        let result = state.push(kind, encode, self.limits);
         drop(state);
         self.wake.notify_one();
         result
@@ -317,7 +306,6 @@ impl Outbox {
     pub fn set_state(&self, link: LinkState) -> Vec<FrameKind> {
         let mut state = self.lock();
         state.link = link;
-        state.level = FeatureLevel::BASE;
         match link {
             LinkState::Up | LinkState::Idle => {
                 state.broken = false;
@@ -328,12 +316,6 @@ impl Outbox {
                 std::mem::take(&mut state.queued).kinds_from(0).collect()
             }
         }
-    }
-
-    /// Marks the connection as established, between two ends that both support `level`.
-    pub fn set_up(&self, level: FeatureLevel) {
-        self.set_state(LinkState::Up);
-        self.lock().level = level;
     }
 
     /// Whether the outbox is empty and nothing was queued since the last call.
@@ -374,7 +356,7 @@ mod tests {
     }
 
     fn push(outbox: &Outbox, size: usize, kind: FrameKind) -> Result<(), SendError> {
-        outbox.push(kind, |_, bytes| {
+        outbox.push(kind, |bytes| {
             bytes.resize(bytes.len() + size, 0);
             Ok(())
         })
@@ -454,7 +436,7 @@ mod tests {
     #[test]
     fn an_oversized_frame_leaves_no_trace() {
         let outbox = outbox(LinkState::Up);
-        let too_long = |_, bytes: &mut BytesMut| {
+        let too_long = |bytes: &mut BytesMut| {
             bytes.extend_from_slice(b"half");
             Err(FrameError::TooLong { length: 9, limit: 8 })
         };

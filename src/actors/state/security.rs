@@ -72,7 +72,7 @@ fn open_peer_port(node: &Node) -> Option<Problem> {
         let what = format!(
             "the password does not protect the peer port before feature level {level}: anyone who reaches it can join"
         );
-        let doing = "upgrade all nodes, then check `keyval ctl nodes` for strangers";
+        let doing = "start a majority of the nodes, then check `keyval ctl nodes` for strangers";
         return node.published().filter(|_| !node.requires_peer_key()).map(|_| note("peer-port-open", what, doing));
     }
     let listen = settings.peer.listen;
@@ -89,12 +89,6 @@ fn secret_rotation(node: &Node) -> Option<Problem> {
     let names = |ids: &[NodeId]| ids.iter().map(|id| node.name_of(*id)).collect::<Vec<_>>().join(", ");
     let with_own = |ids: &[NodeId]| names(&[&[node.me.id][..], ids].concat());
     let progress = node.secret_rotation()?;
-    if !node.can_announce_secrets() {
-        let level = FeatureLevel::KEY_GROUPS;
-        let what =
-            format!("this node accepts several mesh secrets, but cannot see its peers' before feature level {level}");
-        return Some(note(WAITING, what, "finish the upgrade before the next step of the rotation"));
-    }
     Some(match progress {
         Progress::NextMissing(peers) => note(
             WAITING,

@@ -20,7 +20,7 @@ use keyval_messages::batch::BatchMessage;
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::node::NodeMessage;
 use keyval_pipeline::{Forwarded, WorkerState};
-use keyval_types::{Database, FeatureLevel, Incarnation, Instant, NodeId, Now, RangeId};
+use keyval_types::{Database, Incarnation, Instant, NodeId, Now, RangeId};
 
 use crate::actors::archive::reader;
 use crate::actors::runtime::machine_actor::step_all;
@@ -343,9 +343,8 @@ impl Worker {
             return;
         }
         self.node.stats[self.number].chain_messages.fetch_add(frames.len() as u64, Ordering::Relaxed);
-        let level = self.store.borrow().dictionary().map_or(FeatureLevel::BASE, |it| it.feature_level());
         // Send errors need no handling: they mean that the connection is down or about to close, which the state machine is told.
-        self.node.connections.send_frames(&mut frames, (self.number, level), |outbox| self.count_send(outbox));
+        self.node.connections.send_frames(&mut frames, self.number, |outbox| self.count_send(outbox));
     }
 
     /// Counts commands, writes or replies that this worker has got from another, or has passed to one.

@@ -11,7 +11,7 @@ use keyval_control::operations::REPORT_INTERVAL_MS;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::{Follower, FollowerProgress, Report};
 use keyval_settings::{BackupSettings, Skipped};
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::RangeId;
 use tokio::sync::watch::Receiver;
 
 use super::shutdown::order;
@@ -96,7 +96,7 @@ fn request(
     settings: &BackupSettings,
     as_of_ms: &Arc<AtomicU64>,
 ) -> Option<Request> {
-    let published = node.published().filter(|it| it.dictionary.feature_level() >= FeatureLevel::OPERATIONS)?;
+    let published = node.published()?;
     let target: PathBuf = settings.target.clone().filter(|_| settings.continuous && !node.is_closing())?;
     let (connecting, gateways) = (node.clone(), gateways.to_vec());
     let (skipping, skip) = (node.clone(), settings.skip.clone());

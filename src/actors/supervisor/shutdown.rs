@@ -14,7 +14,6 @@ use keyval_messages::node::report::Report;
 use keyval_messages::ownership::Order;
 use keyval_messages::peer::Lane;
 use keyval_settings::OnTerm;
-use keyval_types::FeatureLevel;
 use tokio::sync::oneshot;
 
 use super::own_drain;
@@ -154,7 +153,7 @@ async fn withdraw_replicas(node: &Node) {
 async fn announce_if_idle(node: &Node) {
     let Some(published) = node.published() else { return };
     let dictionary = &published.dictionary;
-    if dictionary.feature_level() >= FeatureLevel::OPERATIONS && dictionary.replica_counts(node.me.id).held == 0 {
+    if dictionary.replica_counts(node.me.id).held == 0 {
         let _ = order(node, MeshOrder::Report(Box::new(Report::Shutdown(node.me.id)))).await;
     }
 }

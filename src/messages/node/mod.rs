@@ -1,7 +1,7 @@
 //! What nodes send each other after the handshake.
 //!
-//! These types are not exported, and are free to change with the feature level. A node that supports only level 9 or less is sent
-//! a [`PeerMessage`](crate::peer::PeerMessage) instead, to and from which `keyval_wire::legacy` converts.
+//! These types are not exported, and are free to change with the feature level. `keyval_wire::legacy` converts them
+//! to and from the released [`PeerMessage`](crate::peer::PeerMessage).
 
 mod broker;
 mod control;
@@ -47,26 +47,9 @@ impl NodeMessage {
             Self::Broker(_) | Self::Relay(_) | Self::Batch(_) | Self::Watches(_) => Lane::Data,
         }
     }
-
-    /// Whether a node of level 9 knows this message. The others are sent only once all nodes support their level.
-    pub fn has_legacy_form(&self) -> bool {
-        !matches!(
-            self,
-            Self::Control(ControlMessage::Shards(_))
-                | Self::Service(ServiceMessage::Request {
-                    request: ServiceRequest::KeyUses | ServiceRequest::Trace(_),
-                    ..
-                })
-                | Self::Service(ServiceMessage::Response {
-                    response: ServiceResponse::KeyUses(_) | ServiceResponse::Phases(_),
-                    ..
-                })
-                | Self::Watches(_)
-        )
-    }
 }
 
-/// The first frame of a data connection whose ends both support `FeatureLevel::WORKER_LINKS`, from the node that has dialled.
+/// The first frame of a data connection, from the node that has dialled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataLink {
     /// The connection that all workers of that node share.

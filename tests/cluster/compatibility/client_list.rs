@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::client::{Client, Reply};
-use crate::mesh::{Mesh, Plan, binary, until};
-use crate::releases::V0_2;
+use crate::mesh::{Mesh, Plan, until};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -138,20 +137,6 @@ fn a_setting_limits_the_commands_to_the_asked_node() {
     until_listed(&mut admin, 1);
     assert_eq!(call(&mut admin, "CLIENT KILL NAME bull:cQ=="), "1");
     assert_eq!(call(&mut workers[1], "PING"), "PONG");
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn during_an_upgrade_each_node_lists_its_own_clients() {
-    let mut mesh = Mesh::without_nodes(Plan::of(2, 2).with("KEYVAL__MESH__RANGES", "16"));
-    for build in [V0_2.binary(), binary().into()] {
-        mesh.binary = build;
-        mesh.add(0);
-    }
-    mesh.until_well(0, 2, PATIENCE);
-    for worker in &mut workers(&mesh, 1) {
-        assert_eq!(count_workers(worker), 1);
-    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::*;
 use crate::backup::{keyval, verify};
 use crate::fixture::unpack;
-use crate::upgrade::{builds, replace};
+use crate::upgrade::builds;
 
 /// `tests/fixtures/generate-postgres.sh` made the fixtures.
 fn assert_fixture_opens(name: &str, format: i64) {
@@ -55,49 +55,6 @@ fn a_database_of_0_3_0_opens_whole() {
 #[test]
 fn a_database_of_0_4_0_opens_whole() {
     assert_fixture_opens("0.4.0-postgres", 3);
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn the_database_is_migrated_only_after_the_last_released_node_is_upgraded() {
-    let Some(server) = Server::start() else { return };
-    let (old, new) = builds();
-    // With one replica, an oversized key reaches only the node that heads its range.
-    let (mut mesh, mut keys) = (Mesh::without_nodes(plan(2, 1, &server.url(), "through").hasty()), Keys::new());
-    mesh.binary.clone_from(&old);
-    for nodes in 1..=2 {
-        mesh.add(0);
-        mesh.until_well(0, nodes, TIMEOUT);
-    }
-    mesh.until_settled(0, TIMEOUT);
-    set(&mesh, &mut keys, numbered("released", 50));
-    let switch = |mesh: &mut Mesh, node, build| {
-        replace(mesh, node, build);
-        (0..2).for_each(|node| mesh.until_well(node, 2, TIMEOUT));
-        mesh.until_settled(0, TIMEOUT);
-    };
-
-    // Keys that the released build can store must survive a rollback.
-    switch(&mut mesh, 1, &new);
-    let fitting = (0..20).map(|number| (format!("{number}{}", "k".repeat(5_000)), "compressible".to_owned()));
-    set(&mesh, &mut keys, fitting.collect());
-    switch(&mut mesh, 1, &old);
-    assert_holds_exactly(&mesh, &keys);
-
-    switch(&mut mesh, 1, &new);
-    let tag = (0..).map(|number| format!("{{{number}}}")).find(|tag| mesh.holders(0, tag) == [1]).expect("endless");
-    set(&mesh, &mut keys, [(format!("{tag}{}", incompressible(1, 3_000)), "oversized".into())].into());
-    set(&mesh, &mut keys, numbered("mixed", 50));
-    switch(&mut mesh, 1, &new);
-    assert_holds_exactly(&mesh, &keys);
-    set(&mesh, &mut keys, numbered("still mixed", 50));
-    assert_eq!(recorded_format(&server), 2);
-
-    switch(&mut mesh, 0, &new);
-    until("the database is migrated", TIMEOUT, || recorded_format(&server) == 3);
-    set(&mesh, &mut keys, oversized());
-    crash_and_restart(&mut mesh);
-    assert_holds_exactly(&mesh, &keys);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A full cache with long lists and sorted sets is upgraded node by node from 0.2.0.
+//! A full cache with long lists and sorted sets is upgraded node by node from 0.4.0.
 
 use std::ops::Range;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::cross_range::connect;
 use crate::cross_range::loads::bystander::alongside;
 use crate::cross_range::loads::{fill, texts};
 use crate::mesh::{Mesh, binary, until_every};
-use crate::releases::V0_2;
+use crate::releases::V0_4;
 use crate::upgrade::replace;
 
 const MAX: usize = 64 << 20;
@@ -37,13 +37,9 @@ fn scored_element(number: usize) -> String {
     format!("{number} {}", element(number))
 }
 
-/// Repeats a write while it is refused with `OOM`. A head of 0.2.0 does that although other heads have keys that expire.
-fn insist(client: &mut Client, line: &str) {
-    until_every(POLL, "there is room for a write", PATIENCE, || match call(client, line) {
-        Reply::Error(error) if error.starts_with("OOM ") => false,
-        Reply::Error(error) => panic!("{line:.60}: {error}"),
-        _ => true,
-    });
+fn write(client: &mut Client, line: &str) {
+    let reply = call(client, line);
+    assert!(!matches!(reply, Reply::Error(_)), "{line:.60}: {reply:?}");
 }
 
 /// Changes both ends and the middle of each collection, whose window begins at `first`.
@@ -52,14 +48,14 @@ fn advance_collections(client: &mut Client, first: usize) {
         (first + length..first + length + STEP).map(format).collect::<Vec<_>>().join(" ")
     };
     for list in LISTS {
-        insist(client, &format!("RPUSH {list} {}", next(LIST_LENGTH, element)));
-        insist(client, &format!("LINSERT {list} BEFORE {} inserted", element(first + LIST_LENGTH / 2)));
-        insist(client, &format!("LPOP {list} {STEP}"));
+        write(client, &format!("RPUSH {list} {}", next(LIST_LENGTH, element)));
+        write(client, &format!("LINSERT {list} BEFORE {} inserted", element(first + LIST_LENGTH / 2)));
+        write(client, &format!("LPOP {list} {STEP}"));
         assert_eq!(integer(client, &format!("LREM {list} 1 inserted")), 1);
     }
     for sorted_set in SORTED_SETS {
-        insist(client, &format!("ZADD {sorted_set} {}", next(SORTED_SET_LENGTH, scored_element)));
-        insist(client, &format!("ZPOPMIN {sorted_set} {STEP}"));
+        write(client, &format!("ZADD {sorted_set} {}", next(SORTED_SET_LENGTH, scored_element)));
+        write(client, &format!("ZPOPMIN {sorted_set} {STEP}"));
     }
 }
 
@@ -83,9 +79,9 @@ fn write_steadily(mut client: Client, prefix: &str, is_running: &dyn Fn() -> boo
     }
 }
 
-/// Writes a share of `memory.max`, given in percent, to a cache that may have nodes of 0.2.0.
+/// Writes a share of `memory.max`, given in percent, to a cache that may have nodes of 0.4.0.
 fn add_to_cache(client: &mut Client, prefix: &str, percent: usize) {
-    (0..values_in(percent, MAX)).for_each(|number| insist(client, &set(prefix, number, EXPIRY)));
+    (0..values_in(percent, MAX)).for_each(|number| write(client, &set(prefix, number, EXPIRY)));
 }
 
 fn until_fully_replicated(mesh: &Mesh) {
@@ -95,12 +91,10 @@ fn until_fully_replicated(mesh: &Mesh) {
     });
 }
 
-fn start_full_mesh_of_0_2_0() -> Mesh {
-    let mut plan = plan(NODES.len(), 2, MAX, "volatile-lru").with("KEYVAL__ARCHIVE__MODE", "behind");
-    // 0.2.0 does not know this setting.
-    plan.environment.retain(|(name, _)| name != "KEYVAL__GROUPS__AUTO");
+fn start_full_mesh_of_0_4_0() -> Mesh {
+    let plan = plan(NODES.len(), 2, MAX, "volatile-lru").with("KEYVAL__ARCHIVE__MODE", "behind");
     let mut mesh = Mesh::without_nodes(plan);
-    mesh.binary = V0_2.binary();
+    mesh.binary = V0_4.binary();
     for _ in NODES {
         mesh.add(0);
     }
@@ -115,8 +109,8 @@ fn start_full_mesh_of_0_2_0() -> Mesh {
 
 #[test]
 #[ignore = "weekly: make test-weekly"]
-fn a_full_cache_of_0_2_0_keeps_its_limit_and_its_collections_through_an_upgrade() {
-    let (mut mesh, mut first) = (start_full_mesh_of_0_2_0(), 0);
+fn a_full_cache_of_0_4_0_keeps_its_limit_and_its_collections_through_an_upgrade() {
+    let (mut mesh, mut first) = (start_full_mesh_of_0_4_0(), 0);
     for node in NODES {
         let (writer, prefix) = (connect(&mesh, mesh.others(node)[0]), format!("during:{node}:"));
         alongside(

@@ -4,7 +4,6 @@ pub mod counters;
 pub mod crowd;
 mod faults;
 pub mod jobs;
-mod upgrade;
 
 use std::time::Duration;
 

@@ -17,8 +17,7 @@ use keyval_types::{Incarnation, MeshId, NodeId, Version};
 use keyval_wire::handshake::{Caller, LocalState};
 
 use crate::client::{Client, Reply};
-use crate::mesh::{Mesh, binary, until, until_every};
-use crate::releases::V0_2;
+use crate::mesh::{Mesh, until, until_every};
 
 const PATIENCE: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(100);
@@ -268,20 +267,4 @@ fn an_open_mesh_gets_a_secret_node_by_node() {
 #[ignore = "slow: make test-long"]
 fn a_secret_replaces_the_password_on_the_peer_port_node_by_node() {
     rotate_by_restarts(&[(PASSWORD, "password")], (OPTIONAL, "true"));
-}
-
-#[test]
-#[ignore = "weekly: make test-weekly"]
-fn during_an_upgrade_a_node_with_a_next_secret_works_with_older_nodes() {
-    let mut mesh = empty_mesh();
-    mesh.binary = V0_2.binary();
-    for _ in 0..3 {
-        mesh.add_with(0, &[(SECRET, "old")]);
-    }
-    until_settled(&mesh);
-    mesh.binary = binary().into();
-    for node in 0..3 {
-        restart_with(&mut mesh, node, &[(NEXT, "new")]);
-        until_found(&mesh, node, Some((if node < 2 { WAITING } else { NEXT_ACCEPTED }, "")));
-    }
 }

@@ -1,7 +1,7 @@
 //! A password without a mesh secret protects the peer port.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{ErrorKind, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use bytes::BytesMut;
@@ -99,27 +99,26 @@ fn a_password_is_added_and_changed_node_by_node() {
 
 #[test]
 #[ignore = "weekly: make test-weekly"]
-fn an_upgrade_closes_the_peer_port_when_the_feature_level_is_committed() {
+fn an_upgrade_from_0_1_0_closes_the_peer_port() {
     let (old, new) = builds();
     let mut mesh = Mesh::without_nodes(plan(3));
     mesh.binary = old;
     start(&mut mesh, "right");
     PLAIN.connect(&mesh, 0).unwrap().call(&["SET", "key", "value"]).unwrap();
-    mesh.binary = new;
-    for node in 0..2 {
-        restart_with(&mut mesh, node, &[]);
-        PLAIN.until_settled(&mesh, &[0, 1, 2]);
-        assert!(PLAIN.has_problem(&mesh, node, "peer-port-open"));
+    let stopped = [0, 1, 2];
+    for node in stopped {
+        mesh.terminate(node);
     }
-    let mut early = pose_as_member(&mesh, None).expect("0.1.0 cannot prove a key, so nobody has to");
-    restart_with(&mut mesh, 2, &[]);
+    until_every(POLL, "all nodes have stopped", TIMEOUT, || stopped.iter().all(|node| mesh.is_gone(*node)));
+    mesh.binary = new;
+    for node in stopped {
+        mesh.restart(node);
+    }
     until_every(POLL, "the level is committed", TIMEOUT, || {
         let level = |node| Some(PLAIN.status(&mesh, node)?.feature_level?.committed);
         (0..3).all(|node| level(node) == Some(FeatureLevel::HIGHEST.0))
     });
     assert!(!PLAIN.has_problem(&mesh, 0, "peer-port-open"));
-    let closed = early.read(&mut [0]).map_err(|error| error.kind());
-    assert!(matches!(closed, Ok(0) | Err(ErrorKind::ConnectionReset)), "{closed:?}");
 
     PLAIN.until_settled(&mesh, &[0, 1, 2]);
     restart_with(&mut mesh, 1, &[(PASSWORD, "changed")]);

@@ -26,7 +26,7 @@ struct Network {
 }
 
 fn mesh(up: &[NodeId]) -> Mesh {
-    Mesh { is_enabled: true, can_flush: true, up: up.iter().copied().collect(), patience: PATIENCE }
+    Mesh { is_enabled: true, up: up.iter().copied().collect(), patience: PATIENCE }
 }
 
 fn publication() -> Publication {
@@ -188,9 +188,9 @@ fn a_flush_ends_when_a_peer_is_suspected_or_disconnected() {
 }
 
 #[test]
-fn nothing_is_flushed_without_subscribers_or_below_the_feature_level() {
+fn nothing_is_flushed_without_subscribers_or_a_dictionary() {
     let mut old = Network::stalled();
-    old.at(CLIENT, |broker, now, effects| broker.set_mesh(now, Mesh { can_flush: false, ..mesh(&ALL) }, effects));
+    old.at(CLIENT, |broker, now, effects| broker.set_mesh(now, Mesh { is_enabled: false, ..mesh(&ALL) }, effects));
     for mut network in [old, Network::new(&[])] {
         assert!(network.flush(None).is_none() && network.steps.is_empty());
     }

@@ -138,7 +138,6 @@ fn refusals_are_retried_and_reported_only_if_no_head_was_reached_in_time() {
     assert_eq!(case.after(RETRY_PAUSE), "ATTEMPT k 1-7-0 1 BLPOP k 1");
     assert_eq!(case.after(SECOND), "Withdraw");
     assert_eq!(case.reply(errors::try_again()), "TRYAGAIN");
-    assert_eq!(Case::woken(0).reject(Rejection::DatabaseMoved), "TRYAGAIN");
 }
 
 #[test]

@@ -216,13 +216,7 @@ impl Parameter {
 
     /// The feature level from which every node obeys it.
     pub fn level(&self) -> FeatureLevel {
-        match self.kind {
-            Kind::Script(..) => FeatureLevel::LARGE_TRANSACTIONS,
-            _ if [Log::LENGTH_PARAMETER, ChannelDefault::PARAMETER].contains(&self.name) => FeatureLevel::KEY_GROUPS,
-            _ if self.name == RedisVersion::PARAMETER => FeatureLevel::REDIS_VERSION,
-            Kind::Statistic(..) => FeatureLevel::OBSERVABILITY,
-            _ => FeatureLevel::TRANSACTIONS,
-        }
+        if self.name == RedisVersion::PARAMETER { FeatureLevel::REDIS_VERSION } else { FeatureLevel::OLDEST_LIVE }
     }
 
     pub fn value(&self, view: &View) -> String {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use keyval_control::election::Published;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::ownership::{Member, MemberState, Role};
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::NodeId;
 
 use crate::cluster::host_and_port;
 
@@ -52,7 +52,6 @@ pub fn basis(adopted: Arc<Published>, observed: Arc<Published>, me: NodeId) -> A
 ///
 /// Only the commander writes the record, because another node's dictionary may be out of date.
 pub fn pending_record(published: &Published, primary: &Member, was_asked: bool) -> Option<ConfigChange> {
-    published.dictionary.require_feature_level(FeatureLevel::TRANSACTIONS).ok()?;
     if !is_in_use(published) {
         return first_use(published).filter(|_| was_asked);
     }
@@ -70,9 +69,8 @@ pub fn primary_in_use(published: &Published, me: NodeId) -> Option<NodeId> {
     Roles::of(published, me).filter(|_| is_in_use(published)).map(|roles| roles.primary.node.id)
 }
 
-/// The change that records that the mesh has Sentinel clients. None if that is recorded, or cannot be at the mesh's feature level.
+/// The change that records that the mesh has Sentinel clients. None if that is recorded.
 pub fn first_use(published: &Published) -> Option<ConfigChange> {
-    published.dictionary.require_feature_level(FeatureLevel::TRANSACTIONS).ok()?;
     (!is_in_use(published)).then(|| remember(IN_USE, "yes"))
 }
 

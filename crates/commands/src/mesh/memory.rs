@@ -4,9 +4,9 @@ use bytes::Bytes;
 use keyval_control::groups::{GroupChange, show_bytes};
 use keyval_control::memory_rules::{MemoryReport, RuleEdit, Scope, Target, Update};
 use keyval_messages::client::Reply;
-use keyval_types::{Database, Eviction, FeatureLevel};
+use keyval_types::{Database, Eviction};
 
-use super::{View, json_reply, order_reply, text};
+use super::{json_reply, order_reply, text};
 use crate::configuration::values;
 
 /// A scope with a lower limit would be full with a few keys, and such a number more likely lacks its unit.
@@ -29,19 +29,12 @@ pub fn memory_reply(result: Result<MemoryReport, String>) -> Reply {
 }
 
 /// Handles the arguments behind `MESH MEMORY`.
-pub(super) fn change(view: &View<'_>, action: &[u8], arguments: &[Bytes]) -> Result<GroupChange, String> {
+pub(super) fn change(action: &[u8], arguments: &[Bytes]) -> Result<GroupChange, String> {
     match (&action.to_ascii_uppercase()[..], arguments) {
-        (b"SET", _) => edit(arguments).and_then(|edit| check_level(view).map(|()| GroupChange::Memory(edit))),
+        (b"SET", _) => edit(arguments).map(GroupChange::Memory),
         (b"LIST", []) => Err("ERR MESH MEMORY LIST needs a running node".into()),
         _ => Err("ERR unknown subcommand or wrong number of arguments for 'MESH MEMORY'. Try MESH HELP.".into()),
     }
-}
-
-/// The commander checks the level too, but one of an older release could not name the reason.
-fn check_level(view: &View<'_>) -> Result<(), String> {
-    let Some(published) = view.published else { return Ok(()) };
-    let level = published.dictionary.require_feature_level(FeatureLevel::KEY_GROUPS);
-    level.map_err(|why| format!("REFUSED a memory rule {why}"))
 }
 
 fn edit(arguments: &[Bytes]) -> Result<RuleEdit, String> {

@@ -217,7 +217,7 @@ pub fn dispatch(view: &View<'_>, words: &[Bytes]) -> Action {
     let arguments = words.get(2..).unwrap_or_default();
     let change = match (&name[..], arguments) {
         (b"GROUP", [action, rest @ ..]) => groups::change(action, rest),
-        (b"MEMORY", [action, rest @ ..]) => memory::change(view, action, rest),
+        (b"MEMORY", [action, rest @ ..]) => memory::change(action, rest),
         _ => return Action::Answer(answer(view, words)),
     };
     change.map_or_else(|why| Action::Answer(refusal(&why)), Action::ChangeGroups)

@@ -496,14 +496,10 @@ fn key_groups_change_only_through_their_own_subcommand() {
 }
 
 #[test]
-fn a_memory_rule_is_an_order_from_feature_level_9_on() {
-    let mut world = World::healthy();
+fn a_memory_rule_is_an_order() {
+    let world = World::healthy();
     assert!(matches!(world.dispatch("MESH MEMORY SET DATABASE 1 POLICY allkeys-lru"), Action::ChangeGroups(_)));
     assert!(world.refusal("MESH MEMORY UNSET DATABASE 1").starts_with("ERR unknown subcommand"));
-    let level = keyval_types::FeatureLevel::TRANSACTIONS;
-    *world.dictionary() = Dictionary::bootstrap_at(level, MeshId(1), MeshSettings::default(), candidate(1));
-    let why = world.refusal("MESH MEMORY SET DATABASE 1 POLICY allkeys-lru");
-    assert!(why.starts_with("REFUSED a memory rule ") && why.contains("level 9"), "{why}");
 }
 
 #[test]

@@ -4,12 +4,11 @@ use bytes::Bytes;
 use keyval_engine::commands::transaction::exec_request;
 use keyval_engine::commands::{Args, Call, arg_list, cross_range};
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::RangeId;
 
 use super::queue::{Queue, is_local, may_wait, selection};
 use super::watches::{Watches, releases};
 use super::{Continuation, Rest, Routing, Step};
-use crate::errors;
 use crate::plan::only_range;
 use crate::spec::{Spec, Work, keys};
 
@@ -25,7 +24,6 @@ pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -
     if queue.is_aborted {
         return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
     }
-    routing.require_feature_level("exec").map_err(|cause| Reply::error(errors::exec_aborted_by(&cause)))?;
     let range = destination(&queue, watches, routing)?;
     let routing_key = all_keys(&queue, watches).next().cloned().unwrap_or_default();
     let spans = range.spanned_database().is_some();
@@ -49,8 +47,7 @@ pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -
             watched.iter().flat_map(|(range, keys)| keys.iter().map(|(key, token)| (*range, key.clone(), *token)));
         let request = Request { range, words: cross_range::exec_request(keys.collect(), remote), write, session: 0 };
         // A shard's head may take it in place of a coordinator, and then the pipeline can go on behind it.
-        let has_shards = routing.dictionary.is_some_and(|known| known.feature_level() >= FeatureLevel::SHARDS);
-        if has_shards && local.0.is_empty() && watched.is_empty() {
+        if routing.dictionary.is_some() && local.0.is_empty() && watched.is_empty() {
             return Ok(Step::Forward(request));
         }
         return Ok(Step::Await(request, Continuation(Rest::Exec(local, releases(watched)))));

@@ -4,11 +4,11 @@ use super::*;
 use crate::{KeyMap, resolve};
 use keyval_messages::response::Rejection;
 
-const LAYOUT: Layout =
-    Layout { map: KeyMap::Sharded(16), sharded: 16, total: 17, database: Database::ZERO, coordinates: false };
-const SHARDED: Routing<'_> = Routing { layout: LAYOUT, dictionary: None, redirects_from: None };
+const LAYOUT: Layout = Layout { map: KeyMap::Sharded(16), sharded: 16, total: 17, database: Database::ZERO };
+/// The cluster port, which has no coordinator.
+const SHARDED: Routing<'_> = Routing { layout: LAYOUT, dictionary: None, redirects_from: Some(NodeId(1)) };
 const PINNED: Routing<'_> = Routing { layout: Layout { map: KeyMap::Pinned(RangeId(16)), ..LAYOUT }, ..SHARDED };
-const COORDINATED: Routing<'_> = Routing { layout: Layout { coordinates: true, ..LAYOUT }, ..SHARDED };
+const COORDINATED: Routing<'_> = Routing { redirects_from: None, ..SHARDED };
 
 /// Sends the commands, which `;` separates, and returns the step for the last.
 fn send(transaction: &mut Transaction, routing: &Routing<'_>, lines: &str) -> Step {
@@ -187,7 +187,7 @@ fn a_relocated_watch_fails_its_exec_and_fetches_the_keys() {
 
 #[test]
 fn flushall_goes_to_the_coordinator_from_every_database() {
-    let pinned = Routing { layout: Layout { coordinates: true, ..PINNED.layout }, ..PINNED };
+    let pinned = Routing { redirects_from: None, ..PINNED };
     for routing in [COORDINATED, pinned] {
         let step = send(&mut Transaction::default(), &routing, "MULTI; FLUSHALL; EXEC");
         assert!(matches!(&step, Step::Await(request, _) if request.range.spanned_database().is_some()), "{step:?}");

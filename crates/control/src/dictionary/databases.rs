@@ -51,11 +51,6 @@ impl Dictionary {
         KeyMap::of_range(range, self.sharded_ranges())
     }
 
-    /// The ranges that database 0 would use with the other value of `databases.pin_zero`.
-    pub fn unused_by_zero(&self) -> KeyMap {
-        KeyMap::of_database(Database::ZERO, self.sharded_ranges(), !self.settings.pin_zero)
-    }
-
     /// Whether `range` is for a pinned (single-range) database or a key group, does not exist yet, and may be created at the mesh's
     /// feature level.
     pub fn can_create(&self, range: RangeId) -> bool {

@@ -32,6 +32,10 @@ impl ReportedLevels {
         }
     }
 
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
+        self.0.contains_key(&node)
+    }
+
     pub(crate) fn forget_removed(&mut self, dictionary: &Dictionary) {
         self.0.retain(|node, _| !dictionary.gone.contains_key(node));
     }
@@ -141,7 +145,12 @@ impl Dictionary {
     }
 
     /// The peer protocol versions that a node may use in this mesh, out of those that its build supports.
+    ///
+    /// An older release would serve below [`FeatureLevel::OLDEST_LIVE`], so there it is no peer.
     pub fn allowed_protocol_versions(&self, (oldest, newest): (u16, u16)) -> (u16, u16) {
+        if self.feature_level < FeatureLevel::OLDEST_LIVE {
+            return (newest, newest);
+        }
         (oldest.max(self.feature_level.protocol_version()), newest)
     }
 
@@ -216,12 +225,17 @@ mod tests {
     fn the_next_level_is_the_lowest_that_all_support_and_counts_once_committed() {
         let mut dictionary = base_mesh([3, 2, 3]);
         assert_eq!((dictionary.next_feature_level(), to_upgrade(&dictionary)), (Some(TWO), Vec::new()));
-        assert_eq!(dictionary.allowed_protocol_versions((3, 5)), (3, 5));
         changed(&mut dictionary, Command::RaiseFeatureLevel(TWO));
         assert_eq!((dictionary.require_feature_level(TWO), dictionary.next_feature_level()), (Ok(()), None));
-        assert_eq!(dictionary.allowed_protocol_versions((3, 5)), (4, 5));
         refused(&mut dictionary, Command::RaiseFeatureLevel(TWO));
         refused(&mut dictionary, Command::RaiseFeatureLevel(BASE));
+    }
+
+    #[test]
+    fn the_previous_release_is_a_peer_only_at_its_own_level() {
+        let allowed =
+            |level| base_mesh([1; 3]).with_feature_level(FeatureLevel(level)).allowed_protocol_versions((12, 13));
+        assert_eq!([1, 9, 10, 11].map(allowed), [(13, 13), (13, 13), (12, 13), (13, 13)]);
     }
 
     #[test]

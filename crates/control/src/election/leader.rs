@@ -124,6 +124,7 @@ impl Election {
             self.release_removals(effects);
             self.advance_membership(now, &timing, effects);
         }
+        self.raise_obsolete_level(now);
         self.begin_round(now, &pace);
     }
 

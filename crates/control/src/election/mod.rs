@@ -274,6 +274,8 @@ pub struct Election {
     last_round: u64,
     /// The instant up to which elapsed time has been converted into ticks for raft-rs.
     clock: Instant,
+    /// When this process created the state machine.
+    started: Instant,
     /// The timer deadline as of the last step. A step that comes much later than this shows that the process was suspended.
     due: Option<Instant>,
     /// The last commander that this node knew.
@@ -362,6 +364,7 @@ impl Election {
             leader_state: None,
             last_round: 0,
             clock: now.instant,
+            started: now.instant,
             due: Some(now.instant),
             last_leader: None,
             last_leader_term: 0,
@@ -558,7 +561,7 @@ impl Election {
         let durable = self.writes.term_is_durable();
         let term = Term(self.writes.durable_term);
         let commander = self.leader().filter(|_| durable);
-        let commanding = self.is_commanding() && durable && !self.is_witness();
+        let commanding = self.is_commanding() && durable && !self.is_witness() && !self.is_level_obsolete();
         let same = self.published.as_ref().is_some_and(|last| {
             Arc::ptr_eq(&last.dictionary, dictionary)
                 && (last.term, last.commander, last.commanding) == (term, commander, commanding)

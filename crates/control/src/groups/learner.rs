@@ -116,7 +116,7 @@ impl Learner {
         (!patterns.is_empty()).then_some(Questions { patterns, examples })
     }
 
-    /// Takes the answers to this round's questions. Nodes below feature level 10 report no `uses`.
+    /// Takes the answers to this round's questions.
     pub fn answer(&mut self, now: Instant, table: &GroupTable, sizes: Vec<KeySize>, uses: Vec<KeyUse>) {
         self.survey = Survey::new(table, sizes, uses);
         self.survey_expires = now + SURVEY_LIFETIME;

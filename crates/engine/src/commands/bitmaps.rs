@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
-use keyval_types::{FeatureLevel, KeyspaceEvents};
+use keyval_types::KeyspaceEvents;
 
 use super::string_parts::{inclusive_range, ordered_range};
 use super::strings::{READ, WRITE};
-use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn, newer_options};
+use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn};
 use crate::values::bitmap::{self, Field, Operation, Overflow};
 use crate::values::string::{self, Str, StrMut};
 use keyval_resp as resp;
@@ -118,7 +118,7 @@ pub(super) fn combine<E: From<CommandError>>(
     args: Args<'_>,
     mut pace: impl FnMut(usize) -> Result<(), E>,
 ) -> Result<usize, E> {
-    let operation = parse_operation(args, txn.level())?;
+    let operation = parse_operation(args)?;
     let sources = Str::read_all(txn, &args[3..])?;
     let len = sources.iter().flatten().map(|source| source.len()).max().unwrap_or(0);
     let too_large = || CommandError::other("ERR BITOP would combine more than 1 GiB; use fewer keys at a time");
@@ -137,7 +137,7 @@ pub(super) fn combine<E: From<CommandError>>(
 }
 
 /// Parses the operation of `BITOP`, and checks its number of sources.
-fn parse_operation(args: Args<'_>, level: FeatureLevel) -> Result<Operation, CommandError> {
+fn parse_operation(args: Args<'_>) -> Result<Operation, CommandError> {
     let names = [
         ("AND", Operation::And),
         ("OR", Operation::Or),
@@ -154,7 +154,7 @@ fn parse_operation(args: Args<'_>, level: FeatureLevel) -> Result<Operation, Com
         (Operation::Not, 2..) => refuse("a single source key"),
         (Operation::Diff | Operation::Diff1 | Operation::AndOr, 1) => refuse("at least two source keys"),
         (Operation::And | Operation::Or | Operation::Xor | Operation::Not, _) => Ok(operation),
-        _ => newer_options::admit(name, level).map(|()| operation),
+        _ => Ok(operation),
     }
 }
 

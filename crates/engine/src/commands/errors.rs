@@ -119,10 +119,10 @@ pub fn needs_pinned_database(name: &str) -> Reply {
     ))
 }
 
-/// [`cross_slot`] as the client port words it below feature level 8. Its clients know nothing of slots.
+/// [`cross_slot`] as the client port words it. Its clients know nothing of slots.
 pub fn cross_slot_with_advice() -> Reply {
     Reply::error(
-        "CROSSSLOT Keys in request don't hash to the same slot. Any keys work together once every node is upgraded; until then, \
+        "CROSSSLOT Keys in request don't hash to the same slot. To use them together, \
          give the keys a common {hash tag}, or use one of the pinned databases 1 to 15",
     )
 }

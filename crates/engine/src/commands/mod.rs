@@ -38,7 +38,6 @@ mod lists;
 pub mod long_double;
 mod movable_keys;
 mod nested_only;
-mod newer_options;
 mod outbox;
 pub mod permissions;
 mod publish;

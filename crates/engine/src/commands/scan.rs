@@ -69,7 +69,7 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// The name of a type as `TYPE` spells it. `none` matches no key: nodes of release 0.1.0 forward it for every type but `string`.
+/// The name of a type as `TYPE` spells it.
 fn type_name(argument: &[u8]) -> Result<&'static str, CommandError> {
     let names = Kind::ALL.map(Kind::name);
     let name = names.into_iter().chain(["none"]).find(|name| argument.eq_ignore_ascii_case(name.as_bytes()));
@@ -90,8 +90,7 @@ pub(super) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
 /// The cursor is a position in this range. A cursor of 0 in the reply means that the range is finished.
 fn scan(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (mut scan, wall_ms) = (Scan::parse(args)?, txn.wall_ms());
-    // With this level, no node of release 0.1.0 is left, so a client has written the name.
-    if scan.type_name == Some("none") && txn.has_data_types() {
+    if scan.type_name == Some("none") {
         return Err(CommandError::other("ERR unknown type name 'none'"));
     }
     // Inside `MULTI` or a script, no planner has seen the cursor. It may date from before the pinning (guard K6 in docs/internals/protocol.md).

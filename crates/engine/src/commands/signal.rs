@@ -8,7 +8,6 @@
 
 use keyval_messages::client::Reply;
 use keyval_messages::response::ErrorCode;
-use keyval_types::FeatureLevel;
 
 /// Whether a reply has the code `TRYAGAIN`.
 #[inline]
@@ -34,10 +33,9 @@ pub fn error_text(reply: &Reply) -> Option<&str> {
     if let Reply::Error(text) = reply.in_protocol(false) { Some(text) } else { None }
 }
 
-/// A script's reply in a form that has no [`ErrorCode`]. Below feature level 9 it stays as it is, because a node may not understand a
-/// [`verbatim`] reply.
-pub(super) fn quote(reply: Reply, level: FeatureLevel) -> Reply {
-    if level >= FeatureLevel::EXACTLY_ONCE && ErrorCode::of(&reply).is_some() { verbatim(reply) } else { reply }
+/// A script's reply in a form that has no [`ErrorCode`].
+pub(super) fn quote(reply: Reply) -> Reply {
+    if ErrorCode::of(&reply).is_some() { verbatim(reply) } else { reply }
 }
 
 /// A reply that a client gets unchanged, and that no node on its way interprets. Only the encoder looks inside a reply by protocol.
@@ -55,13 +53,12 @@ mod tests {
     fn a_quoted_error_has_no_code_and_the_same_encoding() {
         let moved = Reply::error("MOVED 1 host:1");
         for error in [moved, errors::behind_refused(), errors::joining(), errors::uncertain(), errors::cross_slot()] {
-            let quoted = quote(error.clone(), FeatureLevel::EXACTLY_ONCE);
+            let quoted = quote(error.clone());
             assert!(ErrorCode::of(&error).is_some() && ErrorCode::of(&quoted).is_none(), "{error:?}");
             assert_eq!(error_text(&quoted), error_text(&error));
             for protocol in [Protocol::Resp2, Protocol::Resp3] {
                 assert_eq!(encode_flat(&quoted, protocol), encode_flat(&error, protocol));
             }
-            assert_eq!(quote(error.clone(), FeatureLevel::CROSS_RANGE), error);
         }
     }
 }

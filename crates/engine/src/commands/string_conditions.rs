@@ -6,7 +6,7 @@ use keyval_types::FeatureLevel;
 use twox_hash::XxHash3_64;
 
 use super::strings::{READ, STRING};
-use super::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Route, Txn, newer_options};
+use super::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Route, Txn};
 use crate::values::string::Str;
 
 /// A string that is stored in blocks is copied and hashed in slices of this size.
@@ -46,7 +46,6 @@ impl Comparison {
     /// Whether `SET` may write the key. A missing key differs from everything.
     #[inline(never)]
     pub(super) fn allows_set(self, txn: &mut Txn<'_>, key: &[u8], operand: &[u8]) -> Result<bool, CommandError> {
-        newer_options::admit(self.option(), txn.level())?;
         Str::peek(txn, key)?.map_or(Ok(self.is_negated()), |string| self.holds(string, operand))
     }
 

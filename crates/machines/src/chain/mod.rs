@@ -33,7 +33,7 @@ use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 pub(super) use context::{Context, StoreContext};
 pub use context::{Limits, TransferCounters};
 use execution::Execution;
-pub(crate) use execution::{Allowance, Debt, Limit, Memory, Policies, Pool, Pressure, Quota, ScriptState, Usage};
+pub(crate) use execution::{Allowance, Limit, Memory, Policies, Pool, Pressure, Quota, ScriptState, Usage};
 pub(super) use execution::{DECISION_LIFETIME, Invocation, Operation, PendingRequest, ReplyTo, Status};
 pub use execution::{FULL_LEVEL, RemovedKeys, ScriptJob};
 pub use keyval_engine::commands::blocking::RECEIPT_LIFETIME;

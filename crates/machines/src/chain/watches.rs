@@ -2,7 +2,7 @@
 //! (guard G34 in docs/internals/protocol.md).
 
 use keyval_messages::watches::WatchHandover;
-use keyval_types::{FeatureLevel, Incarnation, NodeId};
+use keyval_types::{Incarnation, NodeId};
 
 use super::replication::Replication;
 use super::{Context, ShardReplica};
@@ -10,9 +10,8 @@ use crate::store::Effect;
 
 /// Sends the watched keys to all replicas that may become the head. This head must be parked.
 pub(super) fn send_to_replicas(replication: &Replication, ctx: &mut Context) {
-    let is_understood = ctx.shared.mesh.dictionary().is_some_and(|it| it.feature_level() >= FeatureLevel::SHARDS);
     let watched = ctx.shared.watches.export(replication.ranges());
-    if !is_understood || watched.keys.is_empty() {
+    if watched.keys.is_empty() {
         return;
     }
     let handover = WatchHandover { shard: replication.id(), epoch: replication.epoch(), watched };

@@ -94,7 +94,8 @@ fn parts_of(ranges: Vec<RangeId>, links: &Links) -> Parts {
 
 impl Cleanup {
     /// Has a committed transaction's intents applied, and then its decisions deleted.
-    pub fn apply(&mut self, Committed { id, parts, deciders }: Committed, links: &mut Links) {
+    pub fn apply(&mut self, Committed { id, parts }: Committed, links: &mut Links) {
+        let deciders = parts.anchors().collect();
         self.end((id, Action::Apply), parts, deciders, links);
     }
 

@@ -13,16 +13,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyval_engine::commands::cross_range::batch::{Action, Prepare, Share, Verdict};
-use keyval_engine::commands::cross_range::{Division, Finished, ParticipantRequest, Participants};
+use keyval_engine::commands::cross_range::{Division, Finished, Participants};
 use keyval_engine::commands::signal::is_unavailable;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{AttemptId, LockToken};
 use keyval_messages::request::BatchKind;
-use keyval_types::{Database, FeatureLevel, Instant, RangeId};
-use smallvec::SmallVec;
+use keyval_types::{Database, Instant, RangeId};
 
-use super::links::{Answer, Links, Purpose, Recipient};
+use super::links::{Answer, Links, Recipient};
 use super::parts::Parts;
 use crate::chain::DECISION_LIFETIME;
 
@@ -36,8 +35,6 @@ const _: () = assert!(DOUBT_WINDOW.as_secs() * 3 / 2 <= DECISION_LIFETIME.as_sec
 pub(super) enum CommitStep {
     /// That of the part with this index.
     Prepare(usize),
-    /// The `Commit` of a mesh below feature level 10.
-    Decide,
     Cancel,
     /// Applies the intent with the published messages, so that they precede the client's later ones.
     Publish,
@@ -70,8 +67,6 @@ pub(super) enum Progress {
 pub(super) struct Committed {
     pub id: AttemptId,
     pub parts: Parts,
-    /// The ranges that have a decision afterwards.
-    pub deciders: SmallVec<[RangeId; 8]>,
 }
 
 #[derive(Debug)]
@@ -83,12 +78,10 @@ pub(super) struct Commit {
     content: Content,
     parts: Parts,
     primary: RangeId,
-    /// Whether the primary range is not among the parts, and decides after them (`two_phase`).
-    is_two_phase: bool,
     next_wave: usize,
     /// How many prepares of the last wave have no verdict yet.
     outstanding: usize,
-    /// When the primary range was asked to prepare or decide.
+    /// When the primary range was asked to prepare.
     primary_asked: Option<Instant>,
     /// The first answer by which a part has certainly not prepared.
     refusal: Option<Answer>,
@@ -110,22 +103,20 @@ impl Commit {
         are_up.then(|| Self::new((transaction, id), groups, content, parts, links))
     }
 
-    /// The commit of an attempt that has run its steps. Each range is given with its token and the size of its changes. `writer`
-    /// is one that has changes, and the `publisher` if that has any.
+    /// The commit of an attempt that has run its steps. Each range is given with its token and the
+    /// size of its changes. `publisher` is the range that holds the published messages, if any.
     pub fn of_drafts(
         (transaction, id): (u64, AttemptId),
         drafts: impl Iterator<Item = (RangeId, LockToken, usize)> + Clone,
-        (writer, publisher): (RangeId, Option<RangeId>),
+        publisher: Option<RangeId>,
         finished: Vec<Finished>,
         links: &Links,
     ) -> Self {
-        let is_two_phase = !links.has_level(FeatureLevel::PARALLEL_COMMIT);
-        let prepared = drafts.clone().filter(|(range, ..)| !is_two_phase || *range != writer);
-        let parts = Parts::by_shard(prepared.map(|(range, _, bytes)| (range, bytes)), |range| links.shard_of(range));
+        let sizes = drafts.clone().map(|(range, _, bytes)| (range, bytes));
+        let parts = Parts::by_shard(sizes, |range| links.shard_of(range));
         let tokens = drafts.map(|(range, token, _)| (range, token)).collect();
         let content = Content::Drafts { tokens, finished, publisher };
-        let commit = Self::new((transaction, id), 0, content, parts, links);
-        if is_two_phase { Self { primary: writer, is_two_phase, ..commit } } else { commit }
+        Self::new((transaction, id), 0, content, parts, links)
     }
 
     fn new((transaction, id): (u64, AttemptId), groups: u64, content: Content, parts: Parts, links: &Links) -> Self {
@@ -138,9 +129,8 @@ impl Commit {
             id,
             groups,
             content,
-            primary: primary.unwrap_or(RangeId(0)),
+            primary: primary.expect("a commit has a part"),
             parts,
-            is_two_phase: false,
             next_wave: 0,
             outstanding: 0,
             primary_asked: None,
@@ -155,7 +145,7 @@ impl Commit {
 
     /// The number of ranges.
     pub fn ranges(&self) -> usize {
-        self.parts.ranges().len() + usize::from(self.is_two_phase)
+        self.parts.ranges().len()
     }
 
     /// Whether the attempt may have committed, so that its coordinator cannot simply abort it.
@@ -170,19 +160,18 @@ impl Commit {
 
     /// Keeps recovery away from a commit that takes long (guard T11).
     pub fn renew(&self, links: &mut Links) {
-        if self.may_have_committed() && !self.is_two_phase && self.outstanding > 0 {
+        if self.may_have_committed() && self.outstanding > 0 {
             links.resolve_alone(Action::Renew, self.id, self.primary, Recipient::Nobody);
         }
     }
 
     /// Has the next wave of parts prepare.
     pub fn send_wave(&mut self, links: &mut Links) {
+        assert_eq!(self.outstanding, 0, "a wave follows the last verdict on the one before");
+        assert!(!self.may_have_committed(), "the primary range prepares in the last wave");
         let wave = self.parts.wave(self.next_wave);
         self.next_wave += 1;
         self.outstanding = wave.len();
-        if self.is_two_phase {
-            return self.send_two_phase(wave, links);
-        }
         if self.next_wave == self.parts.waves() {
             self.primary_asked = Some(links.now.instant);
         }
@@ -204,24 +193,6 @@ impl Commit {
         links.scratch = participants;
     }
 
-    fn send_two_phase(&mut self, wave: std::ops::Range<usize>, links: &mut Links) {
-        let Self { id, primary, content: Content::Drafts { ref tokens, .. }, .. } = *self else {
-            unreachable!("commands are sent only in batches")
-        };
-        if wave.is_empty() {
-            let request =
-                ParticipantRequest::Commit { id, token: tokens[&primary], others: self.parts.ranges().to_vec() };
-            links.send(Purpose::Item(self.recipient(CommitStep::Decide)), [(primary, request)]);
-            self.primary_asked = Some(links.now.instant);
-            return;
-        }
-        for part in wave {
-            let range = self.parts.part(part)[0];
-            let request = ParticipantRequest::Prepare { id, token: tokens[&range], primary };
-            links.send(Purpose::Item(self.recipient(CommitStep::Prepare(part))), [(range, request)]);
-        }
-    }
-
     /// Asks the primary range to abort the transaction, unless it has committed.
     pub fn cancel(&self, links: &mut Links) {
         links.resolve_alone(Action::Cancel, self.id, self.primary, self.recipient(CommitStep::Cancel));
@@ -237,8 +208,6 @@ impl Commit {
             }
             (CommitStep::Publish, _) => Progress::Committed,
             (_, Ok(Verdict::Committed)) => self.publish(links),
-            (CommitStep::Decide, Err(error)) if !is_unavailable(&error) => self.doubt(error, links),
-            (CommitStep::Decide, answer) => Progress::Failed(answer),
             (_, Ok(Verdict::Aborted)) if age < DOUBT_WINDOW => Progress::Failed(Ok(Verdict::Aborted)),
             (_, Err(_) | Ok(Verdict::Pending)) if age < patience.min(DOUBT_WINDOW) => Progress::InDoubt,
             _ => Progress::Unknown,
@@ -289,7 +258,7 @@ impl Commit {
     /// The attempt has committed.
     fn publish(&self, links: &mut Links) -> Progress {
         match self.content {
-            Content::Drafts { publisher: Some(range), .. } if !self.is_two_phase => {
+            Content::Drafts { publisher: Some(range), .. } => {
                 links.resolve_alone(Action::Apply, self.id, range, self.recipient(CommitStep::Publish));
                 Progress::Waiting
             }
@@ -298,12 +267,8 @@ impl Commit {
     }
 
     /// The ranges to abort in.
-    pub fn into_parts(self, links: &Links) -> Parts {
-        if !self.is_two_phase {
-            return self.parts;
-        }
-        let ranges = self.parts.ranges().iter().chain([&self.primary]).map(|range| (*range, 0));
-        Parts::by_shard(ranges, |range| links.shard_of(range))
+    pub fn into_parts(self) -> Parts {
+        self.parts
     }
 
     /// Ends a commit that has succeeded. There are no results if recovery has committed it, and a head's reply was lost.
@@ -313,8 +278,6 @@ impl Commit {
             Content::Commands { division, missing } => (missing == 0 || division.needs_no_results())
                 .then(|| division.finish(links.locator(Database::ZERO.spanning_range()))),
         };
-        let deciders =
-            if self.is_two_phase { [self.primary].into_iter().collect() } else { self.parts.anchors().collect() };
-        (finished, Committed { id: self.id, parts: self.parts, deciders })
+        (finished, Committed { id: self.id, parts: self.parts })
     }
 }

@@ -12,10 +12,11 @@ use keyval_engine::commands::groups::Locator;
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::AttemptId;
 use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
-use keyval_types::{FeatureLevel, Instant, NodeId, Now, RangeId, Timing};
+use keyval_types::{Instant, NodeId, Now, RangeId, Timing};
 use keyval_wire::codec;
 use smallvec::SmallVec;
 
+use super::Config;
 use super::batches::{Batch, Batches};
 use super::cleanup::{Cleanup, Task};
 use super::commit::CommitStep;
@@ -24,7 +25,6 @@ use super::pipeline::Origin;
 use super::program::Stacks;
 use super::sweep::TaskId;
 use super::transaction::Round;
-use super::{Config, two_phase};
 use crate::router::{Effect, Input};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::Evidence;
@@ -44,8 +44,6 @@ pub(super) enum Purpose {
         id: AttemptId,
         phase: Round,
     },
-    /// Below feature level 10: a request of its own in place of an item.
-    Item(Recipient),
     /// The requests of the coordinator's registration for a key that clients are blocked on.
     Join(WaiterId),
     Await(WaiterId),
@@ -161,11 +159,6 @@ impl Links {
         self.dictionary.as_ref().map_or_else(Timing::default, |dictionary| dictionary.settings.timing)
     }
 
-    /// Whether the mesh is known to have committed a feature level.
-    pub fn has_level(&self, level: FeatureLevel) -> bool {
-        self.dictionary.as_ref().is_some_and(|known| known.feature_level() >= level)
-    }
-
     /// How the keys of the database with this spanning range map to ranges. The coordinator must have a dictionary.
     pub fn locator(&self, spanning: RangeId) -> Locator<'_> {
         self.dictionary
@@ -180,10 +173,9 @@ impl Links {
         known.map_or(range, |known| known.shard_id(range))
     }
 
-    /// Divides requests whose commands need no other range's data. None if they do, or if the mesh knows no batches.
+    /// Divides requests whose commands need no other range's data. None if they do.
     pub fn divide<'r>(&self, requests: impl Iterator<Item = &'r RangeRequest>, is_snapshot: bool) -> Option<Division> {
-        let known =
-            self.dictionary.as_deref().filter(|known| known.feature_level() >= FeatureLevel::PARALLEL_COMMIT)?;
+        let known = self.dictionary.as_deref()?;
         let shard_of = |range: RangeId| (usize::from(range.0) < known.chains.len()).then(|| known.shard_id(range));
         Division::new(requests, is_snapshot, |database| known.locator(database), shard_of)
     }
@@ -233,12 +225,10 @@ impl Links {
         self.clock = self.clock.max(clock);
     }
 
-    /// Sends one message to the head of each range.
+    /// Sends one message to the head of each range. All are safe to resend, so none counts as a write.
     pub fn send(&mut self, purpose: Purpose, messages: impl IntoIterator<Item = (RangeId, ParticipantRequest)>) {
         let request = |(range, message): (RangeId, ParticipantRequest)| {
-            // Only `Prepare` and `Commit` count as writes, which the router never sends twice. The other messages are safe to resend.
-            let write = matches!(message, ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. });
-            RangeRequest::without_command(range, RangeOperation::Participant(codec::encode(&message).into()), write)
+            RangeRequest::without_command(range, RangeOperation::Participant(codec::encode(&message).into()), false)
         };
         self.submit(purpose, messages.into_iter().map(request).collect());
     }
@@ -257,20 +247,13 @@ impl Links {
         self.batches.add((kind, self.shard_of(first)), first, recipient, fill);
     }
 
-    /// Has a head act on an attempt in some ranges of its shard. Below feature level 10, a shard has one range.
+    /// Has a head act on an attempt in some ranges of its shard.
     pub fn resolve(&mut self, action: Action, id: AttemptId, ranges: &[RangeId], recipient: Recipient) {
-        if self.has_level(FeatureLevel::PARALLEL_COMMIT) {
-            self.add_item(BatchKind::Resolve, ranges[0], recipient, |item| Resolve::put(action, id, ranges, item));
-        } else {
-            self.send(Purpose::Item(recipient), [(ranges[0], two_phase::request(action, id))]);
-        }
+        self.add_item(BatchKind::Resolve, ranges[0], recipient, |item| Resolve::put(action, id, ranges, item));
     }
 
     /// Like [`Links::resolve`], in a request that the router takes to this very range, whatever its shard is by then.
     pub fn resolve_alone(&mut self, action: Action, id: AttemptId, range: RangeId, recipient: Recipient) {
-        if !self.has_level(FeatureLevel::PARALLEL_COMMIT) {
-            return self.resolve(action, id, &[range], recipient);
-        }
         let mut batch = Batch::new(BatchKind::Resolve, range);
         batch.add(recipient, |item| Resolve::put(action, id, &[range], item));
         self.submit_batch(batch);
@@ -278,11 +261,7 @@ impl Links {
 
     /// Has a decision or a fence deleted soon.
     pub fn forget(&mut self, id: AttemptId, range: RangeId) {
-        if self.has_level(FeatureLevel::PARALLEL_COMMIT) {
-            self.batches.forget(id, (self.shard_of(range), range), self.now.instant);
-        } else {
-            self.resolve(Action::Forget, id, &[range], Recipient::Nobody);
-        }
+        self.batches.forget(id, (self.shard_of(range), range), self.now.instant);
     }
 
     /// Lends the cleanup, which sends its requests through these links too.

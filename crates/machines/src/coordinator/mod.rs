@@ -25,7 +25,6 @@ mod snapshots;
 mod source_reads;
 mod sweep;
 mod transaction;
-mod two_phase;
 mod waits;
 
 #[cfg(test)]
@@ -45,7 +44,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
-use keyval_types::{Database, FeatureLevel, Instant, Now, RangeId};
+use keyval_types::{Database, Instant, Now, RangeId};
 
 use self::lines::{Lines, Turn};
 use self::links::{Answer, Links, Purpose, Recipient, answers, decode};
@@ -381,9 +380,6 @@ impl Coordinator {
                     self.links.resolve_alone(Resolution::Abort, id, range, Recipient::Nobody);
                 }
             }
-            Purpose::Item(recipient) => {
-                self.on_item(recipient, decode(reply.into_reply()).map(|reply| two_phase::verdict(reply, recipient)));
-            }
             Purpose::Join(waiter) => self.with_waits(|waits, links| waits.on_joined(waiter, reply, links)),
             Purpose::Await(waiter) => {
                 self.with_waits(|waits, links| waits.on_awaited(waiter, reply.into_reply(), links))
@@ -462,9 +458,7 @@ impl Coordinator {
 
     fn enter_line(&mut self, members: Vec<Member>) {
         members.iter().for_each(|member| *self.sessions.entry(member.request.session).or_default() += 1);
-        if !self.links.has_level(FeatureLevel::LARGE_TRANSACTIONS) {
-            self.queue(members, None);
-        } else if let Some((members, turn)) = self.lines.enter(members) {
+        if let Some((members, turn)) = self.lines.enter(members) {
             self.queue(members, Some(turn));
         }
     }

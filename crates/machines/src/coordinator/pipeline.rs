@@ -14,7 +14,6 @@ use keyval_messages::cross_range::Report;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
-use keyval_types::FeatureLevel;
 use smallvec::SmallVec;
 
 use super::Coordinator;
@@ -73,8 +72,7 @@ impl Pipeline {
 
     /// Answers a command that has run, and notes whether it is a failed write.
     fn finish(&mut self, place: u32, reply: Response, effects: &mut Vec<Effect>) {
-        let has_moved =
-            matches!(reply.rejection(), Some(Rejection::Stale | Rejection::Relocated | Rejection::DatabaseMoved));
+        let has_moved = matches!(reply.rejection(), Some(Rejection::Stale | Rejection::Relocated));
         if self.writes[place as usize] && reply.is_for_waiting() && !has_moved {
             self.failed = Some(self.failed.map_or(place, |first| place.min(first)));
         }
@@ -124,15 +122,13 @@ impl Coordinator {
         if let RangeOperation::Blocking(waiter, blocking) = request.operation {
             return self.on_blocking(waiter, blocking, (number, place), request);
         }
-        let can_group = self.links.has_level(FeatureLevel::LARGE_TRANSACTIONS);
         // A head that has diverted a read would not serve its part of a snapshot either.
         let is_of_session = matches!(pipeline.owner, Owner::Session(_));
         let is_diverted = matches!(pipeline.owner, Owner::Router(_));
         let kind = |request: &RangeRequest| (request.range, request.write, is_of_session && is_snapshot(request));
         let first = kind(&request);
         let mut group = Group::from_buf([((number, place), request)]);
-        while can_group
-            && group.len() < MAX_GROUP_MEMBERS
+        while group.len() < MAX_GROUP_MEMBERS
             && let Some((place, next)) =
                 pipeline.queued.pop_front_if(|(_, next)| kind(next) == first && !Footprint::of(next).has_watches)
         {
@@ -140,7 +136,7 @@ impl Coordinator {
         }
         pipeline.running = group.len();
         match first {
-            (.., true) if can_group => self.start_snapshot(group),
+            (.., true) => self.start_snapshot(group),
             _ if is_diverted => self.start_diverted(group),
             _ => self.begin_all(group),
         }

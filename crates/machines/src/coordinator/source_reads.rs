@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::request::{RangeOperation, RangeRequest};
 use keyval_messages::response::{Rejection, Response};
-use keyval_types::FeatureLevel;
 
 use super::Coordinator;
 use super::links::{Links, Purpose};
@@ -27,7 +26,7 @@ pub(super) struct SourceRead {
 /// The requests for the destination and for the source, if a group is a single read of one moving key.
 fn requests_for(group: &Group, links: &Links) -> Option<[RangeRequest; 2]> {
     let [(_, read)] = &group[..] else { return None };
-    if read.write || !links.has_level(FeatureLevel::READS_AT_SOURCES) {
+    if read.write {
         return None;
     }
     let args = arg_list(&read.words);

@@ -27,7 +27,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{AttemptId, Ending, LockToken, Report};
 use keyval_messages::request::RangeRequest;
-use keyval_types::{FeatureLevel, Instant, RangeId};
+use keyval_types::{Instant, RangeId};
 
 use super::commit::{Commit, CommitStep, Progress as CommitProgress};
 use super::links::{Answer, Links, Purpose};
@@ -224,9 +224,6 @@ impl Transaction {
         let dictionary = match links.dictionary.clone() {
             None => return self.stall(errors::joining(), links),
             Some(known) if known.paused.is_some() && self.writes() => return self.stall(paused(), links),
-            Some(known) if known.feature_level() < FeatureLevel::CROSS_RANGE => {
-                return self.fail(errors::cross_slot_with_advice(), links);
-            }
             Some(known) => known,
         };
         let (id, priority) = (links.next_attempt(), self.members[0].priority.unwrap_or_else(|| links.next_priority()));
@@ -360,7 +357,7 @@ impl Transaction {
         match (round, reply) {
             (Round::Renew, Ok(ParticipantReply::Lost)) if is_running => self.restart_at_once(links),
             (Round::Renew, _) => _ = attempt.renewing.remove(&range),
-            // Below feature level 9 each head limits only the size of its own reply, so the total over all ranges is checked here.
+            // The limits of a script can be raised beyond what a coordinator may hold.
             (Round::Run, _) if attempt.received_bytes > MAX_BYTES => {
                 self.on_failure(Ok(ParticipantReply::Refused(too_large())), links);
             }
@@ -447,16 +444,15 @@ impl Transaction {
         let unused = unused.into_iter().filter(|range| attempt.participants.remove(range).is_some());
         let unused = Parts::by_shard(unused.map(|range| (range, 0)), |range| links.shard_of(range));
         links.with_cleanup(|cleanup, links| cleanup.abort(id, unused, links));
-        let writers = attempt.participants.iter().filter(|(_, it)| it.writes && may_write).map(|(range, _)| *range);
-        let phase = match writers.min_by_key(|range| Some(*range) != attempt.publisher) {
-            Some(writer) => {
-                let drafts = attempt.participants.iter().map(|(range, it)| (*range, attempt.token(*range), it.bytes));
-                let publisher = attempt.publisher.filter(|publisher| *publisher == writer);
-                let mut commit = Commit::of_drafts((self.number, id), drafts, (writer, publisher), transactions, links);
-                commit.send_wave(links);
-                Phase::Committing(Box::new(commit))
-            }
-            None => Phase::Validating(transactions),
+        let phase = if may_write && attempt.participants.values().any(|it| it.writes) {
+            let drafts = attempt.participants.iter().map(|(range, it)| (*range, attempt.token(*range), it.bytes));
+            let publisher =
+                attempt.publisher.filter(|range| attempt.participants.get(range).is_some_and(|it| it.writes));
+            let mut commit = Commit::of_drafts((self.number, id), drafts, publisher, transactions, links);
+            commit.send_wave(links);
+            Phase::Committing(Box::new(commit))
+        } else {
+            Phase::Validating(transactions)
         };
         if let Phase::Running(program) = std::mem::replace(&mut attempt.phase, phase) {
             program.retire(&mut links.stacks);
@@ -592,7 +588,7 @@ impl Transaction {
         let locked =
             || Parts::by_shard(attempt.participants.keys().map(|range| (*range, 0)), |range| links.shard_of(range));
         let parts = match attempt.phase {
-            Phase::Committing(commit) => commit.into_parts(links),
+            Phase::Committing(commit) => commit.into_parts(),
             Phase::Validating(_) => locked(),
             Phase::Running(program) => {
                 let parts = locked();

@@ -11,12 +11,10 @@ mod numbers;
 pub use keyval_messages::write_id::{Attempt, Sender, WriteId};
 pub use numbers::Numbers;
 
-use keyval_types::FeatureLevel;
-
 use keyval_control::dictionary::Dictionary;
 
-/// Whether all nodes of the mesh understand numbered commands.
+/// Whether writes are numbered. On a mesh of one node, no other head can take over.
 #[inline]
-pub fn is_supported(dictionary: &Dictionary) -> bool {
-    dictionary.feature_level() >= FeatureLevel::EXACTLY_ONCE
+pub fn needs_numbers(dictionary: &Dictionary) -> bool {
+    dictionary.roster.len() > 1
 }

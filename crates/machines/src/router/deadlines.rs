@@ -26,12 +26,10 @@ impl Router {
         self.config.park = park;
     }
 
-    /// From when a command that would have to wait is refused instead. A transaction that was resent with `Once` gets no
-    /// extension: a later resend could arrive after the head has deleted the stored reply that prevents a second execution.
+    /// From when a command that would have to wait is refused instead.
     pub(super) fn command_deadline(&self, command: CommandId) -> Instant {
         let batch = &self.batches[&command.batch];
-        let may_extend = !batch.is_withdrawn && self.once_loss(command).is_none();
-        let queue = self.queues.get(self.request(command).range, batch.session).filter(|_| may_extend);
+        let queue = self.queues.get(self.request(command).range, batch.session).filter(|_| !batch.is_withdrawn);
         queue.map_or(batch.deadline, |queue| queue.extended_until.max(batch.deadline))
     }
 
@@ -120,9 +118,6 @@ impl Router {
         }
         let request = self.request(command);
         let is_queued = match self.entry(command).park_reason {
-            // A transaction that was resent with `Once` must not wait longer: a later resend could arrive after the head has
-            // deleted the stored reply that prevents a second execution.
-            _ if self.once_loss(command).is_some() => false,
             ParkReason::Order => true,
             // A large command gets no extension: each of its own retries would count as a large transfer in progress, and extend
             // its deadline.

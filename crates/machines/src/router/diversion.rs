@@ -1,7 +1,7 @@
 //! Hands the commands that a head cannot run to the coordinator that wraps the router, which runs them as transactions.
 //!
 //! A head *diverts* a command if its keys are moving (guard K2 in docs/internals/protocol.md), if its script escapes, or if it copies too much.
-//! From feature level 9 on, the head also diverts the session's later commands for that range that have arrived.
+//! The head also diverts the session's later commands for that range that have arrived.
 //!
 //! - A diverted command stays in its queue until its transaction has ended, and no later command of that queue is sent meanwhile.
 //! - A transaction may touch any key, so it starts when the earlier commands of its batch and of its queue are answered.
@@ -17,7 +17,7 @@ use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
-use keyval_types::{FeatureLevel, Instant};
+use keyval_types::Instant;
 
 use super::refusals::{self, ParkReason};
 use super::state::{CommandId, Entry, Queue};
@@ -137,11 +137,9 @@ impl Router {
     /// On the cluster port, a script that escapes gets the head's error, as from Redis Cluster. In a group's range it does not,
     /// because it may only have used an ungrouped key of its own slot.
     fn can_escape(&self, command: CommandId) -> bool {
-        let (is_from_client_port, range) =
-            (self.batches[&command.batch].is_from_client_port, self.request(command).range);
-        self.dictionary().is_some_and(|known| {
-            known.feature_level() >= FeatureLevel::CROSS_RANGE && (is_from_client_port || known.is_group_range(range))
-        })
+        let range = self.request(command).range;
+        self.batches[&command.batch].is_from_client_port
+            || self.dictionary().is_some_and(|known| known.is_group_range(range))
     }
 
     /// A request that cannot run as a transaction is sent again if it has only followed a diverted command. Otherwise its sender must
@@ -169,7 +167,6 @@ impl Router {
         let entry = &mut batch.commands[command.index as usize];
         entry.diverted = Some(Diverted::Waiting);
         entry.numbering.end_doubt();
-        batch.resendable = None;
         self.queues.get_or_create(range, session).diverted.insert(command);
         self.diversions.waiting.entry(command.batch).or_default();
     }
@@ -188,8 +185,7 @@ impl Router {
         self.queues.get(range, session).is_some_and(|queue| queue.has_diverted_before(command))
     }
 
-    /// Notes that `by` may have been applied, and refuses the diverted commands ahead of it in its queue. A head below feature level 9
-    /// goes on with the commands behind a script that has escaped.
+    /// Notes that `by` may have been applied, and refuses the diverted commands ahead of it in its queue.
     pub(super) fn refuse_overtaken_diverted(&mut self, by: CommandId, effects: &mut Vec<Effect>) {
         let RangeRequest { range, session, .. } = *self.request(by);
         let queue = self.queues.get_or_create(range, session);
@@ -283,7 +279,7 @@ impl Router {
 fn can_be_transaction(request: &RangeRequest) -> bool {
     let args = arg_list(&request.words);
     let has_keys = || Call::new(Args(&args)).is_some_and(|call| call.keys().next().is_some());
-    matches!(request.operation, RangeOperation::Command | RangeOperation::Once(_))
+    request.operation == RangeOperation::Command
         && request.groups == 0
         && (has_keys() || exec_call(Args(&args)).is_some() || may_escape(&request.words))
 }

@@ -4,7 +4,7 @@
 //! refusing them, so clients see latency instead of errors. A command is either *parked* (held until it can be sent) or *sent* (only
 //! the receiver knows its outcome).
 //!
-//! - A write whose outcome is unknown is resent only under its number (`resending`), or as a transaction with an id (`once`). Any other
+//! - A write whose outcome is unknown is resent only under its number (`resending`). Any other
 //!   write is resent only if the receiver said that it was not applied, or if none of its bytes were sent (guard G25 in
 //!   docs/internals/protocol.md). A read may always be resent.
 //! - A command that is still parked after `client.park` is refused with an error that clients retry. A write that may have been
@@ -41,7 +41,6 @@ use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
 pub(crate) mod deadlines;
 pub(crate) mod diversion;
-mod once;
 mod order;
 mod outcomes;
 mod parking;
@@ -328,7 +327,7 @@ impl Router {
         &mut self,
         now: Instant,
         (ticket, session): (u64, u64),
-        mut requests: Vec<RangeRequest>,
+        requests: Vec<RangeRequest>,
         (passes_on, reads_here): (bool, bool),
         effects: &mut Vec<Effect>,
     ) {
@@ -337,7 +336,6 @@ impl Router {
         }
         self.last_batch += 1;
         let (batch, unanswered) = (self.last_batch, requests.len() as u32);
-        let resendable = self.make_resendable(batch, session, &mut requests);
         let mut commands: Vec<_> =
             requests.into_iter().map(|request| Entry::new(RangeRequest { session, ..request })).collect();
         resending::choose_numbered(&mut commands);
@@ -356,7 +354,6 @@ impl Router {
                 unanswered,
                 hold: None,
                 failed,
-                resendable,
             },
         );
         for command in (0..unanswered).map(|index| CommandId { batch, index }) {
@@ -478,7 +475,6 @@ impl Router {
     /// of the same session and range are diverted or in flight in another message, since this one could overtake them.
     fn send(&mut self, command: CommandId, to: Destination) -> bool {
         let mut request = self.request(command).clone();
-        let is_exclusive = self.batches[&command.batch].resendable.is_some();
         // A read at a replica that is not the head needs no number, because the writes behind it wait for its reply.
         let has_id = self.needs_id(command) && self.cached_route(request.range) == Route::To(to);
         let (bytes, last) =
@@ -487,14 +483,15 @@ impl Router {
         let message_id = place.map_or(self.last_message + 1, |place| self.outgoing[place].id);
         let queue = self.queues.get_or_create(request.range, request.session);
         let follows_plain_read = queue.in_flight > 0 && queue.has_plain_read;
-        if queue.in_flight > 0 && (queue.message_id != message_id || queue.is_exclusive || is_exclusive)
+        if queue.in_flight > 0 && queue.message_id != message_id
             || queue.has_diverted_before(command)
             || follows_plain_read && has_id && !planted::is(Bug::ReadNotNumbered)
         {
             return false;
         }
         queue.has_plain_read = follows_plain_read || !request.write && !has_id;
-        (queue.in_flight, queue.message_id, queue.is_exclusive) = (queue.in_flight + 1, message_id, is_exclusive);
+        queue.in_flight += 1;
+        queue.message_id = message_id;
         let place = place.unwrap_or_else(|| {
             self.last_message = message_id;
             self.outgoing.push(Outgoing::new(message_id, to));

@@ -63,7 +63,7 @@ impl Router {
                 return self.park_in_doubt(now, command, refusals::unconfirmed(), effects);
             }
             Outcome::Uncertain if write => {
-                return self.on_unknown_outcome(now, command, refusals::unconfirmed(), effects);
+                return self.on_unknown_outcome(command, refusals::unconfirmed(), effects);
             }
             Outcome::NotApplied(NotApplied::Locked) => return self.on_locked(now, command, true, effects),
             Outcome::NotApplied(NotApplied::LockedNoRoom) => return self.on_locked(now, command, false, effects),
@@ -76,6 +76,12 @@ impl Router {
             self.back_off_range(now, range);
         }
         self.park(now, command, reason, effects);
+    }
+
+    /// Gives up on a write without a number that may have been applied, such as a prepare.
+    fn on_unknown_outcome(&mut self, command: CommandId, reply: Reply, effects: &mut Vec<Effect>) {
+        self.refuse_overtaken(command, effects);
+        self.refuse(command, reply, effects);
     }
 
     fn on_response(
@@ -162,7 +168,7 @@ impl Router {
             if self.entry(command).numbering.has_id() {
                 self.park_in_doubt(now, command, reply.clone(), effects);
             } else if write && !planted::is(Bug::Resent) {
-                self.on_unknown_outcome(now, command, reply.clone(), effects);
+                self.on_unknown_outcome(command, reply.clone(), effects);
             } else {
                 self.park(now, command, ParkReason::Unreachable, effects);
             }

@@ -95,11 +95,10 @@ fn is_internal(request: &RangeRequest) -> bool {
 }
 
 impl Router {
-    /// Whether a command carries an id when it is sent to its head now. On a mesh of one node no other head can take over.
+    /// Whether a command carries an id when it is sent to its head now.
     pub(super) fn needs_id(&self, command: CommandId) -> bool {
         let numbering = &self.entry(command).numbering;
-        let uses_numbers = |known: &Dictionary| exactly_once::is_supported(known) && known.roster.len() > 1;
-        numbering.has_id() || numbering.is_wanted && self.dictionary().is_some_and(uses_numbers)
+        numbering.has_id() || numbering.is_wanted && self.dictionary().is_some_and(exactly_once::needs_numbers)
     }
 
     /// The id for the next send of a command to the head of `range`.
@@ -140,8 +139,7 @@ impl Router {
     /// The `UNCERTAIN` error of a write that may already have been applied, and so must not be refused as not applied. None for any
     /// other command.
     pub(super) fn uncertain_reply(&self, command: CommandId) -> Option<&Reply> {
-        let loss = self.entry(command).numbering.loss.as_ref().filter(|_| self.request(command).write);
-        loss.or_else(|| self.once_loss(command))
+        self.entry(command).numbering.loss.as_ref().filter(|_| self.request(command).write)
     }
 
     /// Passes on a head's reply. If the head could not settle a command in doubt, a write ends as uncertain and a read as refused.

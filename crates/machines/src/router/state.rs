@@ -6,7 +6,6 @@ use std::time::Duration;
 use rustc_hash::FxHashMap;
 
 use super::diversion::Diverted;
-use super::once::Resendable;
 use super::refusals::ParkReason;
 use super::resending::Numbering;
 use super::{MAX_MESSAGE_BYTES, MAX_MESSAGE_COMMANDS};
@@ -59,8 +58,6 @@ pub(super) struct Batch {
     pub hold: Option<u64>,
     /// For each range, the index of the first write that the router has given up on.
     pub failed: BTreeMap<RangeId, u32>,
-    /// Set if the only command is a transaction that may be resent with `Once`.
-    pub resendable: Option<Box<Resendable>>,
 }
 
 /// One command of a [`Batch`].
@@ -135,8 +132,6 @@ pub(super) struct Queue {
     pub in_flight: u32,
     /// The id of the single message that holds all in-flight commands.
     pub message_id: u64,
-    /// The in-flight command is a transaction that may be resent, so no other command of this queue may join its message.
-    pub is_exclusive: bool,
     /// The in-flight message has a read of this queue without a number. No numbered command may join it: after a loss the read would
     /// run again, and so behind that command, which is answered from the reply log.
     pub has_plain_read: bool,

@@ -2,7 +2,6 @@
 
 mod diversion;
 mod locked;
-mod once;
 mod order;
 mod random;
 mod resending;
@@ -19,9 +18,10 @@ use keyval_messages::election::Membership;
 use keyval_messages::ownership::{
     Addresses, Cause, Chain, Member, MemberState, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
+use keyval_messages::request::BatchKind;
 use keyval_messages::request::NotApplied;
 use keyval_messages::request::RangeOperation;
-use keyval_types::{Epoch, FeatureLevel, Generation, MeshId, Term, Version};
+use keyval_types::{Epoch, Generation, MeshId, Term, Version};
 
 const ME: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
@@ -29,9 +29,6 @@ const THREE: NodeId = NodeId(3);
 const INCARNATION: Incarnation = Incarnation(1);
 const RANGES: u16 = 16;
 const PARK: Duration = Duration::from_millis(1_500);
-
-/// The highest feature level at which commands have no numbers.
-const UNNUMBERED: FeatureLevel = FeatureLevel::CROSS_RANGE;
 
 fn ms(ms: u64) -> Instant {
     Instant(ms * 1_000_000)
@@ -92,6 +89,11 @@ fn request(key: &str, write: bool) -> RangeRequest {
     RangeRequest::command(RangeId::of_key(key.as_bytes(), RANGES as usize), words.into(), write)
 }
 
+/// A write that gets no number: a prepare for the range of this key.
+fn unnumbered(key: &str) -> RangeRequest {
+    RangeRequest { operation: RangeOperation::Batch(BatchKind::Prepare, Vec::new().into()), ..request(key, true) }
+}
+
 /// A `SET` with a value of this size.
 fn set_of(bytes: usize) -> RangeRequest {
     RangeRequest { words: vec!["SET".into(), "a".into(), vec![0; bytes].into()].into(), ..request("a", true) }
@@ -101,27 +103,17 @@ struct Case {
     router: Router,
     now: Instant,
     ticket: u64,
-    /// The feature level that every adopted dictionary is given.
-    level: FeatureLevel,
 }
 
 impl Case {
     fn new(head: Option<NodeId>) -> Self {
-        Self::at(FeatureLevel::HIGHEST, head)
-    }
-
-    fn at(level: FeatureLevel, head: Option<NodeId>) -> Self {
         let config = Config { me: ME, incarnation: INCARNATION, park: PARK };
-        let mut case = Self { router: Router::new(config), now: ms(1_000), ticket: 0, level };
+        let mut case = Self { router: Router::new(config), now: ms(1_000), ticket: 0 };
         case.step(adopt(dictionary(1, head)));
         case
     }
 
     fn step(&mut self, input: Input) -> Vec<Effect> {
-        let input = match input {
-            Input::Adopt(it) => adopt(Dictionary::clone(&it.published.dictionary).with_feature_level(self.level)),
-            other => other,
-        };
         let mut effects = Vec::new();
         self.router.step(Now { instant: self.now, wall_ms: 0 }, input, &mut effects);
         effects
@@ -307,8 +299,8 @@ fn a_command_parked_for_too_long_is_refused_as_not_applied() {
 
 #[test]
 fn a_write_refused_by_the_old_head_is_sent_to_the_new_one() {
-    let mut case = Case::at(UNNUMBERED, Some(TWO));
-    let [(_, id, _)] = sent(&case.submit(1, &[request("a", true)]))[..] else { panic!() };
+    let mut case = Case::new(Some(TWO));
+    let [(_, id, _)] = sent(&case.submit(1, &[unnumbered("a")]))[..] else { panic!() };
     assert_eq!(sent(&case.step(adopt(dictionary(2, Some(THREE))))), [], "a write is waited for");
     let [(Some(THREE), next, 1)] = sent(&case.carried(TWO, id, vec![not_head()]))[..] else { panic!() };
     assert_eq!(answers(&case.carried(THREE, next, vec![ok()])), [(1, 0, "OK".into())]);
@@ -339,8 +331,8 @@ fn parked_commands_are_bounded_in_number_and_size() {
 
 #[test]
 fn a_broken_link_makes_unnumbered_writes_uncertain_and_sends_reads_again() {
-    let mut case = Case::at(UNNUMBERED, Some(TWO));
-    case.submit(1, &[request("a", true), request("b", false)]);
+    let mut case = Case::new(Some(TWO));
+    case.submit(1, &[unnumbered("a"), request("b", false)]);
     let effects = case.step(Input::LinkDown(TWO));
     assert_eq!(answers(&effects), [(1, 0, "UNCERTAIN".into())]);
     assert!(effects.contains(&Effect::Unreachable(TWO)));
@@ -375,8 +367,8 @@ fn a_sent_batch_without_a_reply_times_out() {
 
 #[test]
 fn a_dead_incarnation_is_not_waited_for() {
-    let mut case = Case::at(UNNUMBERED, Some(TWO));
-    case.submit(1, &[request("a", true), request("b", false)]);
+    let mut case = Case::new(Some(TWO));
+    case.submit(1, &[unnumbered("a"), request("b", false)]);
     let mut next = dictionary(2, Some(THREE));
     next.roster.get_mut(&TWO).expect("two").dead = Some(INCARNATION);
     let effects = case.step(adopt(next));
@@ -391,8 +383,8 @@ fn an_unnumbered_write_to_a_suspected_head_is_uncertain_as_soon_as_the_head_is_r
         (TWO, MemberState::Suspect, &[]),
         (THREE, MemberState::Up, &[]),
     ] {
-        let mut case = Case::at(UNNUMBERED, Some(TWO));
-        case.submit(1, &[request("a", true)]);
+        let mut case = Case::new(Some(TWO));
+        case.submit(1, &[unnumbered("a")]);
         let mut next = dictionary(2, Some(head));
         next.roster.get_mut(&TWO).expect("on the roster").standing = standing;
         let effects = case.step(adopt(next));
@@ -428,11 +420,11 @@ fn the_cluster_port_does_not_redirect_to_a_node_whose_link_just_broke() {
 
 #[test]
 fn a_session_keeps_its_order_without_blocking_other_sessions() {
-    let mut case = Case::at(UNNUMBERED, Some(TWO));
-    case.submit(1, &[request("a", true)]);
+    let mut case = Case::new(Some(TWO));
+    case.submit(1, &[unnumbered("a")]);
     case.step(adopt(dictionary(2, Some(THREE))));
-    assert_eq!(sent(&case.submit(1, &[request("a", true)])), [], "its first write is still at two");
-    assert_eq!(sent(&case.submit(2, &[request("a", true)])), [(Some(THREE), 2, 1)]);
+    assert_eq!(sent(&case.submit(1, &[unnumbered("a")])), [], "its first write is still at two");
+    assert_eq!(sent(&case.submit(2, &[unnumbered("a")])), [(Some(THREE), 2, 1)]);
     let effects = case.carried(TWO, 1, vec![ok()]);
     assert_eq!(sent(&effects), [(Some(THREE), 3, 1)]);
 }

@@ -12,7 +12,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchReplies, MAX_BATCH_COMMANDS, ReplyInfo};
 use keyval_messages::write_id::Attempt;
 use keyval_resp::{self as resp, Protocol};
-use keyval_types::{Database, FeatureLevel, NodeId};
+use keyval_types::{Database, NodeId};
 use smallvec::SmallVec;
 
 use super::{Answer, Bundle, Settings, first_command, ranges_of};
@@ -86,7 +86,7 @@ pub fn divide(
 fn may_have_other_shards(batch: &CommandBatch, database: Database, store: &Store) -> bool {
     let Some((numbering, dictionary)) = batch.numbering.zip(store.dictionary()) else { return false };
     let routed_by = numbering.first.version;
-    if dictionary.feature_level() < FeatureLevel::SHARDS || routed_by == dictionary.version {
+    if routed_by == dictionary.version {
         return false;
     }
     let is_regrouped = |range| may_have_regrouped(dictionary, range, routed_by);

@@ -17,7 +17,7 @@ use keyval_machines::store::{PREFETCH_GROUP, Store};
 use keyval_messages::batch::Positions;
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 use keyval_resp::borrow_arguments;
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::RangeId;
 
 use super::{Round, Sent, Share, ShareState, Source};
 use crate::batch::{Batch, CHUNK_BYTES};
@@ -251,11 +251,9 @@ impl<H: Host> Assembly<'_, H> {
 
     /// Whether a multi-key read may run as a command for each key, all in the first stage.
     fn may_split(&self, call: Call<'_>) -> bool {
-        let is_atomic =
-            !self.client.splits_reads && self.dictionary.feature_level() >= FeatureLevel::LARGE_TRANSACTIONS;
         let is_first_stage =
             self.stages.ordering() != Ordering::Strict && !self.stages.has_several() && !self.stages.has_script();
-        !is_atomic
+        self.client.splits_reads
             && is_first_stage
             && !self.batch.refuses(Precedence::Value)
             && runs_per_key(call, self.client, self.host)

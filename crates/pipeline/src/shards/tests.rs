@@ -23,7 +23,7 @@ fn founded(spread: Spread) -> Dictionary {
         shares: false,
     };
     let settings = MeshSettings { ranges: 16, ..MeshSettings::default() };
-    Dictionary::bootstrap_at(FeatureLevel::HIGHEST, MeshId(7), settings, founder).founded_with(spread)
+    Dictionary::bootstrap(MeshId(7), settings, founder).founded_with(spread)
 }
 
 fn arguments(line: &'static str) -> CommandArgsVec {

@@ -6,7 +6,7 @@ use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_control::dictionary::Dictionary;
 use keyval_messages::ownership::{MemberState, Role};
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::NodeId;
 
 /// Checks that each drone of an idle mesh is head of a share of the ranges that matches its weight.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ impl Checker for Balanced {
 /// merge begins with one.
 pub(crate) fn find_avoidable_imbalance(dictionary: &Dictionary) -> Option<String> {
     let can_write = dictionary.drones().count() >= usize::from(dictionary.settings.min_copies);
-    find_imbalance(dictionary).filter(|_| can_write || dictionary.feature_level() < FeatureLevel::SHARDS)
+    find_imbalance(dictionary).filter(|_| can_write)
 }
 
 /// Describes a drone that heads more or fewer ranges than its share, if there is one.

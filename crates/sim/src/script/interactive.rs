@@ -101,7 +101,6 @@ mod tests {
         assert_eq!(shards("nodes=3 copies=1 commander=bare"), 2, "a second spare spreads the mesh");
         assert_eq!(shards("nodes=2 copies=1 spread=always"), 2);
         assert_eq!(shards("nodes=3 copies=2 shards=no"), 16);
-        assert_eq!(shards("nodes=3 copies=2 level=9"), 16);
         let refusal = InteractiveScenario::default().run_line("mesh shards=no spread=auto").output;
         assert!(refusal.is_err_and(|why| why.contains("without spread=")));
     }

@@ -438,7 +438,7 @@ impl Nemesis {
     /// Injects a random fault that is aimed at pipelines. Returns its name, unless it is ruled out or has found no target.
     fn inject_aimed(&mut self, world: &mut World) -> Option<&'static str> {
         let (kind, name, inject) = *AIMED_FAULTS.choose(&mut self.random)?;
-        if !self.aimed.as_ref()?.contains(&kind) || !world.has_all_commands() {
+        if !self.aimed.as_ref()?.contains(&kind) {
             return None;
         }
         inject(self, world).map(|()| name)

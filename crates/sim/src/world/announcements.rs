@@ -7,7 +7,7 @@ use keyval_messages::orders::Order;
 use keyval_messages::ownership::Chain;
 use keyval_messages::pubsub::{Announcement, Publication};
 use keyval_resp as resp;
-use keyval_types::{FeatureLevel, KeyspaceEvents, RangeId};
+use keyval_types::{KeyspaceEvents, RangeId};
 
 use super::World;
 use crate::checker::{AnnouncedEntry, Fact};
@@ -18,7 +18,7 @@ const EVENTS: KeyspaceEvents = KeyspaceEvents::KEYEVENT.and(KeyspaceEvents::STRI
 impl World {
     /// Asks the commander to enable keyspace notifications, unless they are already on.
     pub(super) fn turn_notifications_on(&mut self) {
-        let dictionary = self.newest_dictionary().filter(|it| it.feature_level() >= FeatureLevel::TRANSACTIONS);
+        let dictionary = self.newest_dictionary();
         // A move that was taken for a write would notify `del`.
         let events = if self.has_untouched_keys() { EVENTS.and(KeyspaceEvents::GENERIC) } else { EVENTS };
         let events = if self.pressure.is_used() { events.and(KeyspaceEvents::EVICTED) } else { events };

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use keyval_control::groups::{Affinity, GroupChange};
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::RangeId;
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
@@ -38,9 +38,6 @@ impl World {
     /// A change for the range of the clients' database or of a group. The node may be down, or may drain.
     fn draw_affinity(&mut self) -> Option<GroupChange> {
         let dictionary = self.newest.as_ref()?.dictionary.clone();
-        if dictionary.feature_level() < FeatureLevel::KEY_GROUPS {
-            return None;
-        }
         let groups = dictionary.groups().groups().iter().map(|group| group.range);
         let range = groups.chain([self.database.pinned_range(dictionary.sharded_ranges())]).choose(&mut self.random)?;
         let range = if dictionary.is_packed() { RangeId(0) } else { range };

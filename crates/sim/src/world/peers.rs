@@ -1,6 +1,6 @@
 //! Carries messages between simulated processes, and runs their handshakes and join requests.
 //!
-//! Messages go through the production codec, in their legacy form while any host is of an older release. Of the frequent ones, which
+//! Messages go through the production codec. Of the frequent ones, which
 //! are the same at all levels, only one in sixty does. The others are passed as values, which saves a quarter of the run time.
 
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ use keyval_messages::joining::JoinAnswer;
 use keyval_messages::node::{ControlMessage, LivenessMessage, NodeMessage};
 use keyval_messages::peer::{Lane, PROTOCOL, PeerRefusal};
 use keyval_messages::request::RelayMessage;
-use keyval_types::{FeatureLevel, Incarnation, NodeId, Version};
+use keyval_types::{Incarnation, NodeId, Version};
 use keyval_wire::frame::Frames;
 use keyval_wire::handshake::{Called, Caller, LocalState, TIME_LIMIT};
 use keyval_wire::{envelope, legacy};
@@ -86,15 +86,9 @@ impl World {
         let mut bytes = BytesMut::new();
         if !is_unchanged || self.messages_sent.is_multiple_of(ENCODE_PERIOD) {
             bytes.reserve(TYPICAL_FRAME_BYTES);
-            envelope::push(&message, self.lowest_level(), &mut bytes)
-                .expect("no message is longer than its lane allows");
+            envelope::push(&message, &mut bytes).expect("no message is longer than its lane allows");
         }
         FramePayload { bytes, said: is_unchanged.then(|| Box::new(legacy::encode(message))) }
-    }
-
-    /// The feature level that every host supports.
-    fn lowest_level(&self) -> FeatureLevel {
-        self.places.iter().map(|place| place.feature_level).min().unwrap_or(FeatureLevel::HIGHEST)
     }
 
     pub(super) fn send_back(&mut self, connection: u64, message: NodeMessage) {

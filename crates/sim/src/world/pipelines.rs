@@ -8,7 +8,7 @@ use keyval_commands::view::PortKind;
 use keyval_control::dictionary::Dictionary;
 use keyval_machines::exactly_once;
 use keyval_pipeline::Ordering;
-use keyval_types::{Eviction, FeatureLevel, Generation, Incarnation, NodeId, RangeId};
+use keyval_types::{Eviction, Generation, Incarnation, NodeId, RangeId};
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
@@ -93,11 +93,6 @@ impl World {
         !self.pipelines.rounds.is_empty()
     }
 
-    /// Whether the mesh has enabled the commands that rounds use.
-    pub(crate) fn has_all_commands(&self) -> bool {
-        self.newest_dictionary().is_some_and(has_all_commands)
-    }
-
     /// The counts for a run's report. All names begin with `pipeline_`.
     pub(crate) fn pipeline_counts(&self) -> BTreeMap<&'static str, u64> {
         let mut counts = self.pipelines.counts.clone();
@@ -133,9 +128,9 @@ impl World {
         }
     }
 
-    /// Starts a round of any kind at any node, once the mesh has enabled the commands that rounds use.
+    /// Starts a round of any kind at any node.
     pub(crate) fn start_random_round(&mut self) {
-        let Some(home) = self.random_process(None).filter(|_| self.has_all_commands()) else { return };
+        let Some(home) = self.random_process(None) else { return };
         match self.random.gen_range(0..8) {
             0..4 => self.start_owned_keys(home, None),
             4..7 => self.start_jobs(home, None),
@@ -159,9 +154,8 @@ impl World {
     /// Starts a round that checks the order. With `target`, its first write goes from `home` to the slot of that hash tag.
     pub(crate) fn start_jobs(&mut self, home: Host, target: Option<u32>) {
         let may_fill = self.places.iter().any(|place| place.spec.limits.memory != usize::MAX);
-        let lags = self.hosts().filter_map(|host| self.dictionary(host)).any(|known| !has_all_commands(known));
         let id = self.next_id();
-        let mut round = Jobs::draw(id, target, may_fill || lags, &mut self.random);
+        let mut round = Jobs::draw(id, target, may_fill, &mut self.random);
         self.untag_sometimes(&mut round, target);
         self.start_round_at(home, id, Box::new(round));
     }
@@ -291,12 +285,8 @@ impl World {
     }
 }
 
-fn has_all_commands(dictionary: &Dictionary) -> bool {
-    dictionary.feature_level() >= FeatureLevel::CROSS_RANGE
-}
-
 fn numbers_writes(dictionary: &Dictionary, node: NodeId) -> bool {
-    exactly_once::is_supported(dictionary) && dictionary.roster.len() > 1 && dictionary.roster.contains_key(&node)
+    exactly_once::needs_numbers(dictionary) && dictionary.roster.contains_key(&node)
 }
 
 /// The sum of the generations of the ranges in which a round's commands may run. Unlike [`World::losses`], it also counts lossless

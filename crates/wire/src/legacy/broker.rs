@@ -63,7 +63,6 @@ mod tests {
     use keyval_messages::node::NodeMessage;
     use keyval_messages::peer::Lane;
     use keyval_messages::pubsub::{Announcement, Interest, Topic};
-    use keyval_types::FeatureLevel;
 
     use super::*;
     use crate::envelope;
@@ -103,7 +102,7 @@ mod tests {
         for (message, _) in cases() {
             let message = NodeMessage::Broker(message);
             let mut buffer = BytesMut::new();
-            envelope::push(&message, FeatureLevel::TYPED_MESSAGES, &mut buffer).unwrap();
+            envelope::push(&message, &mut buffer).unwrap();
             lines += &format!("{}\n", buffer.escape_ascii());
             assert_eq!(envelope::read(&buffer.freeze().slice(4..), Lane::Data).unwrap(), Some(message));
         }

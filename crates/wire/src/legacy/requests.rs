@@ -4,10 +4,9 @@
 //! [NUMBERED id] [GROUPS version] request
 //!
 //! request = command ...
-//!         | ONCE id EXEC ...
 //!         | ATTEMPT key waiter number command ... | JOIN waiter command ...
 //!         | AWAIT waiter milliseconds | LEAVE waiter | RECALL waiter number
-//!         | TXN payload | AGED (first | again) command ...
+//!         | TXN payload
 //!         | MOVING cursor count | KEYCOUNT | PULL key ... | COUNTSLOTS ranges
 //! ```
 //!
@@ -19,7 +18,7 @@ use bytes::Bytes;
 use keyval_messages::client::{self, CommandArgs, Reply, Request};
 use keyval_messages::cross_range::REQUEST_NAME;
 use keyval_messages::request::{
-    BatchKind, BlockingStep, NotApplied, Outcome, RangeOperation, RangeRequest, RelayMessage, TransactionId, WaiterId,
+    BatchKind, BlockingStep, NotApplied, Outcome, RangeOperation, RangeRequest, RelayMessage, WaiterId,
 };
 use keyval_messages::response::{Rejection, Response};
 use keyval_messages::write_id::WriteId;
@@ -95,11 +94,7 @@ pub fn encode_request(request: RangeRequest) -> Request {
 
 fn header_of(operation: RangeOperation, command: &[Bytes]) -> Vec<Bytes> {
     match operation {
-        RangeOperation::Command => Vec::new(),
-        RangeOperation::Once(id) => {
-            let numbers = [id.incarnation.0, id.client, id.number].map(u64::to_be_bytes);
-            vec!["ONCE".into(), [numbers.as_flattened(), &[u8::from(id.is_resent)]].concat().into()]
-        }
+        RangeOperation::Command | RangeOperation::RetiredOnce | RangeOperation::RetiredAged => Vec::new(),
         RangeOperation::Blocking(waiter, step) => {
             let waiter = Bytes::from(waiter.to_string());
             match step {
@@ -114,7 +109,6 @@ fn header_of(operation: RangeOperation, command: &[Bytes]) -> Vec<Bytes> {
             }
         }
         RangeOperation::Participant(payload) => vec![REQUEST_NAME.into(), payload],
-        RangeOperation::Aged { is_first } => vec!["AGED".into(), if is_first { "first" } else { "again" }.into()],
         RangeOperation::ListMoving { cursor, count } => vec!["MOVING".into(), decimal(cursor), decimal(count)],
         // Only the adapters of the released types see these four forms.
         RangeOperation::Search(payload) => vec!["SEARCH".into(), payload],
@@ -156,19 +150,12 @@ fn operation_of(words: &[Bytes]) -> Option<(RangeOperation, usize)> {
     let blocking = |waiter: &[u8], step, header| Some((RangeOperation::Blocking(waiter_of(waiter)?, step), header));
     let (name, rest) = words.split_first()?;
     match (&name[..], rest) {
-        (b"ONCE", [id, ..]) => {
-            let (&[incarnation, client, number], &[is_resent]) = id.as_chunks() else { return None };
-            let [incarnation, client, number] = [incarnation, client, number].map(u64::from_be_bytes);
-            let id = TransactionId { incarnation: Incarnation(incarnation), client, number, is_resent: is_resent != 0 };
-            Some((RangeOperation::Once(id), 2))
-        }
         (b"ATTEMPT", [_, waiter, number, ..]) => blocking(waiter, BlockingStep::Attempt(parse(number)?), 4),
         (b"JOIN", [waiter, ..]) => blocking(waiter, BlockingStep::Join, 2),
         (b"AWAIT", [waiter, ms]) => blocking(waiter, BlockingStep::Await(Duration::from_millis(parse(ms)?)), 3),
         (b"LEAVE", [waiter]) => blocking(waiter, BlockingStep::Leave, 2),
         (b"RECALL", [waiter, number]) => blocking(waiter, BlockingStep::Recall(parse(number)?), 3),
         (REQUEST_NAME, [payload]) => Some((RangeOperation::Participant(payload.clone()), 2)),
-        (b"AGED", [which, ..]) => Some((RangeOperation::Aged { is_first: which == "first" }, 2)),
         (b"MOVING", [cursor, count]) => {
             Some((RangeOperation::ListMoving { cursor: parse(cursor)?, count: parse(count)? }, 3))
         }
@@ -269,22 +256,14 @@ mod tests {
     fn each_operation_is_the_command_that_level_9_knows() {
         let waiter = WaiterId { incarnation: Incarnation(1), client: 7, first_attempt: 2 };
         let blocking = |step| RangeOperation::Blocking(waiter, step);
-        let once = TransactionId { incarnation: Incarnation(1), client: 2, number: 3, is_resent: true };
         for (operation, command, expected) in [
             (RangeOperation::Command, "GET k", "GET k"),
-            (
-                RangeOperation::Once(once),
-                "EXEC k 0",
-                "ONCE \0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\x01 EXEC k 0",
-            ),
             (blocking(BlockingStep::Attempt(4)), "BLPOP k 0", "ATTEMPT k 1-7-2 4 BLPOP k 0"),
             (blocking(BlockingStep::Join), "BLPOP k 0", "JOIN 1-7-2 BLPOP k 0"),
             (blocking(BlockingStep::Await(Duration::from_secs(2))), "", "AWAIT 1-7-2 2000"),
             (blocking(BlockingStep::Leave), "", "LEAVE 1-7-2"),
             (blocking(BlockingStep::Recall(4)), "", "RECALL 1-7-2 4"),
             (RangeOperation::Participant("payload".into()), "", "TXN payload"),
-            (RangeOperation::Aged { is_first: true }, "MGET a", "AGED first MGET a"),
-            (RangeOperation::Aged { is_first: false }, "MGET a", "AGED again MGET a"),
             (RangeOperation::ListMoving { cursor: 256, count: 100 }, "", "MOVING 256 100"),
             (RangeOperation::KeyCount, "", "KEYCOUNT"),
             (RangeOperation::Pull(words("a b").to_vec()), "", "PULL a b"),

@@ -63,7 +63,7 @@ fn encode_request(id: u64, request: ServiceRequest) -> PeerMessage {
         }
         ServiceRequest::Clients(request) => report_of(CLIENTS_ID, &(id, request)),
         ServiceRequest::Timeseries(question) => report_of(TIMESERIES_ID, &TimeseriesJson::Ask { id, question }),
-        // No frame has this form (see `NodeMessage::has_legacy_form`). A report without a question is ignored.
+        // No frame has this form. A report without a question is ignored.
         ServiceRequest::KeyUses | ServiceRequest::Trace(_) => report(GROUPS_ID, "null".into()),
     }
 }

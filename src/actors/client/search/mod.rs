@@ -80,8 +80,7 @@ impl Searcher {
     }
 
     async fn try_once(&self, command: Command<'_>) -> Result<Reply, Reply> {
-        let level = self.dictionary()?.require_feature_level(FeatureLevel::SEARCH);
-        level.map_err(|why| Reply::error(format!("ERR search {why}")))?;
+        self.dictionary()?;
         let edit = match command {
             Command::List => return self.list().await,
             Command::Info { index } => return self.info(index).await,

@@ -12,7 +12,7 @@ use keyval_messages::client::Request;
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
-use keyval_types::{FeatureLevel, Instant};
+use keyval_types::Instant;
 
 use super::Session;
 use super::scripting::Suspension;
@@ -77,11 +77,6 @@ impl Session {
         timeout: Duration,
         context: &mut Context<Self>,
     ) {
-        if let Some(published) = &self.connection.published
-            && let Err(why) = published.dictionary.require_feature_level(FeatureLevel::TRANSACTIONS)
-        {
-            return self.reply(Reply::error(format!("ERR '{}' with BLOCK {why}", spec.name)));
-        }
         if !self.pipeline.batch.is_done() {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;

@@ -80,8 +80,8 @@ impl Session {
                 self.reply(Reply::ok());
             }
             Work::Mesh => self.on_mesh(&arguments, context),
-            Work::PubSub(command) => self.on_pubsub(spec, command, arguments, context),
-            Work::Scripting(handler) => self.on_scripting(spec, handler, arguments, context),
+            Work::PubSub(command) => self.on_pubsub(command, arguments, context),
+            Work::Scripting(handler) => self.on_scripting(handler, arguments, context),
             Work::Connection(_) if runs_alone(spec) => self.run_alone(spec, arguments, context),
             Work::Connection(_)
                 if connection_commands::awaits_earlier_commands(spec) && !self.pipeline.batch.is_done() =>
@@ -107,7 +107,7 @@ impl Session {
         self.begin_command(spec, &arguments);
         self.connection.command = spec.name;
         match spec.work {
-            Work::PubSub(command) => self.on_pubsub(spec, command, arguments, context),
+            Work::PubSub(command) => self.on_pubsub(command, arguments, context),
             _ => self.on_connection(spec, &arguments, context),
         }
         self.after_dispatch();

@@ -1,4 +1,4 @@
-//! Makes the messages of one connection reach every subscriber in the order in which the client sent them. Needs feature level 9.
+//! Makes the messages of one connection reach every subscriber in the order in which the client sent them.
 //!
 //! A plain `PUBLISH` leaves from this node, and one in a transaction or script from the head of a range, before that head replies.
 //! Commands with the same *origin* keep their order by themselves, and stay pipelined. A command with another origin first waits for
@@ -13,7 +13,7 @@ use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::cross_range::{may_be_oversized, may_escape};
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::client::CommandArgsVec;
-use keyval_types::{FeatureLevel, NodeId, RangeId};
+use keyval_types::{NodeId, RangeId};
 
 use super::Session;
 use super::scripting::{Resume, Suspension};
@@ -59,7 +59,6 @@ impl MessageOrder {
     pub fn is_kept_by(&self, call: Call<'_>, range: RangeId, (node, dictionary): (&Node, &Dictionary)) -> bool {
         self.pending.is_some() && self.continues(Origin::of_range(range, dictionary))
             || !node.scripts.publishers.may_publish(call.args, &dictionary.scripts)
-            || dictionary.feature_level() < FeatureLevel::EXACTLY_ONCE
     }
 
     /// Whether a command with this origin is known to publish behind the pending messages.
@@ -132,9 +131,6 @@ impl Session {
     /// The origin of a `PUBLISH`, script or `EXEC`, with the dictionary that it follows from. None if the command cannot publish.
     fn origin_of(&self, spec: &Spec, arguments: &[Bytes]) -> Option<(Origin, &Dictionary)> {
         let dictionary: &Dictionary = &self.connection.published.as_ref()?.dictionary;
-        if dictionary.feature_level() < FeatureLevel::EXACTLY_ONCE {
-            return None;
-        }
         let publishers = &self.node.scripts.publishers;
         let may_publish = |arguments: &[Bytes]| publishers.may_publish(Args(&arg_list(arguments)), &dictionary.scripts);
         let range = match spec.work {

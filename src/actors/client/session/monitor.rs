@@ -7,7 +7,6 @@ use bytes::Bytes;
 use keyval_broker::Scope;
 use keyval_commands::statistics::monitor_line;
 use keyval_commands::{Flags, Spec};
-use keyval_types::FeatureLevel;
 
 use super::Session;
 
@@ -17,8 +16,7 @@ impl Session {
         if std::mem::replace(&mut self.connection.state.is_monitor, true) {
             return;
         }
-        let level = self.connection.published.as_ref().map(|published| published.dictionary.feature_level());
-        let sees_mesh = self.connection.forwards() && level >= Some(FeatureLevel::OBSERVABILITY);
+        let sees_mesh = self.connection.forwards() && self.connection.published.is_some();
         let (now, scope) = (self.node.now().instant, if sees_mesh { Scope::Mesh } else { Scope::Node });
         self.register();
         self.node.pubsub.with(|broker, effects| broker.add_monitor(now, self.client.id, scope, effects));

@@ -8,7 +8,6 @@ use keyval_commands::{Layout, Plan, Reach, Route, Spec, Work, keys, lookup, plan
 use keyval_messages::client::CommandArgsVec;
 use keyval_messages::request::RangeRequest;
 use keyval_settings::MultiKey;
-use keyval_types::FeatureLevel;
 
 use super::Session;
 
@@ -16,20 +15,16 @@ use super::Session;
 const MAX_HEADER_BYTES: usize = 32;
 
 impl Session {
-    /// Whether multi-key commands are atomic in a mesh at this level. A node that does not know the level yet assumes that they are.
-    fn is_multi_key_atomic(&self, level: Option<FeatureLevel>) -> bool {
-        self.node.settings.client_multi_key == MultiKey::Atomic
-            && self.connection.forwards()
-            && level.is_none_or(|level| level >= FeatureLevel::LARGE_TRANSACTIONS)
+    fn is_multi_key_atomic(&self) -> bool {
+        self.node.settings.client_multi_key == MultiKey::Atomic && self.connection.forwards()
     }
 
     /// Whether a command belongs to a series. Once one has begun, so does a command of one range, which would otherwise cut it in two.
     pub(super) fn is_for_series(&self, spec: &Spec, arguments: &[Bytes]) -> bool {
         let locator = is_multi_key(spec).then(|| self.connection.planner(&self.node).locator());
         let Some(locator) = locator.filter(|locator| !locator.is_pinned()) else { return false };
-        let level = self.connection.published.as_ref().map(|published| published.dictionary.feature_level());
         let mut ranges = keys(spec, arguments).map(|key| locator.range_of(key));
-        self.is_multi_key_atomic(level)
+        self.is_multi_key_atomic()
             && (self.pipeline.batch.has_open_series()
                 || ranges.next().is_some_and(|first| ranges.any(|range| range != first)))
     }

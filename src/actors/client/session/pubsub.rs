@@ -11,13 +11,12 @@ use actix_rt::time::sleep;
 use bytes::Bytes;
 use keyval_broker::{Push, Scope, TRACKING};
 use keyval_commands::client_control::ReplyMode;
+use keyval_commands::errors;
 use keyval_commands::pubsub::tracking::{self, Mode, Tracking};
 use keyval_commands::pubsub::{Command, Subscriptions, encode_push, encode_redirect_broken};
-use keyval_commands::{Spec, errors};
 use keyval_engine::commands::Precedence;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::{Publication, Topic};
-use keyval_types::FeatureLevel;
 
 use super::scripting::{Resume, Suspension};
 use super::tracking::PendingReads;
@@ -45,16 +44,9 @@ pub(super) struct Listening {
 }
 
 impl Session {
-    pub(super) fn on_pubsub(
-        &mut self,
-        spec: &Spec,
-        command: Command,
-        arguments: CommandArgsVec,
-        context: &mut Context<Self>,
-    ) {
-        let Some(published) = &self.connection.published else { return self.reply(errors::joining()) };
-        if let Err(why) = published.dictionary.require_feature_level(FeatureLevel::TRANSACTIONS) {
-            return self.reply(Reply::error(format!("ERR '{}' {why}", spec.name)));
+    pub(super) fn on_pubsub(&mut self, command: Command, arguments: CommandArgsVec, context: &mut Context<Self>) {
+        if self.connection.published.is_none() {
+            return self.reply(errors::joining());
         }
         if !self.pipeline.batch.is_done() {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));

@@ -6,13 +6,12 @@ use std::future::Future;
 use std::sync::Arc;
 
 use actix::{AsyncContext, Context, Handler, Message};
+use keyval_commands::errors;
 use keyval_commands::scripting::{self, Catalog, Preparation, Step, kill_requests};
-use keyval_commands::{Spec, errors};
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::DataCommand;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::requests_of;
-use keyval_types::FeatureLevel;
 
 use super::Session;
 use crate::actors::client::router::Notify;
@@ -81,15 +80,11 @@ impl Session {
     /// Runs a subcommand of `SCRIPT` or `FUNCTION`.
     pub(super) fn on_scripting(
         &mut self,
-        spec: &Spec,
         handler: scripting::Handler,
         arguments: CommandArgsVec,
         context: &mut Context<Self>,
     ) {
         let Some(dictionary) = self.dictionary() else { return self.reply(errors::joining()) };
-        if let Err(why) = dictionary.require_feature_level(FeatureLevel::TRANSACTIONS) {
-            return self.reply(Reply::error(format!("ERR '{}' {why}", spec.name)));
-        }
         if !self.pipeline.batch.is_done() {
             // Wait for the earlier commands, so that `SCRIPT FLUSH`, for example, does not remove a script that they need.
             self.suspension = Suspension::AfterBatch(Box::new(arguments));

@@ -4,7 +4,7 @@
 //!   it concerns.
 //! - A blocking read tracks its keys again before each attempt, because the write that wakes it ends their tracking.
 //! - The keys of a script are known only with its reply. Those that have changed since it started are invalidated at once, and the
-//!   others are tracked. Below feature level 9 a script tracks the keys that it declares instead.
+//!   others are tracked.
 
 use bytes::Bytes;
 use keyval_broker::ChangeMark;
@@ -12,7 +12,6 @@ use keyval_commands::pubsub::tracking::Mode;
 use keyval_commands::{Spec, Work};
 use keyval_engine::commands::scripting::detach_reads;
 use keyval_messages::client::{CommandArgsVec, Reply};
-use keyval_types::FeatureLevel;
 
 use super::Session;
 
@@ -54,8 +53,6 @@ impl Session {
             true => self.transaction.commands().collect(),
             false => vec![(spec, &arguments[..])],
         };
-        let published = self.connection.published.as_ref();
-        let can_report = published.is_some_and(|it| it.dictionary.feature_level() >= FeatureLevel::KEY_GROUPS);
         let is_wanted = match tracking.mode {
             Mode::Reads => true,
             Mode::OptIn => tracking.is_exception || commands.iter().any(|(spec, _)| spec.name == "client|caching"),
@@ -63,11 +60,11 @@ impl Session {
             Mode::Broadcast => false,
         };
         let reads = &mut self.listening.reads;
-        reads.asks_scripts = can_report && is_wanted && commands.iter().any(|(spec, _)| is_script(spec));
+        reads.asks_scripts = is_wanted && commands.iter().any(|(spec, _)| is_script(spec));
         if reads.asks_scripts && reads.scripts_since.is_none() {
             reads.scripts_since = Some(self.node.pubsub.with(|broker, _| broker.change_mark()));
         }
-        let keys = tracking.keys_read(commands.into_iter().filter(|(spec, _)| !(can_report && is_script(spec))));
+        let keys = tracking.keys_read(commands.into_iter().filter(|(spec, _)| !is_script(spec)));
         reads.blocked_keys = Vec::new();
         if blocks {
             reads.blocked_keys.extend(keys.into_iter().cloned());

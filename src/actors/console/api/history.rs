@@ -50,7 +50,7 @@ pub async fn chart(caller: Caller, selection: Query<Selection>) -> ApiResult<Htt
     let subject = selection.node.as_deref().map(|text| find(node, text)).transpose()?;
     let (now_ms, window) = (timeseries::now_ms(node), Window { length_ms: window_s * 1000, end_ms: selection.end_ms });
     let chart = Chart::new(&lock(&node.timeseries.store), now_ms, window, subject);
-    Ok(HttpResponse::Ok().json(History { now_ms, shared: timeseries::is_shared(node), chart }))
+    Ok(HttpResponse::Ok().json(History { now_ms, shared: node.published().is_some(), chart }))
 }
 
 /// `/api/node`: a node's current figures as `report`, or the reason why there are none as `error`.

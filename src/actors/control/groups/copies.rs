@@ -16,7 +16,7 @@ use crate::actors::state::node::Node;
 /// Refuses a replication factor under which some drone's share would exceed its memory limit. What cannot be measured is allowed.
 pub async fn check_room(node: &Node, dictionary: &Dictionary, factor: u8) -> Result<(), String> {
     let drones: Vec<&Member> = dictionary.drones().filter(|drone| drone.serves()).collect();
-    let asked = drones.iter().map(|drone| exchange::call(node, dictionary, drone.node.id, GetLoad));
+    let asked = drones.iter().map(|drone| exchange::call(node, drone.node.id, GetLoad));
     let Some(loads) = join_all(asked).await.into_iter().collect::<Option<Vec<NodeLoad>>>() else { return Ok(()) };
     let bytes = bytes_of_one_copy(&loads, dictionary.settings.factor);
     let weights: Vec<u32> = drones.iter().map(|drone| if drone.drains { 0 } else { drone.weight() }).collect();
@@ -38,7 +38,7 @@ pub async fn check_room(node: &Node, dictionary: &Dictionary, factor: u8) -> Res
 /// have to take over a replica.
 pub async fn check_packed_fit(node: &Node, dictionary: &Dictionary) -> Result<(), String> {
     let drones: Vec<&Member> = dictionary.drones().filter(|drone| drone.serves()).collect();
-    let asked = drones.iter().map(|drone| exchange::call(node, dictionary, drone.node.id, GetLoad));
+    let asked = drones.iter().map(|drone| exchange::call(node, drone.node.id, GetLoad));
     let answers = drones.iter().zip(join_all(asked).await).map(|(drone, load)| {
         load.ok_or_else(|| {
             format!("{} does not answer, so the size of the data is unknown; try again", drone.node.name)

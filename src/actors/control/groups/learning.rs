@@ -49,7 +49,7 @@ fn situation<'a>(node: &Node, dictionary: &'a Dictionary) -> Situation<'a> {
 async fn answer(node: &Node, dictionary: &Dictionary, Questions { patterns, examples }: Questions) {
     let Some(sizes) = size::estimate(node, &patterns, &examples).await else { return };
     let drones = dictionary.drones().filter(|drone| drone.serves()).map(|drone| drone.node.id);
-    let uses = exchange::key_uses(node, dictionary, drones).await;
+    let uses = exchange::key_uses(node, drones).await;
     lock(&node.groups.learner).answer(node.now().instant, dictionary.groups(), sizes, uses);
 }
 
@@ -93,7 +93,7 @@ pub async fn review(node: Arc<Node>) {
 async fn examine(node: &Node, dictionary: &Dictionary, doubt: Doubt) {
     let exists = usize::from(doubt.range.0) < dictionary.chains.len();
     let head = exists.then(|| dictionary.head_of(doubt.range)).flatten().map(|head| head.node.id);
-    let uses = exchange::key_uses(node, dictionary, head.into_iter()).await;
+    let uses = exchange::key_uses(node, head.into_iter()).await;
     let Some(sizes) = size::measure(node, dictionary, doubt.keys_to_measure(&uses)).await else { return };
     let change = lock(&node.groups.learner).conclude(doubt, &uses, sizes);
     if let Some(change) = change {

@@ -12,7 +12,7 @@ use crate::actors::state::node::Node;
 pub async fn memory_report(node: &Node) -> Result<MemoryReport, String> {
     let published = node.published().ok_or("this node belongs to no mesh yet")?;
     let dictionary = &*published.dictionary;
-    let asked = dictionary.drones().map(|it| exchange::call(node, dictionary, it.node.id, GetLoad));
+    let asked = dictionary.drones().map(|it| exchange::call(node, it.node.id, GetLoad));
     let loads = join_all(asked).await;
     let names = dictionary.drones().map(|drone| drone.node.name.as_str());
     let usage = loads.iter().map(|load| load.as_ref().map(|load| &load.scopes[..]));

@@ -40,7 +40,7 @@ pub fn start(node: &Arc<Node>) {
 pub async fn report(node: &Node) -> Result<GroupsReport, String> {
     let published = node.adopted().ok_or("this node belongs to no mesh yet")?;
     let json = match published.commander {
-        Some(commander) => exchange::call(node, &published.dictionary, commander, GetGroupsReport).await.flatten(),
+        Some(commander) => exchange::call(node, commander, GetGroupsReport).await.flatten(),
         None => None,
     };
     let figures: Option<GroupsReport> = json.and_then(|json| serde_json::from_str(&json).ok());

@@ -25,7 +25,7 @@ pub async fn run(node: Arc<Node>) {
         let dictionary = &*published.dictionary;
         let (load, evidence) = measure(&node, dictionary, true).await;
         if let Some(commander) = published.commander {
-            exchange::send_status(&node, dictionary, commander, GroupsStatus { load, evidence: evidence.into() });
+            exchange::send_status(&node, commander, GroupsStatus { load, evidence: evidence.into() });
         }
     }
 }

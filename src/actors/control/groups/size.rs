@@ -35,7 +35,7 @@ pub async fn check_fit(node: &Node, patterns: &[Pattern]) -> Result<(), String> 
         return Ok(());
     }
     let drones = dictionary.drones().filter(|drone| drone.serves());
-    let asked = drones.map(|drone| exchange::call(node, dictionary, drone.node.id, GetLoad));
+    let asked = drones.map(|drone| exchange::call(node, drone.node.id, GetLoad));
     let Some(loads) = join_all(asked).await.into_iter().collect::<Option<Vec<NodeLoad>>>() else { return Ok(()) };
     let limits = loads.iter().map(|load| if load.memory_limit == 0 { u64::MAX } else { load.memory_limit });
     let Some(limit) = limits.max().filter(|limit| *limit < u64::MAX) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Shares time series with the other nodes, from feature level 9 on.
+//! Shares time series with the other nodes.
 //!
 //! The messages share a connection with heartbeats, so an answer has about 50 KiB at most, and a node
 //! fetches one at a time.
@@ -10,7 +10,7 @@ use actix_rt::time::sleep;
 use keyval_messages::node::timeseries::{GetBlocks, GetDetails, GetDigests, TimeseriesRequest};
 use keyval_messages::node::{Notice, ServiceResponse};
 use keyval_messages::ownership::MemberState;
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::NodeId;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -37,11 +37,6 @@ pub fn start(node: &Arc<Node>) {
     actix_rt::spawn(repair(node.clone()));
 }
 
-/// Whether the mesh's feature level lets nodes exchange their series. Until then, each has only its own.
-pub fn is_shared(node: &Node) -> bool {
-    node.published().is_some_and(|published| published.dictionary.feature_level() >= FeatureLevel::KEY_GROUPS)
-}
-
 pub fn broadcast(node: &Node, batch: Batch) {
     for peer in peers(node) {
         let _ = node.send(peer, Notice::Samples(batch.clone()));
@@ -53,16 +48,13 @@ pub async fn details_of(node: &Node, target: NodeId) -> Result<Value, &'static s
     if target == node.me.id {
         return Ok(details::own(node));
     }
-    if !is_shared(node) {
-        return Err("the figures of another node are available once all nodes are upgraded");
-    }
     let json = node.call(target, GetDetails, TIMEOUT).await.ok();
     json.and_then(|json| serde_json::from_str(&json).ok()).ok_or("the node does not answer")
 }
 
-/// The other nodes that answer, and that understand these messages.
+/// The other nodes that answer.
 fn peers(node: &Node) -> Vec<NodeId> {
-    let Some(observed) = node.observed().filter(|_| is_shared(node)) else { return Vec::new() };
+    let Some(observed) = node.observed() else { return Vec::new() };
     let members = observed.dictionary.roster.values().filter(|member| member.standing != MemberState::Suspect);
     members.map(|member| member.node.id).filter(|id| *id != node.me.id).collect()
 }

@@ -16,7 +16,7 @@ use keyval_types::MeshId;
 
 use crate::actors::state::node::Node;
 
-pub use exchange::{details_of, is_shared};
+pub use exchange::details_of;
 
 /// A smaller difference from the commander's clock is not corrected, so that the noise of its measurement moves no sample.
 const MIN_CLOCK_CORRECTION_MS: u64 = 2_000;

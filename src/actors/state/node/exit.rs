@@ -7,7 +7,7 @@ use std::time::Duration;
 use keyval_control::dictionary::Dictionary;
 use keyval_messages::peer::PeerRefusal;
 use keyval_settings::OnTerm;
-use keyval_types::{Instant, Version};
+use keyval_types::{FeatureLevel, Instant, Version};
 
 use super::Node;
 use crate::actors::runtime::exit::{Exit, RESTARTED_IN_PLACE};
@@ -77,7 +77,7 @@ impl Node {
         }
     }
 
-    /// Handles a refused handshake. Exits if this node was removed or its id is in use.
+    /// Handles a refused handshake. Exits if this node was removed, its id is in use, or its mesh is too old.
     pub fn on_refusal(&self, refusal: &PeerRefusal) {
         match refusal {
             PeerRefusal::NotOnRoster { version, removed: true } | PeerRefusal::Expired { version } => {
@@ -87,8 +87,22 @@ impl Node {
                 }
             }
             PeerRefusal::NodeIdInUse => self.on_duplicate_id(refusal),
+            PeerRefusal::BadVersion { mine: (_, newest) } => self.on_version_mismatch(*newest),
             _ => {}
         }
+    }
+
+    /// Exits if a peer's release is too old for this node, while the mesh still serves with it.
+    fn on_version_mismatch(&self, peer_version: u16) {
+        let is_live = self.published().is_some_and(|it| it.dictionary.feature_level() >= FeatureLevel::OLDEST_LIVE);
+        if is_live || peer_version >= self.known().versions.0 {
+            return;
+        }
+        self.fail(format!(
+            "an older release is running in this mesh, below feature level {}. Start this node's previous release again, \
+             and upgrade all nodes to 0.4.0 first. Or stop all nodes, and then start them with this release",
+            FeatureLevel::OLDEST_LIVE
+        ));
     }
 
     /// Exits if peers keep reporting that this node's id is in use. One refusal proves nothing: after a quick restart, a peer may

@@ -2,7 +2,7 @@
 //!
 //! Members use the random key in the dictionary, so a password can change node by node. A node that has not received that key yet
 //! uses one derived from `client.password`. A node with a password refuses peers that prove neither, once the mesh is at feature
-//! level 6: older nodes cannot prove a key.
+//! level 6: an older mesh has no stored key yet.
 
 use std::future::pending;
 use std::sync::OnceLock;
@@ -54,12 +54,10 @@ impl Node {
         self.peer_keys.of_password.is_some()
     }
 
-    /// Whether the peer failed to prove this node's `client.password` although its release supports that. This node must then not
+    /// Whether the peer failed to prove this node's `client.password`. This node must then not
     /// join the peer's mesh.
     pub fn lacks_password(&self, peer: &Peer) -> bool {
-        self.peer_keys.of_password.is_some()
-            && !peer.shares_key
-            && peer.version >= FeatureLevel::SECURITY.protocol_version()
+        self.peer_keys.of_password.is_some() && !peer.shares_key
     }
 
     /// The authentication keys that this node proves and accepts in peer handshakes without a mesh secret.

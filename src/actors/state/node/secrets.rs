@@ -2,19 +2,14 @@
 
 use keyval_messages::node::Notice;
 use keyval_messages::node::secrets::SecretProofs;
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::NodeId;
 
 use super::Node;
 use crate::actors::state::secrets::Progress;
 
 impl Node {
-    /// Whether the mesh's feature level allows announcements of the secrets.
-    pub fn can_announce_secrets(&self) -> bool {
-        self.published().is_some_and(|published| published.dictionary.feature_level() >= FeatureLevel::KEY_GROUPS)
-    }
-
     pub fn announce_secrets(&self, to: NodeId) {
-        if self.can_announce_secrets() {
+        if self.published().is_some() {
             let _ = self.send(to, Notice::Secrets(self.secrets.announcement_for(to)));
         }
     }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use keyval_acl::Users;
 use keyval_control::dictionary::Dictionary;
-use keyval_types::FeatureLevel;
 
 use super::Node;
 use crate::actors::runtime::mailbox::deliver;
@@ -25,8 +24,7 @@ impl Node {
 
     /// Whether this node has an ACL file that is still to be loaded, because the mesh has never had users.
     pub fn awaits_acl_file(&self, dictionary: &Dictionary) -> bool {
-        let can_store = dictionary.feature_level() >= FeatureLevel::SECURITY;
-        can_store && dictionary.users.is_unused() && !self.settings.acl.file.is_empty()
+        dictionary.users.is_unused() && !self.settings.acl.file.is_empty()
     }
 
     /// Tells the sessions if the users have changed.

@@ -18,7 +18,7 @@ use keyval_messages::activity::escape;
 use keyval_messages::client::Reply;
 use keyval_messages::scripts::{Script, Scripts};
 use keyval_search::{Error, Protocol};
-use keyval_types::{Database, FeatureLevel};
+use keyval_types::Database;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
@@ -107,9 +107,7 @@ impl Server for ScriptServer {
     }
 
     fn note_use(&self, sha: Sha, script: &Script, scripts: &Scripts) {
-        let records_uses =
-            || self.node.observed().is_some_and(|it| it.dictionary.feature_level() >= FeatureLevel::KEY_GROUPS);
-        if self.is_at_risk(script, scripts) && records_uses() {
+        if self.is_at_risk(script, scripts) {
             lock(&self.node.scripts.uncommitted).renew(sha, &script.source, scripts);
             self.node.scripts.has_uncommitted.notify_one();
         }

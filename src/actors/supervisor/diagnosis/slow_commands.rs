@@ -12,7 +12,7 @@ use keyval_commands::{keys, lookup, resolve};
 use keyval_control::dictionary::Dictionary;
 use keyval_messages::node::traces::{Phase, PhaseTime, Trace, TraceCommand, TracedCommand};
 use keyval_os::files;
-use keyval_types::{FeatureLevel, NodeId, RangeId};
+use keyval_types::{NodeId, RangeId};
 use tokio::task::spawn_blocking;
 
 use super::phases;
@@ -101,7 +101,7 @@ fn slowest_disk(accounts: Vec<(NodeId, Vec<(Phase, u64)>)>) -> Option<(NodeId, u
 }
 
 async fn trace(node: &Arc<Node>, command: &Untraced) -> Option<Trace> {
-    let published = node.published().filter(|it| it.dictionary.feature_level() >= FeatureLevel::OPERATIONS)?;
+    let published = node.published()?;
     let id = u64::from_le_bytes(node.environment.random());
     let duration_us = command.entry.value;
     let ask = async |at: NodeId, shards: Vec<RangeId>, is_for_replica: bool| {

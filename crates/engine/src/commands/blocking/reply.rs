@@ -1,7 +1,7 @@
 //! The replies of a head to the steps of a blocking command.
 //!
 //! ```text
-//! Attempt    the command's reply, BLOCKED, or PRESUMED (feature level 9)
+//! Attempt    the command's reply, BLOCKED, or PRESUMED
 //! Join       BLOCKED, with a `Supply` if the command has one key
 //! Await      WOKEN, or IDLE after its time; BLOCKED from a coordinator
 //! Leave      OK
@@ -30,7 +30,7 @@ pub enum BlockingReply {
     Forgotten,
 }
 
-/// What the key of a `Join` holds. It is an integer at the end of `BLOCKED`, which a node of version 0.2.0 skips.
+/// What the key of a `Join` holds. It is an integer at the end of `BLOCKED`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Supply {
     /// Nothing to take.

@@ -10,7 +10,6 @@ use keyval_types::FeatureLevel;
 
 use self::options::Creation;
 use super::{Args, CommandError, DataCommand, DataWork, Editor, Flags, Handler, KeyPlaces, ReplyWriter, Txn};
-use crate::keyspace::collection::DEFERRED_WRITES;
 use crate::keyspace::{Collection, Kind};
 use crate::rdb::DecodeError;
 use crate::values::bloom::{Filter, Header, LATER_HEADER, MAX_BYTES, MAX_LAYERS, MAX_PROBES, Refusal};
@@ -82,7 +81,7 @@ fn add_items(
     items: &[&[u8]],
     creation: Option<Creation>,
 ) -> Result<Vec<bool>, CommandError> {
-    let may_log = txn.level() >= DEFERRED_WRITES;
+    let may_log = txn.defers_writes();
     let packed_bytes = txn.packed_bytes();
     let mut editor = txn.edit(key, Kind::Bloom)?;
     let existed = editor.existed();

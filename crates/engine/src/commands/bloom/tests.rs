@@ -6,7 +6,7 @@ use bytes::Bytes;
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::put_change;
 use keyval_messages::client::Reply;
-use keyval_types::{FeatureLevel, Now, Sequence};
+use keyval_types::{Now, Sequence};
 
 use crate::commands::{Executed, Options, execute_with};
 use crate::keyspace::updates::{Changed, Cursor, Reader, Request, Update};
@@ -21,9 +21,9 @@ fn commit(keyspace: &mut Keyspace, line: &str, last: Option<Bytes>) -> Executed 
     commit_with(Options::default(), keyspace, line, last)
 }
 
-/// Runs a command at the last feature level whose filters have no log.
+/// Runs a command without the filter's log.
 fn commit_unlogged(keyspace: &mut Keyspace, line: &str, last: Option<Bytes>) -> Executed {
-    let executed = commit_with(Options { level: FeatureLevel(9), ..Options::default() }, keyspace, line, last);
+    let executed = commit_with(Options { defers_writes: false, ..Options::default() }, keyspace, line, last);
     assert!(!executed.changes.iter().any(|change| is_deferred_write(change.into())));
     executed
 }

@@ -90,9 +90,6 @@ impl Executor<'_> {
     /// Copies the large values of a pinned database to the coordinator, and deletes them there.
     fn take_large_values(&self, range: RangeId) -> Result<Scratch, Failure> {
         let mut scratch = self.scratch();
-        if !self.can_stage() {
-            return Ok(scratch);
-        }
         self.require_certainty()?;
         let Reply::Array(keys) = self.reply(range, Step::LargeKeys)? else { return Err(malformed()) };
         let key = |key| if let Reply::Bulk(key) = key { Ok((key, true)) } else { Err(malformed()) };

@@ -11,7 +11,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::cross_range::LockToken;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{Database, FeatureLevel, Now, RangeId};
+use keyval_types::{Database, Now, RangeId};
 
 use super::evidence::Witness;
 use super::lookahead::Lookahead;
@@ -248,8 +248,7 @@ impl Executor<'_> {
             return None;
         }
         // A large result is built and stored in pages even within one range, so that its head serves other keys meanwhile.
-        let can_stage = self.layout.level >= FeatureLevel::LARGE_TRANSACTIONS;
-        if can_stage && reach::is_staged_when_large(call.command) && call.keys().nth(1).is_some() {
+        if reach::is_staged_when_large(call.command) && call.keys().nth(1).is_some() {
             return None;
         }
         match map.map() {

@@ -12,10 +12,10 @@ use keyval_messages::pubsub::Publication;
 use keyval_types::{Now, RangeId};
 
 use super::executor::{Command, Executor};
-use super::failure::{Failure, MAX_BYTES, MAX_KEYS, too_large, too_many_keys};
-use super::moves::{Destination, page_of};
+use super::failure::{Failure, MAX_KEYS, too_many_keys};
+use super::moves::{Destination, first_page, page_of};
 use super::pages::{FIRST_PAGE_ELEMENTS, Page};
-use super::placeholders::{Base, export, size_of_changes};
+use super::placeholders::Base;
 use super::protocol::Step;
 use crate::commands::groups::Locator;
 use crate::commands::{Call, ChangeLog, Txn, sort};
@@ -31,15 +31,13 @@ const KEYS_PER_ROUND: usize = 256;
 pub(super) struct Scratch {
     pub keyspace: Keyspace,
     pub log: ChangeLog,
-    /// How many more bytes may be fetched from heads that export values whole.
-    room: usize,
     /// The coordinator's time, set back where necessary so that no key expires that its head has found alive.
     now: Now,
 }
 
 impl Executor<'_> {
     pub(super) fn scratch(&self) -> Scratch {
-        Scratch { keyspace: Keyspace::new(), log: ChangeLog::default(), room: MAX_BYTES, now: self.now }
+        Scratch { keyspace: Keyspace::new(), log: ChangeLog::default(), now: self.now }
     }
 
     pub(super) fn gather(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
@@ -77,7 +75,7 @@ impl Executor<'_> {
         let (all, mut copied): (Vec<_>, _) = (keys.iter().collect(), 0);
         for chunk in all.chunks(KEYS_PER_ROUND) {
             let steps =
-                chunk.iter().map(|&(key, with_value)| (map.range_of(key), self.first_page(key.clone(), *with_value)));
+                chunk.iter().map(|&(key, with_value)| (map.range_of(key), first_page(key.clone(), *with_value)));
             for (&(key, _), result) in chunk.iter().zip(self.round(steps.collect())?) {
                 let page = page_of(Some(result))?;
                 copied += page.records.len();
@@ -100,10 +98,6 @@ impl Executor<'_> {
         mut page: Page,
         scratch: &mut Scratch,
     ) -> Result<(), Failure> {
-        if !self.can_stage() {
-            let room = scratch.room.checked_sub(size_of_changes(&page.records));
-            scratch.room = room.ok_or_else(|| Failure::Refused(too_large()))?;
-        }
         let base = Base::of(&scratch.keyspace);
         loop {
             base.put(&page.records, &mut scratch.keyspace);
@@ -141,12 +135,7 @@ impl Executor<'_> {
     ) -> Result<(), Failure> {
         scratch.log.commit_to(&mut scratch.keyspace);
         let keyspace = &scratch.keyspace;
-        let mut page = if self.can_stage() {
-            Page::of(keyspace, key, 0, FIRST_PAGE_ELEMENTS)
-        } else {
-            let records = export(keyspace, keyspace.peek(key).into_iter(), &mut { MAX_BYTES });
-            Page { records: records.ok_or_else(|| Failure::Refused(too_large()))?, next: None }
-        };
+        let mut page = Page::of(keyspace, key, 0, FIRST_PAGE_ELEMENTS);
         let mut destination = Destination::new(map.range_of(key), Bytes::copy_from_slice(key));
         while let Some(from) = page.next {
             match destination.stage(page.records) {

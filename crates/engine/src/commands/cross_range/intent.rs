@@ -5,7 +5,7 @@
 //! message = (0 | 1 if sharded), string(channel), string(payload)
 //! ```
 //!
-//! The changes are portable, in the encoding of `keyval_messages::changes`. Below feature level 10 an intent is an [`Intent`] in
+//! The changes are portable, in the encoding of `keyval_messages::changes`. Releases before 0.4.0 stored an [`Intent`] in
 //! CBOR, which never begins with 1. Each locked key also has a record in [`Ledger::Locks`], by which commands find it.
 
 use std::borrow::Cow;
@@ -48,14 +48,6 @@ pub fn lock_name(key: Option<&[u8]>) -> SmallVec<[u8; 128]> {
 /// Whether [`Ledger::Locks`] has the record for a key, or with None that for the whole range.
 pub fn has_lock(keyspace: &Keyspace, key: Option<&[u8]>) -> bool {
     keyspace.ledger_get(Ledger::Locks, &lock_name(key)).is_some()
-}
-
-/// Stages the records that lock these keys.
-pub fn put_locks(locks: &LockSet, log: &mut ChangeLog) {
-    match locks {
-        LockSet::Keys(keys) => keys.iter().for_each(|key| log.put_ledger(Ledger::Locks, &lock_name(Some(key)), b"")),
-        LockSet::All => log.put_ledger(Ledger::Locks, &lock_name(None), b""),
-    }
 }
 
 /// What ties an intent to the rest of its transaction.
@@ -111,8 +103,8 @@ pub struct StoredIntent<'a> {
 }
 
 impl<'a> StoredIntent<'a> {
-    /// Whether a record has the format of the levels below 10.
-    pub fn is_legacy(record: &[u8]) -> bool {
+    /// Whether a record has the format of the releases before 0.4.0.
+    fn is_legacy(record: &[u8]) -> bool {
         record.first() != Some(&FORMAT)
     }
 

@@ -60,7 +60,7 @@ pub use encoding::{Participants, RangeList};
 pub use evidence::JoinedKeys;
 pub use executor::execute;
 pub use failure::{Failure, MAX_BYTES, MAX_KEYS, too_large, too_many_keys};
-pub use intent::{IntentHeader, StoredIntent, has_lock, lock_name, put_locks, record_name};
+pub use intent::{IntentHeader, StoredIntent, has_lock, lock_name, record_name};
 pub use job::{Executed, Finished, Job};
 pub use layout::Layout;
 pub use oversized::{is_oversized, is_oversized_by, may_be_oversized};

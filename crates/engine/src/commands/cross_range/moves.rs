@@ -7,7 +7,7 @@ use bytes::Bytes;
 use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Publication;
-use keyval_types::{Database, FeatureLevel, KeyspaceEvents, RangeId};
+use keyval_types::{Database, KeyspaceEvents, RangeId};
 
 use super::executor::{Command, Executor};
 use super::failure::{Failure, malformed};
@@ -76,6 +76,11 @@ impl Destination {
     }
 }
 
+/// The step that reads the first page of a key, or only its existence and expiry.
+pub(super) fn first_page(key: Bytes, with_value: bool) -> Step {
+    if with_value { Step::ExportPage { key, from: 0 } } else { Step::Export { key, with_value } }
+}
+
 /// The page in the result of an export.
 pub(super) fn page_of(result: Option<StepResult>) -> Result<Page, Failure> {
     match result {
@@ -86,20 +91,6 @@ pub(super) fn page_of(result: Option<StepResult>) -> Result<Page, Failure> {
 }
 
 impl Executor<'_> {
-    /// Whether the heads export values in pages, and stage them.
-    pub(super) fn can_stage(&self) -> bool {
-        self.layout.level >= FeatureLevel::LARGE_TRANSACTIONS
-    }
-
-    /// The step that reads the first page of a key, or only its existence and expiry.
-    pub(super) fn first_page(&self, key: Bytes, with_value: bool) -> Step {
-        if with_value && self.can_stage() {
-            Step::ExportPage { key, from: 0 }
-        } else {
-            Step::Export { key, with_value }
-        }
-    }
-
     /// `RENAME`, `RENAMENX` or `COPY` within one database.
     pub(super) fn move_value(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let args = command.call.args;
@@ -131,8 +122,8 @@ impl Executor<'_> {
             |(database, key): Location<'_>| (self.layout.locator(database).range_of(key), Bytes::copy_from_slice(key));
         let ((source_range, source_key), (target_range, target_key)) = (place(source), place(target));
         let reads = vec![
-            (source_range, self.first_page(source_key.clone(), true)),
-            (target_range, self.first_page(target_key.clone(), false)),
+            (source_range, first_page(source_key.clone(), true)),
+            (target_range, first_page(target_key.clone(), false)),
         ];
         let mut results = self.round(reads)?.into_iter();
         let (mut page, existing) = (page_of(results.next())?, page_of(results.next())?);

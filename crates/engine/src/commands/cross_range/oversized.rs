@@ -1,7 +1,7 @@
 //! Finds the commands within one range that would copy too much for one step of its head.
 //!
 //! The head declines such a command before it has any effect. The client's node then runs it as a transaction, which stages the result
-//! in pages. That holds for both ports, from feature level 9 on.
+//! in pages. That holds for both ports.
 
 use bytes::Bytes;
 

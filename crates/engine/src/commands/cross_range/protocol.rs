@@ -34,7 +34,7 @@ pub enum ParticipantRequest {
         token: Option<LockToken>,
         /// The operations to run in this range, in order.
         steps: Vec<Step>,
-        /// Without a plan, the head runs all steps or refuses the request. A plan needs feature level 9.
+        /// Without a plan, the head runs all steps or refuses the request.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         plan: Option<Plan>,
         /// The version of the key groups by which the coordinator has chosen the range (guard K3 in docs/internals/protocol.md).
@@ -45,39 +45,6 @@ pub enum ParticipantRequest {
     Renew(AttemptId),
     /// Ends a read-only transaction: checks that it still holds its locks, releases them, and deletes the keys that it found expired.
     Validate(AttemptId, LockToken),
-    /// Phase one of two-phase commit: replicates the transaction's locks and uncommitted changes in this range as an intent.
-    Prepare {
-        /// The transaction attempt to prepare.
-        id: AttemptId,
-        /// The token from the head's last reply, which proves that the locks were held throughout.
-        token: LockToken,
-        /// The primary range, which will store the record of whether the transaction committed.
-        primary: RangeId,
-    },
-    /// The commit point, sent to the transaction's primary range: applies its changes there, and stores the commit record in the
-    /// same write.
-    Commit {
-        /// The transaction attempt to commit.
-        id: AttemptId,
-        /// The token from the head's last reply, which proves that the locks were held throughout.
-        token: LockToken,
-        /// The transaction's other ranges, which have prepared their changes.
-        others: Vec<RangeId>,
-    },
-    /// Asks the primary range whether a transaction attempt committed. An undecided one is aborted if the lease on its locks has
-    /// expired.
-    Status {
-        /// The transaction attempt whose outcome is requested.
-        id: AttemptId,
-        /// If true, an undecided transaction attempt is aborted even while its lock lease is valid. Only its own coordinator sets this.
-        is_final: bool,
-    },
-    /// Phase two of two-phase commit: applies the changes that the transaction attempt prepared in this range, unless already done.
-    Apply(AttemptId),
-    /// Releases a transaction attempt's locks, and discards any changes that it prepared in this range.
-    Abort(AttemptId),
-    /// Deletes the commit records of transactions whose prepared changes all ranges have applied.
-    Forget(Vec<AttemptId>),
 }
 
 /// Lets a head undo earlier steps of a transaction, and stop before the last step of a request.
@@ -127,7 +94,7 @@ pub enum Step {
         /// Whether the changes need memory, so that the transaction is refused if the range is at its memory limit.
         needs_memory: bool,
     },
-    /// Returns one [`Page`] of the records of a key. The head chooses its size. Needs feature level 9, like the following steps.
+    /// Returns one [`Page`] of the records of a key. The head chooses its size.
     ExportPage {
         /// The key to export.
         key: Bytes,
@@ -169,7 +136,7 @@ pub enum Step {
         /// The sharded ranges whose slots count.
         ranges: BTreeSet<RangeId>,
     },
-    /// Replies with the number of the range's keys. It waits for intents like a plain read, and locks nothing. Needs feature level 10.
+    /// Replies with the number of the range's keys. It waits for intents like a plain read, and locks nothing.
     CountKeys,
 }
 
@@ -261,12 +228,12 @@ pub enum ParticipantReply {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         draft_bytes: Option<usize>,
     },
-    /// The request has been carried out. In reply to `Commit` and `Status`, it means that the transaction has committed.
+    /// The request has been carried out.
     Done,
     /// The head does not hold the transaction attempt's locks, so that attempt cannot commit.
     Lost,
-    /// The transaction attempt has neither committed nor aborted, and the lease on its locks is still valid.
-    Pending,
+    /// Never sent. It keeps the numbers of the later variants.
+    Retired,
     /// Client writes are paused in the mesh, so the head did not carry out the request.
     Paused,
     /// The transaction must fail with this error.

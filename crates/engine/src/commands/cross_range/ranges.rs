@@ -12,7 +12,7 @@ pub struct Work {
     pub range: RangeId,
     /// The steps, in order.
     pub steps: Vec<Step>,
-    /// None below feature level 9.
+    /// Filled in once the wave is complete.
     pub plan: Option<Plan>,
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use keyval_messages::client::Reply;
-use keyval_types::{Database, FeatureLevel, RangeId};
+use keyval_types::{Database, RangeId};
 use twox_hash::XxHash3_64;
 
 use super::executor::{Command, Executor};
@@ -42,10 +42,9 @@ impl Executor<'_> {
         let map = self.layout.locator(Database::ZERO);
         let own: Option<BTreeSet<RangeId>> = slots.map(|ranges| ranges.iter().copied().collect());
         let is_sharded = |range: RangeId| usize::from(range.0) < sharded;
-        let locks_all = !is_alone || self.layout.level < FeatureLevel::UNLOCKED_COUNTS;
         let is_locked = |range: &RangeId| {
             let group = map.groups().and_then(|table| table.of_range(*range));
-            locks_all || group.is_some_and(|group| group.rules.iter().any(|rule| rule.state != RuleState::Settled))
+            !is_alone || group.is_some_and(|group| group.rules.iter().any(|rule| rule.state != RuleState::Settled))
         };
         let step = |range: RangeId| match &own {
             Some(own) if !is_sharded(range) => Step::CountSlots { sharded: sharded as u16, ranges: own.clone() },

@@ -32,7 +32,7 @@ fn stream() -> Head {
 #[track_caller]
 fn assert_small(before: &Head, line: &str) {
     let mut head = before.clone();
-    let mut older = before.clone().with_level_9();
+    let mut older = before.clone().without_deferral();
     assert_eq!(head.run(line), older.run(line), "{line}");
     let changes = head.writes.last().expect("a write");
     assert!(changes.len() <= FEW_CHANGES, "{line} takes {} changes", changes.len());

@@ -22,8 +22,8 @@ struct Head {
 }
 
 impl Head {
-    fn with_level_9(self) -> Self {
-        Self { options: Options { level: FeatureLevel(9), ..self.options }, ..self }
+    fn without_deferral(self) -> Self {
+        Self { options: Options { defers_writes: false, ..self.options }, ..self }
     }
 
     /// Runs a command and rolls it back.

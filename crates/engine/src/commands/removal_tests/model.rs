@@ -1,4 +1,4 @@
-//! Random commands on a head whose sweep lags, against a head of level 9, which deletes at once.
+//! Random commands on a head whose sweep lags, against a head that deletes at once.
 //! An archive, a joiner and a mirror follow the first one, each as a plain map or a copy.
 
 use std::collections::BTreeMap;
@@ -208,7 +208,7 @@ proptest! {
         steps in any_steps(),
     ) {
         let mut head = Head { options: Options { packed_bytes, ..Options::default() }, ..Head::default() };
-        let mut older = head.clone().with_level_9();
+        let mut older = head.clone().without_deferral();
         let mut joiner = Joiner::default();
         let mut mirror = Mirror::default();
         for (seed, swept, is_mirrored) in steps {

@@ -242,13 +242,11 @@ fn attempt(
         ScriptKind::Sha => attempt.evalsha(args)?,
         ScriptKind::Function => attempt.fcall(args)?,
     };
-    let level = attempt.txn.level();
     match attempt.reads {
         Some(reads) => result = reads.attach_to(result),
-        None if level >= FeatureLevel::KEY_GROUPS => quote_marks(&mut result),
-        None => {}
+        None => quote_marks(&mut result),
     }
-    reply.replace(signal::quote(result, level));
+    reply.replace(signal::quote(result));
     Ok(())
 }
 

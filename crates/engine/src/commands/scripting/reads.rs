@@ -1,4 +1,4 @@
-//! Reports the keys that a script has read to the session of a `CLIENT TRACKING` client. Needs feature level 9.
+//! Reports the keys that a script has read to the session of a `CLIENT TRACKING` client.
 //!
 //! The session asks for the report in the caller's argument. The script's reply then travels as `[mark, keys, reply]`, so the keys
 //! share its fate on every route: inside `EXEC`, from a coordinator, or from the record of a command that is sent again.

@@ -3,9 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CopiedMembers, GROW, SORTED_SET, write_members};
-use crate::commands::{
-    Args, CommandError, DataCommand, DataWork, KeyPlaces, MovableKeys, ReplyWriter, Txn, newer_options,
-};
+use crate::commands::{Args, CommandError, DataCommand, DataWork, KeyPlaces, MovableKeys, ReplyWriter, Txn};
 use crate::keyspace::{Collection, Element, Kind};
 use crate::values::sorted_set::{Scored, scored};
 use keyval_resp::parse_double;
@@ -148,13 +146,12 @@ impl<'a> Request<'a> {
         let count_index = if output == Output::Store { 2 } else { 1 };
         let key_count = parse_key_count(args, count_index)?;
         let (keys, options) = args.0[count_index + 1..].split_at_checked(key_count).ok_or(CommandError::Syntax)?;
-        let (level, aggregate) = (txn.level(), Aggregate::Sum);
+        let aggregate = Aggregate::Sum;
         let collections = txn.read_all(keys, &[Kind::SortedSet, Kind::Set])?;
         let inputs = collections.into_iter().map(|collection| Input { collection, weight: 1.0, aggregate }).collect();
         let mut request = Self { operation, inputs, aggregate, with_scores: false, limit: usize::MAX };
         request.parse_options(options, output)?;
         if request.aggregate == Aggregate::Count {
-            newer_options::admit("AGGREGATE COUNT", level)?;
             request.inputs.iter_mut().for_each(|input| input.aggregate = Aggregate::Count);
         }
         Ok((request, keys))

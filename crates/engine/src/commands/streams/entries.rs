@@ -3,7 +3,7 @@
 use super::parse::{self, has_option, syntax};
 use super::producers::Producer;
 use super::{NONDETERMINISTIC, READER, WRITER, replies};
-use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Txn, newer_options};
+use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Txn};
 use crate::values::stream::{Meta, References, Stream, StreamId, StreamMut, Trim, TrimTarget};
 
 /// The ID argument of `XADD`.
@@ -84,9 +84,6 @@ impl TrimOptions {
     fn finish(self, is_required: bool, txn: &Txn<'_>) -> Result<Option<Trim>, CommandError> {
         let (Self { target, is_approximate, limit, references }, nodes) = (self, txn.stream_nodes());
         let references = references.unwrap_or(References::Keep);
-        if references != References::Keep {
-            newer_options::admit("trimming with DELREF or ACKED", txn.level())?;
-        }
         let limit = match (target, limit) {
             (None, Some(1..)) => return Err(syntax("LIMIT cannot be used without specifying a trimming strategy")),
             (None, _) if is_required => return Err(syntax("XTRIM must be called with a trimming strategy")),
@@ -127,11 +124,8 @@ impl<'a> Addition<'a> {
             }
         }
         let id = args.get(index).map(|text| NewId::parse(text)).transpose()?;
-        if producer.is_some() {
-            if id.is_some_and(|id| id != NewId::Automatic) {
-                return Err(syntax("IDMP/IDMPAUTO can be used only with auto-generated IDs"));
-            }
-            newer_options::admit("IDMP", txn.level())?;
+        if producer.is_some() && id.is_some_and(|id| id != NewId::Automatic) {
+            return Err(syntax("IDMP/IDMPAUTO can be used only with auto-generated IDs"));
         }
         let trim = options.finish(false, txn)?;
         let (Some(id), (fields @ [_, ..], [])) = (id, args.0.get(index + 1..).unwrap_or_default().as_chunks()) else {

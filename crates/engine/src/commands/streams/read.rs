@@ -12,9 +12,7 @@ use super::READER;
 use super::parse::{self, has_option};
 use super::replies::{self, quoted};
 use crate::commands::blocking::{Condition, check_timeout};
-use crate::commands::{
-    Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn, newer_options,
-};
+use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
 use crate::values::stream::{Delivery, Pending, Stream, StreamId, StreamMut};
 
 /// Stands for the ID `>`. As in Valkey, the greatest ID means the same.
@@ -99,9 +97,6 @@ impl<'a> Request<'a> {
 
     /// Checks each key and its ID. Returns the IDs after which to read.
     fn positions(&self, txn: &mut Txn<'_>) -> Result<Vec<StreamId>, CommandError> {
-        if self.reader.is_some_and(|reader| reader.min_idle_ms.is_some()) {
-            newer_options::admit("CLAIM", txn.level())?;
-        }
         let check = |(key, id): (&&[u8], &&[u8])| {
             let stream = Stream::read(txn, key)?;
             match self.reader {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_types::{FeatureLevel, Now};
+use keyval_types::Now;
 
 use super::tests::Server;
 use crate::commands::blocking::Condition;
@@ -211,24 +211,5 @@ fn only_the_file_format_of_redis_keeps_released_entries_and_producers() {
         let mut value = rdb::decode_payload(&payload, usize::MAX).unwrap();
         assert_eq!(value.fit(format), Ok(lost));
         assert_eq!(rdb::encode_payload(&value)[0], tag);
-    }
-}
-
-#[test]
-fn nothing_that_an_older_node_lacks_runs_or_is_stored_below_the_feature_level() {
-    let mut server = Server::default();
-    server.options.level = FeatureLevel::CROSS_RANGE;
-    server.restore(with_newer_state().dump());
-    let info = server.run("XINFO STREAM s FULL");
-    assert!(info.contains("pel-count 2") && !info.contains("nacked") && !info.contains("idmp"), "{info}");
-    for line in [
-        "XADD s IDMPAUTO p * f v",
-        "XTRIM s MAXLEN 0 ACKED",
-        "XREADGROUP GROUP g a CLAIM 0 STREAMS s >",
-        "SET k v IFNE w",
-        "BITOP ONE k k",
-        "ZUNION 1 z AGGREGATE COUNT",
-    ] {
-        assert!(server.run(line).contains("needs feature level 9"), "{line}");
     }
 }

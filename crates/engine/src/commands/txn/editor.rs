@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use super::{Txn, unless_expired};
 use crate::commands::CommandError;
 use crate::keyspace::collection::packed::{self, MAX_PACKED_ELEMENTS};
-use crate::keyspace::collection::{CollectionId, DEFERRED_WRITES, Stored};
+use crate::keyspace::collection::{CollectionId, Stored};
 use crate::keyspace::{Collection, Element, Elements, Kind, RankRuns};
 use crate::values::Order;
 
@@ -300,7 +300,7 @@ impl<'t, 'a> Editor<'t, 'a> {
         };
         let removed: usize = runs.iter().map(Range::len).sum();
         let is_many = removed > self.max_deleted();
-        let may_hide = self.txn.level() >= DEFERRED_WRITES && self.state.kind.descriptor().order != Order::Hash;
+        let may_hide = self.txn.defers_writes() && self.state.kind.descriptor().order != Order::Hash;
         let min_hidden = if is_many && may_hide { self.min_hidden() } else { usize::MAX };
         let changes: usize = runs.iter().map(|run| if run.len() >= min_hidden { 1 } else { run.len() }).sum();
         if is_many && self.state.len - removed < changes {

@@ -43,6 +43,9 @@ pub struct Options {
     pub events: KeyspaceEvents,
     /// The steps in which `~` trims a stream.
     pub stream_nodes: NodeLimits,
+    /// Whether large removals and Bloom filters may leave work to the sweep and to later commands.
+    /// Tests turn it off to get the reference result.
+    pub defers_writes: bool,
 }
 
 impl Default for Options {
@@ -53,6 +56,7 @@ impl Default for Options {
             pinned: None,
             events: KeyspaceEvents::NONE,
             stream_nodes: NodeLimits::default(),
+            defers_writes: true,
         }
     }
 }
@@ -119,10 +123,10 @@ impl<'a> Txn<'a> {
         self.options.level
     }
 
-    /// Whether every node can store collections. Until then, the released string commands must write plain strings.
+    /// See [`Options::defers_writes`].
     #[inline]
-    pub fn has_data_types(&self) -> bool {
-        self.options.level >= FeatureLevel::DATA_TYPES
+    pub fn defers_writes(&self) -> bool {
+        self.options.defers_writes
     }
 
     /// See [`Options::packed_bytes`].

@@ -46,10 +46,7 @@ impl DataType for StreamType {
     }
 
     fn store(content: &Self::Content, txn: &mut Txn<'_>, key: &[u8]) {
-        let mut state = convert::without_entries(content);
-        if txn.level() < FeatureLevel::REDIS_8 {
-            state.downgrade();
-        }
+        let state = convert::without_entries(content);
         let mut stream = state.store_state(txn, key);
         items::entries(content).for_each(|entry| stream.put_entry(entry.id, entry.pairs()));
         stream.save();

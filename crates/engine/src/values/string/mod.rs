@@ -302,7 +302,7 @@ pub fn check_length(key: &[u8], len: usize) -> Result<(), CommandError> {
 
 /// The length up to which a plain string stays plain when it is changed in part.
 pub fn max_plain_bytes(txn: &Txn<'_>) -> usize {
-    if txn.has_data_types() { txn.packed_bytes() } else { usize::MAX }
+    txn.packed_bytes()
 }
 
 fn save_blocks(mut editor: Editor<'_, '_>, len: usize, blocks: Blocks) {

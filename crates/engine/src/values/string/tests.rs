@@ -1,6 +1,6 @@
 //! Strings in both forms against a `Vec`, and the bit operations on them.
 
-use keyval_types::{FeatureLevel, Now};
+use keyval_types::Now;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -22,12 +22,8 @@ fn any_write() -> impl Strategy<Value = Write> {
 }
 
 fn any_options() -> impl Strategy<Value = Options> {
-    let level = prop_oneof![4 => Just(FeatureLevel::DATA_TYPES), 1 => Just(FeatureLevel::BASE)];
-    (level, prop::sample::select(vec![24, 960])).prop_map(|(level, packed_bytes)| Options {
-        level,
-        packed_bytes,
-        ..Options::default()
-    })
+    prop::sample::select(vec![24, 24, 960, 960, usize::MAX])
+        .prop_map(|packed_bytes| Options { packed_bytes, ..Options::default() })
 }
 
 fn with_txn<T>(options: Options, work: impl FnOnce(&mut Txn<'_>) -> T) -> T {
@@ -68,7 +64,7 @@ proptest! {
                 assert_eq!((string.len(), string.expires_ms()), (model.len(), EXPIRY));
                 assert_eq!(string.to_bytes(), model);
                 assert_eq!(*string.slice(start..start + len), model[clamp(start..start + len, model.len())]);
-                assert!(options.level == FeatureLevel::DATA_TYPES || !string.has_blocks());
+                assert!(options.packed_bytes < usize::MAX || !string.has_blocks());
             }
         });
     }

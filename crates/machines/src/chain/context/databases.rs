@@ -1,9 +1,7 @@
-//! Which ranges hold shards of database 0, which hold a whole (*pinned*) database, and which are unused.
-
-use std::ops::Range;
+//! Which ranges hold a part of database 0, and which hold a whole (*pinned*) database.
 
 use keyval_control::dictionary::Dictionary;
-use keyval_types::{Database, FeatureLevel, RangeId};
+use keyval_types::{Database, RangeId};
 
 /// How the adopted dictionary maps databases to ranges. It is cached here because every command needs it.
 #[derive(Clone, Debug)]
@@ -12,24 +10,17 @@ pub(crate) struct DatabaseLayout {
     sharded_ranges: usize,
     /// Whether database 0 is pinned to a single range instead of being sharded.
     pin_zero: bool,
-    /// The ranges that database 0 would use if `pin_zero` had the opposite value. None from feature level 9 on, where `groups` fences them.
-    unused_ranges: Range<u16>,
 }
 
 impl Default for DatabaseLayout {
     fn default() -> Self {
-        Self { sharded_ranges: usize::MAX, pin_zero: false, unused_ranges: 0..0 }
+        Self { sharded_ranges: usize::MAX, pin_zero: false }
     }
 }
 
 impl DatabaseLayout {
     pub fn new(dictionary: &Dictionary) -> Self {
-        let is_fenced = dictionary.feature_level() >= FeatureLevel::KEY_GROUPS;
-        Self {
-            sharded_ranges: dictionary.sharded_ranges(),
-            pin_zero: dictionary.settings.pin_zero,
-            unused_ranges: if is_fenced { 0..0 } else { dictionary.unused_by_zero().ids() },
-        }
+        Self { sharded_ranges: dictionary.sharded_ranges(), pin_zero: dictionary.settings.pin_zero }
     }
 
     #[inline]
@@ -47,11 +38,5 @@ impl DatabaseLayout {
     #[inline]
     pub fn pinned_database(&self, range: RangeId) -> Option<Database> {
         range.pinned_database(self.sharded_ranges).filter(|database| self.pin_zero || *database != Database::ZERO)
-    }
-
-    /// Whether database 0 has moved away from a range, which then refuses commands on keys.
-    #[inline]
-    pub fn is_unused(&self, range: RangeId) -> bool {
-        self.unused_ranges.contains(&range.0)
     }
 }

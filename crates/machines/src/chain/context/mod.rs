@@ -236,11 +236,11 @@ impl StoreContext {
     /// The engine options, such as the feature level and keyspace notifications, for a command that runs in `range`.
     #[inline]
     pub fn options(&self, range: RangeId) -> Options {
-        let level = self.mesh.dictionary().map_or(FeatureLevel::BASE, |dictionary| dictionary.feature_level());
+        let level = self.mesh.dictionary().map_or(FeatureLevel::OLDEST_LIVE, |dictionary| dictionary.feature_level());
         let events = self.mesh.dictionary().map(|dictionary| dictionary.config.keyspace_events);
         let events = events.filter(|events| events.is_enabled()).unwrap_or_default();
         let (pinned, stream_nodes) = (self.databases.pinned_database(range), self.mesh.stream_nodes());
-        Options { level, events, packed_bytes: self.limits.packed_bytes, pinned, stream_nodes }
+        Options { level, events, packed_bytes: self.limits.packed_bytes, pinned, stream_nodes, defers_writes: true }
     }
 }
 

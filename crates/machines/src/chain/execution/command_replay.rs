@@ -45,8 +45,8 @@ pub(super) fn recipe(
 /// Replays a replicated command on this copy, and returns the resulting write. None if the result differs from the head's.
 pub(super) fn replay(keyspace: &mut Keyspace, recipe: &ReplicatedCommand, ctx: &Context) -> Option<Write> {
     let now = Now { wall_ms: recipe.wall_ms, ..ctx.now };
-    // The head replicates a command only if it wrote plain strings, so the replay uses the feature level that has nothing else.
-    let options = Options { level: FeatureLevel::BASE, ..Options::default() };
+    // The head replicates a command only if it wrote plain strings, so no string becomes blocks in the replay.
+    let options = Options { packed_bytes: usize::MAX, ..Options::default() };
     let changes = commands::execute_with(options, keyspace, now, &recipe.words).changes;
     (digest(changes.iter().map(ChangeRef::from)) == recipe.digest)
         .then(|| Write { changes, recipe: Some(recipe.clone()) })

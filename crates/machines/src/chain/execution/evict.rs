@@ -7,17 +7,10 @@ use twox_hash::XxHash3_64;
 
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::Execution;
-use crate::chain::execution::memory::{FULL_LEVEL, Pool, candidate_count};
+use crate::chain::execution::memory::{Pool, candidate_count};
 use crate::chain::replication::Replication;
 use keyval_engine::keyspace::{Amount, Entry, Sample};
 use keyval_types::{Eviction, KeyspaceEvents, Sequence};
-
-/// Below feature level 9, the memory use (in thousandths of the limit) from which a head evicts even without new writes.
-const MIN_EXCESS_LEVEL: u16 = FULL_LEVEL + FULL_LEVEL / 100;
-/// Below feature level 9 and under a `volatile-*` policy, another full node counts as at least this many thousandths over its limit.
-/// Heads that have keys with a TTL then keep evicting until that node has room, which heads without such keys depend on.
-const MIN_VOLATILE_EXCESS: u16 = FULL_LEVEL / 100;
-
 /// The lowest bits of a rank are a hash of the key, so that a cutoff can divide the keys that the policy ranks equally.
 const TIE_BITS: u32 = 16;
 /// Idle times are below this many seconds.
@@ -71,23 +64,6 @@ impl Execution {
         keys.iter().for_each(|key| ctx.shared.memory.count_evicted(self.range, key));
         self.delete_keys(replication, keys, (KeyspaceEvents::EVICTED, "evicted"), ctx);
         replication.applied().sequence
-    }
-
-    /// Whether heartbeats say that a serving replica is full.
-    pub fn has_full_replica(&self, replication: &Replication, shared: &StoreContext) -> bool {
-        shared.memory.fullest(replication, shared.me).0 >= FULL_LEVEL
-    }
-
-    /// Below feature level 9: this head's share of the bytes by which its fullest replica is over the limit.
-    pub fn excess_bytes(&self, replication: &Replication, pool: Pool, shared: &StoreContext) -> usize {
-        let (level, node) = shared.memory.fullest(replication, shared.me);
-        let excess = match level {
-            MIN_EXCESS_LEVEL.. => level - FULL_LEVEL,
-            FULL_LEVEL.. if pool.policy.is_volatile() && node != shared.me => MIN_VOLATILE_EXCESS,
-            _ => return 0,
-        };
-        (self.keyspace.bytes() * usize::from(excess) / usize::from(level))
-            .min(self.evictable(replication, pool, shared).bytes)
     }
 }
 

@@ -409,9 +409,7 @@ impl Execution {
         if let Some(refusal) = self.refusal(replication, call, ctx) {
             return done(reply, refusal);
         }
-        if is_oversized(call, &self.keyspace, ctx.shared.limits.keys_a_step)
-            && ctx.shared.options(self.range).level >= FeatureLevel::LARGE_TRANSACTIONS
-        {
+        if is_oversized(call, &self.keyspace, ctx.shared.limits.keys_a_step) {
             // Only a request passes a coordinator on its way back, so a direct command must become one first.
             return if invocation.is_direct() {
                 Handled::MustWait
@@ -463,7 +461,7 @@ impl Execution {
     /// The error if a command is not allowed now: its feature level is too high, or memory is full.
     #[inline(always)]
     pub(super) fn refusal(&self, replication: &Replication, call: Call<'_>, ctx: &Context) -> Option<Reply> {
-        if call.command.work.level > FeatureLevel::BASE
+        if call.command.work.level > FeatureLevel::OLDEST_LIVE
             && let Some(Err(refusal)) = ctx.shared.mesh.dictionary().map(|it| it.check_command(call.command))
         {
             return Some(refusal);

@@ -78,7 +78,7 @@ pub(crate) use execute::{Invocation, Operation, ReplyTo, Status};
 pub(super) use expiry::ExpiryScheduler;
 use groups::GroupState;
 pub(super) use groups::{Cascades, Cleared, GroupView};
-pub(crate) use memory::{Allowance, Debt, Limit, Memory, Policies, Pool, Pressure, Quota, Usage};
+pub(crate) use memory::{Allowance, Limit, Memory, Policies, Pool, Pressure, Quota, Usage};
 pub use memory::{FULL_LEVEL, RemovedKeys};
 pub(crate) use queue::PendingRequest;
 use queue::Queue;

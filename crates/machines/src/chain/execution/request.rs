@@ -5,7 +5,7 @@ use keyval_engine::commands::scripting::KILL;
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter, arg_list, errors};
 use keyval_messages::client::Reply;
-use keyval_messages::request::{BatchKind, BlockingStep, RangeOperation, RangeRequest, TransactionId, WaiterId};
+use keyval_messages::request::{BatchKind, BlockingStep, RangeOperation, RangeRequest, WaiterId};
 use keyval_wire::codec;
 
 use crate::chain::context::Context;
@@ -26,18 +26,11 @@ pub(crate) enum RequestKind {
     Data(&'static DataCommand),
     /// A transaction within the range.
     Exec(&'static DataCommand),
-    /// A transaction that leaves a receipt.
-    Once(&'static DataCommand, TransactionId),
     Blocking(WaiterId, BlockingStep),
     /// A request from the coordinator of a cross-range transaction. None if it is malformed.
     Participant(Option<Box<ParticipantRequest>>),
     /// A coordinator's batch for the whole shard.
     Batch(BatchKind),
-    /// A read that also reports the age of its keys.
-    Aged {
-        command: &'static DataCommand,
-        is_first: bool,
-    },
     /// Lists the keys that must leave the range.
     Listing {
         cursor: u64,
@@ -71,13 +64,9 @@ impl RequestKind {
             RangeOperation::Command => {
                 Call::new(args).map_or_else(|| Self::of_other(args), |call| Self::Data(call.command))
             }
-            RangeOperation::Once(id) => exec_call(args).map_or(Self::Unknown, |call| Self::Once(call.command, id)),
             RangeOperation::Blocking(waiter, step) => Self::Blocking(waiter, step),
             RangeOperation::Participant(ref payload) => Self::Participant(codec::decode(payload).ok().map(Box::new)),
             RangeOperation::Batch(kind, _) => Self::Batch(kind),
-            RangeOperation::Aged { is_first } => Call::new(args)
-                .filter(|call| call.command.is_keyed() && !call.command.writes())
-                .map_or(Self::Unknown, |call| Self::Aged { command: call.command, is_first }),
             RangeOperation::ListMoving { cursor, count } => Self::Listing { cursor, count },
             RangeOperation::KeyCount => Self::KeyCount,
             RangeOperation::Pull(_) => Self::Pull,
@@ -86,6 +75,7 @@ impl RequestKind {
                 .map_or(Self::Unknown, |call| Self::ReadMoving { command: call.command, groups }),
             // The store takes a search or a read of the log before any range sees it.
             RangeOperation::CountSlots(_) | RangeOperation::Search(_) | RangeOperation::Log(_) => Self::Unknown,
+            RangeOperation::RetiredOnce | RangeOperation::RetiredAged => Self::Unknown,
         }
     }
 
@@ -111,7 +101,6 @@ impl RequestKind {
             Self::Blocking(..)
                 | Self::Participant(_)
                 | Self::Batch(_)
-                | Self::Aged { .. }
                 | Self::Listing { .. }
                 | Self::Pull
                 | Self::ReadMoving { .. }
@@ -120,7 +109,7 @@ impl RequestKind {
 
     /// Whether the request watches keys or releases them, once it has run.
     pub fn changes_watches(&self) -> bool {
-        matches!(self, Self::Exec(_) | Self::Once(..) | Self::Watch | Self::Unwatch)
+        matches!(self, Self::Exec(_) | Self::Watch | Self::Unwatch)
     }
 }
 
@@ -180,10 +169,9 @@ impl Execution {
         let args = arg_list(&pending.request.words);
         let args = Args(&args);
         let operation = match pending.kind {
-            RequestKind::Data(command)
-            | RequestKind::Exec(command)
-            | RequestKind::Once(command, _)
-            | RequestKind::ReadMoving { command, .. } => Operation::Data(Call { command, args }, None),
+            RequestKind::Data(command) | RequestKind::Exec(command) | RequestKind::ReadMoving { command, .. } => {
+                Operation::Data(Call { command, args }, None)
+            }
             _ => Operation::Other(pending),
         };
         let invocation = Invocation {
@@ -212,11 +200,6 @@ impl Execution {
             RequestKind::Batch(kind) => {
                 let batch = (kind, &pending.request.contents()[0][..]);
                 (self.execute_batch(replication, siblings, batch, &invocation, reply, ctx), Handled::Done)
-            }
-            RequestKind::Once(_, id) => self.execute_once(replication, (pending.from, id), &invocation, reply, ctx),
-            RequestKind::Aged { command, is_first } => {
-                let read = Call { command, args };
-                self.execute_aged(replication, (read, is_first), &invocation, reply, ctx)
             }
             RequestKind::Listing { cursor, count } => {
                 self.execute_listing(replication, (cursor, count), &invocation, reply, ctx)

@@ -1,7 +1,5 @@
 //! Tests of blocking commands at the head: the queues of blocked clients, and the stored results (receipts) for lost replies.
 
-mod resent;
-
 use keyval_engine::commands::blocking::{BlockingReply, WaiterId};
 use keyval_messages::request::{BlockingStep, RangeOperation};
 

@@ -1,5 +1,6 @@
 //! The guards of key groups at a head and its replicas. [`R`] is the source of a joining rule, and the destination of a leaving one.
 
+use keyval_engine::commands::cross_range::batch::{Action, Verdict};
 use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest, Step};
 use keyval_engine::commands::groups::{Group, GroupOrigin, Listing, Pattern, Rule, RuleState, group_range};
 use keyval_engine::commands::transaction::{WatchToken, exec_request};
@@ -8,6 +9,7 @@ use keyval_messages::request::RangeOperation;
 use keyval_messages::response::Rejection;
 use keyval_wire::codec;
 
+use super::commit_requests::{prepare_request, resolve_request};
 use super::direct::call_directly;
 use super::*;
 use crate::direct::Execution;
@@ -73,8 +75,7 @@ fn run(mesh: &mut TestMesh, line: &str) -> Reply {
 const ATTEMPT: AttemptId = AttemptId { node: C, incarnation: Incarnation(1), worker: 0, serial: 1 };
 
 fn coordinate(mesh: &mut TestMesh, message: &ParticipantRequest) -> u64 {
-    let write = matches!(message, ParticipantRequest::Prepare { .. });
-    send(mesh, RangeRequest::without_command(R, RangeOperation::Participant(codec::encode(message).into()), write))
+    send(mesh, RangeRequest::without_command(R, RangeOperation::Participant(codec::encode(message).into()), false))
 }
 
 fn participant_reply(mesh: &TestMesh, ticket: u64) -> ParticipantReply {
@@ -100,7 +101,7 @@ fn lock(mesh: &mut TestMesh, groups: u64, line: &str) -> LockToken {
 }
 
 fn prepare(mesh: &mut TestMesh, token: LockToken) -> u64 {
-    coordinate(mesh, &ParticipantRequest::Prepare { id: ATTEMPT, token, primary: RangeId(1) })
+    send(mesh, prepare_request(ATTEMPT, token))
 }
 
 #[test]
@@ -112,8 +113,6 @@ fn a_source_relocates_every_kind_of_request_for_a_moving_key() {
     for line in ["GET KEY", "SET KEY 2", "WATCH KEY", "EVAL return 1 KEY"] {
         assert_eq!(run(&mut mesh, &line.replace("KEY", &moving)), rejected(Rejection::Relocated), "{line}");
     }
-    let aged = RangeRequest { operation: RangeOperation::Aged { is_first: true }, ..request(&format!("GET {moving}")) };
-    assert_eq!(ask(&mut mesh, aged), rejected(Rejection::Relocated));
     let queued = [&other, &moving].map(|key| request(&format!("SET {key} 2")).words.iter().cloned().collect());
     assert_eq!(
         ask(
@@ -193,7 +192,7 @@ fn a_head_works_only_under_the_senders_version_of_the_table() {
     let token = lock(&mut mesh, 0, &set);
     adopt_rule(&mut mesh, RuleState::Settled);
     let prepared = prepare(&mut mesh, token);
-    assert_eq!(participant_reply(&mesh, prepared), ParticipantReply::Lost);
+    assert_eq!(mesh.verdict(prepared), Verdict::Declined);
     for version in [0, 2] {
         assert_eq!(run_step(&mut mesh, version, command_step(&set)), ParticipantReply::Stale);
         assert_eq!(ask(&mut mesh, request("DBSIZE").planned_by(version)), rejected(Rejection::Stale));
@@ -231,7 +230,7 @@ fn a_listing_waits_for_an_intent_that_creates_a_key_and_deletes_expired_keys() {
     let listed = send(&mut mesh, Listing::request(R, 1, 0, 100));
     assert_eq!(mesh.outcome(listed), None);
     mesh.now.wall_ms += 200_000;
-    coordinate(&mut mesh, &ParticipantRequest::Apply(ATTEMPT));
+    send(&mut mesh, resolve_request(Action::Apply, ATTEMPT));
     assert_eq!(Listing::from_reply(reply(&mesh, listed)), Ok(Listing { cursor: 0, keys: vec![created.into()] }));
     assert_eq!(mesh.inspect(B).len, 2);
 }
@@ -259,7 +258,7 @@ fn the_records_of_a_move_are_acknowledged_only_once_they_are_durable() {
         let waits = mesh.outcome(ticket).is_none();
         let last = mesh.nodes[&A].unsynced.last().map_or(0, |(number, _)| *number);
         mesh.step(A, Input::Archived(last));
-        assert_eq!(participant_reply(mesh, ticket), ParticipantReply::Done);
+        assert!(matches!(mesh.verdict(ticket), Verdict::Prepared(_) | Verdict::Committed));
         waits
     };
     let transact = |mesh: &mut TestMesh, version| {
@@ -271,7 +270,7 @@ fn the_records_of_a_move_are_acknowledged_only_once_they_are_durable() {
     let prepared = transact(&mut mesh, 1);
     assert!(is_awaited(&mut mesh, prepared));
     adopt_rule(&mut mesh, RuleState::Settled);
-    let applied = coordinate(&mut mesh, &ParticipantRequest::Apply(ATTEMPT));
+    let applied = send(&mut mesh, resolve_request(Action::Apply, ATTEMPT));
     assert!(is_awaited(&mut mesh, applied), "the intent dates from the move");
     let prepared = transact(&mut mesh, 2);
     assert!(!is_awaited(&mut mesh, prepared));

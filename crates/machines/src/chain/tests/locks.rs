@@ -1,5 +1,6 @@
 //! The locks of cross-range transactions at the head: who waits, for how long, and at what cost. C coordinates the transactions.
 
+use keyval_engine::commands::cross_range::batch::{Action, Verdict};
 use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest, Step};
 use keyval_messages::cross_range::{AttemptId, LockToken};
 use keyval_messages::ownership::MemberState;
@@ -7,6 +8,7 @@ use keyval_messages::request::RangeOperation;
 use keyval_messages::response::Rejection;
 use keyval_wire::codec;
 
+use super::commit_requests::{prepare_request, resolve_request};
 use super::shards::commands::{for_shard, key_in, shard_mesh};
 use super::*;
 use crate::chain::execution::shard::LOCK_PATIENCE;
@@ -46,9 +48,16 @@ impl TestMesh {
 
     /// Sends a coordinator's request in a session of its own.
     fn coordinate(&mut self, message: ParticipantRequest) -> u64 {
-        let write = matches!(message, ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. });
         let operation = RangeOperation::Participant(codec::encode(&message).into());
-        self.submit_as(1 << 32 | self.tickets, vec![RangeRequest::without_command(R, operation, write)])
+        self.submit_alone(RangeRequest::without_command(R, operation, false))
+    }
+
+    fn submit_alone(&mut self, request: RangeRequest) -> u64 {
+        self.submit_as(1 << 32 | self.tickets, vec![request])
+    }
+
+    fn resolve(&mut self, action: Action, age: u64) -> u64 {
+        self.submit_alone(resolve_request(action, attempt(age)))
     }
 
     fn run_step(&mut self, age: u64, token: Option<LockToken>, line: &str) -> u64 {
@@ -84,8 +93,8 @@ impl TestMesh {
     }
 
     fn prepare_attempt(&mut self, age: u64, token: LockToken) {
-        let ticket = self.coordinate(ParticipantRequest::Prepare { id: attempt(age), token, primary: RangeId(1) });
-        assert_eq!(self.participant_reply(ticket), ParticipantReply::Done);
+        let ticket = self.submit_alone(prepare_request(attempt(age), token));
+        assert_eq!(self.verdict(ticket), Verdict::Prepared(Bytes::new()));
     }
 
     fn leave_intent(&mut self, age: u64, line: &str) {
@@ -93,9 +102,9 @@ impl TestMesh {
         self.prepare_attempt(age, token);
     }
 
-    fn status_of_attempt(&mut self, age: u64) -> ParticipantReply {
-        let ticket = self.coordinate(ParticipantRequest::Status { id: attempt(age), is_final: false });
-        self.participant_reply(ticket)
+    fn status_of_attempt(&mut self, age: u64) -> Verdict {
+        let ticket = self.resolve(Action::Probe, age);
+        self.verdict(ticket)
     }
 
     /// Advances time by a multiple of 50 ms, while the head keeps its leases.
@@ -128,7 +137,7 @@ fn cost_of_handovers(waiters: u64, line: impl Fn(u64) -> String) -> (u64, u64) {
     for (age, ticket) in (1..=5).zip(&tickets) {
         assert_eq!(mesh.outcome(tickets[age as usize]), None, "a younger transaction waits");
         mesh.prepare_attempt(age, mesh.lock_token(*ticket));
-        mesh.coordinate(ParticipantRequest::Apply(attempt(age)));
+        mesh.resolve(Action::Apply, age);
     }
     let after = mesh.lock_costs();
     (after.0 - before.0, after.1 - before.1)
@@ -153,10 +162,10 @@ fn waiters_cost_nothing_while_other_keys_are_locked_and_released() {
         let tickets: Vec<u64> = (0..waiters).map(|it| mesh.submit_as(it, vec![request(&set("hot"))])).collect();
         let before = mesh.lock_costs().0;
         mesh.leave_intent(2, &set("other"));
-        mesh.coordinate(ParticipantRequest::Apply(attempt(2)));
+        mesh.resolve(Action::Apply, 2);
         mesh.advance_leased(200);
         let cost = mesh.lock_costs().0 - before;
-        mesh.coordinate(ParticipantRequest::Abort(attempt(1)));
+        mesh.resolve(Action::Abort, 1);
         assert!(tickets.iter().all(|ticket| mesh.ok(*ticket)));
         assert_eq!(mesh.nodes[&A].store.waiting(), 0);
         cost
@@ -172,10 +181,10 @@ fn a_write_that_also_waits_for_another_key_holds_back_no_later_write() {
     let both = mesh.submit_as(1, vec![request(&format!("MSET {} v {} v", key("a"), key("b"))), request(&set("c"))]);
     let one = mesh.submit_as(2, vec![request(&set("a"))]);
     let younger = mesh.run_step(3, None, &set("a"));
-    mesh.coordinate(ParticipantRequest::Abort(attempt(1)));
+    mesh.resolve(Action::Abort, 1);
     assert!(mesh.ok(one));
     assert_eq!([both, both + 1, younger].map(|ticket| mesh.outcome(ticket)), [None; 3]);
-    mesh.coordinate(ParticipantRequest::Apply(attempt(2)));
+    mesh.resolve(Action::Apply, 2);
     assert!(mesh.ok(both) && mesh.ok(both + 1));
     mesh.lock_token(younger);
 }
@@ -191,7 +200,7 @@ fn scripts_and_transactions_that_share_only_a_range_do_not_take_turns_one_by_one
     let mut arrive = |age: u64| (mesh.submit_as(age, vec![script(age)]), mesh.run_step(age, None, &set(100 + age)));
     let tickets: Vec<(u64, u64)> = (2..12).map(&mut arrive).collect();
     assert!(tickets.iter().all(|(script, step)| mesh.outcome(*script).is_none() && mesh.outcome(*step).is_none()));
-    mesh.coordinate(ParticipantRequest::Apply(attempt(1)));
+    mesh.resolve(Action::Apply, 1);
     for (script, step) in tickets {
         assert!(mesh.ok(script));
         mesh.lock_token(step);
@@ -207,7 +216,7 @@ fn a_new_head_that_may_not_reply_yet_makes_the_router_of_an_aborted_attempt_back
     mesh.run_step(1, None, &set("hot"));
     let waiting = mesh.run_step(3, None, &set("hot"));
     assert_eq!((mesh.answers(B), mesh.outcome(waiting)), (false, None));
-    mesh.coordinate(ParticipantRequest::Abort(attempt(3)));
+    mesh.resolve(Action::Abort, 3);
     assert_eq!(mesh.outcome(waiting), Some(&Outcome::NotApplied(NotApplied::Busy)));
 }
 
@@ -246,7 +255,7 @@ fn a_resent_write_keeps_its_age() {
     let write = mesh.submit_as(1, vec![request(&set("hot"))]);
     mesh.advance_leased(HALF_PARK_MS);
     assert_eq!(mesh.outcome(write), Some(&LOCKED));
-    mesh.coordinate(ParticipantRequest::Abort(attempt(1)));
+    mesh.resolve(Action::Abort, 1);
     mesh.take_locks(2, &set("hot"));
     let (new, resent) = (mesh.submit_as(2, vec![request(&set("hot"))]), mesh.submit_as(1, vec![request(&set("hot"))]));
     assert!(mesh.ok(resent) && mesh.ok(new));
@@ -293,11 +302,11 @@ fn locks_outlast_their_lease_until_their_coordinator_is_suspect() {
     mesh.take_locks(1, &set("hot"));
     mesh.advance_leased(600);
     let write = mesh.submit_as(1, vec![request(&set("hot"))]);
-    assert_eq!((mesh.status_of_attempt(1), mesh.outcome(write)), (ParticipantReply::Pending, None));
+    assert_eq!((mesh.status_of_attempt(1), mesh.outcome(write)), (Verdict::Pending, None));
     mesh.suspect_coordinator();
     mesh.advance_leased(100);
     assert!(mesh.ok(write));
-    assert_eq!(mesh.status_of_attempt(1), ParticipantReply::Lost);
+    assert_eq!(mesh.status_of_attempt(1), Verdict::Aborted);
 }
 
 #[test]
@@ -334,7 +343,7 @@ fn a_command_on_a_shard_reads_a_locked_key_and_waits_to_change_it() {
     assert_eq!(mesh.outcome(read), Some(&Outcome::Replied(Reply::Integer(0))));
     let write = submit_to_shard(&mut mesh, 1, "MSET @3 a @0 b");
     assert_eq!(mesh.outcome(write), None);
-    mesh.coordinate(ParticipantRequest::Abort(attempt(1)));
+    mesh.resolve(Action::Abort, 1);
     assert!(mesh.ok(write));
 }
 

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use super::direct::call_directly;
 use super::*;
 use crate::direct::Execution;
-use keyval_messages::heartbeat::MemoryLevels;
 use keyval_types::Eviction;
 use rand::distributions::{Distribution, WeightedIndex};
 use rand::{Rng, SeedableRng};
@@ -20,11 +19,6 @@ fn limits(eviction: Eviction) -> Limits {
 
 fn chain_of(members: &[NodeId], limits: Limits) -> TestMesh {
     TestMesh::with_limits(members.len() as u64, members.len() as u8, limits).chained(members)
-}
-
-/// A chain of A and B below feature level 9, where heads know only from heartbeats which nodes are full.
-fn older_chain(limits: Limits) -> TestMesh {
-    TestMesh::at_level(FeatureLevel::BATCHED_FORWARDING, (2, 2), limits, 1).chained(&[A, B])
 }
 
 fn refusal(outcome: Option<Outcome>) -> Option<String> {
@@ -79,22 +73,6 @@ fn the_error_names_the_full_replica() {
 }
 
 #[test]
-fn a_full_worker_of_a_replica_causes_no_eviction_in_other_workers_ranges() {
-    for (worker, stays) in [(R.0 % 2, false), ((R.0 + 1) % 2, true)] {
-        let mut mesh = older_chain(limits(Eviction::Idlest));
-        (0..100).for_each(|number| drop(mesh.execute(A, &format!("SET k{number} v"))));
-        let levels = MemoryLevels([0, 1].map(|each| if each == worker { 1_300 } else { 0 }).into());
-        mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, levels)]))));
-        for _ in 0..5 {
-            mesh.lease_all();
-            mesh.advance(100);
-            mesh.deliver();
-        }
-        assert_eq!(mesh.inspect(A).len == 100, stays, "{} keys are left", mesh.inspect(A).len);
-    }
-}
-
-#[test]
 fn eviction_keeps_the_replicas_equal() {
     for (name, policy) in Eviction::ALL.into_iter().filter(|(_, policy)| policy.evicts()) {
         for members in [&[A][..], &[A, B]] {
@@ -117,16 +95,6 @@ fn eviction_keeps_the_replicas_equal() {
 }
 
 #[test]
-fn eviction_bounds_memory_below_feature_level_9() {
-    let mut mesh = older_chain(limits(Eviction::Idlest));
-    for number in 0..300 {
-        set_anywhere(&mut mesh, &format!("k{number}"));
-        assert!(held(&mesh, A) < MAX + MAX / 20, "{number}: {} bytes", held(&mesh, A));
-    }
-    assert!(held(&mesh, A) > MAX * 9 / 10, "{} of {MAX} bytes are used", held(&mesh, A));
-}
-
-#[test]
 fn keys_that_the_policy_protects_are_not_evicted() {
     let mut mesh = chain_of(&[A], limits(Eviction::EndingIdlest));
     let (taken, why) = fill(&mut mesh, "");
@@ -138,63 +106,6 @@ fn keys_that_the_policy_protects_are_not_evicted() {
     mesh.lease_all();
     mesh.execute(A, "PEXPIRE k4 1000000");
     assert_eq!(mesh.read(A, "k3"), None);
-}
-
-#[test]
-fn a_head_without_evictable_keys_still_accepts_keys_with_a_ttl() {
-    let mut mesh = older_chain(Limits { memory: usize::MAX, ..limits(Eviction::EndingIdlest) });
-    (0..500).for_each(|number| set_anywhere(&mut mesh, &format!("lasting{number}")));
-    mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
-    // This write leaves the head with a few bytes to evict, but it has no key with a TTL yet.
-    assert_eq!(refusal(mesh.execute(A, &format!("SET one {}", "v".repeat(700)))), None);
-    for number in 0..50 {
-        mesh.lease_all();
-        mesh.advance(30);
-        assert_eq!(refusal(mesh.execute(A, &format!("SET k{number} v PX 1000000"))), None, "{number}");
-    }
-    let value = "v".repeat(1_000);
-    let taken = (0..50).take_while(|number| refusal(mesh.execute(A, &format!("SET more{number} {value}"))).is_none());
-    assert!(taken.count() < 5, "keys without a TTL are soon refused");
-}
-
-#[test]
-fn a_head_evicts_volatile_keys_until_its_replica_has_room_even_without_writes() {
-    let mut mesh = older_chain(limits(Eviction::EndingIdlest));
-    let value = "v".repeat(100);
-    (0..400).for_each(|number| drop(mesh.execute(A, &format!("SET k{number} {value} PX 10000000"))));
-    let (bound, mut beats) = (held(&mesh, B), 0);
-    // A full node keeps reporting full until its usage has dropped to 98%.
-    while held(&mesh, B) > bound * 98 / 100 {
-        mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
-        mesh.lease_all();
-        mesh.advance(100);
-        mesh.deliver();
-        beats += 1;
-        assert!(beats < 15, "{} of {bound}", held(&mesh, B));
-    }
-    assert!(held(&mesh, B) > bound * 96 / 100, "{} of {bound}", held(&mesh, B));
-    mesh.assert_equal(&[A, B]);
-}
-
-#[test]
-fn a_head_evicts_for_a_replica_with_a_lower_limit() {
-    let mut mesh = older_chain(limits(Eviction::Idlest));
-    let value = "v".repeat(100);
-    (0..400).for_each(|number| drop(mesh.execute(A, &format!("SET k{number} {value}"))));
-    let before = mesh.inspect(A).len;
-    // B's limit is a quarter below its usage, and A gets its report every heartbeat.
-    let bound = held(&mesh, B) * 3 / 4;
-    for _ in 0..40 {
-        let level = (held(&mesh, B) * 1_000 / bound) as u16;
-        let full = (level >= 1_000).then(|| (B, level.into()));
-        mesh.step(A, Input::Full(Arc::new(full.into_iter().collect())));
-        mesh.lease_all();
-        mesh.advance(100);
-        mesh.deliver();
-    }
-    assert!(held(&mesh, B) < bound * 102 / 100, "{} of {bound}", held(&mesh, B));
-    assert!(mesh.inspect(A).len > before * 2 / 3, "{} of {before} are left", mesh.inspect(A).len);
-    mesh.assert_equal(&[A, B]);
 }
 
 /// Writes 1,000 bytes to a key, in whichever of the sixteen ranges it belongs to.
@@ -245,17 +156,6 @@ fn eviction_keeps_up_with_any_number_of_writes_in_one_heartbeat() {
     for number in 0..600 {
         set_anywhere(&mut mesh, &format!("k{number}"));
         assert!(held(&mesh, A) <= 4 << 10, "{number}: {} bytes", held(&mesh, A));
-    }
-}
-
-#[test]
-fn a_nearly_empty_head_refuses_nothing_for_a_full_replica() {
-    let mut mesh = older_chain(limits(Eviction::Idlest));
-    mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
-    for _ in 0..3 {
-        let first = mesh.submit_batch(A, &["SET a 1", "SET b 2", "SET c 3"]);
-        mesh.deliver();
-        assert!((first..first + 3).all(|ticket| mesh.ok(ticket)), "{:?}", mesh.outcome(first + 2));
     }
 }
 

@@ -5,6 +5,7 @@ mod archiving;
 mod blocking;
 mod collections;
 mod command_replay;
+mod commit_requests;
 mod direct;
 mod eviction;
 mod exhaustive;

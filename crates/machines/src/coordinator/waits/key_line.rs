@@ -17,7 +17,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
-use keyval_types::{FeatureLevel, Instant, RangeId};
+use keyval_types::{Instant, RangeId};
 
 use super::{Arrival, Arrivals};
 use crate::coordinator::lines::MAX_GROUP_MEMBERS;
@@ -104,8 +104,6 @@ struct Registration {
     idle_replies: u32,
     /// Whether the key may be ready, so that a `Join` must precede the next `Await`.
     needs_join: bool,
-    /// A head of version 0.2.0 reports no supply, so its `WOKEN` stands for one element.
-    reports_supply: bool,
 }
 
 impl KeyLine {
@@ -202,7 +200,6 @@ impl KeyLine {
         let registration = self.registration.as_mut().filter(|it| it.waiter == waiter)?;
         let later = registration.joining.take()?;
         let supply = if let Response::Reply(reply) = &reply { Supply::of(reply) } else { None };
-        registration.reports_supply = supply.is_some();
         let finding = match supply {
             _ if reply.is(Rejection::Relocated) => {
                 self.fail(links);
@@ -233,7 +230,6 @@ impl KeyLine {
         registration.is_awaiting = false;
         match reply {
             BlockingReply::Idle => registration.idle_replies = registration.idle_replies.saturating_add(1),
-            BlockingReply::Woken if !registration.reports_supply && registration.joining.is_none() => self.grant(1),
             BlockingReply::Woken => registration.needs_join = true,
             // A `Join` that is under way ends in the same failure, which its clients must learn of, or else it succeeds.
             _ if registration.joining.is_some() => registration.needs_join = true,
@@ -316,12 +312,10 @@ impl KeyLine {
             is_awaiting: false,
             idle_replies: 0,
             needs_join: false,
-            reports_supply: false,
         });
         (registration.joining, registration.needs_join, self.look_at) = (Some(arrivals.next), false, None);
         let command = self.subject.condition.command(&self.subject.key);
-        let has_order = links.has_level(FeatureLevel::ORDERED_WAITERS);
-        let step = if has_order { BlockingStep::JoinFor(arrivals.first) } else { BlockingStep::Join };
+        let step = BlockingStep::JoinFor(arrivals.first);
         let request = RangeRequest::blocking(registration.range, registration.waiter, step);
         links.submit(Purpose::Join(registration.waiter), vec![RangeRequest { words: command.into(), ..request }]);
     }

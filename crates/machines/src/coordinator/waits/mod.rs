@@ -28,7 +28,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::request::{BlockingStep, FirstClient, RangeOperation};
 use keyval_messages::response::Response;
-use keyval_types::{Database, FeatureLevel, Instant};
+use keyval_types::{Database, Instant};
 
 use self::key_line::{Finding, Subject};
 use self::key_lines::KeyLines;
@@ -197,11 +197,7 @@ impl Waits {
             is_withdrawn: false,
         };
         self.clients.insert(arrival, client);
-        // Below this level a head may not report what a key holds, so only a try can confirm the client.
-        match links.has_level(FeatureLevel::LARGE_TRANSACTIONS) {
-            true => self.admit(arrival, origin, false, links),
-            false => self.start_try(arrival, 0, origin),
-        }
+        self.admit(arrival, origin, false, links);
     }
 
     /// Takes a client that is in no line yet one step further. `has_tried` tells that a try has just found nothing.
@@ -445,9 +441,7 @@ impl Waits {
             match resolution.clone() {
                 Resolution::Resolved(arguments) => {
                     client.command.words = arguments.into();
-                    // Below this level the client has begun with a try.
-                    let has_tried = !links.has_level(FeatureLevel::LARGE_TRANSACTIONS);
-                    self.admit(arrival, origin, has_tried, links);
+                    self.admit(arrival, origin, false, links);
                 }
                 Resolution::Invalid => self.start_try(arrival, 0, origin),
                 Resolution::Relocated => self.start_pull(arrival, origin),

@@ -72,18 +72,3 @@ fn a_withdrawn_command_gets_no_more_time() {
     case.step(Input::Withdraw(1));
     assert_eq!(answers(&case.carried(TWO, id, vec![LOCKED])), [(1, 0, "TRYAGAIN".into())]);
 }
-
-#[test]
-fn a_transaction_that_was_resent_with_once_gets_no_more_time() {
-    let mut case = Case::at(UNNUMBERED, Some(TWO));
-    let mut pinned = dictionary(2, Some(TWO));
-    pinned.chains.push(chain(Some(TWO), 2));
-    case.step(adopt(pinned));
-    let words = vec!["EXEC".into(), "k".into(), "0".into()].into();
-    let (id, _) = only_message(&case.submit(1, &[RangeRequest::command(RangeId(RANGES), words, true)]));
-    let (id, _) = only_message(&case.carried(TWO, id, vec![Outcome::Uncertain]));
-    case.until(case.now + PARK / 2);
-    let (id, _) = only_message(&case.carried(TWO, id, vec![LOCKED]));
-    case.until(case.now + PARK / 2);
-    assert_eq!(answers(&case.carried(TWO, id, vec![LOCKED])), [(1, 0, "UNCERTAIN".into())]);
-}

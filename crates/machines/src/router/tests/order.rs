@@ -16,9 +16,19 @@ fn the_commands_behind_a_write_without_room_are_refused_in_its_range_only() {
 
 #[test]
 fn the_unsent_commands_of_a_batch_are_refused_behind_an_uncertain_write() {
-    let mut case = Case::at(UNNUMBERED, Some(TWO));
-    case.submit(1, &[set_of(MAX_MESSAGE_BYTES), request("a", true), request("a", false)]);
-    case.submit(1, &[request("a", true)]);
+    let mut case = Case::new(Some(TWO));
+    case.submit(
+        1,
+        &[
+            RangeRequest {
+                operation: RangeOperation::Batch(BatchKind::Prepare, vec![0; MAX_MESSAGE_BYTES].into()),
+                ..unnumbered("a")
+            },
+            unnumbered("a"),
+            request("a", false),
+        ],
+    );
+    case.submit(1, &[unnumbered("a")]);
     let effects = case.carried(TWO, 1, vec![Outcome::Uncertain]);
     assert_eq!(error_codes(&effects), ["UNCERTAIN", "TRYAGAIN", "TRYAGAIN"]);
     assert_eq!(sent(&effects), [(Some(TWO), 2, 1)], "the next batch goes on");
@@ -26,8 +36,8 @@ fn the_unsent_commands_of_a_batch_are_refused_behind_an_uncertain_write() {
 
 #[test]
 fn behind_an_uncertain_write_a_returned_write_is_refused_and_a_returned_read_is_resent() {
-    let mut case = Case::at(UNNUMBERED, Some(TWO));
-    case.submit(1, &[request("a", true), request("a", true), request("a", false)]);
+    let mut case = Case::new(Some(TWO));
+    case.submit(1, &[unnumbered("a"), unnumbered("a"), request("a", false)]);
     let effects = case.carried(TWO, 1, vec![Outcome::Uncertain, not_head(), not_head()]);
     assert_eq!(error_codes(&effects), ["UNCERTAIN", "TRYAGAIN"]);
     assert_eq!(sent(&case.until(ms(1_100))), [(Some(TWO), 2, 1)]);

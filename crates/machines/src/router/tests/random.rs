@@ -69,6 +69,8 @@ struct Submitted {
 struct Simulation {
     rng: ChaCha8Rng,
     case: Case,
+    /// Whether the writes are commands. Otherwise they are prepares, which get no number.
+    is_numbered: bool,
     nodes: Vec<Node>,
     events: BTreeMap<(u64, u64), Event>,
     count: u64,
@@ -91,13 +93,14 @@ const FROM_LOG: &str = "from the log";
 const NODES: [NodeId; 3] = [ME, TWO, THREE];
 
 impl Simulation {
-    fn new(seed: u64, level: FeatureLevel) -> Self {
-        let mut case = Case::at(level, Some(ME));
+    fn new(seed: u64, is_numbered: bool) -> Self {
+        let mut case = Case::new(Some(ME));
         case.now = ms(1_000);
         let nodes = vec![Node { up: true, ..Node::default() }; 3];
         Self {
             rng: ChaCha8Rng::seed_from_u64(seed),
             case,
+            is_numbered,
             nodes,
             events: BTreeMap::new(),
             count: 0,
@@ -219,7 +222,8 @@ impl Simulation {
         let mut requests = Vec::new();
         for place in 0..self.rng.gen_range(1..8) {
             let key = ["a", "b", "foo", "bar"][self.rng.gen_range(0..4)];
-            let mut request = request(key, self.rng.gen_bool(0.6));
+            let write = self.rng.gen_bool(0.6);
+            let mut request = if write && !self.is_numbered { unnumbered(key) } else { request(key, write) };
             let number = self.commands.len();
             request.words = request.words.iter().cloned().chain([number.to_string().into()]).collect();
             let (range, write, at) = (request.range, request.write, self.case.now);
@@ -371,7 +375,7 @@ impl Simulation {
                 let earlier = self.commands[number].id_number.replace(write_id.number);
                 assert_eq!(earlier, (write_id.attempt != Attempt::First).then_some(write_id.number));
             } else if request.write {
-                assert_eq!(self.case.level, UNNUMBERED, "write {number} has no id");
+                assert!(!self.is_numbered, "write {number} has no id");
                 assert!(self.out.insert(number), "write {number} is sent again though its outcome is unknown");
             }
         }
@@ -452,11 +456,11 @@ fn number_of(request: &RangeRequest) -> usize {
 }
 
 /// Runs many seeds, and returns how often each reply code occurred.
-fn run_seeds(level: FeatureLevel) -> BTreeMap<String, usize> {
+fn run_seeds(is_numbered: bool) -> BTreeMap<String, usize> {
     let mut words: BTreeMap<String, usize> = BTreeMap::new();
     let mut all = 0;
     for seed in 0..300 {
-        let (count, counts) = Simulation::new(seed, level).run();
+        let (count, counts) = Simulation::new(seed, is_numbered).run();
         all += count;
         counts.into_iter().for_each(|(code, times)| *words.entry(code).or_default() += times);
     }
@@ -469,11 +473,11 @@ fn run_seeds(level: FeatureLevel) -> BTreeMap<String, usize> {
 
 #[test]
 fn under_random_faults_every_command_gets_one_reply_in_time_and_in_order() {
-    assert_eq!(run_seeds(UNNUMBERED)[FROM_LOG], 0);
+    assert_eq!(run_seeds(false)[FROM_LOG], 0);
 }
 
 #[test]
 fn under_random_faults_resent_writes_run_at_most_once_and_in_order() {
-    let counts = run_seeds(FeatureLevel::EXACTLY_ONCE);
+    let counts = run_seeds(true);
     assert!(counts[FROM_LOG] > 100, "{counts:?}");
 }

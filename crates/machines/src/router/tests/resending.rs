@@ -26,8 +26,7 @@ fn writes_and_the_reads_ahead_of_them_are_numbered() {
 }
 
 #[test]
-fn nothing_is_numbered_on_one_node_or_in_an_older_mesh() {
-    assert_eq!(ids(&Case::at(UNNUMBERED, Some(TWO)).submit(1, &[request("a", true)])), [None]);
+fn nothing_is_numbered_on_one_node() {
     let (mut case, mut alone) = (Case::new(Some(ME)), dictionary(2, Some(ME)));
     alone.roster.retain(|node, _| *node == ME);
     case.step(adopt(alone));

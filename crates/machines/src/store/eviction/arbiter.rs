@@ -140,7 +140,7 @@ impl Arbiter {
             if waits_for_spread && budget.is_helped_by_spreading(usage.bytes) {
                 budget.wait_for_room(usage.bytes);
             } else {
-                due = due.into_iter().chain(budget.update(usage, memory.is_coordinated(), &mut around)).min();
+                due = due.into_iter().chain(budget.update(usage, &mut around)).min();
             }
             has_news |= budget.pressure != before
                 || budget.total.abs_diff(budget.announced) > budget.limit.bytes / ANNOUNCE_DIVISOR;
@@ -157,7 +157,7 @@ impl Arbiter {
                 mail.send((mail.me, worker), Message::Allowances(allowances));
             }
         }
-        let status_due = if memory.is_coordinated() { self.send_status(now, &timing, mail) } else { None };
+        let status_due = self.send_status(now, &timing, mail);
         due.into_iter().chain(status_due).min()
     }
 
@@ -257,9 +257,9 @@ impl Budget {
     }
 
     /// Takes the node's memory use, and orders evictions. Returns when it must be called again.
-    fn update(&mut self, usage: Usage, is_coordinated: bool, around: &mut Surroundings<'_>) -> Option<Instant> {
+    fn update(&mut self, usage: Usage, around: &mut Surroundings<'_>) -> Option<Instant> {
         let (Limit { quota, bytes: limit, .. }, total) = (self.limit, usage.bytes);
-        let due = if total >= limit && usage.has_candidates && is_coordinated {
+        let due = if total >= limit && usage.has_candidates {
             let margin = (limit / MARGIN_DIVISOR).clamp(1, MAX_MARGIN);
             Some(self.campaign.run(quota, (total - limit, margin), around))
         } else {
@@ -272,11 +272,10 @@ impl Budget {
         self.interim_limit = interim.map(|interim| interim.min(total)).filter(|interim| *interim >= limit);
         let can_evict = usage.has_candidates && !self.campaign.is_stuck();
         self.total = total;
-        self.stop = match (can_evict, is_coordinated) {
-            (false, _) => limit,
-            (true, true) => self.interim_limit.unwrap_or(limit).saturating_add(limit.div_ceil(SLACK_DIVISOR)),
-            // Each head delays its own writes if it is behind with eviction.
-            (true, false) => usize::MAX,
+        self.stop = if can_evict {
+            self.interim_limit.unwrap_or(limit).saturating_add(limit.div_ceil(SLACK_DIVISOR))
+        } else {
+            limit
         };
         self.pressure = match (total < self.stop, can_evict) {
             (true, _) => Pressure::Open,

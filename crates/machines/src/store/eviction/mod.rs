@@ -3,12 +3,11 @@
 //! Only heads see reads, and only heads may delete, but most of a node's memory is headed elsewhere. So the node's `arbiter`, which
 //! lives in the store of its first worker, runs a `campaign` for each limit that is reached. That surveys all heads of the node's
 //! ranges, makes a `plan` with a common cutoff, and orders evictions. Every store serves such `orders` from a `population` of its
-//! keys. `protocol` has the messages. Below feature level 9 the arbiter only adds up, and each store evicts by itself (`fallback`).
+//! keys. `protocol` has the messages.
 //! In a mesh that may spread, `spread_wait` decides whether all this waits for that.
 
 mod arbiter;
 mod campaign;
-mod fallback;
 mod orders;
 mod plan;
 mod population;
@@ -20,13 +19,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyval_messages::forwarding::MemoryMessage;
-use keyval_types::{FeatureLevel, Instant, NodeId, Now};
+use keyval_types::{Instant, NodeId, Now};
 
 use super::{Config, Effect, Store};
 use crate::chain::{Context, Memory, Policies};
 use arbiter::Arbiter;
 use campaign::patience;
-use fallback::Fallback;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::memory_rules::{Scope, ScopeUsage};
 use keyval_control::spread::Prospect;
@@ -60,7 +58,6 @@ struct Duties {
     /// Present in the store of the first worker.
     arbiter: Option<Box<Arbiter>>,
     orders: Orders,
-    fallback: Fallback,
 }
 
 impl Evictor {
@@ -69,7 +66,6 @@ impl Evictor {
             mail: Mail::new(config.me, config.worker, config.workers),
             arbiter: (config.worker == ARBITER).then(Box::default),
             orders: Orders::default(),
-            fallback: Fallback::default(),
         };
         // The ids of surveys and orders are random numbers, so an answer to an earlier incarnation matches none.
         let seed = config.me.0 ^ config.incarnation.0.rotate_left(24) ^ ((config.worker as u64) << 48);
@@ -90,28 +86,25 @@ impl Duties {
     fn run(&mut self, heads: &mut Heads<'_>) -> Option<Instant> {
         let (now, timing) = (heads.ctx.instant(), *heads.ctx.shared.mesh.timing());
         let busy_until = heads.ctx.shared.large_transfers.latest();
-        let mut due = [None; 2];
+        let mut arbiter_due = None;
         for _ in 0..MAX_EXCHANGES {
             while let Some((from, message)) = self.mail.take_incoming() {
                 self.on_message(from, message, heads);
             }
             self.orders.run(heads);
-            if !heads.ctx.shared.memory.is_coordinated() {
-                due[0] = self.fallback.run(heads);
-            }
             let done = self.orders.take_done(now, (self.mail.me, self.mail.worker), heads.replicas);
             let memory = &mut heads.ctx.shared.memory;
             self.report(done, memory);
             if let Some(arbiter) = self.arbiter.as_mut().filter(|_| !self.mail.has_incoming()) {
-                due[1] = arbiter.run((now, timing), busy_until, memory, &mut self.mail, heads.random);
+                arbiter_due = arbiter.run((now, timing), busy_until, memory, &mut self.mail, heads.random);
             }
             if !self.mail.has_incoming() {
                 break;
             }
         }
         let search = self.orders.is_searching().then_some(now + STEP_PAUSE);
-        let others = [search, self.orders.deadline(), heads.ctx.shared.memory.expire_statuses(now)];
-        due.into_iter().chain(others).flatten().min()
+        let statuses = heads.ctx.shared.memory.expire_statuses(now);
+        [arbiter_due, search, self.orders.deadline(), statuses].into_iter().flatten().min()
     }
 
     /// Tells the arbiters of the orders that are done. This node's own arbiter must first know what they have freed.
@@ -212,8 +205,7 @@ impl Store {
             }
         }
         self.shared.memory.mesh_may_make_room = Prospect::of(dictionary).is_some();
-        let is_coordinated = dictionary.feature_level() >= FeatureLevel::KEY_GROUPS;
-        if self.shared.memory.adopt(policies, is_coordinated, workers) {
+        if self.shared.memory.adopt(policies, workers) {
             self.replicas
                 .for_each_range(|replica| replica.execution.recount_memory(replica.replication, &mut self.shared));
         }

@@ -1,4 +1,4 @@
-//! The messages between arbiters and workers, and their delivery. Those between nodes need feature level 9, and may be lost.
+//! The messages between arbiters and workers, and their delivery. Those between nodes may be lost.
 
 use std::collections::VecDeque;
 

@@ -12,7 +12,7 @@ use keyval_engine::keyspace::{Collection, Keyspace, Ledger};
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::Order;
 use keyval_resp as resp;
-use keyval_types::{Database, FeatureLevel, RangeId};
+use keyval_types::{Database, RangeId};
 use rand::Rng;
 
 use super::census::Census;
@@ -71,8 +71,7 @@ impl World {
     /// Starts a backup if one is due.
     pub(super) fn step_backups(&mut self) {
         let (now, backups) = (self.now(), &self.groups.backups);
-        let has_groups = self.newest_dictionary().is_some_and(|it| it.feature_level() >= FeatureLevel::KEY_GROUPS);
-        if backups.running.is_some() || backups.due.is_none_or(|due| due > now) || !has_groups || !self.is_served() {
+        if backups.running.is_some() || backups.due.is_none_or(|due| due > now) || !self.is_served() {
             return;
         }
         let Some(at) = self.any_running_host() else { return };
@@ -119,9 +118,6 @@ impl World {
                     self.checkers.violate(self.queue.now(), "backups", what);
                 }
                 self.groups.count("group_backups_checked");
-                if self.newest_dictionary().is_none_or(|it| it.feature_level() < FeatureLevel::OPERATIONS) {
-                    return self.end_backup("group_backups_without_log");
-                }
                 running.log = Some((running.backup.to_log(), 0));
                 return self.continue_log(running);
             }

@@ -21,7 +21,7 @@ use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::GroupChange;
 use keyval_engine::commands::groups::{GroupOrigin, GroupTable, Pattern};
 use keyval_messages::ownership::Chain;
-use keyval_types::{Database, FeatureLevel, Generation, RangeId};
+use keyval_types::{Database, Generation, RangeId};
 use rand::Rng;
 use rand::seq::{IteratorRandom, SliceRandom};
 
@@ -188,9 +188,6 @@ impl World {
     /// A change that moves keys, and is likely to be accepted. None if the mesh has no groups yet.
     pub(crate) fn draw_group_change(&mut self) -> Option<GroupChange> {
         let dictionary = self.newest.as_ref()?.dictionary.clone();
-        if dictionary.feature_level() < FeatureLevel::KEY_GROUPS {
-            return None;
-        }
         let table = dictionary.groups();
         let has_pin_group = table.groups().iter().any(|group| !dictionary.is_group_range(group.range));
         if dictionary.settings.pin_zero || table.wants_pin() || has_pin_group {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use keyval_engine::keyspace::Keyspace;
 use keyval_machines::store::Archiving;
 use keyval_messages::client::Reply;
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::RangeId;
 use rand::Rng;
 
 use super::census::{Census, FAR_FUTURE_MS};
@@ -159,8 +159,7 @@ impl World {
     }
 
     fn write_untouched(&mut self) {
-        let has_groups = self.newest_dictionary().is_some_and(|it| it.feature_level() >= FeatureLevel::KEY_GROUPS);
-        if !has_groups || !self.is_served() {
+        if !self.is_served() {
             return;
         }
         self.turn_notifications_on();

@@ -16,7 +16,7 @@ use std::time::Duration;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::GroupChange;
 use keyval_control::memory_rules::{MemoryRule, MemoryRules, RuleChange, Scope};
-use keyval_types::{Database, Eviction, FeatureLevel, KeyspaceEvents, RangeId, Version};
+use keyval_types::{Database, Eviction, KeyspaceEvents, RangeId, Version};
 use rand::Rng;
 use rand::seq::SliceRandom;
 
@@ -96,9 +96,6 @@ impl World {
     /// clients. Returns whether all nodes have that.
     pub(crate) fn prepare_caches(&mut self) -> bool {
         let Some(dictionary) = self.newest.as_ref().map(|newest| newest.dictionary.clone()) else { return false };
-        if dictionary.feature_level() < FeatureLevel::KEY_GROUPS {
-            return false;
-        }
         self.turn_notifications_on();
         let scope = Scope::Database(self.database);
         let is_protected = |it: &Dictionary| it.memory_rules().get(scope).is_some();

@@ -14,7 +14,7 @@ use keyval_messages::node::timeseries::{BlockKey, Entry, GetBlocks, GetDetails, 
 use keyval_messages::node::{Call, NodeMessage};
 use keyval_messages::peer::Lane;
 use keyval_messages::tasks::Task;
-use keyval_types::{Database, FeatureLevel, Instant, NodeId, RangeId};
+use keyval_types::{Database, Instant, NodeId, RangeId};
 
 use super::*;
 use crate::{envelope, legacy};
@@ -188,7 +188,7 @@ fn responses_keep_their_form_of_level_9() {
 }
 
 #[test]
-fn key_uses_have_their_typed_form_even_before_a_connection_knows_its_level() {
+fn key_uses_keep_their_bytes() {
     let response = ServiceResponse::KeyUses(vec![KeyUse { key: "k".into(), count: 3 }]);
     let request = ServiceMessage::Request { id: ID, request: GetKeyUses.into_request() };
     let cases: [(ServiceMessage, &[u8]); 2] = [
@@ -201,7 +201,7 @@ fn key_uses_have_their_typed_form_even_before_a_connection_knows_its_level() {
     for (message, bytes) in cases {
         let message = NodeMessage::Service(message);
         let mut buffer = BytesMut::new();
-        envelope::push(&message, FeatureLevel::KEY_GROUPS, &mut buffer).unwrap();
+        envelope::push(&message, &mut buffer).unwrap();
         let frame = buffer.freeze().slice(4..);
         assert_eq!(frame, bytes);
         assert_eq!(envelope::read(&frame, Lane::Control).unwrap(), Some(message));
@@ -225,7 +225,7 @@ fn frames_of_level_10_keep_their_bytes() {
     let mut lines = String::new();
     for message in calls.chain(notices).map(NodeMessage::Service) {
         let mut buffer = BytesMut::new();
-        envelope::push(&message, FeatureLevel::TYPED_MESSAGES, &mut buffer).unwrap();
+        envelope::push(&message, &mut buffer).unwrap();
         lines += &format!("{}\n", buffer.escape_ascii());
         assert_eq!(envelope::read(&buffer.freeze().slice(4..), Lane::Control).unwrap(), Some(message));
     }

@@ -19,7 +19,6 @@ mod stop;
 mod strings;
 
 use keyval_messages::client::Reply;
-use keyval_types::FeatureLevel;
 
 use self::reader::Reader;
 use self::stop::Stop;
@@ -33,8 +32,6 @@ impl Executor<'_> {
     pub(super) fn compute(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let reader = &Reader::new(self, command, map);
         let result = match command.call.command.name {
-            // An older head does not know `Step::Read`.
-            _ if self.layout.level < FeatureLevel::LARGE_TRANSACTIONS => return self.gather(command, map),
             "sinter" | "zinter" => sets::combine(reader, Operation::Intersection, Output::Reply),
             "sunion" | "zunion" => sets::combine(reader, Operation::Union, Output::Reply),
             "sdiff" | "zdiff" => sets::combine(reader, Operation::Difference, Output::Reply),

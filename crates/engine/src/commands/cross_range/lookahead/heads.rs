@@ -47,16 +47,14 @@ pub(super) struct Heads<'a> {
     /// The bytes of all results so far.
     pub received: usize,
     pub limits: ByteLimits,
-    /// Whether the heads understand a [`Plan`].
-    can_plan: bool,
     queues: BTreeMap<RangeId, Queue>,
     /// The bytes of the changes in all ranges.
     written: usize,
 }
 
 impl<'a> Heads<'a> {
-    pub fn new(ranges: &'a dyn Ranges, limits: ByteLimits, can_plan: bool) -> Self {
-        Self { ranges, logs: BTreeMap::new(), received: 0, limits, can_plan, queues: BTreeMap::new(), written: 0 }
+    pub fn new(ranges: &'a dyn Ranges, limits: ByteLimits) -> Self {
+        Self { ranges, logs: BTreeMap::new(), received: 0, limits, queues: BTreeMap::new(), written: 0 }
     }
 
     /// Adds a step to the next [`Heads::send`]. Certain steps precede all guesses.
@@ -81,10 +79,6 @@ impl<'a> Heads<'a> {
             let mut obstacle = None;
             for &(range, count) in &sent {
                 obstacle = obstacle.or(self.enter(range, count, replies.next().ok_or_else(malformed)?)?);
-            }
-            // Without a plan, each head limits only its own results.
-            if !self.can_plan && self.received > read_until {
-                obstacle = Some(Obstacle::TooLarge);
             }
             // No step had room in its share of the limits, and no undone guess has made room. So fewer ranges share them next time.
             if obstacle.is_none() && self.queued() == queued && self.written >= written {
@@ -125,7 +119,7 @@ impl<'a> Heads<'a> {
             (self.limits.written.saturating_sub(self.written) / work.len(), reply_room / work.len());
         for Work { range, steps, plan } in &mut work {
             let (keep, certain) = (self.logs[range].kept(), self.queues[range].certain.min(steps.len()));
-            *plan = self.can_plan.then_some(Plan { keep, certain, write_room, reply_room });
+            *plan = Some(Plan { keep, certain, write_room, reply_room });
         }
         work
     }

@@ -17,7 +17,7 @@ mod stopwatch;
 
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{FeatureLevel, Now, RangeId};
+use keyval_types::{Now, RangeId};
 
 use self::guesses::Guesses;
 use self::heads::{ByteLimits, Heads, Obstacle};
@@ -63,8 +63,8 @@ pub(super) struct Lookahead<'a> {
     clock: Option<Clock>,
     is_group: bool,
     has_script: bool,
-    /// How many steps the discarded runs may take in all. None if the heads cannot undo steps.
-    allowance: Option<usize>,
+    /// How many steps the discarded runs may take in all.
+    allowance: usize,
     /// How many steps the discarded runs have taken.
     waste: usize,
     /// The entries that the current round has cut from the logs.
@@ -112,9 +112,8 @@ impl<'a> Lookahead<'a> {
             () => (MAX_BYTES, MAX_BYTES),
         };
         let limits = ByteLimits { written: written.saturating_add(sent), read };
-        let can_plan = job.layout.level >= FeatureLevel::LARGE_TRANSACTIONS;
         Self {
-            heads: Heads::new(ranges, limits, can_plan),
+            heads: Heads::new(ranges, limits),
             now: job.now,
             seed: job.now.instant.0 ^ u64::from(job.seed) << 32,
             buffer: Vec::new(),
@@ -122,7 +121,7 @@ impl<'a> Lookahead<'a> {
             clock: job.clock,
             is_group: requests.len() > 1,
             has_script,
-            allowance: can_plan.then_some(WASTE_PER_TRANSACTION * (requests.len() + 1)),
+            allowance: WASTE_PER_TRANSACTION * (requests.len() + 1),
             waste: 0,
             undone: Vec::new(),
             run: Run::default(),
@@ -204,7 +203,7 @@ impl<'a> Lookahead<'a> {
             let log = self.heads.logs.get_mut(range).expect("the run has used the range");
             if is_refused { log.restart() } else { log.settle() }
         }
-        self.allowance = self.allowance.map(|steps| steps + self.run.earned_waste());
+        self.allowance += self.run.earned_waste();
         (self.obstacle, self.received_before) = (None, self.heads.received);
         Ok(Finished { reply, is_refused, ranges: self.run.ranges.len() as u32, joined: None, unmoved: Vec::new() })
     }
@@ -303,7 +302,7 @@ impl<'a> Lookahead<'a> {
     /// Decides whether the run goes on with guesses for these steps, and prepares for that.
     fn start_guessing(&mut self, missing: &[Missing]) -> bool {
         let Run { remaining, steps, cost, is_last, .. } = self.run;
-        let allowance = self.allowance.map_or(0, |allowance| allowance + self.run.earned_waste());
+        let allowance = self.allowance + self.run.earned_waste();
         let room = allowance.saturating_sub(self.waste + cost);
         let is_small = missing.len() <= MAX_SMALL_ROUND_STEPS
             && missing.iter().map(|it| it.step.bytes()).sum::<usize>() <= MAX_SMALL_ROUND_BYTES;

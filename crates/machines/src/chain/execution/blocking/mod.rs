@@ -20,7 +20,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::{BlockingStep, FirstClient};
 use keyval_messages::request::{NotApplied, Outcome};
 use keyval_messages::response::{Rejection, Response};
-use keyval_types::{FeatureLevel, Instant, NodeId, Now};
+use keyval_types::{Instant, NodeId, Now};
 
 pub(super) use receipts::Purge;
 #[cfg(test)]
@@ -158,8 +158,7 @@ impl Execution {
         let role = Role::Proxy(first.map(|first| (first.number, invocation.reply_to.since - first.waited)));
         let mut update = Update::None;
         let status = self.execute_step(replication, invocation, reply, ctx, |execution, _, ctx| {
-            let moved = ctx.shared.databases.is_unused(execution.range).then_some(Rejection::DatabaseMoved);
-            if let Some(objection) = execution.fence().objection(invocation, ctx).or(moved) {
+            if let Some(objection) = execution.fence().objection(invocation, ctx) {
                 update = Update::Leave;
                 return Err(objection);
             }
@@ -257,10 +256,8 @@ impl Execution {
                 result => return Ok((result, Update::Leave)),
             }
         }
-        let may_presume =
-            ctx.shared.mesh.dictionary().is_some_and(|known| known.feature_level() >= FeatureLevel::LARGE_TRANSACTIONS);
         let is_offered = |waiters: &_| Waiters::is_offered_to_proxy(waiters, &conditions, &self.keyspace, now.wall_ms);
-        let is_presumed = may_presume && self.waiters.as_deref().is_some_and(is_offered);
+        let is_presumed = self.waiters.as_deref().is_some_and(is_offered);
         Ok(match self.enter_line((caller, Role::Client(call.demand())), conditions, ctx) {
             (_, update @ Update::Join(..)) if is_presumed => (BlockingReply::Presumed.into(), update),
             entered => entered,
@@ -289,14 +286,7 @@ impl Execution {
     pub(super) fn wake_waiters(&mut self, replication: &mut Replication, ctx: &mut Context) {
         let Some(mut waiters) = self.waiters.take() else { return };
         let idle = waiters.expire(ctx);
-        // If database 0 has moved to other ranges, the clients are woken, so that their retry gets the error that says so.
-        let is_unused = ctx.shared.databases.is_unused(self.range);
-        self.answer_listeners(
-            replication,
-            idle,
-            if is_unused { BlockingReply::Woken } else { BlockingReply::Idle },
-            ctx,
-        );
+        self.answer_listeners(replication, idle, BlockingReply::Idle, ctx);
         if !self.is_lent() {
             self.answer_listeners(replication, waiters.wake(&self.keyspace, ctx.now), BlockingReply::Woken, ctx);
         }

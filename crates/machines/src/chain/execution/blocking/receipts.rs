@@ -10,8 +10,6 @@
 //!
 //! The receipt with an empty name records that a pop got no receipt because the range had too many.
 
-mod transactions;
-
 use keyval_engine::commands::blocking::{BlockingReply, RECEIPT_LIFETIME};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::Reply;

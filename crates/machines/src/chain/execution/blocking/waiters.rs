@@ -98,8 +98,8 @@ struct Waiter {
 pub(super) enum Role {
     /// A client that takes up to this many elements.
     Client(u32),
-    /// A coordinator, which may have no client for the element that it is woken for. From feature level 10 it names its first
-    /// client and when that arrived, and so gets one turn for each of its clients.
+    /// A coordinator, which may have no client for the element that it is woken for. If it names its first
+    /// client and when that arrived, it gets one turn for each of its clients.
     Proxy(Option<(u64, Instant)>),
 }
 

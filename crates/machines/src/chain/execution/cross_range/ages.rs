@@ -6,15 +6,12 @@
 
 use std::time::Duration;
 
-use keyval_engine::commands::{Call, ReplyWriter};
-use keyval_messages::client::Reply;
 use keyval_messages::writes::WriteRef;
 use keyval_types::Instant;
 use twox_hash::XxHash3_64;
 
 use crate::chain::context::Context;
 use crate::chain::execution::Execution;
-use crate::chain::execution::execute::{Handled, Invocation, Operation, Status};
 use crate::chain::replication::Replication;
 
 /// The number of times that the store keeps by key. Keys with the same index share one.
@@ -84,32 +81,6 @@ impl KeyTimes {
 }
 
 impl Execution {
-    /// Executes a `RangeOperation::Aged`, whose reply is an array of the age in nanoseconds and the read's reply. `reply` is as for [`Execution::execute`].
-    pub(in crate::chain::execution) fn execute_aged(
-        &mut self,
-        replication: &mut Replication,
-        (call, is_first): (Call<'_>, bool),
-        invocation: &Invocation<'_>,
-        reply: &mut ReplyWriter<'_>,
-        ctx: &mut Context,
-    ) -> (Status, Handled) {
-        let invocation = Invocation { operation: Operation::Data(call, None), replica_reads: false, ..*invocation };
-        self.execute_with(replication, &invocation, reply, ctx, |execution, replication, reply, ctx| {
-            let tally = ctx.shared.change_log().tally.mark();
-            let handled = execution.run(replication, &invocation, reply, ctx);
-            if handled == Handled::Relocated {
-                return handled;
-            }
-            if !is_first {
-                ctx.shared.change_log().tally.roll_back_to(tally);
-            }
-            let (age, value) =
-                (execution.age(replication, call.keys(), ctx), reply.take_value().expect("every handler replies"));
-            reply.replace(Reply::Array(vec![Reply::Integer(age.as_nanos().try_into().unwrap_or(i64::MAX)), value]));
-            handled
-        })
-    }
-
     /// The age of keys that the running command has read.
     pub(super) fn age<'k>(
         &self,

@@ -5,21 +5,20 @@
 //! lock or an intent wait in a queue of their own, so that they block no other commands.
 //!
 //! The commit arrives in `batch`es for a whole shard. A prepare makes the changes an *intent*, which is replicated like any record and
-//! stays until the transaction commits or aborts. Below feature level 10, each range gets the requests of `two_phase` instead.
+//! stays until the transaction commits or aborts.
 //! `overdue` finds the records that their coordinator has left behind. `ages` serves reads that take no locks.
 
 mod ages;
 mod batch;
 mod locks;
 mod overdue;
-mod two_phase;
 
 use keyval_engine::commands::cross_range::{
     self, Environment, MAX_KEYS, ParticipantReply, ParticipantRequest, Plan, Step, StepResult, locks_of, steps_to_run,
 };
 use keyval_engine::commands::transaction::WatchToken;
 use keyval_engine::commands::{KeyScope, ReplyWriter, errors};
-use keyval_engine::keyspace::{Keyspace, Ledger};
+use keyval_engine::keyspace::Keyspace;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{AttemptId, LockSet, LockToken};
@@ -41,7 +40,7 @@ use crate::chain::execution::memory::{refuse_growth, waits_for_memory};
 use crate::chain::ranges::Siblings;
 use crate::chain::replication::Replication;
 
-/// The locks and records of a range, on which the steps of the commit protocol work. Each step leaves its changes in the change log.
+/// The locks and keys of a range, on which the steps of an attempt work. Each step leaves its changes in the change log.
 struct Participant<'a> {
     range: RangeId,
     locks: &'a mut Locks,
@@ -62,15 +61,11 @@ impl Execution {
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
     ) -> Status {
-        let is_deciding =
-            matches!(request, Some(ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. }));
         let stages =
             matches!(request, Some(ParticipantRequest::Run { steps, .. }) if steps.iter().any(Step::is_replicated));
-        // While writes are paused, `Prepare`, `Commit` and staging are refused at once. Transactions that are already decided may
-        // finish (guard T13).
-        let is_paused = (is_deciding || stages) && ctx.shared.mesh.paused().is_some();
-        let invocation =
-            Invocation { operation: Operation::Participant, writes: is_deciding && !is_paused, ..*invocation };
+        // Staging is a write, so it is refused at once while writes are paused (guard T13).
+        let is_paused = stages && ctx.shared.mesh.paused().is_some();
+        let invocation = Invocation { operation: Operation::Participant, writes: false, ..*invocation };
         let mut answer = None;
         let (status, _) =
             self.execute_with(replication, &invocation, reply, ctx, |execution, replication, reply, ctx| {
@@ -86,14 +81,9 @@ impl Execution {
         let released = match (request, answer) {
             // The commands have run but their results cannot be sent, so the locks and uncommitted changes are dropped.
             (Some(ParticipantRequest::Run { id, .. }), Some(_)) if status == Status::Blocked => Some(id),
-            (
-                Some(
-                    ParticipantRequest::Validate(id, _)
-                    | ParticipantRequest::Prepare { id, .. }
-                    | ParticipantRequest::Commit { id, .. },
-                ),
-                Some(ParticipantReply::Done),
-            ) if status != Status::Blocked => Some(id),
+            (Some(ParticipantRequest::Validate(id, _)), Some(ParticipantReply::Done)) if status != Status::Blocked => {
+                Some(id)
+            }
             _ => None,
         };
         released.into_iter().for_each(|id| self.locks.release(*id));
@@ -118,21 +108,6 @@ impl Execution {
             }
             ParticipantRequest::Renew(id) => done_if(self.locks.renew(*id, invocation.reply_to.since, ctx)),
             ParticipantRequest::Validate(id, token) => done_if(self.participant().apply_draft(*id, *token, ctx)),
-            ParticipantRequest::Prepare { id, token, primary } => {
-                done_if(self.participant().prepare(*id, *token, *primary, ctx))
-            }
-            ParticipantRequest::Commit { id, token, others } => {
-                done_if(self.participant().decide(*id, *token, others, ctx))
-            }
-            ParticipantRequest::Status { id, is_final } => {
-                return self.participant().status(replication, *id, *is_final, ctx);
-            }
-            ParticipantRequest::Apply(id) => self.participant().resolve(*id, true, ctx),
-            ParticipantRequest::Abort(id) => self.participant().resolve(*id, false, ctx),
-            ParticipantRequest::Forget(ids) => {
-                ids.iter().for_each(|id| ctx.shared.change_log().delete_ledger(Ledger::Decisions, &id.to_name()));
-                ParticipantReply::Done
-            }
         })
     }
 
@@ -212,9 +187,6 @@ impl Participant<'_> {
         let LockSet::Keys(keys) = keys else { return None };
         match ctx.shared.groups.scope(self.range, None, ctx.now.wall_ms) {
             _ if ctx.shared.groups.was_left_unversioned(self.range) => Some(ParticipantReply::Stale),
-            _ if ctx.shared.databases.is_unused(self.range) => {
-                Some(ParticipantReply::Refused(errors::database_moved()))
-            }
             KeyScope::Shard { range, ranges } if keys.iter().any(|key| RangeId::of_key(key, ranges) != range) => {
                 Some(ParticipantReply::Refused(errors::cross_slot()))
             }

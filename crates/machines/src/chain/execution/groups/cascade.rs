@@ -44,7 +44,6 @@ impl PendingRequest {
             self.kind,
             RequestKind::Data(_)
                 | RequestKind::Exec(_)
-                | RequestKind::Once(..)
                 | RequestKind::Watch
                 | RequestKind::Blocking(_, BlockingStep::Attempt(_))
         );
@@ -62,7 +61,7 @@ impl Execution {
     /// Cascades the requests behind one that is handed to a coordinator. A coordinator's own requests need no order.
     #[cold]
     pub(in crate::chain::execution) fn start_cascade(&mut self, pending: &PendingRequest, shared: &mut StoreContext) {
-        let is_ordered = shared.groups.relocates() && pending.request.session & OWN_SESSION == 0;
+        let is_ordered = pending.request.session & OWN_SESSION == 0;
         if is_ordered && shared.cascades.0.insert((pending.session(), self.range)) {
             self.queue.cascade(pending.session());
         }

@@ -75,9 +75,6 @@ impl GroupFence<'_> {
     #[inline(never)]
     fn find_objection(&self, invocation: &Invocation<'_>, ctx: &Context) -> Option<Rejection> {
         let shared = &*ctx.shared;
-        if !shared.groups.relocates() && !invocation.is_cascaded() {
-            return self.legacy_objection(invocation, shared);
-        }
         match invocation.request {
             // The store has just located the keys of a direct call by this table.
             None if !shared.groups.is_moving() => {
@@ -87,17 +84,6 @@ impl GroupFence<'_> {
             Some(pending) if self.is_stale(pending, shared) => Some(Rejection::Stale),
             _ => (invocation.is_cascaded() || !self.passes_fence(invocation, ctx)).then_some(Rejection::Relocated),
         }
-    }
-
-    /// Below feature level 9, database 0 changes its ranges only while it is empty, and a sender that has missed that gets an error.
-    fn legacy_objection(&self, invocation: &Invocation<'_>, shared: &StoreContext) -> Option<Rejection> {
-        // This node has yet to learn of the level that the sender's table needs.
-        if invocation.request.is_some_and(|pending| pending.request.groups > 0 && self.is_stale(pending, shared)) {
-            return Some(Rejection::Stale);
-        }
-        let Operation::Data(call, _) = invocation.operation else { return None };
-        let is_refused = shared.databases.is_unused(self.range) && !matches!(call.command.work.route, Route::Every(_));
-        is_refused.then_some(Rejection::DatabaseMoved)
     }
 
     /// Whether a request for all keys of the range must be planned again (guard K3). That includes one behind a relocated command,
@@ -111,7 +97,7 @@ impl GroupFence<'_> {
             }
             RequestKind::Listing { .. } => differs,
             RequestKind::ReadMoving { groups, .. } => shared.groups.differs_from(groups, self.range),
-            RequestKind::Data(_) | RequestKind::Exec(_) | RequestKind::Once(..) => {
+            RequestKind::Data(_) | RequestKind::Exec(_) => {
                 pending.request.groups > 0 && (differs || pending.is_cascaded)
             }
             _ => false,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use keyval_engine::commands::groups::{Fence, GroupTable, Locator, ShardMap};
 use keyval_engine::commands::{KeyMap, KeyScope};
-use keyval_types::{Database, FeatureLevel, RangeId};
+use keyval_types::{Database, RangeId};
 
 use super::ClearedKeys;
 use keyval_control::dictionary::Dictionary;
@@ -14,8 +14,6 @@ use keyval_control::dictionary::Dictionary;
 pub(crate) struct GroupView {
     /// Whether database 0 has, or has had, other ranges than the sharded ones. Otherwise no sender can be wrong about a key's range.
     is_active: bool,
-    /// Whether the feature level allows the replies of key groups.
-    relocates: bool,
     /// Copies from `table`, which every write reads.
     is_moving: bool,
     version: u64,
@@ -30,7 +28,6 @@ impl Default for GroupView {
     fn default() -> Self {
         Self {
             is_active: false,
-            relocates: false,
             is_moving: false,
             version: 0,
             table: Arc::default(),
@@ -49,7 +46,6 @@ impl GroupView {
         let has_other_ranges = dictionary.chains.len() > usize::from(Database::ZERO.pinned_range(sharded_ranges).0);
         Self {
             is_active: table.version() > 0 || dictionary.settings.pin_zero || has_other_ranges,
-            relocates: dictionary.feature_level() >= FeatureLevel::KEY_GROUPS,
             is_moving: table.is_moving(),
             version: table.version(),
             table,
@@ -68,11 +64,6 @@ impl GroupView {
     #[inline]
     pub fn is_packed(&self) -> bool {
         self.shards.is_packed()
-    }
-
-    #[inline]
-    pub fn relocates(&self) -> bool {
-        self.relocates
     }
 
     #[inline]
@@ -132,9 +123,9 @@ impl GroupView {
         version != self.version && self.holds_zero(range)
     }
 
-    /// Whether database 0 is not in this range, although no table says so: it was pinned or unpinned below feature level 9.
+    /// Whether database 0 is not in this range, although no table says so: a release before 0.3.0 pinned or unpinned it.
     pub fn was_left_unversioned(&self, range: RangeId) -> bool {
-        self.relocates && self.version == 0 && self.holds_zero(range) && !self.zero.ids().contains(&range.0)
+        self.version == 0 && self.holds_zero(range) && !self.zero.ids().contains(&range.0)
     }
 
     /// The range to which the commands for a key of database 0 go.
@@ -155,8 +146,7 @@ impl GroupView {
 
     /// The fence of a range. None if every command that reaches the range belongs there.
     pub fn fence<'a>(&'a self, range: RangeId, cleared: Option<&'a ClearedKeys>, wall_ms: u64) -> Option<Fence<'a>> {
-        let is_fenced =
-            self.is_active && self.relocates && self.holds_zero(range) && self.zero != KeyMap::Pinned(range);
+        let is_fenced = self.is_active && self.holds_zero(range) && self.zero != KeyMap::Pinned(range);
         is_fenced.then(|| Fence {
             range,
             locator: self.locator(self.zero),

@@ -86,10 +86,6 @@ impl Account {
         u16::try_from(held / self.limit.bytes as u64).unwrap_or(u16::MAX)
     }
 
-    pub fn excess(&self) -> usize {
-        self.total().saturating_sub(self.limit.bytes)
-    }
-
     /// Whenever this is `Wait` and the allowance says otherwise, a report is due, and so a new allowance follows.
     #[inline]
     pub fn pressure(&self) -> Pressure {

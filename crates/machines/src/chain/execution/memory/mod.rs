@@ -3,14 +3,12 @@
 //! A replica cannot refuse a write, so a range may grow only if every limit on all its serving replicas allows that. The limits are
 //! `memory.max` and those of databases and key groups (`policies`). A node's workers share each limit: they report to the node's
 //! *arbiter*, which tells each how far it may grow (`account`), and tells the heads on other nodes when they must stop.
-//! `store::eviction` has the arbiter and frees memory. Below feature level 9, heads know only which nodes are full, from `heartbeat`,
-//! and evict as much as they add (`debt`).
+//! `store::eviction` has the arbiter and frees memory.
 //!
 //! Keys and values count toward a limit, with the pages that hold them, and search indexes toward `memory.max`. Temporary memory does not: backlogs (at most an eighth of
 //! `memory.max`), copies and elements that are being freed, the records of transactions, and connection buffers.
 
 mod account;
-mod debt;
 mod policies;
 
 use std::collections::BTreeMap;
@@ -23,7 +21,6 @@ use keyval_types::{Instant, NodeId, RangeId};
 
 use account::Account;
 pub(crate) use account::{Allowance, Pressure, Usage};
-pub(crate) use debt::Debt;
 pub(super) use policies::candidate_count;
 pub(crate) use policies::{Limit, Policies, Pool, Quota};
 
@@ -53,8 +50,6 @@ pub(crate) struct Memory {
     has_waiters: bool,
     /// Whether the arbiter has yet to answer the last report.
     awaits_allowance: bool,
-    /// Whether the feature level lets nodes order evictions from each other.
-    is_coordinated: bool,
     /// Whether an arbiter may let writes wait for the mesh to spread.
     pub mesh_may_make_room: bool,
     policies: Policies,
@@ -64,7 +59,6 @@ pub(crate) struct Memory {
     full: Arc<FullNodes>,
     /// What the arbiters of other nodes have said. It takes precedence over `full`.
     statuses: BTreeMap<NodeId, Status>,
-    pub debt: Debt,
     /// The memory use last reported for heartbeats, in thousandths of the limit.
     reported: u16,
     gone: RemovedKeys,
@@ -110,10 +104,6 @@ impl Memory {
         !self.policies.evicting().is_empty()
     }
 
-    pub fn is_coordinated(&self) -> bool {
-        self.is_coordinated
-    }
-
     /// Whether writes may be waiting for the mesh to spread.
     pub fn is_waiting_for_spread(&self) -> bool {
         self.mesh_may_make_room && self.is_restricted
@@ -126,8 +116,8 @@ impl Memory {
     }
 
     /// Adopts the policies of a dictionary. If it returns true, the caller must call `Execution::recount_memory` on all replicas.
-    pub fn adopt(&mut self, policies: Policies, is_coordinated: bool, workers: usize) -> bool {
-        if policies == self.policies && is_coordinated == self.is_coordinated {
+    pub fn adopt(&mut self, policies: Policies, workers: usize) -> bool {
+        if policies == self.policies {
             return false;
         }
         if policies.limits() != self.policies.limits() {
@@ -140,7 +130,8 @@ impl Memory {
         self.evicted.retain(|scope, _| {
             matches!(scope, Scope::Database(_)) || policies.groups_with_rules().any(|group| group == *scope)
         });
-        (self.policies, self.is_coordinated, self.is_due) = (policies, is_coordinated, true);
+        self.policies = policies;
+        self.is_due = true;
         self.refresh();
         true
     }
@@ -192,11 +183,10 @@ impl Memory {
     }
 
     fn refresh(&mut self) {
-        self.is_tracking = !self.accounts.is_empty() || !self.is_coordinated && !self.full.is_empty();
+        self.is_tracking = !self.accounts.is_empty();
         self.is_restricted = self.accounts.iter().any(|account| account.pressure() != Pressure::Open)
             || self.statuses.values().any(|status| !status.closed.is_empty())
-            || self.full.keys().any(|node| !self.statuses.contains_key(node))
-            || !self.is_coordinated && self.is_any_node_full();
+            || self.full.keys().any(|node| !self.statuses.contains_key(node));
     }
 
     fn node_account(&self) -> Option<&Account> {
@@ -206,10 +196,6 @@ impl Memory {
     /// This node's memory use, in thousandths of `memory.max`.
     fn level(&self) -> u16 {
         self.node_account().map_or(0, Account::level)
-    }
-
-    pub fn is_any_node_full(&self) -> bool {
-        !self.full.is_empty() || self.level() >= FULL_LEVEL
     }
 
     /// Whether this node or another is at a limit, or just below it.
@@ -274,22 +260,12 @@ impl Memory {
         self.is_restricted |= account.pressure() != Pressure::Open;
     }
 
-    /// The highest memory use among a shard's serving replicas, in thousandths of the limit, and the node that has it.
-    pub(super) fn fullest(&self, shard: &Replication, me: NodeId) -> (u16, NodeId) {
-        let nodes = shard.chain().serving().map(|holder| holder.node);
-        let others = nodes.filter_map(|node| Some((self.full.get(&node)?.of(shard.id()), node)));
-        others.fold((self.level(), me), Ord::max)
-    }
-
     /// Whether a range may grow, with the node and the quota that decide it.
     #[inline(never)]
     fn pressure(&self, range: RangeId, shard: &Replication, me: NodeId) -> (Pressure, NodeId, Quota) {
         let accounts = self.policies.limits_of(range).map(|index| &self.accounts[index]);
         let own = accounts.map(|account| (account.pressure(), me, account.quota()));
         let own = own.fold((Pressure::Open, me, Quota::Node), Ord::max);
-        if !self.is_coordinated {
-            return own.max(self.pressure_of_debt(shard, me));
-        }
         let others = shard.chain().serving().filter_map(|holder| self.pressure_at(holder.node, range));
         others.fold(own, |worst, other| if other.0 > worst.0 { other } else { worst })
     }
@@ -303,29 +279,6 @@ impl Memory {
         // The node's status is late, or its arbiter is stalled and evicts nothing.
         let pressure = if self.evicts() || self.mesh_may_make_room { Pressure::Wait } else { Pressure::Refuse };
         (self.full.get(&node)?.highest() >= FULL_LEVEL).then_some((pressure, node, Quota::Node))
-    }
-
-    fn pressure_of_debt(&self, shard: &Replication, me: NodeId) -> (Pressure, NodeId, Quota) {
-        let (level, node) = self.fullest(shard, me);
-        let pressure = match () {
-            () if level < FULL_LEVEL => Pressure::Open,
-            () if !self.evicts() || self.debt.is_stuck(self.held) => Pressure::Refuse,
-            () if self.debt.is_behind() => Pressure::Wait,
-            () => Pressure::Open,
-        };
-        (pressure, node, Quota::Node)
-    }
-
-    /// Records that a head has changed the size of a range. Only growth at a full replica adds to the debt.
-    fn charge_debt(&mut self, (before, after): (usize, usize), shard: &Replication, me: NodeId) {
-        if after <= before {
-            self.debt.pay(before - after);
-        } else if self.evicts() && self.fullest(shard, me).0 >= FULL_LEVEL {
-            let most = if self.full.is_empty() { self.node_account().map_or(0, Account::excess) } else { usize::MAX };
-            self.debt.add((after - before).min(most));
-            self.is_due |= self.debt.is_due(self.held);
-            self.is_restricted = true;
-        }
     }
 }
 
@@ -348,12 +301,9 @@ impl Execution {
 
     #[inline(never)]
     fn charge_memory(&mut self, replication: &Replication, before: Usage, shared: &mut StoreContext) {
-        let StoreContext { memory, me, .. } = shared;
+        let memory = &mut shared.memory;
         self.memory.has_candidates = replication.serves() && memory.policies.has_candidates(self.range, &self.keyspace);
         memory.charge(self.range, before, self.memory);
-        if !memory.is_coordinated && replication.is_head() {
-            memory.charge_debt((before.bytes, self.memory.bytes), replication, *me);
-        }
     }
 
     /// Charges this replica to the accounts, which [`Memory::adopt`] has cleared.

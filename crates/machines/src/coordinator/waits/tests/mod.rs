@@ -4,8 +4,6 @@ mod node;
 
 use std::collections::BTreeMap;
 
-use keyval_types::FeatureLevel;
-
 use self::node::Node;
 
 const POP: &str = "BRPOP a b c 2";
@@ -209,17 +207,6 @@ fn a_command_may_wait_on_hundreds_of_keys() {
     assert_eq!((node.count("JOIN"), node.count("TXN")), (2 * 500, 0));
     node.run("ZADD q499 1 x 2 y");
     assert_eq!(served(&node), clients[..2]);
-}
-
-#[test]
-fn clients_are_served_during_an_upgrade() {
-    let mut node = Node::at(FeatureLevel::CROSS_RANGE);
-    let clients = node.block(0, 3, POP);
-    node.pass(100);
-    assert!(clients.iter().all(|client| node.is_confirmed(*client)));
-    push(&mut node, "c", 3);
-    node.pass(100);
-    assert_eq!(served(&node), clients);
 }
 
 #[test]

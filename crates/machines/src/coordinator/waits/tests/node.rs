@@ -11,7 +11,7 @@ use keyval_messages::election::Membership;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
 use keyval_messages::request::RangeRequest;
 use keyval_messages::request::{BlockingStep, RangeOperation};
-use keyval_types::{Database, FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
+use keyval_types::{Database, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
 
 use crate::Machine;
 use crate::coordinator::{Config, Coordinator};
@@ -79,19 +79,15 @@ fn show(reply: &Reply) -> String {
 
 impl Node {
     pub fn new() -> Self {
-        Self::at(FeatureLevel::HIGHEST)
-    }
-
-    pub fn at(level: FeatureLevel) -> Self {
-        Self::founded(level, Spread::Always)
+        Self::founded(Spread::Always)
     }
 
     /// A node whose ranges are one shard.
     pub fn packed() -> Self {
-        Self::founded(FeatureLevel::HIGHEST, Spread::Never)
+        Self::founded(Spread::Never)
     }
 
-    fn founded(level: FeatureLevel, spread: Spread) -> Self {
+    fn founded(spread: Spread) -> Self {
         let coordinator = |worker| {
             let router = router::Config { me: ME, incarnation: INCARNATION, park: PARK };
             let (script_limits, confinement) = Default::default();
@@ -109,11 +105,11 @@ impl Node {
             results: BTreeMap::new(),
             deserts: false,
         };
-        node.found_mesh(level, spread);
+        node.found_mesh(spread);
         node
     }
 
-    fn found_mesh(&mut self, level: FeatureLevel, spread: Spread) {
+    fn found_mesh(&mut self, spread: Spread) {
         let founder = NodeDescriptor {
             id: ME,
             incarnation: INCARNATION,
@@ -126,7 +122,7 @@ impl Node {
             shares: false,
         };
         let settings = MeshSettings { ranges: RANGES, factor: 1, min_copies: 1, ..MeshSettings::default() };
-        let dictionary = Arc::new(Dictionary::bootstrap_at(level, MeshId(7), settings, founder).founded_with(spread));
+        let dictionary = Arc::new(Dictionary::bootstrap(MeshId(7), settings, founder).founded_with(spread));
         let lease = Lease { giver: INCARNATION, version: dictionary.version, until: self.now + 1_000 * PARK };
         let seats = Membership::default();
         let published = Published { dictionary, term: Term(1), commander: Some(ME), commanding: true, seats };

@@ -107,8 +107,7 @@ impl Batch<'_, '_> {
     fn check_groups(&self, range: RangeId, version: u64, ctx: &Context) -> Result<(), Verdict> {
         let shared = &*ctx.shared;
         let is_stale = self.ranges.get(range).is_none_or(|execution| execution.is_stale_coordinator(version, shared));
-        let is_unused = shared.groups.was_left_unversioned(range) || shared.databases.is_unused(range);
-        if is_stale || is_unused { Err(Verdict::Declined) } else { Ok(()) }
+        if is_stale || shared.groups.was_left_unversioned(range) { Err(Verdict::Declined) } else { Ok(()) }
     }
 
     /// Makes the changes in the change log one write, if there are any, and has its messages follow it.
