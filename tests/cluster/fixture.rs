@@ -79,11 +79,7 @@ pub fn assert_serves_fixture(mesh: &Mesh, fixture: &Path) {
 
 /// Starts a build on the first data directories of a fixture that has three.
 pub fn start_fixture(build: &Path, fixture: &str, nodes: usize) -> Mesh {
-    let mut plan = Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind");
-    if nodes < 3 {
-        plan = plan.with("KEYVAL__ARCHIVE__WAIT_FOR_MEMBERS", "5s");
-    }
-    let mut mesh = Mesh::without_nodes(plan);
+    let mut mesh = Mesh::without_nodes(Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));
     mesh.binary = build.into();
     unpack(fixture, mesh.folder());
     // The recorded addresses are stale, so the nodes find each other through `mesh.join`.

@@ -67,6 +67,10 @@ fn assert_crashed_mesh_opens(fixture: &str) {
     drop(mesh);
 
     let mesh = start_fixture(binary().as_ref(), fixture, 2);
+    until_every(POLL, "the wait for the absent node is shortened", TIMEOUT, || {
+        let reply = mesh.ask(0, &["MESH", "CONFIGURE", "archive.wait_for_members", "2s"]);
+        reply.is_ok_and(|reply| !matches!(reply, Reply::Error(_)))
+    });
     assert_transfers_are_whole(&mesh);
     drop_the_absent_node(&mesh);
     assert_transfers_are_whole(&mesh);
