@@ -72,12 +72,14 @@ fn a_backup_has_one_state_of_collections_that_are_written_meanwhile() {
     let mesh = start(plan(1), 1);
     Sample::write(&mesh, "t", LENGTH);
     let (client, backup) = (&mut connect(&mesh, 0), mesh.folder().join("backup"));
+    let mut write = |number: usize| {
+        call(client, "LMOVE {t}list {t}list LEFT RIGHT");
+        call(client, &format!("SMOVE {{t}}set {{t}}moved member:{number}"));
+    };
+    write(0);
     thread::scope(|scope| {
         let copying = scope.spawn(|| run(&mesh, &["ctl", "backup"], &backup));
-        for number in (0..LENGTH - 1).take_while(|_| !copying.is_finished()) {
-            call(client, "LMOVE {t}list {t}list LEFT RIGHT");
-            call(client, &format!("SMOVE {{t}}set {{t}}moved member:{number}"));
-        }
+        (1..LENGTH - 1).take_while(|_| !copying.is_finished()).for_each(write);
     });
     call(client, "FLUSHALL");
     run(&mesh, &["restore"], &backup);
