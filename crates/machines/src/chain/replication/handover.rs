@@ -14,7 +14,7 @@ use crate::chain::replication::Replication;
 use crate::store::Effect;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChainMessage, Write};
-use keyval_messages::ownership::Replica;
+use keyval_messages::ownership::{Cause, Replica};
 use keyval_messages::writes::{Ending, Target, WriteRef};
 use keyval_types::{Epoch, Incarnation, Instant, NodeId};
 
@@ -154,6 +154,11 @@ impl Replication {
     /// Whether this head directly follows that head of that epoch, whose `Released` has not arrived yet.
     pub fn has_succeeded(&self, (node, incarnation): (NodeId, Incarnation), epoch: Epoch) -> bool {
         self.releases.expected == Some((epoch, node, incarnation))
+    }
+
+    /// Whether this head has been handed the shard, and the previous head's `Released` has not arrived yet.
+    pub(super) fn awaits_release(&self) -> bool {
+        self.releases.expected.is_some() && matches!(self.chain.cause, Cause::HandedOver { .. })
     }
 
     /// Whether this head accepts no more writes in this epoch, because it is handing its range over.

@@ -115,8 +115,14 @@ impl Replication {
 
     /// Whether a new head may execute commands while it waits for the old head's leases to expire, although it cannot reply yet.
     /// The writes then replicate in the meantime. A head without other serving replicas would gain nothing.
+    ///
+    /// After a handover the wait is short, and a command must not run ahead of the watched keys, which
+    /// arrive just before `Released` (guard G34).
     pub fn may_execute_early(&self, ctx: &Context) -> bool {
-        self.is_head() && self.leases.is_waiting(ctx.instant()) && self.chain.serving().count() > 1
+        self.is_head()
+            && self.leases.is_waiting(ctx.instant())
+            && self.chain.serving().count() > 1
+            && !self.awaits_release()
     }
 }
 

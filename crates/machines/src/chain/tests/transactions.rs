@@ -187,6 +187,23 @@ fn watches_survive_a_handover_unless_the_next_head_writes_before_it_has_them() {
 }
 
 #[test]
+fn after_a_handover_no_write_runs_ahead_of_the_watches() {
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let watched = mesh.watch(A, "k");
+    mesh.step(A, Input::Park { range: R, epoch: mesh.chain().epoch });
+    let (to, watches) = mesh.sent_watches.pop().unwrap();
+    mesh.commit(&[(B, ReplicaState::Serving), (A, ReplicaState::Serving)], Cause::HandedOver { from: A, to: B });
+    // The new chain and a client's write overtake what the old head has sent.
+    mesh.adopt(B);
+    let write = mesh.submit(B, "SET other 1");
+    mesh.step(to, watches);
+    mesh.adopt_all();
+    mesh.lease_all();
+    mesh.deliver();
+    assert!(mesh.ok(write) && mesh.commits(B, &watched));
+}
+
+#[test]
 fn the_watches_of_a_cancelled_handover_do_not_count_after_a_failover() {
     let mut mesh = TestMesh::at_level(FeatureLevel::SHARDS, (2, 2), unthrottled(), 1).chained(&[A, B]);
     let watched = mesh.watch(A, "k");
