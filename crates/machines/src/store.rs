@@ -34,7 +34,7 @@ use std::sync::Arc;
 use fixedbitset::FixedBitSet;
 
 use crate::Machine;
-use crate::chain::{Context, PendingRequest, RangeMut, RangeRef, ReplyTo, ShardReplica, StoreContext};
+use crate::chain::{Context, Dataset, PendingRequest, RangeRef, ReplyTo, ShardReplica, StoreContext};
 use eviction::Evictor;
 pub use interface::{Config, Effect, Input, Outcomes};
 use keyval_control::heartbeat::{Adoption, Leases};
@@ -44,7 +44,7 @@ use keyval_messages::chain::Change;
 use keyval_messages::changes::Changes;
 use keyval_messages::ownership::Chain;
 use keyval_messages::pool::Pool;
-use keyval_messages::request::{RangeOperation, RangeRequest};
+use keyval_messages::request::{NotApplied, RangeOperation, RangeRequest};
 use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, Stamp, Version};
 use pending_joins::PendingJoins;
 pub use prefetch::{KeyLocation, PREFETCH_GROUP};
@@ -156,7 +156,7 @@ impl Machine for Store {
             Input::KeepNow => self.prepare_shutdown(now),
             Input::FlushArchive => self.shared.archive.flush_now(now.instant),
             Input::KeepAnew(range) => self
-                .with(now, range, effects, |replica, ctx| replica.replication.rearchive(&replica.ranges, range, ctx)),
+                .with(now, range, effects, |replica, ctx| replica.replication.rearchive(&replica.executor, range, ctx)),
             Input::Recollect { id, ranges } => self.report_copies(now, id, &ranges, effects),
             Input::Recalled { range, copy } => self.on_loaded(now, range, copy.map(|copy| *copy), effects),
             Input::Salvaged { range, epoch, copy } => {
@@ -164,7 +164,7 @@ impl Machine for Store {
             }
             Input::Count { asker, id, range, epoch, from } => {
                 self.with(now, range, effects, |replica, ctx| {
-                    replica.replication.start_verification(&replica.ranges, range, (asker, id), epoch, from, ctx)
+                    replica.replication.start_verification(&replica.executor, range, (asker, id), epoch, from, ctx)
                 });
             }
         }
@@ -243,13 +243,13 @@ impl Store {
 
     /// The internal state of a range, for tests that compare states.
     #[cfg(test)]
-    pub(crate) fn internals(&self, range: RangeId) -> (&StoreContext, Option<RangeRef<'_>>) {
-        (&self.shared, self.replica(range))
+    pub(crate) fn internals(&self, range: RangeId) -> (&StoreContext, Option<&ShardReplica>) {
+        (&self.shared, self.replicas.shard(range))
     }
 
     /// A snapshot of a replica's state. None if this node neither is a member nor keeps a copy.
     pub fn inspect(&self, range: RangeId, now: Now) -> Option<ReplicaSnapshot> {
-        self.replica(range).map(|replica| replica.inspect(now, &self.shared))
+        self.replicas.shard(range).map(|replica| replica.inspect(range, now, &self.shared))
     }
 
     /// The chain of a range as this store knows it. None if this node neither is a member nor keeps a copy.
@@ -296,7 +296,7 @@ impl Store {
 
     /// The ranges of which this store has a replica or a leftover copy.
     pub fn ranges(&self) -> impl Iterator<Item = RangeId> {
-        self.replicas.ranges().map(|replica| replica.execution.range())
+        self.replicas.ranges().map(RangeRef::id)
     }
 
     /// The keys and values of a replica, for checkers.
@@ -306,7 +306,10 @@ impl Store {
 
     /// Corrupts a copy without replicating the change, as a flipped bit or a bug would. For scenarios that test the detection of that.
     pub fn tamper(&mut self, range: RangeId, change: &Change) {
-        self.replicas.range_mut(range).into_iter().for_each(|replica| replica.execution.keyspace_mut().apply(change));
+        self.replicas
+            .shard_mut(range)
+            .into_iter()
+            .for_each(|replica| replica.executor.keyspace_mut(range).apply(change));
     }
 
     /// Counters of what was sent to other replicas.
@@ -337,7 +340,7 @@ impl Store {
 
     /// How many cross-range transactions hold in-memory locks here, counted once for each range. Prepared ones do not count.
     pub fn lock_holders(&self) -> usize {
-        self.replicas.ranges().map(|replica| replica.execution.lock_holders()).sum()
+        self.replicas.shards().map(|replica| replica.executor.lock_holders()).sum()
     }
 
     /// How many commands have waited for the locks of a cross-range transaction, without being part of one.
@@ -423,13 +426,15 @@ impl Store {
         }
     }
 
+    /// Drops the blocked clients of a node whose link broke, so that they hold up no others.
     fn drop_waiters_of(&mut self, now: Now, node: NodeId, effects: &mut Vec<Effect>) {
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
-        self.replicas.for_each_range(|RangeMut { replication, execution }| {
-            if execution.drop_waiters_of(replication, node, &mut ctx) {
-                self.touched.push(execution.range());
-            }
-        });
+        for ShardReplica { replication, executor, .. } in
+            self.replicas.shards_mut().filter(|it| it.executor.has_waiters())
+        {
+            executor.release_waiters(replication, |caller| caller.node == node, &mut ctx);
+            self.touched.push(replication.id());
+        }
     }
 
     fn on_batch(
@@ -440,8 +445,6 @@ impl Store {
         effects: &mut Vec<Effect>,
     ) {
         let count = requests.len();
-        // Once a session's command for a range is refused, its later ones are too, so that they cannot overtake it.
-        let mut refused: Vec<(u64, RangeId)> = Vec::new();
         let mut requests = requests.into_iter();
         for place in 0..count {
             if place % PREFETCH_GROUP == 0 {
@@ -450,40 +453,36 @@ impl Store {
             let request = requests.next().expect("the loop runs once per request");
             let range = request.range;
             let mut ctx = Context { now, shared: &mut self.shared, effects, expected: count - place };
-            let pending =
+            let mut pending =
                 PendingRequest::new(ReplyTo { ticket, place: place as u32, since: now.instant }, from, request);
             if pending.is_over_step_limit(ctx.shared) {
-                pending.refuse_busy(&mut ctx);
+                pending.refuse_with_queue(NotApplied::Busy, &mut ctx);
                 continue;
             }
             let replica = self.replicas.shard_mut(range).filter(|replica| !replica.replication.is_fragment());
-            let Some((RangeMut { replication, execution }, mut siblings)) = replica.and_then(|it| it.split(range))
-            else {
-                let epoch =
-                    self.adoption.as_ref().and_then(|adoption| chain_of(adoption, range)).map(|chain| chain.epoch);
-                pending.refuse_not_head(epoch.unwrap_or_default(), &mut ctx);
+            let Some(ShardReplica { replication, executor, .. }) = replica else {
+                let chain = self.adoption.as_ref().and_then(|adoption| chain_of(adoption, range));
+                pending.refuse(NotApplied::NotHead(chain.map(|chain| chain.epoch).unwrap_or_default()), &mut ctx);
                 continue;
             };
-            if !replication.is_head() {
-                let session = (pending.request.session, range);
-                let is_refused = refused.contains(&session);
-                if let Err(pending) = if is_refused {
-                    Err(pending)
-                } else {
-                    execution.execute_request(replication, &mut siblings, pending, &mut ctx)
-                } {
-                    pending.refuse_not_head(replication.epoch(), &mut ctx);
-                    refused.extend((!is_refused).then_some(session));
+            match pending.request.operation {
+                _ if !replication.is_head() => {
+                    if executor.execute_request(replication, &mut pending, &mut ctx).is_err() {
+                        pending.refuse_with_queue(NotApplied::NotHead(replication.epoch()), &mut ctx);
+                    }
                 }
-                self.touched.extend(execution.has_announcements().then_some(range));
-            } else if matches!(pending.request.operation, RangeOperation::Search(_)) {
-                self.on_search(now, pending, effects);
-            } else if matches!(pending.request.operation, RangeOperation::Log(_)) {
-                self.on_log_request(now, &pending, effects);
-            } else if execution.submit(replication, &mut siblings, pending, &mut ctx)
-                && self.touched.last() != Some(&range)
-            {
-                self.touched.push(range);
+                RangeOperation::Search(_) => {
+                    self.on_search(now, pending, effects);
+                    continue;
+                }
+                RangeOperation::Log(_) => {
+                    self.on_log_request(now, &pending, effects);
+                    continue;
+                }
+                _ => executor.submit(replication, pending, &mut ctx),
+            }
+            if executor.is_unsettled() && self.touched.last() != Some(&replication.id()) {
+                self.touched.push(replication.id());
             }
         }
     }
@@ -582,8 +581,9 @@ impl Store {
             ahead(2).into_iter().for_each(|replica| replica.replication.prefetch_backlog());
             ahead(1).into_iter().for_each(|replica| replica.replication.prefetch_unflushed());
             // A replica that was dropped since it changed already has a deletion record.
-            let Some(ShardReplica { replication, ranges, .. }) = self.replicas.shard_mut(range) else { continue };
-            let taken = replication.take_archive_records(ranges, &self.limits, &mut self.archive_buffers, &mut records);
+            let Some(ShardReplica { replication, executor, .. }) = self.replicas.shard_mut(range) else { continue };
+            let taken =
+                replication.take_archive_records(executor, &self.limits, &mut self.archive_buffers, &mut records);
             let Some((position, more)) = taken else { continue };
             snapshot_bytes += more;
             copies.push((range, position));
@@ -596,8 +596,8 @@ impl Store {
     /// Schedules `settle` for the ranges whose timers have fired.
     fn fire_timers(&mut self, now: Now) {
         while let Some(range) = self.shared.alarms.pop_due(now.instant) {
-            if let Some(replica) = self.replicas.range_mut(range) {
-                replica.execution.set_alarm(None);
+            if let Some(data) = self.replicas.range_mut(range) {
+                data.alarm = None;
             }
             self.touched.push(range);
         }
@@ -620,7 +620,7 @@ impl Store {
         let mut touched = std::mem::take(&mut self.touched);
         touched.retain_mut(|range| {
             let Some(replica) = self.replicas.shard_mut(*range) else { return false };
-            replica.ranges.touch(*range);
+            replica.executor.touch(*range);
             *range = replica.id();
             true
         });

@@ -1,4 +1,4 @@
-//! A data command together with its arguments, and the one place that runs a handler.
+//! A data command together with its arguments.
 
 use bytes::Bytes;
 use keyval_messages::chain::Change;
@@ -7,8 +7,8 @@ use keyval_types::{Now, SLOTS};
 
 use super::groups::Locator;
 use super::{
-    Args, ChangeLog, CommandError, DataCommand, Flags, KeyMap, KeyPlaces, Options, ReplyWriter, Txn, arg_list, errors,
-    resolve,
+    Args, CallContext, ChangeLog, CommandError, DataCommand, Flags, KeyMap, KeyPlaces, Options, ReplyWriter, Txn,
+    arg_list, errors, resolve,
 };
 use crate::keyspace::Keyspace;
 
@@ -95,7 +95,7 @@ impl<'a> Call<'a> {
         Some((*key, *subkey.filter(|_| self.command.keys == KeyPlaces::ONE)?))
     }
 
-    /// Runs the handler. After an error the caller must roll the transaction back.
+    /// Runs the handler, for [`Txn::execute`]. After an error the transaction must be rolled back.
     ///
     /// # Errors
     /// When the command fails.
@@ -131,13 +131,9 @@ pub fn execute_with(options: Options, keyspace: &mut Keyspace, now: Now, argumen
     let Some(call) = Call::new(Args(&args)) else {
         return Executed { reply: errors::unknown_command(arguments), changes: Vec::new() };
     };
-    let (mut log, mut reply) = (ChangeLog::default(), ReplyWriter::building());
-    let mut txn = Txn::new(keyspace, &mut log, now);
-    txn.configure(options);
-    let executed = match call.run(&mut txn, &mut reply) {
-        Ok(()) => Executed { reply: reply.take_value().expect("every handler replies"), changes: log.to_changes() },
-        Err(error) => Executed { reply: error.into(), changes: Vec::new() },
-    };
+    let mut log = ChangeLog::default();
+    let reply = Txn::begin(keyspace, &mut log, CallContext { now, options, ..CallContext::default() }).run(call);
+    let changes = log.to_changes();
     log.roll_back(keyspace);
-    executed
+    Executed { reply, changes }
 }

@@ -9,8 +9,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use keyval_messages::chain::{Change, ChangeRef, DataRef, MAX_COPIED_BYTES, RecordKind};
-use keyval_messages::changes::{LARGE_CHANGE_BYTES, put_change};
-use keyval_messages::writes::WriteRef;
+use keyval_messages::changes::LARGE_CHANGE_BYTES;
 use keyval_types::RangeId;
 
 pub use self::by_range::RangeChanges;
@@ -32,9 +31,7 @@ pub struct ChangeLog {
     bytes: Vec<u8>,
     /// One record for each change that is already applied. These are the first of `staged`.
     undo: Vec<Undo>,
-    /// The changes in the replication format, after [`ChangeLog::pack`].
-    packed: Vec<u8>,
-    /// On a shard: the range to which the next change belongs.
+    /// The range to which the next change belongs.
     pub(super) range: RangeId,
     /// The range and index of each change, after [`ChangeLog::sort_by_range`].
     sorted: Vec<(RangeId, usize)>,
@@ -62,7 +59,6 @@ struct Staged {
     key: Range<usize>,
     hint: Hint,
     action: Action,
-    /// Meaningful only on a shard.
     range: RangeId,
 }
 
@@ -101,7 +97,6 @@ impl Default for ChangeLog {
             staged: Vec::new(),
             bytes: Vec::new(),
             undo: Vec::new(),
-            packed: Vec::new(),
             range: RangeId(0),
             sorted: Vec::new(),
             expired: 0,
@@ -113,9 +108,9 @@ impl Default for ChangeLog {
 }
 
 impl ChangeLog {
-    /// An empty log for a transaction that runs on another thread.
-    pub fn fork(&self) -> Self {
-        Self { tally: self.tally.fork(), ..Self::default() }
+    /// An empty log for a transaction that runs on another thread, and begins in this range.
+    pub fn fork(&self, range: RangeId) -> Self {
+        Self { tally: self.tally.fork(), range, ..Self::default() }
     }
 
     /// Takes the changes of a [fork](Self::fork) in place of its own, and adds the fork's tally.
@@ -150,31 +145,6 @@ impl ChangeLog {
     /// How many expired keys the transaction found and deleted.
     pub fn expired(&self) -> u64 {
         self.expired
-    }
-
-    /// The earliest expiry that the transaction sets, in Unix milliseconds.
-    #[inline]
-    pub fn earliest_expiry(&self) -> Option<u64> {
-        self.staged.iter().filter_map(Staged::expiry).min()
-    }
-
-    /// Prepares [`ChangeLog::as_write`].
-    #[inline]
-    pub fn pack(&mut self) {
-        if self.staged.len() > 1 && self.changes().all(|change| change.data_bytes() < LARGE_CHANGE_BYTES) {
-            let mut packed = std::mem::take(&mut self.packed);
-            self.changes().for_each(|change| put_change(&mut packed, change));
-            self.packed = packed;
-        }
-    }
-
-    /// The changes as one borrowed write, after [`ChangeLog::pack`]. None for several changes of which one is large.
-    #[inline]
-    pub fn as_write(&self) -> Option<WriteRef<'_>> {
-        match &self.staged[..] {
-            [staged] => Some(WriteRef::One(self.change(staged))),
-            _ => (!self.packed.is_empty()).then(|| WriteRef::Packed(&self.packed)),
-        }
     }
 
     /// The first half of a commit: applies the changes that are only staged. `discard` takes a keyspace that was cleared, so that the
@@ -218,6 +188,7 @@ impl ChangeLog {
     }
 
     /// Marks the present state. The changes so far are applied, so that no later change replaces one of them.
+    #[inline]
     pub(super) fn savepoint(&mut self, keyspaces: &mut impl Keyspaces) -> Savepoint {
         self.apply_early(keyspaces);
         Savepoint {
@@ -229,7 +200,8 @@ impl ChangeLog {
     }
 
     /// The changes since a savepoint, in order.
-    pub(super) fn changes_since(&self, savepoint: Savepoint) -> impl Iterator<Item = ChangeRef<'_>> {
+    #[inline]
+    pub(super) fn changes_since(&self, savepoint: Savepoint) -> impl ExactSizeIterator<Item = ChangeRef<'_>> {
         self.staged[savepoint.changes..].iter().map(|staged| self.change(staged))
     }
 
@@ -245,6 +217,10 @@ impl ChangeLog {
         self.undo_after(savepoint.changes, keyspaces);
         self.staged.truncate(savepoint.changes);
         self.bytes.truncate(savepoint.bytes);
+        if savepoint.changes == 0 {
+            self.staged.shrink_to(MAX_REUSED_CHANGES);
+            self.bytes.shrink_to(MAX_REUSED_BYTES);
+        }
         self.expired = savepoint.expired;
         self.outbox.roll_back_to(savepoint.outbox);
     }
@@ -267,11 +243,10 @@ impl ChangeLog {
     #[inline]
     fn reset(&mut self) {
         if self.bytes.capacity() > MAX_REUSED_BYTES || self.staged.capacity() > MAX_REUSED_CHANGES {
-            *self = Self { tally: std::mem::take(&mut self.tally), ..Self::default() };
+            *self = Self { tally: std::mem::take(&mut self.tally), range: self.range, ..Self::default() };
         }
         self.staged.clear();
         self.bytes.clear();
-        self.packed.clear();
         self.outbox.clear();
         self.expired = 0;
     }
@@ -386,7 +361,7 @@ impl ChangeLog {
         self.delete_element(table.id(), name);
     }
 
-    /// On a shard: has the following changes belong to this range.
+    /// Has the following changes belong to this range.
     #[inline]
     pub fn enter_range(&mut self, range: RangeId) {
         self.range = range;

@@ -91,5 +91,4 @@ pub use reply::ReplyWriter;
 pub use shard::{Keyspaces, Shard};
 pub use spec::{CommandSpec, Flags, Join, KeyPlaces, Route, category_names};
 pub use table::{COMMANDS, DataCommand, DataWork, Handler, Precedence, SUBCOMMANDS, resolve};
-pub use txn::{CallRules, Editor, KeyScope, Options, Refusal, Txn};
-pub use write_limit::check_write_size;
+pub use txn::{CallContext, CallRules, Editor, KeyScope, Options, Refusal, Txn};

@@ -39,7 +39,6 @@ pub(super) fn lookup(args: Args<'_>) -> Option<&'static DataCommand> {
 #[cfg(test)]
 mod tests {
     use keyval_messages::client::Reply;
-    use keyval_types::Now;
 
     use super::*;
     use crate::commands::ChangeLog;
@@ -57,8 +56,8 @@ mod tests {
     #[test]
     fn messages_are_rolled_back_with_savepoints_and_with_the_transaction() {
         let (mut keyspace, mut log) = (Keyspace::new(), ChangeLog::default());
-        let mut txn = Txn::new(&mut keyspace, &mut log, Now::default());
-        txn.set_audience(Some(&OneForEachByte));
+        let context = crate::commands::CallContext { audience: Some(&OneForEachByte), ..Default::default() };
+        let mut txn = Txn::begin(&mut keyspace, &mut log, context);
         assert_eq!(txn.call(Args(&[b"PUBLISH", b"abc", b"kept"])), Reply::Integer(3));
         let savepoint = txn.savepoint();
         txn.call(Args(&[b"SPUBLISH", b"abc", b"undone"]));

@@ -118,8 +118,9 @@ proptest! {
         log.clone().roll_back(&mut rolled_back);
         prop_assert_eq!((rolled_back.digest(), rolled_back.len()), (before.digest(), before.len()));
 
-        log.pack();
-        let changes: Vec<Change> = log.as_write().map_or_else(|| log.to_changes(), |write| write.to_write().changes);
+        log.sort_by_range();
+        let packed = log.by_range().next().and_then(|part| part.as_write(&mut Vec::new()).map(|write| write.to_write()));
+        let changes: Vec<Change> = packed.map_or_else(|| log.to_changes(), |write| write.changes);
         changes.iter().for_each(|change| replica.apply(change));
         log.apply(&mut together, drop);
         log.finish(drop);

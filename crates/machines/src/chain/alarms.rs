@@ -1,12 +1,12 @@
-//! The timers of a store's ranges. A shard's log uses the timer of its first range.
+//! The timers of a store's ranges. A shard uses the timer of its first range.
 
 use std::collections::BTreeSet;
 
 use keyval_types::{Instant, RangeId};
 
-use super::execution::Execution;
+use super::execution::RangeData;
 
-/// Has an entry for exactly the ranges whose [`Execution::alarm`] is set.
+/// Has an entry for exactly the ranges whose `alarm` is set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Alarms(BTreeSet<(Instant, RangeId)>);
 
@@ -24,18 +24,18 @@ impl Alarms {
     /// Makes a range's timer fire by `deadline`. An earlier timer is left in place: firing once
     /// for nothing is cheaper than moving it in every step.
     #[inline]
-    pub(super) fn wake_by(&mut self, execution: &mut Execution, deadline: Option<Instant>) {
-        if let Some(deadline) = deadline.filter(|deadline| execution.alarm().is_none_or(|alarm| *deadline < alarm)) {
-            self.cancel(execution);
-            execution.set_alarm(Some(deadline));
-            self.0.insert((deadline, execution.range()));
+    pub(super) fn wake_by(&mut self, data: &mut RangeData, deadline: Option<Instant>) {
+        if let Some(deadline) = deadline.filter(|deadline| data.alarm.is_none_or(|alarm| *deadline < alarm)) {
+            self.cancel(data);
+            data.alarm = Some(deadline);
+            self.0.insert((deadline, data.id()));
         }
     }
 
-    pub(super) fn cancel(&mut self, execution: &mut Execution) {
-        if let Some(alarm) = execution.alarm() {
-            self.0.remove(&(alarm, execution.range()));
-            execution.set_alarm(None);
+    pub(super) fn cancel(&mut self, data: &mut RangeData) {
+        if let Some(alarm) = data.alarm {
+            self.0.remove(&(alarm, data.id()));
+            data.alarm = None;
         }
     }
 }

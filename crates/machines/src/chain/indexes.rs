@@ -40,7 +40,7 @@ pub(crate) struct WorkerKeys<'a, 'k> {
 
 impl WorkerKeys<'_, '_> {
     pub fn is_lent(&self, range: RangeId) -> bool {
-        (self.replica_of)(range).is_some_and(|replica| replica.execution.is_lent())
+        (self.replica_of)(range).is_some_and(|replica| replica.data.is_lent())
     }
 }
 

@@ -5,7 +5,7 @@ use keyval_engine::commands::groups::Locator;
 use keyval_types::{Database, Now, RangeId};
 
 use super::{BACKLOG_BYTES, Effect, Store};
-use crate::chain::{Context, RangeMut, ShardReplica};
+use crate::chain::{Context, ShardReplica};
 use keyval_control::dictionary::Dictionary;
 
 impl Store {
@@ -37,11 +37,10 @@ impl Store {
 
     pub(super) fn on_groups_changed(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
-        self.replicas.for_each_range(|RangeMut { replication, execution }| {
-            if execution.on_groups_changed(replication, &mut ctx) {
-                self.touched.push(execution.range());
-            }
-        });
+        for ShardReplica { replication, executor, .. } in self.replicas.shards_mut() {
+            executor.on_groups_changed(replication, &mut ctx);
+            self.touched.extend(replication.is_head().then_some(replication.id()));
+        }
         self.shared.watches.groups_version = self.shared.groups.version();
     }
 

@@ -15,7 +15,7 @@ use keyval_resp as resp;
 use keyval_types::{Database, Now, RangeId};
 use smallvec::SmallVec;
 
-use crate::chain::{Context, Invocation, Operation, ReplyTo, Status};
+use crate::chain::{Context, Invocation, Operation, ReplyTo, ShardReplica, Status};
 use crate::exactly_once::WriteId;
 use crate::store::{KeyLocation, PREFETCH_GROUP, Store};
 use keyval_control::dictionary::Dictionary;
@@ -87,9 +87,13 @@ impl DirectCall<'_> {
         if self.way.spans_shard && !self.call.command.work.is_compound {
             store.prefetch_keys(self.call, range);
         }
-        let Some(shard) = store.replicas.shard_mut(range) else { return Execution::Declined };
+        let Some(ShardReplica { replication, executor, .. }) = store.replicas.shard_mut(range) else {
+            return Execution::Declined;
+        };
         let invocation = Invocation {
             operation: Operation::Data(self.call, Some(self.way.hint)),
+            range,
+            spans_shard: self.way.spans_shard,
             writes,
             request: None,
             id: client.id,
@@ -98,21 +102,15 @@ impl DirectCall<'_> {
         };
         let mut effects = Vec::new();
         let mut ctx = Context { now, shared: &mut store.shared, effects: &mut effects, expected: 1 };
-        let (status, _) = if self.way.spans_shard {
-            let Some((home, mut siblings)) = shard.split(range) else { return Execution::Declined };
-            home.execution.execute_on_shard(home.replication, &mut siblings, &invocation, reply, &mut ctx)
-        } else {
-            let Some(replica) = shard.range_mut(range) else { return Execution::Declined };
-            replica.execution.execute(replica.replication, &invocation, reply, &mut ctx)
-        };
+        let executed = executor.execute(replication, &invocation, reply, &mut ctx);
         assert!(effects.is_empty(), "{range}: a direct call has effects: {effects:?}");
-        if matches!(status, Status::RepliedWithExpiry | Status::Waiting) {
-            store.touched.push(range);
+        if executor.is_unsettled() && store.touched.last() != Some(&replication.id()) {
+            store.touched.push(replication.id());
         }
-        match status {
-            Status::Replied | Status::RepliedWithExpiry => Execution::Replied,
-            Status::Waiting => Execution::Waiting,
-            Status::Blocked => Execution::Declined,
+        match executed {
+            Ok(Status::Replied) => Execution::Replied,
+            Ok(Status::Waiting) => Execution::Waiting,
+            Err(_) => Execution::Declined,
         }
     }
 }

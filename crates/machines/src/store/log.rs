@@ -7,7 +7,7 @@ use keyval_types::Now;
 use keyval_wire::codec;
 
 use super::{Effect, Store};
-use crate::chain::{Context, PendingRequest, ReplyTo};
+use crate::chain::{Context, PendingRequest};
 
 impl Store {
     /// Takes a request for a shard that this store heads.
@@ -15,7 +15,7 @@ impl Store {
     pub(super) fn on_log_request(&mut self, now: Now, pending: &PendingRequest, effects: &mut Vec<Effect>) {
         let range = pending.request.range;
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
-        let mut home = self.replicas.range_mut(range).expect("the store heads the range");
+        let home = self.replicas.shard_mut(range).expect("the store heads the range");
         let reply = match codec::decode(&pending.request.contents()[0]) {
             Ok(LogRequest::Read(cursors)) => Reply::bulk(codec::encode(&home.replication.read_log(&cursors, &ctx))),
             Ok(LogRequest::Mark { holds }) => {
@@ -25,11 +25,7 @@ impl Store {
             }
             Err(_) => errors::syntax(),
         };
-        home.reply_when_clean(
-            ReplyTo { ticket: pending.ticket, place: pending.place, since: now.instant },
-            reply,
-            &mut ctx,
-        );
+        home.executor.reply_when_clean(&home.replication, pending.reply_to, reply, &mut ctx);
         // Settling the shard also runs the writes that a hold has delayed.
         self.touched.push(range);
     }

@@ -114,7 +114,7 @@ impl Store {
             }
         }
         let acks = frames.iter().take(PREFETCH_GROUP).filter(|frame| matches!(frame.message, ChainMessage::Ack { .. }));
-        acks.filter_map(|ack| self.replica(ack.range)).for_each(RangeRef::prefetch_dirty);
+        acks.filter_map(|ack| self.replica(ack.range)).for_each(|replica| replica.replication.prefetch_dirty());
         self.prefetch(ways);
     }
 }

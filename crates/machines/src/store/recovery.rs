@@ -211,7 +211,7 @@ impl Store {
         if self.replicas.shard(range).is_some() {
             // This node has an older copy, or was joining the chain when the serving replicas failed.
             return self.with(now, range, effects, |replica, ctx| {
-                replica.replication.install_shared_copies(&mut replica.ranges, found, ctx)
+                replica.replication.install_shared_copies(&mut replica.executor, found, ctx)
             });
         }
         for (range, archived, keyspace) in found {
@@ -222,7 +222,7 @@ impl Store {
             // Retain the copy, because the shared archive is searched only once per epoch.
             replica.replication.retain_in(epoch);
             // The archive has the copy under another node's name, so store it as this node's too.
-            shard.ranges().iter().for_each(|range| replica.replication.rearchive(&replica.ranges, *range, ctx));
+            shard.ranges().iter().for_each(|range| replica.replication.rearchive(&replica.executor, *range, ctx));
         });
     }
 }

@@ -2,7 +2,7 @@
 
 use keyval_types::RangeId;
 
-use crate::chain::{RangeMut, RangeRef, ShardReplica};
+use crate::chain::{RangeData, RangeRef, ShardReplica};
 
 /// No two replicas have a range in common.
 #[derive(Clone, Debug, Default)]
@@ -30,8 +30,8 @@ impl Replicas {
     }
 
     #[inline(always)]
-    pub fn range_mut(&mut self, range: RangeId) -> Option<RangeMut<'_>> {
-        self.shard_mut(range)?.range_mut(range)
+    pub fn range_mut(&mut self, range: RangeId) -> Option<&mut RangeData> {
+        self.shard_mut(range)?.executor.range_mut(range)
     }
 
     pub fn shards(&self) -> impl Iterator<Item = &ShardReplica> {
@@ -45,10 +45,6 @@ impl Replicas {
     /// All ranges, in ascending order.
     pub fn ranges(&self) -> impl Iterator<Item = RangeRef<'_>> {
         (0..self.ids.len()).filter_map(|range| self.range(RangeId(range as u16)))
-    }
-
-    pub fn for_each_range(&mut self, mut visit: impl FnMut(RangeMut<'_>)) {
-        self.shards_mut().for_each(|shard| shard.for_each_range(&mut visit));
     }
 
     pub fn insert(&mut self, replica: ShardReplica) {

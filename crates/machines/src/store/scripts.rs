@@ -44,12 +44,7 @@ impl Store {
             return input;
         }
         // All long scripts are interrupted, because deferred inputs are handled only when every keyspace is back.
-        self.shared
-            .scripts
-            .lent
-            .iter()
-            .filter_map(|range| self.replica(*range))
-            .for_each(|replica| replica.execution.interrupt_script());
+        self.replicas.shards().for_each(|replica| replica.executor.interrupt_scripts());
         self.shared.scripts.is_reclaiming = true;
         self.deferred.push(input);
         Input::Timer
@@ -66,8 +61,7 @@ impl Store {
     pub(super) fn on_script_finished(&mut self, now: Now, job: ScriptJob, effects: &mut Vec<Effect>) {
         let range = job.range;
         self.with(now, range, effects, |replica, ctx| {
-            let (home, mut siblings) = replica.split(range).expect("the shard has the range");
-            home.execution.finish_script(home.replication, &mut siblings, job, ctx)
+            replica.executor.finish_script(&mut replica.replication, job, ctx)
         });
         if self.shared.scripts.lent.is_empty() {
             self.shared.scripts.is_reclaiming = false;

@@ -144,7 +144,7 @@ impl Store {
     /// Takes a request for a shard that this store heads.
     #[cold]
     pub(super) fn on_search(&mut self, now: Now, pending: PendingRequest, effects: &mut Vec<Effect>) {
-        let waiter = ReplyTo { ticket: pending.ticket, place: pending.place, since: now.instant };
+        let waiter = pending.reply_to;
         let range = pending.request.range;
         self.searches.wake_at = Some(now.instant);
         let outcome = self.job_for(now, &pending);
@@ -154,10 +154,10 @@ impl Store {
                 let earlier = self.searches.jobs[position].waiter.replace(waiter);
                 earlier.into_iter().for_each(|earlier| send_back(earlier, &mut ctx));
             }
-            Ok(None) => pending.refuse_busy(&mut ctx),
+            Ok(None) => pending.refuse_with_queue(NotApplied::Busy, &mut ctx),
             Err(reply) => {
-                let mut home = self.replicas.range_mut(range).expect("the store heads the range");
-                home.reply_when_clean(waiter, reply.encode(Vec::new()), &mut ctx);
+                let home = self.replicas.shard_mut(range).expect("the store heads the range");
+                home.executor.reply_when_clean(&home.replication, waiter, reply.encode(Vec::new()), &mut ctx);
                 self.touched.push(range);
             }
         }
@@ -249,7 +249,7 @@ impl Store {
         let keys = WorkerKeys { replica_of: &|range| self.replicas.range(range), wall_ms: now.wall_ms };
         let indexes = &mut self.shared.indexes;
         if std::mem::take(&mut indexes.may_lack_ranges) {
-            indexes.enroll(self.replicas.ranges().map(|replica| replica.execution.range()));
+            indexes.enroll(self.replicas.ranges().map(|replica| replica.id()));
         }
         indexes.drain(keys, budget);
         if indexes.queued() > 0 {
@@ -283,14 +283,19 @@ impl Store {
                 return false;
             }
             if let Some(result) = job.take_result() {
-                let mut home = self.replicas.range_mut(job.home).expect("the store heads the range");
-                home.reply_when_clean(waiter, result, &mut ctx);
+                let home = self.replicas.shard_mut(job.home).expect("the store heads the range");
+                home.executor.reply_when_clean(&home.replication, waiter, result, &mut ctx);
                 self.touched.push(job.home);
                 return false;
             }
             if now.instant >= waiter.since + park / 4 {
-                let mut home = self.replicas.range_mut(job.home).expect("the store heads the range");
-                home.reply_when_clean(waiter, ShardReply::Running.encode(Vec::new()), &mut ctx);
+                let home = self.replicas.shard_mut(job.home).expect("the store heads the range");
+                home.executor.reply_when_clean(
+                    &home.replication,
+                    waiter,
+                    ShardReply::Running.encode(Vec::new()),
+                    &mut ctx,
+                );
                 self.touched.push(job.home);
                 job.waiter = None;
                 job.asked_at = now.instant;
@@ -311,5 +316,5 @@ impl Store {
 
 /// Has the router send a request again, to the head that it knows by then.
 fn send_back(to: ReplyTo, ctx: &mut Context) {
-    ctx.answer(to.ticket, to.place, Outcome::NotApplied(NotApplied::Held));
+    ctx.answer(to, Outcome::NotApplied(NotApplied::Held));
 }

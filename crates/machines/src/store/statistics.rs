@@ -28,7 +28,7 @@ impl Store {
     /// The size and traffic of the ranges that this store heads, except those in which a long script is running.
     #[doc(hidden)]
     pub fn range_loads(&self) -> Vec<RangeLoad> {
-        self.replicas.ranges().filter_map(|replica| replica.execution.load(replica.replication, &self.shared)).collect()
+        self.replicas.ranges().filter_map(|replica| replica.data.load(replica.replication, &self.shared)).collect()
     }
 
     /// The keys that the commands of a packed mesh have used together since the last call.
@@ -41,14 +41,14 @@ impl Store {
     #[doc(hidden)]
     #[inline]
     pub fn count_forwarded(&mut self, range: RangeId, from: NodeId) {
-        if let Some(replica) = self.replicas.range_mut(range) {
-            replica.execution.count_forwarded(from, &self.shared);
+        if let Some(data) = self.replicas.range_mut(range) {
+            data.count_forwarded(from, &self.shared);
         }
     }
 
     /// For each range that counts them, how many commands each other node has forwarded since its chain last changed.
     #[doc(hidden)]
     pub fn forwarded_commands(&self) -> Vec<(RangeId, NodeId, u64)> {
-        self.replicas.ranges().flat_map(|replica| replica.execution.forwarded_commands()).collect()
+        self.replicas.ranges().flat_map(|replica| replica.data.forwarded_commands()).collect()
     }
 }

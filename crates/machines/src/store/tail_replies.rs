@@ -14,7 +14,8 @@ impl Store {
     pub fn leave_reply_to_tail(&mut self, now: Now, range: RangeId, id: &WriteId) -> bool {
         let mut effects = Vec::new();
         let mut ctx = Context { now, shared: &mut self.shared, effects: &mut effects, expected: 1 };
-        self.replicas.range_mut(range).is_some_and(|mut replica| replica.leave_reply_to_tail(id, &mut ctx))
+        let Some(replica) = self.replicas.shard_mut(range) else { return false };
+        replica.executor.leave_reply_to_tail(&mut replica.replication, id, &mut ctx)
     }
 
     /// The next reply that the caller must pass to a worker of this node. It should do so after the step's effects, so that the

@@ -1,4 +1,4 @@
-//! Divides the changes of a transaction on a shard by range, for its commit.
+//! Divides the changes of a transaction by range, for its commit.
 
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::{LARGE_CHANGE_BYTES, put_change};
@@ -18,6 +18,7 @@ pub struct RangeChanges<'a> {
 
 impl ChangeLog {
     /// Prepares [`ChangeLog::by_range`].
+    #[inline]
     pub fn sort_by_range(&mut self) {
         self.sorted.clear();
         self.sorted.extend(self.staged.iter().enumerate().map(|(index, staged)| (staged.range, index)));
@@ -25,6 +26,7 @@ impl ChangeLog {
     }
 
     /// The changes of each range that has some, in ascending order of the ranges.
+    #[inline]
     pub fn by_range(&self) -> impl Iterator<Item = RangeChanges<'_>> {
         debug_assert_eq!(self.sorted.len(), self.staged.len(), "the changes are not sorted");
         self.sorted.chunk_by(|one, next| one.0 == next.0).map(|indexes| RangeChanges { log: self, indexes })
@@ -33,22 +35,26 @@ impl ChangeLog {
 
 impl<'a> RangeChanges<'a> {
     /// The range.
+    #[inline]
     pub fn range(self) -> RangeId {
         self.indexes[0].0
     }
 
     /// The changes.
-    pub fn changes(self) -> impl Iterator<Item = ChangeRef<'a>> + Clone {
+    #[inline]
+    pub fn changes(self) -> impl ExactSizeIterator<Item = ChangeRef<'a>> + Clone {
         self.indexes.iter().map(move |(_, index)| self.log.change(&self.log.staged[*index]))
     }
 
-    /// Like [`ChangeLog::earliest_expiry`].
+    /// The earliest expiry that the changes set, in Unix milliseconds.
+    #[inline]
     pub fn earliest_expiry(self) -> Option<u64> {
         self.indexes.iter().map(|(_, index)| &self.log.staged[*index]).filter_map(Staged::expiry).min()
     }
 
     /// The changes as one borrowed write, which may use `buffer`. None for several changes of
     /// which one is large.
+    #[inline]
     pub fn as_write(self, buffer: &'a mut Vec<u8>) -> Option<WriteRef<'a>> {
         if self.indexes.len() == 1 {
             return self.changes().next().map(WriteRef::One);
@@ -62,6 +68,7 @@ impl<'a> RangeChanges<'a> {
     }
 
     /// Like [`ChangeLog::apply`], for the keyspace of this range.
+    #[inline]
     pub fn apply(self, keyspace: &mut Keyspace, mut discard: impl FnMut(Keyspace)) {
         for (_, index) in self.indexes.iter().filter(|(_, index)| *index >= self.log.undo.len()) {
             self.log.apply_staged(&self.log.staged[*index], keyspace, &mut discard);

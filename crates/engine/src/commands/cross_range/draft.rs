@@ -13,7 +13,7 @@ use keyval_messages::changes::put_change;
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{LockSet, LockToken};
 use keyval_messages::pubsub::Publication;
-use keyval_types::{Now, RangeId};
+use keyval_types::RangeId;
 
 use super::failure::MAX_BYTES;
 use super::intent::IntentHeader;
@@ -23,7 +23,7 @@ use super::protocol::{Plan, Step, StepResult};
 use super::staging::Staged;
 use super::usage::{self, Presence};
 use crate::commands::tally::{Observation, ScriptCalls};
-use crate::commands::{Args, Audience, ChangeLog, DataCommand, Options, Txn, arg_list};
+use crate::commands::{Args, CallContext, ChangeLog, DataCommand, Txn, arg_list};
 use crate::keyspace::Keyspace;
 use crate::keyspace::collection::CollectionId;
 
@@ -83,15 +83,10 @@ struct PrivateCopy {
 
 /// What the steps of one request run with.
 #[derive(Clone, Copy)]
-pub struct Environment<'a> {
-    /// The time of the attempt's first request to the range. As in Valkey, no key expires during a transaction.
-    pub now: Now,
-    /// Those of the range.
-    pub options: Options,
-    /// See [`Txn::count_reads`].
-    pub counts_reads: bool,
-    /// See [`Txn::set_audience`].
-    pub audience: Option<&'a dyn Audience>,
+pub struct StepContext<'a> {
+    /// Its time is that of the attempt's first request to the range. As in Valkey, no key expires
+    /// during a transaction.
+    pub calls: CallContext<'a>,
     /// The error for a step that needs memory, if the range has none to spare.
     pub out_of_memory: Option<&'a Reply>,
     /// Whether the head's table shows a key as unchanged since a `WATCH`.
@@ -241,7 +236,7 @@ impl Draft {
         &mut self,
         (steps, plan): (&[Step], Plan),
         (keyspace, log): (&mut Keyspace, &mut ChangeLog),
-        environment: Environment<'_>,
+        context: StepContext<'_>,
     ) -> Vec<StepResult> {
         self.rewind(plan.keep);
         if let Some(Step::Adopt { header, messages }) = steps.first() {
@@ -252,15 +247,15 @@ impl Draft {
             // A private copy lacks the elements that were staged after it was taken.
             (self.copy, self.replayed) = (None, 0);
             let write = Step::Write { changes, messages: messages.clone(), needs_memory: false };
-            return self.run_privately((&[write], plan), (keyspace, log), environment);
+            return self.run_privately((&[write], plan), (keyspace, log), context);
         }
         let private = steps.iter().take_while(|step| !matches!(step, Step::Stage { .. } | Step::Adopt { .. })).count();
-        let mut results = self.run_privately((&steps[..private], plan), (keyspace, log), environment);
+        let mut results = self.run_privately((&steps[..private], plan), (keyspace, log), context);
         let is_complete = results.len() == private && !matches!(results.last(), Some(StepResult::Refused(_)));
         if let Some(step @ Step::Stage { is_first, elements, ignores_limit, .. }) =
             steps.get(private).filter(|_| is_complete)
         {
-            let refusal = environment.out_of_memory.filter(|_| !ignores_limit);
+            let refusal = context.out_of_memory.filter(|_| !ignores_limit);
             let result = refusal.cloned().map_or(StepResult::Reply(Reply::ok()), StepResult::Refused);
             if refusal.is_none() {
                 self.add(step, &result, Vec::new(), Vec::new());
@@ -277,7 +272,7 @@ impl Draft {
         &mut self,
         (steps, plan): (&[Step], Plan),
         (keyspace, log): (&mut Keyspace, &mut ChangeLog),
-        environment: Environment<'_>,
+        context: StepContext<'_>,
     ) -> Vec<StepResult> {
         if steps.is_empty() {
             return Vec::new();
@@ -288,7 +283,7 @@ impl Draft {
             && !self.has_changed(key, keyspace)
         {
             let base = Base::of(keyspace);
-            let results = self.record((steps, plan), (keyspace, log), base, environment);
+            let results = self.record((steps, plan), (keyspace, log), base, context);
             log.roll_back(keyspace);
             return results;
         }
@@ -298,11 +293,11 @@ impl Draft {
         let Some(mut copy) = self.copy.take() else {
             self.replayed += self.changes.len();
             let base = stage(&self.changes, keyspace, log);
-            let results = self.record((steps, plan), (keyspace, log), base, environment);
+            let results = self.record((steps, plan), (keyspace, log), base, context);
             log.roll_back(keyspace);
             return results;
         };
-        let results = self.record((steps, plan), (&mut copy.keyspace, log), copy.base, environment);
+        let results = self.record((steps, plan), (&mut copy.keyspace, log), copy.base, context);
         log.commit_to(&mut copy.keyspace);
         self.copy = Some(copy);
         results
@@ -335,7 +330,7 @@ impl Draft {
         (steps, plan): (&[Step], Plan),
         (keyspace, log): (&mut Keyspace, &mut ChangeLog),
         mut base: Base,
-        environment: Environment<'_>,
+        context: StepContext<'_>,
     ) -> Vec<StepResult> {
         let mut write_room = plan.write_room.min(MAX_BYTES.saturating_sub(self.bytes));
         let (mut reply_room, mut results) = (plan.reply_room.min(MAX_BYTES), Vec::new());
@@ -345,7 +340,7 @@ impl Draft {
                 (write_room, reply_room) = (write_room / 2, reply_room.min(MAX_GUESSED_REPLY_BYTES));
             }
             let start = log.savepoint(keyspace);
-            let result = run_step(step, (keyspace, log), environment, &mut reply_room);
+            let result = run_step(step, (keyspace, log), context, &mut reply_room);
             match (result, write_room.checked_sub(log.bytes_since(start))) {
                 (Ok(result), Some(room)) => {
                     self.add(step, &result, base.capture(log.changes_since(start)), log.outbox.take());
@@ -388,18 +383,15 @@ impl Draft {
 pub(super) fn run_step(
     step: &Step,
     (keyspace, log): (&mut Keyspace, &mut ChangeLog),
-    environment: Environment<'_>,
+    context: StepContext<'_>,
     room: &mut usize,
 ) -> Result<StepResult, Stop> {
     if let (Step::Command { needs_memory: true, .. } | Step::Write { needs_memory: true, .. }, Some(refusal)) =
-        (step, environment.out_of_memory)
+        (step, context.out_of_memory)
     {
         return Err(Stop::Refused(refusal.clone()));
     }
-    let mut txn = Txn::new(keyspace, log, environment.now);
-    txn.configure(environment.options);
-    txn.count_reads(environment.counts_reads);
-    txn.set_audience(environment.audience);
+    let mut txn = Txn::begin(keyspace, log, context.calls);
     let reply = match step {
         Step::Command { arguments, is_scripted, .. } => run_command(&mut txn, arguments, *is_scripted)?,
         Step::Probe(arguments) => {
@@ -412,7 +404,7 @@ pub(super) fn run_step(
             let start = txn.savepoint();
             txn.peek(key);
             let has_expired = txn.changed_bytes_since(start) > 0;
-            Reply::Integer((!has_expired && (environment.is_unchanged)(key, *token)).into())
+            Reply::Integer((!has_expired && (context.is_unchanged)(key, *token)).into())
         }
         Step::Read(read) => read.run(&mut txn),
         Step::Inspect(key) => Presence::of(&mut txn, key).into_reply(),
@@ -422,14 +414,12 @@ pub(super) fn run_step(
             if *from == 0 && txn.peek(key).is_some() {
                 txn.touch(key);
             }
-            let page = StepResult::Page(Page::of(txn.keyspace(), key, *from, environment.page_elements));
+            let page = StepResult::Page(Page::of(txn.keyspace(), key, *from, context.page_elements));
             *room = room.checked_sub(page.bytes()).ok_or(Stop::NoRoom)?;
             return Ok(page);
         }
         Step::Stage { .. } | Step::Adopt { .. } => return Err(Stop::Refused(nothing_staged())),
-        Step::LargeKeys => {
-            Reply::Array(large_keys(txn.keyspace(), environment.page_elements).map(Reply::Bulk).collect())
-        }
+        Step::LargeKeys => Reply::Array(large_keys(txn.keyspace(), context.page_elements).map(Reply::Bulk).collect()),
         Step::CountKeys => Reply::Integer(txn.keyspace().len() as i64),
         Step::CountSlots { sharded, ranges } => {
             let is_counted = |key: &[u8]| ranges.contains(&RangeId::of_key(key, usize::from(*sharded)));

@@ -23,7 +23,7 @@ use super::whereabouts::Whereabouts;
 use crate::commands::scripting::{Retry, Scripting};
 use crate::commands::transaction::{self, MAX_TRANSACTION_BYTES};
 use crate::commands::txn::Remote;
-use crate::commands::{Args, Call, ChangeLog, Flags, KeyMap, Options, Route, Txn, arg_list, errors};
+use crate::commands::{Args, Call, CallContext, ChangeLog, Flags, KeyMap, Options, Route, Txn, arg_list, errors};
 use crate::keyspace::Keyspace;
 
 /// Runs transactions one after the other, each a data command, an `EXEC` request or an internal one for a spanning range. The caller commits or
@@ -337,9 +337,9 @@ impl Executor<'_> {
     fn script(&self, command: Command<'_>) -> Result<Reply, Failure> {
         let (mut keyspace, mut log) = (Keyspace::new(), ChangeLog::default());
         keyspace.reseed(self.seed.replace(self.seed.get().wrapping_add(1)));
-        let mut txn = Txn::new(&mut keyspace, &mut log, self.now);
-        txn.configure(self.options(command.database));
-        txn.set_scripting(self.scripting);
+        let options = self.options(command.database);
+        let context = CallContext { now: self.now, options, scripting: Some(self.scripting), ..CallContext::default() };
+        let mut txn = Txn::begin(&mut keyspace, &mut log, context);
         txn.set_remote(self);
         let reply = txn.run(command.call);
         match (self.failure.take(), self.scripting.retry()) {

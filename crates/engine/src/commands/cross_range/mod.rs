@@ -55,7 +55,7 @@ mod whereabouts;
 mod whole;
 
 pub use division::Division;
-pub use draft::{Draft, Environment, locks_of, steps_to_run};
+pub use draft::{Draft, StepContext, locks_of, steps_to_run};
 pub use encoding::{Participants, RangeList};
 pub use evidence::JoinedKeys;
 pub use executor::execute;
@@ -63,7 +63,7 @@ pub use failure::{Failure, MAX_BYTES, MAX_KEYS, too_large, too_many_keys};
 pub use intent::{IntentHeader, StoredIntent, has_lock, lock_name, record_name};
 pub use job::{Executed, Finished, Job};
 pub use layout::Layout;
-pub use oversized::{is_oversized, is_oversized_by, may_be_oversized};
+pub use oversized::{is_oversized, may_be_oversized};
 pub use pages::Page;
 pub use parts::{Part, blocking_parts, with_first_keys};
 pub use placeholders::apply;

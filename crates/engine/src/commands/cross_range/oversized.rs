@@ -23,15 +23,10 @@ pub fn may_be_oversized(words: &[Bytes]) -> bool {
     words.first().is_some_and(|name| may_copy(name)) && any_copy(Args(&arg_list(words)), |_| true)
 }
 
-/// Whether a head must decline a command or an `EXEC`. `keys_a_step` is the head's limit on the work of one step.
+/// Whether a head must decline a command or an `EXEC`. `keys_a_step` is the head's limit on the
+/// work of one step. A key without a keyspace counts as missing.
 #[inline(always)]
-pub fn is_oversized(call: Call<'_>, keyspace: &Keyspace, keys_a_step: usize) -> bool {
-    is_oversized_by(call, |_| Some(keyspace), keys_a_step)
-}
-
-/// Like [`is_oversized`], for keys of several ranges. A key without a keyspace counts as missing.
-#[inline(always)]
-pub fn is_oversized_by<'a>(
+pub fn is_oversized<'a>(
     call: Call<'_>,
     keyspace_of: impl Fn(&[u8]) -> Option<&'a Keyspace>,
     keys_a_step: usize,

@@ -2,13 +2,12 @@
 
 use bytes::BytesMut;
 use keyval_messages::changes::put_change;
-use keyval_types::Now;
 
 use super::batch::{Commands, put_result};
 use super::failure::is_error;
 use super::intent::IntentHeader;
 use super::placeholders::Base;
-use crate::commands::{ArgList, Args, ChangeLog, Flags, Options, Route, Txn};
+use crate::commands::{ArgList, Args, CallContext, ChangeLog, Flags, Route, Txn};
 use crate::keyspace::Keyspace;
 
 /// Commands with larger results are left to steps, which share a limit between all ranges.
@@ -17,12 +16,8 @@ const MAX_RESULT_BYTES: usize = 4 << 20;
 /// What the commands run with.
 #[derive(Clone, Copy, Debug)]
 pub struct Trial<'a> {
-    /// The current time.
-    pub now: Now,
     /// Those of the range.
-    pub options: Options,
-    /// See [`Txn::count_reads`].
-    pub counts_reads: bool,
+    pub calls: CallContext<'a>,
     /// Whether a command that may need memory would have to wait or fail.
     pub is_full: bool,
     /// That of the intent.
@@ -43,9 +38,7 @@ impl Trial<'_> {
         (results, record): (&mut BytesMut, &mut Vec<u8>),
     ) -> Option<()> {
         let mut base = Base::of(keyspace);
-        let mut txn = Txn::new(keyspace, log, self.now);
-        txn.configure(self.options);
-        txn.count_reads(self.counts_reads);
+        let mut txn = Txn::begin(keyspace, log, self.calls);
         txn.tally().is_step = true;
         let keys = self.run_commands(commands, &mut txn, is_locked, results);
         txn.tally().is_step = false;

@@ -2,7 +2,7 @@
 
 use keyval_messages::client::Reply;
 use keyval_messages::scripts::Script;
-use keyval_types::{Now, RangeId};
+use keyval_types::RangeId;
 
 use super::*;
 use crate::commands::{Args, CallRules, ChangeLog, KeyScope, Txn, errors};
@@ -13,9 +13,8 @@ const STOPPED_CLOCK: Clock = || Duration::ZERO;
 /// The reply, and the number of changes.
 fn run(scripting: &Scripting, rules: CallRules<'_>, args: &[&str]) -> (Reply, usize) {
     let (mut keyspace, mut log) = (Keyspace::new(), ChangeLog::default());
-    let mut txn = Txn::new(&mut keyspace, &mut log, Now::default());
-    txn.set_rules(rules);
-    txn.set_scripting(scripting);
+    let context = crate::commands::CallContext { rules, scripting: Some(scripting), ..Default::default() };
+    let mut txn = Txn::begin(&mut keyspace, &mut log, context);
     let reply = txn.call(Args(&args.iter().map(|argument| argument.as_bytes()).collect::<Vec<_>>()));
     (reply, log.changes().count())
 }

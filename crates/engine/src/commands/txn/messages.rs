@@ -5,14 +5,9 @@ use keyval_messages::pubsub::Publication;
 use keyval_types::KeyspaceEvents;
 
 use super::Txn;
-use crate::commands::{Audience, Call, Flags};
+use crate::commands::{Call, Flags};
 
-impl<'a> Txn<'a> {
-    /// Provides the counts that [`Txn::publish`] returns. They are zero otherwise.
-    pub fn set_audience(&mut self, audience: Option<&'a dyn Audience>) {
-        self.audience = audience;
-    }
-
+impl Txn<'_> {
     /// Publishes a message if the transaction commits. Returns how many subscribers the channel has now.
     pub fn publish(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) -> usize {
         let receivers = self.audience.map_or(0, |audience| audience.receivers(is_sharded, channel));

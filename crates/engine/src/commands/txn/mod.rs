@@ -10,7 +10,8 @@ use keyval_messages::chain::{DataRef, MAX_COPIED_BYTES, RecordKind};
 use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now};
 
 use super::scripting::Scripting;
-use super::{Audience, ChangeLog};
+use super::write_limit::check_write_size;
+use super::{Audience, Call, ChangeLog, ReplyWriter};
 use crate::keyspace::{Entry, Hint, Keyspace};
 use crate::values::stream::NodeLimits;
 
@@ -61,6 +62,27 @@ impl Default for Options {
     }
 }
 
+/// What a command runs with, besides its keys.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CallContext<'a> {
+    /// The time. It does not advance while the transaction runs.
+    pub now: Now,
+    /// Those of the range.
+    pub options: Options,
+    /// Whether every read raises the key's access frequency, which only eviction needs.
+    pub counts_reads: bool,
+    /// Whether reads leave idle times and access frequencies alone, for `CLIENT NO-TOUCH`.
+    pub is_no_touch: bool,
+    /// What the commands of a script or an `EXEC` may do.
+    pub rules: CallRules<'a>,
+    /// The stored scripts and the limits. Without them, `EVAL` has the limits of a worker.
+    pub scripting: Option<&'a Scripting>,
+    /// Provides the counts that [`Txn::publish`] returns. They are zero otherwise.
+    pub audience: Option<&'a dyn Audience>,
+    /// A key that was prefetched, and where it was found. That saves the search for it.
+    pub prefetched: Option<(&'a [u8], Hint)>,
+}
+
 /// What a command handler reads and writes through.
 #[derive(Debug)]
 pub struct Txn<'a> {
@@ -74,44 +96,59 @@ pub struct Txn<'a> {
     scripting: Option<&'a Scripting>,
     audience: Option<&'a dyn Audience>,
     remote: Option<&'a dyn Remote>,
-    /// A key that was prefetched, and where it was found.
     prefetched: Option<(&'a [u8], Hint)>,
 }
 
 impl<'a> Txn<'a> {
-    /// Begins a transaction, or continues the one whose changes are in `log`.
+    /// Like [`Txn::begin`], with the default options and rules.
     #[inline]
     pub fn new(keyspace: &'a mut Keyspace, log: &'a mut ChangeLog, now: Now) -> Self {
-        Self::on(Ranges::One(keyspace), log, now)
+        Self::begin(keyspace, log, CallContext { now, ..CallContext::default() })
+    }
+
+    /// Begins a transaction on one keyspace, or continues the one whose changes are in `log`.
+    #[inline(always)]
+    pub fn begin(keyspace: &'a mut Keyspace, log: &'a mut ChangeLog, context: CallContext<'a>) -> Self {
+        Self::on(Ranges::One(keyspace), log, context)
     }
 
     #[inline(always)]
-    fn on(ranges: Ranges<'a>, log: &'a mut ChangeLog, now: Now) -> Self {
+    fn on(ranges: Ranges<'a>, log: &'a mut ChangeLog, context: CallContext<'a>) -> Self {
+        let CallContext { now, options, counts_reads, is_no_touch, rules, scripting, audience, prefetched } = context;
+        log.outbox.configure(options);
         Self {
             ranges,
             log,
             now,
-            counts_reads: false,
-            is_no_touch: false,
-            options: Options::default(),
-            rules: CallRules::default(),
-            scripting: None,
-            audience: None,
+            counts_reads,
+            is_no_touch,
+            options,
+            rules,
+            scripting,
+            audience,
             remote: None,
-            prefetched: None,
+            prefetched,
         }
     }
 
-    /// Replaces the default options.
+    /// Runs a command. A command that fails has no effect, and its reply is the error.
+    ///
+    /// Every command of a client runs here. The callers differ in what they do with its changes:
+    /// a head commits them, a prepare turns them into an intent, and a script goes on.
+    #[inline(always)]
+    pub fn execute(&mut self, call: Call<'_>, reply: &mut ReplyWriter<'_>) {
+        let start = self.savepoint();
+        if let Err(error) = call.run(self, reply).and_then(|()| check_write_size(self.log, start, reply)) {
+            self.roll_back_to(start);
+            reply.replace(error.into());
+        }
+    }
+
+    /// Replaces the options.
     #[inline]
     pub fn configure(&mut self, options: Options) {
         self.options = options;
         self.log.outbox.configure(options);
-    }
-
-    /// Provides the stored scripts and the limits. Without them, `EVAL` runs under the limits of a worker.
-    pub fn set_scripting(&mut self, scripting: &'a Scripting) {
-        self.scripting = Some(scripting);
     }
 
     pub(super) fn scripting(&self) -> Option<&'a Scripting> {
@@ -148,24 +185,6 @@ impl<'a> Txn<'a> {
     /// A pseudo-random number. The sequence is deterministic, so that the simulator can repeat a run.
     pub fn random(&mut self) -> u64 {
         self.ranges.current_mut().random(self.now.wall_ms)
-    }
-
-    /// Makes every read raise the key's access frequency, which only eviction needs.
-    #[inline]
-    pub fn count_reads(&mut self, counts_reads: bool) {
-        self.counts_reads = counts_reads;
-    }
-
-    /// Makes reads leave the idle times and access frequencies of keys alone, for `CLIENT NO-TOUCH`.
-    #[inline]
-    pub fn set_no_touch(&mut self, is_no_touch: bool) {
-        self.is_no_touch = is_no_touch;
-    }
-
-    /// Saves the search for a key that was prefetched. The key must belong to this keyspace's range.
-    #[inline]
-    pub fn use_hint(&mut self, key: &'a [u8], hint: Hint) {
-        self.prefetched = Some((key, hint));
     }
 
     /// The wall clock, in Unix milliseconds.

@@ -206,17 +206,16 @@ impl<'a> Txn<'a> {
 
     /// The second half of [`Txn::call`].
     pub fn run(&mut self, call: Call<'_>) -> Reply {
-        let savepoint = self.savepoint();
+        if self.shard().is_some() && !call.command.is_keyed() && !call.command.flags.has(Flags::PUBSUB) {
+            let start = self.savepoint();
+            return self.run_on_database(call).unwrap_or_else(|error| {
+                self.roll_back_to(start);
+                error.into()
+            });
+        }
         let mut reply = ReplyWriter::building();
-        let result = match self.shard().is_some() && !call.command.is_keyed() && !call.command.flags.has(Flags::PUBSUB)
-        {
-            true => self.run_on_database(call),
-            false => call.run(self, &mut reply).map(|()| reply.take_value().expect("every handler replies")),
-        };
-        result.unwrap_or_else(|error| {
-            self.roll_back_to(savepoint);
-            error.into()
-        })
+        self.execute(call, &mut reply);
+        reply.take_value().expect("every handler replies")
     }
 
     /// Whether the transaction has changed anything.
@@ -225,6 +224,7 @@ impl<'a> Txn<'a> {
     }
 
     /// Marks the present state, for [`Txn::roll_back_to`].
+    #[inline]
     pub fn savepoint(&mut self) -> Savepoint {
         self.log.savepoint(&mut self.ranges)
     }
@@ -245,7 +245,7 @@ mod tests {
     use keyval_types::{FeatureLevel, Now};
 
     use super::*;
-    use crate::commands::ChangeLog;
+    use crate::commands::{CallContext, ChangeLog};
     use crate::keyspace::{Hint, Keyspace};
 
     fn call(txn: &mut Txn<'_>, line: &str) -> Reply {
@@ -300,10 +300,10 @@ mod tests {
     #[test]
     fn a_prefetched_key_admits_no_key_of_another_range() {
         let (mut keyspace, mut log) = (Keyspace::default(), ChangeLog::default());
-        let mut txn = Txn::new(&mut keyspace, &mut log, Now::default());
+        let context = CallContext { prefetched: Some((b"a", Hint::of(b"a"))), ..CallContext::default() };
+        let mut txn = Txn::begin(&mut keyspace, &mut log, context);
         let scope = KeyScope::Shard { range: RangeId::of_key(b"a", 16), ranges: 16 };
         txn.set_rules(CallRules { scope, ..CallRules::default() });
-        txn.use_hint(b"a", Hint::of(b"a"));
         assert_eq!([call(&mut txn, "INCR a"), call(&mut txn, "INCR a")], [Reply::Integer(1), Reply::Integer(2)]);
         assert_fails(&mut txn, "MSET a 1 b 2", "CROSSSLOT");
     }

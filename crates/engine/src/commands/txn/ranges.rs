@@ -5,9 +5,9 @@
 //! back. Until its handler returns, it takes that key for one of the range that it began in, so that
 //! no handler needs to know of ranges or to fail halfway.
 
-use keyval_types::{Database, Now, RangeId};
+use keyval_types::{Database, RangeId};
 
-use super::{Options, Txn};
+use super::{CallContext, Txn};
 use crate::commands::{ChangeLog, Keyspaces, Shard};
 use crate::keyspace::Keyspace;
 
@@ -66,19 +66,16 @@ impl Keyspaces for Ranges<'_> {
 
 impl<'a> Txn<'a> {
     /// Begins a transaction that may use any range of a shard. `home` must be one of them, and
-    /// belong to the selected `database`. It takes the place of [`Txn::new`] and [`Txn::configure`].
+    /// belong to the selected `database`.
     pub fn on_shard(
         shard: &'a mut dyn Shard,
         (home, database): (RangeId, Database),
-        options: Options,
         log: &'a mut ChangeLog,
-        now: Now,
+        mut context: CallContext<'a>,
     ) -> Self {
         log.range = home;
-        let ranges = Ranges::Shard(OnShard { shard, home, current: home, has_escaped: false });
-        let mut txn = Self::on(ranges, log, now);
-        txn.configure(Options { pinned: Some(database), ..options });
-        txn
+        context.options.pinned = Some(database);
+        Self::on(Ranges::Shard(OnShard { shard, home, current: home, has_escaped: false }), log, context)
     }
 
     /// Whether the transaction has needed more than its shard could give. Its replies are

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::Limits;
-use crate::chain::execution::{PendingRequest, Session};
+use crate::chain::execution::{PendingRequest, QueueId};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_faults::sites::{self, Site};
 use keyval_messages::client::Reply;
 use keyval_messages::request::NotApplied;
-use keyval_types::{NodeId, RangeId};
+use keyval_types::NodeId;
 
 /// The commands and replies that wait in all ranges of a store, and the bytes read in the current step.
 #[derive(Clone, Debug, Default)]
@@ -21,9 +21,8 @@ pub(crate) struct Load {
     read_bytes: usize,
     /// Bytes that were copied for this step's replies, as opposed to shared with the keyspace.
     copied_bytes: usize,
-    /// The sessions that had a command refused for lack of room in this step, each with the range, and the reason that was given. Their
-    /// later commands must not overtake it.
-    refused: BTreeMap<(Session, RangeId), NotApplied>,
+    /// The queues that had a request refused in this step, with the reason that was given. Their later requests must not overtake it.
+    refused: BTreeMap<QueueId, NotApplied>,
 }
 
 impl Load {
@@ -53,12 +52,12 @@ impl Load {
         let copies = pending.from != me || pending.request.write;
         copies && self.read_bytes > limits.read_a_step
             || self.copied_bytes > limits.read_a_step
-            || self.refused.contains_key(&(pending.session(), pending.request.range))
+            || self.refused.contains_key(&pending.queue())
     }
 
     /// Returns the reason for which the session was first refused in this step.
     pub fn note_refused(&mut self, pending: &PendingRequest, why: NotApplied) -> NotApplied {
-        *self.refused.entry((pending.session(), pending.request.range)).or_insert(why)
+        *self.refused.entry(pending.queue()).or_insert(why)
     }
 
     /// Whether at most half of the store's room for waiting commands and replies is taken.
@@ -80,7 +79,7 @@ impl Load {
         };
     }
 
-    /// Whether a request fits into a range's queue of this length.
+    /// Whether a request may be held, if its range has `length` held requests.
     pub fn has_room_to_hold(&self, pending: &PendingRequest, length: usize, limits: &Limits) -> bool {
         let (bytes, total) = (pending.bytes(), self.waiting_bytes);
         let room = length < limits.waiting_a_range && self.waiting < limits.waiting;

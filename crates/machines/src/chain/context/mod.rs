@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::alarms::Alarms;
 use super::execution::{
-    Cascades, Cleared, CommitLeases, ExpiryScheduler, GroupView, KeyTimes, Listeners, Memory, ScriptState,
+    Cascades, Cleared, CommitLeases, ExpiryScheduler, GroupView, KeyTimes, Listeners, Memory, ReplyTo, ScriptState,
     TransactionCounters, Watches,
 };
 use super::indexes::Indexes;
@@ -23,7 +23,7 @@ use crate::large_transfers::LargeTransfers;
 use crate::store::{Config, Effect, Outcomes};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::Evidence;
-use keyval_engine::commands::{ChangeLog, Options};
+use keyval_engine::commands::{CallContext, ChangeLog, Options};
 use keyval_messages::pool::Pool;
 use keyval_messages::request::Outcome;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, RangeId};
@@ -255,7 +255,7 @@ pub struct Context<'a> {
 
 impl Context<'_> {
     /// Emits a command's outcome. Consecutive outcomes of one batch share an effect.
-    pub fn answer(&mut self, ticket: u64, place: u32, outcome: Outcome) {
+    pub fn answer(&mut self, ReplyTo { ticket, place, .. }: ReplyTo, outcome: Outcome) {
         if let Some(Effect::Outcomes { ticket: last, from, outcomes }) = self.effects.last_mut()
             && *last == ticket
             && *from as usize + outcomes.len() == place as usize
@@ -266,6 +266,13 @@ impl Context<'_> {
         let mut outcomes = Outcomes::with_capacity(self.expected);
         outcomes.push(outcome);
         self.effects.push(Effect::Outcomes { ticket, from: place, outcomes });
+    }
+
+    /// What any command runs with in this range.
+    #[inline(always)]
+    pub fn call_context<'c>(&self, range: RangeId) -> CallContext<'c> {
+        let options = self.shared.options(range);
+        CallContext { now: self.now, options, counts_reads: self.shared.memory.evicts(), ..CallContext::default() }
     }
 
     /// Takes the keys that a flush has removed from a range.

@@ -17,6 +17,7 @@ use keyval_messages::writes::WriteRef;
 use keyval_types::{NodeId, RangeId, Sequence};
 
 use crate::chain::context::Context;
+use crate::chain::execution::Executor;
 use crate::chain::replication::Replication;
 use crate::store::Effect;
 
@@ -36,77 +37,80 @@ impl Listeners {
     }
 }
 
-/// An announcement that may be sent, with the write that it has waited for and the range that has held it.
-pub(in crate::chain) type Released = (Sequence, RangeId, Announcement);
-
-/// A range's unsent messages and invalidations, each with the write that must first reach all replicas. None if there is none, so that
-/// the common case takes one word among a replica's hot fields.
+/// A shard's unsent announcements in the order of its log, each with its range and with the write
+/// that must first reach all replicas.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::box_collection, reason = "the box keeps the replica's hot fields small")]
-pub(super) struct Announcements(Option<Box<VecDeque<(Sequence, Announcement)>>>);
+pub(super) struct Announcements(VecDeque<(Sequence, RangeId, Announcement)>);
 
 impl Announcements {
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.0.is_none()
+        self.0.is_empty()
     }
 
-    /// Whether there is room to queue a read's notifications. Writes need no such check, because unreplicated writes are limited.
+    /// Whether there is room for a read's notifications. Writes need no such check, because unreplicated writes are limited.
     pub fn has_room(&self, ctx: &Context) -> bool {
-        self.0.as_ref().is_none_or(|held| held.len() < ctx.shared.limits.waiting_a_range)
-    }
-
-    /// Queues published messages until the write `sequence` is on all replicas.
-    pub fn hold_messages(&mut self, sequence: Sequence, messages: Vec<Publication>) {
-        messages.into_iter().for_each(|message| self.hold(sequence, Announcement::Published(message)));
+        self.0.len() < ctx.shared.limits.waiting
     }
 
     /// Queues a cache invalidation for the keys of a write, to be sent once that write is on all replicas.
     #[inline(never)]
-    pub fn hold_invalidation(&mut self, sequence: Sequence, write: WriteRef<'_>, writer: Option<(NodeId, u64)>) {
+    pub fn hold_invalidation(
+        &mut self,
+        sequence: Sequence,
+        range: RangeId,
+        write: WriteRef<'_>,
+        writer: Option<(NodeId, u64)>,
+    ) {
         // A write that changes an element also changes its collection's key, so elements can be skipped.
         let changes = write.changes().filter(|change| !ChangeRef::is_element(*change));
         let Some(mut keys) = changes.map(|change| change.key()).collect::<Option<Vec<&[u8]>>>() else {
-            return self.hold(sequence, Announcement::Flushed);
+            return self.0.push_back((sequence, range, Announcement::Flushed));
         };
         keys.sort_unstable();
         keys.dedup();
         if !keys.is_empty() {
             let keys = keys.into_iter().map(Bytes::copy_from_slice).collect();
-            self.hold(sequence, Announcement::Changed { keys, writer });
+            self.0.push_back((sequence, range, Announcement::Changed { keys, writer }));
         }
     }
 
-    fn hold(&mut self, sequence: Sequence, announcement: Announcement) {
-        self.0.get_or_insert_default().push_back((sequence, announcement));
-    }
-
-    /// Takes out the messages and invalidations whose writes are on all replicas. A replica other than the head queues only
-    /// notifications from reads of fully replicated keys, so all of those may be sent.
-    pub fn release(
-        &mut self,
-        range: RangeId,
-        released: &mut Vec<Released>,
-        replication: &mut Replication,
-        ctx: &Context,
-    ) {
-        let Some(held) = &mut self.0 else { return };
-        if replication.is_head() && !replication.may_reply(ctx) {
+    /// Sends the announcements whose writes are on all replicas. A replica other than the head queues
+    /// only notifications from reads of clean keys, so all of those may be sent.
+    #[inline]
+    pub fn release(&mut self, replication: &mut Replication, ctx: &mut Context) {
+        if self.is_empty() || replication.is_head() && !replication.may_reply(ctx) {
             return;
         }
         let clean = if replication.is_head() { replication.clean() } else { Sequence(u64::MAX) };
-        let count = held.partition_point(|(sequence, _)| *sequence <= clean);
-        released.extend(held.drain(..count).map(|(sequence, announcement)| (sequence, range, announcement)));
-        if held.is_empty() {
-            self.0 = None;
+        while let Some((_, range, first)) = self.0.pop_front_if(|(sequence, ..)| *sequence <= clean) {
+            let mut run = vec![first];
+            while let Some((.., next)) =
+                self.0.pop_front_if(|(sequence, other, _)| *sequence <= clean && *other == range)
+            {
+                run.push(next);
+            }
+            ctx.effects.push(Effect::Announce(range, run));
+        }
+        if self.is_empty() {
+            *self = Self::default();
         }
     }
 
-    /// Drops the queued messages and invalidations of writes whose outcome this node will not learn. The writes may have been
-    /// applied, so tracking clients are told to flush their caches.
-    pub fn drop_all(&mut self, range: RangeId, ctx: &mut Context) {
-        if self.0.take().is_some() && ctx.shared.listeners.has_trackers() {
-            ctx.effects.push(Effect::Announce(range, vec![Announcement::Flushed]));
+    /// Drops the announcements of writes whose outcome this node will not learn. The writes may have
+    /// been applied, so tracking clients are told to flush their caches.
+    pub fn drop_all(&mut self, shard: RangeId, ctx: &mut Context) {
+        if !std::mem::take(self).is_empty() && ctx.shared.listeners.has_trackers() {
+            ctx.effects.push(Effect::Announce(shard, vec![Announcement::Flushed]));
         }
+    }
+}
+
+impl Executor {
+    /// Queues published messages until all writes so far are on all replicas.
+    pub(super) fn hold_messages(&mut self, replication: &Replication, range: RangeId, messages: Vec<Publication>) {
+        let sequence = replication.applied().sequence;
+        self.is_unsettled |= !messages.is_empty();
+        self.announcements.0.extend(messages.into_iter().map(|it| (sequence, range, Announcement::Published(it))));
     }
 }

@@ -1,120 +1,194 @@
-//! The commit hook. Every write passes through here on every replica, and from here to the memory accounting, the watched and tracked
-//! keys, the blocked clients and the search indexes.
-
-use keyval_engine::commands::Outbox;
-use keyval_engine::keyspace::Keyspace;
-use keyval_messages::chain::{Change, ChangeRef, ReplicatedCommand, Write};
-use keyval_messages::writes::{Target, WriteRef};
-use keyval_types::{KeyspaceEvents, RangeId};
+//! Makes changes a write of the shard's log, with one entry for each range.
+//!
+//! Every entry passes the *commit hook* on every replica, and goes from there to the memory
+//! accounting, the watched and tracked keys, the blocked clients and the search indexes.
 
 use bytes::Bytes;
+use keyval_engine::commands::{ChangeLog, Outbox};
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::chain::{Change, ChangeRef, ReplicatedCommand, Write};
+use keyval_messages::writes::{Ending, Target, WriteRef};
+use keyval_types::{KeyspaceEvents, RangeId};
 
-use crate::chain::context::Context;
-use crate::chain::execution::Execution;
-use crate::chain::execution::command_replay::replay;
-use crate::chain::execution::queue::Session;
-use crate::chain::replication::{Replication, apply_changes};
+use super::Executor;
+use super::command_replay::{recipe, replay};
+use super::execute::{Admission, Invocation, Operation};
+use super::request::Session;
+use crate::chain::context::{Context, StoreContext};
+use crate::chain::replication::{Dataset, Replication, apply_changes};
 
-impl Execution {
-    /// Applies the log's next write. `change` applies it to the keyspace. A `NOLOOP` client is spared the invalidations of a write if it
-    /// is the `requester`.
-    #[inline]
-    pub(super) fn apply_write(
+/// A larger buffer for the entries of a write is freed instead of reused.
+pub(super) const MAX_REUSED_BYTES: usize = 64 << 10;
+
+impl Executor {
+    /// Makes the changes in the change log the next write. They must be sorted by range.
+    #[inline(always)]
+    pub(super) fn commit(
+        &mut self,
+        replication: &mut Replication,
+        invocation: &Invocation<'_>,
+        admission: Admission,
+        ctx: &mut Context,
+    ) {
+        let mut log: Box<ChangeLog> = ctx.shared.change_log.take().expect("one command runs at a time");
+        ctx.shared.memory.count_expired(log.expired());
+        // A transaction may delete a key because it moves it away, under an earlier table of groups.
+        if ctx.shared.groups.is_moving() && !matches!(invocation.operation, Operation::Participant) {
+            let StoreContext { cleared, groups, .. } = &mut *ctx.shared;
+            log.by_range().for_each(|entry| cleared.note_deleted(entry.range(), entry.changes(), groups));
+        }
+        self.append_entries(replication, &log, invocation, ctx);
+        log.finish(|(range, cleared)| ctx.keep_flushed(range, cleared));
+        ctx.shared.change_log = Some(log);
+        if admission.is_unreplicated {
+            replication.finish_unreplicated();
+        } else {
+            replication.advance_clean(ctx);
+        }
+        self.is_unsettled |= !admission.is_unreplicated
+            || self.ranges.has_touched()
+            || self.has_announcements()
+            || self.waiters.has_changed_keys();
+    }
+
+    #[inline(always)]
+    fn append_entries(
+        &mut self,
+        replication: &mut Replication,
+        log: &ChangeLog,
+        invocation: &Invocation<'_>,
+        ctx: &mut Context,
+    ) {
+        let mut recipe = match invocation.operation {
+            Operation::Data(call, _) if !invocation.spans_shard => recipe(replication, call, log, ctx),
+            _ => None,
+        };
+        // `NOLOOP` must not hide an expiry from the client that came across it.
+        let requester = invocation.requester().filter(|_| log.expired() == 0);
+        let is_unread = log.len() > 1 && !self.reads_changes(replication, ctx);
+        let mut buffer = std::mem::take(&mut ctx.shared.entry_buffer);
+        let mut entries = log.by_range().peekable();
+        while let Some(entry) = entries.next() {
+            let range = entry.range();
+            let borrowed = match () {
+                () if is_unread => Some(WriteRef::Packed(&[])),
+                () if recipe.is_some() => None,
+                () => entry.as_write(&mut buffer),
+            };
+            let owned;
+            let write = match borrowed {
+                Some(write) => write,
+                None => {
+                    owned =
+                        Write { changes: entry.changes().map(ChangeRef::to_change).collect(), recipe: recipe.take() };
+                    WriteRef::Apart(&owned)
+                }
+            };
+            self.apply_entry(replication, (range, write), requester, ctx, |keyspace, ctx| {
+                entry.apply(keyspace, |cleared| ctx.keep_flushed(range, cleared));
+            });
+            let ending = if entries.peek().is_some() { Ending::Continued } else { Ending::Complete };
+            replication.append(Target { range, ending }, write, ctx);
+            let data = &mut self.ranges[range];
+            data.charge_sweep(entry.changes());
+            if data.misses_expiry(entry.earliest_expiry(), ctx) || data.is_sweep_behind() {
+                self.ranges.touch(range);
+            }
+        }
+        if buffer.capacity() <= MAX_REUSED_BYTES {
+            ctx.shared.entry_buffer = buffer;
+        }
+    }
+
+    /// The commit hook. `change` applies the log's next entry to the keyspace. A `NOLOOP` client is
+    /// spared the invalidations of a write if it is the `requester`.
+    #[inline(always)]
+    fn apply_entry(
         &mut self,
         replication: &Replication,
-        write: WriteRef<'_>,
+        (range, write): (RangeId, WriteRef<'_>),
         requester: Option<Session>,
         ctx: &mut Context,
         change: impl FnOnce(&mut Keyspace, &mut Context),
     ) {
-        self.apply_changes(replication, write, ctx, change);
-        self.invalidate(replication, write, requester, ctx);
-    }
-
-    /// The part of [`Execution::apply_write`] that concerns the range which has the keys.
-    #[inline(always)]
-    pub(super) fn apply_changes(
-        &mut self,
-        replication: &Replication,
-        write: WriteRef<'_>,
-        ctx: &mut Context,
-        change: impl FnOnce(&mut Keyspace, &mut Context),
-    ) {
+        let data = &mut self.ranges[range];
+        debug_assert!(!data.is_lent, "{range}: written while a script has it");
         let sequence = replication.next_sequence();
-        self.keyspace.tick(ctx.instant().seconds());
-        change(&mut self.keyspace, ctx);
-        self.keyspace.note_write(sequence);
-        self.update_memory_use(replication, ctx.shared);
+        data.keyspace.tick(ctx.instant().seconds());
+        change(&mut data.keyspace, ctx);
+        data.keyspace.note_write(sequence);
+        data.update_memory_use(replication, ctx.shared);
+        data.times.note_write(write, replication.is_head(), ctx);
         if !ctx.shared.watches.is_empty() && replication.is_head() {
-            ctx.shared.watches.note_write(self.range, write);
+            ctx.shared.watches.note_write(range, write);
         }
-        if let Some(waiters) = &mut self.waiters {
-            waiters.note_write(write);
+        if !self.waiters.is_empty() {
+            self.waiters.note_write(range, write);
         }
         if ctx.shared.indexes.is_active() {
-            ctx.shared.indexes.note_write(self.range, write);
+            ctx.shared.indexes.note_write(range, write);
         }
-        self.times.note_write(write, replication.is_head(), ctx);
-    }
-
-    /// The rest of [`Execution::apply_write`], which any range of the shard can do.
-    #[inline(always)]
-    pub(super) fn invalidate(
-        &mut self,
-        replication: &Replication,
-        write: WriteRef<'_>,
-        requester: Option<Session>,
-        ctx: &Context,
-    ) {
         if ctx.shared.listeners.has_trackers() && replication.is_head() {
-            self.announcements.hold_invalidation(replication.next_sequence(), write, requester);
+            self.announcements.hold_invalidation(sequence, range, write, requester);
         }
     }
 
     /// Whether the log or anything in the commit hook reads the changes of a write. If not, the head does not encode them.
     #[inline]
-    pub(super) fn reads_changes(&self, replication: &Replication, ctx: &Context) -> bool {
+    fn reads_changes(&self, replication: &Replication, ctx: &Context) -> bool {
         !replication.is_unreplicated(ctx)
             || !ctx.shared.watches.is_empty()
-            || self.waiters.is_some()
+            || !self.waiters.is_empty()
             || ctx.shared.key_times.is_active()
             || ctx.shared.indexes.is_active()
             || ctx.shared.listeners.has_trackers()
     }
 
     /// Commits changes that the head makes by itself, such as expiries and evictions.
-    pub(super) fn commit_internal(&mut self, replication: &mut Replication, changes: Vec<Change>, ctx: &mut Context) {
+    pub(super) fn commit_internal(
+        &mut self,
+        replication: &mut Replication,
+        range: RangeId,
+        changes: Vec<Change>,
+        ctx: &mut Context,
+    ) {
         let write = Write { changes, recipe: None };
-        let write = WriteRef::Apart(&write);
-        let range = self.range;
-        self.apply_write(replication, write, None, ctx, |keyspace, ctx| apply_changes(range, keyspace, write, ctx));
-        replication.append(Target::whole(self.range), write, ctx);
+        self.apply(replication, range, WriteRef::Apart(&write), ctx);
+        replication.append(Target::whole(range), WriteRef::Apart(&write), ctx);
         replication.advance_clean(ctx);
+        self.is_unsettled = true;
     }
 
     /// Deletes expired or evicted keys as one replicated write, with a keyspace notification for each.
     pub(super) fn delete_keys(
         &mut self,
         replication: &mut Replication,
+        range: RangeId,
         keys: Vec<Bytes>,
         (class, event): (KeyspaceEvents, &'static str),
         ctx: &mut Context,
     ) {
-        let mut outbox = new_outbox(self.range, ctx);
+        let mut outbox = new_outbox(range, ctx);
         keys.iter().for_each(|key| outbox.notify(class, event, key));
-        self.commit_internal(replication, keys.into_iter().map(Change::Delete).collect(), ctx);
-        self.announcements.hold_messages(replication.applied().sequence, outbox.take());
+        self.commit_internal(replication, range, keys.into_iter().map(Change::Delete).collect(), ctx);
+        self.hold_messages(replication, range, outbox.take());
     }
 
-    /// Commits the deletion of expired hash fields, with keyspace notifications. In `changes`, the deleted fields of each hash are
-    /// followed by one change to the hash's key.
-    pub(super) fn delete_fields(&mut self, replication: &mut Replication, changes: Vec<Change>, ctx: &mut Context) {
-        let mut outbox = new_outbox(self.range, ctx);
+    /// Commits the deletion of expired hash fields, with keyspace notifications. In `changes`, the
+    /// deleted fields of each hash are followed by one change to the hash's key.
+    pub(super) fn delete_fields(
+        &mut self,
+        replication: &mut Replication,
+        range: RangeId,
+        changes: Vec<Change>,
+        ctx: &mut Context,
+    ) {
+        let mut outbox = new_outbox(range, ctx);
         for change in changes.iter().map(ChangeRef::from).filter(|change| !change.is_element()) {
             outbox.notify_expired_fields(change.key().unwrap_or_default(), matches!(change, ChangeRef::Delete(_)));
         }
-        self.commit_internal(replication, changes, ctx);
-        self.announcements.hold_messages(replication.applied().sequence, outbox.take());
+        self.commit_internal(replication, range, changes, ctx);
+        self.hold_messages(replication, range, outbox.take());
     }
 }
 
@@ -124,32 +198,31 @@ fn new_outbox(range: RangeId, ctx: &Context) -> Outbox {
     outbox
 }
 
-impl Execution {
-    /// The keys and values. Empty while they are lent.
+impl Dataset for Executor {
     #[inline]
-    pub fn keyspace(&self) -> &Keyspace {
-        &self.keyspace
+    fn keyspace(&self, range: RangeId) -> &Keyspace {
+        &self.ranges[range].keyspace
     }
 
-    /// The keys and values, to load or discard a copy. No client is told of such a change.
-    pub fn keyspace_mut(&mut self) -> &mut Keyspace {
-        &mut self.keyspace
+    fn keyspace_mut(&mut self, range: RangeId) -> &mut Keyspace {
+        // The next step updates the memory use.
+        self.ranges.touch(range);
+        &mut self.ranges[range].keyspace
     }
 
-    /// Whether a long script has the keyspace on its own thread.
     #[inline]
-    pub fn is_lent(&self) -> bool {
-        self.loan.is_some()
+    fn is_lent(&self, range: RangeId) -> bool {
+        self.ranges[range].is_lent
     }
 
-    /// Applies a write that another replica has made.
-    pub fn apply_forwarded(&mut self, replication: &Replication, write: WriteRef<'_>, ctx: &mut Context) {
-        let range = self.range;
-        self.apply_write(replication, write, None, ctx, |keyspace, ctx| apply_changes(range, keyspace, write, ctx));
+    #[inline]
+    fn apply(&mut self, replication: &Replication, range: RangeId, write: WriteRef<'_>, ctx: &mut Context) {
+        self.apply_entry(replication, (range, write), None, ctx, |keyspace, ctx| {
+            apply_changes(range, keyspace, write, ctx);
+        });
     }
 
-    /// The write that a replicated command makes here. None if it differs from the head's.
-    pub fn replay(&mut self, command: &ReplicatedCommand, ctx: &Context) -> Option<Write> {
-        replay(&mut self.keyspace, command, ctx)
+    fn replay(&mut self, range: RangeId, command: &ReplicatedCommand, ctx: &Context) -> Option<Write> {
+        replay(&mut self.ranges[range].keyspace, command, ctx)
     }
 }

@@ -6,11 +6,12 @@ use bytes::Bytes;
 use twox_hash::XxHash3_64;
 
 use crate::chain::context::{Context, StoreContext};
-use crate::chain::execution::Execution;
 use crate::chain::execution::memory::{Pool, candidate_count};
+use crate::chain::execution::{Executor, RangeData};
 use crate::chain::replication::Replication;
 use keyval_engine::keyspace::{Amount, Entry, Sample};
-use keyval_types::{Eviction, KeyspaceEvents, Sequence};
+use keyval_types::{Eviction, KeyspaceEvents, RangeId, Sequence};
+
 /// The lowest bits of a rank are a hash of the key, so that a cutoff can divide the keys that the policy ranks equally.
 const TIE_BITS: u32 = 16;
 /// Idle times are below this many seconds.
@@ -25,33 +26,37 @@ pub(crate) struct Candidate<'a> {
     pub entry: Entry<'a>,
 }
 
-impl Execution {
-    /// About how much of a pool this head has. Nothing at another replica.
-    pub fn evictable(&self, replication: &Replication, pool: Pool, shared: &StoreContext) -> Amount {
+impl RangeData {
+    /// About how much of a pool the range has.
+    pub fn evictable(&self, pool: Pool, shared: &StoreContext) -> Amount {
         let keys = candidate_count(pool.policy, &self.keyspace);
-        if keys == 0 || !replication.is_head() || !shared.memory.policies().overlaps(pool, self.range) {
+        if keys == 0 || !shared.memory.policies().overlaps(pool, self.id) {
             return Amount::default();
         }
         Amount { keys, bytes: self.keyspace.bytes() / self.keyspace.len() * keys }
     }
+}
 
+impl Executor {
     /// Those of `count` neighbouring keys from `cursor` on that belong to a pool and are not locked. `salt` orders equal ranks.
     pub fn candidates(
         &mut self,
+        range: RangeId,
         pool: Pool,
         (cursor, count): (u64, usize),
         salt: u64,
         ctx: &Context,
     ) -> Vec<Candidate<'_>> {
-        self.keyspace.tick(ctx.instant().seconds());
+        self.ranges[range].keyspace.tick(ctx.instant().seconds());
+        let keyspace = &self.ranges[range].keyspace;
         let policies = ctx.shared.memory.policies();
         let sample = match pool.policy.is_volatile() {
-            true => self.keyspace.sample_expiring(cursor, count),
-            false => self.keyspace.sample(cursor, count),
+            true => keyspace.sample_expiring(cursor, count),
+            false => keyspace.sample(cursor, count),
         };
-        let has_locks = self.has_transactions();
+        let has_locks = self.has_locks(range);
         let is_allowed = |entry: &Entry<'_>| {
-            policies.contains(pool, self.range, entry) && !(has_locks && self.is_locked(entry.key()))
+            policies.contains(pool, range, entry) && !(has_locks && self.is_locked(range, entry.key()))
         };
         let allowed = sample.into_iter().filter(|key| is_allowed(&key.entry));
         allowed
@@ -60,9 +65,15 @@ impl Execution {
     }
 
     /// Deletes keys that were just sampled, as one write of this head. Returns its sequence number.
-    pub fn evict(&mut self, replication: &mut Replication, keys: Vec<Bytes>, ctx: &mut Context) -> Sequence {
-        keys.iter().for_each(|key| ctx.shared.memory.count_evicted(self.range, key));
-        self.delete_keys(replication, keys, (KeyspaceEvents::EVICTED, "evicted"), ctx);
+    pub fn evict(
+        &mut self,
+        replication: &mut Replication,
+        range: RangeId,
+        keys: Vec<Bytes>,
+        ctx: &mut Context,
+    ) -> Sequence {
+        keys.iter().for_each(|key| ctx.shared.memory.count_evicted(range, key));
+        self.delete_keys(replication, range, keys, (KeyspaceEvents::EVICTED, "evicted"), ctx);
         replication.applied().sequence
     }
 }

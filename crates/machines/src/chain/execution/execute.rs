@@ -1,56 +1,45 @@
-//! The command path of a range: admit, run the handler, commit, reply. Every data command takes it, wherever it comes from.
+//! The path of every command through a shard: admit, run, commit, reply.
 //!
-//! A command arrives in one of two ways. A *queued* command is a request in a step of the store, and may wait in the range's queue. A
-//! *direct* command is read by a session from its input buffer between two steps. It is declined where it would have to wait for
-//! anything but its own replication, and the session then sends it as a request.
+//! A command arrives in one of two ways. A *request* comes in a step of the store, and may be held.
+//! A *direct* command is read by a session from its input buffer between two steps. It is declined
+//! where it would have to wait for anything but its own replication, and the session then sends it
+//! as a request.
 //!
 //! - A command that is blocked has had no effect.
-//! - A reply leaves only under valid leases, and only when every write that it reflects is clean (guard G11 in docs/internals/protocol.md).
-//! - A numbered command runs at most once, and its reply is recorded before its write can be forwarded (guard G28).
-//! - Only a head commits. Another replica answers keyed reads of clean keys, where the mesh allows that (guard G26).
+//! - A reply leaves only under valid leases, and only when every write that it reflects is clean
+//!   (guard G11 in docs/internals/protocol.md).
+//! - A numbered command runs at most once, and its reply is recorded before its write can be
+//!   forwarded (guard G28).
+//! - Only a head commits. Another replica answers keyed reads of clean keys, where the mesh allows
+//!   that (guard G26).
 
-use std::time::Duration;
-
-use keyval_engine::commands::cross_range::is_oversized;
-use keyval_engine::commands::scripting::Retry;
-use keyval_engine::commands::transaction::exec_routing_key;
-use keyval_engine::commands::{Call, CallRules, ChangeLog, Flags, ReplyWriter, Txn, check_write_size};
+use keyval_engine::commands::{Call, Flags, ReplyWriter};
 use keyval_engine::keyspace::Hint;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::chain::Write;
 use keyval_messages::client::Reply;
 use keyval_messages::response::{Rejection, Response};
-use keyval_messages::writes::{Target, WriteRef};
-use keyval_types::{FeatureLevel, Instant};
+use keyval_types::RangeId;
 
+use super::Executor;
+use super::cross_range::Conflict;
+use super::memory::waits_for_memory;
+use super::replies::ReplyKind;
+use super::request::{PendingRequest, ReplyTo, Session};
 use crate::chain::context::{Context, StoreContext};
-use crate::chain::execution::Execution;
-use crate::chain::execution::command_replay::recipe;
-use crate::chain::execution::groups::object;
-use crate::chain::execution::memory::{refuse_growth, waits_for_memory};
-use crate::chain::execution::queue::{PendingRequest, ReplyKind, Session};
-use crate::chain::execution::shard::{AllRanges, Span};
 use crate::chain::replication::Replication;
 use crate::chain::replication::replies::Verdict;
 use crate::exactly_once::{Attempt, WriteId};
 
-/// Identifies the command that a reply belongs to, for a reply that is sent later.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ReplyTo {
-    /// Identifies the batch that the command arrived in.
-    pub ticket: u64,
-    /// The command's index in that batch.
-    pub place: u32,
-    /// When the command arrived.
-    pub since: Instant,
-}
-
-/// A command for one range, and how it arrived.
+/// A command, and how it arrived.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Invocation<'a> {
     pub operation: Operation<'a>,
+    /// The command's home. It decides the database, and whose memory limit applies.
+    pub range: RangeId,
+    /// Whether a data command may use the other ranges of the shard.
+    pub spans_shard: bool,
     pub writes: bool,
-    /// The request of a queued command. None for a direct one.
+    /// None for a direct command.
     pub request: Option<&'a PendingRequest>,
     /// Present if the command is numbered.
     pub id: Option<&'a WriteId>,
@@ -69,42 +58,41 @@ pub(crate) enum Operation<'a> {
     Participant,
 }
 
-/// The result of trying to execute a command.
+/// Where the reply of an executed command is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
-    /// The reply is in the `ReplyWriter` and may be sent.
+    /// It is in the `ReplyWriter`, and may be sent.
     Replied,
-    /// Like `Replied`, but the caller must also call `settle`: the command set an expiry, deleted a large collection, queued
-    /// messages, or changed a key that clients are blocked on.
-    RepliedWithExpiry,
-    /// The command has run, and its reply waits for replication or leases. The caller must call `settle`.
+    /// The executor has it, and sends it later.
     Waiting,
-    /// The command cannot run now, and has had no effect.
-    Blocked,
 }
 
-/// What has become of a command's handler.
+/// Why a command cannot run now. It has had no effect.
+#[derive(Clone, Debug)]
+pub(crate) enum Blocked {
+    /// It waits for leases, for room in the log or for memory. Any step of the shard may bring them.
+    Later,
+    /// A long script has this range.
+    Lent(RangeId),
+    /// A cross-range transaction has one of its keys.
+    Locked(Box<Conflict>),
+    /// Its script is long, and must run on a thread of its own with these ranges.
+    NeedsThread(Vec<RangeId>),
+}
+
+/// What a handler has left in the `ReplyWriter`. Its changes are in the change log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Handled {
-    /// It has left its reply, and its changes in the change log.
+pub(super) enum Handled {
+    /// The command's reply.
     Done,
-    /// Its reply hands the command to a coordinator, because a script reached outside the range or the command is too large.
+    /// Like `Done`, and the handler knows that the reply reflects only clean keys.
+    Clean,
+    /// A rejection that hands the command to a coordinator, because it needs more than it may use here.
     Escaped,
-    /// Like `Escaped`, because of the key groups. The reply reflects no key, so it waits for nothing.
+    /// Like `Escaped`, because of the key groups. That is true without leases, too.
     Relocated,
-    /// It did not run, because the command is blocked or is answered from the reply log.
-    Skipped,
-    /// It must be rolled back and run again later, for example once a lock is free.
-    MustWait,
-    /// It must be rolled back, and its long script must run on a thread of its own.
-    NeedsThread,
-}
-
-impl Handled {
-    #[inline(always)]
-    pub fn has_reply(self) -> bool {
-        matches!(self, Self::Done | Self::Escaped | Self::Relocated)
-    }
+    /// The reply from the reply log. The handler did not run.
+    Repeated,
 }
 
 /// What `admit` found out about a command that may run.
@@ -112,8 +100,8 @@ impl Handled {
 pub(super) struct Admission {
     /// The leases allow a reply at this instant. A new head may execute commands without them, and reply later.
     pub may_reply: bool,
-    /// Whether the range has no other replica and no archive, so that a write is committed as soon as it is applied.
-    is_unreplicated: bool,
+    /// Whether the shard has no other replica and no archive, so that a write is committed as soon as it is applied.
+    pub is_unreplicated: bool,
 }
 
 impl<'a> Invocation<'a> {
@@ -122,10 +110,10 @@ impl<'a> Invocation<'a> {
         self.request.is_none()
     }
 
-    /// The node and client id of a queued command.
+    /// The node and client id of a request.
     #[inline(always)]
     pub fn requester(&self) -> Option<Session> {
-        self.request.map(|pending| (pending.from, pending.request.session))
+        self.request.map(PendingRequest::session)
     }
 
     /// Whether the command is a script or an `EXEC`.
@@ -141,16 +129,22 @@ impl<'a> Invocation<'a> {
 
     /// The data command, if it accesses only the keys among its arguments.
     #[inline(always)]
-    fn keyed(&self) -> Option<Call<'a>> {
+    pub(super) fn keyed(&self) -> Option<Call<'a>> {
         match self.operation {
             Operation::Data(call, _) if call.command.is_keyed() && !call.command.work.is_compound => Some(call),
             _ => None,
         }
     }
+
+    /// Whether the command is a direct call of this process. If it is answered at once, its reply cannot be lost.
+    #[inline(always)]
+    fn is_own_direct(&self, id: &WriteId, shared: &StoreContext) -> bool {
+        self.is_direct() && (id.sender.node, id.sender.incarnation) == (shared.me, shared.incarnation)
+    }
 }
 
-impl Execution {
-    /// Executes a command. `reply` is empty afterwards, unless the status says that it may be sent.
+impl Executor {
+    /// Executes a direct command. `reply` is empty afterwards, unless the status says that it may be sent.
     #[inline(always)]
     pub fn execute(
         &mut self,
@@ -158,18 +152,19 @@ impl Execution {
         invocation: &Invocation<'_>,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
-    ) -> (Status, Handled) {
-        self.execute_with(
+    ) -> Result<Status, Blocked> {
+        let executed = self.execute_with(
             replication,
             invocation,
             reply,
             ctx,
             #[inline(always)]
-            |execution, replication, reply, ctx| execution.run(replication, invocation, reply, ctx),
-        )
+            |executor, replication, reply, ctx| executor.run(replication, invocation, reply, ctx),
+        );
+        executed.map(|(status, _)| status)
     }
 
-    /// Like [`Execution::execute`], with `run` in place of the command's handler.
+    /// Takes a command through its four steps, with `run` as the second.
     #[inline(always)]
     pub(super) fn execute_with(
         &mut self,
@@ -177,124 +172,103 @@ impl Execution {
         invocation: &Invocation<'_>,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
-        run: impl FnOnce(&mut Self, &mut Replication, &mut ReplyWriter<'_>, &mut Context) -> Handled,
-    ) -> (Status, Handled) {
-        self.execute_in(
-            replication,
-            None,
-            invocation,
-            reply,
-            ctx,
-            #[inline(always)]
-            |execution, replication, _, reply, ctx| run(execution, replication, reply, ctx),
-        )
-    }
-
-    /// Like [`Execution::execute_with`]. With a `span`, `run` may use the other ranges of the shard, and
-    /// checks the locks and the key groups itself.
-    #[inline(always)]
-    pub(super) fn execute_in(
-        &mut self,
-        replication: &mut Replication,
-        mut span: Option<&mut Span<'_, '_>>,
-        invocation: &Invocation<'_>,
-        reply: &mut ReplyWriter<'_>,
-        ctx: &mut Context,
-        run: impl FnOnce(
-            &mut Self,
-            &mut Replication,
-            Option<&mut Span<'_, '_>>,
-            &mut ReplyWriter<'_>,
-            &mut Context,
-        ) -> Handled,
-    ) -> (Status, Handled) {
-        let Some(admission) = self.admit(replication, invocation, ctx) else {
-            return (Status::Blocked, Handled::Skipped);
-        };
+        run: impl FnOnce(&mut Self, &mut Replication, &mut ReplyWriter<'_>, &mut Context) -> Result<Handled, Blocked>,
+    ) -> Result<(Status, Handled), Blocked> {
+        debug_assert!(ctx.shared.change_log().is_empty(), "an earlier command has left changes");
+        let admission = self.admit(replication, invocation, ctx)?;
         if let Some(id) = invocation.id
-            && let Some(status) = self.admit_numbered(replication, id, invocation, admission, reply, ctx)
+            && let Some(status) = self.repeat_reply(replication, id, invocation, admission, reply, ctx)?
         {
-            return (status, Handled::Skipped);
+            return Ok((status, Handled::Repeated));
         }
-        let has_transactions = span.is_none() && self.has_transactions();
-        if has_transactions && !invocation.is_cascaded() && !self.passes_locks(replication, invocation, ctx) {
-            return (Status::Blocked, Handled::Skipped);
-        }
+        self.check_locks(replication, invocation, ctx)?;
         let recorded_id = invocation
             .id
-            .filter(|id| replication.is_head() && (invocation.writes || !is_own_direct(id, invocation, ctx)));
+            .filter(|id| replication.is_head() && (invocation.writes || !invocation.is_own_direct(id, ctx.shared)));
         if invocation.writes && !admission.is_unreplicated || recorded_id.is_some() {
-            // The reply will probably wait for replication or be recorded, so build it as a value instead of encoding it into the
-            // output buffer.
+            // The reply will probably wait for replication or be recorded, so build it as a value
+            // instead of encoding it into the output buffer.
             reply.restart_as_value();
         }
-        let tally = ctx.shared.change_log().tally.mark();
-        let mut handled = run(self, replication, span.as_deref_mut(), reply, ctx);
-        let has_changes = !ctx.shared.change_log().is_empty();
-        let is_blocked = reply.overflowed()
-            || !handled.has_reply()
-            || has_transactions && has_changes && !self.may_change(replication, invocation, ctx);
-        if ctx.shared.groups.is_active() && !is_blocked && handled == Handled::Done {
-            self.note_fenced_command(replication, span.is_some(), invocation, ctx.shared);
-        }
-        let entry = match recorded_id {
-            Some(id) if !is_blocked && (has_changes || !is_own_direct(id, invocation, ctx)) => {
-                let value = take_reply(reply);
-                let log_entries =
-                    if span.is_some() && has_changes { ctx.shared.change_log().by_range().count() } else { 1 };
-                let length = replication.record_reply(id, &value, log_entries, &mut ctx.shared.replies);
-                reply.respond(value);
-                Some(length)
-            }
-            _ => None,
-        };
-        let status = match () {
-            () if is_blocked => Status::Blocked,
-            () if !ctx.shared.change_log().outbox.is_empty() => {
-                self.finish_messages(replication, span.as_deref_mut(), invocation, admission, reply, ctx)
-            }
-            () if has_changes => self.finish_write(replication, span.as_deref_mut(), invocation, admission, reply, ctx),
-            () if handled == Handled::Relocated => Status::Replied,
-            () => self.finish_read(replication, span.as_deref(), invocation, admission, reply, ctx),
-        };
-        if status == Status::Blocked {
-            if let Some(length) = entry {
-                replication.retract_reply(length, &mut ctx.shared.replies);
-            }
-            if handled == Handled::NeedsThread && span.is_none() && !self.may_start_thread(replication, invocation, ctx)
-            {
-                handled = Handled::MustWait;
-            }
-            match span {
-                None => ctx.shared.change_log().roll_back(&mut self.keyspace),
-                Some(span) => ctx.shared.change_log().roll_back(&mut AllRanges { home: self, siblings: span.siblings }),
-            }
+        let log = ctx.shared.change_log();
+        log.enter_range(invocation.range);
+        let tally = log.tally.mark();
+        let checked = run(self, replication, reply, ctx).and_then(|handled| {
+            let is_final = self.check_result(replication, invocation, (admission, handled), reply, ctx)?;
+            Ok((handled, is_final))
+        });
+        let (handled, is_final) = checked.inspect_err(|_| {
+            ctx.shared.change_log().roll_back(&mut self.ranges);
             ctx.shared.change_log().tally.roll_back_to(tally);
             reply.restart_as_value();
-        } else if matches!(invocation.operation, Operation::Data(..)) {
-            ctx.shared.count_command(self.range);
-            if span.is_some() {
-                self.count_multi_key();
-            }
-            if let Some(pending) = invocation.request {
-                self.count_forwarded(pending.from, ctx.shared);
-            }
+        })?;
+
+        // Nothing blocks the command from here on.
+        self.count_traffic(invocation, handled, ctx.shared);
+        let log = ctx.shared.change_log();
+        let has_changes = !log.is_empty();
+        let publishes = log.outbox.publishes();
+        let messages = (!log.outbox.is_empty()).then(|| log.outbox.take());
+        if let Some(id) = recorded_id.filter(|id| has_changes || !invocation.is_own_direct(id, ctx.shared)) {
+            record_reply(replication, id, has_changes, reply, ctx);
         }
-        (status, handled)
+        if has_changes {
+            self.commit(replication, invocation, admission, ctx);
+        }
+        if let Some(messages) = messages.filter(|_| publishes || has_changes || self.announcements.has_room(ctx)) {
+            self.hold_messages(replication, invocation.range, messages);
+        }
+        // A direct write replies here only if it is neither replicated nor archived.
+        let is_clean = || !invocation.is_direct() && admission.may_reply && replication.is_clean();
+        if is_final || has_changes && (admission.is_unreplicated || is_clean()) {
+            return Ok((Status::Replied, handled));
+        }
+        let kind = ReplyKind::of(if has_changes { invocation.writes } else { publishes });
+        self.reply_later(replication, invocation.reply_to, take_reply(reply), kind, ctx);
+        Ok((Status::Waiting, handled))
     }
 
-    /// Whether a long script may start now. A command on the fast path gets a thread only when it is resent as a request.
-    #[cold]
-    fn may_start_thread(&mut self, replication: &Replication, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
-        !invocation.is_direct()
-            && !ctx.shared.scripts.is_reclaiming
-            && !ctx.shared.scripts.is_awaited(self.range)
-            && (self.locks.holder_count() == 0 || self.may_lend(replication, invocation, ctx))
+    /// Checks role, leases, pauses, back pressure and memory. Another replica than the head admits only reads.
+    #[inline(always)]
+    pub(super) fn admit(
+        &self,
+        replication: &mut Replication,
+        invocation: &Invocation<'_>,
+        ctx: &mut Context,
+    ) -> Result<Admission, Blocked> {
+        let home = invocation.range;
+        if !replication.is_head() {
+            let is_read = invocation.replica_reads && !invocation.writes && invocation.keyed().is_some();
+            require(is_read && replication.serves_replica_reads(ctx))?;
+            return Ok(Admission { may_reply: true, is_unreplicated: false });
+        }
+        if self.ranges[home].is_lent {
+            return Err(Blocked::Lent(home));
+        }
+        // The leases are checked for the instant of this step, at which the value is read (guard G11).
+        let may_reply = replication.may_reply(ctx);
+        if invocation.is_direct() {
+            require(may_reply && !self.held.is_stalled(home))?;
+        } else if may_reply || replication.may_execute_early(ctx) {
+            replication.advance_clean(ctx);
+        } else {
+            let objection = self.ranges[home].objection(invocation, ctx);
+            require(!invocation.spans_shard && objection == Some(Rejection::Relocated))?;
+            return Ok(Admission { may_reply: false, is_unreplicated: false });
+        }
+        if invocation.writes {
+            require(!replication.writes_wait(ctx))?;
+            let waits = waits_for_indexes(invocation, ctx.shared)
+                || waits_for_memory(replication, home, invocation.is_direct(), || invocation.may_grow(), ctx);
+            // A script that has finished on its own thread was admitted when it began.
+            require(!waits || ctx.shared.scripts.has_finished())?;
+        }
+        Ok(Admission { may_reply, is_unreplicated: may_reply && replication.is_unreplicated(ctx) })
     }
 
-    /// Answers or blocks a numbered command that must not run. None if it may run.
+    /// Answers a numbered command from the reply log. None if the command may run.
     #[inline]
-    fn admit_numbered(
+    fn repeat_reply(
         &mut self,
         replication: &mut Replication,
         id: &WriteId,
@@ -302,377 +276,115 @@ impl Execution {
         admission: Admission,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
-    ) -> Option<Status> {
+    ) -> Result<Option<Status>, Blocked> {
         // Only the head knows whether a read has run before.
         if !replication.is_head() {
-            return (id.attempt != Attempt::First).then_some(Status::Blocked);
+            require(id.attempt == Attempt::First)?;
+            return Ok(None);
         }
-        if replication.predates_tenure(Some(id)) {
-            return Some(Status::Blocked);
-        }
+        require(!replication.predates_tenure(Some(id)))?;
         let Verdict::Answer(answer) = replication.verdict(id, invocation.writes, &mut ctx.shared.replies) else {
-            return None;
+            return Ok(None);
         };
-        self.repeat_cascade(invocation, &answer, ctx.shared);
+        let pending = invocation.request.ok_or(Blocked::Later)?;
+        if answer.rejection().is_some_and(Rejection::needs_coordinator) {
+            self.start_cascade(pending, ctx.shared);
+        }
         // The recorded reply may reflect any write so far (guard G11).
-        Some(match () {
-            () if invocation.is_direct() => Status::Blocked,
-            () if admission.may_reply && replication.is_clean() => {
-                reply.respond(answer);
-                Status::Replied
-            }
-            () if !self.queue.has_room(ctx) => Status::Blocked,
-            () => {
-                let kind = if invocation.writes { ReplyKind::Write } else { ReplyKind::Read };
-                self.queue.wait(invocation.reply_to, answer, replication.applied().sequence, kind, ctx);
-                Status::Waiting
-            }
-        })
+        if admission.may_reply && replication.is_clean() {
+            reply.respond(answer);
+            return Ok(Some(Status::Replied));
+        }
+        require(self.has_reply_room(ctx))?;
+        self.reply_later(replication, invocation.reply_to, answer, ReplyKind::of(invocation.writes), ctx);
+        Ok(Some(Status::Waiting))
     }
 
-    /// Checks role, leases, pauses, back pressure and memory. None if the command has to wait, or belongs to the head.
+    /// Checks that a command which has run can be committed and answered. Returns whether its reply
+    /// may be sent as it is, because the command has changed nothing and seen only clean keys.
     #[inline(always)]
-    pub(super) fn admit(
+    fn check_result(
         &mut self,
         replication: &mut Replication,
         invocation: &Invocation<'_>,
+        (admission, handled): (Admission, Handled),
+        reply: &ReplyWriter<'_>,
         ctx: &mut Context,
-    ) -> Option<Admission> {
-        if !replication.is_head() {
-            let is_read = invocation.replica_reads && !invocation.writes && invocation.keyed().is_some();
-            return (is_read && replication.serves_replica_reads(ctx))
-                .then_some(Admission { may_reply: true, is_unreplicated: false });
-        }
-        if self.is_lent() {
-            return None;
-        }
-        // The leases are checked for the instant of this step, which is also the instant at which the value is read (guard G11).
-        let may_reply = replication.may_reply(ctx);
-        if invocation.is_direct() {
-            // A command on the fast path must not overtake queued commands.
-            if !may_reply || self.queue.held() > 0 {
-                return None;
-            }
-        } else if may_reply || replication.may_execute_early(ctx) {
-            replication.advance_clean(ctx);
-        } else {
-            let admission = Admission { may_reply: false, is_unreplicated: false };
-            let is_fenced = invocation.request.is_some_and(|pending| !pending.request.spans_shard);
-            return (is_fenced && self.fence().will_relocate(invocation, ctx)).then_some(admission);
-        }
-        if invocation.writes && (replication.writes_wait(ctx) || self.waits_for_indexes(invocation, ctx.shared)) {
-            return None;
-        }
-        // A script that has finished on its own thread was admitted when it began.
-        if invocation.writes
-            && waits_for_memory(replication, self.range, invocation.is_direct(), || invocation.may_grow(), ctx)
-            && !ctx.shared.scripts.has_finished()
-        {
-            return None;
-        }
-        Some(Admission { may_reply, is_unreplicated: may_reply && replication.is_unreplicated(ctx) })
-    }
-
-    /// Whether a write may add to the queues of the search indexes, and must wait until those are shorter.
-    #[inline(always)]
-    fn waits_for_indexes(&self, invocation: &Invocation<'_>, shared: &StoreContext) -> bool {
-        let is_indexed = |call: Call<'_>| call.keys().any(|key| shared.indexes.covers(self.range, key));
-        shared.indexes.holds_writes
-            && !shared.scripts.has_finished()
-            && matches!(invocation.operation, Operation::Data(call, _) if invocation.is_compound() || is_indexed(call))
-    }
-
-    /// Runs the command, and leaves its changes in the store's change log.
-    #[inline(always)]
-    pub(super) fn run(
-        &mut self,
-        replication: &mut Replication,
-        invocation: &Invocation<'_>,
-        reply: &mut ReplyWriter<'_>,
-        ctx: &mut Context,
-    ) -> Handled {
-        if let Some(finished) = ctx.shared.take_finished_script() {
-            return respond(reply, finished);
-        }
-        if let Some(objection) = self.fence().objection(invocation, ctx) {
-            return object(replication, objection, invocation, reply);
-        }
-        // A command that may look at any key, such as `DBSIZE`, first has a batch of expired keys deleted (guard G9).
-        if invocation.keyed().is_none() && self.expires_now(ctx) {
-            self.expire(replication, ctx);
-        }
-        let (call, hint) = match invocation.operation {
-            Operation::Data(call, hint) => (call, hint),
-            Operation::Other(pending) => return done(reply, self.other_reply(replication, pending, ctx)),
-            Operation::Participant => unreachable!("a coordinator's request has its own handler"),
-        };
-        if let Some(refusal) = self.refusal(replication, call, ctx) {
-            return done(reply, refusal);
-        }
-        if is_oversized(call, &self.keyspace, ctx.shared.limits.keys_a_step) {
-            // Only a request passes a coordinator on its way back, so a direct command must become one first.
-            return if invocation.is_direct() {
-                Handled::MustWait
-            } else {
-                respond(reply, Rejection::Oversized.into())
-            };
-        }
-        if call.command.work.is_compound
-            && let Some(aborted) = self.watch_reply(replication, call.args, ctx)
-        {
-            return done(reply, aborted);
-        }
-        let (now, evicts, options) = (ctx.now, ctx.shared.memory.evicts(), ctx.shared.options(self.range));
-        let is_compound = call.command.work.is_compound;
-        let out_of_memory = if is_compound { refuse_growth(replication, self.range, ctx) } else { None };
-        // A direct transaction has no scripts.
-        let may_run_script = is_compound && !(invocation.is_direct() && exec_routing_key(call).is_some());
-        let scripting = may_run_script.then(|| ctx.shared.scripting(invocation.is_direct()));
-        let log = ctx.shared.change_log.as_deref_mut().expect("no commit is under way");
-        let mut txn = Txn::new(&mut self.keyspace, log, now);
-        if let Some(scripting) = &scripting {
-            txn.set_scripting(scripting);
-        }
-        if is_compound {
-            let scope = ctx.shared.groups.scope(self.range, ctx.shared.cleared.of(self.range), now.wall_ms);
-            txn.set_audience(ctx.shared.listeners.audience.as_deref());
-            txn.set_rules(CallRules { scope, read_only: false, out_of_memory: out_of_memory.as_ref() });
-        }
-        txn.count_reads(evicts);
-        txn.set_no_touch(invocation.request.is_some_and(PendingRequest::is_no_touch));
-        txn.configure(options);
-        if let Some(hint) = hint
-            && let Some(key) = call.first_key().or_else(|| exec_routing_key(call))
-        {
-            txn.use_hint(key, hint);
-        }
-        if let Err(error) = call.run(&mut txn, reply).and_then(|()| check_write_size(log, reply)) {
-            log.roll_back(&mut self.keyspace);
-            reply.replace(error.into());
-        }
-        let Some(scripting) = &scripting else { return Handled::Done };
-        match scripting.retry() {
-            Some(Retry::Later) => Handled::MustWait,
-            Some(Retry::OnOwnThread) => Handled::NeedsThread,
-            None => scripting.rejection().map_or(Handled::Done, |it| object(replication, it, invocation, reply)),
-        }
-    }
-
-    /// The error if a command is not allowed now: its feature level is too high, or memory is full.
-    #[inline(always)]
-    pub(super) fn refusal(&self, replication: &Replication, call: Call<'_>, ctx: &Context) -> Option<Reply> {
-        if call.command.work.level > FeatureLevel::OLDEST_LIVE
-            && let Some(Err(refusal)) = ctx.shared.mesh.dictionary().map(|it| it.check_command(call.command))
-        {
-            return Some(refusal);
-        }
-        if call.command.flags.has(Flags::DENYOOM) { refuse_growth(replication, self.range, ctx) } else { None }
-    }
-
-    /// Finishes a command that changed nothing. If it read a key whose last write is not on all replicas yet, its reply waits for that.
-    #[inline(always)]
-    fn finish_read(
-        &mut self,
-        replication: &Replication,
-        span: Option<&Span<'_, '_>>,
-        invocation: &Invocation<'_>,
-        admission: Admission,
-        reply: &mut ReplyWriter<'_>,
-        ctx: &mut Context,
-    ) -> Status {
-        let saw_dirty =
-            !replication.is_clean() && has_dirty_key(replication, span, invocation) && !planted::is(Bug::DirtyRead);
-        if admission.may_reply && !saw_dirty {
-            return Status::Replied;
-        }
-        if invocation.is_direct() || !replication.is_head() || !self.has_room_for_reply(replication, admission, ctx) {
-            return Status::Blocked;
-        }
-        self.queue.wait(invocation.reply_to, take_reply(reply), replication.applied().sequence, ReplyKind::Read, ctx);
-        Status::Waiting
-    }
-
-    /// Finishes a command that has changes. That includes a read that found an expired key (guard G9).
-    #[inline(always)]
-    fn finish_write(
-        &mut self,
-        replication: &mut Replication,
-        span: Option<&mut Span<'_, '_>>,
-        invocation: &Invocation<'_>,
-        admission: Admission,
-        reply: &mut ReplyWriter<'_>,
-        ctx: &mut Context,
-    ) -> Status {
+    ) -> Result<bool, Blocked> {
+        require(!reply.overflowed())?;
         let is_direct = invocation.is_direct();
-        let writes = invocation.writes;
-        let may_wait = || match is_direct {
-            true => writes && self.queue.has_room(ctx),
-            false => self.has_room_for_reply(replication, admission, ctx),
-        };
-        // `admit` has accepted this write, and nothing that is committed since then can hold up a range without replicas.
-        let is_admitted = writes && admission.is_unreplicated;
-        let is_accepted = is_admitted
-            || replication.is_head() && (admission.is_unreplicated || may_wait()) && replication.accepts_writes(ctx);
-        if !is_accepted {
-            return Status::Blocked;
-        }
-        let expiry = if span.is_none() { ctx.shared.change_log().earliest_expiry() } else { None };
-        let has_touched = self.commit(replication, span, invocation, admission, ctx);
-        // A write on the fast path replies here only if it is neither replicated nor archived. Otherwise `settle` sends its reply.
-        if admission.is_unreplicated || !is_direct && admission.may_reply && replication.is_clean() {
-            return if !has_touched && self.announcements.is_empty() && !self.is_unsettled_by(expiry, ctx) {
-                Status::Replied
-            } else {
-                Status::RepliedWithExpiry
-            };
-        }
-        let kind = if writes { ReplyKind::Write } else { ReplyKind::Read };
-        self.queue.wait(invocation.reply_to, take_reply(reply), replication.applied().sequence, kind, ctx);
-        Status::Waiting
-    }
-
-    /// Finishes a command that has published messages or caused keyspace notifications, with or without changes.
-    #[inline(never)]
-    fn finish_messages(
-        &mut self,
-        replication: &mut Replication,
-        span: Option<&mut Span<'_, '_>>,
-        invocation: &Invocation<'_>,
-        admission: Admission,
-        reply: &mut ReplyWriter<'_>,
-        ctx: &mut Context,
-    ) -> Status {
         let log = ctx.shared.change_log();
-        let (is_read, publishes, messages) = (log.is_empty(), log.outbox.publishes(), log.outbox.take());
-        let status = match (is_read, publishes) {
-            // On the fast path the reply would leave now, ahead of the messages, which only `settle` sends. So the command must be
-            // queued.
-            (_, true) if invocation.is_direct() && (is_read || admission.is_unreplicated) => Status::Blocked,
-            (false, _) => self.finish_write(replication, span, invocation, admission, reply, ctx),
-            (true, false) => self.finish_read(replication, span.as_deref(), invocation, admission, reply, ctx),
-            (true, true) if admission.may_reply && replication.is_clean() => Status::Replied,
-            (true, true) if !self.queue.has_room(ctx) => Status::Blocked,
-            (true, true) => {
-                self.queue.wait(
-                    invocation.reply_to,
-                    take_reply(reply),
-                    replication.applied().sequence,
-                    ReplyKind::Write,
-                    ctx,
-                );
-                Status::Waiting
+        let has_changes = !log.is_empty();
+        let publishes = log.outbox.publishes();
+        // A direct reply would leave now, ahead of the messages, which only the shard's step sends.
+        require(!(publishes && is_direct && (!has_changes || admission.is_unreplicated)))?;
+        // A read has changes too, if it has found an expired key (guard G9).
+        if has_changes {
+            log.sort_by_range();
+            self.check_changed_keys(replication, invocation, ctx)?;
+            // `admit` has accepted such a write, and nothing since then can hold up a shard without replicas.
+            if invocation.writes && admission.is_unreplicated {
+                return Ok(false);
             }
-        };
-        if status != Status::Blocked && (publishes || !is_read || self.announcements.has_room(ctx)) {
-            self.announcements.hold_messages(replication.applied().sequence, messages);
+            let may_wait = match is_direct {
+                true => invocation.writes && self.has_reply_room(ctx),
+                false => self.may_reply_or_wait(replication, admission, ctx),
+            };
+            require(
+                replication.is_head() && (admission.is_unreplicated || may_wait) && replication.accepts_writes(ctx),
+            )?;
+            return Ok(false);
         }
-        if status == Status::Replied { Status::RepliedWithExpiry } else { status }
-    }
-
-    /// Makes the changes in the log the next write. Returns whether that has left work for `settle`
-    /// in some range of `span`.
-    #[inline(always)]
-    pub(super) fn commit(
-        &mut self,
-        replication: &mut Replication,
-        span: Option<&mut Span<'_, '_>>,
-        invocation: &Invocation<'_>,
-        admission: Admission,
-        ctx: &mut Context,
-    ) -> bool {
-        let mut log: Box<ChangeLog> = ctx.shared.change_log.take().expect("one command runs at a time");
-        ctx.shared.memory.count_expired(log.expired());
-        // `NOLOOP` must not hide an expiry from the client that came across it.
-        let requester = invocation.requester().filter(|_| log.expired() == 0);
-        let has_touched = match span {
-            Some(span) => {
-                // A transaction may delete a key because it moves it away, under an earlier table of groups.
-                if ctx.shared.groups.is_moving() && !matches!(invocation.operation, Operation::Participant) {
-                    let StoreContext { cleared, groups, .. } = &mut *ctx.shared;
-                    log.by_range().for_each(|part| cleared.note_deleted(part.range(), part.changes(), groups));
-                }
-                self.commit_on_shard(replication, span.siblings, (&log, requester), ctx)
-            }
-            None => {
-                self.commit_in_range(replication, invocation, (&mut log, requester), ctx);
-                false
-            }
-        };
-        log.finish(|(range, cleared)| ctx.keep_flushed(range, cleared));
-        ctx.shared.change_log = Some(log);
-        if admission.is_unreplicated {
-            replication.finish_unreplicated();
-        } else {
-            replication.advance_clean(ctx);
+        let is_clean = replication.is_clean()
+            || !publishes && (handled != Handled::Done || !has_dirty_key(replication, invocation));
+        if handled == Handled::Relocated || admission.may_reply && is_clean {
+            return Ok(true);
         }
-        has_touched
+        require(!is_direct && replication.is_head() && self.may_reply_or_wait(replication, admission, ctx))?;
+        Ok(false)
     }
 
-    #[inline(always)]
-    fn commit_in_range(
-        &mut self,
-        replication: &mut Replication,
-        invocation: &Invocation<'_>,
-        (log, requester): (&mut ChangeLog, Option<Session>),
-        ctx: &mut Context,
-    ) {
-        let recipe = match invocation.operation {
-            Operation::Data(call, _) => recipe(replication, call, log, ctx),
-            Operation::Other(_) | Operation::Participant => None,
-        };
-        let is_unread = log.len() > 1 && !self.reads_changes(replication, ctx);
-        if !is_unread {
-            log.pack();
-        }
-        let owned;
-        let write = match log.as_write() {
-            _ if is_unread => WriteRef::Packed(&[]),
-            Some(write) if recipe.is_none() => write,
-            _ => {
-                owned = Write { changes: log.to_changes(), recipe };
-                WriteRef::Apart(&owned)
-            }
-        };
-        let range = self.range;
-        self.apply_write(replication, write, requester, ctx, |keyspace, ctx| {
-            log.apply(keyspace, |cleared| ctx.keep_flushed(range, cleared));
-        });
-        replication.append(Target::whole(self.range), write, ctx);
-        self.charge_sweep(log.changes());
-    }
-
-    /// Whether a write to this range needs a `settle` for its timer, its sweep or its blocked clients.
-    /// `expiry` is the earliest that the write has set.
-    #[inline(always)]
-    pub(super) fn is_unsettled_by(&self, expiry: Option<u64>, ctx: &Context) -> bool {
-        expiry.is_some_and(|expiry| !self.wakes_by(expiry, ctx)) || self.is_sweep_behind() || self.may_wake()
-    }
-
-    /// Whether the reply can be queued, or can be sent at once and so needs no room.
-    fn has_room_for_reply(&self, replication: &Replication, admission: Admission, ctx: &Context) -> bool {
-        self.queue.has_room(ctx)
+    /// Whether a reply can be queued, or can be sent at once and so needs no room.
+    fn may_reply_or_wait(&self, replication: &Replication, admission: Admission, ctx: &Context) -> bool {
+        self.has_reply_room(ctx)
             || admission.may_reply && !replication.waits_for_successor() && !replication.is_clean_frozen(ctx)
     }
-
-    /// Whether the range's timer already fires by this wall-clock time, so that a new expiry needs no `settle` to set it.
-    fn wakes_by(&self, expires_ms: u64, ctx: &Context) -> bool {
-        let deadline = ctx.instant() + Duration::from_millis(expires_ms.saturating_sub(ctx.now.wall_ms));
-        self.alarm.is_some_and(|alarm| alarm <= deadline) && !self.is_expiry_behind()
-    }
 }
 
-fn has_dirty_key(replication: &Replication, span: Option<&Span<'_, '_>>, invocation: &Invocation<'_>) -> bool {
-    if let Some(span) = span.filter(|_| invocation.is_compound()) {
-        return span.saw_dirty_key;
-    }
-    let is_dirty = |key| replication.is_dirty(key);
-    invocation.keyed().is_none_or(|call| call.command.reads_unnamed_keys() || call.keys().any(is_dirty))
-}
-
-/// Whether the command is a direct call of this process. If it is answered at once, its reply cannot be lost.
+/// Blocks the command for now, unless the condition holds.
 #[inline(always)]
-fn is_own_direct(id: &WriteId, invocation: &Invocation<'_>, ctx: &Context) -> bool {
-    invocation.is_direct() && (id.sender.node, id.sender.incarnation) == (ctx.shared.me, ctx.shared.incarnation)
+pub(super) fn require(condition: bool) -> Result<(), Blocked> {
+    if condition { Ok(()) } else { Err(Blocked::Later) }
+}
+
+/// Whether a write may add to the queues of the search indexes, and must wait until those are shorter.
+#[inline(always)]
+fn waits_for_indexes(invocation: &Invocation<'_>, shared: &StoreContext) -> bool {
+    let is_indexed = |call: Call<'_>| call.keys().any(|key| shared.indexes.covers(invocation.range, key));
+    shared.indexes.holds_writes
+        && matches!(invocation.operation, Operation::Data(call, _) if invocation.is_compound() || is_indexed(call))
+}
+
+/// Whether a command may have read a key whose last write is not on all replicas yet.
+fn has_dirty_key(replication: &Replication, invocation: &Invocation<'_>) -> bool {
+    let is_dirty = |key: &[u8]| replication.is_dirty(key);
+    let may_be_dirty = |call: Call<'_>| call.command.reads_unnamed_keys() || call.keys().any(is_dirty);
+    invocation.keyed().is_none_or(may_be_dirty) && !planted::is(Bug::DirtyRead)
+}
+
+/// Adds a reply to the reply log, with the last entry of the write that follows.
+#[inline]
+fn record_reply(
+    replication: &mut Replication,
+    id: &WriteId,
+    has_changes: bool,
+    reply: &mut ReplyWriter<'_>,
+    ctx: &mut Context,
+) {
+    let response = take_reply(reply);
+    let entries = if has_changes { ctx.shared.change_log().by_range().count() } else { 1 };
+    replication.record_reply(id, &response, entries, &mut ctx.shared.replies);
+    reply.respond(response);
 }
 
 /// Makes a response the result of a handler.
@@ -684,6 +396,19 @@ pub(super) fn respond(reply: &mut ReplyWriter<'_>, response: Response) -> Handle
     };
     reply.respond(response);
     handled
+}
+
+/// Rejects a command. Only a head hands one to a coordinator, and only a request passes a
+/// coordinator on its way back.
+#[cold]
+pub(super) fn reject(
+    rejection: Rejection,
+    replication: &Replication,
+    invocation: &Invocation<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Result<Handled, Blocked> {
+    require(rejection == Rejection::Stale || !invocation.is_direct() && replication.is_head())?;
+    Ok(respond(reply, rejection.into()))
 }
 
 #[inline]

@@ -8,11 +8,11 @@
 use std::time::Duration;
 
 use crate::chain::context::{Context, garbage};
-use crate::chain::execution::Execution;
+use crate::chain::execution::{Executor, RangeData};
 use crate::chain::replication::Replication;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{Change, ChangeRef};
-use keyval_types::{Instant, KeyspaceEvents};
+use keyval_types::{Instant, KeyspaceEvents, RangeId};
 
 /// The pause between two batches of deleting expired keys. It is shorter when expiry is behind.
 const PAUSE: Duration = Duration::from_millis(1);
@@ -51,68 +51,87 @@ impl ExpiryScheduler {
     }
 }
 
-impl Execution {
-    /// Deletes a batch of expired keys, if it is this range's turn.
-    pub(super) fn expire_in_turn(&mut self, replication: &mut Replication, ctx: &mut Context) {
+impl Executor {
+    /// Deletes a batch of a range's expired keys, if it is that range's turn.
+    pub(super) fn expire_in_turn(&mut self, replication: &mut Replication, range: RangeId, ctx: &mut Context) {
+        let data = &mut self.ranges[range];
         if planted::is(Bug::ExpiryEverywhere) {
-            let expired = self.keyspace.expired(ctx.now.wall_ms, ctx.shared.limits.keys_a_step);
-            expired.into_iter().for_each(|key| self.keyspace.apply(&Change::Delete(key)));
+            let expired = data.keyspace.expired(ctx.now.wall_ms, ctx.shared.limits.keys_a_step);
+            expired.into_iter().for_each(|key| data.keyspace.apply(&Change::Delete(key)));
         }
-        if self.expiry_turn.is_none_or(|turn| turn <= ctx.instant()) && self.expires_now(ctx) {
-            self.expire(replication, ctx);
+        if data.expiry_turn.is_none_or(|turn| turn <= ctx.instant()) && data.has_expired_keys(ctx) {
+            self.expire(replication, range, ctx);
         }
-        if self.is_expiry_behind() {
-            let most = ctx.shared.limits.dirty_bytes / self.bytes_per_key();
-            self.delete_expired(replication, (2 * (self.keyspace.expiring() - self.ttl_key_count)).min(most + 1), ctx);
-            self.ttl_key_count = self.keyspace.expiring();
+        let data = &self.ranges[range];
+        if data.is_expiry_behind() {
+            let most = ctx.shared.limits.dirty_bytes / data.bytes_per_key() + 1;
+            let added = data.keyspace.expiring() - data.ttl_key_count;
+            self.delete_expired(replication, range, most.min(2 * added), ctx);
+            self.ranges[range].ttl_key_count = self.ranges[range].keyspace.expiring();
         }
-    }
-
-    /// Whether keys with a TTL are added faster than expired ones are deleted. The caller must then call `settle`.
-    #[inline]
-    pub fn is_expiry_behind(&self) -> bool {
-        self.expiry_turn.is_some() && self.keyspace.expiring() >= self.ttl_key_count + MAX_NEW_TTL_KEYS
     }
 
     /// Deletes a batch of expired keys without waiting for a turn, as far as this step's quota allows.
-    pub(super) fn expire(&mut self, replication: &mut Replication, ctx: &mut Context) {
+    pub(super) fn expire(&mut self, replication: &mut Replication, range: RangeId, ctx: &mut Context) {
         let most = ctx.shared.limits.keys_a_step;
         let room = ctx.shared.expiry.room(ctx.instant(), most);
         // In a range with large keys, each counts as several, which bounds the memory freed in one step.
-        let times = (self.bytes_per_key() * most / garbage::BYTES_PER_ROUND).max(1);
-        let deleted = self.delete_expired(replication, room.div_ceil(times), ctx);
+        let times = (self.ranges[range].bytes_per_key() * most / garbage::BYTES_PER_ROUND).max(1);
+        let deleted = self.delete_expired(replication, range, room.div_ceil(times), ctx);
         ctx.shared.expiry.deleted += deleted * times;
     }
 
     /// Deletes at most this many expired keys and hash fields, if the head may write now. Returns how many.
-    fn delete_expired(&mut self, replication: &mut Replication, most: usize, ctx: &mut Context) -> usize {
+    fn delete_expired(
+        &mut self,
+        replication: &mut Replication,
+        range: RangeId,
+        most: usize,
+        ctx: &mut Context,
+    ) -> usize {
         if most == 0 || !replication.is_head() || !replication.accepts_writes(ctx) {
             return 0;
         }
-        let mut expired = self.keyspace.expired(ctx.now.wall_ms, most);
-        expired.retain(|key| !self.is_locked(key));
+        let mut expired = self.ranges[range].keyspace.expired(ctx.now.wall_ms, most);
+        expired.retain(|key| !self.is_locked(range, key));
         let count = expired.len();
         if count > 0 {
             ctx.shared.memory.count_expired(count as u64);
-            self.delete_keys(replication, expired, (KeyspaceEvents::EXPIRED, "expired"), ctx);
+            self.delete_keys(replication, range, expired, (KeyspaceEvents::EXPIRED, "expired"), ctx);
         }
-        let fields = self.unlocked(self.keyspace.expire_fields(ctx.now.wall_ms, most - count));
+        let fields = self.unlocked(range, self.ranges[range].keyspace.expire_fields(ctx.now.wall_ms, most - count));
         let count = count + fields.len();
         if !fields.is_empty() {
-            self.delete_fields(replication, fields, ctx);
+            self.delete_fields(replication, range, fields, ctx);
         }
         count
     }
 
     /// Filters out the changes to hashes that a transaction has locked. In `changes`, the deleted fields of each hash are followed
     /// by one change to the hash's key.
-    fn unlocked(&self, changes: Vec<Change>) -> Vec<Change> {
-        if !self.has_transactions() {
+    fn unlocked(&self, range: RangeId, changes: Vec<Change>) -> Vec<Change> {
+        if !self.has_locks(range) {
             return changes;
         }
         let key = |hash: &[Change]| hash.last().and_then(|last| ChangeRef::from(last).key()).map(<[u8]>::to_vec);
         let hashes = changes.split_inclusive(|change| !ChangeRef::from(change).is_element());
-        hashes.filter(|hash| key(hash).is_some_and(|key| !self.is_locked(&key))).flatten().cloned().collect()
+        hashes.filter(|hash| key(hash).is_some_and(|key| !self.is_locked(range, &key))).flatten().cloned().collect()
+    }
+}
+
+impl RangeData {
+    /// Whether keys with a TTL are added faster than expired ones are deleted.
+    #[inline]
+    fn is_expiry_behind(&self) -> bool {
+        self.expiry_turn.is_some() && self.keyspace.expiring() >= self.ttl_key_count + MAX_NEW_TTL_KEYS
+    }
+
+    /// Whether the range's timer would come too late for the earliest expiry that a write has set.
+    #[inline(always)]
+    pub(super) fn misses_expiry(&self, expires_ms: Option<u64>, ctx: &Context) -> bool {
+        let Some(expires_ms) = expires_ms else { return false };
+        let deadline = ctx.instant() + Duration::from_millis(expires_ms.saturating_sub(ctx.now.wall_ms));
+        self.alarm.is_none_or(|alarm| deadline < alarm) || self.is_expiry_behind()
     }
 
     /// The average memory that deleting a key frees at once, which excludes the elements of large collections. At least 1.
@@ -125,7 +144,7 @@ impl Execution {
         self.keyspace.next_expiry().into_iter().chain(self.keyspace.next_field_expiry()).min()
     }
 
-    pub(super) fn expires_now(&self, ctx: &Context) -> bool {
+    pub(super) fn has_expired_keys(&self, ctx: &Context) -> bool {
         self.first_expiry().is_some_and(|end| end <= ctx.now.wall_ms)
     }
 

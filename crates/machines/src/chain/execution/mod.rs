@@ -1,47 +1,61 @@
-//! Executes the commands of one range of a replica. It owns the keys, and everything that clients wait for or hold: queues, locks, watches and scripts.
+//! The executor of a shard replica. It owns the shard's keys, and everything that clients wait for
+//! or hold there: requests, replies, locks, blocked clients and long scripts.
 //!
-//! It sends nothing to other replicas, and knows neither their progress nor the leases. It asks [`Replication`] whether it may reply or write,
-//! hands it each write, and learns from it which writes are clean. Comments cite the guards of docs/internals/protocol.md.
+//! It sends nothing to other replicas, and knows neither their progress nor the leases. It asks
+//! [`Replication`] whether it may reply or write, hands it each write, and learns from it which
+//! writes are clean. Comments cite the guards of docs/internals/protocol.md.
+//!
+//! A range is a keyspace and what is derived from it (`ranges`). Every request is addressed to one
+//! range, its *home*. A command is either confined to its home, or *spans* the shard and may use
+//! any of its ranges (`gate`).
 //!
 //! # A command
 //!
 //! A request is decoded once (`request`), and then takes four steps (`execute`):
 //!
-//! 1. **Admit.** The replica must be the head and hold its leases. A write also needs enough replicas, room in the log, and memory (`memory`).
-//!    A resent command is answered from the reply log. The command's keys must belong here (`groups`), and must not be locked.
-//! 2. **Run.** The handler works on the keyspace, and leaves its changes in a change log, from which they can be rolled back.
-//! 3. **Commit.** The changes become one write. It passes the commit hook (`commit`), and is appended to the replicated log, as values or as
-//!    the command itself (`command_replay`).
-//! 4. **Reply.** The reply leaves at once if it reflects only clean writes. Otherwise it waits until they are clean (`queue`), and so do the
-//!    messages that the command has published (`announce`).
+//! 1. **Admit.** The replica must be the head and hold its leases. A write also needs enough
+//!    replicas, room in the log, and memory (`memory`). A resent command is answered from the reply
+//!    log. The command's keys must belong here (`groups`), and must not be locked.
+//! 2. **Run** (`command`). The handler leaves its changes in a change log, from which they can be
+//!    rolled back.
+//! 3. **Commit** (`commit`). The changes become one write, with an entry for each range. The write
+//!    is appended to the replicated log, as values or as the command itself (`command_replay`).
+//! 4. **Reply.** The reply leaves at once if it reflects only clean writes. Otherwise it waits until
+//!    they are clean (`replies`), and so do the messages that the command has published (`announce`).
 //!
-//! So commands run at once and in order, and see each other's writes before those are replicated. Only their replies wait. A command that
-//! cannot be admitted has had no effect. It is *held* in the range's queue, and tried again in a later step until its time is up.
-//!
-//! A command may also use the other ranges of its shard (`shard`). It takes the same steps, and is still one write.
+//! So commands run at once and in order, and see each other's writes before those are replicated.
+//! Only their replies wait. A command that is blocked in any step has had no effect. Its request is
+//! *held* (`held`), and is tried again when its obstacle may be gone, until its time is up (`waiting`).
 //!
 //! # Commands that span steps
 //!
-//! A blocked client waits in line for its keys (`blocking`). `WATCH` is a table of keys that have not changed (`watch`). A cross-range
-//! transaction holds locks, and then a replicated intent (`cross_range`). A long script borrows the keyspace for a thread of its own (`script`).
-//! Intents and the results of blocking pops are records in the keyspace, so every later head has them. The rest lives in the head's memory, and
-//! is dropped when its tenure ends: losing it makes a client try again, and never gives a wrong answer.
+//! A blocked client waits in line for its keys (`blocking`). `WATCH` is a table of keys that have
+//! not changed (`watch`). A cross-range transaction holds locks, and then a replicated intent
+//! (`cross_range`). A long script borrows keyspaces for a thread of its own (`script`).
+//!
+//! Intents and the results of blocking pops are records in the keyspaces, so every later head has
+//! them. The rest lives in the head's memory, and is dropped when its tenure ends, as it does in a
+//! split or merge. Losing it makes a client try again, and never gives a wrong answer.
 //!
 //! # The head's own writes
 //!
-//! Only the head decides that a key has expired (`expiry`) or is evicted (`evict`), and deletes the elements of deleted collections (`sweep`).
-//! These are ordinary writes, so the other replicas need no clock and no policy to stay identical.
+//! Only the head decides that a key has expired (`expiry`) or is evicted (`evict`), and deletes the
+//! elements of deleted collections (`sweep`). These are ordinary writes, so the other replicas need
+//! no clock and no policy to stay identical.
 //!
-//! `follow`, `mirror` and `key_count` answer backups, mirrors and `INFO`.
+//! `follow` and `mirror` answer backups and mirrors.
 //!
 //! # Invariants
 //!
-//! - The keyspace changes only by a write of the log, or while a copy is loaded.
+//! - A keyspace changes only by a write of the log, or while a copy is loaded.
+//! - The change log is empty between two commands.
 //! - No reply or message leaves before every write that it reflects is clean, or without valid leases.
-//! - The commands of one session run in the order of their arrival.
+//! - The requests of one session for one range run in the order of their arrival.
+//! - A range that is lent to a script has no lock and no intent.
 
 mod announce;
 pub(super) mod blocking;
+mod command;
 mod command_replay;
 mod commit;
 mod cross_range;
@@ -49,324 +63,280 @@ mod evict;
 mod execute;
 mod expiry;
 mod follow;
+mod gate;
 mod groups;
-mod key_count;
+mod held;
 mod memory;
 mod mirror;
-mod queue;
+mod ranges;
+mod replies;
 mod request;
 mod script;
-pub(super) mod shard;
 mod sweep;
+mod waiting;
 pub(super) mod watch;
 
-use std::collections::VecDeque;
-use std::mem::offset_of;
+use keyval_messages::request::NotApplied;
+use keyval_types::{Instant, RangeId};
 
-use keyval_engine::keyspace::Keyspace;
-use keyval_messages::client::Reply;
-use keyval_messages::request::{BatchKind, NotApplied};
-use keyval_types::{Instant, RangeId, prefetch};
-
+use announce::Announcements;
 pub(super) use announce::Listeners;
-use announce::{Announcements, Released};
-use blocking::{Purge, Waiters};
+use blocking::Waiters;
 pub(crate) use cross_range::DECISION_LIFETIME;
+use cross_range::{Audit, Locks};
 pub(super) use cross_range::{CommitLeases, KeyTimes, TransactionCounters};
-use cross_range::{Locks, RangeTimes};
-pub(crate) use execute::{Invocation, Operation, ReplyTo, Status};
+pub(crate) use execute::{Invocation, Operation, Status};
 pub(super) use expiry::ExpiryScheduler;
-use groups::GroupState;
 pub(super) use groups::{Cascades, Cleared, GroupView};
+use held::HeldRequests;
 pub(crate) use memory::{Allowance, Limit, Memory, Policies, Pool, Pressure, Quota, Usage};
 pub use memory::{FULL_LEVEL, RemovedKeys};
-pub(crate) use queue::PendingRequest;
-use queue::Queue;
-pub(super) use queue::Session;
-use request::RequestKind;
+pub(crate) use ranges::RangeData;
+use ranges::Ranges;
+use replies::WaitingReplies;
+pub(super) use request::QueueId;
+pub(crate) use request::{PendingRequest, ReplyTo};
 use script::Loan;
 pub use script::ScriptJob;
 pub(crate) use script::ScriptState;
-use sweep::Sweep;
 pub(super) use watch::Watches;
 
-use crate::chain::context::Context;
-use crate::chain::ranges::Siblings;
-use crate::chain::replication::{AccessKind, Replication, Tenure};
+use crate::chain::context::{Context, StoreContext};
+use crate::chain::replication::range_map::RangeMap;
+use crate::chain::replication::{Replication, Tenure};
 
-/// One replica's keys, and everything that it keeps for clients. The field order is the memory layout.
+/// One replica's keys, and everything that it keeps for clients.
 #[derive(Clone, Debug)]
-#[repr(C, align(64))]
-pub(crate) struct Execution {
-    // The fields that every command reads come first.
-    /// The range that this is a replica of.
-    range: RangeId,
-    /// This replica's part in the store's memory use.
-    memory: Usage,
-    /// Present while a long script has borrowed the keyspace to run on its own thread.
-    loan: Option<Box<Loan>>,
-    /// Present while clients are blocked on keys of this head.
-    waiters: Option<Box<Waiters>>,
-    /// The locks of cross-range transactions, at the head.
-    locks: Locks,
-    /// The published messages, notifications and invalidations that wait for their writes to reach all replicas.
+pub(crate) struct Executor {
+    ranges: Ranges,
+    /// Whether a command has left work that only the shard's next step does.
+    is_unsettled: bool,
+    /// The requests that have not run yet. Only a head has any.
+    held: HeldRequests,
+    /// The replies that wait for replication or for leases.
+    replies: WaitingReplies,
+    /// The messages and invalidations that wait for their writes to reach all replicas.
     announcements: Announcements,
-    /// The keys and values.
-    keyspace: Keyspace,
-    /// The commands that wait to run, and the replies that wait to be sent.
-    queue: Queue,
-    /// When the store's timer for this range fires: at the range's next deadline, or earlier.
-    alarm: Option<Instant>,
-    /// This range's next turn to delete expired keys, while it has some left over.
-    expiry_turn: Option<Instant>,
-    /// When the keys last changed, for reads across ranges.
-    times: RangeTimes,
-    /// What this replica keeps for key groups.
-    groups: GroupState,
-    /// The number of keys with a TTL when `expiry_turn` was scheduled, or when expired keys were last deleted ahead of it.
-    ttl_key_count: usize,
-    /// The progress of deleting the elements of deleted collections.
-    sweep: Sweep,
-    /// When to delete old receipts (stored replies for retried commands). Present while this head has any.
-    purge: Option<Purge>,
+    /// The locks of cross-range transactions, and the order of the requests that wait for them.
+    locks: Locks,
+    /// Finds the records that the coordinators of those transactions have left behind.
+    audit: Audit,
+    /// The clients that are blocked on keys.
+    waiters: Waiters,
+    /// The long scripts that have borrowed ranges.
+    loans: Vec<Loan>,
+    /// The newest version of the key groups for whose sake this head has made a write in this epoch.
+    announced_groups: u64,
 }
 
-impl Execution {
-    pub fn new(range: RangeId, keyspace: Keyspace) -> Self {
+impl Executor {
+    pub fn new(ranges: RangeMap<RangeData>) -> Self {
         Self {
-            range,
-            memory: Usage::default(),
-            loan: None,
-            waiters: None,
-            locks: Locks::default(),
+            ranges: Ranges::new(ranges),
+            is_unsettled: false,
+            held: HeldRequests::default(),
+            replies: WaitingReplies::default(),
             announcements: Announcements::default(),
-            keyspace,
-            queue: Queue::default(),
-            alarm: None,
-            expiry_turn: None,
-            times: RangeTimes::default(),
-            groups: GroupState::default(),
-            ttl_key_count: 0,
-            sweep: Sweep::default(),
-            purge: None,
+            locks: Locks::default(),
+            audit: Audit::default(),
+            waiters: Waiters::default(),
+            loans: Vec::new(),
+            announced_groups: 0,
         }
     }
 
+    /// Ends the head's tenure, and returns the keys. The watched keys stay in the store.
+    pub fn into_ranges(mut self, replication: &Replication, ctx: &mut Context) -> RangeMap<RangeData> {
+        assert!(self.loans.is_empty(), "{}: taken apart while a script runs", replication.id());
+        self.end_tenure(replication, ctx);
+        self.ranges.into_map()
+    }
+
+    #[inline(always)]
+    pub fn range(&self, range: RangeId) -> Option<&RangeData> {
+        self.ranges.get(range)
+    }
+
+    #[inline(always)]
+    pub fn range_mut(&mut self, range: RangeId) -> Option<&mut RangeData> {
+        self.ranges.get_mut(range)
+    }
+
+    pub fn ranges_mut(&mut self) -> &mut [RangeData] {
+        self.ranges.all_mut()
+    }
+
+    /// Has the shard's next step look after this range.
     #[inline]
-    pub fn range(&self) -> RangeId {
-        self.range
+    pub fn touch(&mut self, range: RangeId) {
+        self.ranges.touch(range);
     }
 
-    /// When the store's timer for this range fires.
-    pub fn alarm(&self) -> Option<Instant> {
-        self.alarm
+    /// Whether the shard must be settled, because a command has left work for its next step.
+    #[inline]
+    pub fn is_unsettled(&self) -> bool {
+        self.is_unsettled
     }
 
-    pub fn set_alarm(&mut self, alarm: Option<Instant>) {
-        self.alarm = alarm;
+    /// Whether a step has work left that needs no further input.
+    pub fn has_due_work(&self) -> bool {
+        self.ranges.has_touched() || self.held.has_due()
     }
 
-    /// The number of commands that wait to run.
-    pub fn held_commands(&self) -> usize {
-        self.queue.held()
+    /// The number of requests for a range that wait to run.
+    pub fn held_requests(&self, range: RangeId) -> usize {
+        self.held.count(range)
     }
 
     /// The number of replies that wait for replication or for leases.
     pub fn waiting_replies(&self) -> usize {
-        self.queue.waiting()
+        self.replies.len()
     }
 
-    /// Whether messages or invalidations are waiting to be sent, so that `settle` must be called.
+    /// Whether messages or invalidations are waiting to be sent.
     #[inline]
     pub fn has_announcements(&self) -> bool {
         !self.announcements.is_empty()
     }
 
-    /// Whether a command, a reply, or a pub/sub message or invalidation is waiting in this range.
+    /// Whether a request, a reply or an announcement is waiting.
     pub fn has_waiting(&self) -> bool {
-        self.queue.waiting() > 0 || self.is_stalled()
+        !self.held.is_empty() || self.replies.len() > 0 || self.has_announcements()
     }
 
-    /// Whether anything but replies is waiting, which any progress of the log may unblock.
-    #[inline]
-    pub fn is_stalled(&self) -> bool {
-        self.queue.held() > 0 || self.has_announcements() || self.locks.has_waiters()
+    /// Begins a step: returns the ranges that were touched, with their memory use up to date.
+    pub fn begin_step(&mut self, replication: &Replication, due: &mut Vec<RangeId>, ctx: &mut Context) {
+        self.ranges.take_touched(due);
+        due.iter().for_each(|range| self.ranges[*range].update_memory_use(replication, ctx.shared));
     }
 
-    /// Executes or queues a request at the head. Returns whether the caller must call `settle`.
-    pub fn submit(
-        &mut self,
-        replication: &mut Replication,
-        siblings: &mut Siblings<'_>,
-        pending: PendingRequest,
-        ctx: &mut Context,
-    ) -> bool {
-        if replication.predates_tenure(pending.request.id.as_ref()) {
-            pending.refuse_with_session(NotApplied::NotHead(replication.epoch()), ctx);
-            return false;
-        }
-        if matches!(pending.kind, RequestKind::Kill) && self.kill_scripts(ctx) {
-            pending.answer(Reply::ok(), ctx);
-            return false;
-        }
-        let before = replication.applied();
-        let is_participant = matches!(
-            pending.kind,
-            RequestKind::Participant(_) | RequestKind::Batch(BatchKind::Prepare | BatchKind::Resolve)
-        );
-        ctx.shared.transactions.requests += u64::from(is_participant);
-        // A cross-range transaction's request skips the queue, because the queued writes may be waiting for that transaction to finish.
-        let is_behind_held = self.queue.holds_back(&pending) && !is_participant;
-        let blocked =
-            if is_behind_held { Err(pending) } else { self.execute_request(replication, siblings, pending, ctx) };
-        if let Err(pending) = blocked {
-            self.queue.hold(pending, ctx);
-        }
-        replication.applied() != before
-            || self.has_waiting()
-            || self.waiters.is_some()
-            || self.locks.is_active()
-            || is_participant
-    }
-
-    /// Forgets the last waiting reply, which another replica will send.
-    pub fn forget_last_reply(&mut self, ctx: &mut Context) {
-        self.queue.forget_last_reply(ctx);
-    }
-
-    /// Sends the replies that the commit point has released, and deletes expired keys and orphaned elements if their turn has come.
-    pub fn reply_and_clean_up(&mut self, replication: &mut Replication, ctx: &mut Context) {
+    /// Does the head's own writes in these ranges, and runs what the log, the locks or new elements
+    /// have unblocked.
+    pub fn run_waiting(&mut self, replication: &mut Replication, due: &[RangeId], ctx: &mut Context) {
         self.send_replies(replication, ctx);
-        self.expire_in_turn(replication, ctx);
-        self.sweep(replication, ctx);
-    }
-
-    /// Runs the commands that wait for the log, for locks or for keys. Returns the next deadline of the locks.
-    pub fn run_waiting(
-        &mut self,
-        replication: &mut Replication,
-        siblings: &mut Siblings<'_>,
-        ctx: &mut Context,
-    ) -> Option<Instant> {
-        self.run_held(replication, siblings, ctx);
-        let has_transactions = self.has_transactions() && (replication.is_head() || self.locks.is_active());
-        let deadline = if has_transactions { self.settle_transactions(replication, siblings, ctx) } else { None };
-        self.purge_receipts(replication, ctx);
+        for range in due.iter().copied() {
+            self.expire_in_turn(replication, range, ctx);
+            self.sweep(replication, range, ctx);
+            self.purge_receipts(replication, range, ctx);
+            if self.ranges[range].keyspace.ledger_count() > 0 && replication.is_head() {
+                self.audit.note_records(ctx);
+            }
+        }
+        self.run_held(replication, ctx);
+        self.audit.run(&self.ranges, replication.is_head(), ctx);
         self.wake_waiters(replication, ctx);
-        deadline
     }
 
-    /// Moves the announcements of clean writes to `released`.
-    #[inline]
-    pub fn release_announcements(
-        &mut self,
-        released: &mut Vec<Released>,
-        replication: &mut Replication,
-        ctx: &Context,
-    ) {
-        self.announcements.release(self.range, released, replication, ctx);
-    }
-
-    /// Ends the requests that have waited too long.
-    pub fn time_out(&mut self, replication: &mut Replication, ctx: &mut Context) {
-        if self.deadlines_suspended_until(replication, ctx).is_none() {
-            self.queue.expire_overdue(ctx);
+    /// Ends a step: sends the announcements of clean writes, ends the requests that have waited too
+    /// long, and sets the timers of these ranges and of the shard.
+    pub fn finish_step(&mut self, replication: &mut Replication, due: &[RangeId], ctx: &mut Context) {
+        self.announcements.release(replication, ctx);
+        let suspended_until = self.deadlines_suspended_until(replication, ctx);
+        if suspended_until.is_none() {
+            self.refuse_overdue(ctx);
+            self.replies.refuse_overdue(ctx);
         }
+        for range in due.iter().copied() {
+            let expiry = self.ranges[range].next_expiry(replication, ctx);
+            let sweep = self.next_sweep(replication, range, ctx);
+            let range = &mut self.ranges[range];
+            ctx.shared.alarms.wake_by(range, earliest([expiry, sweep, range.next_purge()]));
+        }
+        let timeout = earliest([self.held.deadline(), self.replies.deadline()]);
+        let timeout = timeout.map(|at| at.max(suspended_until.unwrap_or(at)));
+        self.wake_by(earliest([timeout, self.locks.deadline(), self.audit.deadline(), self.waiters.deadline()]), ctx);
+        self.is_unsettled = false;
     }
 
-    /// When something next expires or times out, apart from locks.
-    pub fn next_deadline(&mut self, replication: &Replication, ctx: &mut Context) -> Option<Instant> {
-        let expiry = self.next_expiry(replication, ctx);
-        let sweep = self.next_sweep(replication, ctx);
-        let timeout = self
-            .queue
-            .next_deadline(ctx.shared)
-            .map(|at| at.max(self.deadlines_suspended_until(replication, ctx).unwrap_or(at)));
-        [timeout, expiry, sweep, self.next_blocking_deadline()].into_iter().flatten().min()
+    /// Has the shard settled by this time. It uses the timer of its first range.
+    #[inline]
+    pub fn wake_by(&mut self, deadline: Option<Instant>, ctx: &mut Context) {
+        ctx.shared.alarms.wake_by(&mut self.ranges.all_mut()[0], deadline);
     }
 
-    /// Starts the epoch that the log has just adopted. Commands that have not run are redirected to the next head. Executed writes may
-    /// survive on any copy, so their outcome is uncertain (guard G25).
+    /// Until when timeouts are suspended, because the shard waits for a replica or an archive that
+    /// is busy with a large value, for a long script, or for copies that make room.
+    #[inline]
+    fn deadlines_suspended_until(&self, replication: &Replication, ctx: &Context) -> Option<Instant> {
+        let StoreContext { large_transfers, archive, limits, memory, .. } = &*ctx.shared;
+        if large_transfers.latest() <= ctx.instant() {
+            return None;
+        }
+        let is_waiting = !replication.is_clean()
+            || !self.loans.is_empty()
+            || archive.is_full(limits)
+            || memory.is_waiting_for_spread();
+        let until = large_transfers.until_in(replication.chain());
+        (is_waiting && ctx.instant() < until).then_some(until)
+    }
+
+    /// Starts the epoch that the log has just adopted. Requests that have not run are redirected to
+    /// the next head. Executed writes may survive on any copy, so their outcome is uncertain (guard G25).
     pub fn begin_epoch(&mut self, replication: &Replication, tenure: Tenure, ctx: &mut Context) {
-        self.groups.reset();
-        if matches!(tenure, Tenure::WasNotHead | Tenure::Continues) {
-            return;
-        }
-        // A head that has only skipped epochs has seen every write that its copy has (guard G34).
-        if tenure != Tenure::Interrupted {
-            ctx.shared.watches.forget(self.range);
-        }
-        self.forget_promises(ctx);
-        self.dismiss_waiters(replication, ctx);
-        self.announcements.drop_all(self.range, ctx);
-        if tenure == Tenure::Ended {
-            self.locks.dismiss_waiters(replication.epoch(), ctx);
-            self.queue.dismiss_all(replication.epoch(), ctx);
-        } else if tenure == Tenure::Restarted {
-            self.queue.dismiss_waiting(replication.epoch(), ctx);
+        self.announced_groups = 0;
+        self.ranges.all_mut().iter_mut().for_each(|range| range.traffic.begin_epoch());
+        self.ranges.touch_all();
+        match tenure {
+            Tenure::WasNotHead | Tenure::Continues => {}
+            // A head that has only skipped epochs has seen every write that its copy has, so its
+            // watches hold (guard G34).
+            Tenure::Interrupted => self.forget_promises(replication, ctx),
+            Tenure::Restarted => {
+                self.forget_watches(ctx);
+                self.forget_promises(replication, ctx);
+                self.replies.dismiss(replication.epoch(), ctx);
+            }
+            Tenure::Ended => self.abandon(replication, ctx),
         }
     }
 
-    /// Fails the queued commands and unsent replies of a range that no longer exists, or that this worker no longer heads.
+    /// Fails the requests and unsent replies of a shard that this worker no longer heads.
     pub fn abandon(&mut self, replication: &Replication, ctx: &mut Context) {
-        ctx.shared.watches.forget(self.range);
-        self.forget_promises(ctx);
-        self.locks.dismiss_waiters(replication.epoch(), ctx);
-        self.dismiss_waiters(replication, ctx);
-        self.announcements.drop_all(self.range, ctx);
-        self.queue.dismiss_all(replication.epoch(), ctx);
+        self.forget_watches(ctx);
+        self.end_tenure(replication, ctx);
     }
 
-    /// Forgets what holds for one tenure of a head: absent keys and locks.
-    fn forget_promises(&mut self, ctx: &mut Context) {
-        ctx.shared.cleared.forget(self.range);
-        self.locks.release_all();
-    }
-
-    /// Takes the range out of this store's accounts, before it moves to another worker.
-    pub fn leave_store(&mut self, replication: &Replication, ctx: &mut Context) {
-        self.abandon(replication, ctx);
-        self.release_memory(ctx.shared);
-        ctx.shared.indexes.reset(self.range);
-        self.expiry_turn = None;
-        self.sweep = Sweep::default();
-    }
-
-    /// Destroys the keys. Their memory is freed incrementally.
-    pub fn free(mut self, ctx: &mut Context) {
-        assert!(self.queue.is_empty(), "{}: freed while clients wait", self.range);
-        self.release_memory(ctx.shared);
-        ctx.shared.indexes.reset(self.range);
-        ctx.shared.garbage.add_keyspace(self.keyspace);
-    }
-
-    /// Prefetches the fields that this kind of access needs into the CPU cache, without reading any.
-    #[inline(always)]
-    pub fn prefetch(&self, access: AccessKind) {
-        match access {
-            AccessKind::Read => prefetch::prefix(self, offset_of!(Self, queue) + size_of::<VecDeque<PendingRequest>>()),
-            AccessKind::Write => prefetch::prefix(self, offset_of!(Self, groups)),
-            AccessKind::SharedWrite => prefetch::value(self),
+    fn end_tenure(&mut self, replication: &Replication, ctx: &mut Context) {
+        self.forget_promises(replication, ctx);
+        self.replies.dismiss(replication.epoch(), ctx);
+        while let Some(pending) = self.held.remove_oldest(ctx) {
+            pending.refuse(NotApplied::NotHead(replication.epoch()), ctx);
         }
+        self.locks = Locks::default();
     }
 
-    /// Prefetches the waiting replies, which a write and an acknowledgement update.
-    #[inline]
-    pub fn prefetch_replies(&self) {
-        self.queue.prefetch();
+    fn forget_watches(&self, ctx: &mut Context) {
+        self.ranges.all().iter().for_each(|range| ctx.shared.watches.forget(range.id));
     }
 
-    /// What distinguishes two states in the exhaustive model, besides the alarm. Every field is named, so that the author of a new one
-    /// must decide whether it does.
+    /// Forgets what holds only while no other node can have been the head.
+    fn forget_promises(&mut self, replication: &Replication, ctx: &mut Context) {
+        for range in self.ranges.all_mut() {
+            ctx.shared.cleared.forget(range.id);
+            range.purge = None;
+        }
+        self.locks.release_in(|_| true);
+        self.dismiss_waiters(replication, ctx);
+        self.announcements.drop_all(replication.id(), ctx);
+    }
+
+    /// What distinguishes two states in the exhaustive model, besides the timers. Every field is
+    /// named, so that the author of a new one must decide whether it does.
     #[cfg(test)]
     pub fn model_state(&self) -> String {
         #[rustfmt::skip]
         let Self {
-            keyspace, queue,
-            // In the model no key expires, no script runs, no client blocks, and there are no transactions and no key groups.
-            range: _, memory: _, loan: _, waiters: _, locks: _, announcements: _, alarm: _, expiry_turn: _, times: _, groups: _,
-            ttl_key_count: _, sweep: _, purge: _,
+            ranges, held, replies,
+            // In the model no script runs, no client blocks, and there are no transactions and no key groups.
+            is_unsettled: _, announcements: _, locks: _, audit: _, waiters: _, loans: _, announced_groups: _,
         } = self;
-        format!("{keyspace:?}{queue:?}")
+        let keyspaces: Vec<_> = ranges.all().iter().map(|range| &range.keyspace).collect();
+        let held: Vec<_> = held.requests().map(|pending| (pending.reply_to, pending.from, &pending.request)).collect();
+        format!("{keyspaces:?}{held:?}{replies:?}")
     }
+}
+
+#[inline(always)]
+fn earliest<const N: usize>(deadlines: [Option<Instant>; N]) -> Option<Instant> {
+    deadlines.into_iter().flatten().min()
 }

@@ -5,24 +5,112 @@ use keyval_engine::commands::scripting::KILL;
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter, arg_list, errors};
 use keyval_messages::client::Reply;
-use keyval_messages::request::{BatchKind, BlockingStep, RangeOperation, RangeRequest, WaiterId};
+use keyval_messages::request::{BatchKind, BlockingStep, NotApplied, Outcome, RangeOperation, RangeRequest, WaiterId};
+use keyval_messages::response::Response;
+use keyval_types::{Instant, NodeId, RangeId};
 use keyval_wire::codec;
 
-use crate::chain::context::Context;
-use crate::chain::execution::Execution;
-use crate::chain::execution::cross_range::renew_in_siblings;
-use crate::chain::execution::execute::{Handled, Invocation, Operation, ReplyTo, Status, take_reply};
-use crate::chain::execution::follow::{follow_reply, stamps_reply};
-use crate::chain::execution::key_count::key_count_reply;
-use crate::chain::execution::mirror::{is_mirror_request, mirror_reply};
-use crate::chain::execution::queue::PendingRequest;
-use crate::chain::execution::script::nothing_to_kill;
-use crate::chain::ranges::Siblings;
+use super::Executor;
+use super::blocking::Caller;
+use super::cross_range::Conflict;
+use super::execute::{Blocked, Handled, Invocation, Operation, Status, take_reply};
+use super::follow::{follow_reply, stamps_reply};
+use super::held::RequestNumber;
+use super::mirror::{is_mirror_request, mirror_reply};
+use super::script::nothing_to_kill;
+use crate::chain::context::{Context, StoreContext};
 use crate::chain::replication::Replication;
+
+/// Identifies a client session in the mesh: the node that it is connected to, and its id there.
+pub(crate) type Session = (NodeId, u64);
+
+/// Identifies the requests that keep their order: those of one session for one range.
+pub(crate) type QueueId = (Session, RangeId);
+
+/// Identifies the command that a reply belongs to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReplyTo {
+    /// Identifies the batch that the command arrived in.
+    pub ticket: u64,
+    /// The command's index in that batch.
+    pub place: u32,
+    /// When the command arrived.
+    pub since: Instant,
+}
+
+/// A request that has not run yet.
+#[derive(Clone, Debug)]
+pub(crate) struct PendingRequest {
+    pub reply_to: ReplyTo,
+    /// The node whose router sent the request.
+    pub from: NodeId,
+    pub request: RangeRequest,
+    pub(super) kind: RequestKind,
+    /// A head sets it on arrival.
+    pub(super) number: RequestNumber,
+    /// The lock that it has last waited for, if any.
+    pub(super) conflict: Option<Box<Conflict>>,
+    /// Whether the request must be relocated, because an earlier one of its queue was handed to a coordinator.
+    pub(super) is_cascaded: bool,
+    /// Whether its long script has needed more ranges of the shard than it had borrowed.
+    pub(super) needs_all_ranges: bool,
+}
+
+impl PendingRequest {
+    /// Decodes a request that has arrived from a node's router.
+    #[inline]
+    pub fn new(reply_to: ReplyTo, from: NodeId, mut request: RangeRequest) -> Self {
+        let kind = RequestKind::decode(&request);
+        request.id = request.id.filter(|_| kind.may_be_numbered());
+        Self { reply_to, from, request, kind, number: 0, conflict: None, is_cascaded: false, needs_all_ranges: false }
+    }
+
+    pub(super) fn session(&self) -> Session {
+        (self.from, self.request.session)
+    }
+
+    pub(in crate::chain) fn queue(&self) -> QueueId {
+        (self.session(), self.request.range)
+    }
+
+    /// Whether the request waits behind older writes that are stalled. A coordinator's does not,
+    /// because those may be waiting for its transaction to finish.
+    pub(super) fn takes_turns(&self) -> bool {
+        self.request.write && !self.kind.is_from_coordinator()
+    }
+
+    pub(in crate::chain) fn bytes(&self) -> usize {
+        self.request.contents().iter().map(|word| word.len() + 32).sum()
+    }
+
+    /// Whether the request must be refused as busy: this step of the store has read too many bytes, or has refused its queue before.
+    pub fn is_over_step_limit(&self, shared: &StoreContext) -> bool {
+        shared.load.is_over_step_limit(self, shared.me, &shared.limits)
+    }
+
+    pub fn refuse(self, why: NotApplied, ctx: &mut Context) {
+        ctx.answer(self.reply_to, Outcome::NotApplied(why));
+    }
+
+    /// Refuses the request, and with it the later ones of its queue in this step. All get the reason of the first.
+    pub fn refuse_with_queue(self, why: NotApplied, ctx: &mut Context) {
+        let why = ctx.shared.load.note_refused(&self, why);
+        self.refuse(why, ctx);
+    }
+
+    /// Sends the reply.
+    pub fn answer(&self, response: impl Into<Response>, ctx: &mut Context) {
+        let response = response.into();
+        if let Response::Reply(reply) = &response {
+            ctx.shared.load.count_reply(reply, &ctx.shared.limits);
+        }
+        ctx.answer(self.reply_to, response.into());
+    }
+}
 
 /// What a request asks of a range, with its command looked up.
 #[derive(Clone, Debug)]
-pub(crate) enum RequestKind {
+pub(super) enum RequestKind {
     Data(&'static DataCommand),
     /// A transaction within the range.
     Exec(&'static DataCommand),
@@ -107,65 +195,32 @@ impl RequestKind {
         )
     }
 
+    /// Whether the request runs a client's command or transaction.
+    pub fn is_data_command(&self) -> bool {
+        matches!(self, Self::Data(_) | Self::Exec(_))
+    }
+
+    /// Whether the request is a step or a commit of a cross-range transaction.
+    pub fn is_from_coordinator(&self) -> bool {
+        matches!(self, Self::Participant(_) | Self::Batch(BatchKind::Prepare | BatchKind::Resolve))
+    }
+
     /// Whether the request watches keys or releases them, once it has run.
     pub fn changes_watches(&self) -> bool {
         matches!(self, Self::Exec(_) | Self::Watch | Self::Unwatch)
     }
 }
 
-impl Execution {
-    /// Executes a queued request, and answers it now or later. Returns the request if it is blocked.
-    #[expect(clippy::result_large_err, reason = "a blocked request is handed back, which must not allocate")]
+impl Executor {
+    /// Executes a request with the handler for its kind, and answers it now or later.
     pub fn execute_request(
         &mut self,
         replication: &mut Replication,
-        siblings: &mut Siblings<'_>,
-        pending: PendingRequest,
+        pending: &mut PendingRequest,
         ctx: &mut Context,
-    ) -> Result<(), PendingRequest> {
-        let blocked = if self.locks.is_behind_waiter(&pending) {
-            Err(pending)
-        } else {
-            self.try_request(replication, siblings, pending, ctx)
-        };
-        match blocked {
-            Err(pending) if self.locks.has_blocked_request() || self.locks.is_behind_waiter(&pending) => {
-                self.locks.wait(pending, ctx);
-                Ok(())
-            }
-            other => other,
-        }
-    }
-
-    /// Like [`Execution::execute_request`], but also returns a request that has met a lock.
-    #[expect(clippy::result_large_err, reason = "a blocked request is handed back, which must not allocate")]
-    pub(super) fn try_request(
-        &mut self,
-        replication: &mut Replication,
-        siblings: &mut Siblings<'_>,
-        mut pending: PendingRequest,
-        ctx: &mut Context,
-    ) -> Result<(), PendingRequest> {
-        ctx.shared.cascades.mark(&mut pending);
-        let mut reply = ReplyWriter::building();
-        match self.dispatch(replication, siblings, &pending, &mut reply, ctx) {
-            (Status::Replied | Status::RepliedWithExpiry, _) => pending.answer(take_reply(&mut reply), ctx),
-            (Status::Waiting, _) => {}
-            (Status::Blocked, Handled::NeedsThread) => self.lend(replication, siblings, pending, ctx),
-            (Status::Blocked, _) => return Err(pending),
-        }
-        Ok(())
-    }
-
-    /// Executes a request with the handler for its kind.
-    fn dispatch(
-        &mut self,
-        replication: &mut Replication,
-        siblings: &mut Siblings<'_>,
-        pending: &PendingRequest,
-        reply: &mut ReplyWriter<'_>,
-        ctx: &mut Context,
-    ) -> (Status, Handled) {
+    ) -> Result<(), Blocked> {
+        ctx.shared.cascades.mark(pending);
+        let pending = &*pending;
         let args = arg_list(&pending.request.words);
         let args = Args(&args);
         let operation = match pending.kind {
@@ -174,55 +229,69 @@ impl Execution {
             }
             _ => Operation::Other(pending),
         };
-        let invocation = Invocation {
+        let invocation = &Invocation {
             operation,
+            range: pending.request.range,
+            spans_shard: pending.request.spans_shard && pending.kind.is_data_command(),
             writes: pending.request.write,
             request: Some(pending),
             id: pending.request.id.as_ref(),
             // The router sends a read to a replica other than the head only if the client accepts that.
             replica_reads: true,
-            reply_to: ReplyTo { ticket: pending.ticket, place: pending.place, since: pending.since },
+            reply_to: pending.reply_to,
         };
         if ctx.shared.groups.is_moving() {
-            self.move_named_keys(replication, siblings, (pending, args), &invocation, ctx);
+            self.move_named_keys(replication, (pending, args), invocation, ctx);
         }
-        let (status, handled) = match pending.kind {
-            RequestKind::Blocking(waiter, step) => (
-                self.execute_blocking(replication, (pending.from, waiter), (step, args), &invocation, reply, ctx),
-                Handled::Done,
-            ),
+        let reply = &mut ReplyWriter::building();
+        let status = match pending.kind {
+            RequestKind::Blocking(waiter, step) => {
+                let caller = Caller { range: invocation.range, node: pending.from, waiter };
+                self.execute_blocking(replication, caller, (step, args), invocation, reply, ctx)?
+            }
             RequestKind::Participant(ref request) => {
-                if let Some(ParticipantRequest::Renew(id)) = request.as_deref() {
-                    renew_in_siblings(siblings, *id, pending.since, ctx);
-                }
-                (self.execute_participant(replication, request.as_deref(), &invocation, reply, ctx), Handled::Done)
+                self.execute_participant(replication, request.as_deref(), invocation, reply, ctx)?
             }
             RequestKind::Batch(kind) => {
-                let batch = (kind, &pending.request.contents()[0][..]);
-                (self.execute_batch(replication, siblings, batch, &invocation, reply, ctx), Handled::Done)
+                self.execute_batch(replication, (kind, &pending.request.contents()[0]), invocation, reply, ctx)?
             }
-            RequestKind::Listing { cursor, count } => {
-                self.execute_listing(replication, (cursor, count), &invocation, reply, ctx)
-            }
-            RequestKind::Pull => self.execute_pull(replication, siblings, pending, &invocation, reply, ctx),
-            RequestKind::Data(_) | RequestKind::Exec(_) if pending.request.spans_shard => {
-                self.execute_on_shard(replication, siblings, &invocation, reply, ctx)
-            }
-            _ => self.execute(replication, &invocation, reply, ctx),
+            _ => self.execute_in_order(replication, (pending, args), invocation, reply, ctx)?,
         };
-        // If a script reached outside this range, a coordinator reruns the transaction and checks its watched keys. The
-        // session releases those of a transaction for a whole shard, which may have gone the same way.
-        if pending.kind.changes_watches()
-            && !pending.request.spans_shard
-            && handled == Handled::Done
-            && status != Status::Blocked
-        {
-            self.update_watches(replication, args, ctx);
+        if status == Status::Replied {
+            pending.answer(take_reply(reply), ctx);
         }
-        if matches!(handled, Handled::Escaped | Handled::Relocated) && status != Status::Blocked {
-            self.start_cascade(pending, ctx.shared);
+        Ok(())
+    }
+
+    /// Executes a request that keeps the later ones of its queue behind it if it goes to a coordinator.
+    fn execute_in_order(
+        &mut self,
+        replication: &mut Replication,
+        (pending, args): (&PendingRequest, Args<'_>),
+        invocation: &Invocation<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Result<Status, Blocked> {
+        let (status, handled) =
+            self.execute_with(replication, invocation, reply, ctx, |executor, replication, reply, ctx| match pending
+                .kind
+            {
+                RequestKind::Listing { cursor, count } => {
+                    executor.list_departing_keys(replication, (cursor, count), invocation, reply, ctx)
+                }
+                RequestKind::Pull => Ok(executor.pull(replication, pending, reply, ctx)),
+                _ => executor.run(replication, invocation, reply, ctx),
+            })?;
+        match handled {
+            Handled::Escaped | Handled::Relocated => self.start_cascade(pending, ctx.shared),
+            // The session releases the watches of a transaction for a whole shard, because that may
+            // have gone to a coordinator.
+            Handled::Done if pending.kind.changes_watches() && !pending.request.spans_shard => {
+                self.ranges[invocation.range].update_watches(replication, args, ctx);
+            }
+            Handled::Done | Handled::Clean | Handled::Repeated => {}
         }
-        (status, handled)
+        Ok(status)
     }
 
     /// The reply to a request that is no data command and has no handler of its own.
@@ -233,18 +302,22 @@ impl Execution {
         pending: &PendingRequest,
         ctx: &mut Context,
     ) -> Reply {
-        let words = &pending.request.words;
-        let reply = match pending.kind {
-            RequestKind::Stamps => Some(stamps_reply(replication, (self.range, &self.keyspace), ctx)),
+        let RangeRequest { range, ref words, .. } = pending.request;
+        let data = &mut self.ranges[range];
+        match pending.kind {
+            RequestKind::Stamps => stamps_reply(replication, (range, &data.keyspace), ctx),
             RequestKind::Follow if is_mirror_request(words) => {
-                Some(mirror_reply(replication, (self.range, &mut self.keyspace), words, ctx))
+                mirror_reply(replication, (range, &mut data.keyspace), words, ctx)
             }
-            RequestKind::Follow => Some(follow_reply(replication, (self.range, &self.keyspace), words, ctx)),
-            RequestKind::Watch | RequestKind::Unwatch => self.watch_reply(replication, Args(&arg_list(words)), ctx),
-            RequestKind::Kill => Some(nothing_to_kill()),
-            RequestKind::KeyCount => Some(key_count_reply(&self.keyspace)),
-            _ => None,
-        };
-        reply.unwrap_or_else(|| errors::unknown_command(words))
+            RequestKind::Follow => follow_reply(replication, (range, &data.keyspace), words, ctx),
+            RequestKind::Watch => data.watch_reply(replication, &words[1..], ctx),
+            RequestKind::Unwatch => Reply::ok(),
+            RequestKind::Kill => nothing_to_kill(),
+            RequestKind::KeyCount => {
+                let counts = [data.keyspace.len(), data.keyspace.expiring()];
+                Reply::Array(counts.map(|count| Reply::Integer(count as i64)).into())
+            }
+            _ => errors::unknown_command(words),
+        }
     }
 }

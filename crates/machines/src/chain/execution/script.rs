@@ -1,12 +1,12 @@
 //! Long scripts. A command whose script exceeds the limits of a worker is rolled back, and runs again on a thread of its own.
 //!
-//! The range lends its keyspace to that thread as a [`ScriptJob`], and has an empty one meanwhile. When the job returns, its changes
+//! The shard lends keyspaces to that thread as a [`ScriptJob`], and has empty ones meanwhile. When the job returns, its changes
 //! are admitted and committed like those of any command (docs/internals/decisions/0018-scripts.md).
 //!
-//! - A script that may use its whole shard borrows several ranges (`borrowed`). Its home keeps the request.
-//! - While the keyspace is lent, the range holds all commands, and copies nothing to a joiner or to the archive.
-//! - It still forwards, acknowledges and answers earlier writes.
-//! - The chain of the range does not change meanwhile: the store interrupts the script and defers the change (`store::scripts`).
+//! - A script borrows only the ranges that it has used so far, so that the others are served meanwhile (`borrowed`).
+//! - The requests for a lent range are held, and the range is copied neither to a joiner nor to the archive.
+//! - The shard still forwards, acknowledges and answers earlier writes.
+//! - Its chain does not change meanwhile: the store interrupts the script and defers the change (`store::scripts`).
 
 mod borrowed;
 
@@ -18,9 +18,9 @@ use keyval_acl::Users;
 use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting, Server};
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
-    Args, Audience, Call, CallRules, ChangeLog, Keyspaces, Options, ReplyWriter, Txn, arg_list, check_write_size,
+    Args, Audience, Call, CallContext, CallRules, ChangeLog, Keyspaces, Options, ReplyWriter, Txn, arg_list,
 };
-use keyval_engine::keyspace::{Keyspace, Ledger};
+use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::response::{Rejection, Response};
 use keyval_messages::scripts::Scripts;
@@ -28,12 +28,12 @@ use keyval_types::{Now, RangeId};
 
 use self::borrowed::Borrowed;
 use crate::chain::context::{Context, StoreContext};
-use crate::chain::execution::Execution;
+use crate::chain::execution::Executor;
+use crate::chain::execution::cross_range::{Access, Claim};
+use crate::chain::execution::execute::{Blocked, Invocation, require};
 use crate::chain::execution::groups::{ClearedKeys, GroupView};
 use crate::chain::execution::memory::refuse_growth;
-use crate::chain::execution::queue::PendingRequest;
-use crate::chain::execution::shard::AllRanges;
-use crate::chain::ranges::Siblings;
+use crate::chain::execution::request::PendingRequest;
 use crate::chain::replication::Replication;
 use crate::scripts::LongScripts;
 
@@ -60,8 +60,6 @@ pub struct ScriptState {
     pub(crate) lent: Vec<RangeId>,
     /// The number of long scripts that have borrowed those.
     borrowers: usize,
-    /// The other ranges that the current request's script is about to borrow.
-    pub(super) claimed: Vec<RangeId>,
     /// The long scripts that the store's actor has yet to start on a thread, oldest first. Their ranges are in `lent`.
     jobs: VecDeque<ScriptJob>,
     /// Whether a deferred input waits for all scripts to return their keyspaces, so that no new long script may start.
@@ -80,7 +78,7 @@ impl ScriptState {
         self.finished.is_some()
     }
 
-    pub(super) fn is_awaited(&self, range: RangeId) -> bool {
+    fn is_awaited(&self, range: RangeId) -> bool {
         self.awaited.binary_search(&range).is_ok()
     }
 
@@ -92,11 +90,12 @@ impl ScriptState {
     }
 }
 
-/// The command whose long script has borrowed the range's keyspace to run on another thread.
+/// A request whose long script has borrowed keyspaces to run on another thread.
 #[derive(Clone, Debug)]
 pub(super) struct Loan {
-    /// None if the script is that of another range of the shard.
-    pending: Option<PendingRequest>,
+    pending: PendingRequest,
+    /// In ascending order. The request's home is among them.
+    ranges: Vec<RangeId>,
     stop: Arc<AtomicBool>,
     /// Whether a client has sent `SCRIPT KILL`. A script that was stopped for another reason counts as not executed, and runs again.
     is_killed: bool,
@@ -149,30 +148,26 @@ impl ScriptJob {
             keys_a_step: self.keys_a_step,
             missed: None,
         };
-        let mut rules = CallRules { out_of_memory: self.out_of_memory.as_ref(), ..CallRules::default() };
-        let mut txn = if self.spans_shard {
-            let home = (self.range, self.groups.database_of(self.range));
-            Txn::on_shard(&mut borrowed, home, self.options, &mut self.log, self.now)
-        } else {
-            rules.scope = self.groups.scope(self.range, self.cleared.as_ref(), self.now.wall_ms);
-            let mut txn = Txn::new(borrowed.keyspace_mut(self.range), &mut self.log, self.now);
-            txn.configure(self.options);
-            txn
+        let mut context = CallContext {
+            now: self.now,
+            options: self.options,
+            counts_reads: self.counts_reads,
+            is_no_touch: self.is_no_touch,
+            rules: CallRules { out_of_memory: self.out_of_memory.as_ref(), ..CallRules::default() },
+            scripting: Some(&scripting),
+            audience: self.audience.as_deref(),
+            prefetched: None,
         };
-        txn.count_reads(self.counts_reads);
-        txn.set_no_touch(self.is_no_touch);
-        txn.set_rules(rules);
-        txn.set_scripting(&scripting);
-        txn.set_audience(self.audience.as_deref());
-        let result = call.run(&mut txn, &mut reply);
-        let rejection = scripting.rejection().or(txn.has_escaped().then_some(Rejection::Escaped));
-        if let Err(error) = result.and_then(|()| check_write_size(&self.log, &reply)) {
-            if self.spans_shard {
-                self.log.roll_back(&mut borrowed);
-            } else {
-                self.log.roll_back(borrowed.keyspace_mut(self.range));
-            }
-            reply.respond(rejection.map_or_else(|| Reply::from(error).into(), Response::Rejected));
+        let mut txn = if self.spans_shard {
+            Txn::on_shard(&mut borrowed, (self.range, self.groups.database_of(self.range)), &mut self.log, context)
+        } else {
+            context.rules.scope = self.groups.scope(self.range, self.cleared.as_ref(), self.now.wall_ms);
+            Txn::begin(borrowed.keyspace_mut(self.range), &mut self.log, context)
+        };
+        txn.execute(call, &mut reply);
+        if let Some(rejection) = scripting.rejection().or(txn.has_escaped().then_some(Rejection::Escaped)) {
+            self.log.roll_back(&mut borrowed);
+            reply.respond(rejection.into());
         }
         let shard_of = |range| self.groups.shards().shard_of(range);
         self.needs_all_ranges =
@@ -216,41 +211,69 @@ impl StoreContext {
     }
 }
 
-impl Execution {
-    /// Moves the keyspace into a job, so that a command with a long script can run on a thread of its own.
+impl Executor {
+    /// The ranges that a long script borrows: those that it has used so far, or all if it has outrun
+    /// such a loan before. It waits for their lock holders, whose requests could not be served meanwhile.
+    #[cold]
+    pub(super) fn ranges_to_lend(
+        &mut self,
+        replication: &Replication,
+        used: &[RangeId],
+        invocation: &Invocation<'_>,
+        ctx: &mut Context,
+    ) -> Result<Vec<RangeId>, Blocked> {
+        // A direct command gets a thread only when it comes back as a request.
+        let pending = invocation.request.ok_or(Blocked::Later)?;
+        let mut ranges = if pending.needs_all_ranges { replication.ranges() } else { used }.to_vec();
+        ranges.push(invocation.range);
+        ranges.sort_unstable();
+        ranges.dedup();
+        let scripts = &ctx.shared.scripts;
+        require(!scripts.is_reclaiming && !ranges.iter().any(|range| scripts.is_awaited(*range)))?;
+        if let Some(lent) = ranges.iter().find(|range| self.ranges[**range].is_lent) {
+            return Err(Blocked::Lent(*lent));
+        }
+        if ranges.iter().any(|range| self.has_locks(*range)) {
+            let mut claim = Claim::new(Access::Write);
+            ranges.iter().for_each(|range| claim.add(*range, None));
+            self.claim_keys(replication, claim, invocation, ctx)?;
+        }
+        Ok(ranges)
+    }
+
+    /// Moves keyspaces into a job, so that a request with a long script can run on a thread of its own.
     pub(super) fn lend(
         &mut self,
         replication: &Replication,
-        siblings: &mut Siblings<'_>,
         pending: PendingRequest,
+        ranges: Vec<RangeId>,
         ctx: &mut Context,
     ) {
-        let others = std::mem::take(&mut ctx.shared.scripts.claimed);
         let ScriptState { clock, limits, .. } = ctx.shared.scripts;
         let Some(clock) = clock else { return pending.answer(busy(), ctx) };
         let limits = ctx.shared.mesh.dictionary().map_or(limits, |dictionary| limits.overridden_by(&dictionary.config));
-        let stop = Arc::new(AtomicBool::new(false));
-        let mut keyspaces = BTreeMap::from([(self.range, std::mem::take(&mut self.keyspace))]);
-        for range in others {
-            let sibling = siblings.get_mut(range).expect("the range was claimed");
-            keyspaces.insert(range, std::mem::take(&mut sibling.keyspace));
-            sibling.loan = Some(Box::new(Loan { pending: None, stop: stop.clone(), is_killed: false }));
+        let mut keyspaces = BTreeMap::new();
+        for range in ranges.iter().copied() {
+            let data = &mut self.ranges[range];
+            assert!(!data.is_lent && !data.has_intents(), "{range}: lent while it is in use");
+            data.is_lent = true;
+            keyspaces.insert(range, std::mem::take(&mut data.keyspace));
+            ctx.shared.indexes.rule_out_intents(range);
         }
-        for (range, _) in keyspaces.iter().filter(|(_, keyspace)| !keyspace.has_ledger(Ledger::Intents)) {
-            ctx.shared.indexes.rule_out_intents(*range);
-        }
-        ctx.shared.scripts.lent.extend(keyspaces.keys());
+        ctx.shared.scripts.lent.extend(&ranges);
         ctx.shared.scripts.borrowers += 1;
+        let home = pending.request.range;
+        let stop = Arc::new(AtomicBool::new(false));
         let job = ScriptJob {
-            range: self.range,
+            range: home,
             arguments: pending.request.words.clone(),
             now: ctx.now,
-            options: ctx.shared.options(self.range),
+            options: ctx.shared.options(home),
             counts_reads: ctx.shared.memory.evicts(),
-            is_no_touch: pending.is_no_touch(),
+            is_no_touch: pending.request.is_no_touch,
             groups: ctx.shared.groups.clone(),
-            cleared: ctx.shared.cleared.of(self.range).cloned(),
-            out_of_memory: refuse_growth(replication, self.range, ctx),
+            cleared: ctx.shared.cleared.of(home).cloned(),
+            out_of_memory: refuse_growth(replication, home, ctx),
             scripts: ctx.shared.stored_scripts(),
             users: ctx.shared.users(),
             server: ctx.shared.scripts.server.clone(),
@@ -258,7 +281,7 @@ impl Execution {
             keyspaces,
             spans_shard: pending.request.spans_shard,
             keys_a_step: ctx.shared.limits.keys_a_step,
-            log: ctx.shared.change_log().fork(),
+            log: ctx.shared.change_log().fork(home),
             clock,
             limits,
             stop: stop.clone(),
@@ -267,74 +290,58 @@ impl Execution {
             needs_all_ranges: false,
         };
         ctx.shared.scripts.jobs.push_back(job);
-        self.loan = Some(Box::new(Loan { pending: Some(pending), stop, is_killed: false }));
+        self.loans.push(Loan { pending, ranges, stop, is_killed: false });
     }
 
-    /// Stops the long script of the range and those of the node's coordinators. Returns whether there was one.
-    pub(super) fn kill_scripts(&mut self, ctx: &Context) -> bool {
-        self.loan.iter_mut().for_each(|loan| loan.is_killed = true);
-        self.interrupt_script();
-        ctx.shared.scripts.coordinated.kill() || self.is_lent()
+    /// Stops the long script that has a range, and those of the node's coordinators. Returns whether there was one.
+    pub(super) fn kill_scripts(&mut self, range: RangeId, ctx: &Context) -> bool {
+        if let Some(loan) = self.loans.iter_mut().find(|loan| loan.ranges.contains(&range)) {
+            loan.is_killed = true;
+            loan.stop.store(true, Ordering::Relaxed);
+        }
+        ctx.shared.scripts.coordinated.kill() || self.ranges[range].is_lent
     }
 
-    /// Asks the long script to stop, so that the keyspace returns soon.
-    pub fn interrupt_script(&self) {
-        self.loan.iter().for_each(|loan| loan.stop.store(true, Ordering::Relaxed));
+    /// Asks all long scripts to stop, so that the keyspaces return soon.
+    pub fn interrupt_scripts(&self) {
+        self.loans.iter().for_each(|loan| loan.stop.store(true, Ordering::Relaxed));
     }
 
-    /// Takes the keyspace back from a script's thread. Commits the script's changes, or rolls them back and queues its request first.
-    pub fn finish_script(
-        &mut self,
-        replication: &mut Replication,
-        siblings: &mut Siblings<'_>,
-        job: ScriptJob,
-        ctx: &mut Context,
-    ) {
-        let Loan { pending, mut is_killed, .. } = *self.loan.take().expect("a job returns to the range that made it");
-        let mut pending = pending.expect("the script's home has its request");
+    /// Takes the keyspaces back from a script's thread. Commits the script's changes, or rolls them
+    /// back and holds its request, which is still the first of its queue.
+    pub fn finish_script(&mut self, replication: &mut Replication, job: ScriptJob, ctx: &mut Context) {
+        let position = self.loans.iter().position(|loan| loan.pending.request.range == job.range);
+        let Loan { mut pending, is_killed, .. } = self.loans.remove(position.expect("a job returns to its shard"));
         pending.needs_all_ranges |= job.needs_all_ranges;
         ctx.shared.scripts.lent.retain(|range| !job.keyspaces.contains_key(range));
         ctx.shared.scripts.borrowers -= 1;
         ctx.shared.indexes.resume_deferred();
         for (range, keyspace) in job.keyspaces {
-            let Some(sibling) = siblings.get_mut(range) else {
-                assert_eq!(range, self.range, "a shard keeps the ranges that are lent");
-                self.keyspace = keyspace;
-                continue;
-            };
-            sibling.keyspace = keyspace;
-            is_killed |= sibling.loan.take().is_some_and(|loan| loan.is_killed);
-            siblings.touch(range);
+            self.ranges[range].keyspace = keyspace;
+            self.ranges[range].is_lent = false;
+            self.ranges.touch(range);
         }
         let mut log = job.log;
         // The script's keys were checked against the table of groups with which it started (guard K1 in docs/internals/protocol.md).
         let is_current = match job.spans_shard {
             true => ctx.shared.groups.version() == job.groups.version(),
-            false => !ctx.shared.groups.differs_from(job.groups.version(), self.range),
+            false => !ctx.shared.groups.differs_from(job.groups.version(), job.range),
         };
         let Some(reply) = job.reply.filter(|_| if job.was_stopped { is_killed } else { is_current }) else {
-            self.roll_back_job(&mut log, siblings, job.spans_shard);
-            return self.queue.hold_first(pending, ctx);
+            log.roll_back(&mut self.ranges);
+            return self.hold(replication, pending, Blocked::Later, ctx);
         };
         ctx.shared.scripts.finished = Some(Box::new((log, reply)));
-        // The replication timeout counts from now. A request that is queued again keeps its arrival time, so that it eventually
-        // times out.
-        let since = pending.since;
-        let result =
-            self.execute_request(replication, siblings, PendingRequest { since: ctx.instant(), ..pending }, ctx);
+        // The replication timeout counts from now. A request that is held again keeps its arrival
+        // time, so that it eventually times out.
+        let since = std::mem::replace(&mut pending.reply_to.since, ctx.instant());
+        let result = self.execute_request(replication, &mut pending, ctx);
         if let Some(mut unadmitted) = ctx.shared.scripts.finished.take() {
-            self.roll_back_job(&mut unadmitted.0, siblings, job.spans_shard);
+            unadmitted.0.roll_back(&mut self.ranges);
         }
-        if let Err(pending) = result {
-            self.queue.hold_first(PendingRequest { since, ..pending }, ctx);
-        }
-    }
-
-    fn roll_back_job(&mut self, log: &mut ChangeLog, siblings: &mut Siblings<'_>, spans_shard: bool) {
-        if spans_shard {
-            log.roll_back(&mut AllRanges { home: self, siblings });
-        } else {
-            log.roll_back(&mut self.keyspace);
+        if let Err(blocked) = result {
+            pending.reply_to.since = since;
+            self.hold(replication, pending, blocked, ctx);
         }
     }
 }

@@ -15,10 +15,10 @@ use std::time::Duration;
 use keyval_engine::commands::cross_range::Garbage;
 use keyval_engine::keyspace::Amount;
 use keyval_messages::chain::ChangeRef;
-use keyval_types::{Instant, Sequence};
+use keyval_types::{Instant, RangeId, Sequence};
 
 use crate::chain::context::{Context, garbage};
-use crate::chain::execution::Execution;
+use crate::chain::execution::{Executor, RangeData};
 use crate::chain::replication::Replication;
 
 /// The head deletes elements of deleted collections ahead of its turn only once `Sweep::debt` has reached this.
@@ -40,7 +40,7 @@ pub(super) struct Sweep {
     unacknowledged_batches: usize,
 }
 
-impl Execution {
+impl RangeData {
     /// Counts the elements that a client's write has added, so that as many elements of deleted collections are removed soon.
     #[inline]
     pub(super) fn charge_sweep<'a>(&mut self, changes: impl Iterator<Item = ChangeRef<'a>>) {
@@ -49,61 +49,67 @@ impl Execution {
         }
     }
 
-    /// Whether `settle` must be called to start deleting the elements of deleted collections, or to keep up with new writes.
+    /// Whether the range must be touched, to start deleting the elements of deleted collections, or to keep up with new writes.
     #[inline]
     pub(super) fn is_sweep_behind(&self) -> bool {
         self.keyspace.orphan_count() > 0 && (self.sweep.turn.is_none() || self.sweep.debt >= MIN_DEBT)
     }
+}
 
+impl Executor {
     /// Deletes a batch of the elements that deleted collections have left behind, if one is due.
-    pub(super) fn sweep(&mut self, replication: &mut Replication, ctx: &mut Context) {
-        if self.keyspace.orphan_count() == 0 || !replication.is_head() {
+    pub(super) fn sweep(&mut self, replication: &mut Replication, range: RangeId, ctx: &mut Context) {
+        let RangeData { keyspace, sweep, .. } = &mut self.ranges[range];
+        if keyspace.orphan_count() == 0 || !replication.is_head() {
             return;
         }
         let limits = ctx.shared.limits;
-        let has_turn = self.sweep.turn.take_if(|turn| *turn <= ctx.instant()).is_some();
-        if !replication.is_replicating(self.sweep.last_batch) {
-            self.sweep.unacknowledged_batches = 0;
+        let has_turn = sweep.turn.take_if(|turn| *turn <= ctx.instant()).is_some();
+        if !replication.is_replicating(sweep.last_batch) {
+            sweep.unacknowledged_batches = 0;
         }
-        let has_turn = has_turn && self.sweep.unacknowledged_batches < MAX_UNACKNOWLEDGED_BATCHES;
-        let limit = match self.sweep.debt {
+        let has_turn = has_turn && sweep.unacknowledged_batches < MAX_UNACKNOWLEDGED_BATCHES;
+        let limit = match sweep.debt {
             0 if has_turn => Amount { keys: limits.keys_a_step, bytes: garbage::BYTES_PER_ROUND },
             debt if has_turn || debt >= MIN_DEBT => {
                 Amount { keys: debt.max(limits.keys_a_step), bytes: limits.dirty_bytes }
             }
             _ => return,
         };
-        if replication.accepts_writes(ctx) {
-            let deletions = self.sweepable().sweep(limit);
-            if deletions.is_empty() {
-                self.sweep.debt = 0;
-                return;
-            }
-            self.sweep.debt = self.sweep.debt.saturating_sub(deletions.len());
-            self.sweep.last_batch = replication.next_sequence();
-            self.sweep.unacknowledged_batches += 1;
-            self.commit_internal(replication, deletions, ctx);
+        if !replication.accepts_writes(ctx) {
+            return;
         }
+        let deletions = Garbage::of(keyspace, self.locks.drafts(range)).sweep(limit);
+        if deletions.is_empty() {
+            sweep.debt = 0;
+            return;
+        }
+        sweep.debt = sweep.debt.saturating_sub(deletions.len());
+        sweep.last_batch = replication.next_sequence();
+        sweep.unacknowledged_batches += 1;
+        self.commit_internal(replication, range, deletions, ctx);
     }
 
-    fn sweepable(&self) -> Garbage<'_> {
-        Garbage::of(&self.keyspace, self.locks.drafts())
-    }
-
-    /// When the range next deletes a batch of the elements that deleted collections have left behind.
-    pub(super) fn next_sweep(&mut self, replication: &Replication, ctx: &mut Context) -> Option<Instant> {
-        if self.keyspace.orphan_count() == 0 || !replication.is_head() {
-            self.sweep = Sweep::default();
+    /// When a range next deletes a batch of the elements that deleted collections have left behind.
+    pub(super) fn next_sweep(
+        &mut self,
+        replication: &Replication,
+        range: RangeId,
+        ctx: &mut Context,
+    ) -> Option<Instant> {
+        let RangeData { keyspace, sweep, .. } = &mut self.ranges[range];
+        if keyspace.orphan_count() == 0 || !replication.is_head() {
+            *sweep = Sweep::default();
             return None;
         }
-        if self.sweep.turn.is_some() {
-            return self.sweep.turn;
+        if sweep.turn.is_some() {
+            return sweep.turn;
         }
         let now = ctx.instant();
         let may_write = replication.may_reply_at(now, ctx.shared) && !replication.is_parked();
         // Staged elements become garbage without any write when their transaction loses its locks, so the head keeps looking.
-        let is_due = may_write && !self.sweepable().is_empty();
-        Some(*self.sweep.turn.insert(match is_due {
+        let is_due = may_write && !Garbage::of(keyspace, self.locks.drafts(range)).is_empty();
+        Some(*sweep.turn.insert(match is_due {
             true => ctx.shared.expiry.turn(now, Duration::ZERO),
             false => now + ctx.shared.mesh.timing().heartbeat_interval(),
         }))

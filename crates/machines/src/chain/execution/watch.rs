@@ -13,7 +13,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use keyval_engine::commands::transaction::{WatchRequest, WatchToken, Watched};
+use bytes::Bytes;
+use keyval_engine::commands::transaction::{WatchRequest, WatchToken};
 use keyval_engine::commands::{Args, Txn};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::client::Reply;
@@ -23,7 +24,7 @@ use keyval_types::{Epoch, Instant, RangeId};
 use twox_hash::XxHash3_64;
 
 use crate::chain::context::Context;
-use crate::chain::execution::Execution;
+use crate::chain::execution::RangeData;
 use crate::chain::replication::Replication;
 
 /// The limit on the watched keys of one store, about 20 MB with short keys. The oldest is dropped for a new one, which aborts its transactions.
@@ -109,7 +110,7 @@ impl Watches {
     }
 
     /// Forgets all watched keys of a range, so that their transactions abort.
-    pub(super) fn forget(&mut self, range: RangeId) {
+    pub fn forget(&mut self, range: RangeId) {
         self.remove_in(range, |_| true);
     }
 
@@ -186,68 +187,40 @@ impl Watches {
     }
 }
 
-impl Execution {
-    /// The reply to a request, if the watched keys decide it: for `WATCH`, `UNWATCH`, and an `EXEC` that must not run. The table does not
-    /// change yet, because the request may still be blocked.
-    pub(super) fn watch_reply(
-        &mut self,
-        replication: &Replication,
-        args: Args<'_>,
-        ctx: &mut Context,
-    ) -> Option<Reply> {
-        match WatchRequest::parse(args)? {
-            WatchRequest::Watch(keys) => {
-                self.stage_expiries(keys.iter().copied(), ctx);
-                Some(Reply::text(self.next_token(replication, ctx).to_string()))
-            }
-            WatchRequest::Unwatch(_) => Some(Reply::ok()),
-            WatchRequest::Exec(watched) => {
-                self.stage_expiries(watched.iter().map(|(key, _)| key), ctx);
-                let is_unchanged = ctx.shared.change_log().is_empty() && self.is_unchanged(replication, watched, ctx);
-                (!is_unchanged).then_some(Reply::NullArray)
-            }
+impl RangeData {
+    /// The reply to `WATCH`. It stages the deletion of those keys and their fields that have expired.
+    /// The table does not change yet, because the request may still be blocked.
+    pub(super) fn watch_reply(&mut self, replication: &Replication, keys: &[Bytes], ctx: &mut Context) -> Reply {
+        let context = ctx.call_context(self.id);
+        let mut txn = Txn::begin(&mut self.keyspace, ctx.shared.change_log(), context);
+        for key in keys {
+            txn.peek(key);
         }
+        Reply::text(next_token(replication, ctx).to_string())
     }
 
     /// Adds the keys of a `WATCH`, or releases those of an `UNWATCH` or `EXEC`, once the request has been executed.
     pub(super) fn update_watches(&self, replication: &Replication, args: Args<'_>, ctx: &mut Context) {
-        let token = self.next_token(replication, ctx);
+        let token = next_token(replication, ctx);
         let now = ctx.instant();
         let watches = &mut ctx.shared.watches;
         match WatchRequest::parse(args) {
             Some(WatchRequest::Watch(keys)) => {
                 for key in keys {
-                    watches.add((self.range, *key), token, self.keyspace.peek(key).is_some(), now);
+                    watches.add((self.id, *key), token, self.keyspace.peek(key).is_some(), now);
                 }
                 watches.next_serial += 1;
                 watches.trim(now);
             }
             Some(WatchRequest::Unwatch(watched) | WatchRequest::Exec(watched)) => {
                 let tokens = watched.iter().filter_map(|(key, token)| Some((key, token?)));
-                tokens.for_each(|(key, token)| watches.release(key_id(self.range, key), token));
+                tokens.for_each(|(key, token)| watches.release(key_id(self.id, key), token));
             }
             None => {}
         }
     }
+}
 
-    fn next_token(&self, replication: &Replication, ctx: &Context) -> WatchToken {
-        WatchToken { epoch: replication.epoch(), serial: ctx.shared.watches.next_serial }
-    }
-
-    fn is_unchanged(&self, replication: &Replication, watched: Watched<'_>, ctx: &Context) -> bool {
-        let watches = &ctx.shared.watches;
-        watched.iter().all(|(key, token)| {
-            token.is_some_and(|token| watches.is_unchanged(self.range, key, token, replication.epoch()))
-        })
-    }
-
-    /// Adds deletions to the change log for those of these keys, and of their hash fields, that have expired.
-    fn stage_expiries<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, ctx: &mut Context) {
-        let (now, options) = (ctx.now, ctx.shared.options(self.range));
-        let mut txn = Txn::new(&mut self.keyspace, ctx.shared.change_log(), now);
-        txn.configure(options);
-        for key in keys {
-            txn.peek(key);
-        }
-    }
+fn next_token(replication: &Replication, ctx: &Context) -> WatchToken {
+    WatchToken { epoch: replication.epoch(), serial: ctx.shared.watches.next_serial }
 }

@@ -54,7 +54,8 @@ impl<T> RangeMap<T> {
     /// The index of a range in [`RangeMap::ranges`]. Beyond the end for any other range.
     #[inline(always)]
     pub fn position(&self, range: RangeId) -> usize {
-        position(self.first, &self.positions, range)
+        let offset = usize::from(range.0.wrapping_sub(self.first.0));
+        if self.positions.is_empty() { offset } else { self.positions.get(offset).map_or(ABSENT, |it| *it).into() }
     }
 
     #[inline(always)]
@@ -66,15 +67,6 @@ impl<T> RangeMap<T> {
     pub fn get_mut(&mut self, range: RangeId) -> Option<&mut T> {
         let position = self.position(range);
         self.values.get_mut(position)
-    }
-
-    /// The value of one range, and those of all others.
-    #[inline]
-    pub fn split_mut(&mut self, range: RangeId) -> Option<(&mut T, Others<'_, T>)> {
-        let position = self.position(range);
-        let (before, rest) = self.values.split_at_mut_checked(position)?;
-        let (value, after) = rest.split_first_mut()?;
-        Some((value, Others { first: self.first, positions: &self.positions, before, after }))
     }
 
     pub fn values(&self) -> &[T] {
@@ -98,50 +90,6 @@ impl<T> RangeMap<T> {
         let mut parts = BTreeMap::<RangeId, Vec<(RangeId, T)>>::new();
         self.into_entries().for_each(|(range, value)| parts.entry(key_of(range)).or_default().push((range, value)));
         parts.into_values().map(Self::new).collect()
-    }
-}
-
-#[inline(always)]
-fn position(first: RangeId, positions: &[u16], range: RangeId) -> usize {
-    let offset = usize::from(range.0.wrapping_sub(first.0));
-    if positions.is_empty() { offset } else { positions.get(offset).map_or(ABSENT, |it| *it).into() }
-}
-
-/// The values of all ranges but one.
-pub(crate) struct Others<'a, T> {
-    first: RangeId,
-    positions: &'a [u16],
-    before: &'a mut [T],
-    after: &'a mut [T],
-}
-
-impl<T> Others<'_, T> {
-    /// See [`RangeMap::position`].
-    #[inline]
-    pub fn position(&self, range: RangeId) -> usize {
-        position(self.first, self.positions, range)
-    }
-
-    #[inline]
-    pub fn get(&self, range: RangeId) -> Option<&T> {
-        let position = self.position(range);
-        match position.checked_sub(self.before.len() + 1) {
-            Some(index) => self.after.get(index),
-            None => self.before.get(position),
-        }
-    }
-
-    #[inline]
-    pub fn get_mut(&mut self, range: RangeId) -> Option<&mut T> {
-        let position = self.position(range);
-        match position.checked_sub(self.before.len() + 1) {
-            Some(index) => self.after.get_mut(index),
-            None => self.before.get_mut(position),
-        }
-    }
-
-    pub fn values(&self) -> impl Iterator<Item = &T> {
-        self.before.iter().chain(&*self.after)
     }
 }
 

@@ -402,9 +402,13 @@ impl State {
         let (shared, replica) = node.store.internals(R);
         let Some(replica) = replica else { return };
         let log = replica.replication.model_state(shared, self.features.tail_replies, |at| self.ahead(at));
-        let _ = write!(print, "{log}{}", replica.execution.model_state());
+        let _ = write!(print, "{log}{}", replica.executor.model_state());
         let _ = write!(print, "{:?}{:?}", shared.window, shared.retain_until.map(|it| self.ahead(it)));
-        let _ = write!(print, "{:?}", replica.execution.alarm().filter(|_| self.budget.passes > 0));
+        let _ = write!(
+            print,
+            "{:?}",
+            replica.executor.range(R).and_then(|data| data.alarm).filter(|_| self.budget.passes > 0)
+        );
     }
 }
 

@@ -5,13 +5,11 @@ use keyval_engine::commands::cross_range::{ParticipantReply, ParticipantRequest,
 use keyval_messages::cross_range::{AttemptId, LockToken};
 use keyval_messages::ownership::MemberState;
 use keyval_messages::request::RangeOperation;
-use keyval_messages::response::Rejection;
 use keyval_wire::codec;
 
 use super::commit_requests::{prepare_request, resolve_request};
 use super::shards::commands::{for_shard, key_in, shard_mesh};
 use super::*;
-use crate::chain::execution::shard::LOCK_PATIENCE;
 
 const LOCKED: Outcome = Outcome::NotApplied(NotApplied::Locked);
 const HALF_PARK_MS: u64 = PARK.as_millis() as u64 / 2;
@@ -348,13 +346,37 @@ fn a_command_on_a_shard_reads_a_locked_key_and_waits_to_change_it() {
 }
 
 #[test]
-fn a_command_on_a_shard_that_an_intent_keeps_waiting_goes_to_a_coordinator_with_those_behind_it() {
+fn a_command_on_a_shard_waits_in_line_for_an_intent_with_those_behind_it() {
     let mut mesh = shard_mesh();
     mesh.leave_intent(1, &format!("SET {} v", key_in(0)));
-    let read = submit_to_shard(&mut mesh, 1, "MGET @3 @0");
+    let read = submit_to_shard(&mut mesh, 1, "EXISTS @3 @0");
     let behind = submit_to_shard(&mut mesh, 1, "SET @4 a");
+    let other = submit_to_shard(&mut mesh, 2, "SET @3 a");
+    mesh.advance_leased(200);
     assert_eq!((mesh.outcome(read), mesh.outcome(behind)), (None, None));
-    mesh.advance_leased(LOCK_PATIENCE.as_millis() as u64);
-    assert_eq!(mesh.outcome(read), Some(&Outcome::Rejected(Rejection::Escaped)));
-    assert_eq!(mesh.outcome(behind), Some(&Outcome::Rejected(Rejection::Relocated)));
+    assert!(mesh.ok(other));
+    let younger = mesh.run_step(2, None, &format!("SET {} w", key_in(0)));
+    mesh.resolve(Action::Apply, 1);
+    assert_eq!(mesh.outcome(read), Some(&Outcome::Replied(Reply::Integer(2))));
+    assert!(mesh.ok(behind));
+    mesh.lock_token(younger);
+}
+
+#[test]
+fn a_script_on_a_shard_keeps_the_keys_that_it_has_waited_for() {
+    let mut mesh = shard_mesh();
+    let [first, second] = ["first", "second"].map(key);
+    mesh.leave_intent(1, &format!("SET {first} 1"));
+    mesh.leave_intent(2, &format!("SET {second} 2"));
+    let script = submit_to_shard(
+        &mut mesh,
+        1,
+        &format!("EVAL return~redis.call('get','{first}')..redis.call('get','{second}') 0"),
+    );
+    mesh.resolve(Action::Apply, 1);
+    let younger = mesh.run_step(3, None, &format!("SET {first} 3"));
+    assert_eq!((mesh.outcome(script), mesh.outcome(younger)), (None, None));
+    mesh.resolve(Action::Apply, 2);
+    assert_eq!(mesh.outcome(script), Some(&Outcome::Replied(Reply::text("12"))));
+    mesh.lock_token(younger);
 }

@@ -168,14 +168,16 @@ fn a_seal_is_reported_only_once_every_archive_has_it_and_reads_go_on() {
 }
 
 #[test]
-fn a_write_that_waits_for_a_split_runs_in_the_new_shard() {
+fn a_write_that_waits_for_a_split_goes_back_to_its_router_and_runs_once_in_the_new_shard() {
     let mut mesh = merged_pair(Archiving::Off);
     mesh.commit_regroup(&[R], &[&RANGES[..1], &RANGES[1..]]);
-    let ticket = mesh.submit_in(A, RangeRequest { range: RANGES[2], ..request("SET k new") });
+    let increment = RangeRequest { range: RANGES[2], ..request("INCR counter") };
+    let ticket = mesh.submit_in(A, increment.clone());
     mesh.adopt_all();
     mesh.lease_all();
     mesh.deliver();
-    assert!(mesh.ok(ticket));
+    assert!(matches!(mesh.outcome(ticket), Some(Outcome::NotApplied(NotApplied::NotHead(_)))));
+    assert_eq!(mesh.run_request(increment), Reply::Integer(1));
     assert_eq!(mesh.digests(B), mesh.digests(A));
 }
 

@@ -22,7 +22,7 @@ use keyval_messages::forwarding::MemoryMessage;
 use keyval_types::{Instant, NodeId, Now};
 
 use super::{Config, Effect, Store};
-use crate::chain::{Context, Memory, Policies};
+use crate::chain::{Context, Memory, Policies, ShardReplica};
 use arbiter::Arbiter;
 use campaign::patience;
 use keyval_control::dictionary::Dictionary;
@@ -169,9 +169,8 @@ impl Store {
         let (memory, policies) = (&self.shared.memory, self.shared.memory.policies());
         let mut all: BTreeMap<Scope, ScopeUsage> =
             policies.groups_with_rules().map(|scope| (scope, ScopeUsage::default())).collect();
-        for replica in self.replicas.ranges().filter(|replica| replica.execution.charged_bytes() > 0) {
-            all.entry(policies.scope_of(replica.execution.range())).or_default().bytes +=
-                replica.execution.charged_bytes() as u64;
+        for replica in self.replicas.ranges().filter(|replica| replica.data.charged_bytes() > 0) {
+            all.entry(policies.scope_of(replica.id())).or_default().bytes += replica.data.charged_bytes() as u64;
         }
         for (scope, keys) in memory.evicted() {
             all.entry(*scope).or_default().evicted_keys = *keys;
@@ -206,8 +205,9 @@ impl Store {
         }
         self.shared.memory.mesh_may_make_room = Prospect::of(dictionary).is_some();
         if self.shared.memory.adopt(policies, workers) {
-            self.replicas
-                .for_each_range(|replica| replica.execution.recount_memory(replica.replication, &mut self.shared));
+            for ShardReplica { replication, executor, .. } in self.replicas.shards_mut() {
+                executor.ranges_mut().iter_mut().for_each(|data| data.recount_memory(replication, &mut self.shared));
+            }
         }
     }
 

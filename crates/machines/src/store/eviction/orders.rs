@@ -10,7 +10,7 @@ use keyval_types::{Instant, NodeId, RangeId, Sequence};
 use super::campaign::patience;
 use super::population::{Heads, Population, Search};
 use super::protocol::{Message, Offer, Order};
-use crate::chain::{Context, Pool, Quota, RangeMut};
+use crate::chain::{Context, Pool, Quota, ShardReplica};
 use crate::store::replicas::Replicas;
 
 #[derive(Clone, Debug, Default)]
@@ -32,7 +32,7 @@ impl Orders {
     /// Estimates the ranks of the keys that this store heads and `node` serves.
     pub fn survey(&mut self, (node, quota): (NodeId, Quota), is_forced: bool, heads: &mut Heads<'_>) -> Vec<Offer> {
         let now = heads.ctx.instant();
-        let is_included = |replica: &mut RangeMut<'_>, ctx: &Context| {
+        let is_included = |replica: &mut ShardReplica, ctx: &Context| {
             replica.replication.chain().serving().any(|holder| holder.node == node)
                 && (!is_forced || replica.may_evict(ctx))
         };

@@ -8,7 +8,7 @@ use keyval_types::{RangeId, Sequence};
 
 use super::protocol::{Bucket, Offer};
 use super::random::Random;
-use crate::chain::{Context, Pool, RangeMut};
+use crate::chain::{Context, Pool, ShardReplica};
 use crate::store::replicas::Replicas;
 
 /// An offer is estimated from `SURVEY_SPANS` spans of `SHORT_SPAN` keys.
@@ -65,20 +65,25 @@ pub(super) struct Population {
 }
 
 impl Population {
-    /// The keys in the ranges that pass a filter. None if there are none.
+    /// The keys in the shards that pass a filter. None if there are none.
     pub fn new(
         pool: Pool,
         heads: &mut Heads<'_>,
-        is_included: impl Fn(&mut RangeMut<'_>, &Context) -> bool,
+        is_included: impl Fn(&mut ShardReplica, &Context) -> bool,
     ) -> Option<Self> {
         let (mut ranges, mut total) = (Vec::new(), Amount::default());
-        heads.replicas.for_each_range(|mut replica| {
-            let Amount { keys, bytes } = replica.execution.evictable(replica.replication, pool, heads.ctx.shared);
-            if keys > 0 && is_included(&mut replica, &heads.ctx) {
-                total = Amount { keys: total.keys + keys, bytes: total.bytes + bytes };
-                ranges.push((replica.execution.range(), total.keys));
+        for replica in heads.replicas.shards_mut() {
+            if !replica.replication.is_head() || !is_included(replica, &heads.ctx) {
+                continue;
             }
-        });
+            for data in replica.executor.ranges_mut() {
+                let Amount { keys, bytes } = data.evictable(pool, heads.ctx.shared);
+                if keys > 0 {
+                    total = Amount { keys: total.keys + keys, bytes: total.bytes + bytes };
+                    ranges.push((data.id(), total.keys));
+                }
+            }
+        }
         (total.keys > 0).then(|| Self { pool, ranges, total, salt: heads.random.number() })
     }
 
@@ -105,8 +110,8 @@ impl Population {
         let (spans, length) = if keys > SURVEY_SPANS * SHORT_SPAN { (SURVEY_SPANS, SHORT_SPAN) } else { (1, keys) };
         let mut sample: Vec<(u64, usize)> = Vec::new();
         for (range, piece) in (0..spans).flat_map(|span| self.pieces(start + span * keys / spans, length)) {
-            let Some(replica) = heads.replicas.range_mut(range) else { continue };
-            let found = replica.execution.candidates(self.pool, piece, self.salt, &heads.ctx);
+            let Some(replica) = heads.replicas.shard_mut(range) else { continue };
+            let found = replica.executor.candidates(range, self.pool, piece, self.salt, &heads.ctx);
             sample.extend(found.iter().map(|key| (key.rank, key.bytes)));
         }
         sample.sort_unstable();
@@ -155,11 +160,11 @@ impl Population {
         search: &mut Search,
         heads: &mut Heads<'_>,
     ) {
-        let Some(mut replica) = heads.replicas.range_mut(range) else { return };
+        let Some(replica) = heads.replicas.shard_mut(range) else { return };
         if search.is_over() || !replica.may_evict(&heads.ctx) {
             return;
         }
-        let mut found = replica.execution.candidates(self.pool, piece, self.salt, &heads.ctx);
+        let mut found = replica.executor.candidates(range, self.pool, piece, self.salt, &heads.ctx);
         found.retain(|key| key.rank <= cutoff);
         found.sort_by_key(|key| key.rank);
         let mut victims = Vec::new();
@@ -173,7 +178,9 @@ impl Population {
         }
         if !victims.is_empty() {
             search.evicted += victims.len();
-            search.writes.push((range, replica.execution.evict(replica.replication, victims, &mut heads.ctx)));
+            search
+                .writes
+                .push((range, replica.executor.evict(&mut replica.replication, range, victims, &mut heads.ctx)));
             heads.touched.push(range);
         }
     }

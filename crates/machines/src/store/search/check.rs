@@ -37,11 +37,10 @@ fn both_replies(
     let definition = index.index.definition();
     let query = Query::parse(definition, QueryKind::Search, arguments)?;
     let is_of_database = |range: RangeId| store.shared.groups.database_of(range) == index.database();
-    let replicas =
-        || store.replicas.ranges().filter(|it| it.replication.serves() && is_of_database(it.execution.range()));
+    let replicas = || store.replicas.ranges().filter(|it| it.replication.serves() && is_of_database(it.id()));
     let budget = &mut Budget::new(u64::MAX);
 
-    let partitions = replicas().map(|replica| u32::from(replica.execution.range().0)).collect();
+    let partitions = replicas().map(|replica| u32::from(replica.id().0)).collect();
     let mut indexed = QueryRun::new(query.clone(), partitions, &TermStatistics::default());
     let keys = Keys { replicas: &store.replicas, shared: &store.shared, key_type: definition.key_type(), wall_ms };
     while !indexed.step(&index.index, &keys, wall_ms, budget)? {}

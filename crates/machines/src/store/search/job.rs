@@ -99,7 +99,7 @@ fn list_intents(scope: &Scope, replicas: &Replicas, indexes: &mut Indexes) -> Op
     let written: Vec<usize> = indexes.may_have_intents.intersection(&scope.bits).collect();
     let mut intents = Vec::new();
     for range in written.into_iter().map(|range| RangeId(range as u16)) {
-        let keyspace = replicas.range(range).filter(|replica| !replica.execution.is_lent())?.keyspace();
+        let keyspace = replicas.range(range).filter(|replica| !replica.data.is_lent())?.keyspace();
         if !keyspace.has_ledger(Ledger::Intents) {
             indexes.rule_out_intents(range);
         } else if !planted::is(Bug::SearchSkipsIntents) {
@@ -195,7 +195,7 @@ impl Job {
     pub fn take_turn(&mut self, replicas: &Replicas, shared: &mut StoreContext, now: Now, budget: &mut Budget) -> Turn {
         self.intents.retain(|(range, name)| {
             let Some(replica) = replicas.range(*range) else { return false };
-            replica.execution.is_lent() || replica.keyspace().ledger_get(Ledger::Intents, name).is_some()
+            replica.data.is_lent() || replica.keyspace().ledger_get(Ledger::Intents, name).is_some()
         });
         if !self.is_runnable() {
             return Turn::Idle;
@@ -307,7 +307,7 @@ impl Job {
     /// The index has the documents of all the worker's replicas, so its terms and bytes are divided by the numbers of documents.
     fn describe(&self, index: &WorkerIndex, keys: Keys<'_>) -> IndexStatistics {
         let mut statistics = index.index.statistics(&self.scope.partitions);
-        let all = keys.replicas.ranges().map(|replica| u32::from(replica.execution.range().0)).collect();
+        let all = keys.replicas.ranges().map(|replica| u32::from(replica.id().0)).collect();
         let share = statistics.documents as f64 / index.index.statistics(&all).documents.max(1) as f64;
         let IndexStatistics { terms, posting_bytes, vector_bytes, document_bytes, .. } = &mut statistics;
         for figure in [terms, posting_bytes, vector_bytes, document_bytes] {
@@ -350,7 +350,7 @@ impl Source for Keys<'_> {
     }
 
     fn is_readable(&self, partition: u32) -> bool {
-        self.replicas.range(RangeId(partition as u16)).is_none_or(|replica| !replica.execution.is_lent())
+        self.replicas.range(RangeId(partition as u16)).is_none_or(|replica| !replica.data.is_lent())
     }
 }
 

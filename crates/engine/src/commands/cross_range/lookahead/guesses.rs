@@ -6,11 +6,11 @@ use keyval_messages::client::Reply;
 use keyval_types::Now;
 
 use super::log::{Digest, Entry, RangeLog};
-use crate::commands::cross_range::draft::{Environment, run_step};
+use crate::commands::cross_range::draft::{StepContext, run_step};
 use crate::commands::cross_range::failure::MAX_BYTES;
 use crate::commands::cross_range::pages::FIRST_PAGE_ELEMENTS;
 use crate::commands::cross_range::protocol::{Step, StepResult};
-use crate::commands::{ChangeLog, Options};
+use crate::commands::{CallContext, ChangeLog};
 use crate::keyspace::Keyspace;
 
 /// The state of a run that goes on with guessed results.
@@ -48,16 +48,13 @@ impl Guesses {
         if matches!(step, Step::Write { .. }) {
             return Some(StepResult::Reply(Reply::ok()));
         }
-        let environment = Environment {
-            now,
-            options: Options::default(),
-            counts_reads: false,
-            audience: None,
+        let context = StepContext {
+            calls: CallContext { now, ..CallContext::default() },
             out_of_memory: None,
             is_unchanged: &|_, _| true,
             page_elements: FIRST_PAGE_ELEMENTS,
         };
-        let result = run_step(step, (&mut self.empty, &mut self.log), environment, &mut { MAX_BYTES });
+        let result = run_step(step, (&mut self.empty, &mut self.log), context, &mut { MAX_BYTES });
         self.log.roll_back(&mut self.empty);
         result.ok()
     }

@@ -17,7 +17,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::commands::scripting::{ScriptLimits, Scripting};
 use crate::commands::transaction::exec_call;
-use crate::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn, arg_list};
+use crate::commands::{Args, Call, CallContext, ChangeLog, Options, ReplyWriter, Txn, arg_list};
 use crate::keyspace::{Amount, Keyspace, Ledger};
 
 mod algebra;
@@ -57,12 +57,9 @@ struct Mesh {
     runs: Cell<usize>,
 }
 
-fn environment() -> Environment<'static> {
-    Environment {
-        now: NOW,
-        options: Options::default(),
-        counts_reads: false,
-        audience: None,
+fn context() -> StepContext<'static> {
+    StepContext {
+        calls: CallContext { now: NOW, ..CallContext::default() },
         out_of_memory: None,
         is_unchanged: &|_, _| true,
         page_elements: PAGE_ELEMENTS,
@@ -89,8 +86,8 @@ impl Ranges for Mesh {
             let (mut log, before) = (ChangeLog::default(), (keyspace.digest(), keyspace.record_count()));
             let options =
                 Options { pinned: range.pinned_database(self.layout.unwrap_or(LAYOUT).sharded), ..Options::default() };
-            let environment = Environment { options, ..environment() };
-            let results = draft.run((&steps, plan.expect("a plan")), (keyspace, &mut log), environment);
+            let context = StepContext { calls: CallContext { options, ..context().calls }, ..context() };
+            let results = draft.run((&steps, plan.expect("a plan")), (keyspace, &mut log), context);
             assert_eq!((keyspace.digest(), keyspace.record_count()), before, "a draft changed the keyspace");
             self.commit(log, keyspace);
             assert_eq!(keyspace.digest(), before.0, "staged elements are visible");

@@ -68,14 +68,14 @@ impl Packed {
         let mut log = ChangeLog::default();
         let mut reply = ReplyWriter::building();
         let options = Options { events, ..Options::default() };
-        let mut txn = Txn::on_shard(self, (RangeId(0), Database::ZERO), options, &mut log, NOW);
-        let result = call.run(&mut txn, &mut reply);
+        let context = CallContext { now: NOW, options, ..CallContext::default() };
+        let mut txn = Txn::on_shard(self, (RangeId(0), Database::ZERO), &mut log, context);
+        txn.execute(call, &mut reply);
         let has_escaped = txn.has_escaped();
-        if has_escaped || result.is_err() {
+        if has_escaped {
             log.roll_back(self);
         }
-        let reply = result.map_or_else(Reply::from, |()| reply.take_value().expect("a reply"));
-        (Some(reply).filter(|_| !has_escaped), log)
+        (reply.take_value().filter(|_| !has_escaped), log)
     }
 
     /// Runs a command twice: once to check its rollback, and once to commit and replicate it.

@@ -78,14 +78,14 @@ fn staged_elements_are_swept_only_when_no_draft_or_intent_refers_to_them() {
     ];
     let plan = |keep| Plan { keep, certain: 1, write_room: usize::MAX, reply_room: usize::MAX };
     for (keep, step) in steps.chunks(1).enumerate() {
-        draft.run((step, plan(keep)), (&mut keyspace, &mut log), environment());
+        draft.run((step, plan(keep)), (&mut keyspace, &mut log), context());
         log.commit_to(&mut keyspace);
     }
     assert_eq!((keyspace.len(), keyspace.orphan_count()), (0, 200));
     assert!(Garbage::of(&keyspace, [&draft].into_iter()).is_empty());
 
     let mut rewound = draft.clone();
-    rewound.run((&[], plan(0)), (&mut keyspace, &mut log), environment());
+    rewound.run((&[], plan(0)), (&mut keyspace, &mut log), context());
     assert!(!Garbage::of(&keyspace, [&rewound].into_iter()).is_empty());
 
     draft.protect_staged(&mut log);
@@ -104,7 +104,7 @@ fn a_head_declines_only_commands_that_copy_much() {
     exec_alone(&mut keyspace, &[push("list", 200), format!("ZADD large {members}"), "ZADD small 1 a".into()]);
     let is_declined = |line: &str| {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
-        let is_declined = is_oversized(Call::new(Args(&arg_list(&words))).expect("a command"), &keyspace, 1);
+        let is_declined = is_oversized(Call::new(Args(&arg_list(&words))).expect("a command"), |_| Some(&keyspace), 1);
         assert!(!is_declined || may_be_oversized(&words), "{line}");
         is_declined
     };
@@ -116,7 +116,7 @@ fn a_head_declines_only_commands_that_copy_much() {
     }
     let words = exec(&["SET a 1", "COPY list x"]);
     assert!(may_be_oversized(&words));
-    assert!(is_oversized(exec_call(Args(&arg_list(&words))).expect("an EXEC"), &keyspace, 1));
+    assert!(is_oversized(exec_call(Args(&arg_list(&words))).expect("an EXEC"), |_| Some(&keyspace), 1));
     let words = exec(&["COPY small x"; 5_000]);
-    assert!(!is_oversized(exec_call(Args(&arg_list(&words))).expect("an EXEC"), &keyspace, 1));
+    assert!(!is_oversized(exec_call(Args(&arg_list(&words))).expect("an EXEC"), |_| Some(&keyspace), 1));
 }

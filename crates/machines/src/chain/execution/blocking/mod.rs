@@ -12,15 +12,13 @@ mod waiters;
 
 use std::time::Duration;
 
-use crate::chain::execution::execute::respond;
 use bytes::Bytes;
 use keyval_engine::commands::blocking::{BlockingReply, Condition, Supply, WaiterId, conditions};
 use keyval_engine::commands::{Args, Call, ReplyWriter, Txn, errors};
 use keyval_messages::client::Reply;
-use keyval_messages::request::{BlockingStep, FirstClient};
-use keyval_messages::request::{NotApplied, Outcome};
-use keyval_messages::response::{Rejection, Response};
-use keyval_types::{Instant, NodeId, Now};
+use keyval_messages::request::{BlockingStep, FirstClient, NotApplied, Outcome};
+use keyval_messages::response::Response;
+use keyval_types::{NodeId, Now, RangeId};
 
 pub(super) use receipts::Purge;
 #[cfg(test)]
@@ -30,9 +28,9 @@ pub(super) use waiters::Waiters;
 pub(in crate::chain) use waiters::{BACKLOG, GRACE, MAX_IN_TURN};
 
 use self::waiters::Role;
+use super::execute::{Blocked, Invocation, Operation, Status, respond, take_reply};
+use super::{Executor, ReplyTo};
 use crate::chain::context::Context;
-use crate::chain::execution::Execution;
-use crate::chain::execution::execute::{Invocation, Operation, ReplyTo, Status};
 use crate::chain::replication::Replication;
 
 /// The limit on the memory of one store's blocked clients. A client that is blocked on one short key takes about 400 bytes.
@@ -41,8 +39,15 @@ pub(in crate::chain) const MAX_WAITER_BYTES: usize = 64 << 20;
 /// The longest that the head holds an `Await`, the long-poll request with which a blocked client waits to be woken.
 const MAX_HOLD: Duration = Duration::from_secs(60);
 
-/// Identifies a blocked client: the node that it is connected to, and its id there.
-type Caller = (NodeId, WaiterId);
+/// Identifies a blocked client in a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Caller {
+    /// The range of its keys.
+    pub range: RangeId,
+    /// The node that it is connected to.
+    pub node: NodeId,
+    pub waiter: WaiterId,
+}
 
 type Conditions<'a> = Vec<(&'a [u8], Condition)>;
 
@@ -53,144 +58,136 @@ enum Update<'a> {
     Leave,
 }
 
-impl Execution {
-    /// Executes one step of a blocking command, such as trying it or waiting to be woken. `reply` is as for [`Execution::execute`].
+impl Executor {
+    /// Executes one step of a blocking command, such as trying it or waiting to be woken.
     pub(super) fn execute_blocking(
         &mut self,
         replication: &mut Replication,
         caller: Caller,
-        (step, args): (BlockingStep, Args<'_>),
+        (step, command): (BlockingStep, Args<'_>),
         invocation: &Invocation<'_>,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
-    ) -> Status {
-        match step {
-            BlockingStep::Attempt(number) => self.attempt(replication, invocation, (caller, number), args, reply, ctx),
-            BlockingStep::Join => self.join(replication, invocation, (caller, None), args, reply, ctx),
-            BlockingStep::JoinFor(first) => self.join(replication, invocation, (caller, Some(first)), args, reply, ctx),
-            BlockingStep::Await(hold) => {
-                let until = ctx.instant() + hold.min(MAX_HOLD);
-                if self.waiters.as_mut().is_some_and(|waiters| waiters.listen(caller, invocation.reply_to, until)) {
-                    return Status::Waiting;
-                }
-                self.reply_with(replication, invocation, BlockingReply::Woken.into(), reply, ctx)
+    ) -> Result<Status, Blocked> {
+        // These replies depend on no key, so they wait only for valid leases and not for replication.
+        let mut known = None;
+        if let BlockingStep::Await(hold) = step {
+            if self.waiters.listen(caller, invocation.reply_to, ctx.instant() + hold.min(MAX_HOLD)) {
+                return Ok(Status::Waiting);
             }
-            BlockingStep::Leave => {
-                self.leave(replication, caller, ctx);
-                self.reply_with(replication, invocation, Reply::ok(), reply, ctx)
-            }
-            BlockingStep::Recall(number) => {
-                self.execute_step(replication, invocation, reply, ctx, |execution, replication, ctx| {
-                    Ok(execution.receipts(replication).recall(caller, number, ctx).into())
-                })
-            }
+            known = Some(BlockingReply::Woken.into());
+        } else if step == BlockingStep::Leave {
+            self.leave(replication, caller, ctx);
+            known = Some(Reply::ok());
         }
-    }
-
-    /// Executes a step whose handler always has a reply.
-    fn execute_step(
-        &mut self,
-        replication: &mut Replication,
-        invocation: &Invocation<'_>,
-        reply: &mut ReplyWriter<'_>,
-        ctx: &mut Context,
-        run: impl FnOnce(&mut Self, &mut Replication, &mut Context) -> Result<Reply, Rejection>,
-    ) -> Status {
+        if let Some(known) = known.take_if(|_| replication.may_reply(ctx)) {
+            reply.replace(known);
+            return Ok(Status::Replied);
+        }
+        let mut update = Update::None;
         let (status, _) =
-            self.execute_with(replication, invocation, reply, ctx, |execution, replication, reply, ctx| {
-                respond(reply, run(execution, replication, ctx).map_or_else(Response::Rejected, Response::Reply))
-            });
-        status
-    }
-
-    /// Sends a reply that depends on no key, so that it waits only for valid leases and not for replication.
-    fn reply_with(
-        &mut self,
-        replication: &mut Replication,
-        invocation: &Invocation<'_>,
-        value: Reply,
-        reply: &mut ReplyWriter<'_>,
-        ctx: &mut Context,
-    ) -> Status {
-        if replication.may_reply(ctx) {
-            reply.replace(value);
-            return Status::Replied;
+            self.execute_with(replication, invocation, reply, ctx, |executor, replication, reply, ctx| {
+                let response;
+                (response, update) = match step {
+                    BlockingStep::Attempt(number) => {
+                        executor.attempt(replication, invocation, (caller, number), command, ctx)?
+                    }
+                    BlockingStep::Join => executor.join(invocation, (caller, None), command, ctx),
+                    BlockingStep::JoinFor(first) => executor.join(invocation, (caller, Some(first)), command, ctx),
+                    BlockingStep::Recall(number) => {
+                        let recalled = executor.ranges[caller.range].receipts(replication).recall(caller, number, ctx);
+                        (Reply::from(recalled).into(), Update::None)
+                    }
+                    BlockingStep::Await(_) | BlockingStep::Leave => {
+                        (known.expect("it was set above").into(), Update::None)
+                    }
+                };
+                Ok(respond(reply, response))
+            })?;
+        if self.ranges[caller.range].misses_purge() {
+            self.ranges.touch(caller.range);
         }
-        self.execute_step(replication, invocation, reply, ctx, |_, _, _| Ok(value))
+        match update {
+            Update::Join(conditions, role) => self.waiters.join(caller, conditions, role, ctx),
+            Update::Leave => self.leave(replication, caller, ctx),
+            Update::None => {}
+        }
+        Ok(status)
     }
 
-    fn attempt(
+    /// Tries a blocking command, unless an earlier blocked client has priority. Leaves its changes,
+    /// and the receipt with its result, in the change log.
+    fn attempt<'a>(
         &mut self,
         replication: &mut Replication,
         invocation: &Invocation<'_>,
         (caller, number): (Caller, u64),
-        command: Args<'_>,
-        reply: &mut ReplyWriter<'_>,
+        command: Args<'a>,
         ctx: &mut Context,
-    ) -> Status {
-        let mut update = Update::None;
-        let status = self.execute_step(replication, invocation, reply, ctx, |execution, replication, ctx| {
-            let Some(call) = Call::new(command).filter(|call| call.may_block()) else { return Ok(errors::syntax()) };
-            if execution.receipts(replication).is_fenced(caller, number) {
-                return Ok(BlockingReply::NotApplied.into());
+    ) -> Result<(Response, Update<'a>), Blocked> {
+        let range = caller.range;
+        let Some(call) = Call::new(command).filter(|call| call.may_block()) else {
+            return Ok((errors::syntax().into(), Update::None));
+        };
+        if self.ranges[range].receipts(replication).is_fenced(caller, number) {
+            return Ok((Reply::from(BlockingReply::NotApplied).into(), Update::None));
+        }
+        if let Some(objection) = self.ranges[range].objection(invocation, ctx) {
+            return Ok((objection.into(), Update::Leave));
+        }
+        let wall_ms = ctx.now.wall_ms;
+        let conditions = self.conditions(range, call, ctx);
+        if !self.waiters.must_yield(caller, &conditions, &self.ranges[range].keyspace, wall_ms) {
+            let reply = &mut ReplyWriter::building();
+            self.run(replication, &Invocation { operation: Operation::Data(call, None), ..*invocation }, reply, ctx)?;
+            match take_reply(reply) {
+                Response::Reply(Reply::Null | Reply::NullArray) if !conditions.is_empty() => {}
+                Response::Reply(result) if call.command.writes() && !matches!(result, Reply::Error(_)) => {
+                    let result = self.ranges[range].receipts(replication).keep_result(caller, number, result, ctx);
+                    return Ok((result.into(), Update::Leave));
+                }
+                response => return Ok((response, Update::Leave)),
             }
-            update = Update::Leave;
-            if let Some(objection) = execution.fence().objection(invocation, ctx) {
-                return Err(objection);
-            }
-            let result;
-            (result, update) = execution.run_attempt(replication, invocation, (caller, number), call, ctx)?;
-            Ok(result)
-        });
-        self.update_waiters(replication, status, caller, update, ctx)
+        }
+        let is_presumed = self.waiters.is_offered_to_proxy(range, &conditions, &self.ranges[range].keyspace, wall_ms);
+        let blocked =
+            if is_presumed { BlockingReply::Presumed } else { BlockingReply::Blocked(resolved_ids(&conditions)) };
+        Ok(self.enter_line((caller, Role::Client(call.demand())), conditions, blocked.into(), ctx))
     }
 
-    /// Adds a coordinator to the wait queues of some keys in this range. It is woken at once if one of the keys is ready.
-    fn join(
+    /// Adds a coordinator to the wait queues of some keys in one range. It is woken at once if one of the keys is ready.
+    fn join<'a>(
         &mut self,
-        replication: &mut Replication,
         invocation: &Invocation<'_>,
         (caller, first): (Caller, Option<FirstClient>),
-        command: Args<'_>,
-        reply: &mut ReplyWriter<'_>,
+        command: Args<'a>,
         ctx: &mut Context,
-    ) -> Status {
+    ) -> (Response, Update<'a>) {
+        if let Some(objection) = self.ranges[caller.range].objection(invocation, ctx) {
+            return (objection.into(), Update::Leave);
+        }
+        let Some(call) = Call::new(command) else { return (errors::syntax().into(), Update::None) };
+        let conditions = self.conditions(caller.range, call, ctx);
+        // The command will fail, so nobody is queued. An `Await` then returns at once, and each client's try reports the error.
+        if conditions.is_empty() {
+            return (Supply::Share(u32::MAX).reply(Vec::new()).into(), Update::Leave);
+        }
         let role = Role::Proxy(first.map(|first| (first.number, invocation.reply_to.since - first.waited)));
-        let mut update = Update::None;
-        let status = self.execute_step(replication, invocation, reply, ctx, |execution, _, ctx| {
-            if let Some(objection) = execution.fence().objection(invocation, ctx) {
-                update = Update::Leave;
-                return Err(objection);
-            }
-            let result;
-            (result, update) = match Call::new(command).map(|call| execution.conditions(call, ctx)) {
-                None => (errors::syntax(), Update::None),
-                // The command will fail, so nobody is queued. An `Await` then returns at once, and each client's try reports the error.
-                Some(conditions) if conditions.is_empty() => (Supply::Share(u32::MAX).reply(Vec::new()), Update::Leave),
-                Some(conditions) => match execution.enter_line((caller, role), conditions, ctx) {
-                    (blocked, Update::Join(conditions, role)) => {
-                        let supply = execution.supply((caller, role), &conditions, ctx.now);
-                        (
-                            supply.map_or(blocked, |it| it.reply(resolved_ids(&conditions))),
-                            Update::Join(conditions, role),
-                        )
-                    }
-                    refused => refused,
-                },
-            };
-            Ok(result)
-        });
-        self.update_waiters(replication, status, caller, update, ctx)
+        let reply = match self.supply((caller, role), &conditions, ctx.now) {
+            Some(supply) => supply.reply(resolved_ids(&conditions)),
+            None => BlockingReply::Blocked(resolved_ids(&conditions)).into(),
+        };
+        self.enter_line((caller, role), conditions, reply, ctx)
     }
 
     /// What the key of a `Join` holds for the caller. None if there are several keys.
-    fn supply(&self, caller: (Caller, Role), conditions: &Conditions<'_>, now: Now) -> Option<Supply> {
-        let Now { instant, wall_ms } = now;
+    fn supply(&self, (caller, role): (Caller, Role), conditions: &Conditions<'_>, now: Now) -> Option<Supply> {
         let [(key, condition)] = conditions.as_slice() else { return None };
-        let elements = condition.elements(&self.keyspace, key, wall_ms);
-        let share = self.waiters.as_ref().map_or(elements, |it| it.share(caller, (key, condition), elements, instant));
+        let keyspace = &self.ranges[caller.range].keyspace;
+        let elements = condition.elements(keyspace, key, now.wall_ms);
+        let share = self.waiters.share((caller, role), (key, condition), elements, now.instant);
         Some(match elements {
-            0 if matches!(condition, Condition::Holds(_)) && self.keyspace.get(key, wall_ms).is_some() => {
+            0 if matches!(condition, Condition::Holds(_)) && keyspace.get(key, now.wall_ms).is_some() => {
                 Supply::WrongType
             }
             0 => Supply::Empty,
@@ -198,154 +195,75 @@ impl Execution {
         })
     }
 
-    /// Applies `update` to the wait queues, unless the request could not be executed. Returns `status` unchanged.
-    fn update_waiters(
-        &mut self,
-        replication: &mut Replication,
-        status: Status,
-        caller: Caller,
-        update: Update<'_>,
-        ctx: &mut Context,
-    ) -> Status {
-        match update {
-            _ if status == Status::Blocked => {}
-            Update::Join(conditions, role) => self.waiters.get_or_insert_default().join(caller, conditions, role, ctx),
-            Update::Leave => self.leave(replication, caller, ctx),
-            Update::None => {}
-        }
-        status
+    fn conditions<'a>(&mut self, range: RangeId, call: Call<'a>, ctx: &mut Context) -> Conditions<'a> {
+        let context = ctx.call_context(range);
+        conditions(call, &mut Txn::begin(&mut self.ranges[range].keyspace, ctx.shared.change_log(), context))
     }
 
-    fn conditions<'a>(&mut self, call: Call<'a>, ctx: &mut Context) -> Conditions<'a> {
-        let (now, options) = (ctx.now, ctx.shared.options(self.range));
-        let mut txn = Txn::new(&mut self.keyspace, ctx.shared.change_log(), now);
-        txn.configure(options);
-        conditions(call, &mut txn)
-    }
-
-    /// Tries a blocking command, unless an earlier blocked client has priority. Leaves its changes, and the stored copy of its
-    /// result, in the change log.
-    fn run_attempt<'a>(
-        &mut self,
-        replication: &mut Replication,
-        invocation: &Invocation<'_>,
-        (caller, number): (Caller, u64),
-        call: Call<'a>,
-        ctx: &mut Context,
-    ) -> Result<(Reply, Update<'a>), Rejection> {
-        let (now, conditions) = (ctx.now, self.conditions(call, ctx));
-        let waiters = self.waiters.as_ref();
-        if !waiters.is_some_and(|waiters| waiters.must_yield(caller, &conditions, &self.keyspace, now.wall_ms)) {
-            let mut reply = ReplyWriter::building();
-            self.run(
-                replication,
-                &Invocation { operation: Operation::Data(call, None), ..*invocation },
-                &mut reply,
-                ctx,
-            );
-            let result = match reply.take_response().expect("every handler replies") {
-                Response::Reply(result) => result,
-                Response::Rejected(rejection) => return Err(rejection),
-            };
-            match result {
-                Reply::Null | Reply::NullArray if !conditions.is_empty() => {}
-                result @ Reply::Error(_) => return Ok((result, Update::Leave)),
-                result if call.command.writes() => {
-                    return Ok((self.receipts(replication).keep_result(caller, number, result, ctx), Update::Leave));
-                }
-                result => return Ok((result, Update::Leave)),
-            }
-        }
-        let is_offered = |waiters: &_| Waiters::is_offered_to_proxy(waiters, &conditions, &self.keyspace, now.wall_ms);
-        let is_presumed = self.waiters.as_deref().is_some_and(is_offered);
-        Ok(match self.enter_line((caller, Role::Client(call.demand())), conditions, ctx) {
-            (_, update @ Update::Join(..)) if is_presumed => (BlockingReply::Presumed.into(), update),
-            entered => entered,
-        })
-    }
-
+    /// Puts a client in line with this reply, if there is room for it.
     fn enter_line<'a>(
         &self,
         (caller, role): (Caller, Role),
         conditions: Conditions<'a>,
+        reply: Reply,
         ctx: &Context,
-    ) -> (Reply, Update<'a>) {
-        let is_in_line = self.waiters.as_ref().is_some_and(|waiters| waiters.contains(caller));
-        if !is_in_line && ctx.shared.waiter_bytes + waiters::footprint(&conditions) > MAX_WAITER_BYTES {
-            return (Reply::error("ERR too many clients are blocked on the keys of this node"), Update::None);
+    ) -> (Response, Update<'a>) {
+        let is_full = ctx.shared.waiter_bytes + waiters::footprint(&conditions) > MAX_WAITER_BYTES;
+        if is_full && !self.waiters.contains(caller) {
+            return (Reply::error("ERR too many clients are blocked on the keys of this node").into(), Update::None);
         }
-        (BlockingReply::Blocked(resolved_ids(&conditions)).into(), Update::Join(conditions, role))
+        (reply.into(), Update::Join(conditions, role))
     }
 
     fn leave(&mut self, replication: &mut Replication, caller: Caller, ctx: &mut Context) {
-        let listener = self.waiters.as_mut().and_then(|waiters| waiters.remove(caller, ctx));
-        self.answer_listeners(replication, listener, BlockingReply::Woken, ctx);
+        answer_listeners(replication, self.waiters.remove(caller, ctx), BlockingReply::Woken, ctx);
     }
 
     /// Wakes the blocked clients that are entitled to a ready key, and handles those whose deadline has passed.
+    #[inline]
     pub(super) fn wake_waiters(&mut self, replication: &mut Replication, ctx: &mut Context) {
-        let Some(mut waiters) = self.waiters.take() else { return };
-        let idle = waiters.expire(ctx);
-        self.answer_listeners(replication, idle, BlockingReply::Idle, ctx);
-        if !self.is_lent() {
-            self.answer_listeners(replication, waiters.wake(&self.keyspace, ctx.now), BlockingReply::Woken, ctx);
+        if !self.waiters.is_empty() {
+            answer_listeners(replication, self.waiters.expire(ctx), BlockingReply::Idle, ctx);
+            answer_listeners(replication, self.waiters.wake(&self.ranges, ctx.now), BlockingReply::Woken, ctx);
         }
-        self.waiters = Some(waiters).filter(|waiters| !waiters.is_empty());
     }
 
-    /// Answers the `Await` requests of blocked clients. A head without leases may not reply (guard G11 in docs/internals/protocol.md), so it
-    /// has the router resend them.
-    fn answer_listeners(
+    /// Drops all blocked clients, because this head's tenure has ended. They retry at the next head.
+    pub(super) fn dismiss_waiters(&mut self, replication: &Replication, ctx: &mut Context) {
+        for listener in self.waiters.remove_all(|_| true, ctx) {
+            ctx.answer(listener, Outcome::NotApplied(NotApplied::NotHead(replication.epoch())));
+        }
+    }
+
+    pub fn has_waiters(&self) -> bool {
+        !self.waiters.is_empty()
+    }
+
+    /// Wakes and drops some blocked clients, which then attempt their commands again. The caller must have the shard settled.
+    pub fn release_waiters(
         &mut self,
         replication: &mut Replication,
-        listeners: impl IntoIterator<Item = ReplyTo>,
-        reply: BlockingReply,
+        is_selected: impl Fn(Caller) -> bool,
         ctx: &mut Context,
     ) {
-        for ReplyTo { ticket, place, .. } in listeners {
-            let outcome = match replication.may_reply(ctx) {
-                true => Outcome::Replied(reply.clone().into()),
-                false => Outcome::NotApplied(NotApplied::Held),
-            };
-            ctx.answer(ticket, place, outcome);
-        }
+        answer_listeners(replication, self.waiters.remove_all(is_selected, ctx), BlockingReply::Woken, ctx);
     }
+}
 
-    /// Drops all blocked clients, because this node is no longer the head. They retry at the new head.
-    pub(super) fn dismiss_waiters(&mut self, replication: &Replication, ctx: &mut Context) {
-        self.purge = None;
-        let Some(mut waiters) = self.waiters.take() else { return };
-        for ReplyTo { ticket, place, .. } in waiters.remove_all(|_| true, ctx) {
-            ctx.answer(ticket, place, Outcome::NotApplied(NotApplied::NotHead(replication.epoch())));
-        }
-    }
-
-    /// Drops the blocked clients of a node whose link broke, so that they hold up no others. Returns whether the range had any
-    /// blocked clients.
-    pub fn drop_waiters_of(&mut self, replication: &mut Replication, node: NodeId, ctx: &mut Context) -> bool {
-        let Some(waiters) = &mut self.waiters else { return false };
-        let listeners = waiters.remove_all(|(from, _)| from == node, ctx);
-        self.answer_listeners(replication, listeners, BlockingReply::Woken, ctx);
-        true
-    }
-
-    /// Wakes and drops all blocked clients, because their keys may belong to other ranges now.
-    pub(super) fn wake_all_waiters(&mut self, replication: &mut Replication, ctx: &mut Context) {
-        let Some(mut waiters) = self.waiters.take() else { return };
-        let listeners = waiters.remove_all(|_| true, ctx);
-        self.answer_listeners(replication, listeners, BlockingReply::Woken, ctx);
-    }
-
-    /// Whether a key that clients are blocked on has changed, so that `settle` must be called to wake them.
-    #[inline]
-    pub(super) fn may_wake(&self) -> bool {
-        self.waiters.as_ref().is_some_and(|waiters| waiters.has_changed_keys())
-    }
-
-    /// When a blocked client next times out, or old stored results (receipts) are next deleted.
-    pub(super) fn next_blocking_deadline(&self) -> Option<Instant> {
-        let waiters = self.waiters.as_ref().and_then(|waiters| waiters.deadline());
-        waiters.into_iter().chain(self.purge.map(|purge| purge.at)).min()
+/// Answers the `Await` requests of blocked clients. A head without leases may not reply (guard G11 in docs/internals/protocol.md), so it
+/// has the router resend them.
+fn answer_listeners(
+    replication: &mut Replication,
+    listeners: impl IntoIterator<Item = ReplyTo>,
+    reply: BlockingReply,
+    ctx: &mut Context,
+) {
+    for listener in listeners {
+        let outcome = match replication.may_reply(ctx) {
+            true => Outcome::Replied(reply.clone().into()),
+            false => Outcome::NotApplied(NotApplied::Held),
+        };
+        ctx.answer(listener, outcome);
     }
 }
 

@@ -13,12 +13,12 @@
 use keyval_engine::commands::blocking::{BlockingReply, RECEIPT_LIFETIME};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::Reply;
-use keyval_types::{Instant, Sequence};
+use keyval_types::{Instant, RangeId, Sequence};
 use keyval_wire::codec;
 
 use super::Caller;
 use crate::chain::context::Context;
-use crate::chain::execution::Execution;
+use crate::chain::execution::{Executor, RangeData};
 use crate::chain::replication::Replication;
 
 /// The limits on one range's receipts (stored results): their number, and the bytes beyond which new ones omit the result.
@@ -34,7 +34,7 @@ const OVERFLOW: &[u8] = b"";
 /// clock cannot delete them early.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::chain::execution) struct Purge {
-    pub at: Instant,
+    at: Instant,
     /// The receipts stored by the writes up to this one will be old enough to delete at `at`.
     through: Sequence,
 }
@@ -53,7 +53,7 @@ impl<'a> Receipt<'a> {
     }
 }
 
-fn name((node, waiter): Caller) -> Vec<u8> {
+fn name(Caller { node, waiter, .. }: Caller) -> Vec<u8> {
     [node.0, waiter.incarnation.0, waiter.client].map(u64::to_be_bytes).concat()
 }
 
@@ -64,32 +64,56 @@ pub(in crate::chain::execution) struct Receipts<'a> {
     sequence: Sequence,
 }
 
-impl Execution {
+impl RangeData {
     pub(super) fn receipts(&self, replication: &Replication) -> Receipts<'_> {
         Receipts { keyspace: &self.keyspace, sequence: replication.next_sequence() }
     }
 
-    /// Deletes the receipts (stored results) that have outlived `RECEIPT_LIFETIME`, and schedules the next purge.
-    pub(in crate::chain::execution) fn purge_receipts(&mut self, replication: &mut Replication, ctx: &mut Context) {
+    /// Whether the range has receipts, and no time to delete them yet.
+    pub(super) fn misses_purge(&self) -> bool {
+        self.purge.is_none() && self.keyspace.receipt_count() > 0
+    }
+
+    pub(in crate::chain::execution) fn next_purge(&self) -> Option<Instant> {
+        self.purge.map(|purge| purge.at)
+    }
+}
+
+impl Executor {
+    /// Deletes a range's receipts that have outlived `RECEIPT_LIFETIME`, and schedules the next purge.
+    pub(in crate::chain::execution) fn purge_receipts(
+        &mut self,
+        replication: &mut Replication,
+        range: RangeId,
+        ctx: &mut Context,
+    ) {
         let now = ctx.instant();
-        if let Some(purge) = self.purge.take_if(|purge| purge.at <= now) {
-            let is_done = !self.is_lent()
+        if let Some(purge) = self.ranges[range].purge.take_if(|purge| purge.at <= now) {
+            let is_done = !self.ranges[range].is_lent
                 && replication.accepts_writes(ctx)
-                && self.delete_receipts(replication, purge.through, ctx);
-            self.purge = (!is_done).then(|| Purge { at: now + ctx.shared.mesh.timing().heartbeat_interval(), ..purge });
+                && self.delete_receipts(replication, range, purge.through, ctx);
+            let retry = Purge { at: now + ctx.shared.mesh.timing().heartbeat_interval(), ..purge };
+            self.ranges[range].purge = (!is_done).then_some(retry);
         }
-        if self.keyspace.receipt_count() > 0 && self.purge.is_none() && replication.is_head() {
-            self.purge = Some(Purge { at: now + RECEIPT_LIFETIME, through: replication.applied().sequence });
+        if replication.is_head() && self.ranges[range].misses_purge() {
+            self.ranges[range].purge =
+                Some(Purge { at: now + RECEIPT_LIFETIME, through: replication.applied().sequence });
         }
     }
 
     /// Deletes one batch of the receipts stored by the writes up to `through`. Returns false if more may be left.
-    fn delete_receipts(&mut self, replication: &mut Replication, through: Sequence, ctx: &mut Context) -> bool {
+    fn delete_receipts(
+        &mut self,
+        replication: &mut Replication,
+        range: RangeId,
+        through: Sequence,
+        ctx: &mut Context,
+    ) -> bool {
         let is_old = |value: &[u8]| Receipt::decode(value).is_none_or(|receipt| receipt.sequence <= through);
-        let deletions: Vec<_> = self.keyspace.delete_receipts(is_old).take(MAX_PURGED).collect();
+        let deletions: Vec<_> = self.ranges[range].keyspace.delete_receipts(is_old).take(MAX_PURGED).collect();
         let count = deletions.len();
         if count > 0 {
-            self.commit_internal(replication, deletions, ctx);
+            self.commit_internal(replication, range, deletions, ctx);
         }
         count < MAX_PURGED
     }

@@ -1,4 +1,4 @@
-//! The blocked clients (*waiters*) of one range, queued in one line for each key and wake-up condition.
+//! The blocked clients (*waiters*) of one shard, queued in one line for each key and wake-up condition.
 //!
 //! The *entitled* waiters of a line are woken: the first one, or during a backlog as many as the key has elements for. Each keeps its place
 //! until its attempt succeeds, it leaves, or it times out. Every waiter has a deadline that its session must keep extending, so a client that vanishes blocks the line only briefly.
@@ -11,11 +11,12 @@ use keyval_engine::commands::blocking::Condition;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::writes::WriteRef;
-use keyval_types::{Instant, Now};
+use keyval_types::{Instant, Now, RangeId};
 
 use super::{Caller, Conditions};
 use crate::chain::context::Context;
-use crate::chain::execution::execute::ReplyTo;
+use crate::chain::execution::ReplyTo;
+use crate::chain::execution::ranges::Ranges;
 
 /// How long a blocked client keeps its place in line between the reply to one of its requests and the arrival of the next.
 pub(in crate::chain) const GRACE: Duration = Duration::from_secs(1);
@@ -40,16 +41,22 @@ const MAX_ALARM_MS: u64 = 1_000;
 /// A place in line: when the blocked client arrived, and a sequence number.
 type Arrival = (Instant, u64);
 
+/// The lines of one key.
+type Lines = BTreeMap<Condition, BTreeSet<Arrival>>;
+
+type RangeKey = (RangeId, Bytes);
+
 const LAST_PLACE: Arrival = (Instant(u64::MAX), u64::MAX);
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::chain::execution) struct Waiters {
     waiters: BTreeMap<Arrival, Waiter>,
     arrivals: BTreeMap<Caller, Arrival>,
-    lines: BTreeMap<Bytes, BTreeMap<Condition, BTreeSet<Arrival>>>,
+    /// By range and key. No level is empty.
+    lines: BTreeMap<RangeId, BTreeMap<Bytes, Lines>>,
     deadlines: BTreeSet<(Instant, Arrival)>,
     /// The keys that may now have a blocked client to wake.
-    changed: BTreeSet<Bytes>,
+    changed: BTreeSet<RangeKey>,
     alarms: Alarms,
     next_number: u64,
 }
@@ -57,12 +64,12 @@ pub(in crate::chain::execution) struct Waiters {
 /// When to check keys that become ready without a write, as a stream does whose pending entries grow idle.
 #[derive(Clone, Debug, Default)]
 struct Alarms {
-    times: BTreeMap<Bytes, Instant>,
-    order: BTreeSet<(Instant, Bytes)>,
+    times: BTreeMap<RangeKey, Instant>,
+    order: BTreeSet<(Instant, RangeKey)>,
 }
 
 impl Alarms {
-    fn set(&mut self, key: &Bytes, at: Option<Instant>) {
+    fn set(&mut self, key: &RangeKey, at: Option<Instant>) {
         if let Some(old) = self.times.remove(key) {
             self.order.remove(&(old, key.clone()));
         }
@@ -76,7 +83,7 @@ impl Alarms {
         self.order.first().map(|(at, _)| *at)
     }
 
-    fn take_due(&mut self, now: Instant) -> Option<Bytes> {
+    fn take_due(&mut self, now: Instant) -> Option<RangeKey> {
         let (_, key) = self.order.first().filter(|(at, _)| *at <= now).cloned()?;
         self.set(&key, None);
         Some(key)
@@ -111,7 +118,8 @@ pub(super) fn footprint(conditions: &[(impl AsRef<[u8]>, Condition)]) -> usize {
 }
 
 impl Waiters {
-    pub(super) fn is_empty(&self) -> bool {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
         self.waiters.is_empty()
     }
 
@@ -119,21 +127,23 @@ impl Waiters {
         self.arrivals.contains_key(&caller)
     }
 
-    pub(super) fn has_changed_keys(&self) -> bool {
+    #[inline]
+    pub fn has_changed_keys(&self) -> bool {
         !self.changed.is_empty()
     }
 
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub fn deadline(&self) -> Option<Instant> {
         self.deadlines.first().map(|(deadline, _)| *deadline).into_iter().chain(self.alarms.next()).min()
     }
 
     /// Notes which keys with blocked clients a write changes. Elements are skipped, because their collection's key changes too.
     #[inline(never)]
-    pub fn note_write(&mut self, write: WriteRef<'_>) {
+    pub fn note_write(&mut self, range: RangeId, write: WriteRef<'_>) {
+        let Some(keys) = self.lines.get(&range) else { return };
         for change in write.changes().filter(|change| !ChangeRef::is_element(*change)) {
             match change.key() {
-                Some(key) => self.changed.extend(self.lines.get_key_value(key).map(|(key, _)| key.clone())),
-                None => self.changed.extend(self.lines.keys().cloned()),
+                Some(key) => self.changed.extend(keys.get_key_value(key).map(|(key, _)| (range, key.clone()))),
+                None => self.changed.extend(keys.keys().map(|key| (range, key.clone()))),
             }
         }
     }
@@ -147,13 +157,19 @@ impl Waiters {
         wall_ms: u64,
     ) -> bool {
         let arrival = self.arrivals.get(&caller).copied().unwrap_or(LAST_PLACE);
-        self.is_behind(arrival, conditions, keyspace, wall_ms)
+        self.is_behind((caller.range, arrival), conditions, keyspace, wall_ms)
     }
 
     /// Whether a coordinator is first in line for one of these keys, and the key is ready.
-    pub(super) fn is_offered_to_proxy(&self, conditions: &Conditions<'_>, keyspace: &Keyspace, wall_ms: u64) -> bool {
+    pub(super) fn is_offered_to_proxy(
+        &self,
+        range: RangeId,
+        conditions: &Conditions<'_>,
+        keyspace: &Keyspace,
+        wall_ms: u64,
+    ) -> bool {
         conditions.iter().any(|(key, condition)| {
-            let first = self.line(key, condition).and_then(BTreeSet::first);
+            let first = self.line(range, key, condition).and_then(BTreeSet::first);
             first.is_some_and(|first| matches!(self.waiters[first].role, Role::Proxy(_)))
                 && condition.is_met(keyspace, key, wall_ms)
         })
@@ -167,7 +183,9 @@ impl Waiters {
         elements: usize,
         now: Instant,
     ) -> usize {
-        let Some(line) = self.line(key, condition).filter(|_| condition.is_exclusive()) else { return elements };
+        let Some(line) = self.line(caller.range, key, condition).filter(|_| condition.is_exclusive()) else {
+            return elements;
+        };
         let own = self.arrivals.get(&caller);
         let length = line.len() + usize::from(own.is_none_or(|own| !line.contains(own)));
         let rest = elements % length;
@@ -185,19 +203,23 @@ impl Waiters {
         self.arrivals.get(&caller).filter(is_same_client).copied().unwrap_or(new)
     }
 
-    fn line(&self, key: &[u8], condition: &Condition) -> Option<&BTreeSet<Arrival>> {
-        self.lines.get(key)?.get(condition)
+    fn lines_of(&self, range: RangeId, key: &[u8]) -> Option<&Lines> {
+        self.lines.get(&range)?.get(key)
+    }
+
+    fn line(&self, range: RangeId, key: &[u8], condition: &Condition) -> Option<&BTreeSet<Arrival>> {
+        self.lines_of(range, key)?.get(condition)
     }
 
     fn is_behind(
         &self,
-        arrival: Arrival,
+        (range, arrival): (RangeId, Arrival),
         conditions: &[(impl AsRef<[u8]>, Condition)],
         keyspace: &Keyspace,
         wall_ms: u64,
     ) -> bool {
         conditions.iter().filter(|(_, condition)| condition.is_exclusive()).any(|(key, condition)| {
-            let line = self.line(key.as_ref(), condition);
+            let line = self.line(range, key.as_ref(), condition);
             line.filter(|line| line.first().is_some_and(|first| *first < arrival)).is_some_and(|line| {
                 let elements = condition.elements(keyspace, key.as_ref(), wall_ms);
                 elements > 0 && !self.deal(line, arrival, elements, |_| {})
@@ -240,7 +262,7 @@ impl Waiters {
             .conditions
             .iter()
             .filter(|(_, condition)| matches!(role, Role::Proxy(_)) || condition.is_exclusive());
-        self.changed.extend(unchecked.map(|(key, _)| key.clone()));
+        self.changed.extend(unchecked.map(|(key, _)| (caller.range, key.clone())));
         if waiter.listener.is_none() {
             self.set_deadline(arrival, ctx.instant() + GRACE);
         }
@@ -252,7 +274,8 @@ impl Waiters {
         let own = |(key, condition)| (Bytes::copy_from_slice(key), condition);
         let conditions: Vec<_> = conditions.into_iter().map(own).collect();
         for (key, condition) in &conditions {
-            self.lines.entry(key.clone()).or_default().entry(condition.clone()).or_default().insert(arrival);
+            let lines = self.lines.entry(caller.range).or_default().entry(key.clone()).or_default();
+            lines.entry(condition.clone()).or_default().insert(arrival);
         }
         self.arrivals.insert(caller, arrival);
         self.waiters.insert(
@@ -287,16 +310,24 @@ impl Waiters {
         let waiter = self.waiters.remove(&arrival).expect("every arrival has its waiter");
         self.deadlines.remove(&(waiter.deadline, arrival));
         ctx.shared.waiter_bytes -= footprint(&waiter.conditions);
+        let keys = self.lines.entry(caller.range).or_default();
         for (key, condition) in waiter.conditions {
-            let Some(lines) = self.lines.get_mut(&key) else { continue };
+            let Some(lines) = keys.get_mut(&key) else { continue };
             if lines.get_mut(&condition).is_some_and(|line| line.remove(&arrival) && line.is_empty()) {
                 lines.remove(&condition);
             }
             if lines.is_empty() {
-                self.lines.remove(&key);
+                keys.remove(&key);
             } else if condition.is_exclusive() {
-                self.changed.insert(key);
+                self.changed.insert((caller.range, key));
             }
+        }
+        if keys.is_empty() {
+            self.lines.remove(&caller.range);
+        }
+        if self.is_empty() {
+            self.changed.clear();
+            self.alarms = Alarms::default();
         }
         waiter.listener
     }
@@ -332,13 +363,19 @@ impl Waiters {
     }
 
     /// Wakes the blocked clients that are entitled to a ready key. Returns their pending `Await` requests.
-    pub(super) fn wake(&mut self, keyspace: &Keyspace, now: Now) -> Vec<ReplyTo> {
+    pub(super) fn wake(&mut self, ranges: &Ranges, now: Now) -> Vec<ReplyTo> {
         let (mut listeners, mut behind) = (Vec::new(), BTreeSet::new());
         for key in std::mem::take(&mut self.changed) {
+            let range = key.0;
+            if ranges[range].is_lent {
+                self.changed.insert(key);
+                continue;
+            }
+            let keyspace = &ranges[range].keyspace;
             self.set_alarm(&key, keyspace, now);
             for arrival in self.candidates(&key, keyspace, now.wall_ms) {
                 if behind.contains(&arrival)
-                    || self.is_behind(arrival, &self.waiters[&arrival].conditions, keyspace, now.wall_ms)
+                    || self.is_behind((range, arrival), &self.waiters[&arrival].conditions, keyspace, now.wall_ms)
                 {
                     // This client is behind another on one of its other keys. That can change without a write to `key`, so check
                     // `key` again next time.
@@ -356,17 +393,17 @@ impl Waiters {
     }
 
     /// Has the key checked again when time alone will make it ready for one of its lines.
-    fn set_alarm(&mut self, key: &Bytes, keyspace: &Keyspace, now: Now) {
-        let conditions = self.lines.get(key).into_iter().flat_map(BTreeMap::keys);
-        let due = conditions.filter_map(|condition| condition.due_ms(keyspace, key, now.wall_ms));
+    fn set_alarm(&mut self, key: &RangeKey, keyspace: &Keyspace, now: Now) {
+        let conditions = self.lines_of(key.0, &key.1).into_iter().flat_map(BTreeMap::keys);
+        let due = conditions.filter_map(|condition| condition.due_ms(keyspace, &key.1, now.wall_ms));
         let delay_ms = due.filter(|due_ms| *due_ms > now.wall_ms).min().map(|due_ms| due_ms - now.wall_ms);
         self.alarms.set(key, delay_ms.map(|ms| now.instant + Duration::from_millis(ms.min(MAX_ALARM_MS))));
     }
 
     /// The clients that are entitled to this key, and not woken yet.
-    fn candidates(&self, key: &[u8], keyspace: &Keyspace, wall_ms: u64) -> Vec<Arrival> {
+    fn candidates(&self, (range, key): &RangeKey, keyspace: &Keyspace, wall_ms: u64) -> Vec<Arrival> {
         let mut entitled = Vec::new();
-        for (condition, line) in self.lines.get(key).into_iter().flatten() {
+        for (condition, line) in self.lines_of(*range, key).into_iter().flatten() {
             match condition.elements(keyspace, key, wall_ms) {
                 0 => {}
                 elements if condition.is_exclusive() => {

@@ -11,7 +11,7 @@ use keyval_types::Instant;
 use twox_hash::XxHash3_64;
 
 use crate::chain::context::Context;
-use crate::chain::execution::Execution;
+use crate::chain::execution::RangeData;
 use crate::chain::replication::Replication;
 
 /// The number of times that the store keeps by key. Keys with the same index share one.
@@ -80,7 +80,7 @@ impl KeyTimes {
     }
 }
 
-impl Execution {
+impl RangeData {
     /// The age of keys that the running command has read.
     pub(super) fn age<'k>(
         &self,

@@ -1,87 +1,89 @@
-//! Finds the intents, decisions and fences that their coordinator has not removed in time (guard T11 in docs/internals/protocol.md).
+//! Finds the intents, decisions and fences that their coordinator has not removed in time (guard
+//! T11 in docs/internals/protocol.md).
 //!
-//! The head looks at each table periodically. A record that it saw the last time too is overdue, and goes to a coordinator of this node
-//! repeatedly until it is removed. Ages are therefore measured by the head's monotonic clock, and restart with each new head.
+//! While a shard has such records, its head looks at them periodically. One that is still there
+//! after its lifetime is *overdue*, and goes to a coordinator of this node repeatedly until it is
+//! removed. Ages are measured by the head's monotonic clock, and restart with each new head.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyval_engine::commands::cross_range::StoredIntent;
-use keyval_engine::keyspace::{Keyspace, Ledger};
+use keyval_engine::keyspace::Ledger;
 use keyval_messages::cross_range::{AttemptId, Decision, Overdue};
 use keyval_types::{Instant, RangeId};
 use keyval_wire::codec;
 
 use crate::chain::context::Context;
+use crate::chain::execution::ranges::Ranges;
 use crate::store::Effect;
 
-/// A decision or a fence is kept for at least this long unless its coordinator deletes it, because the coordinator may still ask for
-/// the outcome, or its prepare may still arrive.
+/// A decision or a fence is kept for at least this long unless its coordinator deletes it, because
+/// the coordinator may still ask for the outcome, or its prepare may still arrive.
 pub(crate) const DECISION_LIFETIME: Duration = Duration::from_secs(45);
 
-#[derive(Clone, Debug, Default)]
-pub(super) struct Audit {
-    intents: Check,
-    decisions: Check,
-    fences: Check,
-}
+const TABLES: [Ledger; 3] = [Ledger::Intents, Ledger::Decisions, Ledger::Fences];
 
-/// The periodic search for overdue records in one table.
 #[derive(Clone, Debug, Default)]
-struct Check {
-    /// When the next check is due. None while the table is empty, and has been so since a check.
-    next: Option<Instant>,
-    seen: BTreeSet<AttemptId>,
-}
-
-impl Check {
-    /// If a check is due, returns the records that were already there at the previous check, with their values.
-    ///
-    /// The first check follows `delay` after the table has got a record. Most records are gone by then, and so cost nothing.
-    fn run<'k>(
-        &mut self,
-        (keyspace, table): (&'k Keyspace, Ledger),
-        now: Instant,
-        (delay, period): (Duration, Duration),
-    ) -> Vec<(AttemptId, &'k [u8])> {
-        if !keyspace.has_ledger(table) {
-            // A check that is about to be due stays, because the next transaction would only schedule another.
-            self.next.take_if(|next| *next <= now || *next > now + delay);
-            self.seen.clear();
-            return Vec::new();
-        }
-        if now < *self.next.get_or_insert(now + delay) {
-            return Vec::new();
-        }
-        let records = keyspace.ledger(table).filter_map(|(name, value)| Some((AttemptId::from_name(name)?, value)));
-        let mut records: Vec<_> = records.collect();
-        let before = std::mem::replace(&mut self.seen, records.iter().map(|(id, _)| *id).collect());
-        self.next = Some(now + period);
-        records.retain(|(id, _)| before.contains(id));
-        records
-    }
+pub(in crate::chain::execution) struct Audit {
+    /// None if the last check found no record, and none has been added since.
+    next_check: Option<Instant>,
+    /// When each record of the last check is overdue, for each of `TABLES`.
+    seen: [BTreeMap<(RangeId, AttemptId), Instant>; 3],
 }
 
 impl Audit {
-    /// Reports the transaction records that their coordinator has left behind. Returns when to check again, if at all.
-    pub fn run(&mut self, range: RangeId, keyspace: &Keyspace, is_head: bool, ctx: &mut Context) -> Option<Instant> {
-        let now = ctx.instant();
-        if !is_head {
-            *self = Self::default();
-            return None;
-        }
-        let beat = ctx.shared.mesh.timing().heartbeat_interval();
-        let intents = self.intents.run((keyspace, Ledger::Intents), now, (beat, beat));
-        let decisions = self.decisions.run((keyspace, Ledger::Decisions), now, (beat, DECISION_LIFETIME));
-        let fences = self.fences.run((keyspace, Ledger::Fences), now, (beat, DECISION_LIFETIME));
-        // Decoding whole intents at every check would slow a large transaction down so much that it stayed overdue.
-        let intent = |(id, value)| Some(Overdue::Intent { id, range, primary: StoredIntent::parent_of(value)? });
-        let decision =
-            |(id, value)| Some(Overdue::Decision { id, range, others: codec::decode::<Decision>(value).ok()?.others });
-        // No other range depends on a fence, so it is simply forgotten.
-        let fence = |(id, _)| Overdue::Decision { id, range, others: Vec::new() };
-        let overdue = intents.into_iter().filter_map(intent).chain(decisions.into_iter().filter_map(decision));
-        ctx.effects.extend(overdue.chain(fences.into_iter().map(fence)).map(Effect::Overdue));
-        [self.intents.next, self.decisions.next, self.fences.next].into_iter().flatten().min()
+    pub fn deadline(&self) -> Option<Instant> {
+        self.next_check
     }
+
+    /// Has the shard checked within a heartbeat. Most records are gone by then, and so cost nothing.
+    pub fn note_records(&mut self, ctx: &Context) {
+        let soon = ctx.instant() + ctx.shared.mesh.timing().heartbeat_interval();
+        self.next_check = Some(self.next_check.map_or(soon, |next| next.min(soon)));
+    }
+
+    /// Reports the overdue records, if a check is due.
+    #[inline]
+    pub fn run(&mut self, ranges: &Ranges, is_head: bool, ctx: &mut Context) {
+        match self.next_check {
+            Some(_) if !is_head => *self = Self::default(),
+            Some(next) if next <= ctx.instant() => self.check(ranges, ctx),
+            _ => {}
+        }
+    }
+
+    fn check(&mut self, ranges: &Ranges, ctx: &mut Context) {
+        let now = ctx.instant();
+        let heartbeat = ctx.shared.mesh.timing().heartbeat_interval();
+        let before = std::mem::take(&mut self.seen);
+        for data in ranges.all().iter().filter(|data| data.keyspace.ledger_count() > 0) {
+            for (index, table) in TABLES.into_iter().enumerate() {
+                let lifetime = if table == Ledger::Intents { heartbeat } else { DECISION_LIFETIME };
+                for (name, record) in data.keyspace.ledger(table) {
+                    let Some(id) = AttemptId::from_name(name) else { continue };
+                    let mut overdue_at = before[index].get(&(data.id, id)).copied().unwrap_or(now + lifetime);
+                    if overdue_at <= now {
+                        ctx.effects.extend(report(table, (data.id, id), record).map(Effect::Overdue));
+                        overdue_at = now + lifetime;
+                    }
+                    self.seen[index].insert((data.id, id), overdue_at);
+                }
+            }
+        }
+        // Checks are a heartbeat apart at least, however many records become overdue one after the other.
+        let first = self.seen.iter().flat_map(BTreeMap::values).min();
+        self.next_check = first.map(|first| (now + heartbeat).max(*first));
+    }
+}
+
+/// None if the record is damaged.
+fn report(table: Ledger, (range, id): (RangeId, AttemptId), record: &[u8]) -> Option<Overdue> {
+    Some(match table {
+        // Decoding whole intents at every check would slow a large transaction down so much that it stayed overdue.
+        Ledger::Intents => Overdue::Intent { id, range, primary: StoredIntent::parent_of(record)? },
+        Ledger::Decisions => Overdue::Decision { id, range, others: codec::decode::<Decision>(record).ok()?.others },
+        // No other range depends on a fence, so it is simply forgotten.
+        _ => Overdue::Decision { id, range, others: Vec::new() },
+    })
 }

@@ -6,19 +6,16 @@
 use std::collections::BTreeSet;
 
 use keyval_messages::request::BlockingStep;
-use keyval_messages::response::{Rejection, Response};
-use keyval_types::RangeId;
 
 use crate::chain::context::StoreContext;
-use crate::chain::execution::Execution;
+use crate::chain::execution::Executor;
 use crate::chain::execution::execute::Invocation;
-use crate::chain::execution::queue::{PendingRequest, Session};
-use crate::chain::execution::request::RequestKind;
+use crate::chain::execution::request::{PendingRequest, QueueId, RequestKind};
 use crate::coordinator::OWN_SESSION;
 
-/// The sessions that have had a command handed to a coordinator in this step of the store, each with the range.
+/// The queues that have had a command handed to a coordinator in this step of the store.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Cascades(BTreeSet<(Session, RangeId)>);
+pub(crate) struct Cascades(BTreeSet<QueueId>);
 
 impl Cascades {
     #[inline]
@@ -28,10 +25,10 @@ impl Cascades {
         }
     }
 
-    /// Marks a request from the rest of the message, or from among the lock waiters, before it runs or is held.
+    /// Marks a request from the rest of the message, before it runs or is held.
     #[inline]
     pub fn mark(&self, pending: &mut PendingRequest) {
-        if !self.0.is_empty() && self.0.contains(&(pending.session(), pending.request.range)) {
+        if !self.0.is_empty() && self.0.contains(&pending.queue()) {
             pending.cascade();
         }
     }
@@ -57,28 +54,13 @@ impl Invocation<'_> {
     }
 }
 
-impl Execution {
+impl Executor {
     /// Cascades the requests behind one that is handed to a coordinator. A coordinator's own requests need no order.
     #[cold]
     pub(in crate::chain::execution) fn start_cascade(&mut self, pending: &PendingRequest, shared: &mut StoreContext) {
         let is_ordered = pending.request.session & OWN_SESSION == 0;
-        if is_ordered && shared.cascades.0.insert((pending.session(), self.range)) {
-            self.queue.cascade(pending.session());
-        }
-    }
-
-    /// Cascades the requests behind a resent command, if its recorded reply hands it to a coordinator.
-    #[cold]
-    pub(in crate::chain::execution) fn repeat_cascade(
-        &mut self,
-        invocation: &Invocation<'_>,
-        recorded: &Response,
-        shared: &mut StoreContext,
-    ) {
-        if let Some(pending) = invocation.request
-            && recorded.rejection().is_some_and(Rejection::needs_coordinator)
-        {
-            self.start_cascade(pending, shared);
+        if is_ordered && shared.cascades.0.insert(pending.queue()) {
+            self.held.cascade(pending.queue());
         }
     }
 }

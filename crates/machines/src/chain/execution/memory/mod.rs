@@ -25,7 +25,7 @@ pub(super) use policies::candidate_count;
 pub(crate) use policies::{Limit, Policies, Pool, Quota};
 
 use crate::chain::context::{Context, StoreContext};
-use crate::chain::execution::Execution;
+use crate::chain::execution::RangeData;
 use crate::chain::replication::Replication;
 use keyval_control::memory_rules::Scope;
 
@@ -115,7 +115,7 @@ impl Memory {
         self.is_due
     }
 
-    /// Adopts the policies of a dictionary. If it returns true, the caller must call `Execution::recount_memory` on all replicas.
+    /// Adopts the policies of a dictionary. If it returns true, the caller must call `RangeData::recount_memory` on all replicas.
     pub fn adopt(&mut self, policies: Policies, workers: usize) -> bool {
         if policies == self.policies {
             return false;
@@ -282,12 +282,12 @@ impl Memory {
     }
 }
 
-impl Execution {
+impl RangeData {
     /// Updates the store's memory accounting with this replica's current size. A copy loaded from the archive that is not in its
     /// chain counts as empty: it will soon be dropped or used, and no key should be evicted for it.
     #[inline]
     pub fn update_memory_use(&mut self, replication: &Replication, shared: &mut StoreContext) {
-        if self.is_lent() {
+        if self.is_lent {
             return;
         }
         let bytes = if replication.is_spare_copy() { 0 } else { self.keyspace.bytes() };
@@ -302,22 +302,22 @@ impl Execution {
     #[inline(never)]
     fn charge_memory(&mut self, replication: &Replication, before: Usage, shared: &mut StoreContext) {
         let memory = &mut shared.memory;
-        self.memory.has_candidates = replication.serves() && memory.policies.has_candidates(self.range, &self.keyspace);
-        memory.charge(self.range, before, self.memory);
+        self.memory.has_candidates = replication.serves() && memory.policies.has_candidates(self.id, &self.keyspace);
+        memory.charge(self.id, before, self.memory);
     }
 
     /// Charges this replica to the accounts, which [`Memory::adopt`] has cleared.
     pub fn recount_memory(&mut self, replication: &Replication, shared: &mut StoreContext) {
         self.memory.has_candidates =
-            replication.serves() && shared.memory.policies.has_candidates(self.range, &self.keyspace);
-        shared.memory.charge(self.range, Usage::default(), self.memory);
+            replication.serves() && shared.memory.policies.has_candidates(self.id, &self.keyspace);
+        shared.memory.charge(self.id, Usage::default(), self.memory);
     }
 
     /// Removes the replica from the store's memory use, before it is destroyed or moves to another worker.
     pub(super) fn release_memory(&mut self, shared: &mut StoreContext) {
         let before = std::mem::take(&mut self.memory);
         shared.memory.held -= before.bytes;
-        shared.memory.charge(self.range, before, Usage::default());
+        shared.memory.charge(self.id, before, Usage::default());
     }
 
     /// The bytes of this replica that count toward the limits.

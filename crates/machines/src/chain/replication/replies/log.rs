@@ -105,11 +105,6 @@ impl ReplyLog {
         self.text.len() - start
     }
 
-    /// Removes the entry that was just pushed.
-    pub(super) fn pop(&mut self, length: usize) {
-        self.text.truncate(self.text.len() - length);
-    }
-
     /// Marks the entry that was just pushed for the tail, if it belongs to this write and has a reply. Returns whether it did.
     #[inline]
     pub(super) fn mark_last(&mut self, length: usize, write: Sequence) -> bool {

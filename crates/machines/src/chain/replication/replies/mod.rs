@@ -113,15 +113,9 @@ impl SharedReplies {
 
 impl Replication {
     /// Records the reply of a command that has run and is not committed yet. Its write will take
-    /// `log_entries` sequence numbers, of which the reply gets the last. Returns the reply entry's length.
+    /// `log_entries` sequence numbers, of which the reply gets the last.
     #[inline]
-    pub fn record_reply(
-        &mut self,
-        id: &WriteId,
-        response: &Response,
-        log_entries: usize,
-        shared: &mut SharedReplies,
-    ) -> usize {
+    pub fn record_reply(&mut self, id: &WriteId, response: &Response, log_entries: usize, shared: &mut SharedReplies) {
         let SharedReplies { senders, budget, scratch, last_entry_bytes, .. } = shared;
         let Sender { node, incarnation, source } = id.sender;
         let WriteId { number, low_water, .. } = *id;
@@ -145,12 +139,6 @@ impl Replication {
             scratch.clear();
             scratch.shrink_to(SCRATCH_BYTES);
         }
-        length
-    }
-
-    /// Removes the entry that was just recorded, because its command is rolled back.
-    pub fn retract_reply(&mut self, length: usize, shared: &mut SharedReplies) {
-        shared.change(&mut self.replies, |log, _| log.pop(length));
     }
 
     /// Empties the log, because the writes that it describes are gone, or belong to an earlier generation.

@@ -246,6 +246,23 @@ fn a_long_script_borrows_the_ranges_that_it_uses_and_then_all() {
 }
 
 #[test]
+fn a_command_that_waits_for_a_long_script_does_not_hold_up_the_range_that_it_was_sent_to() {
+    let mut mesh = shard_mesh();
+    mesh.nodes.get_mut(&A).unwrap().store.allow_script_jobs(|| Duration::ZERO);
+    let send = |mesh: &mut TestMesh, range: u16, session: u64, line: &str| {
+        let ticket = mesh.submit_in(A, RangeRequest { range: RangeId(range), session, ..for_shard(line) });
+        mesh.deliver();
+        ticket
+    };
+    send(&mut mesh, 3, 1, "EVAL redis.call('incr','@3')~string.rep('x',2e7)~for~i=1,1e3~do~end 0");
+    let waiting = send(&mut mesh, 0, 2, "MSET @0 a @3 b");
+    let other = send(&mut mesh, 0, 3, "SET @0 c");
+    assert!(mesh.ok(other) && mesh.outcome(waiting).is_none());
+    assert_eq!(mesh.call_on_shard("GET @0", None).0, Some(Execution::Replied));
+    assert!(mesh.run_job() && mesh.ok(waiting));
+}
+
+#[test]
 fn one_renewal_keeps_the_locks_of_an_attempt_in_all_ranges_of_the_shard() {
     let mut mesh = shard_mesh();
     let id = AttemptId { node: C, incarnation: Incarnation(1), worker: 0, serial: 1 };

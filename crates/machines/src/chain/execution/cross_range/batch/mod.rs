@@ -18,16 +18,15 @@ use keyval_types::RangeId;
 pub(crate) use resolve::CommitLeases;
 
 use crate::chain::context::Context;
-use crate::chain::execution::Execution;
-use crate::chain::execution::execute::{Admission, Invocation, Operation, Status};
-use crate::chain::execution::queue::ReplyKind;
-use crate::chain::execution::shard::{AllRanges, Span};
-use crate::chain::ranges::Siblings;
+use crate::chain::execution::Executor;
+use crate::chain::execution::execute::{Admission, Blocked, Invocation, Operation, Status, require};
+use crate::chain::execution::groups::is_stale_coordinator;
+use crate::chain::execution::replies::ReplyKind;
 use crate::chain::replication::Replication;
 
 /// A batch that is being executed.
-struct Batch<'a, 's> {
-    ranges: AllRanges<'a, 's>,
+struct BatchRun<'a> {
+    executor: &'a mut Executor,
     replication: &'a mut Replication,
     invocation: Invocation<'a>,
     admission: Admission,
@@ -35,27 +34,23 @@ struct Batch<'a, 's> {
     saw_dirty: bool,
 }
 
-impl Execution {
-    /// `reply` is as for [`Execution::execute`].
+impl Executor {
     pub(in crate::chain::execution) fn execute_batch(
         &mut self,
         replication: &mut Replication,
-        siblings: &mut Siblings<'_>,
         (kind, payload): (BatchKind, &[u8]),
         invocation: &Invocation<'_>,
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
-    ) -> Status {
+    ) -> Result<Status, Blocked> {
         // While writes are paused, a prepare is refused at once. Transactions that have prepared may finish (guard T13).
         let is_paused = kind == BatchKind::Prepare && ctx.shared.mesh.paused().is_some();
         let writes = kind == BatchKind::Prepare && !is_paused;
         let invocation = Invocation { operation: Operation::Participant, writes, replica_reads: false, ..*invocation };
-        let Some(admission) = self.admit(replication, &invocation, ctx) else { return Status::Blocked };
-        if !self.queue.has_room(ctx) || kind == BatchKind::Resolve && !replication.accepts_writes(ctx) {
-            return Status::Blocked;
-        }
-        let ranges = AllRanges { home: self, siblings };
-        let mut batch = Batch { ranges, replication, invocation, admission, saw_dirty: kind != BatchKind::Snapshot };
+        let admission = self.admit(replication, &invocation, ctx)?;
+        require(self.has_reply_room(ctx) && (kind != BatchKind::Resolve || replication.accepts_writes(ctx)))?;
+        let saw_dirty = kind != BatchKind::Snapshot;
+        let mut batch = BatchRun { executor: self, replication, invocation, admission, saw_dirty };
         let mut verdicts = BytesMut::with_capacity(if kind == BatchKind::Snapshot { 4 * payload.len() } else { 256 });
         for item in items(payload) {
             put_item(&mut verdicts, |output| batch.execute_item((kind, is_paused), item, output, ctx));
@@ -63,17 +58,19 @@ impl Execution {
         batch.commit(ctx);
         let must_wait = batch.saw_dirty && !batch.replication.is_clean();
         let verdicts = Reply::Bulk(verdicts.freeze());
+        if kind != BatchKind::Snapshot {
+            self.audit.note_records(ctx);
+        }
         if admission.may_reply && !must_wait {
             reply.replace(verdicts);
-            return Status::RepliedWithExpiry;
+            return Ok(Status::Replied);
         }
-        let kind = if writes { ReplyKind::Write } else { ReplyKind::Read };
-        self.queue.wait(invocation.reply_to, verdicts.into(), replication.applied().sequence, kind, ctx);
-        Status::Waiting
+        self.reply_later(replication, invocation.reply_to, verdicts.into(), ReplyKind::of(writes), ctx);
+        Ok(Status::Waiting)
     }
 }
 
-impl Batch<'_, '_> {
+impl BatchRun<'_> {
     /// Appends the item's verdict to `output`.
     fn execute_item(
         &mut self,
@@ -99,15 +96,8 @@ impl Batch<'_, '_> {
 
     /// Checks that the shard has these ranges at hand.
     fn open(&self, mut ranges: impl Iterator<Item = RangeId>) -> Result<(), Verdict> {
-        let is_at_hand = |range| self.ranges.get(range).is_some_and(|execution| !execution.is_lent());
+        let is_at_hand = |range| self.executor.range(range).is_some_and(|data| !data.is_lent);
         if ranges.all(is_at_hand) { Ok(()) } else { Err(Verdict::Elsewhere) }
-    }
-
-    /// Checks that the keys which a coordinator has assigned to a range by this version of the key groups belong there (guard K3).
-    fn check_groups(&self, range: RangeId, version: u64, ctx: &Context) -> Result<(), Verdict> {
-        let shared = &*ctx.shared;
-        let is_stale = self.ranges.get(range).is_none_or(|execution| execution.is_stale_coordinator(version, shared));
-        if is_stale || shared.groups.was_left_unversioned(range) { Err(Verdict::Declined) } else { Ok(()) }
     }
 
     /// Makes the changes in the change log one write, if there are any, and has its messages follow it.
@@ -116,12 +106,15 @@ impl Batch<'_, '_> {
         let messages = log.outbox.take();
         if !log.is_empty() {
             log.sort_by_range();
-            let span = &mut Span::new(self.ranges.siblings);
-            self.ranges.home.commit(self.replication, Some(span), &self.invocation, self.admission, ctx);
+            self.executor.commit(self.replication, &self.invocation, self.admission, ctx);
             ctx.shared.transactions.writes += 1;
         }
-        if !messages.is_empty() {
-            self.ranges.home.announcements.hold_messages(self.replication.applied().sequence, messages);
-        }
+        self.executor.hold_messages(self.replication, self.invocation.range, messages);
     }
+}
+
+/// Checks that the keys which a coordinator has assigned to a range by this version of the key groups belong there (guard K3).
+fn check_groups(range: RangeId, version: u64, ctx: &Context) -> Result<(), Verdict> {
+    let is_stale = is_stale_coordinator(range, version, ctx.shared) || ctx.shared.groups.was_left_unversioned(range);
+    if is_stale { Err(Verdict::Declined) } else { Ok(()) }
 }

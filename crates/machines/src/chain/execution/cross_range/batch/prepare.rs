@@ -3,26 +3,26 @@
 use bytes::{Bytes, BytesMut};
 use keyval_engine::commands::cross_range::batch::{Commands, Prepare, Share, Verdict};
 use keyval_engine::commands::cross_range::{IntentHeader, MAX_BYTES, StoredIntent, Trial, record_name};
-use keyval_engine::keyspace::Ledger;
+use keyval_engine::keyspace::{Keyspace, Ledger};
 use keyval_faults::planted::{self, Bug};
 use keyval_types::RangeId;
 use smallvec::SmallVec;
 
-use super::Batch;
+use super::{BatchRun, check_groups};
 use crate::chain::context::Context;
-use crate::chain::execution::Execution;
+use crate::chain::execution::Executor;
+use crate::chain::execution::commit::MAX_REUSED_BYTES;
+use crate::chain::execution::cross_range::conflicts::is_prepared;
+use crate::chain::execution::cross_range::locks::HolderId;
 use crate::chain::execution::memory::waits_for_memory;
 
 /// Commands whose changes outgrow them by more than this are left to steps, which share a limit between all shards.
 const MAX_GROWTH_BYTES: usize = 16 << 20;
 
-/// A larger buffer for intents is freed instead of reused.
-const MAX_REUSED_BYTES: usize = 64 << 10;
-
 /// The end of each range's intent in a buffer of them.
 type Ends = SmallVec<[usize; 16]>;
 
-impl Batch<'_, '_> {
+impl BatchRun<'_> {
     pub(super) fn prepare(&mut self, item: &[u8], output: &mut BytesMut, ctx: &mut Context) -> Result<(), Verdict> {
         let prepare = Prepare::parse(item).ok_or(Verdict::Declined)?;
         self.open(prepare.shares.ranges())?;
@@ -48,7 +48,7 @@ impl Batch<'_, '_> {
         ctx: &mut Context,
     ) -> Result<Ends, Verdict> {
         let anchor = shares.ranges().next().expect("an item has a share");
-        let is_fenced = self.ranges.opened(anchor).keyspace.ledger_get(Ledger::Fences, &record_name(id)).is_some();
+        let is_fenced = self.executor.ranges[anchor].keyspace.ledger_get(Ledger::Fences, &record_name(id)).is_some();
         if is_fenced && !planted::is(Bug::CommitUnfenced) {
             return Err(Verdict::Declined);
         }
@@ -61,13 +61,14 @@ impl Batch<'_, '_> {
             };
             match share {
                 Share::Draft(token) => {
-                    let holder = self.ranges.opened(range).locks.holder(id, token).ok_or(Verdict::Declined)?;
+                    let holder =
+                        self.executor.locks.holder(HolderId { attempt: id, range }, token).ok_or(Verdict::Declined)?;
                     holder.draft.put_intent(header, records);
                 }
                 Share::Commands(commands) => {
-                    self.check_groups(range, groups, ctx)?;
-                    let trial = self.trial(range, header, max_record_bytes, ctx);
-                    self.run_trial(trial, (range, commands), (results, records), ctx).ok_or(Verdict::Declined)?;
+                    check_groups(range, groups, ctx)?;
+                    self.run_trial((range, commands), (header, max_record_bytes), (results, records), ctx)
+                        .ok_or(Verdict::Declined)?;
                 }
             }
             ends.push(records.len());
@@ -75,37 +76,22 @@ impl Batch<'_, '_> {
         Ok(ends)
     }
 
-    fn trial<'h>(
-        &self,
-        range: RangeId,
-        header: IntentHeader<'h>,
-        max_record_bytes: usize,
-        ctx: &mut Context,
-    ) -> Trial<'h> {
-        Trial {
-            now: ctx.now,
-            options: ctx.shared.options(range),
-            counts_reads: ctx.shared.memory.evicts(),
-            is_full: waits_for_memory(self.replication, range, true, || true, ctx),
-            header,
-            max_record_bytes,
-        }
-    }
-
+    /// Runs a range's commands, unless one of their keys has a lock, an intent or a waiting request (guard T18).
     fn run_trial(
         &mut self,
-        trial: Trial<'_>,
         (range, commands): (RangeId, Commands<'_>),
+        (header, max_record_bytes): (IntentHeader<'_>, usize),
         buffers: (&mut BytesMut, &mut Vec<u8>),
         ctx: &mut Context,
     ) -> Option<()> {
-        let Execution { keyspace, locks, .. } = self.ranges.opened(range);
-        trial.run(
-            commands,
-            (keyspace, ctx.shared.change_log()),
-            |keyspace, key| locks.is_contended(key, keyspace),
-            buffers,
-        )
+        let is_full = waits_for_memory(self.replication, range, true, || true, ctx);
+        let trial = Trial { calls: ctx.call_context(range), is_full, header, max_record_bytes };
+        let Executor { ranges, locks, .. } = &mut *self.executor;
+        let is_contended = |keyspace: &Keyspace, key: &[u8]| {
+            (locks.is_held(range, key) || locks.is_reserved(range, key) || is_prepared(keyspace, key))
+                && !planted::is(Bug::PrepareOverLock)
+        };
+        trial.run(commands, (&mut ranges[range].keyspace, ctx.shared.change_log()), is_contended, buffers)
     }
 
     /// Adds the intents to the change log, in place of the locks in memory.
@@ -123,14 +109,12 @@ impl Batch<'_, '_> {
             StoredIntent::parse(&records[start..end]).expect("the intent was just encoded").store(id, log);
             start = end;
             if let Share::Draft(token) = share {
-                let locks = &mut self.ranges.opened(range).locks;
-                let draft = &locks.holder(id, token).expect("the locks were just checked").draft;
+                let holder = HolderId { attempt: id, range };
+                let draft = &self.executor.locks.holder(holder, token).expect("the locks were just checked").draft;
                 draft.count_script_calls(log);
                 draft.protect_staged(log);
-                locks.release(id);
+                self.executor.locks.release(holder);
             }
-            // That starts the search for overdue intents.
-            self.ranges.siblings.touch(range);
         }
     }
 }

@@ -11,10 +11,10 @@ use keyval_messages::cross_range::AttemptId;
 use keyval_types::{Instant, RangeId};
 use smallvec::SmallVec;
 
-use super::Batch;
+use super::BatchRun;
 use crate::chain::context::Context;
 use crate::chain::execution::cross_range::DECISION_LIFETIME;
-use crate::chain::execution::cross_range::locks::is_up;
+use crate::chain::execution::cross_range::locks::{HolderId, is_up};
 
 /// Until when a store takes the coordinators of slow commits to be at work, and so keeps recovery away from them (guard T11).
 #[derive(Clone, Debug, Default)]
@@ -34,7 +34,7 @@ impl CommitLeases {
     }
 }
 
-impl Batch<'_, '_> {
+impl BatchRun<'_> {
     pub(super) fn resolve(&mut self, item: &[u8], ctx: &mut Context) -> Result<Verdict, Verdict> {
         let Resolve { action, id, ranges } = Resolve::parse(item).ok_or(Verdict::Declined)?;
         self.open(ranges.iter())?;
@@ -68,20 +68,20 @@ impl Batch<'_, '_> {
     }
 
     fn has(&self, range: RangeId, table: Ledger, id: AttemptId) -> bool {
-        self.ranges.get(range).is_some_and(|execution| execution.keyspace.ledger_get(table, &record_name(id)).is_some())
+        self.executor.ranges[range].keyspace.ledger_get(table, &record_name(id)).is_some()
     }
 
     /// Drops an attempt's locks in a range, and stages the end of its intent. Returns false if the intent is damaged.
     fn end_intent(&mut self, range: RangeId, id: AttemptId, has_committed: bool, ctx: &mut Context) -> bool {
-        self.ranges.siblings.touch(range);
-        let execution = self.ranges.opened(range);
-        execution.locks.release(id);
-        let Some(stored) = execution.keyspace.ledger_get(Ledger::Intents, &record_name(id)) else { return true };
+        self.executor.locks.release(HolderId { attempt: id, range });
+        let Some(stored) = self.executor.ranges[range].keyspace.ledger_get(Ledger::Intents, &record_name(id)) else {
+            return true;
+        };
         let record = SmallVec::<[u8; 1024]>::from_slice(&StoredIntent::upgrade(stored));
         let Some(intent) = StoredIntent::parse(&record) else { return false };
         let log = ctx.shared.change_log();
         log.enter_range(range);
-        intent.resolve(id, has_committed, &mut self.ranges, log);
+        intent.resolve(id, has_committed, &mut self.executor.ranges, log);
         true
     }
 
@@ -103,13 +103,12 @@ impl Batch<'_, '_> {
         if action == Action::Status && is_coordinator_at_work(id, ctx) {
             return Verdict::Pending;
         }
-        let execution = self.ranges.opened(range);
         if action != Action::Cancel {
-            if let Some(stored) = execution.keyspace.ledger_get(Ledger::Intents, &record_name(id)) {
+            if let Some(stored) = self.executor.ranges[range].keyspace.ledger_get(Ledger::Intents, &record_name(id)) {
                 let participants = StoredIntent::parse(stored).map_or(&[][..], |intent| intent.header.participants);
                 return Verdict::Prepared(Bytes::copy_from_slice(participants));
             }
-            if execution.locks.is_leased(id, ctx.instant()) {
+            if self.executor.locks.is_leased(HolderId { attempt: id, range }, ctx.instant()) {
                 return Verdict::Pending;
             }
         }

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use keyval_engine::commands::cross_range::batch::{ReadOptions, Share, Snapshot, Verdict};
-use keyval_engine::commands::{ArgList, Args, Call, ReplyWriter, Route, Txn};
+use keyval_engine::commands::{ArgList, Args, Call, CallContext, ReplyWriter, Route, Txn};
 use keyval_resp::Protocol;
 use keyval_types::RangeId;
 
-use super::Batch;
+use super::{BatchRun, check_groups};
 use crate::chain::context::Context;
 
 /// Once the reply to a batch is this large, its further reads are left to transactions, which copy no large value.
 const MAX_REPLY_BYTES: usize = 32 << 20;
 
-impl Batch<'_, '_> {
+impl BatchRun<'_> {
     pub(super) fn read(&mut self, item: &[u8], output: &mut BytesMut, ctx: &mut Context) -> Result<(), Verdict> {
         let Snapshot { groups, options, shares } = Snapshot::parse(item).ok_or(Verdict::Declined)?;
         self.open(shares.ranges())?;
@@ -25,7 +25,7 @@ impl Batch<'_, '_> {
         let mut arguments = ArgList::new();
         for (range, share) in shares.iter() {
             let Share::Commands(mut commands) = share else { return Err(Verdict::Declined) };
-            self.check_groups(range, groups, ctx)?;
+            check_groups(range, groups, ctx)?;
             while !commands.is_empty() {
                 commands.read(&mut arguments).ok_or(Verdict::Declined)?;
                 let call =
@@ -50,30 +50,26 @@ impl Batch<'_, '_> {
         ctx: &mut Context,
     ) -> Result<Duration, Verdict> {
         let key = call.args[1];
-        let options = ctx.shared.options(range);
-        let counts_reads = ctx.shared.memory.evicts();
-        let execution = self.ranges.opened(range);
+        let context = CallContext { is_no_touch, ..ctx.call_context(range) };
         let log = ctx.shared.change_log();
         log.enter_range(range);
-        let mut txn = Txn::new(&mut execution.keyspace, log, ctx.now);
-        txn.configure(options);
-        txn.count_reads(counts_reads);
-        txn.set_no_touch(is_no_touch);
         let mut reply = ReplyWriter::encoding_elements(output, Protocol::Resp2);
-        let is_encoded = call.run(&mut txn, &mut reply).is_ok() && reply.take_value().is_none();
+        Txn::begin(&mut self.executor.ranges[range].keyspace, log, context).execute(call, &mut reply);
+        let is_encoded = reply.take_value().is_none();
+        let data = &self.executor.ranges[range];
         let is_dirty = !self.replication.is_clean() && self.replication.is_dirty(key);
         self.saw_dirty |= is_dirty && waits;
-        let is_changing = is_dirty && !waits || execution.has_intent_on(key);
-        let age = if is_changing { Duration::ZERO } else { execution.age(self.replication, [key].into_iter(), ctx) };
+        let is_changing = is_dirty && !waits || data.has_intent_on(key);
+        let age = if is_changing { Duration::ZERO } else { data.age(self.replication, [key].into_iter(), ctx) };
         // The deletion of an expired key is a write (guard G9). The key then has no age, so the read is tried again.
         let is_kept = match ctx.shared.change_log().is_empty() {
-            true => is_first && execution.announcements.has_room(ctx),
-            false => !execution.is_locked(key) && self.replication.accepts_writes(ctx),
+            true => is_first && self.executor.announcements.has_room(ctx),
+            false => !self.executor.is_locked(range, key) && self.replication.accepts_writes(ctx),
         };
         if is_kept {
             self.commit(ctx);
         } else {
-            ctx.shared.change_log().roll_back(&mut execution.keyspace);
+            ctx.shared.change_log().roll_back(&mut self.executor.ranges);
         }
         if is_encoded { Ok(age) } else { Err(Verdict::Declined) }
     }

@@ -1,22 +1,31 @@
-//! What a request needs from the locks of a range, how old it is, and what can be in its way.
+//! What a request needs from the locks of a shard, how old it is, and what can be in its way.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::cross_range::{AttemptId, LockSet};
-use keyval_messages::request::BlockingStep;
-use keyval_types::NodeId;
+use keyval_types::{NodeId, RangeId};
 
 use super::TransactionCounters;
-use crate::chain::context::Context;
-use crate::chain::execution::queue::PendingRequest;
-use crate::chain::execution::request::RequestKind;
 
-/// The locks, intents and reservations that a request can wait for. If they block a request, they also block every younger one with
-/// the same kind of [`Access`].
+/// An attempt in one range. A coordinator locks, prepares and releases each range by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct HolderId {
+    pub attempt: AttemptId,
+    pub range: RangeId,
+}
+
+/// The locks, intents and reservations of one range that a request can wait for. If they block a
+/// request, they also block every younger one with the same kind of [`Access`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Obstacle {
+pub(super) struct Obstacle {
+    pub range: RangeId,
+    pub extent: Extent,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Extent {
     /// Those that name this key.
     Key(Bytes),
     /// Those that cover the whole range.
@@ -27,16 +36,16 @@ pub(super) enum Obstacle {
 
 /// Why a request has to wait.
 #[derive(Clone, Debug)]
-pub(super) struct Blocked {
+pub(crate) struct Conflict {
     pub rank: Rank,
     pub claim: Claim,
     /// One of the things in the request's way. The others are looked at once this one is gone.
-    pub obstacle: Obstacle,
+    pub(super) obstacle: Obstacle,
 }
 
 /// The age of a request. The lower rank is older.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::chain::execution) struct Rank {
+pub(crate) struct Rank {
     priority: u64,
     node: NodeId,
     worker: u64,
@@ -45,18 +54,19 @@ pub(in crate::chain::execution) struct Rank {
 }
 
 /// The keys that a request needs.
-#[derive(Clone, Debug)]
-pub(in crate::chain::execution) struct Claim {
-    pub keys: LockSet,
-    pub access: Access,
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Claim {
+    pub(super) keys: BTreeMap<RangeId, LockSet>,
+    pub(super) access: Access,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::chain::execution) enum Access {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Access {
+    #[default]
     Read,
     Write,
-    /// This transaction attempt wants to lock the keys.
-    Lock(AttemptId),
+    /// An attempt wants to lock the keys, which are in the holder's range.
+    Lock(HolderId),
 }
 
 impl Rank {
@@ -66,57 +76,73 @@ impl Rank {
 
     /// The rank of a command outside cross-range transactions: younger than every transaction seen so far, and older than those
     /// that start after their coordinator has learnt this store's clock.
-    pub(super) fn of_command(counters: &mut TransactionCounters) -> Self {
+    pub fn of_command(counters: &mut TransactionCounters) -> Self {
         counters.serial += 1;
         Self { priority: counters.clock, node: NodeId(u64::MAX), worker: counters.serial, attempt: Reverse(0) }
     }
 }
 
 impl Claim {
-    /// What a command needs before it runs. A script or an `EXEC` claims its changes afterwards, so until then it only reads. As
-    /// a write it would wait for every older attempt, and the two kinds would take turns in the range one by one.
-    pub(super) fn of_call(call: Call<'_>, writes: bool) -> Self {
-        let is_compound = call.command.work.is_compound;
-        let names_keys = call.command.is_keyed() && !is_compound && !call.command.reads_unnamed_keys();
-        let keys = if names_keys { key_set(call.keys()) } else { LockSet::All };
-        Self { keys, access: if writes && !is_compound { Access::Write } else { Access::Read } }
+    pub fn new(access: Access) -> Self {
+        Self { keys: BTreeMap::new(), access }
     }
 
-    /// The keys that a request other than a plain data command needs. None if it does not depend on any key's value.
-    pub(super) fn of_request(PendingRequest { request, kind, .. }: &PendingRequest, ctx: &Context) -> Option<Self> {
-        match kind {
-            RequestKind::Blocking(_, BlockingStep::Attempt(_) | BlockingStep::Join | BlockingStep::JoinFor(_)) => {
-                let command = arg_list(&request.words);
-                Call::new(Args(&command)).map(|call| Self::of_call(call, request.write))
+    pub fn of_range(range: RangeId, keys: LockSet, access: Access) -> Self {
+        Self { keys: BTreeMap::from([(range, keys)]), access }
+    }
+
+    /// Adds a key, or with None a whole range.
+    pub fn add(&mut self, range: RangeId, key: Option<&[u8]>) {
+        let claimed = self.keys.entry(range).or_insert_with(|| LockSet::Keys(BTreeSet::new()));
+        match (claimed, key) {
+            (LockSet::Keys(keys), Some(key)) => _ = keys.insert(Bytes::copy_from_slice(key)),
+            (claimed, None) => *claimed = LockSet::All,
+            (LockSet::All, Some(_)) => {}
+        }
+    }
+
+    /// Adds what an earlier claim of the same command has.
+    pub fn include(&mut self, earlier: &Self) {
+        if earlier.access == Access::Write {
+            self.access = Access::Write;
+        }
+        for (range, keys) in &earlier.keys {
+            match keys {
+                LockSet::Keys(keys) => keys.iter().for_each(|key| self.add(*range, Some(key))),
+                LockSet::All => self.add(*range, None),
             }
-            RequestKind::Watch => {
-                Some(Self { keys: key_set(request.words[1..].iter().map(|key| &key[..])), access: Access::Read })
-            }
-            // A backup takes `MESH STAMPS` of a paused mesh as its snapshot point. That must not split a transaction, so the
-            // request waits for all prepared ones (guard T13).
-            RequestKind::Stamps if ctx.shared.mesh.paused().is_some() => {
-                Some(Self { keys: LockSet::All, access: Access::Read })
-            }
-            _ => None,
         }
     }
 
     /// Everything that could be in the way of this claim.
     pub(super) fn obstacles(&self) -> impl Iterator<Item = Obstacle> {
-        let (wide, keys) = match &self.keys {
-            LockSet::Keys(keys) => ((!keys.is_empty()).then_some(Obstacle::WholeRange), Some(keys)),
-            LockSet::All => (Some(Obstacle::Any), None),
-        };
-        wide.into_iter().chain(keys.into_iter().flatten().cloned().map(Obstacle::Key))
+        self.expand(|keys| match keys {
+            LockSet::Keys(keys) => (!keys.is_empty()).then_some(Extent::WholeRange).into_iter(),
+            LockSet::All => Some(Extent::Any).into_iter(),
+        })
+    }
+
+    /// The obstacles that a reservation of this claim is part of.
+    pub(super) fn reservations(&self) -> impl Iterator<Item = Obstacle> {
+        self.expand(|keys| (*keys == LockSet::All).then_some(Extent::WholeRange).into_iter().chain([Extent::Any]))
+    }
+
+    /// For each range: the extents that `wide` gives, and then each claimed key.
+    fn expand<I: Iterator<Item = Extent>>(&self, wide: fn(&LockSet) -> I) -> impl Iterator<Item = Obstacle> {
+        self.keys.iter().flat_map(move |(range, keys)| {
+            let named = if let LockSet::Keys(keys) = keys { Some(keys) } else { None };
+            let extents = wide(keys).chain(named.into_iter().flatten().cloned().map(Extent::Key));
+            extents.map(|extent| Obstacle { range: *range, extent })
+        })
     }
 }
 
 impl Access {
-    pub(super) fn attempt(self) -> Option<AttemptId> {
+    pub(super) fn holder(self) -> Option<HolderId> {
         if let Self::Lock(id) = self { Some(id) } else { None }
     }
 }
 
-pub(super) fn key_set<'k>(keys: impl Iterator<Item = &'k [u8]>) -> LockSet {
+pub(in crate::chain::execution) fn key_set<'k>(keys: impl Iterator<Item = &'k [u8]>) -> LockSet {
     LockSet::Keys(keys.map(Bytes::copy_from_slice).collect())
 }

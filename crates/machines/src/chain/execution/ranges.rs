@@ -1,0 +1,201 @@
+//! The ranges of a shard replica, and which of them need attention.
+//!
+//! A shard may have a thousand ranges. A step looks only at those that were *touched*: their timer
+//! has fired, or a write has given them keys to expire or elements to sweep.
+
+use std::mem::offset_of;
+use std::ops::{Index, IndexMut};
+
+use fixedbitset::FixedBitSet;
+use keyval_engine::commands::Keyspaces;
+use keyval_engine::keyspace::{Keyspace, Ledger};
+use keyval_types::{Instant, RangeId, prefetch};
+
+use super::blocking::Purge;
+use super::cross_range::RangeTimes;
+use super::groups::Traffic;
+use super::memory::Usage;
+use super::sweep::Sweep;
+use crate::chain::context::Context;
+use crate::chain::replication::AccessKind;
+use crate::chain::replication::range_map::RangeMap;
+
+/// The keys of one range, and what is derived from them. The field order is the memory layout.
+#[derive(Clone, Debug)]
+#[repr(C, align(64))]
+pub(crate) struct RangeData {
+    pub(super) id: RangeId,
+    /// Whether a long script has the keys on its own thread. `keyspace` is empty meanwhile.
+    pub(super) is_lent: bool,
+    pub(super) keyspace: Keyspace,
+    /// The range's part in the store's memory use. Only writes use this field and those after it.
+    pub(super) memory: Usage,
+    /// When the keys last changed, for reads across ranges.
+    pub(super) times: RangeTimes,
+    /// When the store's timer for this range fires: at the range's next deadline, or earlier.
+    pub alarm: Option<Instant>,
+    /// This range's next turn to delete expired keys, while it has some left over.
+    pub(super) expiry_turn: Option<Instant>,
+    /// The number of keys with a TTL when `expiry_turn` was set, or when keys were last deleted ahead of it.
+    pub(super) ttl_key_count: usize,
+    /// The progress of deleting the elements of deleted collections.
+    pub(super) sweep: Sweep,
+    /// When to delete old receipts of blocking pops. Present while this head has any.
+    pub(super) purge: Option<Purge>,
+    pub(super) traffic: Traffic,
+}
+
+impl RangeData {
+    pub fn new(id: RangeId, keyspace: Keyspace) -> Self {
+        Self {
+            id,
+            is_lent: false,
+            keyspace,
+            memory: Usage::default(),
+            times: RangeTimes::default(),
+            alarm: None,
+            expiry_turn: None,
+            ttl_key_count: 0,
+            sweep: Sweep::default(),
+            purge: None,
+            traffic: Traffic::default(),
+        }
+    }
+
+    #[inline]
+    pub fn id(&self) -> RangeId {
+        self.id
+    }
+
+    /// The keys and values. Empty while they are lent.
+    #[inline]
+    pub fn keyspace(&self) -> &Keyspace {
+        &self.keyspace
+    }
+
+    /// Whether a long script has the keyspace on its own thread.
+    #[inline]
+    pub fn is_lent(&self) -> bool {
+        self.is_lent
+    }
+
+    /// Whether a cross-range transaction has prepared here, and has not ended.
+    #[inline]
+    pub(super) fn has_intents(&self) -> bool {
+        self.keyspace.ledger_count() > 0 && self.keyspace.has_ledger(Ledger::Intents)
+    }
+
+    /// Takes the range out of this store's accounts, before it moves to another worker.
+    pub fn leave_store(&mut self, ctx: &mut Context) {
+        ctx.shared.alarms.cancel(self);
+        ctx.shared.watches.forget(self.id);
+        ctx.shared.indexes.reset(self.id);
+        self.release_memory(ctx.shared);
+        self.expiry_turn = None;
+        self.sweep = Sweep::default();
+    }
+
+    /// Destroys the keys. Their memory is freed incrementally.
+    pub fn free(mut self, ctx: &mut Context) {
+        self.leave_store(ctx);
+        ctx.shared.garbage.add_keyspace(self.keyspace);
+    }
+
+    /// Prefetches the fields that this kind of access needs into the CPU cache, without reading any.
+    #[inline(always)]
+    pub fn prefetch(&self, access: AccessKind) {
+        match access {
+            AccessKind::Read => prefetch::prefix(self, offset_of!(Self, memory)),
+            AccessKind::Write | AccessKind::SharedWrite => prefetch::prefix(self, offset_of!(Self, ttl_key_count)),
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Ranges {
+    map: RangeMap<RangeData>,
+    /// The touched ranges, in the order in which they were touched.
+    touched: Vec<RangeId>,
+    /// The positions of those in `map`.
+    is_touched: FixedBitSet,
+}
+
+impl Ranges {
+    pub fn new(map: RangeMap<RangeData>) -> Self {
+        Self { is_touched: FixedBitSet::with_capacity(map.len()), touched: Vec::new(), map }
+    }
+
+    pub fn into_map(self) -> RangeMap<RangeData> {
+        self.map
+    }
+
+    #[inline(always)]
+    pub fn get(&self, range: RangeId) -> Option<&RangeData> {
+        self.map.get(range)
+    }
+
+    #[inline(always)]
+    pub fn get_mut(&mut self, range: RangeId) -> Option<&mut RangeData> {
+        self.map.get_mut(range)
+    }
+
+    /// In ascending order.
+    #[inline]
+    pub fn all(&self) -> &[RangeData] {
+        self.map.values()
+    }
+
+    #[inline]
+    pub fn all_mut(&mut self) -> &mut [RangeData] {
+        self.map.values_mut()
+    }
+
+    #[inline]
+    pub fn touch(&mut self, range: RangeId) {
+        if !self.is_touched.put(self.map.position(range)) {
+            self.touched.push(range);
+        }
+    }
+
+    pub fn touch_all(&mut self) {
+        (0..self.map.len()).for_each(|position| self.touch(self.map.ranges()[position]));
+    }
+
+    pub fn has_touched(&self) -> bool {
+        !self.touched.is_empty()
+    }
+
+    /// Moves the touched ranges to `due`.
+    pub fn take_touched(&mut self, due: &mut Vec<RangeId>) {
+        self.touched.iter().for_each(|range| self.is_touched.remove(self.map.position(*range)));
+        due.append(&mut self.touched);
+    }
+}
+
+impl Index<RangeId> for Ranges {
+    type Output = RangeData;
+
+    #[inline(always)]
+    fn index(&self, range: RangeId) -> &RangeData {
+        &self.map[range]
+    }
+}
+
+impl IndexMut<RangeId> for Ranges {
+    #[inline(always)]
+    fn index_mut(&mut self, range: RangeId) -> &mut RangeData {
+        &mut self.map[range]
+    }
+}
+
+impl Keyspaces for Ranges {
+    #[inline]
+    fn keyspace(&self, range: RangeId) -> &Keyspace {
+        &self[range].keyspace
+    }
+
+    #[inline]
+    fn keyspace_mut(&mut self, range: RangeId) -> &mut Keyspace {
+        &mut self[range].keyspace
+    }
+}

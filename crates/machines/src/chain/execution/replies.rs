@@ -1,0 +1,200 @@
+//! The replies that wait until the writes which they reflect are clean, under valid leases (guard
+//! G11 in docs/internals/protocol.md).
+//!
+//! A reply to a command that wrote nothing is refused after `client.park`, as certainly not applied.
+//! An executed write waits for its chain as long as the epoch lasts, but after
+//! [`StoreContext::write_timeout`] its client is told that the outcome is uncertain. By then a failed
+//! replica has been detected and removed and its lease has expired, or that will not happen soon.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::client::Reply;
+use keyval_messages::node::traces::Phase;
+use keyval_messages::request::{NotApplied, Outcome};
+use keyval_messages::response::Response;
+use keyval_types::{Epoch, Instant, Sequence, prefetch};
+
+use super::Executor;
+use super::request::ReplyTo;
+use crate::chain::context::{Context, StoreContext};
+use crate::chain::replication::Replication;
+use crate::exactly_once::WriteId;
+
+/// Whether a waiting reply belongs to a write, which decides the error if the reply cannot be sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReplyKind {
+    /// The client's write was applied here, so a failure leaves its outcome uncertain.
+    Write,
+    /// The command changed nothing that matters to the client, so it is safe to retry.
+    Read,
+}
+
+impl ReplyKind {
+    #[inline]
+    pub fn of(writes: bool) -> Self {
+        if writes { Self::Write } else { Self::Read }
+    }
+}
+
+/// A reply that may be sent once the writes up to `sequence` are clean.
+#[derive(Clone, Debug)]
+struct WaitingReply {
+    to: ReplyTo,
+    reply: Response,
+    sequence: Sequence,
+    kind: ReplyKind,
+}
+
+impl WaitingReply {
+    fn until(&self, shared: &StoreContext) -> Instant {
+        match self.kind {
+            ReplyKind::Read => self.to.since + shared.park,
+            ReplyKind::Write => self.to.since + shared.write_timeout(),
+        }
+    }
+
+    fn refuse(self, why: NotApplied, ctx: &mut Context) {
+        let outcome = match self.kind {
+            ReplyKind::Write => Outcome::Uncertain,
+            ReplyKind::Read => Outcome::NotApplied(why),
+        };
+        ctx.shared.load.remove_reply();
+        ctx.answer(self.to, outcome);
+    }
+}
+
+impl StoreContext {
+    /// How long a client waits for an executed write to replicate: `client.park` plus two failure timeouts.
+    pub fn write_timeout(&self) -> Duration {
+        self.park + 2 * self.mesh.timing().failure_timeout
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct WaitingReplies {
+    /// In the order of their sequence numbers.
+    queue: VecDeque<WaitingReply>,
+    /// No reply times out before this instant.
+    deadline: Option<Instant>,
+}
+
+impl WaitingReplies {
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.queue.len()
+    }
+
+    pub fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    #[inline]
+    fn push(&mut self, waiting: WaitingReply, ctx: &mut Context) {
+        if let Response::Reply(reply) = &waiting.reply {
+            ctx.shared.load.count_reply(reply, &ctx.shared.limits);
+        }
+        let until = waiting.until(ctx.shared);
+        self.deadline = Some(self.deadline.map_or(until, |known| known.min(until)));
+        ctx.shared.load.add_reply();
+        self.queue.push_back(waiting);
+    }
+
+    /// Sends the replies up to the commit point `clean`. With fewer than the minimum of replicas,
+    /// replies to writes stay and those to reads overtake them.
+    fn send(&mut self, clean: Sequence, has_min_replicas: bool, ctx: &mut Context) {
+        let mut staying = 0;
+        while let Some(waiting) = self.queue.get(staying).filter(|waiting| waiting.sequence <= clean) {
+            if waiting.kind == ReplyKind::Write && !has_min_replicas {
+                staying += 1;
+                continue;
+            }
+            let waiting = self.queue.remove(staying).expect("the index was just checked");
+            ctx.shared.load.remove_reply();
+            ctx.answer(waiting.to, waiting.reply.into());
+        }
+        self.rewind_if_empty();
+    }
+
+    fn rewind_if_empty(&mut self) {
+        if self.queue.is_empty() {
+            prefetch::rewind(&mut self.queue);
+            self.deadline = None;
+        }
+    }
+
+    /// Refuses the replies that have timed out.
+    pub fn refuse_overdue(&mut self, ctx: &mut Context) {
+        if self.deadline.is_none_or(|deadline| ctx.instant() < deadline) {
+            return;
+        }
+        for waiting in std::mem::take(&mut self.queue) {
+            if ctx.instant() < waiting.until(ctx.shared) {
+                self.queue.push_back(waiting);
+            } else {
+                waiting.refuse(NotApplied::Held, ctx);
+            }
+        }
+        self.deadline = self.queue.iter().map(|waiting| waiting.until(ctx.shared)).min();
+    }
+
+    /// Fails all replies, because the copy that they were computed on is no longer authoritative.
+    pub fn dismiss(&mut self, epoch: Epoch, ctx: &mut Context) {
+        std::mem::take(self).queue.into_iter().for_each(|waiting| waiting.refuse(NotApplied::NotHead(epoch), ctx));
+    }
+}
+
+impl Executor {
+    /// Whether one more reply may wait.
+    #[inline]
+    pub(super) fn has_reply_room(&self, ctx: &Context) -> bool {
+        let StoreContext { limits, load, .. } = &*ctx.shared;
+        self.replies.len() < limits.waiting_a_range.saturating_mul(self.ranges.all().len())
+            && load.waiting() < limits.waiting
+    }
+
+    /// Queues a reply until all writes so far are clean.
+    #[inline]
+    pub(super) fn reply_later(
+        &mut self,
+        replication: &Replication,
+        to: ReplyTo,
+        reply: Response,
+        kind: ReplyKind,
+        ctx: &mut Context,
+    ) {
+        self.replies.push(WaitingReply { to, reply, sequence: replication.applied().sequence, kind }, ctx);
+        self.is_unsettled = true;
+    }
+
+    /// Queues the reply to a read that has run outside the executor. Without room for it, the router
+    /// sends the read again. The caller must have the shard settled.
+    pub fn reply_when_clean(&mut self, replication: &Replication, to: ReplyTo, reply: Reply, ctx: &mut Context) {
+        if !self.has_reply_room(ctx) {
+            return ctx.answer(to, Outcome::NotApplied(NotApplied::Busy));
+        }
+        self.reply_later(replication, ReplyTo { since: ctx.instant(), ..to }, reply.into(), ReplyKind::Read, ctx);
+    }
+
+    /// Leaves a write's reply to the tail, if that is safe. The write must be the last command that
+    /// ran, and its reply must be waiting. The reply must not overtake an invalidation (guard G33).
+    pub fn leave_reply_to_tail(&mut self, replication: &mut Replication, id: &WriteId, ctx: &mut Context) -> bool {
+        let is_left = !self.has_announcements() && replication.leave_reply_to_tail(id, ctx);
+        if is_left {
+            self.replies.queue.pop_back().expect("a reply is waiting");
+            self.replies.rewind_if_empty();
+            ctx.shared.load.remove_reply();
+        }
+        is_left
+    }
+
+    /// Sends the waiting replies whose writes are clean, if the leases are valid now.
+    pub(super) fn send_replies(&mut self, replication: &mut Replication, ctx: &mut Context) {
+        let Some(oldest) = self.replies.queue.front().filter(|it| it.sequence <= replication.clean()) else { return };
+        if replication.may_reply(ctx) || planted::is(Bug::WaitingUnleased) {
+            ctx.shared.delays.note(replication.id(), Phase::Replication, oldest.to.since, ctx.now.instant);
+            self.replies.send(replication.clean(), replication.has_min_replicas(ctx), ctx);
+        }
+    }
+}
