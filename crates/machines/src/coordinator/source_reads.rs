@@ -26,13 +26,11 @@ pub(super) struct SourceRead {
 /// The requests for the destination and for the source, if a group is a single read of one moving key.
 fn requests_for(group: &Group, links: &Links) -> Option<[RangeRequest; 2]> {
     let [(_, read)] = &group[..] else { return None };
-    if read.write {
-        return None;
-    }
+    let table = links.dictionary.as_ref().filter(|_| !read.write)?.groups();
     let args = arg_list(&read.words);
     let key = Call::new(Args(&args)).filter(|call| call.reads_one_key())?.first_key()?;
     let place = links.locator(read.range).place_of(key);
-    let operation = RangeOperation::ReadMoving { groups: links.dictionary.as_ref()?.groups().version() };
+    let operation = RangeOperation::ReadMoving { groups: table.version() };
     Some([place.range, place.source?].map(|range| RangeRequest {
         is_no_touch: read.is_no_touch,
         ..RangeRequest::new(range, operation.clone(), read.words.clone(), false)

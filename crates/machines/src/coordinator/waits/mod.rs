@@ -197,7 +197,12 @@ impl Waits {
             is_withdrawn: false,
         };
         self.clients.insert(arrival, client);
-        self.admit(arrival, origin, false, links);
+        // A line needs the range of its key. A try waits until the node has a dictionary.
+        if links.dictionary.is_some() {
+            self.admit(arrival, origin, false, links);
+        } else {
+            self.start_try(arrival, 0, origin);
+        }
     }
 
     /// Takes a client that is in no line yet one step further. `has_tried` tells that a try has just found nothing.

@@ -4,6 +4,8 @@ mod node;
 
 use std::collections::BTreeMap;
 
+use keyval_control::spread::Spread;
+
 use self::node::Node;
 
 const POP: &str = "BRPOP a b c 2";
@@ -63,6 +65,19 @@ fn a_busy_queue_needs_no_look_for_each_pop() {
     node.requests.clear();
     (0..100).for_each(|_| _ = node.block(0, 1, POP));
     assert_eq!((node.results.len(), node.count("JOIN")), (101, 0));
+}
+
+#[test]
+fn a_client_that_comes_before_the_dictionary_gets_an_answer() {
+    let mut node = Node::joining();
+    let client = node.block(0, 1, POP)[0];
+    node.pass(2_000);
+    assert_eq!(node.results[&client], "CLUSTERDOWN");
+
+    node.found_mesh(Spread::Always);
+    let client = node.block(0, 1, POP)[0];
+    push(&mut node, "b", 1);
+    assert_eq!(node.results[&client], "b 0");
 }
 
 #[test]

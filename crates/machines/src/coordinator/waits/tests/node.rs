@@ -88,12 +88,19 @@ impl Node {
     }
 
     fn founded(spread: Spread) -> Self {
+        let mut node = Self::joining();
+        node.found_mesh(spread);
+        node
+    }
+
+    /// A node that has no dictionary yet.
+    pub fn joining() -> Self {
         let coordinator = |worker| {
             let router = router::Config { me: ME, incarnation: INCARNATION, park: PARK };
             let (script_limits, confinement) = Default::default();
             Coordinator::new(Config { router, worker, clock: None, script_limits, confinement })
         };
-        let mut node = Self {
+        Self {
             now: Instant(1),
             store: Store::new(store::Config { me: ME, incarnation: INCARNATION, worker: 0, workers: 1, park: PARK }),
             coordinators: [0, 1].map(coordinator),
@@ -104,12 +111,10 @@ impl Node {
             requests: BTreeMap::new(),
             results: BTreeMap::new(),
             deserts: false,
-        };
-        node.found_mesh(spread);
-        node
+        }
     }
 
-    fn found_mesh(&mut self, spread: Spread) {
+    pub fn found_mesh(&mut self, spread: Spread) {
         let founder = NodeDescriptor {
             id: ME,
             incarnation: INCARNATION,
