@@ -44,14 +44,14 @@ const DELETE_ELEMENT: u8 = 10;
 #[serde(into = "Vec<Change>", from = "Vec<Change>")]
 pub struct Changes {
     starts_with_clear: bool,
-    parts: Vec<Part>,
+    parts: Vec<OpenSegment>,
     /// The newest small changes, which follow `parts`. Kept outside `parts` because one more indirection per change would cost as
     /// much as encoding it.
     buffer: BytesMut,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Part {
+enum OpenSegment {
     /// Any number of small changes, encoded back to back.
     Small(BytesMut),
     Large(Change),
@@ -138,7 +138,7 @@ impl Changes {
 
     fn push_large(&mut self, change: Change) {
         self.close();
-        self.parts.push(Part::Large(change));
+        self.parts.push(OpenSegment::Large(change));
     }
 
     /// The buffer to append the next small change to. Starts a new one if the current one is full.
@@ -154,7 +154,7 @@ impl Changes {
 
     fn close(&mut self) {
         if !self.buffer.is_empty() {
-            self.parts.push(Part::Small(self.buffer.split()));
+            self.parts.push(OpenSegment::Small(self.buffer.split()));
         }
     }
 
@@ -171,8 +171,8 @@ impl Changes {
     /// The segments in order, without the leading [`Change::Clear`] if there is one.
     pub fn segments(&self) -> impl Iterator<Item = ChangeSegment<'_>> {
         let parts = self.parts.iter().map(|part| match part {
-            Part::Small(buffer) => ChangeSegment::Small(buffer),
-            Part::Large(change) => ChangeSegment::Large(change),
+            OpenSegment::Small(buffer) => ChangeSegment::Small(buffer),
+            OpenSegment::Large(change) => ChangeSegment::Large(change),
         });
         parts.chain((!self.buffer.is_empty()).then_some(ChangeSegment::Small(&self.buffer)))
     }
@@ -186,8 +186,8 @@ impl Changes {
     pub fn iter(&self) -> impl Iterator<Item = Change> {
         let small = |buffer: &[u8]| read_all(Bytes::copy_from_slice(buffer)).expect("this process encoded the buffer");
         let parts = self.parts.iter().flat_map(move |part| match part {
-            Part::Small(buffer) => small(buffer),
-            Part::Large(change) => vec![change.clone()],
+            OpenSegment::Small(buffer) => small(buffer),
+            OpenSegment::Large(change) => vec![change.clone()],
         });
         self.starts_with_clear.then_some(Change::Clear).into_iter().chain(parts).chain(small(&self.buffer))
     }

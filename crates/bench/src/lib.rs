@@ -85,7 +85,7 @@ enum What {
 #[derive(Debug, Args)]
 struct RunArguments {
     /// Parts to run. Defaults to all.
-    parts: Vec<Part>,
+    parts: Vec<RunPart>,
     /// Use three short rounds and less data. Skips the archive part unless it is named.
     #[arg(long)]
     quick: bool,
@@ -108,7 +108,7 @@ struct RunArguments {
 
 /// A part of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Part {
+enum RunPart {
     /// One client port of three nodes with two copies and the archive, against Valkey and Redis with a replica and an append-only file.
     Headline,
     /// The cluster ports of the same three nodes, against clusters of Valkey and Redis with three primaries and three replicas.
@@ -179,9 +179,9 @@ fn measure(arguments: &RunArguments) -> Result<(), String> {
     let stage = Stage::new(arguments)?;
     keyval_os::limits::raise_open_file_limit();
     let mut results = Results::begin(&stage)?;
-    let all = Part::value_variants();
-    let wanted = |part: &&Part| match arguments.parts.is_empty() {
-        true => !(stage.quick && **part == Part::Archive),
+    let all = RunPart::value_variants();
+    let wanted = |part: &&RunPart| match arguments.parts.is_empty() {
+        true => !(stage.quick && **part == RunPart::Archive),
         false => arguments.parts.contains(part),
     };
     let path = arguments.out.clone().unwrap_or_else(|| results.usual_path(arguments));
@@ -207,7 +207,7 @@ fn measure(arguments: &RunArguments) -> Result<(), String> {
     if results.failures.is_empty() { Ok(()) } else { Err(results.failures.join("; ")) }
 }
 
-impl Part {
+impl RunPart {
     fn play(self, stage: &Stage, results: &mut Results) -> Result<(), String> {
         match self {
             Self::Headline => headline::run(stage, results),

@@ -10,7 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::load::Measurement;
 use super::servers::Cpu;
-use super::{Part, RunArguments, instructions};
+use super::{RunArguments, RunPart, instructions};
 use keyval_local::stop::Stop;
 use keyval_os::output::say;
 
@@ -32,7 +32,7 @@ impl Stage {
     pub(super) fn new(arguments: &RunArguments) -> Result<Self, String> {
         let (rounds, seconds) = match arguments.parts[..] {
             _ if arguments.quick => (3, 0.1),
-            [Part::CrossRange | Part::Layouts | Part::Ordering | Part::Queues] => (3, 1.0),
+            [RunPart::CrossRange | RunPart::Layouts | RunPart::Ordering | RunPart::Queues] => (3, 1.0),
             _ => (5, 2.0),
         };
         let baseline = arguments.baseline.as_deref().map(|path| check_baseline(path, &arguments.parts)).transpose()?;
@@ -117,9 +117,17 @@ impl Stage {
 }
 
 /// The absolute path of the baseline, if it exists and all `parts` can use it.
-fn check_baseline(path: &Path, parts: &[Part]) -> Result<PathBuf, String> {
-    let is_supported = |part: &Part| {
-        matches!(part, Part::Headline | Part::Cluster | Part::Types | Part::Queues | Part::Compare | Part::Search)
+fn check_baseline(path: &Path, parts: &[RunPart]) -> Result<PathBuf, String> {
+    let is_supported = |part: &RunPart| {
+        matches!(
+            part,
+            RunPart::Headline
+                | RunPart::Cluster
+                | RunPart::Types
+                | RunPart::Queues
+                | RunPart::Compare
+                | RunPart::Search
+        )
     };
     if parts.is_empty() || !parts.iter().all(is_supported) {
         return Err(

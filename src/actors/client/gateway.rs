@@ -32,7 +32,9 @@ use crate::actors::client::load_meter::LoadMeter;
 use crate::actors::client::mesh_clients;
 use crate::actors::client::router::Router;
 use crate::actors::client::sentinel;
-use crate::actors::client::session::{IdleTimeoutChanged, Overdue, Part, Place, PortableState, ReplyCache, Session};
+use crate::actors::client::session::{
+    CloseForShutdown, IdleTimeoutChanged, Overdue, Place, PortableState, ReplyCache, Session,
+};
 use crate::actors::runtime::accept::{ACCEPT_RETRY_DELAY, Handshakes};
 use crate::actors::runtime::environment::Thread;
 use crate::actors::runtime::mailbox::{deliver, offer};
@@ -477,7 +479,7 @@ impl Handler<Close> for Gateway {
 
     fn handle(&mut self, _: Close, context: &mut Context<Self>) {
         for (_, session) in self.sessions.values() {
-            deliver(session, Part);
+            deliver(session, CloseForShutdown);
         }
         // Stopping drops the listeners.
         context.stop();

@@ -28,7 +28,7 @@ use crate::actors::store::worker::{Shared, Worker};
 /// Requests for one store to execute, from a router of this node or of another.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Batch {
+pub struct StoreRequests {
     /// The router or peer to which the outcomes are sent.
     pub requester: Requester,
     /// The commands to run. All are for ranges of this store.
@@ -97,10 +97,10 @@ impl Handler<HealthCheck> for Store {
     }
 }
 
-impl Handler<Batch> for Store {
+impl Handler<StoreRequests> for Store {
     type Result = ();
 
-    fn handle(&mut self, batch: Batch, context: &mut Context<Self>) {
+    fn handle(&mut self, batch: StoreRequests, context: &mut Context<Self>) {
         let started = self.node.environment.instant();
         let input = self.shared.register_batch(batch);
         self.step(input, context);

@@ -32,7 +32,7 @@ use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::Outbox;
 use crate::actors::state::scripts::{ScriptServer, script_clock};
-use crate::actors::store::actor::{Batch, MemoryMail, Settle};
+use crate::actors::store::actor::{MemoryMail, Settle, StoreRequests};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::counters::Counted;
 use crate::actors::store::forwarded::BatchEvent;
@@ -306,7 +306,7 @@ impl Worker {
     }
 
     /// Executes a batch of requests at once, without the store actor's mailbox. Only for callers on this worker's thread.
-    pub fn execute_batch(&self, batch: Batch) {
+    pub fn execute_batch(&self, batch: StoreRequests) {
         let started = self.node.environment.instant();
         let input = self.register_batch(batch);
         self.process([input]);
@@ -314,7 +314,7 @@ impl Worker {
     }
 
     /// Records who waits for the batch's outcomes, and returns the input that makes the state machine run it.
-    pub fn register_batch(&self, batch: Batch) -> Input {
+    pub fn register_batch(&self, batch: StoreRequests) -> Input {
         let ticket = self.waiting.next_ticket();
         let from = match &batch.requester {
             Requester::Router { .. } => self.node.me.id,

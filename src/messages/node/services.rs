@@ -16,7 +16,7 @@ use self::clients::{ActOnClients, ClientPage, ClientsRequest, SelectClients};
 use self::evidence::{GetKeyUses, KeyUse};
 use self::load::{GetGroupsReport, GetLoad, GroupsRequest, GroupsStatus, NodeLoad};
 use self::secrets::SecretProofs;
-use self::timeseries::{Batch, BlockKey, GetBlocks, GetDetails, GetDigests, TimeseriesRequest};
+use self::timeseries::{BlockKey, GetBlocks, GetDetails, GetDigests, PointBatch, TimeseriesRequest};
 use self::traces::{GetSlowest, Phase, TraceCommand, TraceRequest};
 use super::NodeMessage;
 use crate::monitoring::ReportRequest;
@@ -81,7 +81,7 @@ pub enum ServiceResponse {
     /// The keys and digests of blocks, in order.
     Digests(Vec<(BlockKey, u64)>),
     /// The points of the requested blocks.
-    Blocks(Batch),
+    Blocks(PointBatch),
     /// The sender's current figures, in JSON.
     Details(String),
     /// A response in the encoding of level 9, which does not name its type. No service sends this.
@@ -101,7 +101,7 @@ pub enum Notice {
     /// To all peers, while the mesh secret is rotated.
     Secrets(SecretProofs),
     /// To all peers: the newest points of the sender's time series.
-    Samples(Batch),
+    Samples(PointBatch),
 }
 
 impl From<Notice> for NodeMessage {
@@ -151,6 +151,6 @@ calls! {
     SelectClients => ClientPage(ClientPage), |call| ServiceRequest::Clients(ClientsRequest::Select(call));
     ActOnClients => ClientCount(u64), |call| ServiceRequest::Clients(ClientsRequest::Act(call));
     GetDigests => Digests(Vec<(BlockKey, u64)>), |call| ServiceRequest::Timeseries(TimeseriesRequest::Digests(call));
-    GetBlocks => Blocks(Batch), |call| ServiceRequest::Timeseries(TimeseriesRequest::Blocks(call));
+    GetBlocks => Blocks(PointBatch), |call| ServiceRequest::Timeseries(TimeseriesRequest::Blocks(call));
     GetDetails => Details(String), |_| ServiceRequest::Timeseries(TimeseriesRequest::Details);
 }

@@ -27,7 +27,7 @@ const STALL_WINDOW: u64 = 1_000;
 const PROBE_TOKEN: u64 = u64::MAX;
 
 /// What one thread has measured.
-pub(super) struct Part {
+pub(super) struct ThreadResult {
     pub(super) commands: u64,
     pub(super) all_commands: u64,
     pub(super) errors: u64,
@@ -53,7 +53,7 @@ pub(super) struct Thread<'a> {
     busy: usize,
     probing: Option<Probing<'a>>,
     shared: Vec<u8>,
-    part: Part,
+    part: ThreadResult,
 }
 
 struct Probing<'a> {
@@ -90,7 +90,7 @@ impl<'a> Thread<'a> {
             busy: 0,
             probing,
             shared: vec![0; READ_BUFFER_BYTES],
-            part: Part {
+            part: ThreadResult {
                 commands: 0,
                 all_commands: 0,
                 errors: 0,
@@ -102,7 +102,7 @@ impl<'a> Thread<'a> {
     }
 
     /// Applies the load until the run ends.
-    pub(super) fn play(mut self, phase: &Phase) -> Result<Part, String> {
+    pub(super) fn play(mut self, phase: &Phase) -> Result<ThreadResult, String> {
         let mut events: Vec<Event> = Vec::with_capacity(1_024);
         for number in 0..self.connections.len() {
             self.send(number)?;

@@ -14,7 +14,7 @@ use super::access::Access;
 use super::entry::Entry;
 use super::external::External;
 use super::order::{Hash, partition_point};
-use super::record::{self, MAX_INLINE_BYTES, Part, Record};
+use super::record::{self, Field, MAX_INLINE_BYTES, Record};
 use keyval_messages::chain::{DataRef, Value};
 use keyval_types::prefetch;
 
@@ -49,8 +49,8 @@ impl Page {
         for (_, key, Value { data, expires_ms }) in entries.iter().take(MAX_ENTRIES) {
             let mut indexes = long..;
             let [key, value] = [key, data].map(|bytes| match bytes.len() {
-                ..=MAX_INLINE_BYTES => Part::Inline(bytes),
-                _ => Part::External(indexes.next().expect("the range is unbounded")),
+                ..=MAX_INLINE_BYTES => Field::Inline(bytes),
+                _ => Field::External(indexes.next().expect("the range is unbounded")),
             });
             let more = SLOT_BYTES + Record { access, key, value, expires_ms: *expires_ms, is_collection: false }.len();
             if count > 0 && used + more > MAX_BYTES {
@@ -67,8 +67,8 @@ impl Page {
         let mut offset = 0;
         for (slot, (hash, key, Value { data, expires_ms })) in entries[..count].iter_mut().enumerate() {
             let [key, value] = [key, data].map(|bytes| match bytes.len() {
-                ..=MAX_INLINE_BYTES => Part::Inline(bytes),
-                _ => Part::External(page.insert_external(std::mem::take(bytes))),
+                ..=MAX_INLINE_BYTES => Field::Inline(bytes),
+                _ => Field::External(page.insert_external(std::mem::take(bytes))),
             });
             let record = Record { access, key, value, expires_ms: *expires_ms, is_collection: false };
             offset += record.len();
@@ -230,8 +230,8 @@ impl Page {
     pub fn memory_of(&self, slot: usize) -> usize {
         let Record { key, value, .. } = self.record(slot);
         let external = |part| match part {
-            Part::Inline(_) => 0,
-            Part::External(index) => self.external().memory_of(index),
+            Field::Inline(_) => 0,
+            Field::External(index) => self.external().memory_of(index),
         };
         let inline = SLOT_BYTES + self.bytes(slot).len();
         inline * self.buffer.len() / usize::from(self.used) + external(key) + external(value)
@@ -253,14 +253,14 @@ impl Page {
         let value = match (old_value, &mut self.external) {
             (Some(index), Some(external)) if value.slice().len() > MAX_INLINE_BYTES => {
                 external.replace(index, value.to_bytes());
-                Part::External(index)
+                Field::External(index)
             }
             _ => {
                 self.remove_external(old_value);
                 self.store(value)
             }
         };
-        let key = old_key.map_or(Part::Inline(key.slice()), Part::External);
+        let key = old_key.map_or(Field::Inline(key.slice()), Field::External);
         let record = Record { access, key, value, expires_ms, is_collection };
         let gap = self.resize(slot, old_len, record.len());
         record.write(gap);
@@ -275,12 +275,12 @@ impl Page {
         let Record { access, value: old, expires_ms, is_collection, .. } = record;
         match (old, entry.value) {
             _ if (expires_ms, is_collection) != (entry.expires_ms, entry.is_collection) => return false,
-            (Part::Inline(old), value) if old.len() == value.slice().len() => {
+            (Field::Inline(old), value) if old.len() == value.slice().len() => {
                 let (length, end) = (old.len(), record.len());
                 bytes[end - length..end].copy_from_slice(value.slice());
             }
             // A new value that has its own allocation is cheaper to share than to copy, so it is left to `replace`.
-            (Part::External(index), DataRef::Among(value)) => {
+            (Field::External(index), DataRef::Among(value)) => {
                 if !self.external.as_mut().is_some_and(|external| external.overwrite(index, value)) {
                     return false;
                 }
@@ -367,7 +367,7 @@ impl Page {
         let bytes = self.bytes(slot).to_vec();
         let record = Record::read(&bytes);
         let mut taken = |part| match part {
-            Part::External(index) => Part::External(self.insert_external(from.external().get(index).clone())),
+            Field::External(index) => Field::External(self.insert_external(from.external().get(index).clone())),
             inline => inline,
         };
         let record = Record { key: taken(record.key), value: taken(record.value), ..record };
@@ -376,10 +376,10 @@ impl Page {
     }
 
     #[inline]
-    fn resolve<'a>(&'a self, part: Part<'a>) -> DataRef<'a> {
+    fn resolve<'a>(&'a self, part: Field<'a>) -> DataRef<'a> {
         match part {
-            Part::Inline(bytes) => DataRef::Among(bytes),
-            Part::External(index) => DataRef::Alone(self.external().get(index)),
+            Field::Inline(bytes) => DataRef::Among(bytes),
+            Field::External(index) => DataRef::Alone(self.external().get(index)),
         }
     }
 
@@ -389,10 +389,10 @@ impl Page {
 
     /// Stores a long key or value externally, sharing it if it has its own allocation. A short one stays inline.
     #[inline]
-    fn store<'a>(&mut self, data: DataRef<'a>) -> Part<'a> {
+    fn store<'a>(&mut self, data: DataRef<'a>) -> Field<'a> {
         match data.slice() {
-            short if short.len() <= MAX_INLINE_BYTES => Part::Inline(short),
-            _ => Part::External(self.insert_external(data.to_bytes())),
+            short if short.len() <= MAX_INLINE_BYTES => Field::Inline(short),
+            _ => Field::External(self.insert_external(data.to_bytes())),
         }
     }
 
@@ -532,9 +532,9 @@ fn upper(hash: u64) -> u32 {
     (hash >> 32) as u32
 }
 
-fn external(part: Part<'_>) -> Option<u16> {
+fn external(part: Field<'_>) -> Option<u16> {
     match part {
-        Part::Inline(_) => None,
-        Part::External(index) => Some(index),
+        Field::Inline(_) => None,
+        Field::External(index) => Some(index),
     }
 }

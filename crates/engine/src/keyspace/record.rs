@@ -22,7 +22,7 @@ const ACCESS: std::ops::Range<usize> = 1..5;
 
 /// A key or value in a record: its bytes if it is short, or else its index in the page's list of separately allocated items.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Part<'a> {
+pub(super) enum Field<'a> {
     Inline(&'a [u8]),
     External(u16),
 }
@@ -31,8 +31,8 @@ pub(super) enum Part<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Record<'a> {
     pub access: Access,
-    pub key: Part<'a>,
-    pub value: Part<'a>,
+    pub key: Field<'a>,
+    pub value: Field<'a>,
     pub expires_ms: Option<u64>,
     /// Whether the value is a whole small collection or the header of a large one, and not a plain string.
     pub is_collection: bool,
@@ -73,7 +73,7 @@ impl<'a> Record<'a> {
         to[at..at + expiry_len].copy_from_slice(&self.expires_ms.unwrap_or(0).to_le_bytes()[..expiry_len]);
         at += expiry_len;
         for part in [self.key, self.value] {
-            if let Part::Inline(bytes) = part {
+            if let Field::Inline(bytes) = part {
                 to[at..at + bytes.len()].copy_from_slice(bytes);
                 at += bytes.len();
             }
@@ -81,30 +81,30 @@ impl<'a> Record<'a> {
     }
 }
 
-impl Part<'_> {
+impl Field<'_> {
     fn is_external(&self) -> bool {
-        matches!(self, Part::External(_))
+        matches!(self, Field::External(_))
     }
 
     fn number(&self) -> u16 {
         match self {
-            Part::Inline(bytes) => bytes.len() as u16,
-            Part::External(number) => *number,
+            Field::Inline(bytes) => bytes.len() as u16,
+            Field::External(number) => *number,
         }
     }
 
     fn len(&self) -> usize {
         let number = if self.number() < 128 { 1 } else { 2 };
         match self {
-            Part::Inline(bytes) => number + bytes.len(),
-            Part::External(_) => number,
+            Field::Inline(bytes) => number + bytes.len(),
+            Field::External(_) => number,
         }
     }
 }
 
 /// Decodes only the key of the record at the start of `bytes`.
 #[inline(always)]
-pub(super) fn key(bytes: &[u8]) -> Part<'_> {
+pub(super) fn key(bytes: &[u8]) -> Field<'_> {
     let flags = bytes[0];
     let (key, at) = number(bytes, ACCESS.end);
     let (_, at) = number(bytes, at);
@@ -167,12 +167,12 @@ fn expiry(flags: u8, bytes: &[u8], at: usize) -> (Option<u64>, usize) {
 }
 
 #[inline]
-fn part(bytes: &[u8], at: usize, number: u16, external: bool) -> (Part<'_>, usize) {
+fn part(bytes: &[u8], at: usize, number: u16, external: bool) -> (Field<'_>, usize) {
     if external {
-        return (Part::External(number), at);
+        return (Field::External(number), at);
     }
     let until = at + usize::from(number);
-    (Part::Inline(&bytes[at..until]), until)
+    (Field::Inline(&bytes[at..until]), until)
 }
 
 /// Reads a number below 2^14, which takes one byte if it is below 2^7. Returns it with the next offset.

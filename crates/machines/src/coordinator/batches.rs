@@ -22,7 +22,7 @@ const MAX_BYTES: usize = 256 << 10;
 const FORGET_DELAY: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
-pub(super) struct Batch {
+pub(super) struct CommitBatch {
     kind: BatchKind,
     /// The range to which the request is addressed.
     home: RangeId,
@@ -31,7 +31,7 @@ pub(super) struct Batch {
     recipients: Vec<Recipient>,
 }
 
-impl Batch {
+impl CommitBatch {
     pub fn new(kind: BatchKind, home: RangeId) -> Self {
         Self {
             kind,
@@ -63,7 +63,7 @@ impl Batch {
 #[derive(Debug, Default)]
 pub(super) struct Batches {
     /// By kind and shard. Transactions end before the next ones prepare, so that those find the keys free.
-    open: BTreeMap<(BatchKind, RangeId), Batch>,
+    open: BTreeMap<(BatchKind, RangeId), CommitBatch>,
     /// Whether a batch has reached its size.
     is_full: bool,
     /// The decisions that are no longer needed, by shard.
@@ -94,7 +94,7 @@ impl Batches {
         fill: impl FnOnce(&mut BytesMut),
     ) {
         let batch = self.open.entry((kind, shard)).or_insert_with(|| {
-            let mut batch = Batch::new(kind, range);
+            let mut batch = CommitBatch::new(kind, range);
             // These go first, because a head adds them to the write of the next item.
             if let Some(decisions) = self.forgettable.get_mut(&shard).filter(|_| kind == BatchKind::Resolve) {
                 batch.forget(decisions.drain(..));
@@ -121,12 +121,12 @@ impl Batches {
         for (shard, decisions) in std::mem::take(&mut self.forgettable) {
             let Some(&(home, _)) = decisions.first() else { continue };
             let batch = self.open.entry((BatchKind::Resolve, shard));
-            batch.or_insert_with(|| Batch::new(BatchKind::Resolve, home)).forget(decisions.into_iter());
+            batch.or_insert_with(|| CommitBatch::new(BatchKind::Resolve, home)).forget(decisions.into_iter());
         }
     }
 
     /// The next batch to send.
-    pub fn pop(&mut self) -> Option<Batch> {
+    pub fn pop(&mut self) -> Option<CommitBatch> {
         self.is_full = false;
         self.open.pop_first().map(|(_, batch)| batch)
     }

@@ -17,7 +17,7 @@ use keyval_wire::codec;
 use smallvec::SmallVec;
 
 use super::Config;
-use super::batches::{Batch, Batches};
+use super::batches::{Batches, CommitBatch};
 use super::cleanup::{Cleanup, Task};
 use super::commit::CommitStep;
 use super::fetches::Fetches;
@@ -254,7 +254,7 @@ impl Links {
 
     /// Like [`Links::resolve`], in a request that the router takes to this very range, whatever its shard is by then.
     pub fn resolve_alone(&mut self, action: Action, id: AttemptId, range: RangeId, recipient: Recipient) {
-        let mut batch = Batch::new(BatchKind::Resolve, range);
+        let mut batch = CommitBatch::new(BatchKind::Resolve, range);
         batch.add(recipient, |item| Resolve::put(action, id, &[range], item));
         self.submit_batch(batch);
     }
@@ -289,7 +289,7 @@ impl Links {
         }
     }
 
-    fn submit_batch(&mut self, batch: Batch) {
+    fn submit_batch(&mut self, batch: CommitBatch) {
         let (request, recipients) = batch.into_request();
         let ticket = OWN_TICKET | self.next_number();
         let session = self.next_own_id();

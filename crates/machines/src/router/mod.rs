@@ -27,7 +27,9 @@ use std::time::Duration;
 use self::diversion::Diversions;
 use self::redirects::RecentRedirects;
 use self::refusals::ParkReason;
-use self::state::{Batch, CommandId, Destination, Entry, LinkState, Outgoing, Queues, RangeState, Route, Sent};
+use self::state::{
+    CommandId, Destination, Entry, LinkState, Outgoing, Queues, RangeState, Route, Sent, SubmittedCommands,
+};
 use crate::Machine;
 use crate::exactly_once::{Numbers, Sender};
 use crate::large_transfers::LargeTransfers;
@@ -189,7 +191,7 @@ pub struct Router {
     /// The latest committed state. None until the first dictionary arrives.
     adoption: Option<Arc<Adoption>>,
     /// The submitted batches that have unanswered commands, by batch number.
-    batches: BTreeMap<u64, Batch>,
+    batches: BTreeMap<u64, SubmittedCommands>,
     /// The messages of commands that were sent to a head and still await replies, by id, and so oldest first.
     sent: BTreeMap<u64, Sent>,
     /// The number of the last submitted batch.
@@ -343,7 +345,7 @@ impl Router {
         let (deadline, failed) = (now + self.config.park, BTreeMap::new());
         self.batches.insert(
             batch,
-            Batch {
+            SubmittedCommands {
                 ticket,
                 session,
                 deadline,

@@ -41,7 +41,7 @@ pub(super) enum Route {
 
 /// The commands that a session submitted together.
 #[derive(Debug)]
-pub(super) struct Batch {
+pub(super) struct SubmittedCommands {
     pub ticket: u64,
     pub session: u64,
     /// From this instant on, commands of the batch that would have to wait for a head are refused instead, unless their queue has
@@ -60,7 +60,7 @@ pub(super) struct Batch {
     pub failed: BTreeMap<RangeId, u32>,
 }
 
-/// One command of a [`Batch`].
+/// One of the [`SubmittedCommands`].
 #[derive(Debug)]
 pub(super) struct Entry {
     /// The client's command, without its number. None once it is answered.

@@ -26,7 +26,7 @@ use keyval_types::RangeId;
 
 use large_reply::LargeReply;
 pub(crate) use large_value::CHUNK_BYTES;
-use requests::{Part, Requests, Unsent};
+use requests::{RequestIndex, Requests, Unsent};
 use whole::{WholeCommand, needs_new_plan};
 
 use crate::host::Client;
@@ -432,7 +432,7 @@ impl Batch {
         stage
     }
 
-    fn queue(&mut self, request: RangeRequest, part: Part, stage: u16) {
+    fn queue(&mut self, request: RangeRequest, part: RequestIndex, stage: u16) {
         let access = access_of(&request);
         self.stages.add(access, stage);
         self.requests.push(Unsent {
@@ -577,14 +577,14 @@ impl Batch {
     }
 
     #[inline]
-    fn record_reply(&mut self, part: Part, reply: Response) {
+    fn record_reply(&mut self, part: RequestIndex, reply: Response) {
         match self.whole.as_ref().is_some_and(|whole| whole.place == part.0) {
             true => self.record_whole_reply(part, reply),
             false => self.store_reply(part, reply),
         }
     }
 
-    fn store_reply(&mut self, (place, part): Part, reply: Response) {
+    fn store_reply(&mut self, (place, part): RequestIndex, reply: Response) {
         let Some(index) = (place as usize).checked_sub(self.written).filter(|index| *index < self.slots.len()) else {
             return;
         };

@@ -9,12 +9,12 @@ use keyval_types::RangeId;
 pub(super) const MAX_SUBMITTED_ARGUMENTS: usize = 8192;
 
 /// The position of a command in its batch, and the index of one of its requests.
-pub(super) type Part = (u32, u32);
+pub(super) type RequestIndex = (u32, u32);
 
 #[derive(Debug)]
 pub(super) struct Unsent {
     pub request: RangeRequest,
-    pub part: Part,
+    pub part: RequestIndex,
     pub stage: u16,
     /// The request repeats a command whose outcome is unknown.
     pub is_resent: bool,
@@ -30,7 +30,7 @@ pub(super) struct Requests {
     /// In command order.
     unsent: Vec<Unsent>,
     /// What the requests that were last sent to the router belong to.
-    submitted: Vec<(Part, Option<RangeId>)>,
+    submitted: Vec<(RequestIndex, Option<RangeId>)>,
     /// The stage of those requests, and how many have no reply yet.
     stage: u16,
     in_flight: usize,
@@ -160,12 +160,12 @@ impl Requests {
     }
 
     /// What the request with this index among those submitted last belongs to.
-    pub fn part_of(&self, index: u32) -> Option<Part> {
+    pub fn part_of(&self, index: u32) -> Option<RequestIndex> {
         self.submitted.get(index as usize).map(|(part, _)| *part)
     }
 
     /// Counts a request as answered.
-    pub fn finish(&mut self, index: u32) -> Option<Part> {
+    pub fn finish(&mut self, index: u32) -> Option<RequestIndex> {
         self.part_of(index).inspect(|_| self.in_flight -= 1)
     }
 

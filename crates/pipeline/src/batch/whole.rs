@@ -16,7 +16,7 @@ use keyval_messages::response::{Rejection, Response};
 use keyval_resp::Protocol;
 use keyval_types::Instant;
 
-use super::requests::Part;
+use super::requests::RequestIndex;
 use super::{Batch, Continuation, Slot, State, access_of};
 
 /// The pause in which the dictionary can reach this node or the head. It doubles with each repetition.
@@ -134,7 +134,7 @@ impl Batch {
         self.review_whole();
     }
 
-    pub(super) fn record_whole_reply(&mut self, part: Part, mut reply: Response) {
+    pub(super) fn record_whole_reply(&mut self, part: RequestIndex, mut reply: Response) {
         let whole = self.whole.as_mut().expect("the reply is for that command");
         let is_refusal = match &reply {
             Response::Reply(reply) => matches!(reply, Reply::Error(_)) && !is_uncertain(reply),

@@ -37,7 +37,7 @@ use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::Change;
 use keyval_types::{Epoch, FeatureLevel, MeshId, NodeId, RangeId, Stamp};
 
-use self::append::Batch;
+use self::append::RecordsByRange;
 use self::cleanup::Sweep;
 use self::connection::{Access, Deadline};
 pub use self::database::Database;
@@ -157,7 +157,7 @@ impl Archive for Postgres {
         if records.is_empty() {
             return Ok(());
         }
-        let batch = Batch::new(records)?;
+        let batch = RecordsByRange::new(records)?;
         self.write(&self.append_deadline, |writer, context| writer.append(context, &batch))
     }
 

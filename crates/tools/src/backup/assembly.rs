@@ -7,7 +7,7 @@ use keyval_engine::values::PartChecker;
 use keyval_resp::Limits;
 
 use super::import::EARLIEST_EXPIRY_MS;
-use super::value::{Key, Part, Value};
+use super::value::{Key, KeyPart, Value};
 
 /// The longest key, value or element that a node accepts.
 const MAX_VALUE_BYTES: usize = Limits::CLIENT.word;
@@ -16,7 +16,7 @@ const MAX_VALUE_BYTES: usize = Limits::CLIENT.word;
 #[derive(Default)]
 pub struct Assembler {
     /// The lines read so far of a key that spans several, joined into one part that has the number of the last.
-    open: Option<Part>,
+    open: Option<KeyPart>,
     /// The fields or members seen so far in the current key, to detect duplicates.
     names: HashSet<Bytes>,
     /// The checks of the current key's type.
@@ -25,14 +25,14 @@ pub struct Assembler {
 
 impl Assembler {
     /// Checks and adds the next line. Returns the whole key if this was its last part.
-    pub fn add(&mut self, part: Part) -> Result<Option<Key>, String> {
+    pub fn add(&mut self, part: KeyPart) -> Result<Option<Key>, String> {
         self.check_sequence(&part)?;
         check_key(&part.key)?;
         self.check_elements(&part.key.value)?;
         let joined = match self.open.take() {
             Some(mut open) => {
                 assert!(open.key.value.append(part.key.value), "both parts have the same type");
-                Part { number: part.number, ..open }
+                KeyPart { number: part.number, ..open }
             }
             None => part,
         };
@@ -47,12 +47,12 @@ impl Assembler {
 
     /// Fails if a key is incomplete.
     pub fn finish(&self) -> Result<(), String> {
-        let Some(Part { number, count, .. }) = &self.open else { return Ok(()) };
+        let Some(KeyPart { number, count, .. }) = &self.open else { return Ok(()) };
         Err(format!("the file ends after part {number} of {count}"))
     }
 
-    fn check_sequence(&self, part: &Part) -> Result<(), String> {
-        let Part { key, number, count, database } = part;
+    fn check_sequence(&self, part: &KeyPart) -> Result<(), String> {
+        let KeyPart { key, number, count, database } = part;
         let Some(open) = &self.open else {
             return match (number, count) {
                 (_, 2..) if !key.value.has_parts() => Err(format!("a {} cannot have parts", key.value.type_name())),

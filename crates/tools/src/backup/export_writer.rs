@@ -9,7 +9,7 @@ use keyval_types::Database;
 
 use super::folder::{self, Sum};
 use super::import::EARLIEST_EXPIRY_MS;
-use super::value::{Key, Part};
+use super::value::{Key, KeyPart};
 use super::{Failure, extract, items, lines};
 use crate::transfer::indexes::IndexDefinition;
 
@@ -42,7 +42,7 @@ impl<'a> ExportWriter<'a> {
     pub fn put(&mut self, database: Database, keyspace: &Keyspace) -> Result<(), Failure> {
         let keys = extract::keys(keyspace).inspect(|key| self.sum.add(key));
         for part in keys.map(with_importable_expiry).flat_map(Key::into_parts) {
-            let part = Part { database, ..part };
+            let part = KeyPart { database, ..part };
             let written = match self.cbor {
                 true => self.out.write_all(&items::item(&part)),
                 false => writeln!(self.out, "{}", lines::line(&part)),

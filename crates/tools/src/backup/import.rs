@@ -15,7 +15,7 @@ use super::assembly::Assembler;
 use super::connection::Connection;
 use super::input::{Input, has_extension};
 use super::rdb::{Imported, RdbOptions, import_rdb};
-use super::value::Part;
+use super::value::KeyPart;
 use super::writing::Writer;
 use super::{Failure, items, lines};
 use crate::transfer::indexes::IndexDefinition;
@@ -30,7 +30,7 @@ pub(super) type Record = (u64, Result<Entry, String>);
 /// What a line or CBOR item holds.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Entry {
-    Key(Part),
+    Key(KeyPart),
     /// The source of a function library.
     Library(Bytes),
     Index(IndexDefinition),

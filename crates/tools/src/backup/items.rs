@@ -13,7 +13,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::import::Entry;
 use super::scalars::{self, Blob};
-use super::value::{EncodedValue, Key, Part, Value};
+use super::value::{EncodedValue, Key, KeyPart, Value};
 use crate::transfer::indexes::IndexDefinition;
 
 /// The minimum size of a read. For an incomplete item that is larger, each read doubles the buffer.
@@ -36,7 +36,7 @@ const COLLECTION: u8 = ARRAY << 5 | 6;
 const WITH_DATABASE: u8 = ARRAY << 5 | 7;
 
 /// Encodes a key, or one part of a large collection, as a CBOR item.
-pub fn item(Part { key, number, count, database }: &Part) -> Vec<u8> {
+pub fn item(KeyPart { key, number, count, database }: &KeyPart) -> Vec<u8> {
     let value = &key.value;
     match value.as_string() {
         _ if *database != Database::ZERO => {
@@ -95,15 +95,15 @@ fn parse_entry(item: &[u8]) -> Result<Entry, String> {
     }
 }
 
-fn parse_item(item: &[u8]) -> Result<Part, String> {
+fn parse_item(item: &[u8]) -> Result<KeyPart, String> {
     let expiry = |time: Option<i64>| time.map_or(Ok(None), scalars::expiry);
     if !matches!(item[0], COLLECTION | WITH_DATABASE) {
         let (name, string, time): (Bytes, Blob, _) = decode(item)?;
-        return Ok(Part::whole(Key { name, value: Value::String(string), expires_ms: expiry(time)? }));
+        return Ok(KeyPart::whole(Key { name, value: Value::String(string), expires_ms: expiry(time)? }));
     }
     let (name, _, time, type_name, number, count, database): Fields<Bytes, IgnoredAny> = decode_fields(item)?;
     let key = Key { name, value: Value::decode(&type_name, &CollectionItem(item))?, expires_ms: expiry(time)? };
-    Ok(Part { key, number, count, database: scalars::database(database)? })
+    Ok(KeyPart { key, number, count, database: scalars::database(database)? })
 }
 
 /// Iterates over the entries of a CBOR sequence.
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn every_key_comes_back_also_one_that_is_longer_than_what_is_read_at_a_time() {
         let string = |name: &'static [u8], length: usize, expires_ms| {
-            Part::whole(Key { name: name.into(), value: Value::String(Blob(vec![7; length].into())), expires_ms })
+            KeyPart::whole(Key { name: name.into(), value: Value::String(Blob(vec![7; length].into())), expires_ms })
         };
         let keys = vec![
             string(b"", 0, None),

@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 
 use super::import::{Entry, Record};
 use super::scalars::{Blob, database, message, parse_bytes, parse_expiry};
-use super::value::{EncodedValue, Key, Part, Value};
+use super::value::{EncodedValue, Key, KeyPart, Value};
 use crate::transfer::indexes::IndexDefinition;
 
 #[derive(Serialize)]
@@ -76,7 +76,7 @@ impl EncodedValue for LineValue<'_> {
 }
 
 /// Formats a key, or one part of a large collection, as a JSON line without the line break. It is safe to print on a terminal.
-pub fn line(Part { key, number, count, database }: &Part) -> String {
+pub fn line(KeyPart { key, number, count, database }: &KeyPart) -> String {
     let line = OutputLine {
         db: Some(database.number()).filter(|number| *number > 0),
         key: Blob(key.name.clone()),
@@ -116,7 +116,7 @@ fn parse_entry(line: &str) -> Result<Entry, String> {
     })
 }
 
-fn parse_line(line: &str) -> Result<Part, String> {
+fn parse_line(line: &str) -> Result<KeyPart, String> {
     let InputLine { key, value, expires_ms, type_name, part, parts, db } =
         serde_json::from_str(line).map_err(|error| format!("{} (column {})", message(&error), error.column()))?;
     let expires_ms = expires_ms.map(parse_expiry).transpose()?.flatten();
@@ -128,8 +128,8 @@ fn parse_line(line: &str) -> Result<Part, String> {
     let key = Key { name, value, expires_ms };
     let database = database(db.unwrap_or(0))?;
     match (part, parts) {
-        (None, None) => Ok(Part { database, ..Part::whole(key) }),
-        (Some(number), Some(count)) => Ok(Part { key, number, count, database }),
+        (None, None) => Ok(KeyPart { database, ..KeyPart::whole(key) }),
+        (Some(number), Some(count)) => Ok(KeyPart { key, number, count, database }),
         _ => Err("the fields `part` and `parts` must be given together".into()),
     }
 }
@@ -216,8 +216,12 @@ mod tests {
 
     use super::*;
 
-    fn string(name: &[u8], data: &[u8], expires_ms: Option<u64>) -> Part {
-        Part::whole(Key { name: Bytes::copy_from_slice(name), value: Value::String(Blob::copy_of(data)), expires_ms })
+    fn string(name: &[u8], data: &[u8], expires_ms: Option<u64>) -> KeyPart {
+        KeyPart::whole(Key {
+            name: Bytes::copy_from_slice(name),
+            value: Value::String(Blob::copy_of(data)),
+            expires_ms,
+        })
     }
 
     fn first_error(input: impl Read) -> (u64, String) {

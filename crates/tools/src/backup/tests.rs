@@ -14,7 +14,7 @@ use super::heads::Outcome;
 use super::import::Entry;
 use super::scalars::Blob;
 use super::staging::Step;
-use super::value::{Key, Part, Value};
+use super::value::{Key, KeyPart, Value};
 use super::writing::Write;
 use super::{digest, extract, items, lines};
 
@@ -327,7 +327,7 @@ fn expired_fields_are_dropped_and_with_the_last_one_the_key() {
 #[test]
 fn a_key_outside_database_zero_names_its_database_in_both_formats() {
     let key = Key { name: "a".into(), value: Value::String(Blob("b".into())), expires_ms: None };
-    let part = Part { database: Database::new(3).expect("a database"), ..Part::whole(key) };
+    let part = KeyPart { database: Database::new(3).expect("a database"), ..KeyPart::whole(key) };
     let (line, item) = (r#"{"db":3,"key":"a","value":"b"}"#, b"\x87\x41a\x41b\xf6\x66string\x01\x01\x03");
     assert_eq!((&lines::line(&part)[..], &items::item(&part)[..]), (line, &item[..]));
     let read_line = |line: &str| lines::Lines::new(line.as_bytes(), usize::MAX).next().expect("a line").1;

@@ -13,7 +13,7 @@ pub struct Key {
 
 /// One line or CBOR item: a string, or some consecutive elements of a collection.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Part {
+pub struct KeyPart {
     pub key: Key,
     /// The position of this part among those of its key, counted from 1.
     pub number: u64,
@@ -36,12 +36,12 @@ impl Key {
     }
 
     /// Splits the key into parts that each fit one line of an export.
-    pub fn into_parts(self) -> impl Iterator<Item = Part> {
+    pub fn into_parts(self) -> impl Iterator<Item = KeyPart> {
         let Self { name, value, expires_ms } = self;
         let values = value.into_parts();
         let count = values.len() as u64;
         let keys = values.into_iter().map(move |value| Self { name: name.clone(), value, expires_ms });
-        (1..).zip(keys).map(move |(number, key)| Part { key, number, count, database: Database::ZERO })
+        (1..).zip(keys).map(move |(number, key)| KeyPart { key, number, count, database: Database::ZERO })
     }
 }
 
@@ -52,7 +52,7 @@ pub fn ends_ms(value: &Value, expires_ms: Option<u64>) -> u64 {
     last_item_ms.into_iter().chain(expires_ms).min().unwrap_or(u64::MAX)
 }
 
-impl Part {
+impl KeyPart {
     pub fn whole(key: Key) -> Self {
         Self { key, number: 1, count: 1, database: Database::ZERO }
     }

@@ -9,7 +9,7 @@
 use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::node::clients::ClientsRequest;
 use keyval_messages::node::load::{GroupsRequest, GroupsStatus};
-use keyval_messages::node::timeseries::{Batch, TimeseriesRequest};
+use keyval_messages::node::timeseries::{PointBatch, TimeseriesRequest};
 use keyval_messages::node::{Notice, ServiceMessage, ServiceRequest, ServiceResponse};
 use keyval_messages::ownership::OwnershipMessage;
 use keyval_messages::peer::PeerMessage;
@@ -36,7 +36,7 @@ enum GroupsQuestion {
 
 #[derive(Serialize, Deserialize)]
 enum TimeseriesJson {
-    Sampled(Batch),
+    Sampled(PointBatch),
     Ask { id: u64, question: TimeseriesRequest },
 }
 

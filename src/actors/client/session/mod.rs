@@ -115,7 +115,7 @@ pub struct Overdue;
 /// The node is shutting down: send the known replies and close.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
-pub struct Part;
+pub struct CloseForShutdown;
 
 /// The reply to a command that another actor executes.
 #[derive(Debug, Message)]
@@ -566,10 +566,10 @@ impl Handler<Signalled> for Session {
     }
 }
 
-impl Handler<Part> for Session {
+impl Handler<CloseForShutdown> for Session {
     type Result = ();
 
-    fn handle(&mut self, _: Part, context: &mut Context<Self>) {
+    fn handle(&mut self, _: CloseForShutdown, context: &mut Context<Self>) {
         self.closing = true;
         self.settle(context);
         // Give the commands in flight most of the drain time to finish, then fail those that are still unanswered.

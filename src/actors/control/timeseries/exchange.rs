@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use super::{details, now_ms};
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
-use crate::actors::state::timeseries::{Batch, BlockKey, TimeseriesInput};
+use crate::actors::state::timeseries::{BlockKey, PointBatch, TimeseriesInput};
 
 /// How long to wait for an answer, in case the other node is frozen or unreachable.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ pub fn start(node: &Arc<Node>) {
     actix_rt::spawn(repair(node.clone()));
 }
 
-pub fn broadcast(node: &Node, batch: Batch) {
+pub fn broadcast(node: &Node, batch: PointBatch) {
     for peer in peers(node) {
         let _ = node.send(peer, Notice::Samples(batch.clone()));
     }
@@ -114,7 +114,7 @@ fn wanted(node: &Node, digests: &[(BlockKey, u64)]) -> Vec<BlockKey> {
     digests.iter().filter(|(key, digest)| store.wants(now_ms, *key, *digest)).map(|(key, _)| *key).collect()
 }
 
-fn merge(node: &Node, batch: Batch) {
+fn merge(node: &Node, batch: PointBatch) {
     let now_ms = now_ms(node);
     lock(&node.timeseries.store).merge(now_ms, batch);
 }

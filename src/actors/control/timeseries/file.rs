@@ -12,7 +12,7 @@ use keyval_types::MeshId;
 use serde::{Deserialize, Serialize};
 
 use crate::actors::runtime::sync::lock;
-use crate::actors::state::timeseries::{Batch, BlockKey, Store};
+use crate::actors::state::timeseries::{BlockKey, PointBatch, Store};
 
 const POINTS_PER_LINE: usize = 500;
 const BLOCKS_PER_LINE: usize = 8;
@@ -24,7 +24,7 @@ const MAX_GROWTH: u64 = 4;
 struct Line {
     /// A data directory may be used for another mesh later.
     mesh: MeshId,
-    batch: Batch,
+    batch: PointBatch,
 }
 
 pub struct SeriesFile {
@@ -88,7 +88,7 @@ impl SeriesFile {
     }
 
     /// The line break comes first, to end a line that a crash has left incomplete.
-    fn write_line(&self, file: &mut File, batch: Batch) -> io::Result<()> {
+    fn write_line(&self, file: &mut File, batch: PointBatch) -> io::Result<()> {
         let mut text = vec![b'\n'];
         serde_json::to_writer(&mut text, &Line { mesh: self.mesh, batch })?;
         file.write_all(&text)

@@ -18,7 +18,7 @@ use crate::actors::state::health::Latest;
 use crate::actors::state::messages::Caller;
 
 pub use chart::{Chart, Window};
-pub use keyval_messages::node::timeseries::{Batch, BlockKey, DAY_MS, Gauge, Point, Rate, SAMPLE_INTERVAL_MS};
+pub use keyval_messages::node::timeseries::{BlockKey, DAY_MS, Gauge, Point, PointBatch, Rate, SAMPLE_INTERVAL_MS};
 pub use store::Store;
 
 /// A node's samples and requests take a tenth of this.
@@ -35,7 +35,7 @@ pub struct NodeTimeseries {
 
 /// What a peer has sent about time series.
 pub enum TimeseriesInput {
-    Samples(Batch),
+    Samples(PointBatch),
     Request(Caller, TimeseriesRequest),
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use std::ops::{Bound, Range};
 
-use keyval_messages::node::timeseries::{Batch, BlockKey, Entry, Point, SAMPLE_INTERVAL_MS, Tier};
+use keyval_messages::node::timeseries::{BlockKey, Entry, Point, PointBatch, SAMPLE_INTERVAL_MS, Tier};
 use keyval_types::NodeId;
 use rustc_hash::FxHasher;
 
@@ -73,7 +73,7 @@ pub struct Store {
 
 impl Store {
     /// Adds a sample of this node. Returns the changed points, for the other nodes.
-    pub fn record(&mut self, me: NodeId, at_ms: u64, sample: &Point) -> Batch {
+    pub fn record(&mut self, me: NodeId, at_ms: u64, sample: &Point) -> PointBatch {
         let entries = Tier::ALL.map(|tier| {
             let slot = at_ms / tier.step_ms();
             Entry(me, tier, slot, self.update(me, tier, slot, |point| point.append(sample)))
@@ -83,7 +83,7 @@ impl Store {
     }
 
     /// Merges points from another node or from the disk.
-    pub fn merge(&mut self, now_ms: u64, batch: Batch) {
+    pub fn merge(&mut self, now_ms: u64, batch: PointBatch) {
         let mut fine_slots = BTreeSet::new();
         for Entry(series, tier, slot, other) in batch.entries {
             if is_kept_at(block_of(series, tier, slot), now_ms) {
@@ -135,13 +135,13 @@ impl Store {
     }
 
     /// All points of these blocks.
-    pub fn export(&self, keys: &[BlockKey]) -> Batch {
+    pub fn export(&self, keys: &[BlockKey]) -> PointBatch {
         let blocks = keys.iter().filter_map(|key| self.blocks.get_key_value(key));
         self.batch(blocks.flat_map(|(key, block)| block.entries(*key, u64::MAX)).collect())
     }
 
     /// About `limit` of the points that have changed since they were last taken.
-    pub fn take_unsaved(&mut self, limit: usize) -> Batch {
+    pub fn take_unsaved(&mut self, limit: usize) -> PointBatch {
         let mut entries = Vec::new();
         for (key, block) in self.blocks.iter_mut().filter(|(_, block)| block.unsaved != 0) {
             let mask = std::mem::take(&mut block.unsaved);
@@ -199,9 +199,9 @@ impl Store {
         after
     }
 
-    fn batch(&self, entries: Vec<Entry>) -> Batch {
+    fn batch(&self, entries: Vec<Entry>) -> PointBatch {
         let nodes: BTreeSet<NodeId> = entries.iter().map(|entry| entry.0).collect();
         let names = nodes.into_iter().filter_map(|node| Some((node, self.name(node)?.to_owned())));
-        Batch { names: names.collect(), entries }
+        PointBatch { names: names.collect(), entries }
     }
 }

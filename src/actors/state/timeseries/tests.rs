@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use keyval_types::NodeId;
 
-use super::{Batch, BlockKey, Chart, DAY_MS, Gauge, Point, Rate, SAMPLE_INTERVAL_MS, Store, Window};
+use super::{BlockKey, Chart, DAY_MS, Gauge, Point, PointBatch, Rate, SAMPLE_INTERVAL_MS, Store, Window};
 
 const START: u64 = 20_000 * DAY_MS;
 const MINUTE: u64 = 60_000;
@@ -13,7 +13,7 @@ const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 
 /// Records a steady load, and returns what the node would send.
-fn run(store: &mut Store, node: NodeId, during: Range<u64>, load: u32) -> Vec<Batch> {
+fn run(store: &mut Store, node: NodeId, during: Range<u64>, load: u32) -> Vec<PointBatch> {
     let sample = Point::sample(|_| load.into(), |_| load.into());
     store.set_name(node, &format!("node-{}", node.0));
     during.step_by(SAMPLE_INTERVAL_MS as usize).map(|ms| store.record(node, START + ms, &sample)).collect()
@@ -28,7 +28,7 @@ fn values(chart: &Chart, name: &str) -> Vec<f32> {
     chart.series[name].iter().flatten().copied().collect()
 }
 
-fn through_json(batch: &Batch) -> Batch {
+fn through_json(batch: &PointBatch) -> PointBatch {
     serde_json::from_str(&serde_json::to_string(batch).unwrap()).unwrap()
 }
 

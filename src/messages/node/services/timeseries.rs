@@ -1,6 +1,6 @@
 //! The time series behind the console's charts, and the calls by which a node fetches what it lacks.
 //!
-//! A [`Batch`] is also saved to disk, as JSON.
+//! A [`PointBatch`] is also saved to disk, as JSON.
 
 mod point;
 
@@ -66,14 +66,14 @@ pub struct Entry(pub NodeId, pub Tier, pub u64, pub Point);
 
 /// Points on their way to another node or to the disk.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Batch {
+pub struct PointBatch {
     /// The names of the nodes that were sampled.
     pub names: Vec<(NodeId, String)>,
     /// The points.
     pub entries: Vec<Entry>,
 }
 
-impl Batch {
+impl PointBatch {
     /// Whether the batch has no points.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()

@@ -65,7 +65,7 @@ pub use job::{Executed, Finished, Job};
 pub use layout::Layout;
 pub use oversized::{is_oversized, may_be_oversized};
 pub use pages::Page;
-pub use parts::{Part, blocking_parts, with_first_keys};
+pub use parts::{NarrowedCommand, blocking_parts, with_first_keys};
 pub use placeholders::apply;
 pub use protocol::{ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
 pub use ranges::{Ranges, Results, Work};

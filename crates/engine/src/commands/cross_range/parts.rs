@@ -10,7 +10,7 @@ use crate::commands::{Call, MovableKeys};
 
 /// A blocking command with only the keys of one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
+pub struct NarrowedCommand {
     /// The range.
     pub range: RangeId,
     /// The narrowed command.
@@ -20,7 +20,7 @@ pub struct Part {
 }
 
 /// What a blocking command waits for in each range.
-pub fn blocking_parts(call: Call<'_>, map: Locator<'_>) -> Vec<Part> {
+pub fn blocking_parts(call: Call<'_>, map: Locator<'_>) -> Vec<NarrowedCommand> {
     // A move waits for its source alone, and the head knows that.
     let is_move = matches!(call.command.name, "blmove" | "brpoplpush");
     let mut numbers: BTreeMap<RangeId, Vec<usize>> = BTreeMap::new();
@@ -29,7 +29,7 @@ pub fn blocking_parts(call: Call<'_>, map: Locator<'_>) -> Vec<Part> {
     }
     let part = |(range, key_numbers): (RangeId, Vec<usize>)| {
         let arguments = if is_move { owned(&call.args) } else { with_keys(call, &key_numbers) };
-        Part { range, arguments, key_numbers }
+        NarrowedCommand { range, arguments, key_numbers }
     };
     numbers.into_iter().map(part).collect()
 }

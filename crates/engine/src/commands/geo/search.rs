@@ -157,7 +157,7 @@ fn storing_form(call: Call<'_>) -> Form {
 
 /// The result of searching some of the members near a shape.
 #[derive(Default)]
-pub(in crate::commands) struct Part<'a> {
+pub(in crate::commands) struct PartialSearch<'a> {
     /// The number of all members near the shape.
     pub candidates: usize,
     pub examined: usize,
@@ -172,9 +172,9 @@ pub(in crate::commands) fn search_part<'a>(
     mut skip: usize,
     count: usize,
     mut bytes: usize,
-) -> Result<Part<'a>, CommandError> {
+) -> Result<PartialSearch<'a>, CommandError> {
     let query = Query::parse(call.args, storing_form(call), index.map(SortedSet))?;
-    let (Some(index), options) = (index.map(SortedSet), query.options) else { return Ok(Part::default()) };
+    let (Some(index), options) = (index.map(SortedSet), query.options) else { return Ok(PartialSearch::default()) };
     let all = candidates(index, &query)?;
     let edges = if let Shape::Polygon(vertices) = &query.shape { vertices.len() } else { 1 };
     let remaining = all.iter().flat_map(|ranks| {
@@ -199,7 +199,7 @@ pub(in crate::commands) fn search_part<'a>(
     }
     let sign = if options.order == Some(Order::FarthestFirst) { -1.0 } else { 1.0 };
     let matches = matches.into_iter().map(|found| (found.stored(options), sign * found.distance)).collect();
-    Ok(Part { candidates: all.iter().map(Range::len).sum(), examined, matches })
+    Ok(PartialSearch { candidates: all.iter().map(Range::len).sum(), examined, matches })
 }
 
 const fn reading(syntax: Syntax) -> Form {

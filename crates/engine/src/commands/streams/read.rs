@@ -1,7 +1,7 @@
 //! `XREAD` and `XREADGROUP`.
 //!
-//! A read first selects a [`Batch`] from each stream and records the deliveries. It then replies with the batches, because the
-//! reply begins with their number.
+//! A read first makes a [`StreamSelection`] for each stream and records the deliveries. It then
+//! replies with the selections, because the reply begins with their number.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -41,7 +41,7 @@ struct GroupReader<'a> {
 }
 
 /// What one stream contributes to the reply.
-enum Batch {
+enum StreamSelection {
     /// The first entries within this range, up to the request's count.
     Range(RangeInclusive<StreamId>),
     /// Pending entries of the consumer, which may have been deleted from the stream.
@@ -111,10 +111,10 @@ impl<'a> Request<'a> {
         self.keys.iter().zip(self.ids).map(check).collect()
     }
 
-    fn select(&self, txn: &mut Txn<'_>, key: &[u8], after: StreamId) -> Result<Option<Batch>, CommandError> {
+    fn select(&self, txn: &mut Txn<'_>, key: &[u8], after: StreamId) -> Result<Option<StreamSelection>, CommandError> {
         let Some(reader) = self.reader else {
             let ids = Stream::read(txn, key)?.and_then(|stream| unread(stream, after));
-            return Ok(ids.map(Batch::Range));
+            return Ok(ids.map(StreamSelection::Range));
         };
         let wall_ms = txn.wall_ms();
         let Some(mut stream) = StreamMut::existing(txn, key)? else { return Ok(None) };
@@ -127,17 +127,17 @@ impl<'a> Request<'a> {
             // Only `UNDELIVERED` has no successor.
             (None, None) => {
                 let ids = reader.deliver(&mut stream, self.count, wall_ms);
-                (ids.first().map(|&first| Batch::Range(first..=StreamId::MAX)), false)
+                (ids.first().map(|&first| StreamSelection::Range(first..=StreamId::MAX)), false)
             }
             (None, Some(min_idle_ms)) => {
                 let mut found = reader.claim(&mut stream, min_idle_ms, self.count, wall_ms);
                 let has_claimed = !found.is_empty();
                 let new = reader.deliver(&mut stream, self.count - found.len(), wall_ms);
                 found.extend(new.into_iter().map(|id| Delivery { id, idle_ms: 0, deliveries: 0 }));
-                ((!found.is_empty()).then_some(Batch::Claimed(found)), has_claimed)
+                ((!found.is_empty()).then_some(StreamSelection::Claimed(found)), has_claimed)
             }
         };
-        let has_new = matches!(batch, Some(Batch::Range(_) | Batch::Claimed(_)));
+        let has_new = matches!(batch, Some(StreamSelection::Range(_) | StreamSelection::Claimed(_)));
         let is_active = has_claimed || (reader.tracks_pending && has_new);
         stream.touch_consumer(reader.group, reader.consumer, is_active);
         stream.save();
@@ -181,7 +181,7 @@ impl GroupReader<'_> {
     }
 
     /// Delivers this consumer's pending entries again. One that was deleted from the stream does not count as delivered.
-    fn redeliver(self, stream: &mut StreamMut<'_, '_>, start: StreamId, count: usize, wall_ms: u64) -> Batch {
+    fn redeliver(self, stream: &mut StreamMut<'_, '_>, start: StreamId, count: usize, wall_ms: u64) -> StreamSelection {
         let ids: Vec<_> =
             stream.view().owned_ids(self.group, self.consumer, start..=StreamId::MAX).take(count).collect();
         for &id in &ids {
@@ -191,7 +191,7 @@ impl GroupReader<'_> {
                 stream.set_pending(self.group, Pending::owned(id, self.consumer, wall_ms, deliveries));
             }
         }
-        Batch::History(ids)
+        StreamSelection::History(ids)
     }
 }
 
@@ -283,9 +283,9 @@ fn read(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, has_grou
         reply.nested_entry();
         reply.bulk(key);
         match batch {
-            Batch::Range(ids) => replies::entries(reply, stream.entries(ids).take(request.count)),
-            Batch::History(ids) => replies::entries_by_id(reply, stream, &ids),
-            Batch::Claimed(deliveries) => replies::deliveries(reply, stream, &deliveries),
+            StreamSelection::Range(ids) => replies::entries(reply, stream.entries(ids).take(request.count)),
+            StreamSelection::History(ids) => replies::entries_by_id(reply, stream, &ids),
+            StreamSelection::Claimed(deliveries) => replies::deliveries(reply, stream, &deliveries),
         }
     }
     Ok(())

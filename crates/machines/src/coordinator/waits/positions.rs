@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keyval_engine::commands::blocking::BlockingReply;
-use keyval_engine::commands::cross_range::{Part, blocking_parts};
+use keyval_engine::commands::cross_range::{NarrowedCommand, blocking_parts};
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
@@ -43,7 +43,7 @@ struct Query {
     command: Command,
     clients: Vec<Arrival>,
     /// Each part is sent as a `Join`, which reports the IDs, and a `Leave`.
-    parts: Vec<Part>,
+    parts: Vec<NarrowedCommand>,
     outstanding: usize,
     resolution: Resolution,
 }
@@ -64,7 +64,7 @@ impl Positions {
         };
         let number = links.next_own_id();
         let waiter = links.own_waiter(number);
-        let pair = |part: &Part| {
+        let pair = |part: &NarrowedCommand| {
             [
                 RangeRequest::join(part.range, waiter, part.arguments.clone().into()),
                 RangeRequest::blocking(part.range, waiter, BlockingStep::Leave),

@@ -48,7 +48,7 @@ const EXPIRE: &str = "UPDATE keyval_keys AS stored
     FROM unnest($1, $2, $3) AS new (copy, key, expires) WHERE stored.copy = new.copy AND stored.key = new.key";
 
 /// The records of an append, by range.
-pub struct Batch<'a>(BTreeMap<RangeId, Update<'a>>);
+pub struct RecordsByRange<'a>(BTreeMap<RangeId, Update<'a>>);
 
 /// The records of one range.
 #[derive(Default)]
@@ -84,7 +84,7 @@ impl Update<'_> {
     }
 }
 
-impl<'a> Batch<'a> {
+impl<'a> RecordsByRange<'a> {
     /// Groups the records by range. Fails if the epochs of a range decrease.
     pub fn new(records: &'a [Record]) -> Result<Self, ArchiveError> {
         let mut updates = BTreeMap::<RangeId, Update<'_>>::new();
@@ -118,7 +118,7 @@ pub struct Append<'a> {
 }
 
 impl Append<'_> {
-    pub fn write(mut self, batch: &Batch<'_>) -> Result<(), Fault> {
+    pub fn write(mut self, batch: &RecordsByRange<'_>) -> Result<(), Fault> {
         let plans = self.lock_and_check(batch)?;
         // Collections need format 3. A write of one proves that the mesh has committed feature level 3, even if this node has not
         // learnt that yet.
@@ -147,7 +147,7 @@ impl Append<'_> {
 
     /// Locks the rows of the batch's copies. Refuses a batch with an outdated epoch, or one that changes a copy which is not as
     /// this node last wrote it.
-    fn lock_and_check(&mut self, batch: &Batch<'_>) -> Result<BTreeMap<RangeId, Plan>, Fault> {
+    fn lock_and_check(&mut self, batch: &RecordsByRange<'_>) -> Result<BTreeMap<RangeId, Plan>, Fault> {
         let query = format!(
             "SELECT {COLUMNS}, fence, current FROM keyval_copies WHERE node = $1 AND range = ANY($2) FOR UPDATE"
         );

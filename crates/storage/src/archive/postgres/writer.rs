@@ -5,7 +5,7 @@ use std::time::Duration;
 use keyval_types::{Epoch, RangeId};
 use tokio_postgres::types::Type;
 
-use super::append::{Append, Batch};
+use super::append::{Append, RecordsByRange};
 use super::connection::{Access, Connection, Transaction};
 use super::copies::{self, Expected, Versions};
 use super::endpoint::Endpoint;
@@ -43,7 +43,7 @@ struct Link {
 }
 
 impl Writer {
-    pub fn append(&mut self, context: &Context<'_>, batch: &Batch<'_>) -> Result<(), Fault> {
+    pub fn append(&mut self, context: &Context<'_>, batch: &RecordsByRange<'_>) -> Result<(), Fault> {
         let Context { node, mesh, access, limit, .. } = *context;
         self.with_link(context, |Link { connection, is_migrated }, expected| {
             connection.transaction(access, limit, |transaction| {

@@ -20,7 +20,7 @@ use crate::migrate::source::strings;
 use crate::migrate::{Error, Result};
 
 /// The writes for each database of the mesh, each with the time from which an expiry could alter its effect.
-type Batch = BTreeMap<Database, Vec<(Write, u64)>>;
+type WritesByDatabase = BTreeMap<Database, Vec<(Write, u64)>>;
 
 impl Follower<'_> {
     /// Applies the next batch of a shard's replication stream to the mesh. Returns whether there was any input.
@@ -32,7 +32,7 @@ impl Follower<'_> {
             // them again.
             self.marks.mark_ahead(|_, from| from == shard);
         }
-        let mut batch = Batch::new();
+        let mut batch = WritesByDatabase::new();
         while let Some(arguments) = self.shards[shard].next_command()? {
             self.handle(shard, &arguments, &mut batch)?;
         }
@@ -43,7 +43,7 @@ impl Follower<'_> {
         Ok(has_input)
     }
 
-    fn handle(&mut self, shard: usize, arguments: &[Bytes], batch: &mut Batch) -> Result<()> {
+    fn handle(&mut self, shard: usize, arguments: &[Bytes], batch: &mut WritesByDatabase) -> Result<()> {
         let database = self.shards[shard].database;
         let writes = match translate(database, arguments) {
             Action::Ignore => return Ok(()),
@@ -102,7 +102,7 @@ impl Follower<'_> {
 
     /// Adds the write to the batch if it can be replayed. Otherwise schedules its keys to be copied again, unless the mesh does
     /// not need it.
-    fn plan(&mut self, shard: usize, write: Write, batch: &mut Batch) -> Result<()> {
+    fn plan(&mut self, shard: usize, write: Write, batch: &mut WritesByDatabase) -> Result<()> {
         let offset = self.shards[shard].offset;
         let mut is_needed = false;
         let mut is_replayable = write.command.is_some();
@@ -125,7 +125,7 @@ impl Follower<'_> {
         Ok(())
     }
 
-    fn send(&mut self, batch: Batch) -> Result<()> {
+    fn send(&mut self, batch: WritesByDatabase) -> Result<()> {
         for (database, writes) in batch {
             let is_sharded = database == Database::ZERO && !self.is_zero_pinned;
             // A database that is pinned to one range allows commands across slots, so all its commands share one connection to

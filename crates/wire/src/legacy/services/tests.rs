@@ -62,9 +62,9 @@ fn evidence() -> EvidenceReport {
     EvidenceReport { usages: vec![usage], dropped: 1 }
 }
 
-fn batch() -> Batch {
+fn batch() -> PointBatch {
     let entry = Entry(NodeId(2), Tier::Fine, 5, Point::sample(|_| 0.0, |_| 0));
-    Batch { names: vec![(NodeId(2), "b".into())], entries: vec![entry] }
+    PointBatch { names: vec![(NodeId(2), "b".into())], entries: vec![entry] }
 }
 
 /// The point is 32 floats in Base64: a one, and zeros.

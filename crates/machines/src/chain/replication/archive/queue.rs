@@ -53,7 +53,7 @@ pub(crate) struct ArchiveQueue {
     /// Whether an acknowledgement waits for the next flush, although the archive is write-behind.
     is_awaited: bool,
     /// The batches that the archive has not confirmed, oldest first.
-    in_flight: VecDeque<Batch>,
+    in_flight: VecDeque<PendingAppend>,
     /// The total size of the `in_flight` batches.
     in_flight_bytes: usize,
     /// The number of key changes so far, and how many of them are durable.
@@ -69,7 +69,7 @@ pub(crate) struct ArchiveQueue {
 
 /// A batch of records that was handed to the archive.
 #[derive(Clone, Debug)]
-struct Batch {
+struct PendingAppend {
     number: u64,
     bytes: usize,
     /// The number of key changes up to and including these records.
@@ -179,7 +179,7 @@ impl ArchiveQueue {
         self.last += 1;
         let bytes = std::mem::take(&mut self.unflushed_bytes) + snapshot_bytes;
         self.in_flight_bytes += bytes;
-        self.in_flight.push_back(Batch { number: self.last, bytes, changes: self.changes, copies });
+        self.in_flight.push_back(PendingAppend { number: self.last, bytes, changes: self.changes, copies });
         self.last
     }
 
