@@ -134,7 +134,8 @@ impl<'a> Txn<'a> {
     /// Runs a command. A command that fails has no effect, and its reply is the error.
     ///
     /// Every command of a client runs here. The callers differ in what they do with its changes:
-    /// a head commits them, a prepare turns them into an intent, and a script goes on.
+    /// a head commits them, a prepare turns them into an intent, and a script goes on. Only a nested
+    /// command for a whole database, such as `DBSIZE`, calls its handler itself, once for each range.
     #[inline(always)]
     pub fn execute(&mut self, call: Call<'_>, reply: &mut ReplyWriter<'_>) {
         let start = self.savepoint();

@@ -126,9 +126,13 @@ impl RangeData {
         self.expiry_turn.is_some() && self.keyspace.expiring() >= self.ttl_key_count + MAX_NEW_TTL_KEYS
     }
 
-    /// Whether the range's timer would come too late for the earliest expiry that a write has set.
+    /// Whether the range's timer would come too late: for the earliest expiry that a write has set,
+    /// or because the wall clock has jumped forward.
     #[inline(always)]
     pub(super) fn misses_expiry(&self, expires_ms: Option<u64>, ctx: &Context) -> bool {
+        if self.alarm.is_some() && self.expiry_turn.is_none() && self.has_expired_keys(ctx) {
+            return true;
+        }
         let Some(expires_ms) = expires_ms else { return false };
         let deadline = ctx.instant() + Duration::from_millis(expires_ms.saturating_sub(ctx.now.wall_ms));
         self.alarm.is_none_or(|alarm| deadline < alarm) || self.is_expiry_behind()

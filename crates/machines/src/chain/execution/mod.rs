@@ -180,7 +180,7 @@ impl Executor {
 
     /// Whether a step has work left that needs no further input.
     pub fn has_due_work(&self) -> bool {
-        self.ranges.has_touched() || self.held.has_due()
+        self.ranges.has_touched() || self.held.has_due() || self.locks.has_woken()
     }
 
     /// The number of requests for a range that wait to run.

@@ -22,6 +22,9 @@ use crate::chain::context::{Context, StoreContext};
 use crate::chain::replication::Replication;
 use crate::exactly_once::WriteId;
 
+/// The least time between two searches for replies that have timed out, each of which reads the whole queue.
+const TIMEOUT_RESOLUTION: Duration = Duration::from_millis(20);
+
 /// Whether a waiting reply belongs to a write, which decides the error if the reply cannot be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReplyKind {
@@ -76,7 +79,7 @@ impl StoreContext {
 pub(super) struct WaitingReplies {
     /// In the order of their sequence numbers.
     queue: VecDeque<WaitingReply>,
-    /// No reply times out before this instant.
+    /// When to look for replies that have timed out.
     deadline: Option<Instant>,
 }
 
@@ -129,14 +132,16 @@ impl WaitingReplies {
         if self.deadline.is_none_or(|deadline| ctx.instant() < deadline) {
             return;
         }
-        for waiting in std::mem::take(&mut self.queue) {
+        for _ in 0..self.queue.len() {
+            let waiting = self.queue.pop_front().expect("the replies were counted");
             if ctx.instant() < waiting.until(ctx.shared) {
                 self.queue.push_back(waiting);
             } else {
                 waiting.refuse(NotApplied::Held, ctx);
             }
         }
-        self.deadline = self.queue.iter().map(|waiting| waiting.until(ctx.shared)).min();
+        let first = self.queue.iter().map(|waiting| waiting.until(ctx.shared)).min();
+        self.deadline = first.map(|first| first.max(ctx.instant() + TIMEOUT_RESOLUTION));
     }
 
     /// Fails all replies, because the copy that they were computed on is no longer authoritative.

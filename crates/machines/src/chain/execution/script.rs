@@ -312,7 +312,12 @@ impl Executor {
     pub fn finish_script(&mut self, replication: &mut Replication, job: ScriptJob, ctx: &mut Context) {
         let position = self.loans.iter().position(|loan| loan.pending.request.range == job.range);
         let Loan { mut pending, is_killed, .. } = self.loans.remove(position.expect("a job returns to its shard"));
-        pending.needs_all_ranges |= job.needs_all_ranges;
+        if job.needs_all_ranges {
+            // The wait for the other ranges begins now. A request that went back to its router at
+            // once would return without this mark, and outrun its loan again.
+            pending.needs_all_ranges = true;
+            pending.reply_to.since = ctx.instant();
+        }
         ctx.shared.scripts.lent.retain(|range| !job.keyspaces.contains_key(range));
         ctx.shared.scripts.borrowers -= 1;
         ctx.shared.indexes.resume_deferred();

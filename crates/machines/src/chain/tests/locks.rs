@@ -380,3 +380,34 @@ fn a_script_on_a_shard_keeps_the_keys_that_it_has_waited_for() {
     assert_eq!(mesh.outcome(script), Some(&Outcome::Replied(Reply::text("12"))));
     mesh.lock_token(younger);
 }
+
+#[test]
+fn a_long_script_that_outruns_its_loan_late_waits_for_the_other_ranges() {
+    let mut mesh = shard_mesh();
+    mesh.store_at(A).allow_script_jobs(|| Duration::ZERO);
+    let long_start = "string.rep('x',2e7)~for~i=1,1e3~do~end";
+    let script =
+        submit_to_shard(&mut mesh, 1, &format!("EVAL {long_start}~return~redis.call('get','{}') 0", key("hot")));
+    let job = mesh.store_at(A).take_script_job().expect("the script gets a thread");
+    mesh.advance_leased(HALF_PARK_MS);
+    mesh.leave_intent(1, &set("hot"));
+    mesh.finish_job(job);
+    assert_eq!(mesh.outcome(script), None);
+
+    mesh.resolve(Action::Apply, 1);
+    let job = mesh.store_at(A).take_script_job().expect("the script runs again");
+    mesh.finish_job(job);
+    assert_eq!(mesh.outcome(script), Some(&Outcome::Replied(Reply::text("v"))));
+}
+
+#[test]
+fn a_request_behind_a_stuck_intent_is_refused_at_once_if_none_may_be_held() {
+    let mut mesh = TestMesh::new(3, 2);
+    mesh.park = Duration::ZERO;
+    mesh.start(A, Incarnation(1));
+    let mut mesh = mesh.chained(&[A]);
+    mesh.leave_intent(1, &set("hot"));
+    mesh.suspect_coordinator();
+    let read = mesh.submit_as(1, vec![request(&format!("GET {}", key("hot")))]);
+    assert_eq!(mesh.outcome(read), Some(&held()));
+}

@@ -101,6 +101,8 @@ pub(super) struct TestMesh {
     pub sent_watches: Vec<(NodeId, Input)>,
     limits: Limits,
     workers: usize,
+    /// The `client.park` of the nodes that start from now on.
+    pub park: Duration,
 }
 
 /// Limits without a bandwidth budget, because time stands still while these tests deliver messages.
@@ -143,6 +145,7 @@ impl TestMesh {
             tickets: 0,
             limits,
             workers,
+            park: PARK,
         };
         for node in 1..=nodes {
             mesh.start(NodeId(node), Incarnation(1));
@@ -179,7 +182,7 @@ impl TestMesh {
     }
 
     fn start(&mut self, id: NodeId, incarnation: Incarnation) {
-        let config = Config { me: id, incarnation, worker: 0, workers: self.workers, park: PARK };
+        let config = Config { me: id, incarnation, worker: 0, workers: self.workers, park: self.park };
         let node = Node {
             incarnation,
             rate_ppm: self.nodes.get(&id).map_or(1_000_000, |node| node.rate_ppm),

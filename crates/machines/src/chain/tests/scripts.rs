@@ -11,7 +11,7 @@ fn key() -> String {
 }
 
 impl TestMesh {
-    fn store_at(&mut self, id: NodeId) -> &mut Store {
+    pub(super) fn store_at(&mut self, id: NodeId) -> &mut Store {
         &mut self.nodes.get_mut(&id).expect("a node").store
     }
 
@@ -32,7 +32,7 @@ impl TestMesh {
         (ticket, self.store_at(A).take_script_job().expect("a job"))
     }
 
-    fn finish_job(&mut self, mut job: ScriptJob) {
+    pub(super) fn finish_job(&mut self, mut job: ScriptJob) {
         job.run();
         self.step(A, Input::ScriptFinished(Box::new(job)));
         self.deliver();

@@ -143,6 +143,10 @@ impl Lines {
         self.woken.extend(self.lines.values().flatten().filter_map(BTreeSet::first));
     }
 
+    pub fn has_woken(&self) -> bool {
+        !self.woken.is_empty()
+    }
+
     /// The oldest woken request. It stays in its line.
     pub fn next_woken(&mut self) -> Option<RequestNumber> {
         self.woken.pop_first().map(|(_, number)| number)

@@ -19,6 +19,7 @@ mod kept_ranks;
 mod lines;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use keyval_engine::commands::cross_range::Draft;
 use keyval_engine::keyspace::Keyspace;
@@ -40,6 +41,9 @@ use crate::chain::execution::execute::Blocked;
 use crate::chain::execution::held::RequestNumber;
 use crate::chain::execution::ranges::Ranges;
 use crate::chain::execution::request::QueueId;
+
+/// Keeps the checks of a blocked request apart even if `client.park` is 0.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The logical clock and counters for cross-range transactions, which all shards of a store share.
 #[derive(Clone, Copy, Debug, Default)]
@@ -273,6 +277,11 @@ impl Locks {
         self.intents.forget_ended(ranges, &mut self.lines);
     }
 
+    /// Whether the obstacle of a blocked request may be gone.
+    pub fn has_woken(&self) -> bool {
+        self.lines.has_woken()
+    }
+
     /// The next request whose wait ends.
     pub fn next_event(&mut self, ranges: &Ranges, ctx: &mut Context) -> Option<LockEvent> {
         self.forget_ended(ranges);
@@ -298,7 +307,8 @@ impl Locks {
                 return Some(LockEvent::StillLocked(number));
             }
             // Behind a stuck intent, a request times out like any held one. The next check comes just before that.
-            self.lines.postpone_check(number, check_at + ctx.shared.park / 2);
+            let next_check = check_at + ctx.shared.park / 2;
+            self.lines.postpone_check(number, next_check.max(now + MIN_CHECK_INTERVAL));
         }
         None
     }
