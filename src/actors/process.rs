@@ -186,6 +186,12 @@ fn known_peers(node: &Node) -> Vec<String> {
 /// Keeps the files of a removed node for the operator, and restarts without them.
 fn restart_as_new_node(node: &Node) -> ExitCode {
     let data_dir = &node.settings.node.data_dir;
+    // Such a node may leave and return any number of times, which would fill its disk.
+    if !node.settings.node_return_within.is_zero()
+        && let Err(error) = rejoin::delete_set_aside(data_dir)
+    {
+        tracing::warn!("cannot delete the files of earlier nodes in {}: {error}", data_dir.display());
+    }
     match rejoin::set_aside(data_dir, node.me.id, &known_peers(node)) {
         Ok(aside) => {
             tracing::warn!(

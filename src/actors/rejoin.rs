@@ -14,7 +14,7 @@ use keyval_storage::journal;
 use keyval_types::NodeId;
 
 use crate::actors::archive::directory::{self, ARCHIVE_DIR};
-use crate::actors::state::markers::set_aside_dir;
+use crate::actors::state::markers::{SET_ASIDE_PREFIX, set_aside_dir};
 
 /// The file in the data directory that marks a node as rejoining. It lists the former peers' addresses, one per line.
 const MARKER_FILE: &str = "rejoin";
@@ -34,6 +34,18 @@ pub fn set_aside(data_dir: &Path, node: NodeId, peers: &[String]) -> io::Result<
     File::open(&aside)?.sync_all()?;
     File::open(data_dir)?.sync_all()?;
     Ok(aside)
+}
+
+/// Deletes the folders that earlier calls of [`set_aside`] have made.
+pub fn delete_set_aside(data_dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(data_dir)? {
+        let entry = entry?;
+        let is_set_aside = entry.file_name().to_string_lossy().starts_with(SET_ASIDE_PREFIX);
+        if is_set_aside && entry.path().join(journal::FILE).exists() {
+            fs::remove_dir_all(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 /// Makes the next new node in `data_dir` join the mesh of `peers` instead of founding one.
@@ -97,5 +109,18 @@ mod tests {
         assert_eq!(adjusted(&["c:3"]), (false, "c:3".into()));
         finish(data_dir);
         assert_eq!(adjusted(&[]), (true, String::new()));
+    }
+
+    #[test]
+    fn only_the_folders_of_earlier_nodes_are_deleted() {
+        let folder = tempfile::tempdir().unwrap();
+        let data_dir = folder.path();
+        fs::write(data_dir.join(journal::FILE), "earlier").unwrap();
+        let aside = set_aside(data_dir, NodeId(7), &[]).unwrap();
+        fs::write(data_dir.join(journal::FILE), "current").unwrap();
+        fs::create_dir(data_dir.join("removed-by-hand")).unwrap();
+        delete_set_aside(data_dir).unwrap();
+        assert!(!aside.exists());
+        assert!(data_dir.join(journal::FILE).exists() && data_dir.join("removed-by-hand").exists());
     }
 }

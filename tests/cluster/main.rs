@@ -86,6 +86,7 @@ mod shared;
 mod shift;
 mod siege;
 mod statistics;
+mod supervised;
 mod topology;
 mod transactions;
 mod typed_commands;

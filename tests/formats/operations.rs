@@ -1,13 +1,15 @@
 //! The reports and overrides in the Raft log and its snapshots, and the messages of continuous backups and traces.
 
 use keyval_control::dictionary::Dictionary;
-use keyval_messages::node::report::{Disturbance, Follower, FollowerProgress, Offender, Report, Symptom, Worst};
+use keyval_messages::node::report::{
+    Disturbance, Follower, FollowerProgress, Offender, PlannedStop, Report, Symptom, Worst,
+};
 use keyval_messages::node::traces::{GetSlowest, Phase, TraceCommand, TraceRequest};
 use keyval_messages::node::{LogEntry, MeshOrder, Proposal, ServiceRequest, ServiceResponse};
 use keyval_messages::ownership::Command;
 use keyval_messages::shard_log::{Cursor, Cut, LogRequest, LogWrites, ShardPosition};
 use keyval_messages::status::Problem;
-use keyval_types::{Epoch, FeatureLevel, NodeId, RangeId, Sequence, Stamp};
+use keyval_types::{Epoch, FeatureLevel, Incarnation, NodeId, RangeId, Sequence, Stamp};
 
 use super::golden::{Golden, case, wrap};
 use super::samples::{A, MESH, candidate, settings};
@@ -69,10 +71,14 @@ fn reports_logs_and_traces_keep_their_bytes() {
         Slowest(GetSlowest { count: 4 }),
     );
     let phases = variants!(Phase: Forwarding, Replication, Archive, Queue, Locks, Execution);
+    let stop = PlannedStop { incarnation: Incarnation(2), return_within_ms: 3 };
     Golden::open("operations.txt")
         .cbor(case("MeshOrder::Report", MeshOrder::Report(Box::new(progress(Follower::BackupLog)))))
         .cbor(wrap(reports, |report| Proposal::Report(Box::new(report))))
         .cbor(case("Proposal::Report/Shutdown", Proposal::Report(Box::new(Report::Shutdown(NodeId(1))))))
+        .cbor(case("Proposal::Report/Stop", Proposal::Report(Box::new(Report::Stop(NodeId(1), stop)))))
+        .cbor(case("ServiceRequest::Origins", ServiceRequest::Origins))
+        .cbor(case("ServiceResponse::Origins", ServiceResponse::Origins(vec![(NodeId(1), "10.0.0.1".into())])))
         .cbor(case("Dictionary/operations", dictionary))
         .cbor(variants!(LogRequest: Read(vec![cursor]), Mark { holds: true }))
         .cbor(case("LogWrites", writes))

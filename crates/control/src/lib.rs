@@ -33,6 +33,7 @@ pub mod placement;
 pub mod preview;
 pub mod redis_version;
 pub mod spread;
+pub mod stops;
 pub mod workers;
 
 /// A state machine without I/O, clock or threads: it turns each input into effects, which its actor performs.

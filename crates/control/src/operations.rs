@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use keyval_messages::node::report::{Follower, FollowerProgress, Report};
+use keyval_messages::node::report::{Follower, FollowerProgress, PlannedStop, Report};
 use keyval_messages::status::Problem;
 use keyval_types::{Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
@@ -53,6 +53,9 @@ pub struct Operations {
     /// The last incarnation of each node that has reported its shutdown.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     shutdowns: BTreeMap<NodeId, Incarnation>,
+    /// The last planned stop of each node. It counts while the roster has that incarnation.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    stops: BTreeMap<NodeId, PlannedStop>,
 }
 
 /// A follower in `MESH STATUS`.
@@ -123,6 +126,9 @@ impl Operations {
             }
             Report::Progress(follower, progress) => Ok(self.followers.get(follower) != progress.as_ref()),
             Report::Shutdown(node) => Ok(incarnation_of(*node).is_some_and(|it| self.shutdowns.get(node) != Some(&it))),
+            Report::Stop(node, stop) => {
+                Ok(incarnation_of(*node) == Some(stop.incarnation) && self.stops.get(node) != Some(stop))
+            }
         }
     }
 
@@ -145,7 +151,15 @@ impl Operations {
                 self.shutdowns.retain(|node, _| is_member(*node));
                 self.shutdowns.extend(incarnation_of(*node).map(|incarnation| (*node, incarnation)));
             }
+            Report::Stop(node, stop) => {
+                self.stops.retain(|node, stop| incarnation_of(*node) == Some(stop.incarnation));
+                self.stops.insert(*node, *stop);
+            }
         }
+    }
+
+    pub(crate) fn stops(&self) -> &BTreeMap<NodeId, PlannedStop> {
+        &self.stops
     }
 
     /// Whether the continuous backup has reported, and has not been turned off since.

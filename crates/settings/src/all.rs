@@ -20,6 +20,10 @@ pub struct AllSettings {
     pub released: Settings,
     /// `node.activate_workers_at`.
     pub node_activate_workers_at: WorkerThreshold,
+    /// `node.linger`.
+    pub node_linger: Duration,
+    /// `node.return_within`. Zero: a stop is always taken for a restart.
+    pub node_return_within: Duration,
     /// `client.socket`.
     pub client_socket: Option<PathBuf>,
     /// `client.socket_permissions`.

@@ -115,7 +115,15 @@ fn check_node(settings: &AllSettings, explicit: &[&str]) -> Verdict {
             format!("must be at most {MAX_NAME_LENGTH} letters and digits, with any of . _ - between them")
         })?;
     }
-    require(settings, node.grace <= Duration::from_secs(3600), &["node.grace"], || "must be at most 1h".into())
+    let spans = [
+        ("node.grace", node.grace),
+        ("node.linger", settings.node_linger),
+        ("node.return_within", settings.node_return_within),
+    ];
+    for (key, span) in spans {
+        require(settings, span <= Duration::from_secs(3600), &[key], || "must be at most 1h".into())?;
+    }
+    Ok(())
 }
 
 fn check_mesh(settings: &AllSettings) -> Verdict {

@@ -91,6 +91,8 @@ keys! {
     Node "node.activate_workers_at" node_activate_workers_at as Fraction,
     Node "node.on_term" node.on_term,
     Node "node.grace" node.grace,
+    Node "node.linger" node_linger,
+    Node "node.return_within" node_return_within,
     Node "node.rejoin_after_drop" node.rejoin_after_drop,
     Node "node.drained_file" node.drained_file,
     Node "client.listen" client.listen,

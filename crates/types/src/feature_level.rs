@@ -133,6 +133,14 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const EXTENDED_SEARCH: Self = Self::ACTIVE_WORKERS;
 
+    /// Lets a node ask where its peers connect from. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const PEER_ORIGINS: Self = Self::ACTIVE_WORKERS;
+
+    /// Records planned stops in the dictionary. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const PLANNED_STOPS: Self = Self::ACTIVE_WORKERS;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::ACTIVE_WORKERS;

@@ -1,5 +1,5 @@
-//! `/health`: 200 if this node is on the roster, knows a commander, reaches the heads and has no problem of its own. Otherwise 503,
-//! with the reasons.
+//! `/health`: 200 if this node is on the roster, knows a commander, reaches the heads, has no problem
+//! of its own and is not about to close its ports. Otherwise 503, with the reasons.
 
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
@@ -23,6 +23,12 @@ fn problems(node: &Node) -> Vec<String> {
     let mut problems = Vec::new();
     if !published.dictionary.roster.contains_key(&node.me.id) {
         problems.push("not on the roster".into());
+    }
+    if node.is_stopping() {
+        problems.push("stopping".into());
+    }
+    if node.is_drained() {
+        problems.push("drained".into());
     }
     if published.commander.is_none() {
         problems.push("no commander is known".into());

@@ -59,7 +59,7 @@ async fn confirm_or_yield(node: Arc<Node>, mesh: MeshId) {
 
 /// Runs until the receiver is dropped. Each address has its own task, so that a silent one delays no other.
 async fn keep_probing(node: Arc<Node>, address: String, probes: mpsc::Sender<(String, Vec<Probed>)>) {
-    // The listener logs each connection from this node itself, so such a target is dialled only once.
+    // A target that is this node itself is dialled only once.
     let mut own_targets: Vec<SocketAddr> = Vec::new();
     let mut count = 0;
     while !probes.is_closed() {

@@ -9,6 +9,7 @@ pub mod groups;
 pub mod heartbeat;
 pub mod joining;
 mod journal_writer;
+pub mod origins;
 pub mod ownership;
 pub mod recovery;
 pub mod reports;

@@ -84,11 +84,16 @@ pub async fn resolve(address: &str) -> Result<Vec<SocketAddr>, ConnectError> {
     if addresses.is_empty() { Err(ConnectError::NoAddress) } else { Ok(addresses) }
 }
 
-/// Connects to a node, trying each address that `address` resolves to. Returns the last error if all fail.
-pub async fn connect(node: &Arc<Node>, address: &str, to: NodeId, lane: Lane) -> Result<Established, ConnectError> {
+/// Connects to a node, trying each address in turn. Returns the last error if all fail.
+pub async fn connect(
+    node: &Arc<Node>,
+    addresses: &[SocketAddr],
+    to: NodeId,
+    lane: Lane,
+) -> Result<Established, ConnectError> {
     let mut last_error = ConnectError::NoAddress;
-    for address in resolve(address).await? {
-        match connect_to_address(node, address, Some(to), lane).await {
+    for address in addresses {
+        match connect_to_address(node, *address, Some(to), lane).await {
             Ok(established) => return Ok(established),
             Err(error) => last_error = error,
         }

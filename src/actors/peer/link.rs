@@ -8,6 +8,7 @@
 //! Stores and routers learn of every break and reconnection of the data lane, in order. The link of a single worker concerns only that
 //! worker's store and sessions.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -28,7 +29,7 @@ use tokio::sync::Notify;
 
 use crate::actors::peer::connection::{CloseReason, Connection, Remote};
 use crate::actors::peer::dispatcher::Dispatcher;
-use crate::actors::peer::handshake::{ConnectError, Established, connect, connect_to_address};
+use crate::actors::peer::handshake::{ConnectError, Established, connect, resolve};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::connections::LastReceived;
@@ -41,6 +42,9 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// A connection attempt is restarted after this long without an answer, if the peer has meanwhile shown that it is reachable.
 const REDIAL_AFTER: Duration = Duration::from_millis(100);
+
+/// How long the address on the roster is dialled alone, before any other address of the peer is too.
+const HEAD_START: Duration = Duration::from_millis(50);
 
 /// A bulk connection, which carries snapshots and full syncs, is closed after this long without traffic.
 const BULK_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -220,14 +224,34 @@ impl LinkTask {
         Ok(established)
     }
 
-    /// Tries the address on the roster, then the one at which discovery found the peer.
+    /// Dials the address on the roster, and beside it those at which the peer has been seen. A name may
+    /// resolve to a peer's former address for a long time, and a dial there is not even refused.
+    /// If all fail, the error is that of the roster's address.
     async fn connect(&self, address: &str) -> Result<Established, ConnectError> {
-        let error = match connect(&self.node, address, self.peer, self.lane).await {
-            Ok(established) => return Ok(established),
-            Err(error) => error,
-        };
-        let Some(address) = self.node.connections.discovered_address(self.peer) else { return Err(error) };
-        connect_to_address(&self.node, address, Some(self.peer), self.lane).await.map_err(|_| error)
+        let resolved = resolve(address).await;
+        let mut others = self.node.connections.other_addresses(self.peer, address);
+        if let Ok(resolved) = &resolved {
+            others.retain(|other| !resolved.contains(other));
+        }
+        let mut announced = pin!(async { connect(&self.node, &resolved?, self.peer, self.lane).await });
+        if others.is_empty() {
+            return announced.await;
+        }
+        let mut elsewhere = pin!(async {
+            sleep(HEAD_START).await; // deliberate delay: the roster's address is preferred
+            connect(&self.node, &others, self.peer, self.lane).await
+        });
+        tokio::select! {
+            biased;
+            result = &mut announced => match result {
+                Ok(established) => Ok(established),
+                Err(error) => elsewhere.await.map_err(|_| error),
+            },
+            result = &mut elsewhere => match result {
+                Ok(established) => Ok(established),
+                Err(_) => announced.await,
+            },
+        }
     }
 
     async fn serve(&mut self, established: Established) {

@@ -3,6 +3,7 @@
 //! A refused caller is sent the reason and disconnected. A node without a mesh may send one join request. Any other
 //! connection is served until it breaks or its peer restarts or leaves the roster.
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,11 +66,11 @@ impl Actor for PeerListener {
 }
 
 async fn listen(node: Arc<Node>, stores: Stores, listener: Listener) {
-    let serve = |stream, _, permit: Permit| {
+    let serve = |stream, from: SocketAddr, permit: Permit| {
         let (node, stores) = (node.clone(), stores.clone());
         async move {
             let Some(handshake) = permit.run(accept(&node, stream)).await else { return };
-            on_handshake(node, stores, handshake).await;
+            on_handshake(node, stores, from.ip(), handshake).await;
         }
     };
     let on_error = |error| tracing::warn!(%error, "cannot accept a peer connection");
@@ -77,19 +78,25 @@ async fn listen(node: Arc<Node>, stores: Stores, listener: Listener) {
     tracing::error!(%error, "cannot listen on the peer port");
 }
 
-async fn on_handshake(node: Arc<Node>, stores: Stores, handshake: Result<Established, ConnectError>) {
+async fn on_handshake(node: Arc<Node>, stores: Stores, origin: IpAddr, handshake: Result<Established, ConnectError>) {
     match handshake {
         Ok(inbound) if inbound.peer.joining => {
-            if let Err(error) = answer_join(&node, inbound).await {
+            if let Err(error) = answer_join(&node, origin, inbound).await {
                 tracing::debug!(%error, "cannot answer a join request");
             }
         }
         Ok(mut inbound) => match read_role(&mut inbound).await {
-            Some(role) => spawn_connection(node, stores, inbound, role),
+            Some(role) => {
+                node.connections.record_origin(inbound.peer.node, origin);
+                spawn_connection(node, stores, inbound, role);
+            }
             None => tracing::debug!("an inbound data connection has not said whose it is"),
         },
-        // A node of another mesh keeps redialling and logs the refusal itself, so log it here only at debug level.
-        Err(ConnectError::Refused(refused)) if matches!(refused.why, PeerRefusal::WrongMesh { .. }) => {
+        // A caller that has reached the wrong mesh or node keeps redialling, and logs that itself. It may
+        // also be this node, because a name in `mesh.join` can lead to all nodes.
+        Err(ConnectError::Refused(refused))
+            if matches!(refused.why, PeerRefusal::WrongMesh { .. } | PeerRefusal::WrongNode { .. }) =>
+        {
             tracing::debug!("inbound peer handshake failed: {refused}");
         }
         Err(error @ ConnectError::Refused(_)) => tracing::info!("inbound peer handshake failed: {error}"),
@@ -98,7 +105,7 @@ async fn on_handshake(node: Arc<Node>, stores: Stores, handshake: Result<Establi
 }
 
 /// Answers one join request and closes the connection.
-async fn answer_join(node: &Arc<Node>, inbound: Established) -> Result<(), ConnectError> {
+async fn answer_join(node: &Arc<Node>, origin: IpAddr, inbound: Established) -> Result<(), ConnectError> {
     let Established { peer, mut stream, mut input, .. } = inbound;
     let accepted = || node.known().versions;
     let request = timeout(FIRST_FRAME_TIMEOUT, read_first_frame(&mut stream, &mut input))
@@ -122,6 +129,9 @@ async fn answer_join(node: &Arc<Node>, inbound: Established) -> Result<(), Conne
             _ => JoinAnswer::Later { mesh: node.mesh().expect("checked above") },
         }
     };
+    if matches!(answer, JoinAnswer::Admitted { .. }) {
+        node.connections.record_origin(peer.node, origin);
+    }
     let mut output = BytesMut::new();
     frame::push(&JoinMessage::Answer(answer), frame::CONTROL_LIMIT, &mut output)
         .expect("a join answer fits in a frame");

@@ -8,7 +8,7 @@
 //! Without one, or while it is down, they use the shared one.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};
 
@@ -81,6 +81,8 @@ pub struct ConnectionTable {
     inbound: RwLock<BTreeMap<(NodeId, Lane), Vec<Inbound>>>,
     /// The addresses at which discovery has found members.
     discovered: RwLock<BTreeMap<NodeId, SocketAddr>>,
+    /// The IP address from which each authenticated peer has last connected, to this node or another.
+    origins: RwLock<BTreeMap<NodeId, IpAddr>>,
 }
 
 #[derive(Debug)]
@@ -149,6 +151,10 @@ impl ConnectionTable {
         read(&self.inbound).get(&(peer, lane))?.last().map(|entry| entry.replies.clone())
     }
 
+    pub fn has_inbound(&self, peer: NodeId, lane: Lane) -> bool {
+        read(&self.inbound).contains_key(&(peer, lane))
+    }
+
     /// Removes the matching command batches that are queued for a peer, and returns their ids.
     pub fn cancel_forwards(&self, peer: NodeId, matches: impl Fn(u64) -> bool) -> Vec<u64> {
         let link = read(&self.links).get(&peer).map(|links| links.lanes.data.clone());
@@ -169,10 +175,17 @@ impl ConnectionTable {
 
     pub fn remove_links(&self, peer: NodeId) {
         write(&self.links).remove(&peer);
+        write(&self.discovered).remove(&peer);
+        write(&self.origins).remove(&peer);
     }
 
     pub fn add_inbound(&self, peer: NodeId, lane: Lane, entry: Inbound) {
         write(&self.inbound).entry((peer, lane)).or_default().push(entry);
+        self.redial(peer);
+    }
+
+    /// Cuts the backoff of the links to a peer short.
+    fn redial(&self, peer: NodeId) {
         if let Some(links) = read(&self.links).get(&peer) {
             links.peer_seen.notify_waiters();
         }
@@ -193,13 +206,34 @@ impl ConnectionTable {
 
     pub fn record_address(&self, peer: NodeId, address: SocketAddr) {
         write(&self.discovered).insert(peer, address);
-        if let Some(links) = read(&self.links).get(&peer) {
-            links.peer_seen.notify_waiters();
+        self.redial(peer);
+    }
+
+    pub fn record_origin(&self, peer: NodeId, origin: IpAddr) {
+        let origin = origin.to_canonical();
+        let previous = write(&self.origins).insert(peer, origin);
+        if previous != Some(origin) {
+            self.redial(peer);
         }
     }
 
-    pub fn discovered_address(&self, peer: NodeId) -> Option<SocketAddr> {
-        read(&self.discovered).get(&peer).copied()
+    /// The origins of the peers that this node reaches, as text.
+    pub fn current_origins(&self) -> Vec<(NodeId, String)> {
+        let connected = self.connected_peers(Lane::Control);
+        let origins = read(&self.origins);
+        connected.into_iter().filter_map(|peer| Some((peer, origins.get(&peer)?.to_string()))).collect()
+    }
+
+    /// Where a peer may be if its `announced` address does not lead to it. Its origin counts only if it
+    /// announces a name, because a peer corrects a numeric address on the roster itself.
+    pub fn other_addresses(&self, peer: NodeId, announced: &str) -> Vec<SocketAddr> {
+        let mut addresses = Vec::new();
+        if let Some(port) = port_of_name(announced) {
+            addresses.extend(read(&self.origins).get(&peer).map(|origin| SocketAddr::new(*origin, port)));
+        }
+        addresses.extend(read(&self.discovered).get(&peer));
+        addresses.dedup();
+        addresses
     }
 
     /// The peers whose inbound control connections have received data since `since`.
@@ -219,6 +253,14 @@ impl ConnectionTable {
         let up = links.iter().filter(|(_, links)| links.lanes.of(lane).state() == LinkState::Up);
         up.map(|(node, _)| *node).collect()
     }
+}
+
+/// The port of `host:port`, if the host is a name and not an IP address.
+pub fn port_of_name(address: &str) -> Option<u16> {
+    if address.parse::<SocketAddr>().is_ok() {
+        return None;
+    }
+    address.rsplit_once(':')?.1.parse().ok()
 }
 
 /// Encodes a message into an outbox. After an error, no byte of the message will be sent.

@@ -53,7 +53,10 @@ impl Marker {
     }
 }
 
+/// How the names of the folders of [`set_aside_dir`] begin.
+pub const SET_ASIDE_PREFIX: &str = "removed-";
+
 /// The folder that receives the files of `node` when its process restarts as a new node.
 pub fn set_aside_dir(data_dir: &Path, node: NodeId) -> PathBuf {
-    data_dir.join(format!("removed-{node}"))
+    data_dir.join(format!("{SET_ASIDE_PREFIX}{node}"))
 }

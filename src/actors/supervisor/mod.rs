@@ -7,6 +7,7 @@ mod failover_drill;
 #[cfg(test)]
 mod fault_handlers;
 pub mod own_drain;
+mod planned_stop;
 mod shutdown;
 mod startup;
 
@@ -24,7 +25,9 @@ use keyval_storage::journal::Journal;
 use keyval_types::MeshId;
 
 use crate::actors::control::joining::{Joined, Joining};
-use crate::actors::control::{discovery, founder, groups, recovery, secret_rotation, timeseries, transfer_notices};
+use crate::actors::control::{
+    discovery, founder, groups, origins, recovery, secret_rotation, timeseries, transfer_notices,
+};
 use crate::actors::runtime::environment::{Environment, Thread};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::state::markers::Marker;
@@ -140,6 +143,7 @@ impl Supervisor {
         tracing::info!(%mesh, term = recovered.hard.term.0, "running as a member of the mesh");
         startup::start_election(node, &self.control, journal, recovered);
         self.control.spawn(discovery::run(node.clone(), mesh));
+        self.control.spawn(origins::run(node.clone()));
         self.control.spawn(founder::run(node.clone(), mesh));
         self.control.spawn(secret_rotation::run(node.clone()));
         self.control.spawn(transfer_notices::run(node.clone()));

@@ -2,7 +2,7 @@
 //!
 //! With `node.on_term = leave` the node drains its ranges and leaves the roster. Otherwise it keeps its place and only
 //! takes its replicas out of service. Either must fit into `node.grace`. The process exits with a failure if changes
-//! remain unarchived.
+//! remain unarchived. The node fails `/health` for `node.linger` before it closes its ports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use keyval_messages::peer::Lane;
 use keyval_settings::OnTerm;
 use tokio::sync::oneshot;
 
-use super::own_drain;
+use super::{own_drain, planned_stop};
 use crate::actors::archive::monitor;
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::mailbox::deliver;
@@ -26,7 +26,7 @@ use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 /// How long a commander that steps down waits for another node to take over.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(400);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long a node that failed to drain tries to leave the roster anyway.
 const DROP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,7 +41,8 @@ pub async fn close_when_drained(node: Arc<Node>) {
     loop {
         let changed = node.changed();
         if node.is_drained() {
-            sleep(node.timing().failure_timeout).await; // deliberate delay: the redirection period
+            let period = node.timing().failure_timeout + node.settings.node_linger;
+            sleep(period).await; // deliberate delay: the redirection period
             if node.is_drained() {
                 return node.close_client_ports();
             }
@@ -95,9 +96,10 @@ async fn shut_down(node: &Arc<Node>) -> Exit {
     if should_leave && drain(node).await {
         return node.exit_after_leaving();
     }
+    let lingered = if should_leave { Duration::ZERO } else { linger(node).await };
     step_down(node).await;
     if !should_leave {
-        withdraw_replicas(node).await;
+        withdraw_replicas(node, handover_budget(node) - lingered).await;
     }
     node.close_client_ports();
     sleep(CLIENT_DRAIN_TIME).await; // deliberate delay: the grace period for replies
@@ -121,31 +123,48 @@ fn handover_budget(node: &Node) -> Duration {
     node.settings.node.grace * 3 / 4
 }
 
+/// Serves as before, while load balancers take this node out. Returns for how long.
+async fn linger(node: &Node) -> Duration {
+    let period = node.settings.node_linger.min(node.settings.node.grace / 2);
+    if period.is_zero() || node.mesh().is_none() {
+        return Duration::ZERO;
+    }
+    sleep(period).await; // deliberate delay: `node.linger`
+    period
+}
+
 fn has_peers(node: &Node) -> bool {
     node.published().is_some_and(|published| published.dictionary.roster.len() > 1)
 }
 
 /// Takes this node's replicas out of service, so that no write waits for it after it exits. This is quick unless the
 /// node has the only replica of a range.
-async fn withdraw_replicas(node: &Node) {
+async fn withdraw_replicas(node: &Node, budget: Duration) {
     if !has_peers(node) {
         return;
     }
+    let is_planned = planned_stop::is_enabled(node);
     let withdrawn = async {
         announce_if_idle(node).await;
+        if is_planned {
+            planned_stop::announce(node).await;
+        }
         // Moving the heads away may take longer than one request to the commander, so repeat the request until it succeeds.
         while let Err(reason) = order(node, Order::Rest { node: node.me.id, incarnation: node.me.incarnation }).await {
             tracing::debug!("other nodes still depend on this node: {reason}");
             sleep(POLL_INTERVAL).await; // deliberate delay: before a retry
         }
+        planned_stop::hand_over_vote(node).await;
     };
-    let budget = handover_budget(node);
+    // A planned stop may wait for long, and must not mistake an election for the end of the mesh.
+    let patience = if is_planned { node.timing().voter_timeout() } else { HANDOVER_TIMEOUT };
     tokio::select! {
         result = timeout(budget, withdrawn) => match result {
             Ok(()) => sleep(node.timing().failure_timeout.min(budget)).await, // deliberate delay: the redirection period
             Err(_) => tracing::warn!("exiting while other nodes depend on this node: the handover took over {budget:?}"),
         },
-        () = isolated(node) => tracing::info!("no commander or no peer is reachable; the whole mesh seems to be stopping"),
+        () = isolated(node, patience) => tracing::info!("no commander or no peer is reachable; the whole mesh seems to be stopping"),
+        () = planned_stop::log_waits(node), if is_planned => {}
     }
 }
 
@@ -158,13 +177,13 @@ async fn announce_if_idle(node: &Node) {
     }
 }
 
-/// Waits until there has been no commander or no reachable peer for `HANDOVER_TIMEOUT`.
-async fn isolated(node: &Node) {
+/// Waits until there has been no commander or no reachable peer for `patience`.
+async fn isolated(node: &Node, patience: Duration) {
     let is_isolated = || {
         let commander = node.adopted().and_then(|adopted| adopted.commander);
         commander.is_none() || node.connections.connected_peers(Lane::Control).is_empty()
     };
-    let required = HANDOVER_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
+    let required = patience.as_millis() / POLL_INTERVAL.as_millis();
     let mut polls = 0;
     while polls < required {
         polls = if is_isolated() { polls + 1 } else { 0 };

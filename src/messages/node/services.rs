@@ -10,6 +10,7 @@ pub mod secrets;
 pub mod timeseries;
 pub mod traces;
 
+use keyval_types::NodeId;
 use serde::{Deserialize, Serialize};
 
 use self::clients::{ActOnClients, ClientPage, ClientsRequest, SelectClients};
@@ -60,7 +61,13 @@ pub enum ServiceRequest {
     KeyUses,
     /// Needs feature level 10.
     Trace(TraceRequest),
+    /// See [`GetOrigins`]. Needs feature level 11.
+    Origins,
 }
+
+/// Asks a node from which IP addresses the peers that it reaches have connected to it.
+#[derive(Clone, Copy, Debug)]
+pub struct GetOrigins;
 
 /// The result of a call. What operators get as JSON is JSON here too, so that a newer node may add
 /// fields.
@@ -91,6 +98,8 @@ pub enum ServiceResponse {
     KeyUses(Vec<KeyUse>),
     /// The microseconds that a slow command spent in each phase at the sender.
     Phases(Vec<(Phase, u64)>),
+    /// The IP address, as text, from which each peer has connected to the sender.
+    Origins(Vec<(NodeId, String)>),
 }
 
 /// A message without a response. All need feature level 9.
@@ -146,6 +155,7 @@ calls! {
     GetGroupsReport => GroupsReport(Option<String>), |_| ServiceRequest::Groups(GroupsRequest::Report);
     GetLoad => Load(NodeLoad), |_| ServiceRequest::Groups(GroupsRequest::Load);
     GetKeyUses => KeyUses(Vec<KeyUse>), |_| ServiceRequest::KeyUses;
+    GetOrigins => Origins(Vec<(NodeId, String)>), |_| ServiceRequest::Origins;
     TraceCommand => Phases(Vec<(Phase, u64)>), |call| ServiceRequest::Trace(TraceRequest::Command(call));
     GetSlowest => Report(String), |call| ServiceRequest::Trace(TraceRequest::Slowest(call));
     SelectClients => ClientPage(ClientPage), |call| ServiceRequest::Clients(ClientsRequest::Select(call));

@@ -1,11 +1,13 @@
 //! Applies the overrides of node settings, and the reports of nodes and mirrors.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::report::Report;
-use keyval_types::FeatureLevel;
+use keyval_types::{FeatureLevel, NodeId};
 
+use crate::backups::describe_span;
 use crate::dictionary::Dictionary;
 use crate::operations::Operations;
 
@@ -15,6 +17,24 @@ impl Dictionary {
     #[inline]
     pub fn operations(&self) -> &Operations {
         &self.operations
+    }
+
+    /// How long the mesh waits for a node, if its current incarnation has announced a planned stop.
+    #[doc(hidden)]
+    pub fn return_within(&self, node: NodeId) -> Option<Duration> {
+        let stop = self.operations.stops().get(&node)?;
+        let is_current = self.member(node)?.node.incarnation == stop.incarnation;
+        is_current.then(|| Duration::from_millis(stop.return_within_ms))
+    }
+
+    /// Whether a node has announced a planned stop, and has not returned. It may have exited.
+    #[doc(hidden)]
+    pub fn is_stopping(&self, node: NodeId) -> bool {
+        self.return_within(node).is_some()
+    }
+
+    pub(crate) fn stopping_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.operations.stops().keys().copied().filter(|node| self.is_stopping(*node))
     }
 
     /// None if the setting has this value already.
@@ -31,7 +51,8 @@ impl Dictionary {
     pub(crate) fn is_new_report(&self, report: &Report) -> Result<bool, String> {
         let level = match report {
             Report::Disturbance(report) => report.symptom.feature_level(),
-            _ => FeatureLevel::OPERATIONS,
+            Report::Stop(..) => FeatureLevel::PLANNED_STOPS,
+            Report::Progress(..) | Report::Shutdown(_) => FeatureLevel::OPERATIONS,
         };
         self.require_feature_level(level).map_err(|why| format!("a report {why}"))?;
         self.operations.is_new(report, |node| Some(self.roster.get(&node)?.node.incarnation))
@@ -42,8 +63,17 @@ impl Dictionary {
             return Err("the report is recorded already".into());
         }
         Arc::make_mut(&mut self.operations).record(report, |node| Some(self.roster.get(&node)?.node.incarnation));
-        let Report::Shutdown(node) = report else { return Ok(Vec::new()) };
-        let text = format!("{} is shutting down, and has no ranges to hand over", self.name_of(*node));
-        Ok(vec![self.event(EventKind::Noticed, Some(*node), Vec::new(), text)])
+        let notice = |node: NodeId, what: &str| {
+            let text = format!("{} {what}", self.name_of(node));
+            vec![self.event(EventKind::Noticed, Some(node), Vec::new(), text)]
+        };
+        Ok(match report {
+            Report::Shutdown(node) => notice(*node, "is shutting down, and has no ranges to hand over"),
+            Report::Stop(node, stop) => {
+                let span = describe_span(stop.return_within_ms);
+                notice(*node, &format!("is stopping; it leaves the mesh unless it returns within {span}"))
+            }
+            Report::Disturbance(_) | Report::Progress(..) => Vec::new(),
+        })
     }
 }

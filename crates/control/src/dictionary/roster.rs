@@ -181,6 +181,7 @@ impl Dictionary {
             Cause::Dropped(_) => format!("{name} is off the roster: dropped by the operator"),
             Cause::Drained(_) => format!("{name} is off the roster: it has finished draining"),
             Cause::Restarted(_) => format!("{name} is off the roster: a new node has its name and address"),
+            _ if self.is_stopping(id) => format!("{name} is off the roster: it has stopped and not returned"),
             _ => format!("{name} is off the roster: absent for longer than node_expiry"),
         };
         let event = self.event(EventKind::NodeRemoved, Some(id), Vec::new(), text);

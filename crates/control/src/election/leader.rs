@@ -21,6 +21,9 @@ use keyval_types::{Instant, NodeId, Term, Timing};
 /// A follower whose log is at most this many entries behind the leader's counts as caught up.
 const MAX_CAUGHT_UP_LAG: u64 = 16;
 
+/// For how many failure timeouts the stopping nodes must stay the same before any loses its vote.
+const STOP_SETTLING_TIMEOUTS: u32 = 2;
+
 /// The state that this node keeps while it is the leader of one term.
 pub(super) struct LeaderState {
     /// The term that this state belongs to.
@@ -39,6 +42,10 @@ pub(super) struct LeaderState {
     removals: Vec<Removal>,
     /// Raft members that are off the roster: the applied index and the time at which this leader noticed the removal.
     removed_members: BTreeMap<NodeId, (u64, Instant)>,
+    /// The nodes that have announced a planned stop.
+    stopping: Vec<NodeId>,
+    /// When `stopping` last changed.
+    stopping_since: Instant,
     /// The target and the deadline of the leadership transfer in progress.
     transfer: Option<(NodeId, Instant)>,
     /// When the leader's periodic work (heartbeats, quorum check, snapshot retries) runs next.
@@ -76,6 +83,8 @@ impl Election {
             replan: true,
             removals: Vec::new(),
             removed_members: BTreeMap::new(),
+            stopping: Vec::new(),
+            stopping_since: now,
             transfer: None,
             next_heartbeat: now + self.pace().heartbeat_interval(),
             // raft-rs broadcasts an append as soon as it wins the election.
@@ -308,6 +317,7 @@ impl Election {
         let leaving =
             franchise == VoterPreference::Learns || leader_state.removals.iter().any(|removal| removal.node == node);
         let draining = member.is_some_and(|member| member.drains);
+        let stopping = self.dictionary().is_some_and(|dictionary| dictionary.is_stopping(node));
         let suspect = member.is_none_or(|member| member.standing == MemberState::Suspect);
         let me = node == self.me();
         let is_reachable = me || leader_state.is_reachable(node, now, timing);
@@ -319,8 +329,9 @@ impl Election {
             on_roster: member.is_some(),
             leaving,
             draining,
+            stopping,
             reachable: is_reachable,
-            live: is_reachable && !leaving && !draining && (me || !suspect),
+            live: is_reachable && !leaving && !draining && !stopping && (me || !suspect),
             responsive: me || silent_for <= timing.heartbeat_interval() * 2,
             dead: !me && silent_for >= timing.voter_timeout(),
             caught_up: me
@@ -341,12 +352,15 @@ impl Election {
             return;
         }
         self.track_removed_members(now);
+        self.track_stopping_nodes(now);
         let (Some(leader_state), Some(dictionary)) = (&self.leader_state, self.dictionary()) else { return };
         let seats = self.storage().seats();
         let all_nodes = dictionary.roster.keys().chain(&seats.voters).chain(&seats.learners);
         let nodes = all_nodes.map(|node| (*node, self.node_status(*node, leader_state, now, timing))).collect();
         let max_voters = dictionary.settings.voters.max(1).into();
-        match membership::plan(&View { me: self.me(), seats, max_voters, nodes: &nodes }) {
+        let have_stops_settled =
+            now.since(leader_state.stopping_since) >= timing.failure_timeout * STOP_SETTLING_TIMEOUTS;
+        match membership::plan(&View { me: self.me(), seats, max_voters, nodes: &nodes, have_stops_settled }) {
             None => {}
             Some(Step::Change(change)) => self.propose_membership_change(&change),
             Some(Step::HandOver) => {
@@ -377,6 +391,15 @@ impl Election {
             leader_state.removed_members.entry(*node).or_insert((index, now));
         }
         leader_state.removed_members.retain(|node, _| off(&node));
+    }
+
+    fn track_stopping_nodes(&mut self, now: Instant) {
+        let Some(dictionary) = self.dictionary() else { return };
+        let stopping: Vec<NodeId> = dictionary.stopping_nodes().collect();
+        if let Some(leader_state) = self.leader_state.as_mut().filter(|it| it.stopping != stopping) {
+            leader_state.stopping = stopping;
+            leader_state.stopping_since = now;
+        }
     }
 
     pub(super) fn on_confirm(&mut self, ask: u64, effects: &mut Vec<Effect>) {

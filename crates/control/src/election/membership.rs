@@ -15,6 +15,9 @@
 //! three others must agree; without it, two of three suffice. This never leaves fewer than three voters, so every commit stays on at
 //! least two nodes.
 //!
+//! **Stopping voters** (`stops`) keep their votes, because they may be back in seconds. Only if the
+//! others are no majority are they all demoted, in one change, while they still run.
+//!
 //! The plan is a pure function of the commander's view, so a new commander continues where the last one stopped.
 
 use std::collections::BTreeMap;
@@ -31,11 +34,13 @@ pub(super) struct NodeStatus {
     pub leaving: bool,
     /// The node is moving its ranges away in order to leave. It gives up its vote only if a learner can replace it as voter.
     pub draining: bool,
+    /// The node has announced a planned stop, and may have exited.
+    pub stopping: bool,
     /// An operator wants the node to vote.
     pub wanted: bool,
     /// The node has responded within the failure timeout.
     pub reachable: bool,
-    /// The node is fit to vote: reachable, and not suspect, leaving or draining.
+    /// The node is fit to vote: reachable, and not suspect, leaving, draining or stopping.
     pub live: bool,
     /// The node has responded within the last two heartbeat intervals.
     pub responsive: bool,
@@ -65,6 +70,9 @@ pub(super) struct View<'a> {
     pub seats: &'a Membership,
     pub max_voters: usize,
     pub nodes: &'a BTreeMap<NodeId, NodeStatus>,
+    /// No further node has announced a stop lately. Otherwise the whole mesh may be stopping, and
+    /// should keep its voters.
+    pub have_stops_settled: bool,
 }
 
 /// Returns the commander's next change to the Raft membership, or `None` if it needs none.
@@ -77,6 +85,7 @@ pub(super) fn plan(view: &View<'_>) -> Option<Step> {
     }
     let change = view
         .demote_leaving_voter()
+        .or_else(|| view.demote_stopping_voters())
         .or_else(|| view.drop_removed_learner())
         .or_else(|| view.add_learner())
         .or_else(|| view.promote_wanted())
@@ -100,7 +109,8 @@ impl View<'_> {
 
     /// Whether this node should transfer leadership as soon as there is a successor.
     fn must_hand_over(&self) -> bool {
-        self.must_leave(self.me) || self.status(self.me).draining
+        let me = self.status(self.me);
+        self.must_leave(self.me) || me.draining || me.stopping
     }
 
     fn voters(&self) -> impl Iterator<Item = NodeId> {
@@ -172,6 +182,26 @@ impl View<'_> {
         }
         // The leaving node keeps its vote if the remaining voters would have no reachable majority. This holds even if it is silent
         // itself: the change could commit later, when the leaving node is back and another voter is not.
+        self.has_reachable_majority(&self.voters_after(&change)).then_some(change)
+    }
+
+    /// Demotes the stopping voters if the others are no majority, and promotes learners in their
+    /// place.
+    fn demote_stopping_voters(&self) -> Option<MembershipChange> {
+        if !self.have_stops_settled || self.status(self.me).stopping {
+            return None;
+        }
+        let stopping: Vec<NodeId> = self.voters().filter(|node| self.status(*node).stopping).collect();
+        let staying = self.voters().filter(|node| self.status(*node).live).count();
+        if stopping.is_empty() || staying >= majority(self.seats.voters.len()) {
+            return None;
+        }
+        let change = MembershipChange {
+            voters: self.promotable().into_iter().take(stopping.len()).collect(),
+            learners: stopping,
+            why: "too many voters are stopping".into(),
+            ..Default::default()
+        };
         self.has_reachable_majority(&self.voters_after(&change)).then_some(change)
     }
 
@@ -298,15 +328,16 @@ mod tests {
 
     /// Plans for commander 1. `nodes` has one letter per node, in the order of ids: `l` live and caught up, `b` behind, `u` just became
     /// unresponsive, `s` silent, `d` dead, `w` live witness, `g` leaving, `q` leaving and silent, `p` draining, `v` live and chosen to vote by
-    /// an operator, `x` off the roster.
+    /// an operator, `x` off the roster, `t` stopping, `e` stopping and silent.
     fn next(voters: &[u64], learners: &[u64], nodes: &str, max_voters: usize) -> Option<Step> {
         let seats = Membership { voters: ids(voters), learners: ids(learners), ..Membership::default() };
         let status = |letter| NodeStatus {
             on_roster: letter != 'x',
             leaving: matches!(letter, 'g' | 'q'),
             draining: letter == 'p',
+            stopping: matches!(letter, 't' | 'e'),
             wanted: letter == 'v',
-            reachable: matches!(letter, 'l' | 'b' | 'u' | 'w' | 'v' | 'g' | 'p'),
+            reachable: matches!(letter, 'l' | 'b' | 'u' | 'w' | 'v' | 'g' | 'p' | 't'),
             live: matches!(letter, 'l' | 'b' | 'u' | 'w' | 'v'),
             responsive: matches!(letter, 'l' | 'b' | 'w' | 'v' | 'g' | 'p'),
             dead: letter == 'd',
@@ -316,7 +347,7 @@ mod tests {
         };
         let nodes =
             nodes.chars().enumerate().map(|(index, letter)| (NodeId(index as u64 + 1), status(letter))).collect();
-        plan(&View { me: NodeId(1), seats: &seats, max_voters, nodes: &nodes })
+        plan(&View { me: NodeId(1), seats: &seats, max_voters, nodes: &nodes, have_stops_settled: true })
     }
 
     fn change(voters: &[u64], learners: &[u64], gone: &[u64]) -> Option<(Vec<NodeId>, Vec<NodeId>, Vec<NodeId>)> {
@@ -448,6 +479,18 @@ mod tests {
     }
 
     #[test]
+    fn stopping_voters_are_demoted_only_if_the_others_are_no_majority() {
+        assert_eq!(next(&[1, 2, 3], &[], "llt", 5), None);
+        assert_eq!(next(&[1, 2, 3, 4, 5], &[], "llltt", 5), None);
+        assert_eq!(changed(next(&[1, 2], &[], "lt", 5)), change(&[], &[2], &[]));
+        assert_eq!(changed(next(&[1, 2, 3], &[], "lte", 5)), change(&[], &[2, 3], &[]));
+        assert_eq!(changed(next(&[1, 2, 3], &[4], "lttl", 3)), change(&[4], &[2, 3], &[]));
+        assert_eq!(next(&[1, 2, 3], &[], "lts", 5), None, "the remaining two would have no majority");
+        assert_eq!(next(&[1, 2, 3], &[], "ttl", 5), Some(Step::HandOver));
+        assert_eq!(next(&[1, 2, 3], &[], "ttt", 5), None, "the whole mesh is stopping");
+    }
+
+    #[test]
     fn an_operators_choice_of_voter_overrides_the_odd_count() {
         assert_eq!(
             changed(next(&[1, 2, 3], &[4], "lllv", 5)),
@@ -464,7 +507,8 @@ mod tests {
     #[test]
     fn a_joint_change_is_completed_first() {
         let seats = Membership { voters: ids(&[1, 2]), outgoing: ids(&[1, 3]), ..Membership::default() };
-        let view = View { me: NodeId(1), seats: &seats, max_voters: 5, nodes: &BTreeMap::new() };
+        let view =
+            View { me: NodeId(1), seats: &seats, max_voters: 5, nodes: &BTreeMap::new(), have_stops_settled: true };
         assert_eq!(plan(&view), Some(Step::Change(MembershipChange::default())));
     }
 }

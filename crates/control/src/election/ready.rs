@@ -287,14 +287,18 @@ impl Election {
             self.record_report(Term(entry.term), report);
         }
         // An earlier process has logged these events, and the history has them.
-        let is_replayed =
-            decoded.wall_ms.is_some() && entry.index <= self.recovered.0 && entry.term <= self.recovered.1;
+        let is_replayed = decoded.wall_ms.is_some() && self.is_replayed(entry);
         effects.extend(events.into_iter().filter(|_| !is_replayed).map(Effect::Note));
         // The entry is this node's proposal only if both its index and its term match.
         let ours = self.leader_state.as_mut().filter(|leader_state| leader_state.term == entry.term);
         if let Some(request) = ours.and_then(|leader_state| leader_state.proposals.remove(&entry.index)) {
             self.writes.outcomes.push((request, Proposed::Applied(applied)));
         }
+    }
+
+    /// Whether an earlier process of this node had the entry in its log.
+    fn is_replayed(&self, entry: &lib::Entry) -> bool {
+        entry.index <= self.recovered.0 && entry.term <= self.recovered.1
     }
 
     /// Reports `Unknown` for a proposal whose log index was taken by another entry.
@@ -312,9 +316,11 @@ impl Election {
             Ok(state) => {
                 let seats = convert::seats_out(&state);
                 self.node.mut_store().set_seats(seats);
-                let text = self.describe_membership(&change);
-                let event = self.event(EventKind::SeatsChanged, None, text);
-                self.note_for_all(entry.term, event, effects);
+                if !self.is_replayed(entry) {
+                    let text = self.describe_membership(&change);
+                    let event = self.event(EventKind::SeatsChanged, None, text);
+                    self.note_for_all(entry.term, event, effects);
+                }
             }
             // The change fails in the same way on every node, so the membership stays consistent.
             Err(error) => tracing::warn!(index = entry.index, %error, "a change of voters has no effect"),

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::time::Duration;
 
 use crate::dictionary::Dictionary;
 use keyval_messages::ownership::{Cause, Command, Member, Role};
@@ -51,9 +52,10 @@ impl Drained {
         }
     }
 
-    /// The Raft command that removes a node from the roster once it has held no ranges for `GRACE_TIMEOUTS` failure timeouts.
-    pub fn next(&self, now: Instant, dictionary: &Dictionary) -> Option<Command> {
-        let span = dictionary.settings.timing.failure_timeout * GRACE_TIMEOUTS;
+    /// The Raft command that removes a node from the roster once it has held no ranges for `GRACE_TIMEOUTS` failure timeouts
+    /// and `linger`.
+    pub fn next(&self, now: Instant, dictionary: &Dictionary, linger: Duration) -> Option<Command> {
+        let span = dictionary.settings.timing.failure_timeout * GRACE_TIMEOUTS + linger;
         let is_due = |(_, since): &(&NodeId, &Instant)| now.since(**since) >= span;
         let (node, _) = self.since.iter().filter(|_| dictionary.roster.len() > 1).find(is_due)?;
         Some(Command::Remove { node: *node, cause: Cause::Drained(*node) })

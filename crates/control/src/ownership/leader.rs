@@ -276,6 +276,9 @@ impl LeaderState {
     fn review_ranges(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
         self.pacer.is_lifted = dictionary.is_spreading_urgently();
         self.room = self.forecaster.room(now, dictionary);
+        if dictionary.stopping_nodes().next().is_some() {
+            self.reserve_own_ranges(dictionary);
+        }
         self.advance_regroup(now, dictionary, last_id, effects);
         let allowed = match self.regroups {
             true => AllowedRegroups::new(now, dictionary, &self.liveness, &self.restarting, &self.target),
@@ -332,6 +335,19 @@ impl LeaderState {
         }
         if is_round && has_acted && !is_urgent {
             (self.last_round, self.next_round) = (now, now + self.pacer.round_interval(beat, leaving));
+        }
+    }
+
+    /// A returning drone takes its own ranges back without a check of its memory. So the ranges of
+    /// stopping nodes get only the room that is left after those.
+    fn reserve_own_ranges(&mut self, dictionary: &Dictionary) {
+        for (shard, chain) in dictionary.shards() {
+            for node in self.target.of_shard(shard) {
+                let is_missing = chain.holders.iter().all(|replica| replica.node != *node);
+                if is_missing && self.target.is_own(shard, chain, *node) {
+                    self.room.reserve(shard, *node);
+                }
+            }
         }
     }
 

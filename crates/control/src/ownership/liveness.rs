@@ -329,6 +329,14 @@ impl Liveness {
         }
     }
 
+    /// Whether a node has stayed away for longer than its planned stop allows, or has returned with an
+    /// empty disk.
+    pub fn has_left_for_good(&self, now: Instant, dictionary: &Dictionary, member: &Member) -> bool {
+        let Some(return_within) = dictionary.return_within(member.node.id) else { return false };
+        let is_replaced = !member.serves() && dictionary.successor(member).is_some();
+        is_replaced || self.absent_for(now, member) >= return_within
+    }
+
     /// For how long this commander has known a member's current incarnation to be alive.
     pub fn alive_for(&self, now: Instant, member: &Member) -> Duration {
         let status = self.status(member.node.id, member.node.incarnation).filter(|status| status.failure.is_none());

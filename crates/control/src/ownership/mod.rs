@@ -130,6 +130,8 @@ pub struct Ownership {
     pacer: Pacer,
     /// The key for authenticating peers that this node proposes as commander if the mesh has none.
     peer_key: Option<PeerKey>,
+    /// `node.linger`, which applies to drained nodes while this node is the commander.
+    linger: Duration,
     /// The operator requests submitted at this node that the commander has not answered yet.
     forwarder: OrderForwarder,
     /// Replica comparisons requested at this node.
@@ -163,6 +165,7 @@ impl Ownership {
             leader: None,
             pacer: Pacer::default(),
             peer_key: None,
+            linger: Duration::ZERO,
             forwarder: OrderForwarder::default(),
             verifications: Verifications::default(),
             relayed_queries: BTreeMap::new(),
@@ -214,6 +217,14 @@ impl Ownership {
         self
     }
 
+    /// Keeps a drained node on the roster for this much longer while this node is the commander.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_linger(mut self, linger: Duration) -> Self {
+        self.linger = linger;
+        self
+    }
+
     /// Supplies a random key for authenticating peers, which this node proposes as commander if the mesh has none.
     #[must_use]
     pub fn with_peer_key(mut self, key: PeerKey) -> Self {
@@ -245,6 +256,7 @@ impl Ownership {
                 let me = self.own_incarnation();
                 let leader = self.leader.insert(LeaderState::new(me, published.term, self.pacer, now));
                 leader.requests.peer_key = self.peer_key;
+                leader.requests.linger = self.linger;
                 leader.forecaster = Forecaster::new(now, self.load_reports);
                 leader.regroups = self.shards.workers.is_some();
                 self.announce_at = now;

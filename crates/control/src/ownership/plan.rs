@@ -62,6 +62,11 @@ impl Plan {
         self.homes.contains(range, node)
     }
 
+    /// Whether a drone would only take a shard back that it has lost by its absence.
+    pub fn is_own(&self, shard: RangeId, chain: &Chain, node: NodeId) -> bool {
+        self.is_home(shard, node) || chain.former.iter().any(|former| former.node == node)
+    }
+
     /// For each planned range, where its shard was going.
     fn followed(&self, dictionary: &Dictionary) -> Vec<Vec<NodeId>> {
         let ranges = dictionary.ranges().zip(&self.plan);
@@ -211,15 +216,29 @@ impl LeaderState {
             present
         };
         let mut plan = place(dictionary, drones, dictionary.ranges().map(present).collect());
-        // A restarting node keeps its share, but holds no ranges until it is back.
-        plan.iter_mut().for_each(|wanted| wanted.retain(|node| !self.restarting.contains(*node)));
-        if factor > 1 {
+        for ((_, chain), wanted) in dictionary.ranges().zip(&mut plan) {
+            self.leave_out_restarting(chain, &available, wanted);
+        }
+        if factor > 1 || dictionary.stopping_nodes().next().is_some() {
             self.assign_uncovered(dictionary, drones, &mut plan);
         }
         plan
     }
 
-    /// Assigns each range whose planned replicas are all restarting to a drone that stays up, if there is one.
+    /// A restarting node keeps its share, but holds no ranges until it is back. A replica that it
+    /// would replace stays until then.
+    fn leave_out_restarting(&self, chain: &Chain, available: &BTreeSet<NodeId>, wanted: &mut Vec<NodeId>) {
+        let planned = wanted.len();
+        wanted.retain(|node| !self.restarting.contains(*node));
+        for replica in chain.serving() {
+            if wanted.len() < planned && available.contains(&replica.node) && !wanted.contains(&replica.node) {
+                wanted.push(replica.node);
+            }
+        }
+    }
+
+    /// Assigns drones that stay up to each range that restarts would leave with too few replicas to
+    /// accept writes.
     fn assign_uncovered(&self, dictionary: &Dictionary, drones: &[Drone], plan: &mut [Vec<NodeId>]) {
         let can = |node: &NodeId| {
             dictionary
@@ -227,8 +246,14 @@ impl LeaderState {
                 .is_some_and(|member| self.restarting.can_take_over_ranges(member, dictionary, &self.liveness))
         };
         let stay: Vec<NodeId> = drones.iter().map(|drone| drone.node).filter(can).collect();
-        let alone = plan.iter_mut().filter(|wanted| wanted.is_empty());
-        alone.zip(stay.iter().cycle()).for_each(|(wanted, node)| wanted.push(*node));
+        let least = usize::from(dictionary.settings.min_copies).max(1);
+        let mut turns = stay.iter().cycle();
+        for wanted in plan {
+            while wanted.len() < least {
+                let Some(node) = turns.by_ref().take(stay.len()).find(|node| !wanted.contains(node)) else { break };
+                wanted.push(*node);
+            }
+        }
     }
 
     /// Describes the moves that draining `leaver` would cause or, without a leaver, the remaining moves of the current plan.

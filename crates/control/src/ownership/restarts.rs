@@ -3,6 +3,9 @@
 //! The node is first removed from every chain that has another serving replica, so that its exit blocks neither clients nor heads
 //! that need its lease. Ranges that only it holds are copied first, if another drone can take them. Its share of ranges is reserved
 //! for a few seconds. None of this is replicated: a new commander treats the exit like any other failure.
+//!
+//! A planned stop (`stops`) is replicated, so every commander reserves that node's share, for as
+//! long as the node has asked.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,6 +34,7 @@ struct Restart {
 impl PlannedRestarts {
     /// Registers an incarnation that is about to exit. Returns the reply if there is nothing to wait for. If `min_copies` requires
     /// all replicas for a write, the node stays in its chains until it exits, and is then replaced at once.
+    /// That does not hold for a planned stop, which other nodes may share.
     pub fn begin(
         &mut self,
         now: Instant,
@@ -39,7 +43,8 @@ impl PlannedRestarts {
         dictionary: &Dictionary,
     ) -> Option<Reply> {
         let NodeIncarnation { node, incarnation } = process;
-        if dictionary.settings.min_copies >= dictionary.settings.factor.max(2) {
+        let needs_all_replicas = dictionary.settings.min_copies >= dictionary.settings.factor.max(2);
+        if needs_all_replicas && !dictionary.is_stopping(node) {
             return Some((
                 requester,
                 Ok(vec!["writes need all replicas: other nodes take over after it has exited".into()]),
@@ -79,12 +84,15 @@ impl PlannedRestarts {
 
     /// Replies to the nodes that may now exit, and forgets those that are back or have been away for too long.
     pub fn settle(&mut self, now: Instant, dictionary: &Dictionary, liveness: &Liveness) -> Vec<Reply> {
+        self.add_planned_stops(now, dictionary, liveness);
         let restarting: Vec<NodeId> = self.nodes();
-        // With a replication factor of 1, no copy is made for a restart.
-        let has_substitute = dictionary.settings.factor > 1
-            && dictionary.drones().any(|member| self.can_take_over_ranges(member, dictionary, liveness));
+        let has_staying_drone =
+            dictionary.drones().any(|member| self.can_take_over_ranges(member, dictionary, liveness));
         let mut answers: Vec<Reply> = Vec::new();
         for (node, restart) in self.restarts.iter_mut().filter(|(_, restart)| !restart.requesters.is_empty()) {
+            let may_be_final = dictionary.is_stopping(*node);
+            // With a replication factor of 1, no copy is made for a mere restart.
+            let has_substitute = has_staying_drone && (dictionary.settings.factor > 1 || may_be_final);
             let (held, alone) = held_by(
                 NodeIncarnation { node: *node, incarnation: restart.incarnation },
                 dictionary,
@@ -96,7 +104,7 @@ impl PlannedRestarts {
                 // exit.
                 restart.since = now;
             }
-            if held == alone && (alone == 0 || !has_substitute) {
+            if held == 0 || !has_substitute && (held == alone || may_be_final) {
                 let line = match alone {
                     0 => "no range depends on this node".to_owned(),
                     _ => format!("no range depends on this node except {alone}, which have no other replica"),
@@ -106,15 +114,28 @@ impl PlannedRestarts {
         }
         // A restart takes a second or two. A node that is away for longer is treated as failed.
         let span = dictionary.settings.repair_after.min(dictionary.settings.timing.voter_timeout());
-        let is_over = |node: &NodeId, restart: &mut Restart| {
-            let is_same = dictionary.member(*node).is_some_and(|member| member.node.incarnation == restart.incarnation);
-            !is_same || now.since(restart.since) >= span
+        let is_over = |node: &NodeId, restart: &mut Restart| match dictionary.member(*node) {
+            Some(member) if member.node.incarnation != restart.incarnation => true,
+            Some(member) if dictionary.is_stopping(*node) => liveness.has_left_for_good(now, dictionary, member),
+            Some(_) => now.since(restart.since) >= span,
+            None => true,
         };
         let over: Vec<Requester> =
             self.restarts.extract_if(.., is_over).flat_map(|(_, restart)| restart.requesters).collect();
         let line = "the mesh has stopped waiting for this node";
         answers.extend(over.into_iter().map(|requester| (requester, Ok(vec![line.to_owned()]))));
         answers
+    }
+
+    /// Takes the planned stops from the dictionary, which may have been committed in an earlier term.
+    fn add_planned_stops(&mut self, now: Instant, dictionary: &Dictionary, liveness: &Liveness) {
+        for node in dictionary.stopping_nodes() {
+            let member = &dictionary.roster[&node];
+            if !liveness.has_left_for_good(now, dictionary, member) {
+                let incarnation = member.node.incarnation;
+                self.restarts.entry(node).or_insert(Restart { incarnation, since: now, requesters: Vec::new() });
+            }
+        }
     }
 }
 

@@ -66,6 +66,8 @@ pub(super) struct PendingRequests {
     feature_level: Option<FeatureLevel>,
     /// The key for authenticating peers, to propose if the mesh has none.
     pub peer_key: Option<PeerKey>,
+    /// How much longer a drained node stays on the roster, for load balancers to notice.
+    pub linger: Duration,
 }
 
 /// Identifies an operator's request: the node at which it was submitted, and that node's id for it.
@@ -353,8 +355,9 @@ impl PendingRequests {
             .or_else(|| next_status_change(dictionary, liveness, MemberState::Up))
             .or_else(|| next_status_change(dictionary, liveness, MemberState::Draining))
             .or_else(|| remove_absent(now, dictionary, liveness))
+            .or_else(|| remove_stopped(now, dictionary, liveness))
             .or_else(|| remove_replaced(dictionary, liveness))
-            .or_else(|| self.drained.next(now, dictionary))
+            .or_else(|| self.drained.next(now, dictionary, self.linger))
             .or_else(|| self.raise_feature_level(dictionary))
             .or_else(|| self.users.next(dictionary))
             .or_else(|| self.config.next(dictionary))
@@ -464,6 +467,19 @@ fn remove_absent(now: Instant, dictionary: &Dictionary, liveness: &Liveness) -> 
             && is_expendable(member, dictionary, liveness)
     };
     let node = dictionary.roster.values().find(has_expired)?.node.id;
+    Some(Command::Remove { node, cause: Cause::Expired(node) })
+}
+
+/// Removes a node that has not returned from a planned stop, once every range has its replicas
+/// without it.
+fn remove_stopped(now: Instant, dictionary: &Dictionary, liveness: &Liveness) -> Option<Command> {
+    let is_gone = |node: &NodeId| {
+        let member = &dictionary.roster[node];
+        liveness.has_left_for_good(now, dictionary, member)
+            && is_expendable(member, dictionary, liveness)
+            && is_fully_replicated(dictionary, liveness)
+    };
+    let node = dictionary.stopping_nodes().find(is_gone)?;
     Some(Command::Remove { node, cause: Cause::Expired(node) })
 }
 

@@ -9,6 +9,7 @@ mod compatibility;
 mod config;
 mod confirm;
 mod groups;
+mod health;
 mod hotkeys;
 mod incidents;
 mod memory;
@@ -32,7 +33,7 @@ use clap::{Args, Subcommand};
 use keyval_client::{Client, ClientError, TlsArguments};
 use keyval_control::backups::FullStatus;
 use keyval_control::compatibility::Compatibility;
-use keyval_messages::status::{Explanation, Location, OrderDone, Status, Verification, WatchReply};
+use keyval_messages::status::{Explanation, Location, OrderDone, Verification, WatchReply};
 use keyval_os::output::{complain, say, say_to};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -284,7 +285,7 @@ enum Verb {
         #[arg(long)]
         once: bool,
     },
-    /// Check that the node replies and knows the commander, for use in health checks. Exits with 1 otherwise.
+    /// Check that the node replies, knows the commander and is not drained, for use in health checks. Exits with 1 otherwise.
     Health,
     /// Check that a node that has just started is up and that no range lacks a replica, for use in startup probes. Unlike rolling
     /// --check, it passes while another node is down or full. Exits with 1 otherwise.
@@ -390,7 +391,7 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         Verb::Rolling { .. } => asked.query(&["MESH", "STATUS"], rolling::render, rolling::is_safe),
         Verb::Pause => asked.order(&["PAUSE"], false),
         Verb::Resume => asked.order(&["RESUME"], false),
-        Verb::Health => asked.query(&["MESH", "STATUS"], render::health, |status: &Status| status.commander.is_some()),
+        Verb::Health => health::run(&mut asked),
         Verb::Top(options) => top::run(asked.client, options, json, asked.output),
         Verb::Hotkeys(options) => hotkeys::run(asked.client, options, json, asked.output),
         Verb::Slowlog(options) => slowlog::run(&mut asked, options),
@@ -475,7 +476,7 @@ mod tests {
     use std::io::Read;
     use std::net::TcpListener;
 
-    use keyval_messages::status::{NodeCounts, NodeName, RangeCounts};
+    use keyval_messages::status::{NodeCounts, NodeName, RangeCounts, Status};
 
     use super::*;
 

@@ -19,7 +19,8 @@ fn advice(code: &str, is_grave: bool) -> Option<Advice> {
         "no-mesh" | "no-commander" | "silenced" | "started-again" | "majority-at-risk" | "seats-changing" => {
             Advice::Wait
         }
-        "node-suspect" | "node-ailing" | "node-joining" | "node-draining" | "link-broken" => Advice::Wait,
+        "node-suspect" | "node-ailing" | "node-joining" | "node-draining" | "node-stopping" => Advice::Wait,
+        "link-broken" => Advice::Wait,
         "ranges-unserved" | "too-few-copies" | "few-copies" | "settings-changing" => Advice::Wait,
         "ranges-moving" | "ranges-loading" | "ranges-indexing" | "ranges-leaving" | "address-shared" => Advice::Wait,
         // The node would not start again, or its peers would not accept its new connections.

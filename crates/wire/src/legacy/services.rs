@@ -64,7 +64,9 @@ fn encode_request(id: u64, request: ServiceRequest) -> PeerMessage {
         ServiceRequest::Clients(request) => report_of(CLIENTS_ID, &(id, request)),
         ServiceRequest::Timeseries(question) => report_of(TIMESERIES_ID, &TimeseriesJson::Ask { id, question }),
         // No frame has this form. A report without a question is ignored.
-        ServiceRequest::KeyUses | ServiceRequest::Trace(_) => report(GROUPS_ID, "null".into()),
+        ServiceRequest::KeyUses | ServiceRequest::Trace(_) | ServiceRequest::Origins => {
+            report(GROUPS_ID, "null".into())
+        }
     }
 }
 
@@ -75,9 +77,10 @@ fn encode_response(id: u64, response: ServiceResponse) -> PeerMessage {
         | ServiceResponse::GroupsReport(Some(json))
         | ServiceResponse::Details(json)
         | ServiceResponse::Undecoded(json) => report(id, json),
-        ServiceResponse::GroupsReport(None) | ServiceResponse::KeyUses(_) | ServiceResponse::Phases(_) => {
-            report(id, "null".into())
-        }
+        ServiceResponse::GroupsReport(None)
+        | ServiceResponse::KeyUses(_)
+        | ServiceResponse::Phases(_)
+        | ServiceResponse::Origins(_) => report(id, "null".into()),
         ServiceResponse::Load(load) => report_of(id, &load),
         ServiceResponse::ClientPage(page) => report_of(id, &page),
         ServiceResponse::ClientCount(count) => report_of(id, &count),
@@ -151,7 +154,7 @@ pub fn response_decoder(request: &ServiceRequest) -> fn(String) -> Option<Servic
     match request {
         ServiceRequest::Report(_) => |json| Some(ServiceResponse::Report(json)),
         // Their responses have messages of their own.
-        ServiceRequest::Task(_) | ServiceRequest::KeyUses => |_| None,
+        ServiceRequest::Task(_) | ServiceRequest::KeyUses | ServiceRequest::Origins => |_| None,
         // Only the report has a legacy form, which a connection uses until it knows its level.
         ServiceRequest::Trace(_) => |json| Some(ServiceResponse::Report(json)),
         ServiceRequest::Groups(GroupsRequest::Report) => {

@@ -1,6 +1,6 @@
 //! Passes messages from nodes to the services that answer them.
 
-use keyval_messages::node::{Notice, ServiceMessage, ServiceRequest};
+use keyval_messages::node::{Notice, ServiceMessage, ServiceRequest, ServiceResponse};
 use keyval_types::NodeId;
 
 use super::Node;
@@ -28,6 +28,10 @@ impl Node {
             ServiceRequest::Trace(request) => self.activity.traces.offer_request(caller, request),
             ServiceRequest::Clients(request) => self.clients.requests.offer(caller, request),
             ServiceRequest::Timeseries(request) => self.timeseries.offer(TimeseriesInput::Request(caller, request)),
+            ServiceRequest::Origins => {
+                self.respond(caller, ServiceResponse::Origins(self.connections.current_origins()));
+                true
+            }
         }
     }
 

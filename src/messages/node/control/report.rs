@@ -1,6 +1,6 @@
 //! What nodes and mirrors report to the commander, so that every node can show it.
 
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::{FeatureLevel, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::status::Problem;
@@ -14,6 +14,18 @@ pub enum Report {
     Progress(Follower, Option<FollowerProgress>),
     /// A node without replicas was told to stop. Other nodes show that by handing over their ranges.
     Shutdown(NodeId),
+    /// A node was told to stop, and does not know whether it will be started again. Needs feature
+    /// level 11.
+    Stop(NodeId, PlannedStop),
+}
+
+/// The announcement that a process is about to exit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlannedStop {
+    /// The incarnation that stops.
+    pub incarnation: Incarnation,
+    /// The node has left for good if it stays away for this many milliseconds.
+    pub return_within_ms: u64,
 }
 
 /// What follows the mesh's writes without holding them up.

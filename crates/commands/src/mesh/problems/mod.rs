@@ -12,6 +12,7 @@ use keyval_control::availability::Availability;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
 use keyval_control::heartbeat::describe_skew;
+use keyval_control::stops;
 use keyval_messages::heartbeat::Progress;
 use keyval_messages::node::HealthProblem;
 use keyval_messages::ownership::{Chain, Member, MemberState, ReplicaState, Role};
@@ -141,6 +142,12 @@ fn nodes(view: &View<'_>, published: &Published, found: &mut Vec<Problem>) {
                 format!("{name} does not answer ({})", member.node.addresses.peer),
                 suspect_action(published, member),
             )),
+            _ if dictionary.is_stopping(member.node.id) => found.push(problem(
+                false,
+                "node-stopping",
+                format!("{name} was told to stop"),
+                stops::describe_wait(published, view.forecast, member.node.id),
+            )),
             MemberState::Joining => found.push(problem(
                 false,
                 "node-joining",
@@ -170,6 +177,13 @@ fn suspect_action(published: &Published, member: &Member) -> String {
             "{} has its address and replaces it once every range has its replicas again; if ranges wait for its data without a \
              time limit and that is lost, run `keyval ctl drop {}`",
             successor.node.name, member.node.id
+        );
+    }
+    if let Some(return_within) = published.dictionary.return_within(member.node.id) {
+        return format!(
+            "it was told to stop; unless it returns within {}, other drones take its share, and it leaves the roster once \
+             every range has its replicas",
+            span(return_within)
         );
     }
     let settings = &published.dictionary.settings;
@@ -228,6 +242,12 @@ fn under_replicated(view: &View<'_>, published: &Published, availability: Availa
 
 /// Describes what the mesh is doing about under-replicated ranges.
 fn repair_action(dictionary: &Dictionary) -> String {
+    if let Some(stopped) = dictionary.drones().find(|member| dictionary.is_stopping(member.node.id)) {
+        return format!(
+            "new replicas are created on other drones unless {} returns within its node.return_within",
+            stopped.node.name
+        );
+    }
     let silent = |member: &&Member| member.node.role == Role::Drone && member.standing == MemberState::Suspect;
     let silent: Vec<&str> = dictionary.roster.values().filter(silent).map(|member| &*member.node.name).collect();
     match silent.is_empty() {

@@ -36,6 +36,19 @@ fn simultaneous_joins_give_five_voters_and_five_learners() {
 }
 
 #[test]
+fn a_restarted_node_does_not_log_earlier_changes_of_the_voters_again() {
+    let mut cluster = Cluster::of(1, 3);
+    cluster.run(3_000);
+    assert!(cluster.has_logged(1, EventKind::SeatsChanged, "voters"));
+    cluster.crash(1);
+    cluster.node(1).notes.clear();
+    cluster.boot(1);
+    cluster.run(3_000);
+    assert_eq!(cluster.published(1).seats.voters.len(), 3);
+    assert!(!cluster.has_logged(1, EventKind::SeatsChanged, "voters"));
+}
+
+#[test]
 fn a_cut_off_learner_is_not_promoted() {
     let mut cluster = Cluster::of(2, 3);
     cluster.add(4, Role::Drone);

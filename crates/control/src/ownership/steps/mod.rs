@@ -5,6 +5,7 @@
 //! with a hand-over if it is the head. A shard is named by its id, which is one of its ranges.
 
 mod recovery;
+mod stopping;
 
 use crate::dictionary::Dictionary;
 use crate::placement::Drone;
@@ -182,13 +183,16 @@ impl StepContext<'_> {
 
     /// Whether a copy to `joiner` is a repair that waits unless it fits. An overfilled drone would
     /// evict or refuse writes for all its ranges. A chain that is left with too few replicas to accept
-    /// writes does not wait, and neither does a drone that takes its own ranges back.
+    /// writes does not wait, and neither does a drone that takes its own ranges back. Stopping
+    /// replicas serve for as long as they wait.
     pub fn needs_room(&self, shard: RangeId, chain: &Chain, joiner: NodeId) -> bool {
+        if self.has_only_stopping_replicas(chain) {
+            return !self.target.is_home(shard, joiner);
+        }
         let stays = |replica: &&Replica| self.eligible.iter().any(|drone| drone.node == replica.node);
         self.dictionary.is_under_replicated(chain)
             && chain.serving().filter(stays).count() >= usize::from(self.dictionary.settings.min_copies).max(1)
-            && chain.former.iter().all(|former| former.node != joiner)
-            && !self.target.is_home(shard, joiner)
+            && !self.target.is_own(shard, chain, joiner)
     }
 
     fn waits_for_memory(&self, shard: RangeId, chain: &Chain) -> bool {
@@ -324,7 +328,8 @@ impl StepContext<'_> {
         }
         let wanted = self.wants(range, joiner.node)
             || self.dictionary.is_under_replicated(chain)
-            || self.is_substitute(range, chain, joiner.node);
+            || self.is_substitute(range, chain, joiner.node)
+            || self.has_only_stopping_replicas(chain);
         if !wanted {
             return NextStep::Change(
                 Urgency::Progress,
@@ -340,7 +345,7 @@ impl StepContext<'_> {
         let Some(first) = target.first() else { return NextStep::Nothing };
         let is_member = |node: &NodeId| chain.holders.iter().any(|replica| replica.node == *node);
         if let Some(missing) = target.iter().find(|node| !is_member(node)) {
-            return self.join(range, chain, *missing);
+            return self.remove_stopping(range, chain).unwrap_or_else(|| self.join(range, chain, *missing));
         }
         let head = chain.holders[0];
         let mut extra = chain.holders.iter().filter(|replica| !self.wants(range, replica.node));
@@ -378,7 +383,7 @@ impl StepContext<'_> {
                     WaitReason::Absent(_) => chain.serving().count() < usize::from(settings.min_copies),
                     _ => self.dictionary.needs_replica(chain),
                 };
-                match self.substitute(chain).filter(|_| is_urgent) {
+                match self.substitute(chain, |_| true).filter(|_| is_urgent) {
                     Some(node) => node,
                     None => return NextStep::Wait(why),
                 }
@@ -387,10 +392,15 @@ impl StepContext<'_> {
         if self.needs_room(range, chain, node) {
             match self.room.fit(range, node) {
                 Fit::Yes => {}
+                Fit::No if self.has_only_stopping_replicas(chain) => return self.step_without_room(range, chain, node),
                 Fit::No => return NextStep::Wait(WaitReason::Memory(node)),
                 Fit::Unknown => return NextStep::Wait(WaitReason::Loads),
             }
         }
+        self.append_joiner(range, chain, node)
+    }
+
+    fn append_joiner(&self, range: RangeId, chain: &Chain, node: NodeId) -> NextStep {
         let incarnation = self.dictionary.roster[&node].node.incarnation;
         let joiner = Replica { node, incarnation, state: ReplicaState::Loading };
         let mut holders = self.marked(range, &chain.holders);
@@ -411,13 +421,15 @@ impl StepContext<'_> {
     }
 
     /// The reachable drone outside the chain that holds the fewest ranges and reaches all its replicas.
-    fn substitute(&self, chain: &Chain) -> Option<NodeId> {
+    fn substitute(&self, chain: &Chain, is_suitable: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let outside = |node: &NodeId| chain.holders.iter().all(|replica| replica.node != *node);
         let nodes =
             self.eligible.iter().map(|drone| drone.node).filter(outside).filter(|node| !self.has_failed_archive(*node));
         let reaching =
             nodes.filter(|node| self.is_node_reachable(*node) && self.partitioned_replica(chain, *node).is_none());
-        reaching.min_by_key(|node| (self.dictionary.replica_counts(*node).held, *node))
+        reaching
+            .filter(|node| is_suitable(*node))
+            .min_by_key(|node| (self.dictionary.replica_counts(*node).held, *node))
     }
 
     /// Removes a draining replica before its replacement has joined, if enough replicas remain without it.
@@ -463,11 +475,9 @@ impl StepContext<'_> {
     fn hand_over(&self, range: RangeId, chain: &Chain, to: NodeId) -> NextStep {
         let timing = &self.dictionary.settings.timing;
         let head = chain.holders[0];
-        // A head that is about to exit cannot wait (guard Q5).
-        if self.liveness.may_be_indexing(to, chain)
-            && !self.is_parked(range, chain)
-            && !self.target.is_restarting(head.node)
-        {
+        // A head that is about to restart cannot wait (guard Q5). One with a planned stop has the time.
+        let can_wait = !self.target.is_restarting(head.node) || self.dictionary.is_stopping(head.node);
+        if self.liveness.may_be_indexing(to, chain) && !self.is_parked(range, chain) && can_wait {
             return NextStep::Wait(WaitReason::Indexing);
         }
         let leaves = !self.wants(range, head.node) && chain.holders.get(1).is_some_and(|next| next.node == to);

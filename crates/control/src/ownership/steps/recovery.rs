@@ -197,6 +197,6 @@ impl StepContext<'_> {
     /// The drone that recreates a range without a surviving copy: a reachable planned replica, or else any eligible drone.
     fn first_replica(&self, range: RangeId, chain: &Chain) -> Option<NodeId> {
         let wanted = self.target.of_shard(range).iter().copied().find(|node| self.is_node_reachable(*node));
-        wanted.or_else(|| self.substitute(chain))
+        wanted.or_else(|| self.substitute(chain, |_| true))
     }
 }

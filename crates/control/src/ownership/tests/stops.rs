@@ -1,0 +1,210 @@
+//! Planned stops, which are a restart if the node returns in time, and a removal if it does not.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use keyval_messages::node::MeshOrder;
+use keyval_messages::node::report::{PlannedStop, Report};
+use keyval_messages::ownership::{NodeDescriptor, Order};
+use keyval_types::NodeId;
+use keyval_wire::codec;
+
+use super::test_mesh::{RANGES, TestMesh, candidate};
+use crate::dictionary::Dictionary;
+use crate::spread::Spread;
+
+const RETURN_WITHIN_SECONDS: u64 = 60;
+
+const RANGE_BYTES: u64 = 1 << 20;
+
+/// A mesh whose nodes report their memory, and exit as soon as the commander lets them.
+struct Case {
+    mesh: TestMesh,
+    /// How many ranges fit one drone.
+    capacity: u64,
+    /// The nodes that have announced a stop and still run.
+    stopping: BTreeSet<u64>,
+    exited: Vec<u64>,
+}
+
+impl Case {
+    fn new(spread: Spread, nodes: u64, factor: u8) -> Self {
+        let mesh = TestMesh::with_load_reports(spread, nodes, factor);
+        let mut case = Self { mesh, capacity: 2 * u64::from(RANGES), stopping: BTreeSet::new(), exited: Vec::new() };
+        case.run(3);
+        case
+    }
+
+    /// Lowers all limits until the fullest drone uses this much of its own.
+    fn fill_to(&mut self, percent: u64) {
+        let most = self.roster().into_iter().map(|id| self.mesh.held(id)).max().expect("a node");
+        self.capacity = most as u64 * 100 / percent;
+        self.run(3);
+    }
+
+    /// A node that is off the roster returns under a new id.
+    fn start_exited_nodes(&mut self) {
+        for id in std::mem::take(&mut self.exited) {
+            if self.roster().contains(&id) {
+                self.mesh.restart(id);
+            } else {
+                self.mesh.join(id + 100);
+            }
+        }
+    }
+
+    fn stop(&mut self, id: u64) {
+        let incarnation = self.mesh.nodes[&NodeId(id)].incarnation;
+        let stop = PlannedStop { incarnation, return_within_ms: RETURN_WITHIN_SECONDS * 1_000 };
+        self.mesh.order(id, MeshOrder::Report(Box::new(Report::Stop(NodeId(id), stop))));
+        self.stopping.insert(id);
+    }
+
+    /// Checks each second that no drone is overfilled, and that every range accepts writes.
+    fn run(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            let limit = self.capacity * RANGE_BYTES;
+            self.mesh.report_loads(|_| limit, |_| RANGE_BYTES, 1);
+            self.mesh.run(Duration::from_millis(500));
+            let requests: Vec<(u64, u64)> =
+                self.stopping.clone().into_iter().map(|id| (id, self.ask_to_exit(id))).collect();
+            self.mesh.run(Duration::from_millis(500));
+            for (id, request) in requests {
+                if self.mesh.ordered.get(&request).is_some_and(Result::is_ok) {
+                    assert_eq!(self.mesh.held(id), 0, "n{id} exits with ranges");
+                    self.mesh.kill(id);
+                    self.stopping.remove(&id);
+                    self.exited.push(id);
+                }
+            }
+            for id in self.roster() {
+                assert!(self.mesh.held(id) as u64 <= self.capacity, "n{id} is overfilled");
+            }
+            assert!(self.fewest_copies() >= usize::from(self.mesh.dictionary.settings.min_copies));
+            assert_eq!(self.mesh.dictionary.unserved_count(), 0);
+        }
+    }
+
+    fn ask_to_exit(&mut self, id: u64) -> u64 {
+        let incarnation = self.mesh.nodes[&NodeId(id)].incarnation;
+        self.mesh.order(id, Order::Rest { node: NodeId(id), incarnation })
+    }
+
+    fn roster(&self) -> Vec<u64> {
+        self.mesh.dictionary.roster.keys().map(|node| node.0).collect()
+    }
+
+    fn fewest_copies(&self) -> usize {
+        self.mesh.dictionary.chains.iter().map(|chain| chain.serving().count()).min().expect("a range")
+    }
+
+    fn held_by(&self, ids: [u64; 2]) -> [usize; 2] {
+        ids.map(|id| self.mesh.held(id))
+    }
+}
+
+#[test]
+fn nothing_is_copied_while_a_stopped_node_may_return_even_under_a_new_commander() {
+    for (spread, stopped) in [(Spread::Always, 3), (Spread::Never, 2)] {
+        let mut case = Case::new(spread, 3, 2);
+        let others = [1, 5 - stopped];
+        let held = case.held_by(others);
+        assert!(case.mesh.held(stopped) > 0);
+        case.stop(stopped);
+        case.run(RETURN_WITHIN_SECONDS / 2);
+        assert!(case.stopping.is_empty());
+        case.mesh.elect(others[1]);
+        case.run(RETURN_WITHIN_SECONDS / 2 - 5);
+        assert_eq!(case.held_by(others), held, "{spread}");
+        case.mesh.restart(stopped);
+        case.run(2 * RETURN_WITHIN_SECONDS);
+        assert_eq!(case.roster(), [1, 2, 3]);
+        assert_eq!(case.fewest_copies(), 2);
+    }
+}
+
+#[test]
+fn nodes_that_stop_together_and_stay_away_leave_the_roster_with_nothing_lost() {
+    for (factor, min_copies) in [(1, 1), (2, 1), (2, 2), (3, 2)] {
+        let mut case = Case::new(Spread::Always, 6, factor);
+        case.mesh.order(1, Order::Configure { key: "replication.min_copies".into(), value: min_copies.to_string() });
+        (4..=6).for_each(|id| case.stop(id));
+        case.run(RETURN_WITHIN_SECONDS / 2);
+        assert!(case.stopping.is_empty(), "{factor} copies, at least {min_copies}");
+        assert_eq!(case.roster().len(), 6);
+        case.run(RETURN_WITHIN_SECONDS);
+        assert_eq!(case.roster(), [1, 2, 3]);
+        assert!(case.mesh.dictionary.expired().contains(&NodeId(4)), "it may return as a new node");
+        assert_eq!(case.fewest_copies(), usize::from(factor));
+        assert_eq!(case.mesh.lost(), 0);
+    }
+}
+
+#[test]
+fn no_replica_is_given_up_for_the_share_of_a_node_that_has_stopped() {
+    let mut case = Case::new(Spread::Always, 5, 2);
+    case.stop(5);
+    case.run(RETURN_WITHIN_SECONDS / 2);
+    case.stop(4);
+    case.run(5);
+    for _ in 0..2 * RETURN_WITHIN_SECONDS {
+        let before = case.mesh.dictionary.under_replicated_count();
+        case.run(1);
+        assert!(case.mesh.dictionary.under_replicated_count() <= before);
+    }
+    assert_eq!(case.roster(), [1, 2, 3]);
+}
+
+#[test]
+fn a_last_replica_that_fits_nowhere_keeps_running_and_the_forecast_says_why() {
+    let mut case = Case::new(Spread::Always, 4, 2);
+    case.fill_to(85);
+    (2..=4).for_each(|id| case.stop(id));
+    case.run(2 * RETURN_WITHIN_SECONDS);
+    assert!(!case.stopping.is_empty() && !case.stopping.contains(&2), "{:?}", case.stopping);
+    assert!(case.mesh.forecast.repair_waits.as_ref().is_some_and(|why| why.ends_with("n1")));
+}
+
+#[test]
+fn too_many_stops_overfill_no_drone_and_end_when_the_nodes_return() {
+    for (nodes, staying) in [(3, 1), (4, 1), (4, 2), (5, 2), (5, 3), (6, 3), (8, 3)] {
+        for percent in [55, 70, 85] {
+            for away_seconds in [10, RETURN_WITHIN_SECONDS + 15] {
+                let mut case = Case::new(Spread::Always, nodes, 2);
+                case.fill_to(percent);
+                (staying + 1..=nodes).for_each(|id| case.stop(id));
+                case.run(away_seconds);
+                for _ in staying..=nodes {
+                    case.start_exited_nodes();
+                    case.run(5);
+                }
+                case.run(15);
+                assert!(case.stopping.is_empty(), "{nodes} to {staying} at {percent} %: {:?}", case.stopping);
+                assert_eq!(case.fewest_copies(), 2);
+                assert_eq!(case.mesh.lost(), 0);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_stopped_node_is_not_waited_for_once_it_has_returned_with_an_empty_disk() {
+    let mut case = Case::new(Spread::Always, 3, 2);
+    case.stop(3);
+    case.run(5);
+    let successor = NodeDescriptor { id: NodeId(4), ..candidate(3, 1) };
+    case.mesh.start_as(successor.clone());
+    case.mesh.ask_to_join(1, 4, successor);
+    case.run(RETURN_WITHIN_SECONDS / 2);
+    assert_eq!(case.roster(), [1, 2, 4]);
+    assert_eq!(case.fewest_copies(), 2);
+}
+
+#[test]
+fn a_snapshot_has_the_planned_stops() {
+    let mut case = Case::new(Spread::Never, 3, 2);
+    case.stop(3);
+    case.run(1);
+    let decoded: Dictionary = codec::decode(&codec::encode(&*case.mesh.dictionary)).expect("a snapshot");
+    assert_eq!(decoded.return_within(NodeId(3)), Some(Duration::from_secs(RETURN_WITHIN_SECONDS)));
+}

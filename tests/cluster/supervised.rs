@@ -1,0 +1,108 @@
+//! What nodes need under a supervisor such as Kubernetes: names that lead nowhere for a while, a load
+//! balancer that notices late, and a SIGTERM that may be final.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use crate::client::Reply;
+use crate::mesh::{Mesh, Plan, until};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn keys() -> impl Iterator<Item = String> {
+    (0..100).map(|number| format!("key:{number}"))
+}
+
+fn write_keys(mesh: &Mesh, node: usize) {
+    for key in keys() {
+        until("the key is written", PATIENCE, || {
+            mesh.ask(node, &["SET", &key, &key]).is_ok_and(|reply| reply == Reply::Simple("OK".into()))
+        });
+    }
+}
+
+fn assert_has_keys(mesh: &Mesh, node: usize) {
+    for key in keys() {
+        until("the key is served", PATIENCE, || {
+            mesh.ask(node, &["GET", &key]).is_ok_and(|reply| reply == Reply::Bulk(key.clone()))
+        });
+    }
+}
+
+fn health(mesh: &Mesh, node: usize) -> String {
+    let mut console = TcpStream::connect(&mesh.nodes[node].console).expect("a console");
+    console.write_all(b"GET /health HTTP/1.0\r\n\r\n").expect("a request");
+    let mut response = String::new();
+    console.read_to_string(&mut response).expect("a response");
+    response
+}
+
+fn log(mesh: &Mesh, node: usize) -> String {
+    fs::read_to_string(&mesh.nodes[node].log).expect("a log")
+}
+
+fn spread_plan(nodes: usize) -> Plan {
+    Plan::of(nodes, 2).spread().with("KEYVAL__MESH__RANGES", "16")
+}
+
+/// Neither of the two can connect to the other first, so they must ask a third node.
+#[test]
+fn nodes_whose_names_do_not_resolve_are_reached_where_they_connect_from() {
+    let mut mesh = Mesh::of(spread_plan(1));
+    for place in [1, 2] {
+        let address = mesh.peer_address(place);
+        let (_, port) = address.rsplit_once(':').expect("host:port");
+        mesh.add_with(0, &[("KEYVAL__PEER__ANNOUNCE", &format!("moved.invalid:{port}"))]);
+    }
+    mesh.until_settled(0, PATIENCE);
+    (0..3).for_each(|node| mesh.until_well(node, 3, PATIENCE));
+    write_keys(&mesh, 1);
+    assert_has_keys(&mesh, 2);
+}
+
+#[test]
+fn a_node_that_finds_itself_at_a_join_address_logs_no_failure() {
+    let mut mesh = Mesh::of(spread_plan(1));
+    let join = format!("{},{}", mesh.peer_address(1), mesh.peer_address(0));
+    let added = mesh.add_with(0, &[("KEYVAL__MESH__JOIN", &join)]);
+    mesh.until_well(added, 2, PATIENCE);
+    assert!(!log(&mesh, added).contains("WrongNode"), "{}", log(&mesh, added));
+}
+
+#[test]
+fn a_drained_or_stopping_node_fails_its_health_check_while_it_still_serves() {
+    let mut mesh = Mesh::of(spread_plan(3).with("KEYVAL__NODE__LINGER", "1h").with("KEYVAL__NODE__GRACE", "1h"));
+    mesh.until_settled(0, PATIENCE);
+    write_keys(&mesh, 0);
+    mesh.ctl(0, &["drain", &mesh.nodes[2].name]).expect("an answer");
+    until("the drained node is unhealthy", PATIENCE, || health(&mesh, 2).contains(r#"["drained"]"#));
+    mesh.terminate(1);
+    until("the stopping node is unhealthy", PATIENCE, || health(&mesh, 1).contains(r#"["stopping"]"#));
+
+    // A join takes longer than a node without `node.linger` keeps its ports open.
+    let added = mesh.add(0);
+    until("the new node has ranges", PATIENCE, || keys().any(|key| mesh.holders(0, &key).first() == Some(&added)));
+    assert_has_keys(&mesh, 1);
+    assert_has_keys(&mesh, 2);
+}
+
+#[test]
+fn a_majority_that_stops_for_good_hands_over_its_keys_and_votes_and_may_return_as_new_nodes() {
+    let plan = spread_plan(3).with("KEYVAL__ARCHIVE__MODE", "behind").with("KEYVAL__NODE__GRACE", "2m");
+    let mut mesh = Mesh::of(plan.with("KEYVAL__NODE__RETURN_WITHIN", "2s"));
+    mesh.until_settled(0, PATIENCE);
+    until("all three vote", PATIENCE, || mesh.ctl(0, &["status"]).is_some_and(|status| status["nodes"]["voters"] == 3));
+    write_keys(&mesh, 0);
+    mesh.terminate(0);
+    mesh.terminate(1);
+    until("both have exited", PATIENCE, || mesh.is_gone(0) && mesh.is_gone(1));
+    mesh.until_well(2, 1, PATIENCE);
+    assert_has_keys(&mesh, 2);
+
+    mesh.restart(0);
+    mesh.restart(1);
+    mesh.until_well(2, 3, PATIENCE);
+    assert_has_keys(&mesh, 0);
+}
