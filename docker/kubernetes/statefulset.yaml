@@ -55,6 +55,21 @@ metadata:
     app.kubernetes.io/instance: "keyval"
 automountServiceAccountToken: false
 ---
+# What depends on the number of replicas. In the pods' template, it would restart the pods that stay while the others leave.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: keyval-join
+  labels:
+    app: keyval
+    app.kubernetes.io/name: keyval
+    app.kubernetes.io/instance: "keyval"
+data:
+  # Pod 0 founds a mesh only if pods 1 and 2 have none. Each prefix is empty if there is no such pod.
+  POD_1_PREFIX: "keyval-1."
+  POD_2_PREFIX: "keyval-2."
+  HAS_OTHER_PODS: "true"
+---
 # Gives each pod its DNS name. Pods must find each other before they are ready.
 apiVersion: v1
 kind: Service
@@ -90,7 +105,7 @@ spec:
   selector:
     app: keyval
   ports:
-    - {name: plain, port: 6234}
+    - {name: plain, port: 6234, targetPort: 6234}
     - {name: cluster, port: 7234}
 ---
 apiVersion: apps/v1
@@ -116,7 +131,7 @@ spec:
         app.kubernetes.io/instance: keyval
         app.kubernetes.io/name: keyval
     spec:
-      terminationGracePeriodSeconds: 30
+      terminationGracePeriodSeconds: 3600
       serviceAccountName: "keyval"
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -188,15 +203,19 @@ spec:
             - {name: "KEYVAL__CLUSTER__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:7234"}
             - {name: "KEYVAL__CONSOLE__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:8234"}
             - {name: "KEYVAL__MEMORY__MAX", value: "1024MiB"}
-            - {name: "KEYVAL__MESH__FOUND_NEEDS_ALL", value: "true"}
-            - {name: "KEYVAL__MESH__JOIN", value: "keyval.$(NAMESPACE).svc.cluster.local:16234,keyval-1.keyval.$(NAMESPACE).svc.cluster.local:16234,keyval-2.keyval.$(NAMESPACE).svc.cluster.local:16234"}
+            - {name: "KEYVAL__MESH__FOUND_NEEDS_ALL", value: "$(HAS_OTHER_PODS)"}
+            - {name: "KEYVAL__MESH__JOIN", value: "keyval.$(NAMESPACE).svc.cluster.local:16234,$(POD_1_PREFIX)keyval.$(NAMESPACE).svc.cluster.local:16234,$(POD_2_PREFIX)keyval.$(NAMESPACE).svc.cluster.local:16234"}
             - {name: "KEYVAL__NODE__DATA_DIR", value: "/var/lib/keyval/data"}
             - {name: "KEYVAL__NODE__DRAINED_FILE", value: "/run/keyval/drained"}
-            - {name: "KEYVAL__NODE__GRACE", value: "27s"}
+            - {name: "KEYVAL__NODE__GRACE", value: "3597s"}
+            - {name: "KEYVAL__NODE__LINGER", value: "8s"}
             - {name: "KEYVAL__NODE__NAME", value: "$(POD)"}
             - {name: "KEYVAL__NODE__REJOIN_AFTER_DROP", value: "true"}
+            - {name: "KEYVAL__NODE__RETURN_WITHIN", value: "1m"}
             - {name: "KEYVAL__NODE__WORKERS", value: "1"}
             - {name: "KEYVAL__PEER__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:16234"}
+          envFrom:
+            - configMapRef: {name: keyval-join}
           ports:
             - {name: plain, containerPort: 6234}
             - {name: cluster, containerPort: 7234}
@@ -208,15 +227,16 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 1000000
-          # After the start, only this pod's own health counts.
+          # After the start, only this pod's own health counts. Three failures must fit into node.linger.
           readinessProbe:
             httpGet: {path: /health, port: console, scheme: HTTP}
-            periodSeconds: 3
+            periodSeconds: 2
             timeoutSeconds: 3
           # A drained node keeps this port open while it idles.
           livenessProbe:
             tcpSocket: {port: console}
             periodSeconds: 10
+            terminationGracePeriodSeconds: 30
           resources:
             limits:
               memory: 2Gi

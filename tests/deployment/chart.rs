@@ -156,7 +156,7 @@ fn the_founder_waits_for_pods_1_and_2_as_far_as_they_exist() {
     let Some(helm) = Helm::find() else { return };
     let names = ["", "keyval-1.", "keyval-2."].map(|pod| format!("{pod}keyval.shop.svc.cluster.local:16234"));
     for replicas in [1_usize, 2, 3, 5] {
-        let join = names[..replicas.min(3)].join(",");
+        let join = [0, 1, 2].map(|pod| names[if pod < replicas { pod } else { 0 }].as_str()).join(",");
         let expected =
             [("mesh.join", join.as_str()), ("mesh.found_needs_all", if replicas > 1 { "true" } else { "false" })];
         assert_settings(&helm, &json!({"replicas": replicas}), &expected);
@@ -177,6 +177,74 @@ fn memory_limits_and_workers_follow_the_resources() {
     }
     assert_settings(&helm, &json!({}), &[("memory.max", "1GiB"), ("client.memory_limit", "307MiB")]);
     assert_settings(&helm, &json!({"resources": null}), &[("memory.max", "0B"), ("node.workers", "auto")]);
+}
+
+/// The node's settings and warnings in a container with the pod's memory limit.
+fn check_in_container(helm: &Helm, values: &Value, mebibytes: u64) -> String {
+    let root = tempfile::tempdir().expect("a folder");
+    for (name, content) in [
+        ("proc/self/cgroup", "0::/\n".to_owned()),
+        ("proc/self/mountinfo", "46 36 0:42 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n".to_owned()),
+        ("sys/fs/cgroup/memory.max", (mebibytes << 20).to_string()),
+    ] {
+        let path = root.path().join(name);
+        fs::create_dir_all(path.parent().expect("a parent")).expect("a writable folder");
+        fs::write(path, content).expect("a writable folder");
+    }
+    let mut command = Command::new(BINARY);
+    command.args(["node", "--check", "--cgroup-root"]).arg(root.path());
+    command.env_clear().envs(helm.render(values).environment(1));
+    command.env("KEYVAL__NODE__DATA_DIR", root.path().join("data")).env_remove("KEYVAL__NODE__DRAINED_FILE");
+    let output = command.output().expect("the program starts");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+#[test]
+fn the_default_memory_limits_fit_pods_of_any_size() {
+    const WARNING: &str = "may take about";
+    let Some(helm) = Helm::find() else { return };
+    let resources =
+        |cpu: u64, mebibytes: u64| json!({"requests": {"cpu": cpu}, "limits": {"memory": format!("{mebibytes}Mi")}});
+    for (cpu, mebibytes) in [(1, 128), (1, 256), (1, 512), (4, 512), (4, 704), (16, 1472), (1, 2048)] {
+        let printed = check_in_container(&helm, &json!({"resources": resources(cpu, mebibytes)}), mebibytes);
+        assert!(!printed.contains(WARNING), "{cpu} CPUs, {mebibytes}Mi:\n{printed}");
+    }
+    let explicit = json!({"resources": resources(1, 256), "memory": {"dataPercent": 50}});
+    assert!(check_in_container(&helm, &explicit, 256).contains(WARNING));
+}
+
+#[test]
+fn a_pod_lingers_for_longer_than_its_readiness_probe_takes_to_fail() {
+    const DEFAULT_FAILURE_THRESHOLD: u64 = 3;
+    let Some(helm) = Helm::find() else { return };
+    let manifest = helm.render(&json!({}));
+    let period = manifest.container()["readinessProbe"]["periodSeconds"].as_u64().expect("a number");
+    let linger: u64 = manifest.environment(0)["KEYVAL__NODE__LINGER"].trim_end_matches('s').parse().expect("seconds");
+    assert!(linger > period * DEFAULT_FAILURE_THRESHOLD + 1);
+}
+
+#[test]
+fn the_service_and_the_mirror_use_the_chosen_port() {
+    let Some(helm) = Helm::find() else { return };
+    let manifest = helm.render(&json!({"service": {"port": 6379}, "mirror": {"to": "east"}}));
+    let service = manifest.find("Service", "keyval-client").expect("a Service");
+    assert_eq!(service["spec"]["ports"][0], json!({"name": "plain", "port": 6379, "targetPort": 6234}));
+    let mirror = &manifest.find("Deployment", "keyval-mirror").expect("a Deployment")["spec"]["template"]["spec"];
+    assert_eq!(mirror["containers"][0]["env"][0], json!({"name": "KEYVAL_AT", "value": "keyval-client:6379"}));
+}
+
+#[test]
+fn a_new_password_restarts_the_pods_and_a_new_number_of_replicas_does_not() {
+    let Some(helm) = Helm::find() else { return };
+    let template = |password: &str, replicas: u64| {
+        let manifest = helm.render(&json!({"auth": {"password": password}, "replicas": replicas}));
+        manifest.spec("StatefulSet")["template"].clone()
+    };
+    for replicas in [1, 2, 5] {
+        assert_eq!(template("old", 3), template("old", replicas));
+    }
+    assert_ne!(template("old", 3), template("new", 3));
 }
 
 #[test]

@@ -43,7 +43,10 @@ fn backups_go_to_a_bucket_with_a_secret_or_to_a_claim() {
     let environment = manifest.environment(0);
     let settings = ["SCHEDULE", "TARGET", "KEEP"].map(|key| environment[&format!("KEYVAL__BACKUP__{key}")].as_str());
     assert_eq!(settings, ["1h", "s3://backups/shop", "14"]);
-    assert_eq!(manifest.container()["envFrom"], json!([{"secretRef": {"name": "aws"}}]));
+    assert_eq!(
+        manifest.container()["envFrom"],
+        json!([{"configMapRef": {"name": "keyval-join"}}, {"secretRef": {"name": "aws"}}])
+    );
 
     let manifest = helm.render(&json!({"backup": {"schedule": "1h", "existingClaim": "shared"}}));
     let mount = json!({"name": "backups", "mountPath": manifest.environment(0)["KEYVAL__BACKUP__TARGET"]});

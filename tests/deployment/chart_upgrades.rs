@@ -17,8 +17,13 @@ const CHART: &str = "docker/kubernetes/chart";
 const RELEASES: [&str; 3] = ["0.2.0", "0.3.0", "0.4.0"];
 
 /// The variables that an upgrade may add. Their settings are as new as they are, so no `extraEnv` has them already.
-const NEW_VARIABLES: [&str; 3] =
-    ["KEYVAL__MESH__FOUND_NEEDS_ALL", "KEYVAL__MESH__NEXT_SECRET", "KEYVAL__MESH__PREVIOUS_SECRET"];
+const NEW_VARIABLES: [&str; 5] = [
+    "KEYVAL__NODE__LINGER",
+    "KEYVAL__NODE__RETURN_WITHIN",
+    "KEYVAL__MESH__FOUND_NEEDS_ALL",
+    "KEYVAL__MESH__NEXT_SECRET",
+    "KEYVAL__MESH__PREVIOUS_SECRET",
+];
 
 /// An installation of a released chart.
 struct Release<'a> {
@@ -75,23 +80,54 @@ impl<'a> Release<'a> {
         Manifest(parse_yaml(text(&upgraded["manifest"])))
     }
 
-    /// Asserts that an upgrade changes only the image and the way in which pod 0 finds the others.
+    /// Asserts that an upgrade changes only the image, the way in which pod 0 finds the others, and
+    /// the way in which pods stop.
     #[track_caller]
     fn assert_unchanged_by_upgrades(&self) {
-        for (upgraded, way) in self.upgrades().iter().zip(["--reuse-values", "--values"]) {
+        for (upgraded, (way, grace_seconds)) in self.upgrades().iter().zip([("--reuse-values", 30), ("--values", 3600)])
+        {
             let context = format!("from {} with {way} {}", self.version, self.values);
             assert!(text(&upgraded.container()["image"]).ends_with(env!("CARGO_PKG_VERSION")), "{context}");
-            assert_eq!(lasting_parts(upgraded), lasting_parts(&self.manifest), "{context}");
+            assert_eq!(
+                lasting_parts(upgraded),
+                lasting_parts(&with_planned_stops(&self.manifest, grace_seconds)),
+                "{context}"
+            );
         }
     }
+}
+
+/// A released manifest with the current chart's times for stopping a pod, and its explicit target port.
+fn with_planned_stops(released: &Manifest, grace_seconds: u64) -> Manifest {
+    let mut objects = released.0.clone();
+    for object in &mut objects {
+        if object["kind"] == "Service" && object["metadata"]["name"] == "keyval-client" {
+            object["spec"]["ports"][0]["targetPort"] = json!(6234);
+        }
+        if object["kind"] == "StatefulSet" {
+            let pod = &mut object["spec"]["template"]["spec"];
+            pod["terminationGracePeriodSeconds"] = json!(grace_seconds);
+            let container = &mut pod["containers"][0];
+            container["readinessProbe"]["periodSeconds"] = json!(2);
+            container["livenessProbe"]["terminationGracePeriodSeconds"] = json!(30);
+            let mut variables = container["env"].as_array_mut().expect("a list").iter_mut();
+            let grace = variables.find(|variable| variable["name"] == "KEYVAL__NODE__GRACE").expect("node.grace");
+            grace["value"] = json!(format!("{}s", grace_seconds - 3));
+        }
+    }
+    Manifest(objects)
 }
 
 /// All objects, which includes the immutable fields of the StatefulSet, without what an upgrade is meant to change.
 fn lasting_parts(manifest: &Manifest) -> Vec<Value> {
     let mut objects = manifest.0.clone();
+    objects.retain(|object| object["metadata"]["name"] != "keyval-join");
     for stateful_set in objects.iter_mut().filter(|object| object["kind"] == "StatefulSet") {
         let container = &mut stateful_set["spec"]["template"]["spec"]["containers"][0];
         container["image"].take();
+        let mut sources = items(&container["envFrom"]).to_vec();
+        sources.retain(|source| source["configMapRef"]["name"] != "keyval-join");
+        container["envFrom"] = sources.into();
         container["env"].as_array_mut().expect("a list").retain(|variable| {
             !NEW_VARIABLES.contains(&text(&variable["name"])) && variable["name"] != "KEYVAL__MESH__JOIN"
         });
@@ -130,6 +166,13 @@ fn an_upgrade_keeps_the_account_the_zones_and_the_immutable_fields() {
             Release::install(&helm, version, values.clone()).assert_unchanged_by_upgrades();
         }
     }
+}
+
+#[test]
+fn an_upgrade_keeps_the_memory_limits_of_small_pods() {
+    let Some(helm) = Helm::find() else { return };
+    let values = json!({"auth": {"existingSecret": "mine"}, "resources": {"limits": {"memory": "256Mi"}}});
+    Release::install(&helm, "0.4.0", values).assert_unchanged_by_upgrades();
 }
 
 #[test]

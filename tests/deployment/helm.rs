@@ -64,6 +64,11 @@ impl Manifest {
     /// The environment of a pod, with all references expanded.
     pub fn environment(&self, ordinal: usize) -> Environment {
         let mut environment = Environment::new();
+        for source in items(&self.container()["envFrom"]) {
+            let Some(name) = source["configMapRef"]["name"].as_str() else { continue };
+            let data = self.find("ConfigMap", name).expect("the chart's ConfigMap")["data"].as_object().expect("data");
+            environment.extend(data.iter().map(|(name, value)| (name.clone(), text(value).to_owned())));
+        }
         for variable in items(&self.container()["env"]) {
             let source = &variable["valueFrom"];
             let value = match source["fieldRef"]["fieldPath"].as_str() {

@@ -13,6 +13,8 @@ backup:
   existingClaim: ""
 extraVolumes: []
 extraVolumeMounts: []
+service:
+  port: 6234
 serviceAccount:
   create: false
   name: ""

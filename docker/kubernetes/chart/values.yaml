@@ -1,6 +1,6 @@
 # The chart's values at their defaults. docs/kubernetes.md explains installation, scaling and upgrades.
 
-# The number of pods. Three tolerate the loss of one. Drain a pod before you scale it away.
+# The number of pods. Three tolerate the loss of one. Change it at any time: pods hand over their data before they go.
 replicas: 3
 
 image:
@@ -21,7 +21,7 @@ clusterDomain: cluster.local
 auth:
   # A Secret of your own. Empty: the chart creates one with random values, and keeps them across upgrades.
   existingSecret: ""
-  # The password for the Secret that the chart creates. Empty: the current one, or a random one.
+  # The password for the Secret that the chart creates. Empty: the current one, or a random one. A change restarts the pods.
   password: ""
   # The Secret's key for client.password.
   passwordKey: password
@@ -47,11 +47,12 @@ resources:
     memory: 2Gi
 
 # Shares of resources.limits.memory. The rest is for replication, the archive and the allocator (docs/sizing.md).
+# "auto" is 50 and 15. In a pod below about 512Mi these do not fit, so there the node derives its own (docs/memory.md).
 memory:
   # memory.max: keys and values.
-  dataPercent: 50
+  dataPercent: auto
   # client.memory_limit: client buffers.
-  clientPercent: 15
+  clientPercent: auto
 
 # Kubernetes does not let an upgrade change these.
 persistence:
@@ -107,12 +108,15 @@ serviceAccount:
   # For example, eks.amazonaws.com/role-arn: arn:aws:iam::123456789012:role/keyval-backups
   annotations: {}
 
-# How long a pod may take to stop. node.grace is three seconds less.
-terminationGracePeriodSeconds: 30
+# How long a pod may take to stop. It needs about ten seconds, unless it has a last replica to hand over. If that fits no other pod,
+# the pod keeps serving for three quarters of this time. node.grace is three seconds less.
+terminationGracePeriodSeconds: 3600
 
 # The Service NAME-client, which leads to the ready pods.
 service:
   type: ClusterIP
+  # The port for ordinary clients, such as 6379. Cluster clients use 7234.
+  port: 6234
   annotations: {}
 
 # The mesh's pods always reach each other, and nothing else reaches the peer port. The lists have the form of a NetworkPolicy's `from`.

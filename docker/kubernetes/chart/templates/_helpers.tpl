@@ -23,3 +23,10 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- define "keyval.serviceAccountName" -}}
 {{- .Values.serviceAccount.name | default (.Values.serviceAccount.create | ternary (include "keyval.name" .) "") -}}
 {{- end -}}
+
+{{/* Restarts the pods when auth.password changes. The digest is too short to identify a password. */}}
+{{- define "keyval.passwordAnnotation" -}}
+{{- if and .Values.auth.password (not .Values.auth.existingSecret) -}}
+checksum/password: {{ sha256sum .Values.auth.password | trunc 5 | quote }}
+{{- end -}}
+{{- end -}}

@@ -39,24 +39,47 @@
 {{- end -}}
 {{- end -}}
 
+{{/* Sets memory.max and client.memory_limit in the map `into`, as shares of `mebibytes`. */}}
+{{- define "keyval.memoryLimits" -}}
+{{- $data := toString .root.Values.memory.dataPercent -}}
+{{- $clients := toString .root.Values.memory.clientPercent -}}
+{{- if gt (add (replace "auto" "50" $data) (replace "auto" "15" $clients)) 95 -}}
+  {{- fail "memory.dataPercent and memory.clientPercent must add up to at most 95" -}}
+{{- end -}}
+{{- $max := printf "%dMiB" (div (mul .mebibytes (replace "auto" "50" $data)) 100) -}}
+{{- $clientLimit := printf "%dMiB" (div (mul .mebibytes (replace "auto" "15" $clients)) 100) -}}
+{{- /* The process and each worker need some memory of their own, which the shares of a small pod do not leave. */ -}}
+{{- $usesShares := ge .mebibytes (add 448 (mul 64 (get .into "node.workers" | default 1))) -}}
+{{- if not $usesShares -}}
+  {{- /* Running pods keep their limits, because lower ones could evict keys. */ -}}
+  {{- $usesShares = contains (toJson (dict "name" "KEYVAL__MEMORY__MAX" "value" $max)) (include "keyval.installedPod" .root) -}}
+{{- end -}}
+{{- if or $usesShares (ne $data "auto") -}}
+  {{- $_ := set .into "memory.max" $max -}}
+{{- end -}}
+{{- if or $usesShares (ne $clients "auto") -}}
+  {{- $_ := set .into "client.memory_limit" $clientLimit -}}
+{{- end -}}
+{{- end -}}
+
 {{/* All settings of a node except its secrets, as JSON with dotted keys. */}}
 {{- define "keyval.settings" -}}
 {{- $service := printf "%s.$(NAMESPACE).svc.%s" (include "keyval.name" .) .Values.clusterDomain -}}
-{{- /* Pod 0 founds a mesh only if pods 1 and 2 have none. Naming further pods would restart all pods at each scaling. */ -}}
-{{- $join := list (printf "%s:16234" $service) -}}
-{{- range list 1 2 -}}
-  {{- if lt . (int $.Values.replicas) -}}
-    {{- $join = append $join (printf "%s-%d.%s:16234" (include "keyval.name" $) . $service) -}}
-  {{- end -}}
+{{- /* configmap.yaml has the prefixes. */ -}}
+{{- $join := list -}}
+{{- range list "" "$(POD_1_PREFIX)" "$(POD_2_PREFIX)" -}}
+  {{- $join = append $join (printf "%s%s:16234" . $service) -}}
 {{- end -}}
 {{- $settings := dict
   "node.name" "$(POD)"
   "node.data_dir" "/var/lib/keyval/data"
   "node.drained_file" "/run/keyval/drained"
   "node.rejoin_after_drop" "true"
-  "node.grace" (printf "%ds" (sub .Values.terminationGracePeriodSeconds 3))
+  "node.grace" (printf "%ds" (sub .Values.terminationGracePeriodSeconds 3 | min 3600))
+  "node.linger" "8s"
+  "node.return_within" "1m"
   "mesh.join" (join "," $join)
-  "mesh.found_needs_all" (gt (len $join) 1 | toString)
+  "mesh.found_needs_all" "$(HAS_OTHER_PODS)"
   "client.announce" (printf "$(POD).%s:6234" $service)
   "cluster.announce" (printf "$(POD).%s:7234" $service)
   "console.announce" (printf "$(POD).%s:8234" $service)
@@ -72,11 +95,7 @@
   {{- if lt $mebibytes 128 -}}
     {{- fail (printf "resources.limits.memory is %v; a node needs at least 128Mi" .) -}}
   {{- end -}}
-  {{- if gt (add $.Values.memory.dataPercent $.Values.memory.clientPercent) 95 -}}
-    {{- fail "memory.dataPercent and memory.clientPercent must add up to at most 95" -}}
-  {{- end -}}
-  {{- $_ := set $settings "memory.max" (printf "%dMiB" (div (mul $mebibytes $.Values.memory.dataPercent) 100)) -}}
-  {{- $_ := set $settings "client.memory_limit" (printf "%dMiB" (div (mul $mebibytes $.Values.memory.clientPercent) 100)) -}}
+  {{- include "keyval.memoryLimits" (dict "root" $ "mebibytes" $mebibytes "into" $settings) -}}
 {{- end -}}
 
 {{- if .Values.tls.existingSecret -}}

@@ -17,6 +17,10 @@ spec:
   template:
     metadata:
       labels: {app: {{ $name }}-mirror}
+      {{- with include "keyval.passwordAnnotation" . }}
+      annotations:
+        {{- . | nindent 8 }}
+      {{- end }}
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -35,7 +39,7 @@ spec:
           command: ["keyval", "mirror"]
           args: {{ toJson .Values.mirror.flags }}
           env:
-            - {name: KEYVAL_AT, value: "{{ $name }}-client:6234"}
+            - {name: KEYVAL_AT, value: "{{ $name }}-client:{{ .Values.service.port }}"}
             - {name: KEYVAL_TO, value: {{ quote .Values.mirror.to }}}
             - name: KEYVAL__CLIENT__PASSWORD
               valueFrom:

@@ -34,5 +34,5 @@ spec:
   selector:
     {{- include "keyval.selector" . | nindent 4 }}
   ports:
-    - {name: plain, port: 6234}
+    - {name: plain, port: {{ .Values.service.port }}, targetPort: 6234}
     - {name: cluster, port: 7234}

@@ -19,7 +19,7 @@ spec:
     metadata:
       labels:
         {{- merge (include "keyval.labels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
-      {{- with .Values.podAnnotations }}
+      {{- with merge (include "keyval.passwordAnnotation" . | fromYaml) (.Values.podAnnotations | default dict) }}
       annotations:
         {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -124,10 +124,11 @@ spec:
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-          {{- with .Values.backup.existingSecret }}
           envFrom:
+            - configMapRef: {name: {{ include "keyval.name" . }}-join}
+            {{- with .Values.backup.existingSecret }}
             - secretRef: {name: {{ quote . }}}
-          {{- end }}
+            {{- end }}
           ports:
             - {name: plain, containerPort: 6234}
             - {name: cluster, containerPort: 7234}
@@ -139,19 +140,20 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 1000000
-          # After the start, only this pod's own health counts.
+          # After the start, only this pod's own health counts. Three failures must fit into node.linger.
           readinessProbe:
             {{- if has (get $settings "acl.protect_monitoring" | lower) (list "" "false" "no" "off" "0") }}
             httpGet: {path: /health, port: console, scheme: {{ get $settings "tls.cert" | empty | ternary "HTTP" "HTTPS" }}}
             {{- else }}
             exec: {command: ["keyval", "ctl", "health"]}
             {{- end }}
-            periodSeconds: 3
+            periodSeconds: 2
             timeoutSeconds: 3
           # A drained node keeps this port open while it idles.
           livenessProbe:
             tcpSocket: {port: console}
             periodSeconds: 10
+            terminationGracePeriodSeconds: 30
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
