@@ -36,7 +36,7 @@ SLOWER_TESTS := actor_sim:: ::exhaustive:: ::random:: postgres:: power_goes_off 
 UNLINTED_SCRIPTS := docker/advisories.sh docker/base-images.sh docker/engine.sh docker/test.sh fuzz/run.sh fuzz/watched.sh
 SCRIPTS = .ci/run .ci/install .ci/environment $(addprefix packaging/debian/,postinst prerm postrm) $(filter-out $(UNLINTED_SCRIPTS),$(shell find benches crates docker examples fuzz packaging tests -name '*.sh'))
 
-.PHONY: help run check test test-long test-weekly verify fix build package image dist bench micro sim sim-night teeth simulator up scale down test-docker fuzz
+.PHONY: help run check test test-long test-weekly verify fix build package image dist bench micro sim sim-night teeth simulator up scale down test-docker test-kubernetes fuzz
 
 help: ## List the targets
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
@@ -60,7 +60,7 @@ endif
 test-long: ## Run the slow tests, in about 80 minutes on two cores; some parts: make test-long ONLY="upgrade planted"
 	$(RUN_STAGES) tests/long.sh $(ONLY)
 
-test-weekly: ## Run fuzzing, containers, older releases and long simulations, for hours; some parts: make test-weekly ONLY=fuzz
+test-weekly: ## Run fuzzing, containers, Kubernetes, older releases and long simulations, for hours; some parts: make test-weekly ONLY=fuzz
 	$(RUN_STAGES) tests/weekly.sh $(ONLY)
 
 verify: ## Check format, lints, scripts and licences; changes nothing
@@ -132,6 +132,9 @@ down: ## Stop the containers, keeping the founder's volume
 
 test-docker: ## Test the compose file: up, HELLO, scale, kill (skipped without a Docker engine)
 	docker/test.sh
+
+test-kubernetes: $(if $(KEYVAL_BINARY),,build) ## Operate the chart on a real Kubernetes node under load, as root; some scenarios: make test-kubernetes ONLY="scale upgrade"
+	tests/kubernetes/run.sh $(ONLY)
 
 $(TOOLS)/bin/cargo-deny:
 	CARGO_PROFILE_DEV_DEBUG=false $(CARGO) install cargo-deny --version $(DENY_VERSION) --locked --debug --quiet --root $(TOOLS)

@@ -4,7 +4,7 @@
 # Usage: tests/weekly.sh [PART...]
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
-all_parts=(lints cluster release differential deployment units simulation fuzz containers)
+all_parts=(lints cluster release differential deployment units simulation fuzz containers kubernetes)
 # shellcheck source=tests/suites.sh
 . tests/suites.sh
 choose_parts "$@"
@@ -42,4 +42,5 @@ part units run_ignored weekly "$(nproc)" --lib
 part simulation long_seeds
 part fuzz make --no-print-directory fuzz
 part containers with_release env KEYVAL_BUILT=1 docker/test.sh
+part kubernetes with_release tests/kubernetes/run.sh
 finish "${parts[@]}"
