@@ -7,6 +7,12 @@ on:
 permissions:
   contents: read
 
+env:
+  # A host and a path. The image is REGISTRY/keyval, and the chart REGISTRY/charts/keyval. Other hosts than ghcr.io need the variable
+  # REGISTRY_USER and the secret REGISTRY_PASSWORD.
+  REGISTRY: ${{ vars.REGISTRY || format('ghcr.io/{0}', github.repository_owner) }}
+  REGISTRY_USER: ${{ vars.REGISTRY_USER || github.actor }}
+
 jobs:
   version:
     runs-on: ubuntu-24.04
@@ -41,24 +47,56 @@ jobs:
 
   image:
     needs: test
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        include:
+          - {architecture: amd64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
+    # Each image is built on its own architecture, because profile-guided optimisation runs the binary.
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     permissions:
       contents: read
       packages: write
     steps:
       - uses: actions/checkout@v4
-      - name: Build and push the image
+      - name: Build and push the image of one architecture
         env:
-          TOKEN: ${{ github.token }}
+          ARCHITECTURE: ${{ matrix.architecture }}
+          PASSWORD: ${{ secrets.REGISTRY_PASSWORD || (startsWith(env.REGISTRY, 'ghcr.io/') && github.token) || '' }}
         run: |
-          image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
+          image=${REGISTRY,,}/keyval:${GITHUB_REF_NAME#v}-$ARCHITECTURE
           make image PGO=1 IMAGE="$image"
-          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          docker login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$PASSWORD"
           docker push "$image"
 
+  publish:
+    needs: image
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: read
+      packages: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: azure/setup-helm@v4
+      - name: Log in
+        env:
+          PASSWORD: ${{ secrets.REGISTRY_PASSWORD || (startsWith(env.REGISTRY, 'ghcr.io/') && github.token) || '' }}
+        run: |
+          docker login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$PASSWORD"
+          helm registry login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$PASSWORD"
+      - name: Push the multi-architecture image
+        run: |
+          image=${REGISTRY,,}/keyval:${GITHUB_REF_NAME#v}
+          docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
+      - name: Push the chart, with that image as its default
+        run: |
+          sed -i "s|registry.example/keyval|${REGISTRY,,}/keyval|" docker/kubernetes/chart/values.yaml
+          helm package docker/kubernetes/chart
+          helm push "keyval-${GITHUB_REF_NAME#v}.tgz" "oci://${REGISTRY,,}/charts"
+
   draft:
-    needs: [packages, image]
+    needs: [packages, publish]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
