@@ -33,6 +33,10 @@ impl Dictionary {
         self.return_within(node).is_some()
     }
 
+    pub(crate) fn has_stopping_nodes(&self) -> bool {
+        self.stopping_nodes().next().is_some()
+    }
+
     pub(crate) fn stopping_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.operations.stops().keys().copied().filter(|node| self.is_stopping(*node))
     }

@@ -97,7 +97,7 @@ impl Forecaster {
 
     /// The room that the drones have for the repairs of this pass.
     pub fn room(&self, now: Instant, dictionary: &Dictionary) -> Room {
-        let may_need_copies = dictionary.under_replicated_count() > 0 || dictionary.stopping_nodes().next().is_some();
+        let may_need_copies = dictionary.under_replicated_count() > 0 || dictionary.has_stopping_nodes();
         let Some(reports) = self.reports.filter(|_| may_need_copies) else {
             return Room::default();
         };

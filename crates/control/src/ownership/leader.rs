@@ -276,7 +276,7 @@ impl LeaderState {
     fn review_ranges(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
         self.pacer.is_lifted = dictionary.is_spreading_urgently();
         self.room = self.forecaster.room(now, dictionary);
-        if dictionary.stopping_nodes().next().is_some() {
+        if dictionary.has_stopping_nodes() {
             self.reserve_own_ranges(dictionary);
         }
         self.advance_regroup(now, dictionary, last_id, effects);
@@ -342,10 +342,13 @@ impl LeaderState {
     /// stopping nodes get only the room that is left after those.
     fn reserve_own_ranges(&mut self, dictionary: &Dictionary) {
         for (shard, chain) in dictionary.shards() {
-            for node in self.target.of_shard(shard) {
-                let is_missing = chain.holders.iter().all(|replica| replica.node != *node);
-                if is_missing && self.target.is_own(shard, chain, *node) {
-                    self.room.reserve(shard, *node);
+            // Any drone may have to take a shard whose replicas are all stopping.
+            let is_ending = chain.serving().all(|replica| dictionary.is_stopping(replica.node));
+            for node in dictionary.drones().map(|member| member.node.id) {
+                let is_missing = chain.holders.iter().all(|replica| replica.node != node);
+                let may_join = is_ending || self.target.of_shard(shard).contains(&node);
+                if is_missing && may_join && self.target.is_own(shard, chain, node) {
+                    self.room.reserve(shard, node);
                 }
             }
         }

@@ -219,7 +219,7 @@ impl LeaderState {
         for ((_, chain), wanted) in dictionary.ranges().zip(&mut plan) {
             self.leave_out_restarting(chain, &available, wanted);
         }
-        if factor > 1 || dictionary.stopping_nodes().next().is_some() {
+        if factor > 1 || dictionary.has_stopping_nodes() {
             self.assign_uncovered(dictionary, drones, &mut plan);
         }
         plan

@@ -183,16 +183,20 @@ impl StepContext<'_> {
 
     /// Whether a copy to `joiner` is a repair that waits unless it fits. An overfilled drone would
     /// evict or refuse writes for all its ranges. A chain that is left with too few replicas to accept
-    /// writes does not wait, and neither does a drone that takes its own ranges back. Stopping
+    /// writes does not wait, and neither does a drone that takes its own ranges back.
+    ///
+    /// During a planned stop, moves wait too: the plan counts on a node that takes no ranges. Stopping
     /// replicas serve for as long as they wait.
     pub fn needs_room(&self, shard: RangeId, chain: &Chain, joiner: NodeId) -> bool {
+        if self.target.is_own(shard, chain, joiner) {
+            return false;
+        }
         if self.has_only_stopping_replicas(chain) {
-            return !self.target.is_home(shard, joiner);
+            return true;
         }
         let stays = |replica: &&Replica| self.eligible.iter().any(|drone| drone.node == replica.node);
-        self.dictionary.is_under_replicated(chain)
-            && chain.serving().filter(stays).count() >= usize::from(self.dictionary.settings.min_copies).max(1)
-            && !self.target.is_own(shard, chain, joiner)
+        (self.dictionary.is_under_replicated(chain) || self.dictionary.has_stopping_nodes())
+            && chain.serving().filter(stays).count() >= self.least_copies()
     }
 
     fn waits_for_memory(&self, shard: RangeId, chain: &Chain) -> bool {

@@ -35,7 +35,8 @@ impl StepContext<'_> {
     /// they are started again. The first name goes first, because a StatefulSet that grows again
     /// begins with that pod.
     pub(super) fn step_without_room(&self, range: RangeId, chain: &Chain, planned: NodeId) -> NextStep {
-        if let Some(other) = self.substitute(chain, |node| self.room.fit(range, node) == Fit::Yes) {
+        let has_room = |node| self.target.is_own(range, chain, node) || self.room.fit(range, node) == Fit::Yes;
+        if let Some(other) = self.substitute(chain, has_room) {
             return self.append_joiner(range, chain, other);
         }
         let mut replicas: Vec<&Replica> = chain.serving().collect();
@@ -50,7 +51,7 @@ impl StepContext<'_> {
     }
 
     /// The replicas that a shard needs to accept writes.
-    fn least_copies(&self) -> usize {
+    pub(super) fn least_copies(&self) -> usize {
         usize::from(self.dictionary.settings.min_copies).max(1)
     }
 

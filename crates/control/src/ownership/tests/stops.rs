@@ -6,8 +6,11 @@ use std::time::Duration;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::{PlannedStop, Report};
 use keyval_messages::ownership::{NodeDescriptor, Order};
-use keyval_types::NodeId;
+use keyval_types::{NodeId, Version};
 use keyval_wire::codec;
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
 
 use super::test_mesh::{RANGES, TestMesh, candidate};
 use crate::dictionary::Dictionary;
@@ -42,15 +45,22 @@ impl Case {
         self.run(3);
     }
 
-    /// A node that is off the roster returns under a new id.
-    fn start_exited_nodes(&mut self) {
-        for id in std::mem::take(&mut self.exited) {
-            if self.roster().contains(&id) {
-                self.mesh.restart(id);
-            } else {
-                self.mesh.join(id + 100);
+    /// Starts each node again once it has exited, under a new id if it is off the roster.
+    fn assert_recovers(&mut self, context: &str) {
+        for _ in 0..=self.stopping.len() {
+            for id in std::mem::take(&mut self.exited) {
+                if self.roster().contains(&id) {
+                    self.mesh.restart(id);
+                } else {
+                    self.mesh.join(id + 100);
+                }
             }
+            self.run(5);
         }
+        self.run(20);
+        assert!(self.stopping.is_empty(), "{context}: {:?} still run", self.stopping);
+        assert_eq!(self.fewest_copies(), 2, "{context}");
+        assert_eq!(self.mesh.lost(), 0, "{context}");
     }
 
     fn stop(&mut self, id: u64) {
@@ -169,21 +179,43 @@ fn a_last_replica_that_fits_nowhere_keeps_running_and_the_forecast_says_why() {
 fn too_many_stops_overfill_no_drone_and_end_when_the_nodes_return() {
     for (nodes, staying) in [(3, 1), (4, 1), (4, 2), (5, 2), (5, 3), (6, 3), (8, 3)] {
         for percent in [55, 70, 85] {
-            for away_seconds in [10, RETURN_WITHIN_SECONDS + 15] {
+            for (away_seconds, has_election) in [(10, false), (10, true), (RETURN_WITHIN_SECONDS + 15, true)] {
                 let mut case = Case::new(Spread::Always, nodes, 2);
                 case.fill_to(percent);
                 (staying + 1..=nodes).for_each(|id| case.stop(id));
-                case.run(away_seconds);
-                for _ in staying..=nodes {
-                    case.start_exited_nodes();
-                    case.run(5);
+                case.run(3);
+                if has_election {
+                    // A new commander does not know where the ranges were planned.
+                    case.mesh.elect(1);
                 }
-                case.run(15);
-                assert!(case.stopping.is_empty(), "{nodes} to {staying} at {percent} %: {:?}", case.stopping);
-                assert_eq!(case.fewest_copies(), 2);
-                assert_eq!(case.mesh.lost(), 0);
+                case.run(away_seconds);
+                case.assert_recovers(&format!("{nodes} to {staying} at {percent} %"));
             }
         }
+    }
+}
+
+#[test]
+fn stops_in_any_order_and_between_elections_overfill_no_drone() {
+    for seed in 120..140 {
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let nodes = random.gen_range(3..=7);
+        let staying = random.gen_range(1..nodes);
+        let percent = random.gen_range(40..90);
+        let spread = if random.gen_bool(0.85) { Spread::Always } else { Spread::Never };
+        let mut case = Case::new(spread, nodes, 2);
+        case.fill_to(percent);
+        let mut leavers: Vec<u64> = (staying + 1..=nodes).collect();
+        leavers.shuffle(&mut random);
+        for id in leavers {
+            case.stop(id);
+            case.run(random.gen_range(0..2));
+            if random.gen_bool(0.4) {
+                case.mesh.elect(1);
+            }
+        }
+        case.run([5, 20, 70][random.gen_range(0..3)]);
+        case.assert_recovers(&format!("seed {seed}"));
     }
 }
 
@@ -198,6 +230,19 @@ fn a_stopped_node_is_not_waited_for_once_it_has_returned_with_an_empty_disk() {
     case.run(RETURN_WITHIN_SECONDS / 2);
     assert_eq!(case.roster(), [1, 2, 4]);
     assert_eq!(case.fewest_copies(), 2);
+}
+
+#[test]
+fn a_stopping_head_waits_until_the_next_has_indexed_its_replica() {
+    let mut case = Case::new(Spread::Always, 3, 2);
+    let headed = case.mesh.headed(3);
+    case.mesh.report_indexed(Version(0));
+    case.stop(3);
+    case.run(20);
+    assert!(headed > 0 && case.mesh.headed(3) == headed);
+    case.mesh.report_indexed(Version(u64::MAX));
+    case.run(3);
+    assert!(case.stopping.is_empty());
 }
 
 #[test]

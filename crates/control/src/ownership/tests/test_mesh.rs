@@ -21,7 +21,9 @@ use keyval_messages::node::{Forecast, HealthProblem, LogEntry, MeshOrder, Propos
 use keyval_messages::ownership::{
     Addresses, Applied, Chain, Command, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
-use keyval_types::{Epoch, Generation, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Sequence, Stamp, Term};
+use keyval_types::{
+    Epoch, Generation, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Sequence, Stamp, Term, Version,
+};
 
 pub const RANGES: u16 = 64;
 
@@ -293,6 +295,13 @@ impl TestMesh {
         let (node, incarnation) = (NodeId(id), self.fake(id).incarnation);
         let ailing = problems.to_vec();
         self.queue.push_back((self.commander, Input::Alive { node, incarnation, ailing }));
+        self.drain();
+    }
+
+    /// Tells the commander up to which dictionary version all nodes have indexed their replicas.
+    pub fn report_indexed(&mut self, version: Version) {
+        let versions = self.nodes.keys().map(|node| (*node, version)).collect();
+        self.queue.push_back((self.commander, Input::Indexed(versions)));
         self.drain();
     }
 
