@@ -19,6 +19,7 @@ from typing import Any
 import images
 from load import Load
 from release import Failure, Release, check, get, is_ready, run, until
+from resp import ReplyError
 
 CHART = Path("docker/kubernetes/chart")
 RELEASED_CHART = Path("tests/fixtures/chart-0.4.0.tar.gz")
@@ -26,7 +27,8 @@ RELEASED_CHART = Path("tests/fixtures/chart-0.4.0.tar.gz")
 VALUES = {
     "image": {"repository": images.REPOSITORY, "tag": "new"},
     "resources": {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"memory": "256Mi"}},
-    "settings": {"memory.policy": "allkeys-lru"},
+    # The low budget makes moves last long enough to be interrupted.
+    "settings": {"memory.policy": "allkeys-lru", "placement.budget": "1MiB"},
 }
 
 BALLAST_BYTES = 32 * 1024
@@ -157,10 +159,13 @@ def scale_up_and_down(release: Release) -> None:
     with under_load(release, "5 to 3 with kubectl"):
         scale(release, 3)
         release.settle(3)
-    with under_load(release, "3 to 5 on the old volumes, deleting a pod while ranges move"):
+    with filled(release, 50), under_load(release, "3 to 5 on the old volumes, deleting a pod while ranges move"):
         scale(release, 5)
-        until("ranges move", lambda: release.ask("STATUS")["nodes"]["roster"] > 3)
-        release.settle(5, delete_pod(release, f"{release.name}-1"))
+        until("ranges move", lambda: "ranges-moving" in release.problems())
+        old_pods = delete_pod(release, f"{release.name}-1")
+        until("the pod hands over", lambda: {"node-stopping", "node-suspect"} & set(release.problems()))
+        check("ranges-moving" in release.problems(), "the moves have ended before the pod stopped")
+        release.settle(5, old_pods)
     with under_load(release, "5 to 3 with helm, after a drain"):
         leavers = release.pod_names(5)[3:]
         for name in leavers:
@@ -210,11 +215,20 @@ def restart_when_full(release: Release) -> None:
 
 
 def drain_host(release: Release) -> None:
-    """Evicts all pods within their disruption budget, beginning just after an index was created."""
+    """Evicts all pods within their disruption budget, while a search index is built and queried."""
+
+    def has_all_documents() -> bool:
+        try:
+            found = release.call("FT.SEARCH", "documents", "common", "LIMIT", "0", "0")[0]
+        except ReplyError as error:
+            raise Failure(f"a query has failed: {error}") from error
+        check(found == DOCUMENTS, f"a query has found {found} of {DOCUMENTS} documents")
+        return True
+
     with release.connect() as connection:
         for number in range(DOCUMENTS):
             connection.call("HSET", f"document:{number}", "text", f"word{number} common")
-    with under_load(release, "kubectl drain during an index build"):
+    with under_load(release, "kubectl drain with a search index"):
         old_pods = release.uids()
         release.call("FT.CREATE", "documents", "PREFIX", "1", "document:", "SCHEMA", "text", "TEXT")
         command = ["kubectl", "drain", "node1", "--delete-emptydir-data", f"--pod-selector=app={release.name}"]
@@ -224,10 +238,8 @@ def drain_host(release: Release) -> None:
             # There is no other host, so the evicted pods must return to this one.
             until("a pod waits for a host", lambda: release.uids() - old_pods)
             run("kubectl", "uncordon", "node1")
-            release.settle(3, old_pods)
+            until("all pods have moved", lambda: has_all_documents() and release.is_settled(3, old_pods))
         check(drain.returncode == 0, "kubectl drain has failed")
-    found = release.call("FT.SEARCH", "documents", "common", "LIMIT", "0", "0")[0]
-    check(found == DOCUMENTS, f"the index has {found} of {DOCUMENTS} documents")
     release.call("FT.DROPINDEX", "documents")
 
 
@@ -239,7 +251,9 @@ def delete_all_pods(release: Release) -> None:
 
 
 def lose_volume(release: Release) -> None:
-    with under_load(release, "lose a volume, and delete another pod during the repair", is_planned=False):
+    """The second pod must wait for the first one's successor, because the mesh needs its vote."""
+    with under_load(release, "lose a volume, and delete another pod meanwhile", is_planned=False):
+        run("kubectl", "cordon", "node1")
         lost = f"{release.name}-0"
         old_ids = {node["id"] for node in release.ask("NODES")["nodes"]}
         run("kubectl", "delete", "pvc", f"data-{lost}", "--wait=false")
@@ -247,6 +261,8 @@ def lose_volume(release: Release) -> None:
         old_pods = delete_pod(release, lost)
         run("ctr", "--namespace", "k8s.io", "tasks", "kill", "--signal", "SIGKILL", container)
         old_pods |= delete_pod(release, f"{release.name}-1")
+        until("status says why a pod stays", lambda: "no majority" in release.problems().get("node-stopping", ""))
+        run("kubectl", "uncordon", "node1")
         release.settle(3, old_pods)
         new_ids = {node["id"] for node in release.ask("NODES")["nodes"]}
         check(len(new_ids - old_ids) == 1, "exactly one pod must have joined as a new node")
