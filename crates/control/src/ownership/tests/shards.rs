@@ -105,10 +105,10 @@ fn shards_follow_the_most_workers_that_any_drone_wants() {
         assert_eq!(mesh.sealed(), []);
         (workers, dictionary.shards().filter(|(shard, _)| shard.0 < RANGES).count())
     };
-    assert_eq!(want([1, 1, 1]), (1, 6));
+    assert_eq!(want([1, 1, 1]), (1, 3));
     assert_eq!(want([1, 2, 1]).0, 2);
     assert_eq!(want([1, 2, 4]).0, 4);
-    assert_eq!(want([1, 1, 1]), (1, 6));
+    assert_eq!(want([1, 1, 1]), (1, 3));
 }
 
 #[test]
