@@ -216,13 +216,11 @@ fn a_node_that_is_not_on_the_roster_is_refused() {
 }
 
 #[test]
-fn an_expired_caller_learns_why_unless_it_could_not_read_that() {
+fn an_expired_caller_learns_why() {
     let c = NodeId(0xc);
     let called = LocalState { gone: BTreeSet::from([c]), expired: BTreeSet::from([c]), ..known(B) };
     let refusal = |caller: &LocalState| refused_by_called(handshake(caller, &called, Some(B), Lane::Control));
     assert_eq!(refusal(&known(c)), PeerRefusal::Expired { version: Version(9) });
-    let released = LocalState { versions: (3, 3), ..known(c) };
-    assert_eq!(refusal(&released), PeerRefusal::NotOnRoster { version: Version(9), removed: true });
 }
 
 #[test]
@@ -300,8 +298,7 @@ fn a_caller_without_a_required_key_can_neither_join_nor_pass_as_a_member() {
         let member = keyed(A, keys, false);
         let newer = LocalState { node: NodeId(0xc), version: Version(99), ..member.clone() };
         let joiner = LocalState { mesh: None, roster: None, ..newer.clone() };
-        let released = LocalState { versions: (3, 3), ..member.clone() };
-        for caller in [member, newer, joiner, released] {
+        for caller in [member, newer, joiner] {
             let handshake = handshake(&caller, &keyed(B, &[1, 2], true), None, Lane::Control);
             assert_eq!(refused_by_called(handshake), PeerRefusal::BadSecret);
         }
@@ -326,10 +323,10 @@ fn a_caller_refuses_its_own_key_proof_as_a_welcome() {
 }
 
 #[test]
-fn keys_are_not_offered_to_an_older_node() {
-    let released = LocalState { versions: (3, 3), ..keyed(B, &[1], false) };
-    let handshake = handshake(&keyed(A, &[1], false), &released, Some(B), Lane::Data);
-    assert!(!handshake.caller.unwrap().unwrap().shares_key && !handshake.called.unwrap().unwrap().shares_key);
+fn a_caller_from_before_0_4_0_is_refused_although_it_has_the_key() {
+    let old = LocalState { versions: (3, PROTOCOL.0 - 1), ..keyed(A, &[1], false) };
+    let handshake = handshake(&old, &keyed(B, &[1], false), Some(B), Lane::Data);
+    assert_eq!(refused_by_called(handshake), PeerRefusal::BadVersion { mine: PROTOCOL });
 }
 
 #[test]
