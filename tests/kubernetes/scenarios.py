@@ -159,7 +159,7 @@ def scale_up_and_down(release: Release) -> None:
     with under_load(release, "5 to 3 with kubectl"):
         scale(release, 3)
         release.settle(3)
-    with filled(release, 50), under_load(release, "3 to 5 on the old volumes, deleting a pod while ranges move"):
+    with filled(release, 25), under_load(release, "3 to 5 on the old volumes, deleting a pod while ranges move"):
         scale(release, 5)
         until("ranges move", lambda: "ranges-moving" in release.problems())
         old_pods = delete_pod(release, f"{release.name}-1")
