@@ -1,5 +1,5 @@
-//! What nodes need under a supervisor such as Kubernetes: names that lead nowhere for a while, a load
-//! balancer that notices late, and a SIGTERM that may be final.
+//! What nodes need under a supervisor such as Kubernetes: names that lead nowhere for a while, a
+//! load balancer that notices late, and a SIGTERM that may be final.
 
 use std::fs;
 use std::io::{Read, Write};

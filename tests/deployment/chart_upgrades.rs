@@ -97,7 +97,8 @@ impl<'a> Release<'a> {
     }
 }
 
-/// A released manifest with the current chart's times for stopping a pod, and its explicit target port.
+/// A released manifest with the current chart's times for stopping a pod, and its explicit target
+/// port.
 fn with_planned_stops(released: &Manifest, grace_seconds: u64) -> Manifest {
     let mut objects = released.0.clone();
     for object in &mut objects {

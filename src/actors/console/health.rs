@@ -1,5 +1,5 @@
-//! `/health`: 200 if this node is on the roster, knows a commander, reaches the heads, has no problem
-//! of its own and is not about to close its ports. Otherwise 503, with the reasons.
+//! `/health`: 200 if this node is on the roster, knows a commander, reaches the heads, has no
+//! problem of its own and is not about to close its ports. Otherwise 503, with the reasons.
 
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;

@@ -22,8 +22,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest that a restarted node waits for older peers to find it. DNS caches expire sooner.
 const OLDER_PEERS_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Whether a restarted node should not ask for admission yet. A peer of release 0.4.0 dials only the
-/// announced name, and its heads stop serving if they get a joiner that they cannot reach.
+/// Whether a restarted node should not ask for admission yet. A peer of release 0.4.0 dials only
+/// the announced name, and its heads stop serving if they get a joiner that they cannot reach.
 pub fn awaits_older_peers(node: &Node) -> bool {
     let Some(published) = node.published() else { return false };
     let dictionary = &published.dictionary;

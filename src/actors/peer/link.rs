@@ -43,7 +43,8 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// A connection attempt is restarted after this long without an answer, if the peer has meanwhile shown that it is reachable.
 const REDIAL_AFTER: Duration = Duration::from_millis(100);
 
-/// How long the address on the roster is dialled alone, before any other address of the peer is too.
+/// How long the address on the roster is dialled alone, before any other address of the peer is
+/// too.
 const HEAD_START: Duration = Duration::from_millis(50);
 
 /// A bulk connection, which carries snapshots and full syncs, is closed after this long without traffic.
@@ -224,9 +225,9 @@ impl LinkTask {
         Ok(established)
     }
 
-    /// Dials the address on the roster, and beside it those at which the peer has been seen. A name may
-    /// resolve to a peer's former address for a long time, and a dial there is not even refused.
-    /// If all fail, the error is that of the roster's address.
+    /// Dials the address on the roster, and beside it those at which the peer has been seen. A name
+    /// may resolve to a peer's former address for a long time, and a dial there is not even
+    /// refused. If all fail, the error is that of the roster's address.
     async fn connect(&self, address: &str) -> Result<Established, ConnectError> {
         let resolved = resolve(address).await;
         let mut others = self.node.connections.other_addresses(self.peer, address);

@@ -92,8 +92,8 @@ async fn on_handshake(node: Arc<Node>, stores: Stores, origin: IpAddr, handshake
             }
             None => tracing::debug!("an inbound data connection has not said whose it is"),
         },
-        // A caller that has reached the wrong mesh or node keeps redialling, and logs that itself. It may
-        // also be this node, because a name in `mesh.join` can lead to all nodes.
+        // A caller that has reached the wrong mesh or node keeps redialling, and logs that itself.
+        // It may also be this node, because a name in `mesh.join` can lead to all nodes.
         Err(ConnectError::Refused(refused))
             if matches!(refused.why, PeerRefusal::WrongMesh { .. } | PeerRefusal::WrongNode { .. }) =>
         {

@@ -81,7 +81,8 @@ pub struct ConnectionTable {
     inbound: RwLock<BTreeMap<(NodeId, Lane), Vec<Inbound>>>,
     /// The addresses at which discovery has found members.
     discovered: RwLock<BTreeMap<NodeId, SocketAddr>>,
-    /// The IP address from which each authenticated peer has last connected, to this node or another.
+    /// The IP address from which each authenticated peer has last connected, to this node or
+    /// another.
     origins: RwLock<BTreeMap<NodeId, IpAddr>>,
 }
 
@@ -224,8 +225,8 @@ impl ConnectionTable {
         connected.into_iter().filter_map(|peer| Some((peer, origins.get(&peer)?.to_string()))).collect()
     }
 
-    /// Where a peer may be if its `announced` address does not lead to it. Its origin counts only if it
-    /// announces a name, because a peer corrects a numeric address on the roster itself.
+    /// Where a peer may be if its `announced` address does not lead to it. Its origin counts only
+    /// if it announces a name, because a peer corrects a numeric address on the roster itself.
     pub fn other_addresses(&self, peer: NodeId, announced: &str) -> Vec<SocketAddr> {
         let mut addresses = Vec::new();
         if let Some(port) = port_of_name(announced) {

@@ -25,7 +25,8 @@ fn is_announced(node: &Node) -> bool {
     node.published().is_some_and(|published| published.dictionary.is_stopping(node.me.id))
 }
 
-/// Returns once this node's dictionary has the stop, and so all stops that were announced before it.
+/// Returns once this node's dictionary has the stop, and so all stops that were announced before
+/// it.
 pub async fn announce(node: &Node) {
     let return_within_ms = node.settings.node_return_within.as_millis() as u64;
     let stop = PlannedStop { incarnation: node.me.incarnation, return_within_ms };

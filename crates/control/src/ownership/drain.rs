@@ -52,8 +52,8 @@ impl Drained {
         }
     }
 
-    /// The Raft command that removes a node from the roster once it has held no ranges for `GRACE_TIMEOUTS` failure timeouts
-    /// and `linger`.
+    /// The Raft command that removes a node from the roster once it has held no ranges for
+    /// `GRACE_TIMEOUTS` failure timeouts and `linger`.
     pub fn next(&self, now: Instant, dictionary: &Dictionary, linger: Duration) -> Option<Command> {
         let span = dictionary.settings.timing.failure_timeout * GRACE_TIMEOUTS + linger;
         let is_due = |(_, since): &(&NodeId, &Instant)| now.since(**since) >= span;

@@ -329,8 +329,8 @@ impl Liveness {
         }
     }
 
-    /// Whether a node has stayed away for longer than its planned stop allows, or has returned with an
-    /// empty disk.
+    /// Whether a node has stayed away for longer than its planned stop allows, or has returned with
+    /// an empty disk.
     pub fn has_left_for_good(&self, now: Instant, dictionary: &Dictionary, member: &Member) -> bool {
         let Some(return_within) = dictionary.return_within(member.node.id) else { return false };
         let is_replaced = !member.serves() && dictionary.successor(member).is_some();

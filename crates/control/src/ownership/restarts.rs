@@ -127,7 +127,8 @@ impl PlannedRestarts {
         answers
     }
 
-    /// Takes the planned stops from the dictionary, which may have been committed in an earlier term.
+    /// Takes the planned stops from the dictionary, which may have been committed in an earlier
+    /// term.
     fn add_planned_stops(&mut self, now: Instant, dictionary: &Dictionary, liveness: &Liveness) {
         for node in dictionary.stopping_nodes() {
             let member = &dictionary.roster[&node];

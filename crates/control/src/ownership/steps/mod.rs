@@ -185,8 +185,8 @@ impl StepContext<'_> {
     /// evict or refuse writes for all its ranges. A chain that is left with too few replicas to accept
     /// writes does not wait, and neither does a drone that takes its own ranges back.
     ///
-    /// During a planned stop, moves wait too: the plan counts on a node that takes no ranges. Stopping
-    /// replicas serve for as long as they wait.
+    /// During a planned stop, moves wait too: the plan counts on a node that takes no ranges.
+    /// Stopping replicas serve for as long as they wait.
     pub fn needs_room(&self, shard: RangeId, chain: &Chain, joiner: NodeId) -> bool {
         if self.target.is_own(shard, chain, joiner) {
             return false;
@@ -479,7 +479,8 @@ impl StepContext<'_> {
     fn hand_over(&self, range: RangeId, chain: &Chain, to: NodeId) -> NextStep {
         let timing = &self.dictionary.settings.timing;
         let head = chain.holders[0];
-        // A head that is about to restart cannot wait (guard Q5). One with a planned stop has the time.
+        // A head that is about to restart cannot wait (guard Q5). One with a planned stop has the
+        // time.
         let can_wait = !self.target.is_restarting(head.node) || self.dictionary.is_stopping(head.node);
         if self.liveness.may_be_indexing(to, chain) && !self.is_parked(range, chain) && can_wait {
             return NextStep::Wait(WaitReason::Indexing);

@@ -31,8 +31,8 @@ impl StepContext<'_> {
 
     /// The step for a shard with only stopping replicas that does not fit the `planned` drone.
     ///
-    /// If it fits no other drone either, all its replicas but one may exit. Their nodes bring room if
-    /// they are started again. The first name goes first, because a StatefulSet that grows again
+    /// If it fits no other drone either, all its replicas but one may exit. Their nodes bring room
+    /// if they are started again. The first name goes first, because a StatefulSet that grows again
     /// begins with that pod.
     pub(super) fn step_without_room(&self, range: RangeId, chain: &Chain, planned: NodeId) -> NextStep {
         let has_room = |node| self.target.is_own(range, chain, node) || self.room.fit(range, node) == Fit::Yes;
