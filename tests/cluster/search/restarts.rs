@@ -70,6 +70,6 @@ fn no_head_of_a_spread_mesh_lacks_its_index_during_a_rolling_restart() {
 fn no_query_waits_a_second_during_a_rolling_restart_with_a_million_documents() {
     let books = crate::number_from_environment("KEYVAL_DOCUMENTS", 1_000_000) as usize;
     let longest = restart_each_drone(pinned::plan(3, 2).spread(), books);
-    println!("the longest query on {books} documents took {longest:?}");
+    eprintln!("the longest query on {books} documents took {longest:?}");
     assert!(longest < Duration::from_secs(1));
 }
