@@ -35,7 +35,7 @@ use super::frame::{self, Frames, HANDSHAKE_LIMIT};
 #[doc(hidden)]
 pub use binding::Binding;
 use keyval_messages::peer::{Credentials, Greeting, HandshakeReply, Lane, MAGIC, PeerKey, PeerRefusal, Proof};
-use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
+use keyval_types::{Incarnation, MeshId, NodeId, Version};
 pub use proof::key_of_password;
 use proof::{Direction, Transcript};
 
@@ -425,8 +425,7 @@ impl LocalState {
     }
 
     fn removed(&self, caller: &Greeting) -> PeerRefusal {
-        let knows_expiry = caller.versions.1 >= FeatureLevel::REJOINING.protocol_version();
-        if knows_expiry && self.expired.contains(&caller.node) {
+        if self.expired.contains(&caller.node) {
             PeerRefusal::Expired { version: self.version }
         } else {
             PeerRefusal::NotOnRoster { version: self.version, removed: true }

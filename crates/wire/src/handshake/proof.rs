@@ -5,7 +5,7 @@ use sha2::Sha256;
 
 use super::Nonce;
 use keyval_messages::peer::{Credentials, Greeting, Lane, PeerKey, Proof};
-use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId};
+use keyval_types::{Incarnation, MeshId, NodeId};
 
 /// Makes each password guess against a recorded proof cost tens of milliseconds.
 const PBKDF2_ROUNDS: u32 = 100_000;
@@ -47,10 +47,10 @@ impl Transcript<'_> {
         self.mac(secret, direction).verify_slice(proof).is_ok()
     }
 
-    /// The dialling node's proofs of the secret and of its peer keys. The keys are left out if the negotiated version predates them.
+    /// The dialling node's proofs of the secret and of its peer keys.
     pub(super) fn credentials(&self, secret: &[u8], keys: &[PeerKey]) -> Credentials {
         let prove = |key: &[u8]| Proof(self.proof(key, Direction::FromCaller));
-        if keys.is_empty() || self.version < FeatureLevel::SECURITY.protocol_version() {
+        if keys.is_empty() {
             return Credentials::Secret(prove(secret));
         }
         Credentials::Keyed { secret: prove(secret), keys: keys.iter().map(|key| prove(&key.0)).collect() }
