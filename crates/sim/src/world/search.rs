@@ -118,7 +118,7 @@ impl World {
         self.newest_dictionary()?.indexes().find(self.database, INDEX.as_bytes())
     }
 
-    /// Alters the index through this host, so that every worker builds it anew. None if there is no index yet.
+    /// Alters the index through this host, so that every worker builds it again. None if there is no index yet.
     pub(crate) fn rebuild_index(&mut self, at: Host) -> Option<()> {
         let index = self.newest_index()?;
         let edit = IndexEdit::Alter(index.id, index.arguments.clone());
