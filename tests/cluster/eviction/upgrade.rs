@@ -110,7 +110,8 @@ fn start_full_mesh_of_0_4_0() -> Mesh {
 #[test]
 #[ignore = "weekly: make test-weekly"]
 fn a_full_cache_of_0_4_0_keeps_its_limit_and_its_collections_through_an_upgrade() {
-    let (mut mesh, mut first) = (start_full_mesh_of_0_4_0(), 0);
+    let mut mesh = start_full_mesh_of_0_4_0();
+    let mut first = 0;
     for node in NODES {
         let (writer, prefix) = (connect(&mesh, mesh.others(node)[0]), format!("during:{node}:"));
         alongside(

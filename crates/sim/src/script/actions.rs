@@ -353,7 +353,8 @@ fn new(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error
 /// Parses the option `level=`: the highest feature level that the node's simulated build supports.
 fn feature_level(arguments: &mut Arguments) -> Result<Option<FeatureLevel>, Box<dyn Error>> {
     let Some(text) = arguments.key("level") else { return Ok(None) };
-    let (lowest, highest) = (FeatureLevel::OLDEST_LIVE, FeatureLevel::HIGHEST);
+    let lowest = FeatureLevel::OLDEST_LIVE;
+    let highest = FeatureLevel::HIGHEST;
     let level = text.parse().ok().map(FeatureLevel).filter(|level| (lowest..=highest).contains(level));
     Ok(Some(level.ok_or_else(|| format!("level={text}: from {lowest} to {highest}"))?))
 }
