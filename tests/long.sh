@@ -6,7 +6,7 @@
 # Most tests with real processes wait for timeouts, so the parts that only compute run beside them, at the lowest priority.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
-all_parts=(cluster spread upgrade differential alone model simulation planted)
+all_parts=(cluster spread upgrade differential alone model simulation planted costs)
 # shellcheck source=tests/suites.sh
 . tests/suites.sh
 choose_parts "$@"
@@ -22,14 +22,19 @@ quick_tests_on_a_spread_mesh() {
   KEYVAL_SPREAD=always cargo_test --test cluster -- --test-threads $((3 * $(nproc) / 2))
 }
 
+count_costs() {
+  make --no-print-directory build && python3 -B tests/costs --keyval "${CARGO_TARGET_DIR:-target}/release/keyval"
+}
+
 computing_parts() {
   lower_priority
   part model run_ignored model "$(nproc)" --lib
   part simulation run_fresh_seeds 100 2
   part planted keyval sim teeth
+  part costs count_costs
 }
 
-if stage build build; then
+if [ "${parts[*]}" = costs ] || stage build build; then
   start_in_background computing_parts
   part cluster run_ignored slow $((3 * $(nproc) / 2)) --test cluster
   part spread quick_tests_on_a_spread_mesh

@@ -1,0 +1,114 @@
+"""What is measured, and the most that each case may cost over Valkey."""
+
+import hashlib
+from dataclasses import dataclass
+
+KEYS = 5000
+VALUE = "v" * 64
+
+THREE_KEYS_SCRIPT = "redis.call('SET', KEYS[2], redis.call('GET', KEYS[1])) return redis.call('INCR', KEYS[3])"
+
+# Adds a job and takes it again, with the commands that a queue library uses.
+JOB_SCRIPT = """
+local id = redis.call('INCR', KEYS[1])
+local job = KEYS[2] .. id
+redis.call('HSET', job, 'name', 'send', 'data', ARGV[1], 'at', id)
+redis.call('LPUSH', KEYS[3], id)
+redis.call('XADD', KEYS[4], 'MAXLEN', '~', 1000, '*', 'event', 'added', 'job', id)
+redis.call('RPOP', KEYS[3])
+local data = redis.call('HGETALL', job)
+redis.call('ZADD', KEYS[5], id, id)
+redis.call('DEL', job)
+return data
+"""
+
+SCRIPTS = (THREE_KEYS_SCRIPT, JOB_SCRIPT)
+
+
+def key(number):
+    return f"key:{number % KEYS}"
+
+
+def evalsha(script, keys, *arguments):
+    return ["EVALSHA", hashlib.sha1(script.encode()).hexdigest(), len(keys), *keys, *arguments]
+
+
+def mset(_, turn):
+    return [["MSET", *(word for number in range(10) for word in (key(10 * turn + number), VALUE))]]
+
+
+def three_keys(random, turn):
+    keys = [key(random.randrange(KEYS)), f"target:{turn % KEYS}", f"count:{turn % KEYS}"]
+    return [evalsha(THREE_KEYS_SCRIPT, keys)]
+
+
+# The commands that a client sends together, from a seeded generator and a number that is new each time.
+WORKLOADS = {
+    "SET": lambda random, _: [["SET", key(random.randrange(KEYS)), VALUE]],
+    "GET": lambda random, _: [["GET", key(random.randrange(KEYS))]],
+    "MSET": mset,
+    "DEL-missing": lambda _, turn: [["DEL", *(f"none:{10 * turn + number}" for number in range(10))]],
+    "script": three_keys,
+    "job": lambda *_: [evalsha(JOB_SCRIPT, ["q:id", "q:job:", "q:wait", "q:events", "q:done"], VALUE)],
+    "MULTI": lambda *_: [["MULTI"], ["SADD", "queues", "default"], ["LPUSH", "queue:default", VALUE], ["EXEC"]],
+}
+
+
+@dataclass(frozen=True)
+class Layout:
+    is_spread: bool
+    workers: int
+
+    def __str__(self):
+        return f"{'spread' if self.is_spread else 'packed'}, {self.workers} worker{'s' if self.workers > 1 else ''}"
+
+
+@dataclass(frozen=True)
+class Load:
+    workload: str
+    # How many clients send at once.
+    clients: int
+    rounds: int
+    # Whether the clients of a packed mesh use the node that has no replica.
+    is_forwarded: bool = False
+
+    def __str__(self):
+        clients = f"x{self.clients}" if self.clients > 1 else "lone"
+        return f"{self.workload} {clients}{' forwarded' if self.is_forwarded else ''}"
+
+
+def lone(workload):
+    """One command at a time, which is what each command pays on cores that are not saturated."""
+    return Load(workload, clients=1, rounds=28)
+
+
+def saturated(workload, rounds=10, is_forwarded=False):
+    return Load(workload, clients=50, rounds=rounds, is_forwarded=is_forwarded)
+
+
+LIMITS = {
+    Layout(is_spread=False, workers=1): {
+        lone("MULTI"): 1.3,
+        saturated("SET"): 0.8,
+        saturated("GET"): 1.0,
+        lone("SET"): 1.25,
+        saturated("SET", is_forwarded=True): 1.2,
+        saturated("job", rounds=4): 0.75,
+    },
+    Layout(is_spread=False, workers=7): {
+        lone("GET"): 1.2,
+        lone("SET"): 1.25,
+        saturated("GET"): 1.0,
+        saturated("SET"): 0.8,
+    },
+    Layout(is_spread=True, workers=1): {
+        saturated("SET"): 1.0,
+        saturated("MSET", rounds=4): 2.0,
+        saturated("script", rounds=4): 3.0,
+        saturated("DEL-missing", rounds=4): 4.0,
+    },
+    Layout(is_spread=True, workers=4): {
+        saturated("SET"): 1.1,
+        saturated("MSET", rounds=4): 2.2,
+    },
+}
