@@ -187,8 +187,7 @@ pub enum PeerRefusal {
     Malformed(String),
     /// A message is not allowed at this point, such as other traffic before the handshake has succeeded.
     Unexpected,
-    /// The mesh removed the caller because it was absent, so it may join again as a new node. Sent only to callers that support
-    /// [`FeatureLevel::REJOINING`]; older ones get `NotOnRoster`.
+    /// The mesh removed the caller because it was absent, so it may join again as a new node.
     Expired {
         /// The dictionary version of the refusing side.
         version: Version,

@@ -109,12 +109,16 @@ impl Dictionary {
         if required <= self.feature_level { Ok(()) } else { Err(self.too_low(required)) }
     }
 
-    /// Checks that the mesh has committed the feature level that a data command needs.
+    /// Checks that the mesh has committed the feature level that a data command needs. No range is
+    /// served below [`FeatureLevel::OLDEST_LIVE`], so an older command waits instead of being refused.
     ///
     /// # Errors
     /// The error reply, when the command's level is not committed.
     #[doc(hidden)]
     pub fn check_command(&self, command: &impl GatedCommand) -> Result<(), Reply> {
+        if command.level() <= FeatureLevel::OLDEST_LIVE {
+            return Ok(());
+        }
         let refusal = |why| Reply::error(format!("ERR '{}' {why}", command.name()));
         self.require_feature_level(command.level()).map_err(refusal)
     }
