@@ -215,11 +215,13 @@ fn written(change: &Change) -> Vec<u8> {
 }
 
 /// An upper bound on the encoded size of a change.
+#[inline]
 pub fn max_encoded_len(change: ChangeRef<'_>) -> usize {
     1 + 3 * 10 + change.data_bytes()
 }
 
 /// Appends the encoding of a change.
+#[inline]
 pub fn put_change(buffer: &mut impl BufMut, change: ChangeRef<'_>) {
     // Fast path for the most common change: a put with a short key and no expiry.
     if let ChangeRef::Put(key, data, None) = change
@@ -230,6 +232,10 @@ pub fn put_change(buffer: &mut impl BufMut, change: ChangeRef<'_>) {
         put_number(buffer, data.slice().len() as u64);
         return buffer.put_slice(data.slice());
     }
+    put_any_change(buffer, change);
+}
+
+fn put_any_change(buffer: &mut impl BufMut, change: ChangeRef<'_>) {
     let (kind, parts, expires_ms): (u8, [&[u8]; 2], Option<u64>) = match change {
         ChangeRef::Put(key, data, None) => (PUT, [key, data.slice()], None),
         ChangeRef::Put(key, data, expires_ms) => (PUT_WITH_EXPIRY, [key, data.slice()], expires_ms),
@@ -274,6 +280,7 @@ fn record_kind(kind: u8) -> RecordKind {
 }
 
 /// Appends a number in LEB128.
+#[inline(always)]
 pub fn put_number(buffer: &mut impl BufMut, mut number: u64) {
     while number >= 0x80 {
         buffer.put_u8(number as u8 | 0x80);
@@ -291,7 +298,7 @@ pub fn prefix_within(buffer: &[u8], room: usize) -> usize {
     let (mut reader, mut whole) = (Reader::new(buffer), 0);
     while whole == 0 || reader.offset() <= room {
         whole = reader.offset();
-        if reader.next_layout().is_none() {
+        if reader.change_ref().is_none() {
             return buffer.len();
         }
     }
@@ -317,45 +324,32 @@ pub struct Reader<T = Bytes> {
     offset: usize,
 }
 
-/// The kind and expiry of an encoded change, and the positions of its key and value.
-struct Layout {
-    kind: u8,
-    key: Range<usize>,
-    data: Range<usize>,
-    expires_ms: Option<u64>,
-}
-
 impl Reader {
     /// Decodes the next change. None at the end of the input, or if the input is invalid.
     pub fn change(&mut self) -> Option<Change> {
-        let Layout { kind, key, data, expires_ms } = self.next_layout()?;
-        let key = self.bytes(key);
-        Some(match kind {
-            DELETE => Change::Delete(key),
-            PERSIST | EXPIRE => Change::Expire(key, expires_ms),
-            CLEAR => Change::Clear,
-            DELETE_ELEMENT => Change::DeleteElement(key),
-            _ => Change::put(record_kind(kind), key, Value { data: self.bytes(data), expires_ms }),
+        let change = advance(&self.input, &mut self.offset, take_change)?;
+        let own = |part: &[u8]| match part.len() < MIN_COPIED_BYTES {
+            true => self.input.slice_ref(part),
+            false => Bytes::copy_from_slice(part),
+        };
+        let value = |data: DataRef<'_>, expires_ms| Value { data: own(data.slice()), expires_ms };
+        Some(match change {
+            ChangeRef::Put(key, data, expires_ms) => Change::Put(own(key), value(data, expires_ms)),
+            ChangeRef::Delete(key) => Change::Delete(own(key)),
+            ChangeRef::Expire(key, expires_ms) => Change::Expire(own(key), expires_ms),
+            ChangeRef::Clear => Change::Clear,
+            ChangeRef::PutCollection(key, data, expires_ms) => Change::PutCollection(own(key), value(data, expires_ms)),
+            ChangeRef::PutElement(key, data, expires_ms) => Change::PutElement(own(key), value(data, expires_ms)),
+            ChangeRef::DeleteElement(key) => Change::DeleteElement(own(key)),
         })
-    }
-
-    fn bytes(&self, here: Range<usize>) -> Bytes {
-        if here.len() < MIN_COPIED_BYTES { self.input.slice(here) } else { Bytes::copy_from_slice(&self.input[here]) }
     }
 }
 
 impl<'a> Reader<&'a [u8]> {
     /// Decodes the next change, borrowing its key and value from the input.
+    #[inline]
     pub fn change_ref(&mut self) -> Option<ChangeRef<'a>> {
-        let (buffer, Layout { kind, key, data, expires_ms }) = (self.input, self.next_layout()?);
-        let key = &buffer[key];
-        Some(match kind {
-            DELETE => ChangeRef::Delete(key),
-            PERSIST | EXPIRE => ChangeRef::Expire(key, expires_ms),
-            CLEAR => ChangeRef::Clear,
-            DELETE_ELEMENT => ChangeRef::DeleteElement(key),
-            _ => ChangeRef::put(record_kind(kind), key, DataRef::Among(&buffer[data]), expires_ms),
-        })
+        advance(self.input, &mut self.offset, take_change)
     }
 
     /// The input from the given offset up to the current one.
@@ -386,46 +380,81 @@ impl<T: AsRef<[u8]>> Reader<T> {
     }
 
     /// Decodes the next LEB128 number. None if it is truncated or overflows a `u64`.
+    #[inline]
     pub fn number(&mut self) -> Option<u64> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            let part = u64::from(byte & 0x7f);
-            number |= part << shift;
-            if byte < 0x80 {
-                // Reject overflow: only one bit of the tenth byte fits in a u64.
-                return (part << shift >> shift == part).then_some(number);
-            }
-        }
-        None
+        advance(self.input.as_ref(), &mut self.offset, take_number)
     }
 
     /// Skips the next change, and returns the position of its key. None for a [`Change::Clear`].
     pub fn key(&mut self) -> Option<Range<usize>> {
-        self.next_layout().filter(|layout| layout.kind != CLEAR).map(|layout| layout.key)
+        let input = self.input.as_ref();
+        let key = advance(input, &mut self.offset, take_change)?.key()?;
+        let start = key.as_ptr().addr() - input.as_ptr().addr();
+        Some(start..start + key.len())
     }
+}
 
-    fn next_layout(&mut self) -> Option<Layout> {
-        let kind = self.byte().filter(|kind| *kind <= DELETE_ELEMENT)?;
-        let parts = field_count(kind);
-        let key = if parts > 0 { self.part()? } else { 0..0 };
-        let data = if parts > 1 { self.part()? } else { 0..0 };
-        let expires = matches!(kind, PUT_WITH_EXPIRY | EXPIRE | PUT_COLLECTION_WITH_EXPIRY | PUT_ELEMENT_WITH_EXPIRY);
-        let expires_ms = if expires { Some(self.number()?) } else { None };
-        Some(Layout { kind, key, data, expires_ms })
-    }
+/// Decodes one item of the input at `offset`, and moves that behind the item.
+#[inline(always)]
+fn advance<'a, T>(input: &'a [u8], offset: &mut usize, take: impl FnOnce(&mut &'a [u8]) -> Option<T>) -> Option<T> {
+    let mut rest = input.get(*offset..)?;
+    let item = take(&mut rest)?;
+    *offset = input.len() - rest.len();
+    Some(item)
+}
 
-    fn part(&mut self) -> Option<Range<usize>> {
-        let length = usize::try_from(self.number()?).ok()?;
-        let end = self.offset.checked_add(length).filter(|end| *end <= self.input.as_ref().len())?;
-        Some(std::mem::replace(&mut self.offset, end)..end)
+/// Removes a change from the front of `rest`.
+#[inline]
+pub(crate) fn take_change<'a>(rest: &mut &'a [u8]) -> Option<ChangeRef<'a>> {
+    let kind = *rest.split_off_first()?;
+    if kind == CLEAR {
+        return Some(ChangeRef::Clear);
     }
+    let key = take_bytes(rest)?;
+    match kind {
+        PUT | PUT_COLLECTION | PUT_ELEMENT => {
+            Some(ChangeRef::put(record_kind(kind), key, DataRef::Among(take_bytes(rest)?), None))
+        }
+        PUT_WITH_EXPIRY | PUT_COLLECTION_WITH_EXPIRY | PUT_ELEMENT_WITH_EXPIRY => {
+            let data = DataRef::Among(take_bytes(rest)?);
+            Some(ChangeRef::put(record_kind(kind), key, data, Some(take_number(rest)?)))
+        }
+        DELETE => Some(ChangeRef::Delete(key)),
+        DELETE_ELEMENT => Some(ChangeRef::DeleteElement(key)),
+        PERSIST => Some(ChangeRef::Expire(key, None)),
+        EXPIRE => Some(ChangeRef::Expire(key, Some(take_number(rest)?))),
+        _ => None,
+    }
+}
 
-    fn byte(&mut self) -> Option<u8> {
-        let byte = *self.input.as_ref().get(self.offset)?;
-        self.offset += 1;
-        Some(byte)
+/// Removes a length and that many bytes from the front of `rest`.
+#[inline(always)]
+pub(crate) fn take_bytes<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(take_number(rest)?).ok()?;
+    let (bytes, after) = rest.split_at_checked(length)?;
+    *rest = after;
+    Some(bytes)
+}
+
+/// Removes a LEB128 number from the front of `rest`.
+#[inline(always)]
+pub(crate) fn take_number(rest: &mut &[u8]) -> Option<u64> {
+    let mut byte = *rest.split_off_first()?;
+    if byte < 0x80 {
+        return Some(byte.into());
     }
+    let mut number = u64::from(byte & 0x7f);
+    let mut shift = 0;
+    while byte >= 0x80 {
+        byte = *rest.split_off_first()?;
+        shift += 7;
+        // Only one bit of the tenth byte fits.
+        if shift == 63 && byte > 1 {
+            return None;
+        }
+        number |= u64::from(byte & 0x7f) << shift;
+    }
+    Some(number)
 }
 
 #[cfg(test)]

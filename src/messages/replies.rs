@@ -12,7 +12,7 @@
 use bytes::BufMut;
 use keyval_types::{Incarnation, NodeId, Sequence};
 
-use crate::changes::{Reader, put_number};
+use crate::changes::{put_number, take_bytes, take_number};
 
 const OK: u8 = 0;
 const NULL: u8 = 1;
@@ -91,16 +91,16 @@ impl<'a> ReplyEntry<'a> {
     }
 
     /// Decodes the entry at the start of `text`, and returns it with its length. None if there is no valid one.
-    #[inline]
+    #[inline(always)]
     pub fn read(text: &'a [u8]) -> Option<(Self, usize)> {
         let mut rest = text;
         let sequence = Sequence(take_number(&mut rest)?);
-        let node = NodeId(u64::from_be_bytes(*take(&mut rest, 8)?.first_chunk()?));
+        let node = take_node(&mut rest)?;
         let incarnation = Incarnation(take_number(&mut rest)?);
         let source = u32::try_from(take_number(&mut rest)?).ok()?;
         let number = take_number(&mut rest)?;
         let low_water = number.checked_sub(take_number(&mut rest)?)?;
-        let kind = take(&mut rest, 1)?[0];
+        let kind = *rest.split_off_first()?;
         let reply = match kind & !FOR_TAIL {
             OK => StoredReply::Ok,
             NULL => StoredReply::Null,
@@ -108,8 +108,8 @@ impl<'a> ReplyEntry<'a> {
                 let zigzag = take_number(&mut rest)?;
                 StoredReply::Integer((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
             }
-            BULK => StoredReply::Bulk(take_payload(&mut rest)?),
-            CBOR => StoredReply::Cbor(take_payload(&mut rest)?),
+            BULK => StoredReply::Bulk(take_bytes(&mut rest)?),
+            CBOR => StoredReply::Cbor(take_bytes(&mut rest)?),
             TOO_LARGE => StoredReply::TooLarge,
             FLOOR => StoredReply::Floor,
             _ => return None,
@@ -145,7 +145,7 @@ pub fn mark_for_tail(text: &mut [u8]) -> bool {
 fn offset_of_kind(text: &[u8]) -> Option<usize> {
     let mut rest = text;
     take_number(&mut rest)?;
-    take(&mut rest, 8)?;
+    take_node(&mut rest)?;
     for _ in 0..4 {
         take_number(&mut rest)?;
     }
@@ -170,26 +170,11 @@ fn put_payload(text: &mut impl BufMut, kind: u8, bytes: &[u8]) {
     text.put_slice(bytes);
 }
 
-#[inline]
-fn take<'a>(rest: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
-    let text: &'a [u8] = rest;
-    let (front, back) = text.split_at_checked(length)?;
-    *rest = back;
-    Some(front)
-}
-
-#[inline]
-fn take_number(rest: &mut &[u8]) -> Option<u64> {
-    let text = *rest;
-    let mut reader = Reader::new(text);
-    let number = reader.number()?;
-    *rest = &text[reader.offset()..];
-    Some(number)
-}
-
-fn take_payload<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = usize::try_from(take_number(rest)?).ok()?;
-    take(rest, length)
+#[inline(always)]
+fn take_node(rest: &mut &[u8]) -> Option<NodeId> {
+    let (node, after) = rest.split_first_chunk()?;
+    *rest = after;
+    Some(NodeId(u64::from_be_bytes(*node)))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::chain::{Change, ChangeRef, ReplicatedCommand, Write};
-use crate::changes::{LARGE_CHANGE_BYTES, Reader, max_encoded_len, put_change, put_number};
+use crate::changes::{LARGE_CHANGE_BYTES, max_encoded_len, put_change, put_number, take_change, take_number};
 use crate::replies;
 use keyval_types::{Epoch, RangeId, Sequence, Stamp};
 
@@ -221,7 +221,7 @@ impl Writes {
 
     /// Iterates over the writes with their stamps (epoch and sequence number), given the stamp of the write before the first.
     pub fn iter_after(&self, previous: Stamp) -> impl Iterator<Item = (Stamp, WriteRef<'_>)> {
-        let mut decoder = Decoder { reader: Reader::new(&self.text), apart: self.apart.iter(), last: previous };
+        let mut decoder = Decoder { rest: &self.text, apart: self.apart.iter(), last: previous };
         std::iter::from_fn(move || (!decoder.is_at_end()).then(|| decoder.next().expect("the writes were validated")))
     }
 }
@@ -231,7 +231,7 @@ impl TryFrom<UncheckedWrites> for Writes {
 
     fn try_from(unchecked: UncheckedWrites) -> Result<Self, Self::Error> {
         let UncheckedWrites { text, apart, replies, groups, targets } = unchecked;
-        let mut decoder = Decoder { reader: Reader::new(&text), apart: apart.iter(), last: Stamp::default() };
+        let mut decoder = Decoder { rest: &text, apart: apart.iter(), last: Stamp::default() };
         while !decoder.is_at_end() {
             decoder.next().ok_or("malformed writes")?;
         }
@@ -258,27 +258,28 @@ fn are_targets(encoded: &[u8], count: u64) -> bool {
 
 /// Decodes writes one by one, and computes the epoch and sequence number of each.
 struct Decoder<'a> {
-    reader: Reader<&'a [u8]>,
+    rest: &'a [u8],
     apart: Iter<'a, Write>,
     last: Stamp,
 }
 
 impl<'a> Decoder<'a> {
     fn is_at_end(&self) -> bool {
-        self.reader.is_at_end()
+        self.rest.is_empty()
     }
 
+    #[inline(always)]
     fn next(&mut self) -> Option<(Stamp, WriteRef<'a>)> {
-        let epoch = Epoch(self.last.epoch.0.saturating_add(self.reader.number()?));
-        let write = match self.reader.number()? {
+        let epoch = Epoch(self.last.epoch.0.saturating_add(take_number(&mut self.rest)?));
+        let write = match take_number(&mut self.rest)? {
             0 => WriteRef::Apart(self.apart.next()?),
-            1 => WriteRef::One(self.reader.change_ref()?),
+            1 => WriteRef::One(take_change(&mut self.rest)?),
             count => {
-                let from = self.reader.offset();
+                let changes = self.rest;
                 for _ in 0..count {
-                    self.reader.change_ref()?;
+                    take_change(&mut self.rest)?;
                 }
-                WriteRef::Packed(self.reader.since(from))
+                WriteRef::Packed(&changes[..changes.len() - self.rest.len()])
             }
         };
         self.last = Stamp { epoch, sequence: Sequence(self.last.sequence.0.saturating_add(1)) };
@@ -286,17 +287,37 @@ impl<'a> Decoder<'a> {
     }
 }
 
+/// The changes of a write that have not been iterated over yet.
+#[derive(Clone)]
+enum RemainingChanges<'a> {
+    One(Option<ChangeRef<'a>>),
+    Packed(&'a [u8]),
+    Apart(Iter<'a, Change>),
+}
+
+impl<'a> Iterator for RemainingChanges<'a> {
+    type Item = ChangeRef<'a>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<ChangeRef<'a>> {
+        match self {
+            Self::One(change) => change.take(),
+            Self::Packed([]) => None,
+            Self::Packed(rest) => take_change(rest),
+            Self::Apart(changes) => changes.next().map(ChangeRef::from),
+        }
+    }
+}
+
 impl<'a> WriteRef<'a> {
     /// The write's changes, in order.
+    #[inline(always)]
     pub fn changes(self) -> impl Iterator<Item = ChangeRef<'a>> + Clone {
-        let (one, packed, apart): (_, &[u8], &[Change]) = match self {
-            Self::One(change) => (Some(change), &[], &[]),
-            Self::Packed(text) => (None, text, &[]),
-            Self::Apart(write) => (None, &[], &write.changes),
-        };
-        let mut reader = Reader::new(packed);
-        let packed = std::iter::from_fn(move || reader.change_ref());
-        one.into_iter().chain(packed).chain(apart.iter().map(ChangeRef::from))
+        match self {
+            Self::One(change) => RemainingChanges::One(Some(change)),
+            Self::Packed(text) => RemainingChanges::Packed(text),
+            Self::Apart(write) => RemainingChanges::Apart(write.changes.iter()),
+        }
     }
 
     /// The command that reproduces the write, if it has one.
@@ -313,6 +334,7 @@ impl<'a> WriteRef<'a> {
     }
 
     /// Whether the write is stored outside the encoded buffer, because it has a large change, a [`ReplicatedCommand`], or no changes.
+    #[inline]
     pub fn is_out_of_line(self) -> bool {
         let is_large = |change: ChangeRef<'_>| change.data_bytes() >= LARGE_CHANGE_BYTES;
         match self {
@@ -325,6 +347,7 @@ impl<'a> WriteRef<'a> {
     }
 
     /// How many bytes [`put_write`] appends at most.
+    #[inline]
     pub fn max_encoded_len(self) -> usize {
         let changes = match self {
             _ if self.is_out_of_line() => 0,
@@ -338,26 +361,29 @@ impl<'a> WriteRef<'a> {
 
 /// Appends the encoding of a write. `epochs` is the increase of its epoch over the previous write's.
 pub fn put_write(text: &mut impl BufMut, epochs: u64, write: WriteRef<'_>) {
+    put_counted_write(text, epochs, write, write.changes().count());
+}
+
+/// Like [`put_write`], for a caller that knows the number of changes.
+#[inline(always)]
+pub fn put_counted_write(text: &mut impl BufMut, epochs: u64, write: WriteRef<'_>, count: usize) {
     put_number(text, epochs);
+    if write.is_out_of_line() {
+        return put_number(text, 0);
+    }
+    put_number(text, count as u64);
     match write {
-        _ if write.is_out_of_line() => put_number(text, 0),
-        WriteRef::One(change) => {
-            put_number(text, 1);
-            put_change(text, change);
-        }
-        _ => {
-            put_number(text, write.changes().count() as u64);
-            write.changes().for_each(|change| put_change(text, change));
-        }
+        WriteRef::One(change) => put_change(text, change),
+        WriteRef::Packed(changes) => text.put_slice(changes),
+        WriteRef::Apart(write) => write.changes.iter().for_each(|change| put_change(text, change.into())),
     }
 }
 
 /// Strips the epoch increase and the change count from one write that [`put_write`] encoded inline, and returns its encoded changes.
 #[inline]
-pub fn changes_of(write: &[u8]) -> &[u8] {
-    let mut reader = Reader::new(write);
-    reader.number().and(reader.number()).expect("this process encoded the buffer");
-    &write[reader.offset()..]
+pub fn changes_of(mut write: &[u8]) -> &[u8] {
+    take_number(&mut write).and(take_number(&mut write)).expect("this process encoded the buffer");
+    write
 }
 
 #[cfg(test)]

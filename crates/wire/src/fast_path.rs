@@ -304,7 +304,7 @@ impl Reader<'_> {
     }
 
     /// Consumes `bytes` if they come next, and returns whether they did.
-    #[inline]
+    #[inline(always)]
     fn consume(&mut self, bytes: &[u8]) -> bool {
         let matches = self.bytes[self.offset..].starts_with(bytes);
         self.offset += if matches { bytes.len() } else { 0 };
@@ -321,7 +321,7 @@ impl Reader<'_> {
         Some(byte)
     }
 
-    #[inline]
+    #[inline(always)]
     fn expect(&mut self, bytes: &[u8]) -> Option<()> {
         self.consume(bytes).then_some(())
     }

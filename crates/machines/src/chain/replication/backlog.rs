@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChangeRef, Write};
 use keyval_messages::pool::Pool;
-use keyval_messages::writes::{Ending, Target, WriteRef, Writes, changes_of, put_write};
+use keyval_messages::writes::{Ending, Target, WriteRef, Writes, changes_of, put_counted_write};
 use keyval_types::{Epoch, RangeId, Sequence, Stamp, prefetch};
 
 /// The overhead of a write in the backlog, on top of its encoded bytes.
@@ -122,8 +122,9 @@ impl Backlog {
         self.last
     }
 
-    /// Appends the next write.
-    pub fn push(&mut self, stamp: Stamp, target: Target, write: WriteRef<'_>) {
+    /// Appends the next write, which has `count` changes.
+    #[inline]
+    pub fn push(&mut self, stamp: Stamp, target: Target, write: WriteRef<'_>, count: usize) {
         self.has_targets |= target != Target::whole(self.shard);
         let needed = write.max_encoded_len();
         let has_room = |segment: &Segment| {
@@ -143,7 +144,7 @@ impl Backlog {
             });
         }
         let segment = self.segments.back_mut().expect("a segment with room was just ensured");
-        put_write(&mut segment.text, stamp.epoch.0 - self.last.epoch.0, write);
+        put_counted_write(&mut segment.text, stamp.epoch.0 - self.last.epoch.0, write, count);
         segment.entries.push(Entry { end: segment.text.len() as u32, target });
         if write.is_out_of_line() {
             let write = write.to_write();
@@ -388,6 +389,10 @@ mod tests {
 
     const WHOLE: Target = Target { range: RangeId(4), ending: Ending::Complete };
 
+    fn push(backlog: &mut Backlog, stamp: Stamp, target: Target, write: WriteRef<'_>) {
+        backlog.push(stamp, target, write, write.changes().count());
+    }
+
     fn stamp(epoch: u64, sequence: u64) -> Stamp {
         Stamp { epoch: Epoch(epoch), sequence: Sequence(sequence) }
     }
@@ -400,7 +405,8 @@ mod tests {
         let mut backlog = Backlog::new(WHOLE.range);
         backlog.begin_after(stamp(1, 3));
         for sequence in 4..=8 {
-            backlog.push(
+            push(
+                &mut backlog,
                 stamp(2, sequence),
                 WHOLE,
                 WriteRef::One(ChangeRef::Delete(format!("k{sequence}").as_bytes())),
@@ -467,12 +473,12 @@ mod tests {
     fn a_large_value_is_shared_and_a_command_is_sent_only_for_replay() {
         let mut backlog = backlog();
         let data = Bytes::from(vec![7; LARGE_CHANGE_BYTES]);
-        backlog.push(stamp(2, 9), WHOLE, WriteRef::One(ChangeRef::Put(b"large", DataRef::Alone(&data), None)));
+        push(&mut backlog, stamp(2, 9), WHOLE, WriteRef::One(ChangeRef::Put(b"large", DataRef::Alone(&data), None)));
         let recipe = ReplicatedCommand { words: vec![Bytes::from_static(b"incr")], wall_ms: 1, digest: 2 };
         let put = Change::Put(Bytes::from_static(b"n"), Value { data: Bytes::from_static(b"1"), expires_ms: Some(3) });
         let made = Write { changes: vec![put], recipe: Some(recipe.clone()) };
-        backlog.push(stamp(3, 10), WHOLE, WriteRef::Apart(&made));
-        backlog.push(stamp(3, 11), WHOLE, WriteRef::One(ChangeRef::Clear));
+        push(&mut backlog, stamp(3, 10), WHOLE, WriteRef::Apart(&made));
+        push(&mut backlog, stamp(3, 11), WHOLE, WriteRef::One(ChangeRef::Clear));
         let writes =
             |run: WriteBatch| run.writes.iter_after(stamp(2, 8)).map(|(_, write)| write.to_write()).collect::<Vec<_>>();
         let values = writes(backlog.batch_after(stamp(2, 8), usize::MAX, &mut pool()));
@@ -494,7 +500,7 @@ mod tests {
         let value = [7; 100];
         for sequence in 1..=2_000 {
             let put = ChangeRef::Put(b"k", DataRef::Among(&value), None);
-            backlog.push(stamp(1 + sequence / 900, sequence), WHOLE, WriteRef::One(put));
+            push(&mut backlog, stamp(1 + sequence / 900, sequence), WHOLE, WriteRef::One(put));
         }
         let each = WRITE_BYTES + 106;
         let room = backlog.segments.iter().map(|segment| segment.text.capacity()).sum::<usize>();
@@ -521,9 +527,14 @@ mod tests {
             (Bytes::from(vec![7; LARGE_CHANGE_BYTES]), Write { changes: vec![Change::Clear; 9_000], recipe: None });
         for round in 0..100 {
             let first = round * 3 + 1;
-            backlog.push(stamp(1, first), WHOLE, WriteRef::One(ChangeRef::Delete(b"k")));
-            backlog.push(stamp(1, first + 1), WHOLE, WriteRef::One(ChangeRef::Put(b"k", DataRef::Alone(&large), None)));
-            backlog.push(stamp(1, first + 2), WHOLE, WriteRef::Apart(&many));
+            push(&mut backlog, stamp(1, first), WHOLE, WriteRef::One(ChangeRef::Delete(b"k")));
+            push(
+                &mut backlog,
+                stamp(1, first + 1),
+                WHOLE,
+                WriteRef::One(ChangeRef::Put(b"k", DataRef::Alone(&large), None)),
+            );
+            push(&mut backlog, stamp(1, first + 2), WHOLE, WriteRef::Apart(&many));
         }
         let room = |segment: &Segment| segment.text.capacity() + segment.entries.capacity() * WRITE_BYTES;
         let room = backlog.segments.iter().map(room).sum::<usize>() + 100 * LARGE_CHANGE_BYTES;
@@ -538,7 +549,7 @@ mod tests {
         let targets = targets.map(|(range, ending)| Target { range: RangeId(range), ending });
         for (sequence, target) in (1..).zip(targets) {
             let data = if sequence == 2 { DataRef::Alone(&large) } else { DataRef::Among(b"v") };
-            backlog.push(stamp(1, sequence), target, WriteRef::One(ChangeRef::Put(b"k", data, None)));
+            push(&mut backlog, stamp(1, sequence), target, WriteRef::One(ChangeRef::Put(b"k", data, None)));
         }
         let batch = backlog.batch_after(Stamp::default(), 1, &mut pool());
         let sent: Vec<Target> = batch.writes.entries_after(Stamp::default(), WHOLE.range).map(|it| it.1).collect();

@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 
 use keyval_messages::chain::ChangeRef;
-use keyval_messages::writes::WriteRef;
 use keyval_types::{Sequence, prefetch};
 use twox_hash::XxHash3_64;
 
@@ -73,20 +72,24 @@ impl Dirty {
         self.all = self.all.max(sequence);
     }
 
-    pub fn note(&mut self, sequence: Sequence, write: WriteRef<'_>) {
-        // A write to a collection's elements also changes the collection's key, so elements can be skipped.
-        for key in write.changes().filter(|change| !change.is_element()).map(ChangeRef::key) {
-            let Some(key) = key else {
-                self.all = sequence;
-                continue;
-            };
-            self.written.push_back(Written { sequence, hash: XxHash3_64::oneshot(key), previous: 0 });
-            let count = self.written.len();
-            match &mut self.index {
-                Some(index) if count <= index.buckets.len() => index.link(&mut self.written, count - 1),
-                None if count <= MAX_LINEAR_SEARCH => {}
-                _ => self.build_index(),
-            }
+    /// Marks the key that a change of the write `sequence` affects.
+    #[inline(always)]
+    pub fn note(&mut self, sequence: Sequence, change: ChangeRef<'_>) {
+        match change.key() {
+            None => self.all = sequence,
+            // A write to a collection's elements also changes the collection's key.
+            Some(_) if change.is_element() => {}
+            Some(key) => self.note_key(sequence, key),
+        }
+    }
+
+    fn note_key(&mut self, sequence: Sequence, key: &[u8]) {
+        self.written.push_back(Written { sequence, hash: XxHash3_64::oneshot(key), previous: 0 });
+        let count = self.written.len();
+        match &mut self.index {
+            Some(index) if count <= index.buckets.len() => index.link(&mut self.written, count - 1),
+            None if count <= MAX_LINEAR_SEARCH => {}
+            _ => self.build_index(),
         }
     }
 
@@ -140,12 +143,12 @@ mod tests {
     #[test]
     fn a_key_is_dirty_until_its_last_write_is_clean() {
         let mut dirty = Dirty::default();
-        (1..=2).for_each(|n| dirty.note(Sequence(n), WriteRef::One(ChangeRef::Delete(b"k"))));
+        (1..=2).for_each(|n| dirty.note(Sequence(n), ChangeRef::Delete(b"k")));
         dirty.settle(Sequence(1));
         assert!(dirty.has(b"k", Sequence(1)) && !dirty.has(b"other", Sequence(1)));
         dirty.settle(Sequence(2));
         assert!(!dirty.has(b"k", Sequence(2)) && dirty.written.is_empty());
-        dirty.note(Sequence(3), WriteRef::One(ChangeRef::Clear));
+        dirty.note(Sequence(3), ChangeRef::Clear);
         assert!(dirty.has(b"other", Sequence(2)) && !dirty.has(b"other", Sequence(3)));
     }
 
@@ -157,7 +160,7 @@ mod tests {
         let mut clean = 0;
         for sequence in 1..20_000 {
             let key: u8 = if random.gen_ratio(1, 3) { 7 } else { random.r#gen() };
-            dirty.note(Sequence(sequence), WriteRef::One(ChangeRef::Delete(&[key])));
+            dirty.note(Sequence(sequence), ChangeRef::Delete(&[key]));
             last_writes[usize::from(key)] = sequence;
             if random.gen_ratio(1, 60) {
                 clean = random.gen_range(clean..=sequence + 20).min(sequence);

@@ -4,27 +4,25 @@ use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 
 use keyval_types::RangeId;
-use smallvec::SmallVec;
 
 /// Marks a gap in `RangeMap::positions`.
 const ABSENT: u16 = u16::MAX;
 
-/// Has at least one range. The value of a single one is stored inline.
+/// Has at least one range.
 #[derive(Clone, Debug)]
-#[repr(C)]
 pub(crate) struct RangeMap<T> {
     first: RangeId,
     /// The position of each range from `first` on. Empty if the ranges have no gaps.
     positions: Box<[u16]>,
-    values: SmallVec<[T; 1]>,
+    values: Vec<T>,
     /// In ascending order.
-    ranges: SmallVec<[RangeId; 8]>,
+    ranges: Vec<RangeId>,
 }
 
 impl<T> RangeMap<T> {
     /// `entries` must be in ascending order of their ranges.
     pub fn new(entries: impl IntoIterator<Item = (RangeId, T)>) -> Self {
-        let (ranges, values): (SmallVec<[RangeId; 8]>, SmallVec<_>) = entries.into_iter().unzip();
+        let (ranges, values): (Vec<RangeId>, Vec<T>) = entries.into_iter().unzip();
         debug_assert!(ranges.is_sorted(), "{ranges:?}");
         let first = ranges[0];
         let span = usize::from(ranges[ranges.len() - 1].0 - first.0) + 1;

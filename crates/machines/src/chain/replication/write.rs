@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
-use keyval_messages::chain::ChainMessage;
+use keyval_messages::chain::{ChainMessage, ChangeRef};
 use keyval_messages::writes::{Ending, Target, WriteRef};
 use keyval_types::{Sequence, Stamp};
 
@@ -24,6 +24,15 @@ const TRIM_DIVISOR: usize = 8;
 /// acknowledgement, or until they fill a batch. No write waits behind a smaller `Forward`, which
 /// means that the load is light, or behind a full one.
 const PARTIAL_BATCH: Range<u64> = 4..64;
+
+/// What the backlog and the archive need to know of a write's changes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct WriteSummary {
+    pub changes: usize,
+    /// The total length of their keys and values.
+    pub data_bytes: usize,
+    pub has_clear: bool,
+}
 
 impl Replication {
     /// Whether this replica may execute client commands now.
@@ -95,7 +104,8 @@ impl Replication {
         let follows = stamp.sequence == self.next_sequence() && stamp.epoch >= self.applied.epoch;
         assert!(follows, "{}: {stamp} does not follow: {}", self.id, self.describe());
         let is_unreplicated = self.is_unreplicated(ctx);
-        self.archive_write(target, write, ctx);
+        let summary = if is_unreplicated { WriteSummary::default() } else { self.note_changes(stamp.sequence, write) };
+        self.archive_write(target, write, summary, ctx);
         self.note_entry(self.applied, stamp, target, ctx);
         self.applied = stamp;
         if is_unreplicated {
@@ -112,14 +122,28 @@ impl Replication {
             }
             return;
         }
-        if self.serves() {
-            self.dirty.note(stamp.sequence, write);
-        } else {
+        self.backlog.push(stamp, target, write, summary.changes);
+    }
+
+    /// Marks the keys of a write as dirty. Its changes may have to be decoded, so this one pass also sums them up.
+    #[inline(always)]
+    fn note_changes(&mut self, sequence: Sequence, write: WriteRef<'_>) -> WriteSummary {
+        let serves = self.serves();
+        if !serves {
             // A joining replica learns the commit point only once it serves. Until then all keys count as not yet replicated.
             self.dirty.clear();
-            self.dirty.note_all(stamp.sequence);
+            self.dirty.note_all(sequence);
         }
-        self.backlog.push(stamp, target, write);
+        let mut summary = WriteSummary::default();
+        for change in write.changes() {
+            summary.changes += 1;
+            summary.data_bytes += change.data_bytes();
+            summary.has_clear |= matches!(change, ChangeRef::Clear);
+            if serves {
+                self.dirty.note(sequence, change);
+            }
+        }
+        summary
     }
 
     /// Whether a write needs no record beyond the keyspace: no other node has or had a copy, all earlier writes are committed, and

@@ -31,6 +31,7 @@ use state::write_snapshot;
 pub(super) use state::{ArchiveState, RangeArchive};
 
 use crate::chain::context::{Context, Limits};
+use crate::chain::replication::write::WriteSummary;
 use crate::chain::replication::{Dataset, Replication};
 
 impl Replication {
@@ -60,21 +61,26 @@ impl Replication {
 
     /// Queues the next entry for the archive. The caller adds the same entry to the backlog afterwards.
     #[inline]
-    pub(super) fn archive_write(&mut self, target: Target, write: WriteRef<'_>, ctx: &mut Context) {
+    pub(super) fn archive_write(
+        &mut self,
+        target: Target,
+        write: WriteRef<'_>,
+        summary: WriteSummary,
+        ctx: &mut Context,
+    ) {
         let Target { range, ending } = target;
         if ctx.shared.limits.archiving == Archiving::Off {
             ctx.shared.archive.volatile_writes += u64::from(ending == Ending::Complete);
             return;
         }
         let queue = &mut ctx.shared.archive;
-        if write.is_out_of_line() || write.changes().any(|change| matches!(change, ChangeRef::Clear)) {
+        if write.is_out_of_line() || summary.has_clear {
             // Needed even for a write without changes: `Backlog::changes_after` cannot read past a write that is stored out of line.
             self.copy_unflushed();
             write.changes().for_each(|change| self.ranges[range].archive.push(change, queue));
         } else {
             self.archive.unflushed_after.get_or_insert(self.applied.sequence);
-            let archive = &mut self.ranges[range].archive;
-            write.changes().for_each(|change| archive.count(change, queue));
+            self.ranges[range].archive.count(summary.changes, summary.data_bytes, queue);
         }
         self.list_range(range, ctx);
         if ending == Ending::Seal {

@@ -115,11 +115,11 @@ impl ArchiveQueue {
         self.due
     }
 
-    /// Counts a change of this many bytes for the next flush.
+    /// Counts changes with this many bytes in all for the next flush.
     #[inline]
-    pub(super) fn count_change(&mut self, bytes: usize) {
+    pub(super) fn count_changes(&mut self, count: usize, bytes: usize) {
         self.unflushed_bytes += bytes;
-        self.changes += 1;
+        self.changes += count as u64;
     }
 
     /// Lists a shard for the next flush.

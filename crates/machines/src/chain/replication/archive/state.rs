@@ -56,7 +56,7 @@ impl RangeArchive {
         if let ChangeRef::Clear = change {
             self.history_bytes = 0;
         }
-        self.count(change, queue);
+        self.count(1, change.data_bytes(), queue);
         self.changes.push(change);
     }
 
@@ -67,10 +67,10 @@ impl RangeArchive {
     }
 
     #[inline]
-    pub(super) fn count(&mut self, change: ChangeRef<'_>, queue: &mut ArchiveQueue) {
-        let bytes = CHANGE_BYTES + change.data_bytes();
+    pub(super) fn count(&mut self, changes: usize, data_bytes: usize, queue: &mut ArchiveQueue) {
+        let bytes = changes * CHANGE_BYTES + data_bytes;
         self.history_bytes += bytes;
-        queue.count_change(bytes);
+        queue.count_changes(changes, bytes);
     }
 
     /// Marks the range as listed for the next flush. Returns false if it was listed already.
