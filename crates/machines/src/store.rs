@@ -35,6 +35,7 @@ use fixedbitset::FixedBitSet;
 
 use crate::Machine;
 use crate::chain::{Context, Dataset, PendingRequest, RangeRef, ReplyTo, ShardReplica, StoreContext};
+use crate::deadline::earliest;
 use eviction::Evictor;
 pub use interface::{Config, Effect, Input, Outcomes};
 use keyval_control::heartbeat::{Adoption, Leases};
@@ -191,23 +192,19 @@ impl Machine for Store {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let alarm = self.shared.alarms.first();
-        let StoreContext { garbage, budget, archive, retain_until, .. } = &self.shared;
-        let evictor = self.evictor.deadline();
-        let others =
-            [garbage.deadline(), budget.deadline(), archive.deadline(), *retain_until, self.pending_loads.deadline()];
-        others
-            .into_iter()
-            .chain([
-                alarm,
-                evictor,
-                self.shared.watches.deadline(),
-                self.search_deadline(),
-                self.pending_joins.deadline(),
-                self.hold_ends.front().copied(),
-            ])
-            .flatten()
-            .min()
+        earliest([
+            self.shared.alarms.first(),
+            self.shared.garbage.deadline(),
+            self.shared.budget.deadline(),
+            self.shared.archive.deadline(),
+            self.shared.watches.deadline(),
+            self.shared.retain_until,
+            self.evictor.deadline(),
+            self.pending_loads.deadline(),
+            self.pending_joins.deadline(),
+            self.search_deadline(),
+            self.hold_ends.front().copied(),
+        ])
     }
 }
 

@@ -226,8 +226,10 @@ impl StoreContext {
     /// How many bytes and how many writes the backlog of a shard with these ranges may keep.
     #[inline]
     pub fn backlog_limits(&self, ranges: &[RangeId]) -> (usize, usize) {
-        let sharded = ranges.partition_point(|range| !self.databases.is_pinned(*range));
-        let pinned = usize::from(sharded < ranges.len());
+        let is_pinned = |range: &RangeId| self.databases.is_pinned(*range);
+        let has_pinned = ranges.last().is_some_and(is_pinned);
+        let sharded = if has_pinned { ranges.partition_point(|range| !is_pinned(range)) } else { ranges.len() };
+        let pinned = usize::from(has_pinned);
         let bytes =
             self.limits.backlog_bytes.saturating_mul(sharded).saturating_add(pinned * self.pinned_backlog_bytes);
         (bytes, self.limits.backlog_writes.saturating_mul(sharded + pinned * PINNED_BACKLOG_FACTOR))

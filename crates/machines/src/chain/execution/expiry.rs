@@ -145,7 +145,10 @@ impl RangeData {
 
     /// When the first key or hash field expires, in Unix milliseconds.
     fn first_expiry(&self) -> Option<u64> {
-        self.keyspace.next_expiry().into_iter().chain(self.keyspace.next_field_expiry()).min()
+        match (self.keyspace.next_expiry(), self.keyspace.next_field_expiry()) {
+            (Some(key), Some(field)) => Some(key.min(field)),
+            (key, field) => key.or(field),
+        }
     }
 
     pub(super) fn has_expired_keys(&self, ctx: &Context) -> bool {

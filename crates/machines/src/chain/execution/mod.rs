@@ -104,6 +104,7 @@ pub(super) use watch::Watches;
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::replication::range_map::RangeMap;
 use crate::chain::replication::{Replication, Tenure};
+use crate::deadline::earliest;
 
 /// One replica's keys, and everything that it keeps for clients.
 #[derive(Clone, Debug)]
@@ -334,9 +335,4 @@ impl Executor {
         let held: Vec<_> = held.requests().map(|pending| (pending.reply_to, pending.from, &pending.request)).collect();
         format!("{keyspaces:?}{held:?}{replies:?}")
     }
-}
-
-#[inline(always)]
-fn earliest<const N: usize>(deadlines: [Option<Instant>; N]) -> Option<Instant> {
-    deadlines.into_iter().flatten().min()
 }

@@ -121,6 +121,7 @@ use transfer::CatchUpGate;
 pub(super) use transfer::{Budget, Window};
 
 use crate::chain::context::{Context, StoreContext};
+use crate::deadline::earliest;
 use range_map::RangeMap;
 
 /// One replica's log, and its role in the chain. The field order is the memory layout.
@@ -443,7 +444,7 @@ impl Replication {
         let caught_up = self.gate.reported_at().map(|reported_at| reported_at + beat);
         // A head repeats its ready-for-handover report only while no reply waits. Whatever ends such a wait causes another step.
         let parked = self.handover.next_report(beat).filter(|_| self.is_clean() && !has_waiting_replies);
-        [lease_wait, unfreeze, hello, caught_up, parked, self.next_keepalive(ctx)].into_iter().flatten().min()
+        earliest([lease_wait, unfreeze, hello, caught_up, parked, self.next_keepalive(ctx)])
     }
 
     /// Asserts the invariants after each step. A violation ends the process before it can damage data.

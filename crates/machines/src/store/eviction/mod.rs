@@ -23,6 +23,7 @@ use keyval_types::{Instant, NodeId, Now};
 
 use super::{Config, Effect, Store};
 use crate::chain::{Context, Memory, Policies, ShardReplica};
+use crate::deadline::earliest;
 use arbiter::Arbiter;
 use campaign::patience;
 use keyval_control::dictionary::Dictionary;
@@ -104,7 +105,7 @@ impl Duties {
         }
         let search = self.orders.is_searching().then_some(now + STEP_PAUSE);
         let statuses = heads.ctx.shared.memory.expire_statuses(now);
-        [arbiter_due, search, self.orders.deadline(), statuses].into_iter().flatten().min()
+        earliest([arbiter_due, search, self.orders.deadline(), statuses])
     }
 
     /// Tells the arbiters of the orders that are done. This node's own arbiter must first know what they have freed.
