@@ -3,8 +3,6 @@
 //! Leases must not stand still while the machine is suspended, so the monotonic time is CLOCK_BOOTTIME, not the
 //! standard library's `Instant`. The wall clock may jump, and serves the expiry times of keys alone.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use rustix::time::{ClockId, clock_gettime};
 
 use keyval_types::{Instant, Now};
@@ -29,12 +27,13 @@ pub fn thread_cpu_us() -> u64 {
 
 /// Milliseconds since 1970; a clock set before that counts as 1970.
 pub fn wall_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    wall_us() / 1_000
 }
 
 /// Like [`wall_ms`], in microseconds.
 pub fn wall_us() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
+    let wall = clock_gettime(ClockId::Realtime);
+    u64::try_from(wall.tv_sec).map_or(0, |seconds| seconds * 1_000_000 + wall.tv_nsec as u64 / 1_000)
 }
 
 #[cfg(test)]

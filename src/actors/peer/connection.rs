@@ -1,5 +1,6 @@
 //! One established connection between two nodes. It writes from its outbox and reads into the dispatcher.
 //!
+//! Each direction is a task of its own, so that a frame wakes nothing else, such as the checks that may close the connection.
 //! If either direction fails, both stop. Reading waits for space in the receiving mailboxes, so a node that falls
 //! behind slows the sender through TCP instead of dropping messages.
 
@@ -15,6 +16,8 @@ use keyval_types::{Incarnation, NodeId};
 use keyval_wire::frame::{FrameError, Frames};
 use keyval_wire::{acks, envelope};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
 use crate::actors::peer::dispatcher::Dispatcher;
 use crate::actors::runtime::read_buffer::{TRUSTED_BYTES, reserve_for_read};
@@ -76,16 +79,20 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Runs until either direction fails. Also returns the frames of which no byte was written.
+    /// Runs until either direction fails. Also returns the frames of which no byte was written. Once this future is dropped,
+    /// nothing more is read or written.
     pub async fn run(self, dispatcher: &Dispatcher) -> (CloseReason, Vec<FrameKind>) {
-        let (reader, mut writer) = self.stream.split();
-        let mut in_flight = InFlight::default();
-        let reason = tokio::select! {
-            biased;
-            reason = read(reader, self.input, self.remote, dispatcher, &self.outbox, &self.last_received) => reason,
-            reason = write(&mut writer, self.remote.lane, dispatcher.node(), &self.outbox, &mut in_flight) => reason,
-        };
-        (reason, in_flight.frames.kinds_from(in_flight.written + writer.unconfirmed()).collect())
+        let Self { remote, stream, input, outbox, last_received } = self;
+        let (reader, writer) = stream.split();
+        let (report, unsent) = oneshot::channel();
+        let mut output = Output { writer, frames: FrameBuffer::default(), written: 0, report: Some(report) };
+        let mut tasks = JoinSet::new();
+        tasks.spawn_local(read(reader, input, remote, dispatcher.clone(), outbox.clone(), last_received));
+        let dispatcher = dispatcher.clone();
+        tasks.spawn_local(async move { output.write(remote.lane, dispatcher.node(), &outbox).await });
+        let reason = tasks.join_next().await.expect("there are two tasks").expect("neither panics");
+        tasks.shutdown().await;
+        (reason, unsent.await.expect("the output was dropped with its task"))
     }
 }
 
@@ -93,13 +100,15 @@ async fn read(
     mut reader: Reader,
     mut buffer: BytesMut,
     remote: Remote,
-    dispatcher: &Dispatcher,
-    replies: &Arc<Outbox>,
-    last_received: &LastReceived,
+    dispatcher: Dispatcher,
+    replies: Arc<Outbox>,
+    last_received: Arc<LastReceived>,
 ) -> CloseReason {
-    let (mut has_grown, mut chain_frames, mut reads) = (false, Vec::new(), 0_usize);
+    let mut has_grown = false;
+    let mut chain_frames = Vec::new();
+    let mut reads = 0_usize;
     loop {
-        if let Err(reason) = dispatch(&mut buffer, &mut chain_frames, remote, dispatcher, replies).await {
+        if let Err(reason) = dispatch(&mut buffer, &mut chain_frames, remote, &dispatcher, &replies).await {
             return reason;
         }
         // Reuse the empty buffer's allocation, which keeps it in the CPU cache, unless it has grown for a large frame.
@@ -112,7 +121,8 @@ async fn read(
         has_grown |= buffer.capacity() > TRUSTED_BYTES;
         match reader.read_buf(&mut buffer).await {
             Ok(0) => return CloseReason::Closed,
-            Ok(_) => last_received.record(dispatcher.now()),
+            Ok(_) if remote.lane == Lane::Control => last_received.record(dispatcher.now()),
+            Ok(_) => {}
             Err(error) => return error.into(),
         }
         reads += 1;
@@ -158,43 +168,54 @@ fn delivered(is_delivered: bool) -> Result<(), CloseReason> {
     if is_delivered { Ok(()) } else { Err(CloseReason::Overloaded) }
 }
 
-/// Frames that were taken from the outbox and are being written.
-#[derive(Default)]
-struct InFlight {
+/// The writing half of a connection.
+struct Output {
+    writer: Writer,
+    /// The frames that were taken from the outbox and are being written.
     frames: FrameBuffer,
     /// How many bytes of `frames` have been written to the socket.
     written: usize,
+    /// Receives the frames of which no byte was written, however the writing ends.
+    report: Option<oneshot::Sender<Vec<FrameKind>>>,
 }
 
-async fn write(writer: &mut Writer, lane: Lane, node: &Node, outbox: &Outbox, in_flight: &mut InFlight) -> CloseReason {
-    let (mut is_patient, mut ack_timeout) = (false, node.peer_ack_timeout());
-    loop {
-        let taken = outbox.take(&mut in_flight.frames).await;
-        in_flight.written = 0;
-        if taken == Taken::Broken {
-            return CloseReason::Overflow;
+impl Output {
+    async fn write(&mut self, lane: Lane, node: &Node, outbox: &Outbox) -> CloseReason {
+        let mut ack_timeout = node.peer_ack_timeout();
+        loop {
+            let taken = outbox.take(&mut self.frames).await;
+            self.written = 0;
+            if taken == Taken::Broken {
+                return CloseReason::Overflow;
+            }
+            while self.written < self.frames.bytes().len() {
+                match self.writer.write(&self.frames.bytes()[self.written..]).await {
+                    Ok(0) => return CloseReason::Closed,
+                    Ok(count) => self.written += count,
+                    Err(error) => return error.into(),
+                }
+                if lane == Lane::Data {
+                    node.record_progress(self.frames.bytes().len());
+                }
+                // The failure timeout may change while a connection is open, and a peer that is copying a large value reads
+                // nothing meanwhile.
+                let is_patient = lane == Lane::Data && node.has_large_transfer();
+                let wanted = node.peer_ack_timeout() + if is_patient { MAX_ALLOWANCE } else { Duration::ZERO };
+                if wanted != ack_timeout {
+                    ack_timeout = wanted;
+                    self.writer.set_ack_timeout(ack_timeout);
+                }
+            }
         }
-        // The failure timeout may change while a connection is open.
-        if ack_timeout != node.peer_ack_timeout() {
-            ack_timeout = node.peer_ack_timeout();
-            writer.set_ack_timeout(ack_timeout + if is_patient { MAX_ALLOWANCE } else { Duration::ZERO });
-        }
-        while in_flight.written < in_flight.frames.bytes().len() {
-            match writer.write(&in_flight.frames.bytes()[in_flight.written..]).await {
-                Ok(0) => return CloseReason::Closed,
-                Ok(count) => in_flight.written += count,
-                Err(error) => return error.into(),
-            }
-            if lane != Lane::Data {
-                continue;
-            }
-            node.record_progress(in_flight.frames.bytes().len());
-            // Extend the TCP ack timeout during a large transfer: a peer that is copying a large value reads nothing meanwhile.
-            if is_patient != node.has_large_transfer() {
-                is_patient = !is_patient;
-                let extra = if is_patient { MAX_ALLOWANCE } else { Duration::ZERO };
-                writer.set_ack_timeout(node.peer_ack_timeout() + extra);
-            }
+    }
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        let unsent = self.frames.kinds_from(self.written + self.writer.unconfirmed()).collect();
+        if let Some(report) = self.report.take() {
+            // Nobody listens if the connection was closed from outside.
+            let _ = report.send(unsent);
         }
     }
 }

@@ -77,13 +77,13 @@ pub fn suspend(now: Instant) {
 /// Builds the single-threaded runtime of an actor thread.
 pub fn runtime() -> Runtime {
     let on_park = || {
-        if ACTIVITY.with(|activity| activity.should_delay_read(clock::now().instant)) {
+        if ACTIVITY.with(|activity| activity.should_delay_read(clock::instant())) {
             thread::sleep(BATCHING_SLEEP); // deliberate delay: the batching delay
         }
     };
     let on_unpark = || {
         if has_many_clients() {
-            ACTIVITY.with(|activity| activity.turn_start.set(clock::now().instant));
+            ACTIVITY.with(|activity| activity.turn_start.set(clock::instant()));
         }
     };
     let built = Builder::new_current_thread().enable_all().on_thread_park(on_park).on_thread_unpark(on_unpark).build();

@@ -55,7 +55,7 @@ pub struct Inbound {
     pub last_received: Arc<LastReceived>,
 }
 
-/// When a connection last received data.
+/// When a control connection last received data.
 #[derive(Debug)]
 pub struct LastReceived(AtomicU64);
 

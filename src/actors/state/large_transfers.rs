@@ -110,8 +110,10 @@ impl TransferTracker {
     }
 
     /// Whether any node is busy with a large value.
-    pub fn is_active(&self, now: Instant) -> bool {
-        now.0 < self.latest.load(Ordering::Relaxed)
+    #[inline]
+    pub fn is_active(&self, now: impl FnOnce() -> Instant) -> bool {
+        let latest = self.latest.load(Ordering::Relaxed);
+        latest > 0 && now().0 < latest
     }
 
     /// Until when each node is busy with a large value, if that has changed since version `seen`. Updates `seen`.

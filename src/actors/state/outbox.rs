@@ -11,13 +11,13 @@
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
-use std::task::Poll;
+use std::task::{Poll, Waker};
 
 use bytes::BytesMut;
 use keyval_messages::peer::Lane;
 use keyval_wire::frame::FrameError;
-use tokio::sync::Notify;
 
+use crate::actors::runtime::read_batching;
 use crate::actors::runtime::sync::lock;
 
 /// A send buffer above this capacity is freed after a write that used less than a quarter of it.
@@ -117,7 +117,6 @@ pub enum SendError {
 pub struct Outbox {
     limits: Limits,
     state: Mutex<State>,
-    wake: Notify,
     /// The worker whose thread writes the frames to the socket. Unset for the control thread.
     worker: OnceLock<usize>,
 }
@@ -132,6 +131,8 @@ struct State {
     wanted: bool,
     /// A frame was queued since the last `was_idle`.
     busy: bool,
+    /// The task that waits for frames. One task at a time dials or writes the connection.
+    waiter: Option<Waker>,
 }
 
 /// The result of [`Outbox::take`].
@@ -204,8 +205,9 @@ impl Outbox {
     }
 
     fn new(limits: Limits, link: LinkState) -> Self {
-        let state = State { link, queued: FrameBuffer::default(), broken: false, wanted: false, busy: false };
-        Self { limits, state: Mutex::new(state), wake: Notify::new(), worker: OnceLock::new() }
+        let state =
+            State { link, queued: FrameBuffer::default(), broken: false, wanted: false, busy: false, waiter: None };
+        Self { limits, state: Mutex::new(state), worker: OnceLock::new() }
     }
 
     /// Records which worker serves the connection.
@@ -226,8 +228,7 @@ impl Outbox {
     ) -> Result<(), SendError> {
         let mut state = self.lock();
         let result = state.push(kind, encode, self.limits);
-        drop(state);
-        self.wake.notify_one();
+        wake_waiter(state);
         result
     }
 
@@ -241,8 +242,7 @@ impl Outbox {
         for encode in frames {
             let _ = state.push(FrameKind::Chain, encode, self.limits);
         }
-        drop(state);
-        self.wake.notify_one();
+        wake_waiter(state);
     }
 
     /// Waits for frames and replaces the contents of `buffer` with all of them.
@@ -252,9 +252,24 @@ impl Outbox {
             if let Some(taken) = self.take_now(buffer) {
                 return taken;
             }
-            self.wake.notified().await;
-            yield_to_ready_tasks().await;
+            self.wait_until(|state| state.broken || !state.queued.frames.is_empty()).await;
+            // The sessions of a busy worker leave their frames to an actor that runs after them.
+            if read_batching::has_several_clients() {
+                yield_to_ready_tasks().await;
+            }
         }
+    }
+
+    async fn wait_until(&self, condition: impl Fn(&mut State) -> bool) {
+        poll_fn(|task| {
+            let mut state = self.lock();
+            if condition(&mut state) {
+                return Poll::Ready(());
+            }
+            state.waiter = Some(task.waker().clone());
+            Poll::Pending
+        })
+        .await;
     }
 
     fn take_now(&self, buffer: &mut FrameBuffer) -> Option<Taken> {
@@ -292,14 +307,7 @@ impl Outbox {
 
     /// Waits until there is something to send while there is no connection.
     pub async fn wait_for_demand(&self) {
-        while !self.take_wanted() {
-            self.wake.notified().await;
-        }
-    }
-
-    fn take_wanted(&self) -> bool {
-        let mut state = self.lock();
-        std::mem::take(&mut state.wanted) || !state.queued.frames.is_empty()
+        self.wait_until(|state| std::mem::take(&mut state.wanted) || !state.queued.frames.is_empty()).await;
     }
 
     /// Sets the connection state. `Down` and `Dialling` empty the queue and return the kinds of the unsent frames.
@@ -330,6 +338,15 @@ impl Outbox {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
+    }
+}
+
+/// Releases the lock first, so that a waiter on another thread does not find it taken.
+fn wake_waiter(mut state: MutexGuard<'_, State>) {
+    let waiter = state.waiter.take();
+    drop(state);
+    if let Some(waiter) = waiter {
+        waiter.wake();
     }
 }
 

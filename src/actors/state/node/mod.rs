@@ -188,7 +188,7 @@ impl Node {
 
     /// Whether any node is busy with a large value.
     pub fn has_large_transfer(&self) -> bool {
-        self.transfers.is_active(self.now().instant)
+        self.transfers.is_active(|| self.environment.instant())
     }
 
     pub fn set_actors(&self, actors: Actors) {
