@@ -84,22 +84,17 @@ impl<'a> Release<'a> {
     /// the way in which pods stop.
     #[track_caller]
     fn assert_unchanged_by_upgrades(&self) {
-        for (upgraded, (way, grace_seconds)) in self.upgrades().iter().zip([("--reuse-values", 30), ("--values", 3600)])
-        {
+        for (upgraded, way) in self.upgrades().iter().zip(["--reuse-values", "--values"]) {
             let context = format!("from {} with {way} {}", self.version, self.values);
             assert!(text(&upgraded.container()["image"]).ends_with(env!("CARGO_PKG_VERSION")), "{context}");
-            assert_eq!(
-                lasting_parts(upgraded),
-                lasting_parts(&with_planned_stops(&self.manifest, grace_seconds)),
-                "{context}"
-            );
+            assert_eq!(lasting_parts(upgraded), lasting_parts(&with_planned_stops(&self.manifest)), "{context}");
         }
     }
 }
 
 /// A released manifest with the current chart's times for stopping a pod, and its explicit target
 /// port.
-fn with_planned_stops(released: &Manifest, grace_seconds: u64) -> Manifest {
+fn with_planned_stops(released: &Manifest) -> Manifest {
     let mut objects = released.0.clone();
     for object in &mut objects {
         if object["kind"] == "Service" && object["metadata"]["name"] == "keyval-client" {
@@ -107,13 +102,12 @@ fn with_planned_stops(released: &Manifest, grace_seconds: u64) -> Manifest {
         }
         if object["kind"] == "StatefulSet" {
             let pod = &mut object["spec"]["template"]["spec"];
-            pod["terminationGracePeriodSeconds"] = json!(grace_seconds);
             let container = &mut pod["containers"][0];
             container["readinessProbe"]["periodSeconds"] = json!(2);
             container["livenessProbe"]["terminationGracePeriodSeconds"] = json!(30);
             let mut variables = container["env"].as_array_mut().expect("a list").iter_mut();
             let grace = variables.find(|variable| variable["name"] == "KEYVAL__NODE__GRACE").expect("node.grace");
-            grace["value"] = json!(format!("{}s", grace_seconds - 3));
+            grace["value"] = json!("27s");
         }
     }
     Manifest(objects)

@@ -109,8 +109,9 @@ serviceAccount:
   annotations: {}
 
 # How long a pod may take to stop. It needs about ten seconds, unless it has a last replica to hand over. If that fits no other pod,
-# the pod keeps serving for three quarters of this time. node.grace is three seconds less.
-terminationGracePeriodSeconds: 3600
+# the pod keeps serving for three quarters of this time. node.grace is three seconds less. "auto" is 3600 for a new
+# release, and keeps what the pods have in an upgrade.
+terminationGracePeriodSeconds: auto
 
 # The Service NAME-client, which leads to the ready pods.
 service:

@@ -18,6 +18,10 @@
 {{/* Adds the values that an older release lacks, and resolves "auto". Every template begins with this. */}}
 {{- define "keyval.completeValues" -}}
 {{- include "keyval.fill" (dict "from" (.Files.Get "added-values.yaml" | fromYaml) "into" .Values) -}}
+{{- if eq (toString .Values.terminationGracePeriodSeconds) "auto" -}}
+  {{- $installed := include "keyval.installedPod" . | fromJson | dig "terminationGracePeriodSeconds" 3600 -}}
+  {{- $_ := set .Values "terminationGracePeriodSeconds" (int $installed) -}}
+{{- end -}}
 {{- $account := .Values.serviceAccount -}}
 {{- $zone := .Values.zone -}}
 {{- if has "auto" (list $account.create $zone.from) -}}
