@@ -1,11 +1,10 @@
-//! Hand-written CBOR for the most frequent peer messages: replicated writes, the chunks of a range copy, forwarded commands (`relay`,
-//! `batch`), and the replies to each.
+//! Hand-written CBOR for the most frequent peer messages: replicated writes, the chunks of a range copy, and forwarded commands with
+//! their replies (`batch`).
 //!
 //! The bytes are identical to those of [`codec`](super::codec), which handles all other messages and the rare forms of these. Bypassing
 //! serde matters when writes arrive one at a time: decoding them with it costs about 5% of a node's CPU time.
 
 mod batch;
-mod relay;
 
 use std::ops::Range;
 
@@ -45,18 +44,13 @@ const CHAIN: &[u8] = b"\xa1\x65Chain\xa3\x00";
 
 /// The variant indices in `ChainMessage`.
 const FORWARD: u8 = 1;
-const ACK: u8 = 2;
 const CHUNK: u8 = 3;
-const RECEIVED: u8 = 6;
 
 /// Decodes the message that begins at `start`, or returns `None` if it must be left to the generic codec.
 pub(super) fn read_typed(frame: &Bytes, start: usize) -> Option<NodeMessage> {
     let mut reader = Reader { bytes: frame, offset: start };
-    match () {
-        () if reader.consume(batch::BATCH) => batch::read(reader).map(NodeMessage::Batch),
-        () if reader.consume(relay::RELAY) => relay::read(reader).map(NodeMessage::Relay),
-        () => None,
-    }
+    reader.expect(batch::BATCH)?;
+    batch::read(reader).map(NodeMessage::Batch)
 }
 
 /// Decodes a replication frame, or returns `None` if it must be left to the generic codec.
@@ -74,14 +68,7 @@ pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
             reader.expect(&[1])?;
             ChainMessage::Forward { previous, writes: reader.writes()? }
         }
-        ACK => {
-            reader.expect(&[MAP + 2, 0])?;
-            let sequence = Sequence(reader.number(0)?);
-            reader.expect(&[1])?;
-            ChainMessage::Ack { sequence, unkept: reader.number(0)? }
-        }
         CHUNK => reader.chunk()?,
-        RECEIVED => reader.part(2).map(|(streaming, part)| ChainMessage::Received { streaming, part })?,
         _ => return None,
     };
     reader.is_at_end().then_some(PeerMessage::Chain(ChainFrame { range, epoch, message }))
@@ -89,18 +76,10 @@ pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
 
 /// Appends the encoding of a message. Returns false, without writing, if it must be left to the generic codec.
 pub(super) fn write_typed(message: &NodeMessage, buffer: &mut BytesMut) -> bool {
-    match message {
-        NodeMessage::Relay(message) => relay::write(message, buffer),
-        NodeMessage::Batch(message) => batch::write(message, buffer),
-        _ => false,
-    }
+    matches!(message, NodeMessage::Batch(message) if batch::write(message, buffer))
 }
 
 /// Like [`write_typed`].
-pub(super) fn write(message: &PeerMessage, buffer: &mut BytesMut) -> bool {
-    matches!(message, PeerMessage::Chain(frame) if write_chain(frame, buffer))
-}
-
 pub(super) fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buffer: &mut BytesMut) -> bool {
     let begin = |buffer: &mut BytesMut, kind: u8, fields: u8| {
         buffer.put_slice(CHAIN);
@@ -132,33 +111,19 @@ pub(super) fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buf
                 put_bytes(buffer, writes.targets());
             }
         }
-        ChainMessage::Ack { sequence, unkept } => {
-            begin(buffer, ACK, 2);
-            put_number(buffer, 0, sequence.0);
-            buffer.put_u8(1);
-            put_number(buffer, 0, *unkept);
-        }
         ChainMessage::Chunk { streaming, part, entries, complete } => {
             begin(buffer, CHUNK, 4);
-            put_part(buffer, *streaming, *part);
+            put_number(buffer, 0, u64::from(*streaming));
+            buffer.put_u8(1);
+            put_number(buffer, 0, u64::from(*part));
             buffer.put_u8(2);
             put_entries(buffer, entries);
             buffer.put_u8(3);
             put_option(buffer, *complete, put_stamp);
         }
-        ChainMessage::Received { streaming, part } => {
-            begin(buffer, RECEIVED, 2);
-            put_part(buffer, *streaming, *part);
-        }
         _ => return false,
     }
     true
-}
-
-fn put_part(buffer: &mut BytesMut, streaming: u32, part: u32) {
-    put_number(buffer, 0, u64::from(streaming));
-    buffer.put_u8(1);
-    put_number(buffer, 0, u64::from(part));
 }
 
 fn put_entries(buffer: &mut BytesMut, entries: &[(Bytes, Value)]) {
@@ -221,14 +186,6 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Reads the `streaming` and `part` numbers of a range copy message, which are the first two fields of a map with `fields` fields.
-    fn part(&mut self, fields: u8) -> Option<(u32, u32)> {
-        self.expect(&[MAP + fields, 0])?;
-        let streaming = u32::try_from(self.number(0)?).ok()?;
-        self.expect(&[1])?;
-        Some((streaming, u32::try_from(self.number(0)?).ok()?))
-    }
-
     /// Reads writes that are all inline, with any of the optional fields.
     fn writes(&mut self) -> Option<Writes> {
         let mut optional = (0..=3).find(|optional| self.consume(&[MAP + 1 + optional, 0]))?;
@@ -246,7 +203,10 @@ impl Reader<'_> {
     }
 
     fn chunk(&mut self) -> Option<ChainMessage> {
-        let (streaming, part) = self.part(4)?;
+        self.expect(&[MAP + 4, 0])?;
+        let streaming = u32::try_from(self.number(0)?).ok()?;
+        self.expect(&[1])?;
+        let part = u32::try_from(self.number(0)?).ok()?;
         self.expect(&[2])?;
         let entries = self.list(Self::entry)?;
         self.expect(&[3])?;
@@ -347,16 +307,13 @@ mod tests {
     use proptest::collection::vec;
     use proptest::option;
     use proptest::prelude::*;
-    use proptest::sample::select;
 
     use super::*;
     use crate::codec;
     use keyval_messages::batch::{BatchMessage, CommandBatch, Numbering, Positions};
     use keyval_messages::chain::{Change, Write};
-    use keyval_messages::client::Reply;
     use keyval_messages::forwarding::{BatchReplies, ReplyInfo};
     use keyval_messages::replies::{ReplyEntry, StoredReply};
-    use keyval_messages::request::{NotApplied, Outcome, RangeRequest, RelayMessage};
     use keyval_messages::write_id::{Attempt, Sender};
     use keyval_messages::writes::{WriteRef, put_write};
     use keyval_types::{Incarnation, NodeId, Version};
@@ -404,7 +361,7 @@ mod tests {
     }
 
     fn any_message() -> impl Strategy<Value = NodeMessage> {
-        prop_oneof![any_frame(), any_relay(usual_outcome()).prop_map(NodeMessage::Relay), any_batch()]
+        prop_oneof![any_frame(), any_batch()]
     }
 
     fn any_batch() -> impl Strategy<Value = NodeMessage> {
@@ -432,43 +389,6 @@ mod tests {
         prop_oneof![commands, replies].prop_map(NodeMessage::Batch)
     }
 
-    fn usual_outcome() -> impl Strategy<Value = Outcome> {
-        let reply = prop_oneof![
-            Just(Reply::ok()),
-            Just(Reply::Null),
-            any_number().prop_map(|number| Reply::Integer((number >> 1) as i64)),
-            vec(any::<u8>(), 0..300).prop_map(Reply::bulk),
-        ];
-        reply.prop_map(Outcome::Replied)
-    }
-
-    fn any_outcome() -> impl Strategy<Value = Outcome> {
-        let rare =
-            [Reply::Integer(-1), Reply::error("ERR no"), Reply::Simple("OKAY".into()), Reply::Array(vec![Reply::Null])];
-        let rare =
-            rare.map(Outcome::Replied).into_iter().chain([Outcome::Uncertain, Outcome::NotApplied(NotApplied::Busy)]);
-        prop_oneof![usual_outcome(), select(Vec::from_iter(rare))]
-    }
-
-    fn any_relay(outcome: impl Strategy<Value = Outcome>) -> impl Strategy<Value = RelayMessage> {
-        let words = vec(vec(any::<u8>(), 0..30).prop_map(Bytes::from), 0..6);
-        let request = (any::<u16>(), words, any::<bool>(), any_number(), any_id()).prop_map(
-            |(range, words, write, session, id)| RangeRequest {
-                session,
-                id,
-                ..RangeRequest::command(RangeId(range), words.into(), write)
-            },
-        );
-        prop_oneof![
-            (any_number(), vec(request, 0..30)).prop_map(|(id, requests)| RelayMessage::Carry { id, requests }),
-            (any_number(), any::<u32>(), vec(outcome, 0..30)).prop_map(|(id, from, outcomes)| RelayMessage::Carried {
-                id,
-                from,
-                outcomes
-            }),
-        ]
-    }
-
     fn any_frame() -> impl Strategy<Value = NodeMessage> {
         let stamp = || (any_number(), any_number()).prop_map(|(e, s)| Stamp { epoch: Epoch(e), sequence: Sequence(s) });
         let bytes = || vec(any::<u8>(), 0..30).prop_map(Bytes::from);
@@ -477,10 +397,7 @@ mod tests {
             (any::<u32>(), 0..300_u32, vec((bytes(), value), 0..30), option::of(stamp())).prop_map(
                 |(streaming, part, entries, complete)| ChainMessage::Chunk { streaming, part, entries, complete }
             ),
-            (any::<u32>(), 0..300_u32).prop_map(|(streaming, part)| ChainMessage::Received { streaming, part }),
             (stamp(), any_writes()).prop_map(|(previous, writes)| ChainMessage::Forward { previous, writes }),
-            (any_number(), any_number())
-                .prop_map(|(sequence, unkept)| ChainMessage::Ack { sequence: Sequence(sequence), unkept }),
         ];
         (any::<u16>(), any_number(), message).prop_map(|(range, epoch, message)| {
             NodeMessage::Chain(ChainFrame { range: RangeId(range), epoch: Epoch(epoch), message })
@@ -494,14 +411,6 @@ mod tests {
             prop_assert!(write(&message, &mut buffer));
             prop_assert_eq!(&buffer[..], &codec::encode(&message)[..]);
             prop_assert_eq!(read(&buffer.freeze()), Some(message));
-        }
-
-        #[test]
-        fn rare_outcomes_also_match_the_generic_codec(message in any_relay(any_outcome())) {
-            let (message, mut buffer) = (NodeMessage::Relay(message), BytesMut::new());
-            prop_assert!(write(&message, &mut buffer));
-            prop_assert_eq!(&buffer[..], &codec::encode(&message)[..]);
-            prop_assert!(read(&buffer.freeze()).is_none_or(|read| read == message));
         }
 
         #[test]
@@ -533,18 +442,6 @@ mod tests {
             let is_within = |bytes: &Bytes| frame.as_ptr_range().contains(&bytes.as_ptr());
             assert_eq!((is_within(&read.0), is_within(&read.1.data)), shares);
             assert_eq!(read, entry);
-        }
-    }
-
-    #[test]
-    fn relayed_messages_do_not_keep_the_frame_alive() {
-        let request = RangeRequest::command(RangeId(1), vec!["word".into()].into(), true);
-        let carry = RelayMessage::Carry { id: 3, requests: vec![request] };
-        let carried = RelayMessage::Carried { id: 3, from: 0, outcomes: vec![Outcome::Replied(Reply::text("value"))] };
-        for message in [carry, carried] {
-            let frame = Bytes::from(codec::encode(&NodeMessage::Relay(message)));
-            let read = read(&frame);
-            assert!(read.is_some() && frame.is_unique(), "{read:?}");
         }
     }
 

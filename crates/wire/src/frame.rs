@@ -166,11 +166,7 @@ pub(crate) fn push_with(
 /// # Errors
 /// If the encoded message exceeds the frame limit of its connection lane.
 pub fn push_message(message: &PeerMessage, buffer: &mut BytesMut) -> Result<(), FrameError> {
-    push_with(limit(message.lane()), buffer, |buffer| {
-        if !fast_path::write(message, buffer) {
-            codec::encode_into(message, ReservingWriter(buffer));
-        }
-    })
+    push(message, limit(message.lane()), buffer)
 }
 
 /// Decodes a frame that arrived on a connection of this lane (control, data or bulk).

@@ -13,17 +13,6 @@ const REPORT: u64 = 2;
 const MARKER: u64 = 3;
 const RECEIPT: u64 = 4;
 
-pub(super) fn encode(message: BrokerMessage) -> PubSubMessage {
-    match message {
-        BrokerMessage::Interests { version, is_complete, interests } => {
-            PubSubMessage::Interests { version, is_complete, interests }
-        }
-        BrokerMessage::Confirmed { version } => PubSubMessage::Confirmed { version },
-        BrokerMessage::Announce(announcements) => PubSubMessage::Announce(announcements),
-        BrokerMessage::Flush(step) => PubSubMessage::Confirmed { version: version_of(step) },
-    }
-}
-
 pub(super) fn decode(message: PubSubMessage) -> BrokerMessage {
     match message {
         PubSubMessage::Interests { version, is_complete, interests } => {
@@ -34,16 +23,6 @@ pub(super) fn decode(message: PubSubMessage) -> BrokerMessage {
         }
         PubSubMessage::Announce(announcements) => BrokerMessage::Announce(announcements),
     }
-}
-
-fn version_of(step: FlushStep) -> u64 {
-    let (kind, number) = match step {
-        FlushStep::Request(number) => (REQUEST, number),
-        FlushStep::Report(number) => (REPORT, number),
-        FlushStep::Marker(number) => (MARKER, number),
-        FlushStep::Receipt(number) => (RECEIPT, number),
-    };
-    (kind << KIND_SHIFT) | number
 }
 
 fn step_of(version: u64) -> Option<FlushStep> {
@@ -89,9 +68,8 @@ mod tests {
     }
 
     #[test]
-    fn messages_keep_their_form_of_level_9() {
+    fn messages_are_read_in_their_form_of_level_9() {
         for (message, released) in cases() {
-            assert_eq!(encode(message.clone()), released);
             assert_eq!(decode(released), message);
         }
     }

@@ -14,16 +14,14 @@ use keyval_messages::node::NodeMessage;
 use keyval_messages::ownership::OwnershipMessage;
 use keyval_messages::peer::PeerMessage;
 
-/// The form of a message that a node of level 9 understands.
+/// A message of the simulator or of a state machine, as the released types show it.
 pub fn encode(message: NodeMessage) -> PeerMessage {
     match message {
         NodeMessage::Control(message) => control::encode(message),
-        NodeMessage::Service(message) => services::encode(message),
-        NodeMessage::Broker(message) => PeerMessage::PubSub(broker::encode(message)),
         NodeMessage::Chain(frame) => PeerMessage::Chain(frame),
         NodeMessage::Relay(message) => PeerMessage::Relay(requests::encode(message)),
         NodeMessage::Batch(message) => PeerMessage::Batch(batches::encode(message)),
-        NodeMessage::Watches(_) => without_effect(),
+        NodeMessage::Service(_) | NodeMessage::Broker(_) | NodeMessage::Watches(_) => without_effect(),
     }
 }
 
@@ -32,7 +30,7 @@ fn without_effect() -> PeerMessage {
     PeerMessage::Ownership(OwnershipMessage::Vouched { id: 0, ranges: Vec::new() })
 }
 
-/// The inverse of [`encode`]. None if the inner message is malformed or unknown. The receiver ignores it, as nodes of level 9 do.
+/// Reads a message of level 9. None if the inner message is malformed or unknown. The receiver ignores it, as nodes of level 9 do.
 #[inline]
 pub fn decode(message: PeerMessage) -> Option<NodeMessage> {
     match message {

@@ -13,8 +13,8 @@ use keyval_messages::node::timeseries::{PointBatch, TimeseriesRequest};
 use keyval_messages::node::{Notice, ServiceMessage, ServiceRequest, ServiceResponse};
 use keyval_messages::ownership::OwnershipMessage;
 use keyval_messages::peer::PeerMessage;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 // The ids of calls start from the clock, and stay far below these.
 const GROUPS_ID: u64 = u64::MAX;
@@ -22,79 +22,22 @@ const CLIENTS_ID: u64 = u64::MAX - 16;
 const SECRETS_ID: u64 = u64::MAX - 53;
 const TIMESERIES_ID: u64 = u64::MAX - 600;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 enum GroupsJson {
     Status(GroupsStatus),
     Ask { id: u64, question: GroupsQuestion },
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 enum GroupsQuestion {
     Groups,
     Load,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 enum TimeseriesJson {
     Sampled(PointBatch),
     Ask { id: u64, question: TimeseriesRequest },
-}
-
-pub(super) fn encode(message: ServiceMessage) -> PeerMessage {
-    match message {
-        ServiceMessage::Request { id, request } => encode_request(id, request),
-        ServiceMessage::Response { id, response } => encode_response(id, response),
-        ServiceMessage::Notice(Notice::GroupsStatus(status)) => report_of(GROUPS_ID, &GroupsJson::Status(status)),
-        ServiceMessage::Notice(Notice::Secrets(proofs)) => report_of(SECRETS_ID, &proofs),
-        ServiceMessage::Notice(Notice::Samples(batch)) => report_of(TIMESERIES_ID, &TimeseriesJson::Sampled(batch)),
-    }
-}
-
-fn encode_request(id: u64, request: ServiceRequest) -> PeerMessage {
-    match request {
-        ServiceRequest::Report(request) => PeerMessage::Monitoring(MonitoringMessage::Request { id, request }),
-        ServiceRequest::Task(task) => PeerMessage::Ownership(OwnershipMessage::Task { id, task }),
-        ServiceRequest::Groups(request) => {
-            let question = match request {
-                GroupsRequest::Report => GroupsQuestion::Groups,
-                GroupsRequest::Load => GroupsQuestion::Load,
-            };
-            report_of(GROUPS_ID, &GroupsJson::Ask { id, question })
-        }
-        ServiceRequest::Clients(request) => report_of(CLIENTS_ID, &(id, request)),
-        ServiceRequest::Timeseries(question) => report_of(TIMESERIES_ID, &TimeseriesJson::Ask { id, question }),
-        // No frame has this form. A report without a question is ignored.
-        ServiceRequest::KeyUses | ServiceRequest::Trace(_) | ServiceRequest::Origins => {
-            report(GROUPS_ID, "null".into())
-        }
-    }
-}
-
-fn encode_response(id: u64, response: ServiceResponse) -> PeerMessage {
-    match response {
-        ServiceResponse::TaskDone(result) => PeerMessage::Ownership(OwnershipMessage::TaskDone { id, result }),
-        ServiceResponse::Report(json)
-        | ServiceResponse::GroupsReport(Some(json))
-        | ServiceResponse::Details(json)
-        | ServiceResponse::Undecoded(json) => report(id, json),
-        ServiceResponse::GroupsReport(None)
-        | ServiceResponse::KeyUses(_)
-        | ServiceResponse::Phases(_)
-        | ServiceResponse::Origins(_) => report(id, "null".into()),
-        ServiceResponse::Load(load) => report_of(id, &load),
-        ServiceResponse::ClientPage(page) => report_of(id, &page),
-        ServiceResponse::ClientCount(count) => report_of(id, &count),
-        ServiceResponse::Digests(digests) => report_of(id, &digests),
-        ServiceResponse::Blocks(batch) => report_of(id, &batch),
-    }
-}
-
-fn report_of(id: u64, value: &impl Serialize) -> PeerMessage {
-    report(id, serde_json::to_string(value).expect("plain data always has an encoding"))
-}
-
-fn report(id: u64, json: String) -> PeerMessage {
-    PeerMessage::Monitoring(MonitoringMessage::Report { id, json })
 }
 
 pub(super) fn is_service(message: &PeerMessage) -> bool {
@@ -155,7 +98,7 @@ pub fn response_decoder(request: &ServiceRequest) -> fn(String) -> Option<Servic
         ServiceRequest::Report(_) => |json| Some(ServiceResponse::Report(json)),
         // Their responses have messages of their own.
         ServiceRequest::Task(_) | ServiceRequest::KeyUses | ServiceRequest::Origins => |_| None,
-        // Only the report has a legacy form, which a connection uses until it knows its level.
+        // Only the report has a legacy form.
         ServiceRequest::Trace(_) => |json| Some(ServiceResponse::Report(json)),
         ServiceRequest::Groups(GroupsRequest::Report) => {
             |json| Some(ServiceResponse::GroupsReport((json != "null").then_some(json)))

@@ -155,25 +155,20 @@ fn notices() -> Vec<(Notice, PeerMessage)> {
 }
 
 #[test]
-fn requests_and_notices_keep_their_form_of_level_9() {
+fn requests_and_notices_are_read_in_their_form_of_level_9() {
     let requests = calls().into_iter().map(|case| {
         let request = ServiceMessage::Request { id: ID, request: case.request };
         (NodeMessage::Service(request), case.released_request)
     });
     let notices = notices().into_iter().map(|(notice, released)| (NodeMessage::from(notice), released));
     for (message, released) in requests.chain(notices) {
-        assert_eq!(legacy::encode(message.clone()), released);
         assert_eq!(legacy::decode(released), Some(message));
     }
 }
 
 #[test]
-fn responses_keep_their_form_of_level_9() {
+fn responses_are_read_in_their_form_of_level_9() {
     for case in calls() {
-        assert_eq!(
-            encode(ServiceMessage::Response { id: ID, response: case.response.clone() }),
-            case.released_response
-        );
         let Some(NodeMessage::Service(ServiceMessage::Response { id: ID, response })) =
             legacy::decode(case.released_response)
         else {
