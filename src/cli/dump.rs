@@ -114,10 +114,15 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     let (sharded, mut missing) = (sharded_ranges(&arguments.directory), 0);
     let read = |range| reader::build_keyspace(Instant::default(), |each| archive.read(range, each));
     let read_whole = |range| read(range).ok().and_then(|(copy, keyspace)| copy.whole.then_some(keyspace));
-    for range in archive.ranges().map_err(|error| error.to_string())?.into_keys() {
+    let ranges: Vec<RangeId> = archive.ranges().map_err(|error| error.to_string())?.into_keys().collect();
+    let mut foreign = intents::ForeignShares::default();
+    for range in ranges.iter().copied() {
+        foreign.add(range, &read_whole(range).unwrap_or_default());
+    }
+    for range in ranges {
         match read(range) {
             Ok((copy, mut keyspace)) if copy.whole => {
-                report_intents(range, intents::resolve(&mut keyspace, read_whole));
+                report_intents(range, intents::resolve((range, &mut keyspace), &foreign, read_whole));
                 outlet.put(super::backup::database_of(range, sharded), &keyspace).map_err(|error| error.to_string())?
             }
             Ok(_) => missing += 1,

@@ -162,10 +162,12 @@ pub enum BatchKind {
     Prepare,
     /// Reads keys without locks, and reports for how long they have been unchanged.
     Snapshot,
+    /// Copies small values without locks, for scripts to run on. Needs feature level 11.
+    Fetch,
 }
 
 impl BatchKind {
-    /// All kinds, indexed by their numbers.
+    /// The kinds that have a legacy form, indexed by their numbers.
     pub const ALL: [Self; 3] = [Self::Resolve, Self::Prepare, Self::Snapshot];
 }
 

@@ -1,5 +1,6 @@
 //! What coordinators and heads exchange in a cross-range transaction, and the records that heads store.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -7,9 +8,10 @@ use keyval_engine::commands::cross_range::batch::{
     self, Action, Prepare, ReadOptions, Resolve, Share, Snapshot, Verdict,
 };
 use keyval_engine::commands::cross_range::{
-    Division, Draft, IntentHeader, Page, ParticipantReply, ParticipantRequest, Participants, Plan, Step, StepResult,
-    StoredIntent,
+    Copies, Division, Draft, IntentHeader, Job, Layout, Page, ParticipantReply, ParticipantRequest, Participants, Plan,
+    Step, StepResult, StoredIntent,
 };
+use keyval_engine::commands::scripting::{ScriptLimits, Scripting};
 use keyval_engine::commands::{ChangeLog, KeyMap};
 use keyval_engine::keyspace::Keyspace;
 use keyval_engine::keyspace::Ledger;
@@ -18,8 +20,8 @@ use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{AttemptId, Decision, Intent, LockSet, LockToken, REQUEST_NAME};
 use keyval_messages::node::DataLink;
 use keyval_messages::pubsub::Publication;
-use keyval_messages::request::RangeRequest;
-use keyval_types::{Database, RangeId};
+use keyval_messages::request::{BatchKind, RangeRequest};
+use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now, RangeId};
 use keyval_wire::codec;
 
 use super::golden::{Golden, case, wrap};
@@ -121,11 +123,64 @@ fn an_intent_of_level_10_keeps_its_bytes_and_reads_like_an_older_one() {
     };
     let participants = participants();
     let anchor = golden.bytes("anchor", &record(&participants));
-    let anchor = StoredIntent::parse(&anchor).expect("an intent");
-    assert_eq!((anchor.header.parent, anchor.locks()), (RANGE, draft.locks()));
+    let anchor = StoredIntent::parse(RANGE, &anchor).filter(StoredIntent::is_intact).expect("an intent").home();
+    assert_eq!((anchor.header.parent, anchor.locked().collect()), (RANGE, vec![Some(&KEY[..])]));
     assert_eq!(anchor.participants().expect("an anchor").ranges.iter().collect::<Vec<_>>(), others());
     let older = Intent { primary: RANGE, locks: draft.locks(), changes: all_changes(), messages: messages() };
     assert_eq!(StoredIntent::upgrade(&codec::encode(&older))[..], golden.bytes("other", &record(&[])));
+    golden.finish();
+}
+
+#[test]
+fn an_intent_of_level_11_keeps_its_bytes_and_has_a_share_for_each_range() {
+    let mut golden = Golden::open("shard-intent.txt");
+    let participants = participants();
+    let mut draft = Draft::default();
+    let mut record = Vec::new();
+    let header = IntentHeader { parent: RANGE, participants: &participants };
+    StoredIntent::put_share(RangeId(7), &mut record, |record| draft.put_intent(header, record));
+    draft.lock(LockSet::Keys([KEY].into()), &Keyspace::new());
+    draft.changes = all_changes();
+    let header = IntentHeader { parent: RangeId(7), participants: &[] };
+    StoredIntent::put_share(RANGE, &mut record, |record| draft.put_intent(header, record));
+    let record = golden.bytes("intent", &record);
+    let intent = StoredIntent::parse(RangeId(7), &record).filter(StoredIntent::is_intact).expect("an intent");
+    let shares: Vec<_> = intent.shares.iter().map(|it| (it.range, it.header.parent, it.locked().count())).collect();
+    assert_eq!(shares, [(RangeId(7), RANGE, 0), (RANGE, RangeId(7), 1)]);
+    assert!(StoredIntent::parse(RANGE, &record).is_none(), "only the anchor stores the record");
+    golden.finish();
+}
+
+#[test]
+fn a_fetch_and_checked_commands_keep_their_bytes() {
+    let mut golden =
+        Golden::open("optimistic-script.txt").cbor(variants!(BatchKind: Resolve, Prepare, Snapshot, Fetch));
+    let words = ["EVAL", "return redis.call('incr', KEYS[1])", "1", "a"].map(Bytes::from);
+    let requests = [RangeRequest::command(Database::ZERO.spanning_range(), words.into_iter().collect(), true)];
+    let copies = Copies::new(&requests, KeyMap::Sharded(16).into()).expect("a script");
+    let mut item = BytesMut::new();
+    copies.put_fetch(|_| true, &mut item);
+    assert_eq!(batch::fetched_keys(&golden.bytes("fetch", &item)).collect::<Vec<_>>(), [(RangeId(15), &b"a"[..])]);
+
+    let layout = Layout {
+        sharded: 16,
+        total: 16,
+        pin_zero: false,
+        events: KeyspaceEvents::NONE,
+        level: FeatureLevel::SHARD_INTENTS,
+        groups: None,
+    };
+    let scripting = &|| Scripting::on_worker(Arc::default(), None, false);
+    let job = Job { layout, now: Now::default(), seed: 1, limits: ScriptLimits::default(), clock: None, scripting };
+    let (division, finished) = copies.run(&requests, &job, |_| Some(RangeId(0))).expect("it uses its declared key");
+    assert_eq!(finished[0].reply, Reply::Integer(1));
+    item.clear();
+    Prepare::put_header(ID, 0, &participants(), &mut item);
+    Share::put_anchor(RangeId(0), &mut item);
+    division.put_shares(0, &mut item);
+    let recorded = golden.bytes("prepare-checked", &item);
+    let shares = Prepare::parse(&recorded).expect("a prepare").shares.iter();
+    assert!(matches!(shares.last(), Some((RangeId(15), Share::Commands(commands))) if commands.is_checked));
     golden.finish();
 }
 
@@ -170,8 +225,7 @@ fn batches_keep_their_bytes() {
         assert!(Resolve::parse(&item).is_some_and(|it| (it.action, it.id) == (action, ID)));
     }
     let age = Duration::from_micros(1_500);
-    for (name, verdict) in
-        variants!(Verdict: Prepared(DATA), Read(age, DATA), Committed, Aborted, Pending, Declined, Paused, Elsewhere)
+    for (name, verdict) in variants!(Verdict: Prepared(DATA), Read(age, DATA), Committed, Aborted, Pending, Declined, Paused, Elsewhere, Fetched(DATA))
     {
         let item = recorded(&name, &|item| verdict.put(item));
         assert_eq!(Verdict::parse(&item, &item), Some(verdict));

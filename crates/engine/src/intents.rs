@@ -3,11 +3,13 @@
 //! A transaction is acknowledged before its intents are applied, so a reader that ignored them would lose a part of it. A backup's
 //! snapshot has no intents, because a paused head finishes them first (guard T13 in docs/internals/protocol.md). An export waits for the
 //! mesh to resolve them, and the readers of archives and of logs resolve them here.
+//!
+//! One intent has the changes for all ranges of a shard. So a reader first collects the [`ForeignShares`], and then resolves each range.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::commands::ChangeLog;
-use crate::commands::cross_range::StoredIntent;
+use crate::commands::cross_range::{IntentShare, StoredIntent};
 use crate::keyspace::{Keyspace, Ledger};
 use keyval_types::RangeId;
 
@@ -23,6 +25,25 @@ pub struct Resolution {
     pub applied: usize,
     /// The number of transactions whose stored changes are damaged, or whose commit decision is in a range that cannot be read.
     pub undecidable: usize,
+}
+
+/// The changes that the intents in some ranges have for other ranges.
+#[derive(Clone, Debug, Default)]
+pub struct ForeignShares(BTreeMap<RangeId, Vec<NamedRecord>>);
+
+/// The name of a transaction, and one of its intents.
+type NamedRecord = (Vec<u8>, Vec<u8>);
+
+impl ForeignShares {
+    /// Adds those that a range stores. A damaged intent is reported when that range is resolved.
+    pub fn add(&mut self, range: RangeId, keyspace: &Keyspace) {
+        for (name, record) in keyspace.ledger(Ledger::Intents) {
+            let Some(intent) = StoredIntent::parse(range, record) else { continue };
+            for share in &intent.shares[1..] {
+                self.0.entry(share.range).or_default().push((name.to_vec(), share.record.to_vec()));
+            }
+        }
+    }
 }
 
 /// What a range has of one transaction.
@@ -45,7 +66,7 @@ struct Ledgers<R> {
 
 impl<R: FnMut(RangeId) -> Option<Keyspace>> Ledgers<R> {
     fn record(&mut self, range: RangeId, name: &[u8]) -> Option<Record> {
-        match self.ranges.entry(range).or_insert_with(|| (self.read)(range).as_ref().map(records)) {
+        match self.ranges.entry(range).or_insert_with(|| (self.read)(range).map(|keyspace| records(range, &keyspace))) {
             Some(records) => records.get(name).cloned(),
             None => Some(Record::Damaged),
         }
@@ -77,29 +98,41 @@ impl<R: FnMut(RangeId) -> Option<Keyspace>> Ledgers<R> {
     }
 }
 
-fn records(keyspace: &Keyspace) -> BTreeMap<Vec<u8>, Record> {
+fn records(range: RangeId, keyspace: &Keyspace) -> BTreeMap<Vec<u8>, Record> {
     let intent = |stored: &[u8]| {
-        StoredIntent::parse(&StoredIntent::upgrade(stored)).map_or(Record::Damaged, |intent| Record::Intent {
-            parent: intent.header.parent,
-            anchors: intent.participants().into_iter().flat_map(|it| it.anchors.iter()).collect(),
+        own_share(range, &StoredIntent::upgrade(stored)).map_or(Record::Damaged, |share| Record::Intent {
+            parent: share.header.parent,
+            anchors: share.participants().into_iter().flat_map(|it| it.anchors.iter()).collect(),
         })
     };
     let intents = keyspace.ledger(Ledger::Intents).map(|(name, stored)| (name.to_vec(), intent(stored)));
     intents.chain(keyspace.ledger(Ledger::Decisions).map(|(name, _)| (name.to_vec(), Record::Decision))).collect()
 }
 
-/// Applies the stored changes (intents) of each cross-range transaction that committed. The records that tell are in other
+/// The share of an intent that is for the range which has the record. None if the record is damaged.
+fn own_share(range: RangeId, record: &[u8]) -> Option<IntentShare<'_>> {
+    StoredIntent::parse(range, record).filter(StoredIntent::is_intact).map(|intent| intent.home())
+}
+
+/// Applies a range's share of each cross-range transaction that committed. The records that tell are in other
 /// ranges, which `read` loads, each at most once.
-pub fn resolve(keyspace: &mut Keyspace, read: impl FnMut(RangeId) -> Option<Keyspace>) -> Resolution {
+pub fn resolve(
+    (range, keyspace): (RangeId, &mut Keyspace),
+    foreign: &ForeignShares,
+    read: impl FnMut(RangeId) -> Option<Keyspace>,
+) -> Resolution {
     let copy = |(name, stored): (&[u8], &[u8])| (name.to_vec(), StoredIntent::upgrade(stored).into_owned());
-    let intents: Vec<_> = keyspace.ledger(Ledger::Intents).map(copy).collect();
+    let own: Vec<NamedRecord> = keyspace.ledger(Ledger::Intents).map(copy).collect();
+    // Ranges that were stored at different times may have a share both in the anchor and by itself.
+    let is_new = |(name, _): &&NamedRecord| own.iter().all(|(other, _)| other != name);
+    let foreign = foreign.0.get(&range).into_iter().flatten().filter(is_new);
     let mut ledgers = Ledgers { read, ranges: BTreeMap::new() };
     let mut resolution = Resolution::default();
-    for (name, record) in &intents {
-        let intent = StoredIntent::parse(record);
-        match intent.and_then(|intent| Some((intent, ledgers.has_committed(intent.header.parent, name)?))) {
-            Some((intent, true)) => {
-                apply(intent, keyspace);
+    for (name, record) in own.iter().chain(foreign) {
+        let share = own_share(range, record);
+        match share.and_then(|share| Some((share, ledgers.has_committed(share.header.parent, name)?))) {
+            Some((share, true)) => {
+                apply(share, keyspace);
                 resolution.applied += 1;
             }
             Some((_, false)) => {}
@@ -109,9 +142,9 @@ pub fn resolve(keyspace: &mut Keyspace, read: impl FnMut(RangeId) -> Option<Keys
     resolution
 }
 
-fn apply(intent: StoredIntent<'_>, keyspace: &mut Keyspace) {
+fn apply(share: IntentShare<'_>, keyspace: &mut Keyspace) {
     let mut log = ChangeLog::default();
-    intent.apply(keyspace, &mut log);
+    share.apply(keyspace, &mut log);
     let changes = log.to_changes();
     log.roll_back(keyspace);
     changes.iter().for_each(|change| keyspace.apply(change));
@@ -144,7 +177,8 @@ mod tests {
         let intents = [intent("committed", 1), intent("aborted", 1), intent("far", 2), ("damaged", vec![0xff])];
         let mut keyspace = with_records(Ledger::Intents, &intents);
         let read = |range| (range == RangeId(1)).then(|| with_records(Ledger::Decisions, &[("committed", Vec::new())]));
-        assert_eq!(resolve(&mut keyspace, read), Resolution { applied: 1, undecidable: 2 });
+        let resolution = resolve((RangeId(0), &mut keyspace), &ForeignShares::default(), read);
+        assert_eq!(resolution, Resolution { applied: 1, undecidable: 2 });
         assert_eq!(keyspace.keys().map(|entry| entry.to_key()).collect::<Vec<_>>(), ["committed"]);
     }
 
@@ -161,6 +195,28 @@ mod tests {
     }
 
     #[test]
+    fn a_range_gets_its_share_of_the_intent_that_its_anchor_stores() {
+        let mut participants = Vec::new();
+        Participants::put(RangeId(1), [RangeId(1), RangeId(2)].into_iter(), &[], &mut participants);
+        let mut draft = Draft::default();
+        let mut record = Vec::new();
+        let header = IntentHeader { parent: RangeId(1), participants: &participants };
+        StoredIntent::put_share(RangeId(2), &mut record, |record| draft.put_intent(header, record));
+        draft.changes.push(Change::Put("key".into(), Value { data: "v".into(), expires_ms: None }));
+        let header = IntentHeader { parent: RangeId(2), participants: &[] };
+        StoredIntent::put_share(RangeId(3), &mut record, |record| draft.put_intent(header, record));
+        let anchor = with_records(Ledger::Intents, &[("t", record)]);
+        let mut foreign = ForeignShares::default();
+        foreign.add(RangeId(2), &anchor);
+        for (primary, keys) in [(prepared(1), 1), (Keyspace::new(), 0)] {
+            let read = |range| Some(if range == RangeId(1) { primary.clone() } else { anchor.clone() });
+            let mut keyspace = Keyspace::new();
+            resolve((RangeId(3), &mut keyspace), &foreign, read);
+            assert_eq!(keyspace.len(), keys);
+        }
+    }
+
+    #[test]
     fn an_intent_without_a_decision_is_applied_if_every_anchor_has_prepared() {
         let decided = || Some(with_records(Ledger::Decisions, &[("t", Vec::new())]));
         let cases = [
@@ -174,7 +230,8 @@ mod tests {
         ];
         for (index, (parent, anchors, (applied, undecidable))) in cases.into_iter().enumerate() {
             let mut keyspace = prepared(parent);
-            let resolution = resolve(&mut keyspace, |range| anchors[usize::from(range.0) - 1].clone());
+            let read = |range: RangeId| anchors[usize::from(range.0) - 1].clone();
+            let resolution = resolve((RangeId(3), &mut keyspace), &ForeignShares::default(), read);
             assert_eq!(resolution, Resolution { applied, undecidable }, "case {index}");
             assert_eq!(keyspace.len(), applied, "case {index}");
         }

@@ -95,6 +95,8 @@ bugs! {
     RecoveryAborts "recovery-aborts" "T19: recovery aborts a transaction without asking its anchors",
     RecoveryCommits "recovery-commits" "T19: recovery commits a transaction although an anchor has no intent",
     AnchorUnmarked "anchor-unmarked" "T20: an anchor applies its intent and keeps no decision",
+    ReplyUnchecked "reply-unchecked" "T21: a head prepares the commands of a script although their replies differ from those that it has seen",
+    IntentUndivided "intent-undivided" "T22: a head seals its log while an intent covers several ranges",
     SourceServes "source-serves" "K1: the source of a moving key still runs commands on it",
     AbsentTrusted "absent-trusted" "K2: the destination of a moving key takes it for absent without a look at the source",
     GroupsUnchecked "groups-unchecked" "K3: a head takes part in a transaction under another version of the groups",

@@ -141,6 +141,10 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const PLANNED_STOPS: Self = Self::ACTIVE_WORKERS;
 
+    /// Stores one intent for each shard, and lets scripts run on fetched keys. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const SHARD_INTENTS: Self = Self::ACTIVE_WORKERS;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::ACTIVE_WORKERS;

@@ -71,8 +71,6 @@ pub(crate) struct Indexes {
     enrolled: FixedBitSet,
     /// Whether the worker may have a replica that is not enrolled.
     pub may_lack_ranges: bool,
-    /// The enrolled ranges that may have been written since they were last seen without intents. A query looks only there for intents.
-    pub may_have_intents: FixedBitSet,
     /// Whether writes to indexed keys must wait until the queue is shorter.
     pub holds_writes: bool,
 }
@@ -163,8 +161,6 @@ impl Indexes {
             has_new_index[database.number()] = true;
         }
         if has_new_index.contains(&true) {
-            // Without an index, writes are not noted.
-            self.may_have_intents.union_with(&self.enrolled);
             for range in self.enrolled.ones().map(|range| RangeId(range as u16)) {
                 if has_new_index[self.database_of(range).number()] {
                     let backfill = Backfill { complete_through: former_revision, ..Backfill::default() };
@@ -204,24 +200,14 @@ impl Indexes {
     pub fn enroll(&mut self, ranges: impl Iterator<Item = RangeId>) {
         for range in ranges {
             self.enrolled.grow(usize::from(range.0) + 1);
-            if !self.enrolled.put(usize::from(range.0)) {
-                self.may_have_intents.grow_and_insert(usize::from(range.0));
-                if !self.prefixes_of(range).is_empty() {
-                    self.backfills.insert(range, Backfill::default());
-                }
+            if !self.enrolled.put(usize::from(range.0)) && !self.prefixes_of(range).is_empty() {
+                self.backfills.insert(range, Backfill::default());
             }
         }
     }
 
     pub fn has_enrolled(&self, ranges: &FixedBitSet) -> bool {
         ranges.is_subset(&self.enrolled)
-    }
-
-    /// Notes that a range has no intents.
-    pub fn rule_out_intents(&mut self, range: RangeId) {
-        if self.may_have_intents.contains(usize::from(range.0)) {
-            self.may_have_intents.remove(usize::from(range.0));
-        }
     }
 
     /// Forgets a range whose keys have changed without the commit hook, or have left the worker.
@@ -242,7 +228,6 @@ impl Indexes {
     /// Queues the keys of a write. A write that changes elements also changes the key of their collection.
     #[inline(never)]
     pub fn note_write(&mut self, range: RangeId, write: WriteRef<'_>) {
-        self.may_have_intents.grow_and_insert(usize::from(range.0));
         let database = self.database_of(range).number();
         for change in write.changes().filter(|change| !change.is_element()) {
             if matches!(change, ChangeRef::Delete(_)) && planted::is(Bug::DeletionNotIndexed) {

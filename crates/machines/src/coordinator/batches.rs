@@ -85,7 +85,7 @@ impl Batches {
         self.forget_at
     }
 
-    /// Adds an item for a shard, whose first range is `range`.
+    /// Adds an item for a shard. A new batch is addressed to `range`.
     pub fn add(
         &mut self,
         (kind, shard): (BatchKind, RangeId),
@@ -95,7 +95,6 @@ impl Batches {
     ) {
         let batch = self.open.entry((kind, shard)).or_insert_with(|| {
             let mut batch = CommitBatch::new(kind, range);
-            // These go first, because a head adds them to the write of the next item.
             if let Some(decisions) = self.forgettable.get_mut(&shard).filter(|_| kind == BatchKind::Resolve) {
                 batch.forget(decisions.drain(..));
             }

@@ -1,4 +1,14 @@
-//! Commits one attempt in a single round: it has committed once every part has prepared (guard T7 in docs/internals/protocol.md).
+//! Commits one attempt across shards, in a single round. docs/internals/protocol.md has the guards.
+//!
+//! The attempt's ranges are divided into *parts*, usually one for each shard. The coordinator sends
+//! the head of each part a *prepare*. The head checks that the attempt may have the part's keys,
+//! and replicates one *intent*: a record with the changes, which locks those keys on every later
+//! head too. A head never waits for a lock here. It declines, and the attempt is aborted.
+//!
+//! No decision is written before the reply: the attempt has committed once all its intents exist
+//! (guard T7). The coordinator learns that from the verdicts and answers its clients. `cleanup` then
+//! has the intents applied. If the coordinator dies, any node can find the outcome by asking for
+//! the intents, because each lists all parts by their first ranges, the *anchors*.
 //!
 //! ```text
 //!            ┌─ all have prepared ──────────────────────> committed
@@ -6,8 +16,20 @@
 //!            └─ one may have ─> cancel at the primary ──> aborted, or committed by recovery
 //! ```
 //!
-//! A prepare is sent at most once, so one that was refused never happens. After an unknown outcome, recovery may find all intents and
-//! commit at any time. Only the primary range can then tell which has come first (guard T8).
+//! A prepare is sent at most once, so one that was refused never happens. After an unknown outcome,
+//! recovery may find all intents and commit at any time. One anchor is therefore the *primary*
+//! range, through which both recovery and a cancellation must pass (guard T8).
+//!
+//! A prepare gets its changes in one of three ways ([`Content`]): from steps that the head has run
+//! under locks, from commands that it runs now, or from the commands of an optimistic script, whose
+//! replies it also checks.
+//!
+//! # Invariants
+//!
+//! - Each part is sent one prepare, and gets one verdict.
+//! - The primary range prepares in the last wave, so recovery cannot commit before that is sent.
+//! - An attempt counts as committed only if all parts have prepared, or the primary range says so.
+//! - An attempt counts as aborted only if some part will never prepare, or the primary range says so.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,6 +69,8 @@ pub(super) enum Content {
     Drafts { tokens: BTreeMap<RangeId, LockToken>, finished: Vec<Finished>, publisher: Option<RangeId> },
     /// Commands that the heads have yet to run. `missing` parts have not sent their results.
     Commands { division: Division, missing: usize },
+    /// The commands of scripts that have run on copies. `finished` holds if the heads get the same replies.
+    Checked { division: Division, finished: Vec<Finished> },
 }
 
 /// How a commit goes on after a verdict.
@@ -81,6 +105,8 @@ pub(super) struct Commit {
     next_wave: usize,
     /// How many prepares of the last wave have no verdict yet.
     outstanding: usize,
+    /// How many parts are known to have prepared.
+    prepared: usize,
     /// When the primary range was asked to prepare.
     primary_asked: Option<Instant>,
     /// The first answer by which a part has certainly not prepared.
@@ -90,16 +116,26 @@ pub(super) struct Commit {
 }
 
 impl Commit {
-    /// The commit of commands that have not run yet. None if a head is known to be down, for which the other intents would wait.
+    /// The commit of commands that the heads have not run yet, with the results of the scripts that
+    /// have called them, if any. None if a head is known to be down, for which the other intents would wait.
     pub fn of_commands(
         (transaction, id): (u64, AttemptId),
         groups: u64,
-        division: Division,
+        (division, finished): (Division, Option<Vec<Finished>>),
         links: &Links,
     ) -> Option<Self> {
-        let parts = Parts::at_once((0..division.parts()).map(|part| division.ranges(part)));
+        // With the shard's first range as their anchor, the records of a whole batch share one entry of the log.
+        let has_common_anchor = links.has_shard_intents();
+        let ranges_of = |part| {
+            let anchor = has_common_anchor.then(|| division.shard(part));
+            anchor.into_iter().chain(division.ranges(part).filter(move |range| Some(*range) != anchor))
+        };
+        let parts = Parts::at_once((0..division.parts()).map(ranges_of));
         let are_up = parts.anchors().all(|anchor| links.head_of(anchor).is_some());
-        let content = Content::Commands { missing: division.parts(), division };
+        let content = match finished {
+            Some(finished) => Content::Checked { division, finished },
+            None => Content::Commands { missing: division.parts(), division },
+        };
         are_up.then(|| Self::new((transaction, id), groups, content, parts, links))
     }
 
@@ -133,6 +169,7 @@ impl Commit {
             parts,
             next_wave: 0,
             outstanding: 0,
+            prepared: 0,
             primary_asked: None,
             refusal: None,
             loss: None,
@@ -180,10 +217,16 @@ impl Commit {
         Participants::put(self.primary, self.parts.anchors(), self.parts.ranges(), &mut participants);
         for part in wave {
             let ranges = self.parts.part(part);
-            links.add_item(BatchKind::Prepare, ranges[0], self.recipient(CommitStep::Prepare(part)), |item| {
+            let last = *ranges.last().expect("a part has a range");
+            links.add_item(BatchKind::Prepare, last, self.recipient(CommitStep::Prepare(part)), |item| {
                 Prepare::put_header(self.id, self.groups, &participants, item);
                 match &self.content {
-                    Content::Commands { division, .. } => division.put_shares(part, item),
+                    Content::Commands { division, .. } | Content::Checked { division, .. } => {
+                        if division.ranges(part).next() != Some(ranges[0]) {
+                            Share::put_anchor(ranges[0], item);
+                        }
+                        division.put_shares(part, item);
+                    }
                     Content::Drafts { tokens, .. } => {
                         ranges.iter().for_each(|range| Share::put_draft(*range, tokens[range], item));
                     }
@@ -195,6 +238,7 @@ impl Commit {
 
     /// Asks the primary range to abort the transaction, unless it has committed.
     pub fn cancel(&self, links: &mut Links) {
+        assert!(self.may_have_committed() && self.outstanding == 0, "only a commit in doubt is cancelled");
         links.resolve_alone(Action::Cancel, self.id, self.primary, self.recipient(CommitStep::Cancel));
     }
 
@@ -215,7 +259,9 @@ impl Commit {
     }
 
     fn note_prepare(&mut self, part: usize, answer: Answer) {
+        assert!(self.outstanding > 0, "a prepare has one verdict");
         self.outstanding -= 1;
+        self.prepared += usize::from(matches!(answer, Ok(Verdict::Prepared(_))));
         match (answer, &mut self.content) {
             (Ok(Verdict::Prepared(_)), Content::Drafts { tokens, .. }) => {
                 self.parts.part(part).iter().for_each(|range| _ = tokens.remove(range));
@@ -223,7 +269,8 @@ impl Commit {
             (Ok(Verdict::Prepared(results)), Content::Commands { division, missing }) => {
                 *missing -= usize::from(division.take_results(part, &results).is_some());
             }
-            (Err(_), _) if planted::is(Bug::PrepareUnconfirmed) => {}
+            (Ok(Verdict::Prepared(_)), Content::Checked { .. }) => {}
+            (Err(_), _) if planted::is(Bug::PrepareUnconfirmed) => self.prepared += 1,
             (Err(error), _) if !is_unavailable(&error) => _ = self.loss.get_or_insert(error),
             (refusal, _) => _ = self.refusal.get_or_insert(refusal),
         }
@@ -231,14 +278,20 @@ impl Commit {
 
     fn end_wave(&mut self, age: Duration, links: &mut Links) -> Progress {
         match (self.refusal.take(), self.loss.take()) {
-            (Some(refusal), _) => Progress::Failed(refusal),
+            (Some(refusal), _) => {
+                assert!(self.prepared < self.parts.anchors().len(), "{:?} is aborted with all its intents", self.id);
+                Progress::Failed(refusal)
+            }
             (None, Some(error)) if self.may_have_committed() => self.doubt(error, links),
             (None, Some(error)) => Progress::Failed(Err(error)),
             (None, None) if !self.may_have_committed() => {
                 self.send_wave(links);
                 Progress::Waiting
             }
-            (None, None) if age < DOUBT_WINDOW => self.publish(links),
+            (None, None) if age < DOUBT_WINDOW => {
+                assert_eq!(self.prepared, self.parts.anchors().len(), "{:?} commits without all its intents", self.id);
+                self.publish(links)
+            }
             // A fence may have ended before the last prepare arrived.
             (None, None) => {
                 self.cancel(links);
@@ -274,7 +327,7 @@ impl Commit {
     /// Ends a commit that has succeeded. There are no results if recovery has committed it, and a head's reply was lost.
     pub fn finish(self, links: &Links) -> (Option<Vec<Finished>>, Committed) {
         let finished = match self.content {
-            Content::Drafts { finished, .. } => Some(finished),
+            Content::Drafts { finished, .. } | Content::Checked { finished, .. } => Some(finished),
             Content::Commands { division, missing } => (missing == 0 || division.needs_no_results())
                 .then(|| division.finish(links.locator(Database::ZERO.spanning_range()))),
         };

@@ -12,7 +12,7 @@ use keyval_engine::commands::groups::Locator;
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::AttemptId;
 use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
-use keyval_types::{Instant, NodeId, Now, RangeId, Timing};
+use keyval_types::{FeatureLevel, Instant, NodeId, Now, RangeId, Timing};
 use keyval_wire::codec;
 use smallvec::SmallVec;
 
@@ -21,10 +21,11 @@ use super::batches::{Batches, CommitBatch};
 use super::cleanup::{Cleanup, Task};
 use super::commit::CommitStep;
 use super::fetches::Fetches;
+use super::odds::Odds;
 use super::pipeline::Origin;
 use super::program::Stacks;
+use super::steps::Round;
 use super::sweep::TaskId;
-use super::transaction::Round;
 use crate::router::{Effect, Input};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::Evidence;
@@ -73,6 +74,11 @@ pub(super) enum Recipient {
         id: AttemptId,
         step: CommitStep,
     },
+    /// The optimistic run of this attempt.
+    Fetch {
+        transaction: u64,
+        id: AttemptId,
+    },
     Cleanup(Task),
     /// A part of the reads without locks that have this number.
     Snapshot {
@@ -106,6 +112,7 @@ pub(super) struct Links {
     /// The keys of database 0 that clients have used together across ranges.
     pub evidence: Evidence,
     pub fetches: Fetches,
+    pub odds: Odds,
     /// A reused buffer, with no meaning between calls.
     pub scratch: Vec<u8>,
     /// A logical clock: the latest transaction start time (`priority`) that this coordinator has issued or learnt from a head.
@@ -130,6 +137,7 @@ impl Links {
             has_queued_transaction: false,
             evidence: Evidence::default(),
             fetches: Fetches::default(),
+            odds: Odds::default(),
             scratch: Vec::new(),
             clock: 0,
             last_number: 0,
@@ -169,15 +177,23 @@ impl Links {
 
     /// The id of a range's shard, or the range itself if it is unknown.
     pub fn shard_of(&self, range: RangeId) -> RangeId {
-        let known = self.dictionary.as_deref().filter(|known| usize::from(range.0) < known.chains.len());
-        known.map_or(range, |known| known.shard_id(range))
+        self.dictionary.as_ref().map_or(range, |known| known.shard_id(range))
     }
 
     /// Divides requests whose commands need no other range's data. None if they do.
     pub fn divide<'r>(&self, requests: impl Iterator<Item = &'r RangeRequest>, is_snapshot: bool) -> Option<Division> {
         let known = self.dictionary.as_deref()?;
-        let shard_of = |range: RangeId| (usize::from(range.0) < known.chains.len()).then(|| known.shard_id(range));
-        Division::new(requests, is_snapshot, |database| known.locator(database), shard_of)
+        Division::new(requests, is_snapshot, |database| known.locator(database), |range| shard_in(known, range))
+    }
+
+    /// Whether the mesh stores one intent for each shard, and its heads know fetches.
+    pub fn has_shard_intents(&self) -> bool {
+        self.dictionary.as_ref().is_some_and(|known| known.feature_level() >= FeatureLevel::SHARD_INTENTS)
+    }
+
+    /// The version of the key groups.
+    pub fn groups(&self) -> u64 {
+        self.dictionary.as_ref().map_or(0, |known| known.groups().version())
     }
 
     /// The node of a range's head, if it is up.
@@ -233,23 +249,25 @@ impl Links {
         self.submit(purpose, messages.into_iter().map(request).collect());
     }
 
-    /// Adds an item to the next batch for the shard of its first range.
+    /// Adds an item to the next batch for the shard of one of its ranges. A batch waits while a long
+    /// script has the range of its first item, so that should be one which the item needs anyway.
     pub fn add_item(
         &mut self,
         kind: BatchKind,
-        first: RangeId,
+        range: RangeId,
         recipient: Recipient,
         fill: impl FnOnce(&mut BytesMut),
     ) {
         if self.batches.is_full() {
             self.submit_batches();
         }
-        self.batches.add((kind, self.shard_of(first)), first, recipient, fill);
+        self.batches.add((kind, self.shard_of(range)), range, recipient, fill);
     }
 
     /// Has a head act on an attempt in some ranges of its shard.
     pub fn resolve(&mut self, action: Action, id: AttemptId, ranges: &[RangeId], recipient: Recipient) {
-        self.add_item(BatchKind::Resolve, ranges[0], recipient, |item| Resolve::put(action, id, ranges, item));
+        let last = *ranges.last().expect("a part has a range");
+        self.add_item(BatchKind::Resolve, last, recipient, |item| Resolve::put(action, id, ranges, item));
     }
 
     /// Like [`Links::resolve`], in a request that the router takes to this very range, whatever its shard is by then.
@@ -348,6 +366,11 @@ impl Links {
         }
         Some(found)
     }
+}
+
+/// The id of a range's shard. None if the range has yet to be created.
+pub(super) fn shard_in(dictionary: &Dictionary, range: RangeId) -> Option<RangeId> {
+    (usize::from(range.0) < dictionary.chains.len()).then(|| dictionary.shard_id(range))
 }
 
 /// Decodes a head's reply to a transaction request. Returns the error reply if the router or the decoding failed.

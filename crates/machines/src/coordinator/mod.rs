@@ -6,9 +6,9 @@
 //! A batch has only requests for spanning ranges, or none.
 //!
 //! `pipeline` runs the transactions of a batch in order. `lines` gathers transactions on the same keys into groups.
-//! `transaction` takes a group from its first step to its replies, and `program` suspends its commands while they wait for a head.
+//! `transaction` takes a group from its first step to its replies, `program` suspends its commands while they wait for a head, and `steps` has its locks.
 //! `commit` commits an attempt, and `cleanup` applies it, also for coordinators that have died. `snapshots` reads without locks. Their
-//! requests for one shard travel together in `batches`. `waits` does
+//! requests for one shard travel together in `batches`. `odds` tells which shortcuts are worth trying. `waits` does
 //! for a blocking command over several ranges what a head does for one range. `sweep` moves the keys of key groups,
 //! `source_reads` reads those that have yet to move, and `fetches` moves those first that transactions read.
 
@@ -18,11 +18,13 @@ mod commit;
 mod fetches;
 mod lines;
 mod links;
+mod odds;
 mod parts;
 mod pipeline;
 mod program;
 mod snapshots;
 mod source_reads;
+mod steps;
 mod sweep;
 mod transaction;
 mod waits;
@@ -41,6 +43,7 @@ use keyval_engine::commands::cross_range::{Confinement, ParticipantReply};
 use keyval_engine::commands::scripting::{Clock, MAX_RUNNING_SCRIPTS, ScriptLimits};
 use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::Reply;
+use keyval_messages::cross_range::AttemptId;
 use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
@@ -239,6 +242,9 @@ impl Coordinator {
                 if old.is_some_and(|old| layout(&old) != layout(dictionary)) {
                     self.links.config.confinement.forget_escapes();
                     self.with_waits(Waits::on_keys_moved);
+                    for number in self.transactions.keys().copied().collect::<Vec<_>>() {
+                        self.with_transaction(number, Transaction::on_groups_changed);
+                    }
                 }
                 if self.links.config.worker == 0 {
                     self.update_sweeps(dictionary);
@@ -372,7 +378,7 @@ impl Coordinator {
                 let reply = reply.into_reply();
                 let bytes = reply.bulk_bytes();
                 let reply = decode(reply);
-                if self.transactions.get(&transaction).is_some_and(|entry| entry.transaction.attempt() == Some(id)) {
+                if self.is_current(transaction, id) {
                     self.with_transaction(transaction, |it, links| it.on_reply(phase, range, (reply, bytes), links));
                 } else if let Ok(ParticipantReply::Ran { .. }) = reply {
                     // This `Run` took locks for an attempt that was already aborted, because the `Abort` arrived first. Abort again
@@ -398,17 +404,22 @@ impl Coordinator {
 
     fn on_item(&mut self, recipient: Recipient, answer: Answer) {
         match recipient {
-            Recipient::Commit { transaction, id, step } => {
-                if self.transactions.get(&transaction).is_some_and(|entry| entry.transaction.attempt() == Some(id)) {
-                    self.with_transaction(transaction, |it, links| it.on_answer(step, answer, links));
-                }
+            Recipient::Commit { transaction, id, step } if self.is_current(transaction, id) => {
+                self.with_transaction(transaction, |it, links| it.on_answer(step, answer, links));
+            }
+            Recipient::Fetch { transaction, id } if self.is_current(transaction, id) => {
+                self.with_transaction(transaction, |it, links| it.on_fetched(answer, links));
             }
             Recipient::Cleanup(task) => {
                 self.links.with_cleanup(|cleanup, links| cleanup.on_answer(task, answer, links))
             }
             Recipient::Snapshot { number, part } => self.on_snapshot_answer(number, part, answer),
-            Recipient::Nobody => {}
+            Recipient::Commit { .. } | Recipient::Fetch { .. } | Recipient::Nobody => {}
         }
+    }
+
+    fn is_current(&self, transaction: u64, id: AttemptId) -> bool {
+        self.transactions.get(&transaction).is_some_and(|entry| entry.transaction.attempt() == Some(id))
     }
 
     fn on_blocking(&mut self, waiter: WaiterId, blocking: BlockingStep, origin: Origin, whole: RangeRequest) {
@@ -497,6 +508,7 @@ impl Coordinator {
 
     fn answer(&mut self, Member { request, origin, waiter, .. }: Member, reply: Reply) {
         self.count_out(request.session);
+        self.links.odds.note_reply(&request, &reply);
         match waiter {
             Some(waiter) => self.with_waits(|waits, links| waits.on_tried(waiter, origin, reply, links)),
             None => self.complete(origin, reply),

@@ -1,4 +1,4 @@
-//! Divides the ranges of a transaction into *parts*, each of which a head prepares or applies as one write.
+//! Divides the ranges of a transaction into *parts*, each of which a head stores as one intent.
 //!
 //! The parts of a large transaction go in *waves*. The next wave is sent once the last is answered, so that no head is busy with one
 //! transaction for long.
@@ -6,27 +6,10 @@
 use std::ops::Range;
 
 use keyval_types::RangeId;
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 
-/// A wave has about this many bytes of steps or changes.
+/// A wave has about this many bytes of changes. A range with more has one to itself.
 const WAVE_BYTES: usize = 512 << 10;
-
-/// Groups items, each given with its size, in their order. An item larger than a wave has one to itself.
-pub(super) fn in_waves<T>(items: impl IntoIterator<Item = (usize, T)>) -> Vec<Vec<T>> {
-    let mut waves = Vec::<Vec<T>>::new();
-    let mut total = 0;
-    for (bytes, item) in items {
-        total += bytes;
-        match waves.last_mut() {
-            Some(wave) if total <= WAVE_BYTES => wave.push(item),
-            _ => {
-                waves.push(vec![item]);
-                total = bytes;
-            }
-        }
-    }
-    waves
-}
 
 /// Ranges in parts and waves. The ranges of a part are in one shard and in ascending order. The first is the part's *anchor*.
 #[derive(Clone, Debug, Default)]
@@ -49,7 +32,13 @@ impl Parts {
     /// Divides ranges, each given with the size of its changes.
     pub fn by_shard(ranges: impl Iterator<Item = (RangeId, usize)>, shard_of: impl Fn(RangeId) -> RangeId) -> Self {
         let mut all = Self::default();
-        for mut wave in in_waves(ranges.map(|(range, bytes)| (bytes, (shard_of(range), range)))) {
+        let mut ranges = ranges.peekable();
+        while let Some((first, mut total)) = ranges.next() {
+            let mut wave: SmallVec<[(RangeId, RangeId); 16]> = smallvec![(shard_of(first), first)];
+            while let Some((range, bytes)) = ranges.next_if(|(_, bytes)| total + bytes <= WAVE_BYTES) {
+                wave.push((shard_of(range), range));
+                total += bytes;
+            }
             wave.sort_unstable();
             all.push_wave(wave.chunk_by(|one, next| one.0 == next.0).map(|part| part.iter().map(|(_, range)| *range)));
         }

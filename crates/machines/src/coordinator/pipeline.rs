@@ -125,7 +125,9 @@ impl Coordinator {
         // A head that has diverted a read would not serve its part of a snapshot either.
         let is_of_session = matches!(pipeline.owner, Owner::Session(_));
         let is_diverted = matches!(pipeline.owner, Owner::Router(_));
-        let kind = |request: &RangeRequest| (request.range, request.write, is_of_session && is_snapshot(request));
+        let links = &self.links;
+        let kind =
+            |request: &RangeRequest| (request.range, request.write, is_of_session && is_snapshot(request, links));
         let first = kind(&request);
         let mut group = Group::from_buf([((number, place), request)]);
         while group.len() < MAX_GROUP_MEMBERS

@@ -9,14 +9,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
-use keyval_engine::commands::cross_range::{self, Executed, Failure, Layout, Ranges, Results, Work};
+use keyval_engine::commands::cross_range::{
+    self, Copies, Division, Executed, Failure, Finished, Layout, Ranges, Results, Work,
+};
 use keyval_engine::commands::errors;
 use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting, Server, THREAD_STACK_BYTES};
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
+use keyval_messages::scripts::Scripts;
 use keyval_types::Now;
 
 use super::Coordinator;
+use super::links::shard_in;
 use crate::scripts::LongScripts;
 use keyval_control::dictionary::Dictionary;
 
@@ -77,6 +81,7 @@ impl fmt::Debug for Stacks {
 }
 
 /// A group of transactions, and everything that its coroutine needs to run them.
+#[derive(Debug)]
 pub(super) struct Job {
     pub requests: Vec<RangeRequest>,
     pub has_script: bool,
@@ -92,7 +97,24 @@ pub(super) struct Job {
 
 impl Job {
     fn run(self, ranges: &dyn Ranges) -> Result<Executed, Failure> {
-        let Self { dictionary, now, seed, clock, .. } = self;
+        let scripting =
+            |scripts| Scripting::on_coordinator(scripts, self.clock, self.can_retry).with_limits(self.limits);
+        self.lend(&scripting, |job| cross_range::execute(&self.requests, job, ranges))
+    }
+
+    /// Runs the scripts on copies of their keys, at once and so within the limits of a worker.
+    pub fn run_on(&self, copies: Copies) -> Option<(Division, Vec<Finished>)> {
+        let scripting = |scripts| Scripting::on_worker(scripts, self.clock, false);
+        self.lend(&scripting, |job| copies.run(&self.requests, job, |range| shard_in(&self.dictionary, range)))
+    }
+
+    /// Calls `work` with the job in the engine's form.
+    fn lend<T>(
+        &self,
+        scripting: &dyn Fn(Arc<Scripts>) -> Scripting,
+        work: impl FnOnce(&cross_range::Job<'_>) -> T,
+    ) -> T {
+        let Self { ref dictionary, now, seed, limits, clock, .. } = *self;
         let layout = Layout {
             sharded: dictionary.sharded_ranges(),
             total: dictionary.chains.len(),
@@ -101,14 +123,12 @@ impl Job {
             level: dictionary.feature_level(),
             groups: Some(&**dictionary.groups()).filter(|groups| groups.version() > 0),
         };
-        let limits = self.limits.overridden_by(&dictionary.config);
         let scripting = &|| {
-            Scripting::on_coordinator(dictionary.scripts.clone(), clock, self.can_retry)
-                .with_limits(limits)
+            scripting(dictionary.scripts.clone())
                 .with_users(Some(dictionary.users.clone()))
                 .with_server(self.server.clone())
         };
-        cross_range::execute(&self.requests, &cross_range::Job { layout, now, seed, limits, clock, scripting }, ranges)
+        work(&cross_range::Job { layout, now, seed, limits, clock, scripting })
     }
 }
 

@@ -6,6 +6,9 @@
 //! Otherwise all parts are read again. The newer value of a young key alone would not do, because the other keys may have changed
 //! before it did. But a part is read at one instant, so if only one part keeps changing, it stays and the others are read again: they
 //! agree with it if they are older than its request. A read runs as a transaction only if several of its parts keep changing.
+//!
+//! A `DEL` that is likely to find none of its keys begins as such a read too. If none exists, it has
+//! taken effect at that instant, and needs no commit. Otherwise it runs as a transaction.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,6 +24,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::Coordinator;
 use super::links::{Answer, Links, Recipient};
+use super::odds::is_deletion;
 use super::pipeline::Group;
 
 /// Under writes that spoil half of all tries, one read in 4,096 needs more.
@@ -57,9 +61,11 @@ pub(super) struct Snapshot {
 }
 
 /// Whether a request for a spanning range can run as a snapshot.
-pub(super) fn is_snapshot(request: &RangeRequest) -> bool {
+pub(super) fn is_snapshot(request: &RangeRequest, links: &Links) -> bool {
+    let may_write = || links.dictionary.as_ref().is_some_and(|known| known.paused.is_none());
+    let is_read = !request.write || links.odds.deletions_miss() && is_deletion(request) && may_write();
     let is_split = |call: Call<'_>| matches!(call.command.work.route, Route::Split(_));
-    !request.write && Call::new(Args(&arg_list(&request.words))).is_some_and(is_split)
+    is_read && Call::new(Args(&arg_list(&request.words))).is_some_and(is_split)
 }
 
 impl Snapshot {
@@ -69,8 +75,10 @@ impl Snapshot {
         if self.kept.is_none() {
             self.since = links.now.instant;
         }
-        let is_no_touch = self.reads[0].1.is_no_touch;
-        let options = ReadOptions { is_first: self.tries == 1, is_no_touch, waits: self.tries >= FIRST_WAITING_TRY };
+        let RangeRequest { is_no_touch, write, .. } = self.reads[0].1;
+        // A `DEL` counts no misses.
+        let is_first = self.tries == 1 && !write;
+        let options = ReadOptions { is_first, is_no_touch, waits: self.tries >= FIRST_WAITING_TRY };
         for part in (0..self.division.parts()).filter(|part| Some(*part) != self.kept) {
             let first = self.division.ranges(part).next().expect("a part has a range");
             self.outstanding += 1;
@@ -95,6 +103,7 @@ impl Snapshot {
                 self.has_unsettled_part |= age.is_zero();
                 self.streaks[part] = if is_young { self.streaks[part] + 1 } else { 0 };
                 self.needs_locks |= self.division.take_results(part, &values).is_none();
+                self.needs_locks |= self.reads[0].1.write && self.division.has_found_key();
             }
             Ok(_) => self.needs_locks = true,
             Err(error) => self.error = Some(error),
@@ -109,7 +118,7 @@ impl Coordinator {
         };
         let snapshot = Snapshot {
             reads,
-            groups: self.links.dictionary.as_ref().map_or(0, |known| known.groups().version()),
+            groups: self.links.groups(),
             streaks: smallvec![0; division.parts()],
             division,
             tries: 0,
@@ -146,10 +155,12 @@ impl Coordinator {
         match error {
             Some(error) => reads.into_iter().for_each(|(origin, _)| self.complete(origin, error.clone())),
             None if needs_locks => self.begin_all(reads),
-            None => reads
-                .into_iter()
-                .zip(division.take_replies())
-                .for_each(|((origin, _), reply)| self.complete(origin, reply)),
+            None => {
+                for ((origin, request), reply) in reads.into_iter().zip(division.take_replies()) {
+                    self.links.odds.note_reply(&request, &reply);
+                    self.complete(origin, reply);
+                }
+            }
         }
     }
 }

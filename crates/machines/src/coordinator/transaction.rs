@@ -1,39 +1,43 @@
 //! One cross-range transaction, from its first attempt to its replies. Its *members* are the transactions of clients that commit together.
 //!
 //! ```text
-//! ┌─> Running ─┬─ nothing changed ─> Validating ─┐
-//! │            v                                 ├─> reply
-//! └───────> Committing ──────────────────────────┘
+//! ┌─> Running ──┬─ nothing changed ─> Validating ─┐
+//! │             v                                 ├─> reply
+//! ├─────────> Committing ─────────────────────────┘
+//! │             ^
+//! └─> Fetching ─┘
 //! ```
 //!
-//! - Commands that need no other range's data go straight to the commit, whose prepares run them. That is tried once, and never
-//!   waits for a lock. Any other attempt first runs in steps.
+//! - The first attempt takes no locks if it can. Commands that need no other range's data go straight
+//!   to the commit, whose prepares run them. Scripts fetch their keys, and run once on the copies.
+//!   Any other attempt runs in steps, which wait for their locks in the order of their age.
 //! - An attempt that has lost a lock or cannot reach a head is aborted, and the transaction restarts. After its first
 //!   conflict it yields to the others, and after later ones it has its old priority.
+//! - A change of the key groups ends all attempts that have not prepared. They restart as soon as their
+//!   coordinator has the new table, each with its old priority, so that they keep their order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use keyval_engine::commands::blocking::WaiterId;
 use keyval_engine::commands::cross_range::batch::Verdict;
 use keyval_engine::commands::cross_range::{
-    Executed, Failure, Finished, MAX_BYTES, ParticipantReply, ParticipantRequest, Results, Step, Work, may_escape,
-    too_large,
+    Copies, Executed, Failure, Finished, MAX_BYTES, ParticipantReply, Results, may_escape, too_large,
 };
 use keyval_engine::commands::errors;
 use keyval_engine::commands::signal::{is_try_again, is_unavailable, is_uncertain};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
-use keyval_messages::cross_range::{AttemptId, Ending, LockToken, Report};
-use keyval_messages::request::RangeRequest;
-use keyval_types::{Instant, RangeId};
+use keyval_messages::cross_range::{AttemptId, Ending, Report};
+use keyval_messages::request::{BatchKind, RangeRequest};
+use keyval_types::{Database, Instant, RangeId};
 
 use super::commit::{Commit, CommitStep, Progress as CommitProgress};
-use super::links::{Answer, Links, Purpose};
-use super::parts::{Parts, in_waves};
+use super::links::{Answer, Links, Recipient};
 use super::pipeline::Origin;
 use super::program::{Job, Program, Progress, Suspension};
+use super::steps::{Round, Steps};
 use keyval_control::dictionary::Dictionary;
 
 /// A transaction that has lost its locks this often is no longer restarted at once, and runs out of patience.
@@ -45,7 +49,8 @@ const PATIENCE_PARKS: u32 = 4;
 /// The pause before a transaction is tried again, unless it only lost a lock, in which case it restarts at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The longest pause while this node and a head have different key groups.
+/// The bounds of the pause while this node and a head have different key groups or shards.
+const MIN_STALE_PAUSE: Duration = Duration::from_millis(2);
 const MAX_STALE_PAUSE: Duration = Duration::from_millis(640);
 
 /// How long a script yields after it has used up its time slice.
@@ -53,14 +58,6 @@ const SCRIPT_PAUSE: Duration = Duration::from_micros(100);
 
 /// For this many restarts, a script's overlong time slice is blamed on the host's load rather than on the script.
 const SLOW_SLICE_RESTARTS: u32 = 3;
-
-/// The kind of request, sent by a transaction to the heads, that a reply belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Round {
-    Run,
-    Renew,
-    Validate,
-}
 
 /// A client's transaction.
 #[derive(Debug)]
@@ -118,6 +115,12 @@ pub(super) struct Transaction {
     stalled_since: Option<Instant>,
     /// Whether it has had to wait before an attempt.
     has_waited: bool,
+    /// Whether it has made an attempt.
+    has_started: bool,
+    /// Whether the next attempt is to be the youngest in lock conflicts.
+    yields: bool,
+    /// How long it has waited for this node and a head to agree, under this node's present key groups.
+    stale_for: Duration,
     report: Report,
     attempt: Option<Attempt>,
     /// When to try the transaction again, resume its script, or ask whether it has committed.
@@ -128,43 +131,45 @@ pub(super) struct Transaction {
 #[derive(Debug)]
 struct Attempt {
     id: AttemptId,
-    priority: u64,
     /// The version of the key groups by which the attempt finds its ranges (guard K3 in docs/internals/protocol.md).
     groups: u64,
     started: Instant,
     renew_at: Instant,
-    /// The ranges that have not answered their last request to renew the locks. They get no other, so that a slow head is not flooded.
-    renewing: BTreeSet<RangeId>,
-    participants: BTreeMap<RangeId, Participant>,
-    /// The ranges that were last sent steps, in the order in which the coroutine expects their results.
-    asked: Vec<RangeId>,
-    /// The waves of steps that have yet to be sent before the coroutine resumes.
-    unsent: std::vec::IntoIter<Vec<Work>>,
-    /// How many replies to the last batch of requests to the heads are still missing.
-    outstanding: usize,
+    steps: Steps,
     /// The total size of the replies since the coroutine last ran.
     received_bytes: usize,
-    /// The first range that ran a `PUBLISH` of this transaction, and so holds messages to send at the commit.
-    publisher: Option<RangeId>,
+    /// Whether the attempt's scripts run on copies.
+    is_optimistic: bool,
     phase: Phase,
-}
-
-#[derive(Debug, Default)]
-struct Participant {
-    /// Proof of the locks held in this range. None before the range's first reply, and once it has validated.
-    token: Option<LockToken>,
-    writes: bool,
-    /// The results of the commands last sent to this range, until the coroutine takes them.
-    results: Option<Results>,
-    /// The size of the changes in this range.
-    bytes: usize,
 }
 
 #[derive(Debug)]
 enum Phase {
+    Fetching(Box<Fetch>),
     Running(Program),
     Validating(Vec<Finished>),
     Committing(Box<Commit>),
+}
+
+/// An optimistic run that waits for its copies.
+#[derive(Debug)]
+struct Fetch {
+    job: Job,
+    copies: Copies,
+    /// How many shards have not sent theirs.
+    outstanding: usize,
+}
+
+impl Fetch {
+    fn send(&mut self, recipient: Recipient, links: &mut Links) {
+        let shard_of = |range| self.job.dictionary.shard_id(range);
+        let shards: BTreeMap<RangeId, RangeId> = self.copies.ranges().map(|range| (shard_of(range), range)).collect();
+        self.outstanding = shards.len();
+        for (shard, range) in shards {
+            let is_in_shard = |range| shard_of(range) == shard;
+            links.add_item(BatchKind::Fetch, range, recipient, |item| self.copies.put_fetch(is_in_shard, item));
+        }
+    }
 }
 
 impl Transaction {
@@ -175,6 +180,9 @@ impl Transaction {
             members,
             stalled_since: None,
             has_waited: false,
+            has_started: false,
+            yields: false,
+            stale_for: Duration::ZERO,
             report: Report::default(),
             attempt: None,
             wake_at: None,
@@ -226,58 +234,112 @@ impl Transaction {
             Some(known) if known.paused.is_some() && self.writes() => return self.stall(paused(), links),
             Some(known) => known,
         };
-        let (id, priority) = (links.next_attempt(), self.members[0].priority.unwrap_or_else(|| links.next_priority()));
+        let id = links.next_attempt();
+        let priority = self.members[0].priority.unwrap_or_else(|| links.next_priority());
         self.members.iter_mut().for_each(|member| member.priority = Some(priority));
-        // With its old age, the loser of a conflict would abort the next holder of a hot key, which would abort the next, and so on.
-        // So it queues once as the youngest.
-        let has_lost_once = self.report.restarts == 1 && !self.has_waited;
-        let priority = if has_lost_once { links.next_priority() } else { priority };
+        let priority = if std::mem::take(&mut self.yields) { links.next_priority() } else { priority };
         let groups = dictionary.groups().version();
-        let commit = self.commit_at_once(id, groups, links).map(|commit| Phase::Committing(Box::new(commit)));
-        let Some(phase) =
-            commit.or_else(|| Program::new(self.job(id, dictionary, links), &mut links.stacks).map(Phase::Running))
-        else {
-            return self.fail(errors::busy(), links);
-        };
+        let Some(phase) = self.first_phase(id, dictionary, links) else { return self.fail(errors::busy(), links) };
         self.stalled_since = None;
+        self.has_started = true;
         let attempt = self.attempt.insert(Attempt {
             id,
-            priority,
             groups,
             started: now,
             renew_at: now + 2 * links.timing().heartbeat_interval(),
-            renewing: BTreeSet::new(),
-            participants: BTreeMap::new(),
-            asked: Vec::new(),
-            unsent: std::vec::IntoIter::default(),
-            outstanding: 0,
+            steps: Steps::new((self.number, id), priority),
             received_bytes: 0,
-            publisher: None,
+            is_optimistic: matches!(phase, Phase::Fetching(_)),
             phase,
         });
         match &mut attempt.phase {
+            Phase::Fetching(fetch) => fetch.send(Recipient::Fetch { transaction: self.number, id }, links),
             Phase::Committing(commit) => commit.send_wave(links),
             _ => self.resume(links),
         }
     }
 
-    /// The commit that runs the commands itself, for the first attempt of transactions that allow it (guard T18).
-    fn commit_at_once(&self, id: AttemptId, groups: u64, links: &Links) -> Option<Commit> {
-        if self.report.restarts > 0 || self.has_waited || self.has_script || !self.writes() {
-            return None;
+    /// How an attempt begins (guards T18 and T21). None if there is no memory for its coroutine.
+    fn first_phase(&self, id: AttemptId, dictionary: Arc<Dictionary>, links: &mut Links) -> Option<Phase> {
+        let may_skip_steps = !self.has_started && self.writes();
+        if may_skip_steps
+            && !self.has_script
+            && let Some(division) = links.divide(self.members.iter().map(|member| &member.request), false)
+            && let Some(commit) = Commit::of_commands((self.number, id), links.groups(), (division, None), links)
+        {
+            return Some(Phase::Committing(Box::new(commit)));
         }
-        let division = links.divide(self.members.iter().map(|member| &member.request), false)?;
-        Commit::of_commands((self.number, id), groups, division, links)
+        let job = self.job(id, dictionary, links);
+        if may_skip_steps
+            && self.has_script
+            && links.has_shard_intents()
+            && let Some(copies) = Copies::new(&job.requests, links.locator(job.requests[0].range))
+            && copies.ranges().all(|range| links.head_of(range).is_some())
+            && links.odds.tries_script(&job.requests[0])
+        {
+            return Some(Phase::Fetching(Box::new(Fetch { job, copies, outstanding: 0 })));
+        }
+        Program::new(job, &mut links.stacks).map(Phase::Running)
+    }
+
+    /// Takes a head's copies, or the router's error. After the last, runs the scripts and commits their commands.
+    pub fn on_fetched(&mut self, answer: Answer, links: &mut Links) {
+        let Some(Attempt { phase: Phase::Fetching(fetch), .. }) = &mut self.attempt else {
+            unreachable!("only a fetch gets copies");
+        };
+        match answer {
+            Ok(Verdict::Fetched(records)) if fetch.copies.add(&records).is_some() => fetch.outstanding -= 1,
+            Ok(_) => return self.start_again(links),
+            Err(error) => return self.on_failure(Err(error), links),
+        }
+        if fetch.outstanding > 0 {
+            return;
+        }
+        let attempt = self.attempt.as_mut().expect("an attempt is under way");
+        let Phase::Fetching(fetch) = std::mem::replace(&mut attempt.phase, Phase::Validating(Vec::new())) else {
+            unreachable!("the phase was just matched");
+        };
+        let Fetch { job, copies, .. } = *fetch;
+        let commit = job.run_on(copies).and_then(|(division, finished)| {
+            Commit::of_commands((self.number, attempt.id), attempt.groups, (division, Some(finished)), links)
+        });
+        let Some(mut commit) = commit else { return self.start_again(links) };
+        commit.send_wave(links);
+        attempt.phase = Phase::Committing(Box::new(commit));
+    }
+
+    /// Replaces the attempt for another reason than a conflict.
+    fn start_again(&mut self, links: &mut Links) {
+        self.abort(links);
+        self.drop_cancelled();
+        if !self.is_over() {
+            self.start(links);
+        }
+    }
+
+    /// Restarts an attempt that the heads would end, because it has found its ranges by the previous
+    /// key groups (guard K3). Left in line, it would learn that only when its turn had come.
+    pub fn on_groups_changed(&mut self, links: &mut Links) {
+        let was_stale = !std::mem::take(&mut self.stale_for).is_zero();
+        let dictionary = links.dictionary.as_ref().expect("it has just been adopted");
+        let is_of_zero = |range| dictionary.database_of(range) == Database::ZERO;
+        match &self.attempt {
+            Some(Attempt { phase: Phase::Running(_), steps, .. }) if steps.ranges().any(is_of_zero) => {
+                self.restart_with_new_table(links);
+            }
+            None if was_stale => self.start_again(links),
+            _ => {}
+        }
     }
 
     fn job(&self, id: AttemptId, dictionary: Arc<Dictionary>, links: &Links) -> Job {
         Job {
             requests: self.members.iter().map(|member| member.request.clone()).collect(),
             has_script: self.has_script,
+            limits: links.config.script_limits.overridden_by(&dictionary.config),
             dictionary,
             now: links.now,
             seed: (id.serial ^ id.node.0 ^ id.worker << 24) as u32,
-            limits: links.config.script_limits,
             clock: links.config.clock,
             server: links.stacks.server.clone(),
             can_retry: self.report.restarts < SLOW_SLICE_RESTARTS,
@@ -294,11 +356,8 @@ impl Transaction {
     }
 
     fn wait(&mut self, links: &Links) {
-        self.wait_for(RETRY_PAUSE, links);
-    }
-
-    fn wait_for(&mut self, pause: Duration, links: &Links) {
-        (self.wake_at, self.has_waited) = (Some(links.now.instant + pause), true);
+        self.wake_at = Some(links.now.instant + RETRY_PAUSE);
+        self.has_waited = true;
     }
 
     /// Ends the members of a session without effect, unless they may have committed.
@@ -321,17 +380,13 @@ impl Transaction {
         let now = links.now.instant;
         if let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.renew_at <= now) {
             attempt.renew_at = now + 2 * links.timing().heartbeat_interval();
-            let commit = if let Phase::Committing(commit) = &attempt.phase { Some(commit) } else { None };
-            commit.into_iter().for_each(|commit| commit.renew(links));
-            let locked = attempt.participants.iter().filter(|(range, participant)| {
-                participant.token.is_some() && commit.is_none_or(|commit| commit.has_draft_in(**range))
-            });
-            // One request renews the locks in all ranges of its shard.
-            let mut shards = BTreeSet::new();
-            let firsts = locked.filter(|(range, _)| shards.insert(links.shard_of(**range))).collect::<Vec<_>>();
-            let due = firsts.into_iter().filter(|(range, _)| attempt.renewing.insert(**range));
-            let renewals = due.map(|(range, _)| (*range, ParticipantRequest::Renew(attempt.id)));
-            links.send(Purpose::Attempt { transaction: self.number, id: attempt.id, phase: Round::Renew }, renewals);
+            match &attempt.phase {
+                Phase::Committing(commit) => {
+                    commit.renew(links);
+                    attempt.steps.renew(|range| commit.has_draft_in(range), links);
+                }
+                _ => attempt.steps.renew(|_| true, links),
+            }
         }
         if self.wake_at.take_if(|at| *at <= now).is_none() {
             return;
@@ -356,57 +411,42 @@ impl Transaction {
         let is_running = matches!(attempt.phase, Phase::Running(_));
         match (round, reply) {
             (Round::Renew, Ok(ParticipantReply::Lost)) if is_running => self.restart_at_once(links),
-            (Round::Renew, _) => _ = attempt.renewing.remove(&range),
+            (Round::Renew, _) => attempt.steps.on_renewed(range),
             // The limits of a script can be raised beyond what a coordinator may hold.
             (Round::Run, _) if attempt.received_bytes > MAX_BYTES => {
                 self.on_failure(Ok(ParticipantReply::Refused(too_large())), links);
             }
             (Round::Run, Ok(ParticipantReply::Ran { token, results, writes, clock, waited, draft_bytes })) => {
                 links.observe_clock(clock);
-                let bytes = draft_bytes.unwrap_or_default();
-                let results = Some(Results { results, draft_bytes: bytes });
-                attempt.participants.insert(range, Participant { token: Some(token), writes, results, bytes });
+                let results = Results { results, draft_bytes: draft_bytes.unwrap_or_default() };
+                attempt.steps.on_ran(range, token, writes, results);
                 self.report.waits += u32::from(waited.is_some());
                 self.report.waited += waited.unwrap_or_default();
-                self.count_reply(links);
+                if attempt.steps.count_reply() {
+                    self.resume(links);
+                }
             }
             (Round::Validate, Ok(ParticipantReply::Done)) => {
-                attempt.participants.entry(range).or_default().token = None;
-                self.count_reply(links);
+                if attempt.steps.count_reply()
+                    && let Phase::Validating(finished) = &mut attempt.phase
+                {
+                    let finished = std::mem::take(finished);
+                    self.finish(finished, links);
+                }
             }
             (_, reply) => self.on_failure(reply, links),
         }
     }
 
-    /// Counts a head's reply, and advances the transaction once all heads that were asked have replied.
-    fn count_reply(&mut self, links: &mut Links) {
-        let attempt = self.attempt.as_mut().expect("an attempt is under way");
-        attempt.outstanding -= 1;
-        match &mut attempt.phase {
-            _ if attempt.outstanding > 0 => {}
-            Phase::Running(_) if attempt.unsent.len() > 0 => self.send_steps(links),
-            Phase::Running(_) => self.resume(links),
-            Phase::Validating(finished) => {
-                let finished = std::mem::take(finished);
-                self.finish(finished, links);
-            }
-            Phase::Committing(_) => unreachable!("a commit follows the last step"),
-        }
-    }
-
     /// Resumes the coroutine that runs the transaction's commands, with the results that the heads have returned.
     fn resume(&mut self, links: &mut Links) {
-        let Some(Attempt { phase: Phase::Running(program), participants, asked, unsent, received_bytes, .. }) =
-            &mut self.attempt
+        let Some(Attempt { phase: Phase::Running(program), steps, groups, received_bytes, .. }) = &mut self.attempt
         else {
             unreachable!("only a running attempt is resumed");
         };
-        match program.resume(asked.drain(..).filter_map(|range| participants.get_mut(&range)?.results.take()).collect())
-        {
-            Progress::Suspended(Suspension::Steps(work)) => {
-                (*unsent, *received_bytes) = (in_waves(work.into_iter().map(|it| (it.bytes(), it))).into_iter(), 0);
-                self.send_steps(links);
-            }
+        *received_bytes = 0;
+        match program.resume(steps.take_results()) {
+            Progress::Suspended(Suspension::Steps(work)) => steps.run(work, *groups, links),
             Progress::Suspended(Suspension::Pause) => self.wake_at = Some(links.now.instant + SCRIPT_PAUSE),
             Progress::Finished(Ok(executed)) => self.confirm(executed, links),
             Progress::Finished(Err(Failure::Retry(error))) => self.restart_later(error, links),
@@ -415,58 +455,29 @@ impl Transaction {
         }
     }
 
-    /// Sends the next wave of steps.
-    fn send_steps(&mut self, links: &mut Links) {
-        let attempt = self.attempt.as_mut().expect("an attempt is under way");
-        let (priority, work) = (attempt.priority, attempt.unsent.next().unwrap_or_default());
-        let request = |Work { range, steps, plan }| {
-            attempt.publisher = attempt.publisher.or(steps.iter().any(publishes).then_some(range));
-            attempt.asked.push(range);
-            let token = attempt.participants.entry(range).or_default().token;
-            (range, ParticipantRequest::Run { id: attempt.id, priority, token, steps, plan, groups: attempt.groups })
-        };
-        let requests = work.into_iter().map(request).collect();
-        self.send_round(Round::Run, requests, links);
-    }
-
-    fn send_round(&mut self, phase: Round, requests: Vec<(RangeId, ParticipantRequest)>, links: &mut Links) {
-        let attempt = self.attempt.as_mut().expect("an attempt is under way");
-        attempt.outstanding = requests.len();
-        links.send(Purpose::Attempt { transaction: self.number, id: attempt.id, phase }, requests);
-    }
-
     /// Ends the attempt once all commands have run. A read-only transaction asks every range to validate its locks (guard T4). Any other
     /// commits.
     fn confirm(&mut self, Executed { transactions, unused }: Executed, links: &mut Links) {
         let may_write = self.writes();
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
-        let id = attempt.id;
-        let unused = unused.into_iter().filter(|range| attempt.participants.remove(range).is_some());
-        let unused = Parts::by_shard(unused.map(|range| (range, 0)), |range| links.shard_of(range));
-        links.with_cleanup(|cleanup, links| cleanup.abort(id, unused, links));
-        let phase = if may_write && attempt.participants.values().any(|it| it.writes) {
-            let drafts = attempt.participants.iter().map(|(range, it)| (*range, attempt.token(*range), it.bytes));
-            let publisher =
-                attempt.publisher.filter(|range| attempt.participants.get(range).is_some_and(|it| it.writes));
-            let mut commit = Commit::of_drafts((self.number, id), drafts, publisher, transactions, links);
-            commit.send_wave(links);
-            Phase::Committing(Box::new(commit))
-        } else {
-            Phase::Validating(transactions)
+        attempt.steps.abort(unused, links);
+        let phase = match may_write && attempt.steps.writes() {
+            true => Phase::Committing(Box::new(attempt.steps.commit(transactions, links))),
+            false => Phase::Validating(transactions),
         };
         if let Phase::Running(program) = std::mem::replace(&mut attempt.phase, phase) {
             program.retire(&mut links.stacks);
         }
-        if matches!(attempt.phase, Phase::Committing(_)) {
-            return;
-        }
-        let validate = |range: &RangeId| (*range, ParticipantRequest::Validate(id, attempt.token(*range)));
-        let requests: Vec<_> = attempt.participants.keys().map(validate).collect();
-        let is_confirmed = requests.is_empty() || planted::is(Bug::ReadUnvalidated);
-        self.send_round(Round::Validate, requests, links);
-        if let Some(attempt) = self.attempt.as_mut().filter(|_| is_confirmed) {
-            attempt.outstanding = 1;
-            self.count_reply(links);
+        match &mut attempt.phase {
+            Phase::Committing(commit) => commit.send_wave(links),
+            Phase::Validating(finished) => {
+                attempt.steps.validate(links);
+                if attempt.steps.ranges().len() == 0 || planted::is(Bug::ReadUnvalidated) {
+                    let finished = std::mem::take(finished);
+                    self.finish(finished, links);
+                }
+            }
+            Phase::Fetching(_) | Phase::Running(_) => unreachable!("the steps have just ended"),
         }
     }
 
@@ -488,9 +499,12 @@ impl Transaction {
     }
 
     fn finish_commit(&mut self, links: &mut Links) {
-        let Some(Attempt { phase: Phase::Committing(commit), .. }) = self.attempt.take() else {
+        let Some(Attempt { phase: Phase::Committing(commit), is_optimistic, .. }) = self.attempt.take() else {
             unreachable!("only a commit succeeds");
         };
+        if is_optimistic {
+            links.odds.note_script(&self.members[0].request, true);
+        }
         self.report.ranges = commit.ranges() as u32;
         let (finished, committed) = commit.finish(links);
         // This goes ahead of the next group's requests, so that those find the keys free.
@@ -521,6 +535,9 @@ impl Transaction {
         if self.report.restarts >= MAX_RESTARTS {
             self.restart_later(too_many_restarts(), links);
         } else if self.prepare_restart(links) {
+            // With its old age, the loser of a conflict would abort the next holder of a hot key, which
+            // would abort the next, and so on. So it queues once as the youngest.
+            self.yields = self.report.restarts == 1 && !self.has_waited;
             self.start(links);
         }
     }
@@ -537,20 +554,25 @@ impl Transaction {
         }
     }
 
-    /// Restarts after a pause in which this node or the head adopts the newer key groups or shards. That is no conflict, and it fails only if one
-    /// of them stays cut off from the commander.
+    /// Restarts once this node and the heads have the same key groups and shards. That is no conflict,
+    /// and it fails only if one of them stays cut off from the commander, or the groups never stop changing.
     fn restart_with_new_table(&mut self, links: &mut Links) {
+        let has_new_table = self.attempt.as_ref().is_some_and(|attempt| attempt.groups != links.groups());
         // The pause doubles, because every attempt leaves requests at a head that may be too busy to drop them.
-        let pause = self.members[0].troubled.clamp(RETRY_PAUSE, MAX_STALE_PAUSE);
-        self.members.iter_mut().for_each(|member| member.troubled += pause);
+        let pause = self.stale_for.clamp(MIN_STALE_PAUSE, MAX_STALE_PAUSE);
+        self.members.iter_mut().for_each(|member| member.troubled += if has_new_table { RETRY_PAUSE } else { pause });
         if self.members[0].troubled >= PATIENCE_PARKS * links.park() {
             return self.fail_or_separate(errors::try_again(), links);
         }
+        if has_new_table {
+            return self.start_again(links);
+        }
         self.abort(links);
         self.drop_cancelled();
-        if !self.is_over() {
-            self.wait_for(pause, links);
-        }
+        self.stale_for += pause;
+        // Until then the transactions behind this one stay in their line, and so keep their order.
+        self.has_waited |= self.stale_for >= MAX_STALE_PAUSE;
+        self.wake_at = (!self.is_over()).then_some(links.now.instant + pause);
     }
 
     /// Aborts the current attempt. Returns false if all members were cancelled.
@@ -583,20 +605,19 @@ impl Transaction {
 
     fn abort(&mut self, links: &mut Links) {
         self.wake_at = None;
-        let Some(attempt) = self.attempt.take() else { return };
+        let Some(mut attempt) = self.attempt.take() else { return };
         self.report.ranges = attempt.ranges();
-        let locked =
-            || Parts::by_shard(attempt.participants.keys().map(|range| (*range, 0)), |range| links.shard_of(range));
-        let parts = match attempt.phase {
-            Phase::Committing(commit) => commit.into_parts(),
-            Phase::Validating(_) => locked(),
-            Phase::Running(program) => {
-                let parts = locked();
-                program.retire(&mut links.stacks);
-                parts
+        if attempt.is_optimistic {
+            links.odds.note_script(&self.members[0].request, false);
+        }
+        match attempt.phase {
+            Phase::Committing(commit) => {
+                return links.with_cleanup(|cleanup, links| cleanup.abort(attempt.id, commit.into_parts(), links));
             }
-        };
-        links.with_cleanup(|cleanup, links| cleanup.abort(attempt.id, parts, links));
+            Phase::Running(program) => program.retire(&mut links.stacks),
+            Phase::Fetching(_) | Phase::Validating(_) => {}
+        }
+        attempt.steps.abort(attempt.steps.ranges().collect(), links);
     }
 
     fn end_all(&mut self, error: &Reply, ending: Ending) {
@@ -628,24 +649,11 @@ impl Transaction {
 }
 
 impl Attempt {
-    fn token(&self, range: RangeId) -> LockToken {
-        self.participants[&range].token.expect("every participant has run its steps")
-    }
-
     fn ranges(&self) -> u32 {
-        if let Phase::Committing(commit) = &self.phase {
-            commit.ranges() as u32
-        } else {
-            self.participants.len() as u32
-        }
+        let count =
+            if let Phase::Committing(commit) = &self.phase { commit.ranges() } else { self.steps.ranges().len() };
+        count as u32
     }
-}
-
-fn publishes(step: &Step) -> bool {
-    let Step::Command { arguments, .. } = step else { return false };
-    arguments
-        .first()
-        .is_some_and(|name| name.eq_ignore_ascii_case(b"publish") || name.eq_ignore_ascii_case(b"spublish"))
 }
 
 fn paused() -> Reply {

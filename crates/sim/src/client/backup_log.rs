@@ -147,11 +147,14 @@ impl BackupLog {
     /// The keys that a restore would write.
     pub fn restored(&self) -> Vec<Keyspace> {
         let read = |range: RangeId| self.copies.get(usize::from(range.0)).map(|(keyspace, ..)| keyspace.clone());
-        let resolve = |(keyspace, ..): &(Keyspace, Stamp, Stamp)| {
+        let ranges = || (0..).map(RangeId).zip(self.copies.iter().map(|(keyspace, ..)| keyspace));
+        let mut foreign = intents::ForeignShares::default();
+        ranges().for_each(|(range, keyspace)| foreign.add(range, keyspace));
+        let resolve = |(range, keyspace): (RangeId, &Keyspace)| {
             let mut keyspace = keyspace.clone();
-            intents::resolve(&mut keyspace, read);
+            intents::resolve((range, &mut keyspace), &foreign, read);
             keyspace
         };
-        self.copies.iter().map(resolve).collect()
+        ranges().map(resolve).collect()
     }
 }

@@ -8,6 +8,8 @@
 mod actions;
 mod cast;
 mod conditions;
+#[cfg(test)]
+mod fairness_tests;
 pub mod help;
 mod interactive;
 #[cfg(test)]

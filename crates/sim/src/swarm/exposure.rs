@@ -43,12 +43,14 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
         LocksRegained | ReadUnvalidated | IntentIgnored | LockIgnored | PrepareUnconfirmed | DoubtAborts
         | CommitUnfenced | GuessKept | SnapshotUnchecked | StagedSwept | PrepareOverLock | RecoveryAborts
         | RecoveryCommits | AnchorUnmarked => has_focus(Focus::Transactions),
+        ReplyUnchecked => has_focus(Focus::Transactions) && !plan.upgrades,
 
         SourceServes | AbsentTrusted | GroupsUnchecked | SettledEarly | ScanNotRestarted | CutUnheld => plan.has_groups,
         MoveNotDurable => plan.has_groups && is_behind,
         EvictsProtected | ScopeUnlimited => plan.has_pressure,
 
         SealNotClean => plan.changes_spread,
+        IntentUndivided => plan.changes_spread && plan.spans_ranges && !plan.upgrades,
         SealNotDurable | OldCopyAtBase => plan.changes_spread && has_archive,
         RepliesNotInherited => plan.changes_spread && plan.has_pipelines,
         WriteTorn => has_shards && plan.spans_ranges,

@@ -40,7 +40,7 @@ use super::trace::{TraceEntry, TraceLevel};
 use super::world::World;
 pub use exposure::is_likely_to_expose;
 use keyval_machines::store::Archiving;
-use keyval_types::Database;
+use keyval_types::{Database, FeatureLevel};
 use nemesis::Nemesis;
 pub use nemesis::{Fault, all_faults};
 use plan::{Focus, Plan, one_in};
@@ -113,7 +113,7 @@ pub struct Outcome {
     pub events: u64,
     /// How often each kind of fault occurred. The names that begin with `pipeline_` count checked pipelines and their commands,
     /// those that begin with `group_` the changes and checks of key groups, those with `memory_` the effects of memory pressure,
-    /// and those with `shard_` the splits and merges.
+    /// those with `shard_` the splits and merges, and those with `upgrade_` the meshes that began at an older feature level.
     pub faults: BTreeMap<&'static str, u64>,
     /// The numbers of client operations that succeeded and that did not.
     pub operations: (u64, u64),
@@ -154,12 +154,15 @@ fn run_and_report(seed: u64, plan: &Plan, options: &Options) -> Outcome {
     }
     let (answered, unanswered) =
         world.clients.iter().fold((0, 0), |sum, client| (sum.0 + client.answered, sum.1 + client.unanswered));
+    let mut faults = nemesis.counts(&world);
+    let is_upgraded = world.newest_dictionary().is_some_and(|it| it.feature_level() == FeatureLevel::HIGHEST);
+    faults.extend(plan.upgrades.then_some((if is_upgraded { "upgrade_finished" } else { "upgrade_unfinished" }, 1)));
     Outcome {
         seed,
         digest: world.trace.digest(),
         simulated: world.now().since(super::clock::Time(0)),
         events: world.trace.events(),
-        faults: nemesis.counts(&world),
+        faults,
         operations: (answered, unanswered),
         unfinished: world.checkers.unfinished(),
         violation: world.checkers.violation().cloned(),
@@ -169,7 +172,11 @@ fn run_and_report(seed: u64, plan: &Plan, options: &Options) -> Outcome {
 
 fn run(seed: u64, plan: &Plan, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
     for host in world.hosts().collect::<Vec<_>>() {
+        if plan.upgrades {
+            world.places[host.0].feature_level = FeatureLevel::OLDEST_LIVE;
+        }
         world.start(host);
+        world.places[host.0].feature_level = FeatureLevel::HIGHEST;
     }
     let spans = plan.spans_ranges && world.database == Database::ZERO;
     start_workloads(seed, plan, spans, world, nemesis, options);

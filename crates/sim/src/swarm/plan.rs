@@ -139,6 +139,9 @@ pub(super) struct Plan {
     pub(super) spread: Option<Spread>,
     /// Whether an operator packs and spreads the mesh.
     pub(super) changes_spread: bool,
+    /// Whether the nodes first run the oldest release that can share a mesh with this one. Each is
+    /// upgraded when it restarts, so the mesh rises to the highest feature level once all have.
+    pub(super) upgrades: bool,
 }
 
 impl Plan {
@@ -165,7 +168,9 @@ impl Plan {
         Self {
             spread,
             changes_spread: has_room && changes_spread(seed, spread),
+            upgrades: is_long && one_in(4, seed ^ 0x01D),
             focus: None,
+
             race: None,
             database,
             archiving,

@@ -20,7 +20,7 @@ const STEPS: [&str; 12] =
     ["run", "run", "run", "validate", "prepare", "prepare", "prepare", "prepare", "apply", "apply", "abort", "forget"];
 
 /// The requests that a slow link may hold back. `snapshot` is a part of a read without locks.
-const DELAYED_STEPS: [&str; 7] = ["run", "snapshot", "snapshot", "validate", "prepare", "apply", "abort"];
+const DELAYED_STEPS: [&str; 8] = ["run", "fetch", "snapshot", "snapshot", "validate", "prepare", "apply", "abort"];
 
 /// A head gives up the locks of a silent coordinator within this many failure timeouts.
 const FENCED_WITHIN: u32 = 5;

@@ -1,7 +1,7 @@
 //! Lets a run stop at a request of a transaction's coordinator.
 
 use keyval_engine::commands::cross_range::ParticipantRequest;
-use keyval_engine::commands::cross_range::batch::{Prepare, Resolve, Snapshot, items};
+use keyval_engine::commands::cross_range::batch::{Prepare, Resolve, Snapshot, fetched_keys, items};
 use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
 use keyval_types::{NodeId, RangeId};
 use keyval_wire::codec;
@@ -36,6 +36,7 @@ fn steps_of(request: &RangeRequest) -> Vec<(String, RangeId)> {
         Some(match kind {
             BatchKind::Prepare => (variant_name(&kind), Prepare::parse(item)?.shares.ranges().collect()),
             BatchKind::Snapshot => (variant_name(&kind), Snapshot::parse(item)?.shares.ranges().collect()),
+            BatchKind::Fetch => (variant_name(&kind), fetched_keys(item).map(|(range, _)| range).collect()),
             BatchKind::Resolve => {
                 Resolve::parse(item).map(|it| (variant_name(&it.action), it.ranges.iter().collect()))?
             }

@@ -26,6 +26,7 @@ pub struct LostMesh {
     database: Database,
     mesh: StoredMesh,
     sharded_ranges: usize,
+    foreign: intents::ForeignShares,
     /// One line for each range that could not be read in its newest state.
     losses: Vec<String>,
 }
@@ -37,8 +38,12 @@ impl LostMesh {
         let mut meshes = database.meshes().map_err(|error| Failure::Input(error.to_string()))?;
         meshes.retain(|mesh| mesh.id != destination);
         let mesh = choose(&meshes, wanted, database.place()).map_err(Failure::Input)?;
-        let mut lost = Self { database, mesh, sharded_ranges: 0, losses: Vec::new() };
+        let mut lost = Self { database, mesh, sharded_ranges: 0, foreign: Default::default(), losses: Vec::new() };
         lost.sharded_ranges = lost.count_sharded_ranges()?;
+        for range in (0..lost.mesh.ranges as u16).map(RangeId) {
+            let keyspace = lost.read_records(range)?;
+            lost.foreign.add(range, &keyspace);
+        }
         lost.losses.clear();
         Ok(lost)
     }
@@ -78,7 +83,9 @@ impl LostMesh {
     pub fn read(&mut self, range: RangeId) -> Result<Keyspace, Failure> {
         let mut keyspace = self.read_records(range)?;
         let known_losses = self.losses.len();
-        let resolution = intents::resolve(&mut keyspace, |primary| self.read_records(primary).ok());
+        let foreign = std::mem::take(&mut self.foreign);
+        let resolution = intents::resolve((range, &mut keyspace), &foreign, |other| self.read_records(other).ok());
+        self.foreign = foreign;
         // Resolving read other ranges for their commit decisions. Drop the losses noted for those: each is listed when it is
         // restored itself.
         self.losses.truncate(known_losses);

@@ -1,16 +1,19 @@
-//! The batches that a coordinator sends to the head of a shard, and the replies. Feature level 10.
+//! The batches that a coordinator sends to the head of a shard, and the replies.
 //!
 //! A batch has one section for each item, and its reply one for each item's [`Verdict`]. `encoding` has the fields.
 //!
 //! ```text
-//! prepare  = attempt, groups, string(participants), (range, 0 epoch serial | range, 1 commands) ...
+//! prepare  = attempt, groups, string(participants), (range, (0 epoch serial | 1 commands | 2 checked)) ...
 //! snapshot = groups, flags, (range, 1 commands) ...
+//! fetch    = (range, string(key)) ...
 //! resolve  = action, attempt, range ...
 //! commands = section((count, string(argument) ...) ...)
-//! verdict  = kind, [participants | result ... | age, value ...]
+//! checked  = section((count, string(argument) ..., section(result)) ...)
+//! verdict  = kind, [participants | result ... | age, value ... | change ...]
 //! ```
 //!
-//! The ranges of an item are in ascending order. The values of a snapshot are in RESP2.
+//! The ranges of an item are in ascending order, except in a fetch. The values of a snapshot are in
+//! RESP2. Fetches and checked commands need feature level 11.
 
 use std::time::Duration;
 
@@ -42,22 +45,31 @@ fn attempt(input: &mut Input<'_>) -> Option<AttemptId> {
 
 /// Encoded commands for one range.
 #[derive(Clone, Copy, Debug)]
-pub struct Commands<'a>(Input<'a>);
+pub struct Commands<'a> {
+    input: Input<'a>,
+    /// Whether each command is followed by the result that it must have.
+    pub is_checked: bool,
+}
 
 impl<'a> Commands<'a> {
     /// Whether all commands have been read.
     pub fn is_empty(self) -> bool {
-        self.0.is_empty()
+        self.input.is_empty()
     }
 
     /// Replaces `arguments` with those of the next command. None if that is malformed.
     #[inline]
     pub fn read(&mut self, arguments: &mut ArgList<'a>) -> Option<()> {
         arguments.clear();
-        for _ in 0..self.0.number().filter(|count| *count > 0)? {
-            arguments.push(self.0.string()?);
+        for _ in 0..self.input.number().filter(|count| *count > 0)? {
+            arguments.push(self.input.string()?);
         }
         Some(())
+    }
+
+    /// The result that the checked command which was read last must have.
+    pub(super) fn expected_result(&mut self) -> Option<&'a [u8]> {
+        self.input.section()
     }
 }
 
@@ -79,10 +91,20 @@ impl Share<'_> {
         put_number(item, token.serial);
     }
 
+    /// Appends a share without commands, which only makes its range the anchor.
+    pub fn put_anchor(range: RangeId, item: &mut BytesMut) {
+        Self::put_commands(range, false, item, |_| ());
+    }
+
     /// Appends a [`Share::Commands`] to an item. `fill` appends the commands.
-    pub(super) fn put_commands(range: RangeId, item: &mut BytesMut, fill: impl FnOnce(&mut BytesMut)) {
+    pub(super) fn put_commands(
+        range: RangeId,
+        is_checked: bool,
+        item: &mut BytesMut,
+        fill: impl FnOnce(&mut BytesMut),
+    ) {
         item.put_u16(range.0);
-        item.put_u8(1);
+        item.put_u8(if is_checked { 2 } else { 1 });
         put_section(item, fill);
     }
 }
@@ -105,7 +127,7 @@ impl<'a> Shares<'a> {
         let range = input.range()?;
         let share = match input.byte()? {
             0 => Share::Draft(LockToken { epoch: Epoch(input.number()?), serial: input.number()? }),
-            1 => Share::Commands(Commands(Input(input.section()?))),
+            kind @ (1 | 2) => Share::Commands(Commands { input: Input(input.section()?), is_checked: kind == 2 }),
             _ => return None,
         };
         Some((range, share))
@@ -127,7 +149,7 @@ impl<'a> Shares<'a> {
     }
 }
 
-/// Stores a transaction's intents in some ranges of a shard, as one write. The first range is their anchor.
+/// Stores a transaction's intent for some ranges of a shard. The first range is its anchor.
 #[derive(Clone, Copy, Debug)]
 pub struct Prepare<'a> {
     /// The attempt.
@@ -138,7 +160,7 @@ pub struct Prepare<'a> {
     pub participants: &'a [u8],
     /// The primary range, as the participants name it.
     pub primary: RangeId,
-    /// What becomes the intents.
+    /// What becomes the intent.
     pub shares: Shares<'a>,
 }
 
@@ -198,6 +220,12 @@ impl<'a> Snapshot<'a> {
         let options = ReadOptions { is_first: flags & 1 != 0, is_no_touch: flags & 2 != 0, waits: flags & 4 != 0 };
         Some(Self { groups, options, shares: Shares::parse(input)? })
     }
+}
+
+/// The keys that the item of a fetch asks for, each with its range. They end at the first that is cut off.
+pub fn fetched_keys(item: &[u8]) -> impl Iterator<Item = (RangeId, &[u8])> {
+    let mut input = Input(item);
+    std::iter::from_fn(move || Some((input.range()?, input.string()?)))
 }
 
 /// What a [`Resolve`] asks for. Only the first three take more than one range. A verdict concerns the first.
@@ -269,6 +297,8 @@ pub enum Verdict {
     Paused,
     /// The item has had no effect, because one of its ranges is in another shard or is lent to a script.
     Elsewhere,
+    /// The puts that recreate those of the fetched keys that exist.
+    Fetched(Bytes),
 }
 
 impl Verdict {
@@ -290,6 +320,10 @@ impl Verdict {
             Self::Declined => item.put_u8(5),
             Self::Paused => item.put_u8(6),
             Self::Elsewhere => item.put_u8(7),
+            Self::Fetched(records) => {
+                item.put_u8(8);
+                item.put_slice(records);
+            }
         }
     }
 
@@ -310,6 +344,7 @@ impl Verdict {
             5 => Self::Declined,
             6 => Self::Paused,
             7 => Self::Elsewhere,
+            8 => Self::Fetched(reply.slice_ref(input.0)),
             _ => return None,
         })
     }

@@ -9,9 +9,8 @@ use keyval_messages::client::Reply;
 use super::executor::{Command, Executor};
 use super::parts::{owned, with_keys};
 use super::protocol::Step;
-use super::split::SplitCommand;
+use crate::commands::execute;
 use crate::commands::groups::Locator;
-use crate::commands::{errors, execute};
 use crate::keyspace::Keyspace;
 
 fn is_null(reply: &Reply) -> bool {
@@ -19,14 +18,6 @@ fn is_null(reply: &Reply) -> bool {
 }
 
 impl Executor<'_> {
-    /// `MGET`, `MSET`, `DEL` and their like: the same command for the keys of each range.
-    pub(super) fn split(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
-        let Some((split, parts)) = SplitCommand::new(&owned(&command.call.args), |key| self.range_of(map, key)) else {
-            return Ok(errors::wrong_number(command.call.command.name));
-        };
-        split.join(self.replies(parts.into_iter().map(|(range, part)| (range, command.step(part))).collect())?)
-    }
-
     /// `BLPOP`, `LMPOP` and their like: the same command for one key after the other, until one has an element.
     pub(super) fn pop_first(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         // Without data the command finds nothing, or reports its malformed arguments.

@@ -12,8 +12,8 @@ use keyval_messages::request::{RangeOperation, RangeRequest};
 use keyval_types::{Database, RangeId};
 use smallvec::SmallVec;
 
-use super::batch::{Share, read_result, read_value};
-use super::encoding::{Input, put_string};
+use super::batch::{Share, put_result, read_result, read_value};
+use super::encoding::{Input, put_section, put_string};
 use super::evidence::JoinedKeys;
 use super::failure::{MAX_BYTES, MAX_KEYS};
 use super::job::Finished;
@@ -37,11 +37,14 @@ pub struct Division {
     results: Vec<Reply>,
     /// Whether the results are read from a snapshot, which has a command for each key.
     is_snapshot: bool,
+    /// Whether `results` are known beforehand, and the heads must get the same.
+    is_checked: bool,
 }
 
 #[derive(Debug)]
 struct Request {
     words: CommandArgs,
+    writes: bool,
     is_exec: bool,
 }
 
@@ -69,6 +72,7 @@ struct Piece {
 
 impl Division {
     /// Divides requests for a spanning range. A snapshot takes only commands that have a piece for each key.
+    /// Of a `DEL` it finds out how many keys exist.
     ///
     /// None if a request needs steps, or has a key that is moving or whose range has no shard.
     pub fn new<'r, 'l>(
@@ -84,6 +88,7 @@ impl Division {
             parts: SmallVec::new(),
             results: Vec::new(),
             is_snapshot,
+            is_checked: false,
         };
         let mut bytes = 0;
         for request in requests {
@@ -111,7 +116,7 @@ impl Division {
         let arguments = arg_list(&request.words);
         let mut database = request.range.spanned_database()?;
         let exec = transaction::split_exec(Args(&arguments));
-        self.requests.push(Request { words: request.words.clone(), is_exec: exec.is_some() });
+        self.requests.push(Request { words: request.words.clone(), writes: request.write, is_exec: exec.is_some() });
         let Some((watched, queued)) = exec else {
             return self.add_command(Args(&arguments), 0, (database, locator_of(database)), &shard_of);
         };
@@ -168,9 +173,20 @@ impl Division {
         Some(())
     }
 
+    /// Has the heads check that the commands get these replies. Each command must be one piece.
+    pub(super) fn expecting(self, replies: Vec<Reply>) -> Self {
+        assert_eq!((replies.len(), self.pieces.len()), (self.commands.len(), self.commands.len()));
+        Self { results: replies, is_checked: true, ..self }
+    }
+
     /// The number of parts.
     pub fn parts(&self) -> usize {
         self.parts.len()
+    }
+
+    /// The shard of a part.
+    pub fn shard(&self, part: usize) -> RangeId {
+        self.pieces[self.parts[part].start].shard
     }
 
     /// The ranges of a part, in ascending order.
@@ -190,7 +206,7 @@ impl Division {
     /// Appends the shares of a part to an item.
     pub fn put_shares(&self, part: usize, item: &mut BytesMut) {
         for pieces in self.pieces[self.parts[part].clone()].chunk_by(|one, next| one.range == next.range) {
-            Share::put_commands(pieces[0].range, item, |item| {
+            Share::put_commands(pieces[0].range, self.is_checked, item, |item| {
                 pieces
                     .chunk_by(|one, next| self.is_merged(one, next))
                     .for_each(|merged| self.put_command(merged, item));
@@ -200,12 +216,16 @@ impl Division {
 
     fn put_command(&self, pieces: &[Piece], item: &mut BytesMut) {
         let command = &self.commands[pieces[0].command as usize];
-        let words = &self.requests[command.request].words[command.words.clone()];
+        let request = &self.requests[command.request];
+        let words = &request.words[command.words.clone()];
         put_number(item, (1 + pieces.len() * command.width) as u64);
-        put_string(item, &words[0]);
+        put_string(item, if self.is_snapshot && request.writes { b"EXISTS" } else { &words[0][..] });
         for piece in pieces {
             let start = 1 + (piece.result as usize - command.results.start) * command.width;
             words[start..start + command.width].iter().for_each(|word| put_string(item, word));
+        }
+        if self.is_checked {
+            put_section(item, |item| put_result(&self.results[pieces[0].result as usize], item));
         }
     }
 
@@ -225,6 +245,11 @@ impl Division {
             };
         }
         input.is_empty().then_some(())
+    }
+
+    /// Whether a snapshot has counted any key so far.
+    pub fn has_found_key(&self) -> bool {
+        self.results.contains(&Reply::Integer(1))
     }
 
     /// Whether the replies are the same whatever the heads have returned.
@@ -267,7 +292,7 @@ impl Division {
 }
 
 /// Whether a command uses only the keys that it names, and is never too large for one step.
-fn stays_with_its_keys(call: Call<'_>, database: Database) -> bool {
+pub(super) fn stays_with_its_keys(call: Call<'_>, database: Database) -> bool {
     let command = call.command;
     command.is_keyed()
         && call.first_key().is_some()
@@ -278,7 +303,8 @@ fn stays_with_its_keys(call: Call<'_>, database: Database) -> bool {
         && !(is_staged_when_large(command) && call.keys().nth(1).is_some())
 }
 
-fn join(join: Option<Join>, results: impl Iterator<Item = Reply>) -> Reply {
+/// The reply to a command, from the results of its pieces.
+pub(super) fn join(join: Option<Join>, results: impl Iterator<Item = Reply>) -> Reply {
     let count = |result| if let Reply::Integer(count) = result { count } else { 0 };
     match join {
         None => results.last().expect("a command has a piece"),

@@ -187,7 +187,7 @@ impl Draft {
         if self.locks_all { LockSet::All } else { LockSet::Keys(self.keys.clone()) }
     }
 
-    /// Appends the record of the intent that the draft becomes.
+    /// Appends the share of an intent that the draft becomes.
     pub fn put_intent(&self, header: IntentHeader<'_>, record: &mut Vec<u8>) {
         let keys = (!self.locks_all).then(|| self.keys.iter().map(|key| &key[..]));
         header.put(keys, &self.messages, record);

@@ -80,6 +80,11 @@ impl<'a> RangeList<'a> {
         Some(Self(ranges))
     }
 
+    /// Whether the list has this range. It must be in ascending order.
+    pub fn contains(self, range: RangeId) -> bool {
+        self.0.binary_search(&range.0.to_be_bytes()).is_ok()
+    }
+
     /// The ranges, in order.
     pub fn iter(self) -> impl ExactSizeIterator<Item = RangeId> + Clone + use<'a> {
         self.0.iter().map(|range| RangeId(u16::from_be_bytes(*range)))

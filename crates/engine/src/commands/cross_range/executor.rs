@@ -23,7 +23,7 @@ use super::whereabouts::Whereabouts;
 use crate::commands::scripting::{Retry, Scripting};
 use crate::commands::transaction::{self, MAX_TRANSACTION_BYTES};
 use crate::commands::txn::Remote;
-use crate::commands::{Args, Call, CallContext, ChangeLog, Flags, KeyMap, Options, Route, Txn, arg_list, errors};
+use crate::commands::{Args, Call, CallContext, ChangeLog, Flags, Join, KeyMap, Route, Txn, arg_list, errors};
 use crate::keyspace::Keyspace;
 
 /// Runs transactions one after the other, each a data command, an `EXEC` request or an internal one for a spanning range. The caller commits or
@@ -45,7 +45,7 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
                 lookahead: &lookahead,
                 layout: job.layout,
                 now: job.now,
-                seed: Cell::new(job.seed.wrapping_mul(0x9e37_79b9).wrapping_add((index as u32) << 16)),
+                seed: Cell::new(job.seed_of(index)),
                 scripting: &scripting,
                 home: &home,
                 ranges_in_use: &ranges_in_use,
@@ -236,11 +236,6 @@ impl Executor<'_> {
         self.replies(vec![(range, step)])?.pop().ok_or_else(malformed)
     }
 
-    /// The options of a keyspace that stands in for a whole database.
-    pub fn options(&self, database: Database) -> Options {
-        Options { level: self.layout.level, pinned: Some(database), events: self.layout.events, ..Options::default() }
-    }
-
     /// The range that can run a command alone.
     fn single_range(&self, Command { call, database, .. }: Command<'_>) -> Option<RangeId> {
         let map = self.layout.locator(database);
@@ -274,13 +269,13 @@ impl Executor<'_> {
             (_, Route::Every(_) | Route::Scan | Route::Slot) => self.on_whole_database(command, map),
             // The command is malformed, and its handler knows how.
             _ if command.call.keys().next().is_none() => self.gather(command, map),
-            (_, Route::Split(_)) => self.split(command, map),
+            (_, Route::Split(join)) => self.split(command, join, map),
             ("blpop" | "brpop" | "bzpopmin" | "bzpopmax" | "lmpop" | "blmpop" | "zmpop" | "bzmpop", _) => {
                 self.pop_first(command, map)
             }
             ("lmove" | "blmove" | "rpoplpush" | "brpoplpush", _) => self.move_element(command, map),
-            ("json.mget", _) => self.get_documents(command, map),
-            ("json.mset", _) => self.set_documents(command, map),
+            ("json.mget", _) => self.split(command, Join::Values, map),
+            ("json.mset", _) => self.split(command, Join::Ok, map),
             ("smove", _) => self.move_member(command, map),
             ("xread" | "xreadgroup", _) => self.read_streams(command, map),
             ("rename" | "renamenx" | "copy", _) => self.move_value(command, map),
@@ -333,15 +328,11 @@ impl Executor<'_> {
             && matches!(check, Step::Unchanged(key, _) if map.range_of(key) != range)
     }
 
-    /// Runs a script on an empty keyspace. Its commands come back through [`Remote`].
     fn script(&self, command: Command<'_>) -> Result<Reply, Failure> {
-        let (mut keyspace, mut log) = (Keyspace::new(), ChangeLog::default());
-        keyspace.reseed(self.seed.replace(self.seed.get().wrapping_add(1)));
-        let options = self.options(command.database);
+        let seed = self.seed.replace(self.seed.get().wrapping_add(1));
+        let options = self.layout.options(command.database);
         let context = CallContext { now: self.now, options, scripting: Some(self.scripting), ..CallContext::default() };
-        let mut txn = Txn::begin(&mut keyspace, &mut log, context);
-        txn.set_remote(self);
-        let reply = txn.run(command.call);
+        let reply = run_script(command.call, context, seed, self);
         match (self.failure.take(), self.scripting.retry()) {
             (Some(failure), _) => Err(failure),
             (None, Some(Retry::Later | Retry::OnOwnThread)) => Err(Failure::Retry(reply)),
@@ -353,6 +344,16 @@ impl Executor<'_> {
     fn stop_script<T>(&self, result: Result<T, Failure>) -> Option<T> {
         result.map_err(|failure| self.failure.replace(Some(failure))).ok()
     }
+}
+
+/// Runs a script on an empty keyspace. Its commands go to `remote`.
+pub(super) fn run_script(call: Call<'_>, context: CallContext<'_>, seed: u32, remote: &dyn Remote) -> Reply {
+    let mut keyspace = Keyspace::new();
+    let mut log = ChangeLog::default();
+    keyspace.reseed(seed);
+    let mut txn = Txn::begin(&mut keyspace, &mut log, context);
+    txn.set_remote(remote);
+    txn.run(call)
 }
 
 impl Remote for Executor<'_> {

@@ -57,7 +57,7 @@ impl Executor<'_> {
 
     pub(super) fn txn<'t>(&self, scratch: &'t mut Scratch, command: Command<'_>) -> Txn<'t> {
         let mut txn = Txn::new(&mut scratch.keyspace, &mut scratch.log, scratch.now);
-        txn.configure(self.options(command.database));
+        txn.configure(self.layout.options(command.database));
         txn
     }
 

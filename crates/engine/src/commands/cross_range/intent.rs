@@ -1,12 +1,19 @@
-//! The record in which a range keeps the locks and changes of a prepared transaction.
+//! The record in which a shard keeps the locks and changes of a prepared transaction.
 //!
 //! ```text
-//! intent  = 1, parent range, string(participants), (0 section(string(key) ...) | 1), section(message ...), change ...
+//! intent  = 2, (range, section(share)) ... | share
+//! share   = 1, parent range, string(participants), (0 section(string(key) ...) | 1), section(message ...), change ...
 //! message = (0 | 1 if sharded), string(channel), string(payload)
 //! ```
 //!
-//! The changes are portable, in the encoding of `keyval_messages::changes`. Releases before 0.4.0 stored an [`Intent`] in
-//! CBOR, which never begins with 1. Each locked key also has a record in [`Ledger::Locks`], by which commands find it.
+//! An intent has a *share* for each range that the transaction uses in the shard. It is stored in
+//! the first of them, the anchor. The changes are portable, in the encoding of
+//! `keyval_messages::changes`.
+//!
+//! A share can also be stored by itself in its own range, with a record in [`Ledger::Locks`] for
+//! each of its keys. That is the only form at feature level 10, whose replicas find locks by those
+//! records. It is also the form in which an intent goes through a split of its shard. Releases
+//! before 0.4.0 stored a share as an [`Intent`] in CBOR, which begins with neither 1 nor 2.
 
 use std::borrow::Cow;
 
@@ -19,15 +26,16 @@ use keyval_messages::writes::WriteRef;
 use keyval_types::RangeId;
 use keyval_wire::codec;
 use serde::Serialize;
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 
 use super::encoding::{Input, Participants, RangeList, put_section, put_string};
 use super::placeholders::stage_in;
 use super::staging::release_staged;
 use crate::commands::{ChangeLog, Keyspaces};
-use crate::keyspace::{Keyspace, Ledger};
+use crate::keyspace::Ledger;
 
-const FORMAT: u8 = 1;
+const SHARE_FORMAT: u8 = 1;
+const SHARD_FORMAT: u8 = 2;
 
 /// The name of an attempt's records in the ledger. It equals [`AttemptId::to_name`], which allocates.
 pub fn record_name(id: AttemptId) -> [u8; 32] {
@@ -36,21 +44,11 @@ pub fn record_name(id: AttemptId) -> [u8; 32] {
 }
 
 /// The name of the record in [`Ledger::Locks`] that locks a key, or with None the whole range.
-pub fn lock_name(key: Option<&[u8]>) -> SmallVec<[u8; 128]> {
-    let mut name = SmallVec::new();
-    if let Some(key) = key {
-        name.push(b'k');
-        name.extend_from_slice(key);
-    }
-    name
+fn lock_name(key: Option<&[u8]>) -> Vec<u8> {
+    key.map_or_else(Vec::new, |key| [b"k", key].concat())
 }
 
-/// Whether [`Ledger::Locks`] has the record for a key, or with None that for the whole range.
-pub fn has_lock(keyspace: &Keyspace, key: Option<&[u8]>) -> bool {
-    keyspace.ledger_get(Ledger::Locks, &lock_name(key)).is_some()
-}
-
-/// What ties an intent to the rest of its transaction.
+/// What ties a share to the rest of its transaction.
 #[derive(Clone, Copy, Debug)]
 pub struct IntentHeader<'a> {
     /// The range to ask about the transaction: for an anchor the primary range, and for any other range its anchor.
@@ -60,14 +58,14 @@ pub struct IntentHeader<'a> {
 }
 
 impl IntentHeader<'_> {
-    /// Appends an intent up to its changes. Without `keys`, it locks the whole range.
+    /// Appends a share up to its changes. Without `keys`, it locks the whole range.
     pub(super) fn put<'k>(
         self,
         keys: Option<impl Iterator<Item = &'k [u8]>>,
         messages: &[Publication],
         record: &mut Vec<u8>,
     ) {
-        record.put_u8(FORMAT);
+        record.put_u8(SHARE_FORMAT);
         record.put_u16(self.parent.0);
         put_string(record, self.participants);
         record.put_u8(keys.is_none().into());
@@ -84,57 +82,28 @@ impl IntentHeader<'_> {
     }
 }
 
-/// The borrowed form of a `Decision`.
-#[derive(Serialize)]
-struct DecisionRef<'a> {
-    others: RangeList<'a>,
-}
-
-/// A parsed intent.
+/// What a prepared transaction has in one range.
 #[derive(Clone, Copy, Debug)]
-pub struct StoredIntent<'a> {
+pub struct IntentShare<'a> {
+    /// The range.
+    pub range: RangeId,
     /// Its place in its transaction.
     pub header: IntentHeader<'a>,
-    record: &'a [u8],
+    /// The whole share, which is also a valid intent.
+    pub record: &'a [u8],
     /// None if the whole range is locked.
     keys: Option<Input<'a>>,
     messages: Input<'a>,
     changes: &'a [u8],
 }
 
-impl<'a> StoredIntent<'a> {
-    /// Whether a record has the format of the releases before 0.4.0.
-    fn is_legacy(record: &[u8]) -> bool {
-        record.first() != Some(&FORMAT)
-    }
-
-    /// The [parent](IntentHeader::parent) in a record of any format, without decoding the rest.
-    pub fn parent_of(record: &[u8]) -> Option<RangeId> {
-        if Self::is_legacy(record) { codec::decode_first_field(record).ok() } else { Input(&record[1..]).range() }
-    }
-
-    /// A record of any format in the form that [`StoredIntent::parse`] takes. A damaged record stays as it is.
-    pub fn upgrade(record: &[u8]) -> Cow<'_, [u8]> {
-        let legacy = Self::is_legacy(record).then(|| codec::decode::<Intent>(record).ok());
-        let Some(Intent { primary, locks, changes, messages }) = legacy.flatten() else { return record.into() };
-        let keys = if let LockSet::Keys(keys) = &locks { Some(keys.iter().map(|key| &key[..])) } else { None };
-        let mut record = Vec::new();
-        IntentHeader { parent: primary, participants: &[] }.put(keys, &messages, &mut record);
-        changes.iter().for_each(|change| put_change(&mut record, change.into()));
-        record.into()
-    }
-
-    /// None if the record is damaged.
-    pub fn parse(record: &'a [u8]) -> Option<Self> {
-        let mut input = Input(record.strip_prefix(&[FORMAT])?);
+impl<'a> IntentShare<'a> {
+    fn parse(range: RangeId, record: &'a [u8]) -> Option<Self> {
+        let mut input = Input(record.strip_prefix(&[SHARE_FORMAT])?);
         let header = IntentHeader { parent: input.range()?, participants: input.string()? };
         let keys = if input.byte()? == 0 { Some(Input(input.section()?)) } else { None };
         let messages = Input(input.section()?);
-        let mut changes = Reader::new(input.0);
-        while !changes.is_at_end() {
-            changes.change_ref()?;
-        }
-        Some(Self { header, record, keys, messages, changes: input.0 })
+        Some(Self { range, header, record, keys, messages, changes: input.0 })
     }
 
     /// The ranges of the transaction, if this range is an anchor.
@@ -143,50 +112,128 @@ impl<'a> StoredIntent<'a> {
     }
 
     /// Each locked key, or a single None for the whole range.
-    fn locked(self) -> impl Iterator<Item = Option<&'a [u8]>> {
+    pub fn locked(self) -> impl Iterator<Item = Option<&'a [u8]>> {
         let mut keys = self.keys.unwrap_or_default();
         std::iter::from_fn(move || keys.string()).map(Some).chain(self.keys.is_none().then_some(None))
     }
 
-    /// The locked keys.
-    pub fn locks(self) -> LockSet {
-        let keys = self.locked().map(|key| key.map(Bytes::copy_from_slice)).collect::<Option<_>>();
-        keys.map_or(LockSet::All, LockSet::Keys)
-    }
-
-    /// Stages the intent and its locks, in the range that `log` has entered.
-    pub fn store(self, id: AttemptId, log: &mut ChangeLog) {
-        self.locked().for_each(|key| log.put_ledger(Ledger::Locks, &lock_name(key), b""));
-        log.put_ledger(Ledger::Intents, &record_name(id), self.record);
-    }
-
-    /// Stages the intent's changes and messages. `log` must have entered its range, and have no other changes to the keys there.
+    /// Stages the share's changes and messages. `log` must have no other changes to its keys.
     pub fn apply(self, keyspaces: &mut impl Keyspaces, log: &mut ChangeLog) {
+        log.enter_range(self.range);
         stage_in(WriteRef::Packed(self.changes).changes(), keyspaces, log);
         let mut messages = self.messages;
         while let (Some(is_sharded), Some(channel), Some(message)) =
             (messages.byte(), messages.string(), messages.string())
         {
             let channel = Bytes::copy_from_slice(channel);
-            log.outbox.publish(Publication {
-                is_sharded: is_sharded != 0,
-                channel,
-                message: Bytes::copy_from_slice(message),
-            });
+            let message = Bytes::copy_from_slice(message);
+            log.outbox.publish(Publication { is_sharded: is_sharded != 0, channel, message });
         }
     }
+}
 
-    /// Stages the end of the intent, like [`StoredIntent::apply`]. An anchor of a transaction that has committed keeps a decision in
-    /// its place (guard T20 in docs/internals/protocol.md).
-    pub fn resolve(self, id: AttemptId, has_committed: bool, keyspaces: &mut impl Keyspaces, log: &mut ChangeLog) {
-        let name = record_name(id);
-        release_staged(WriteRef::Packed(self.changes).changes(), keyspaces.keyspace(log.range), log);
-        if has_committed {
-            self.apply(keyspaces, log);
+/// The borrowed form of a `Decision`.
+#[derive(Serialize)]
+struct DecisionRef<'a> {
+    others: RangeList<'a>,
+}
+
+/// A parsed intent.
+#[derive(Clone, Debug)]
+pub struct StoredIntent<'a> {
+    record: &'a [u8],
+    /// In ascending order of their ranges. The first is that of the range which stores the record.
+    pub shares: SmallVec<[IntentShare<'a>; 6]>,
+}
+
+impl<'a> StoredIntent<'a> {
+    /// Appends the share of a range to `record`, which begins empty. `fill` appends the share.
+    pub fn put_share<T>(range: RangeId, record: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        if record.is_empty() {
+            record.put_u8(SHARD_FORMAT);
         }
-        self.locked().for_each(|key| log.delete_ledger(Ledger::Locks, &lock_name(key)));
+        record.put_u16(range.0);
+        put_section(record, fill)
+    }
+
+    /// A record of any release in the form that [`StoredIntent::parse`] takes. A damaged record stays as it is.
+    pub fn upgrade(record: &[u8]) -> Cow<'_, [u8]> {
+        if matches!(record.first(), Some(&(SHARE_FORMAT | SHARD_FORMAT))) {
+            return record.into();
+        }
+        let Ok(Intent { primary, locks, changes, messages }) = codec::decode(record) else { return record.into() };
+        let keys = if let LockSet::Keys(keys) = &locks { Some(keys.iter().map(|key| &key[..])) } else { None };
+        let mut record = Vec::new();
+        IntentHeader { parent: primary, participants: &[] }.put(keys, &messages, &mut record);
+        changes.iter().for_each(|change| put_change(&mut record, change.into()));
+        record.into()
+    }
+
+    /// Parses a record of the range `home`, except for its changes. None if it is damaged.
+    pub fn parse(home: RangeId, record: &'a [u8]) -> Option<Self> {
+        let Some(shares) = record.strip_prefix(&[SHARD_FORMAT]) else {
+            return Some(Self { record, shares: smallvec![IntentShare::parse(home, record)?] });
+        };
+        let mut input = Input(shares);
+        let mut intent = Self { record, shares: SmallVec::new() };
+        while !input.is_empty() {
+            intent.shares.push(IntentShare::parse(input.range()?, input.section()?)?);
+        }
+        (intent.shares.first()?.range == home).then_some(intent)
+    }
+
+    /// Whether the changes can be read. Check that before you apply a record that was loaded.
+    pub fn is_intact(&self) -> bool {
+        self.shares.iter().all(|share| {
+            let mut changes = Reader::new(share.changes);
+            while !changes.is_at_end() {
+                if changes.change_ref().is_none() {
+                    return false;
+                }
+            }
+            true
+        })
+    }
+
+    /// The share of the range that stores the record.
+    pub fn home(&self) -> IntentShare<'a> {
+        self.shares[0]
+    }
+
+    /// Each share as an intent of its own.
+    pub fn divide(&self) -> impl Iterator<Item = Self> {
+        self.shares.iter().map(|share| Self { record: share.record, shares: smallvec![*share] })
+    }
+
+    /// The names of the intent's records in [`Ledger::Locks`].
+    fn lock_records(&self) -> impl Iterator<Item = Vec<u8>> {
+        let share = (self.record[0] == SHARE_FORMAT).then(|| self.home());
+        share.into_iter().flat_map(IntentShare::locked).map(lock_name)
+    }
+
+    /// Stages the intent. It replaces an earlier record of the attempt in its range.
+    pub fn store(&self, id: AttemptId, log: &mut ChangeLog) {
+        log.enter_range(self.home().range);
+        self.lock_records().for_each(|name| log.put_ledger(Ledger::Locks, &name, b""));
+        log.put_ledger(Ledger::Intents, &record_name(id), self.record);
+    }
+
+    /// Stages the end of the intent, with its changes if the transaction has committed. An anchor
+    /// then keeps a decision in its place (guard T20 in docs/internals/protocol.md).
+    pub fn resolve(&self, id: AttemptId, has_committed: bool, keyspaces: &mut impl Keyspaces, log: &mut ChangeLog) {
+        for share in &self.shares {
+            log.enter_range(share.range);
+            release_staged(WriteRef::Packed(share.changes).changes(), keyspaces.keyspace(share.range), log);
+            if has_committed {
+                share.apply(keyspaces, log);
+            }
+        }
+        let name = record_name(id);
+        log.enter_range(self.home().range);
+        self.lock_records().for_each(|name| log.delete_ledger(Ledger::Locks, &name));
         log.delete_ledger(Ledger::Intents, &name);
-        if let Some(participants) = self.participants().filter(|_| has_committed && !planted::is(Bug::AnchorUnmarked)) {
+        let keeps_decision = has_committed && !planted::is(Bug::AnchorUnmarked);
+        if let Some(participants) = self.home().participants().filter(|_| keeps_decision) {
             let mut decision = std::mem::take(&mut log.scratch);
             decision.clear();
             codec::encode_into(&DecisionRef { others: participants.ranges }, &mut decision);

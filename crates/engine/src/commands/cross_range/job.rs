@@ -24,6 +24,13 @@ pub struct Job<'a> {
     pub scripting: &'a dyn Fn() -> Scripting,
 }
 
+impl Job<'_> {
+    /// Seeds the random numbers of the transaction at this position in the group.
+    pub(super) fn seed_of(&self, index: usize) -> u32 {
+        self.seed.wrapping_mul(0x9e37_79b9).wrapping_add((index as u32) << 16)
+    }
+}
+
 /// The result of one transaction, which holds once its group has committed.
 #[derive(Debug, PartialEq)]
 pub struct Finished {

@@ -2,8 +2,8 @@
 
 use keyval_types::{Database, FeatureLevel, KeyspaceEvents, RangeId};
 
-use crate::commands::KeyMap;
 use crate::commands::groups::{GroupTable, Locator, group_range};
+use crate::commands::{KeyMap, Options};
 
 /// What a transaction knows of the mesh.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +27,11 @@ impl<'a> Layout<'a> {
     pub fn locator(&self, database: Database) -> Locator<'a> {
         let map = KeyMap::of_database(database, self.sharded, self.pin_zero);
         self.groups.map_or_else(|| map.into(), |groups| Locator::new(map, groups))
+    }
+
+    /// The options of a keyspace that stands in for a whole database.
+    pub(super) fn options(&self, database: Database) -> Options {
+        Options { level: self.level, pinned: Some(database), events: self.events, ..Options::default() }
     }
 
     /// Whether a range is one of those that database 0 may use.

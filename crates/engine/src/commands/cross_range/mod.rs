@@ -1,7 +1,7 @@
 //! What the engine does for a transaction whose keys lie in several ranges or databases.
 //!
 //! On the coordinator, [`execute`] runs a command or an `EXEC` as ordinary sequential code. It turns each command into steps for single
-//! ranges, and sends them through [`Ranges`]. `compose` has the commands that are a few single-key commands, `gather` those that need
+//! ranges, and sends them through [`Ranges`]. `split` and `compose` have the commands that are a few smaller ones, `gather` those that need
 //! whole values in one place, `whole` those on a whole database, and `databases` those that move data between databases. `lookahead`
 //! guesses the steps that will follow, so that many share a round trip.
 //!
@@ -15,7 +15,8 @@
 //! commit protocol are in `keyval-machines`, and [`batch`] has the requests of that protocol.
 //!
 //! Commands that need no other range's data take no steps. A [`Division`] assigns them to their ranges, where a [`Trial`] makes them
-//! an intent at once.
+//! an intent at once. Scripts on small declared keys get there too: `optimistic` runs them on [`Copies`], and the trials check
+//! the replies that they have seen.
 //!
 //! Imports point one way: from the commands to `executor`, then to `lookahead`, `draft` and `protocol`, and last to `failure`. This file
 //! only exports.
@@ -25,7 +26,6 @@ pub mod batch;
 mod compose;
 mod databases;
 mod division;
-mod documents;
 mod draft;
 mod encoding;
 mod evidence;
@@ -37,6 +37,7 @@ mod job;
 mod layout;
 mod lookahead;
 mod moves;
+mod optimistic;
 mod oversized;
 mod pages;
 mod parts;
@@ -60,9 +61,10 @@ pub use encoding::{Participants, RangeList};
 pub use evidence::JoinedKeys;
 pub use executor::execute;
 pub use failure::{Failure, MAX_BYTES, MAX_KEYS, too_large, too_many_keys};
-pub use intent::{IntentHeader, StoredIntent, has_lock, lock_name, record_name};
+pub use intent::{IntentHeader, IntentShare, StoredIntent, record_name};
 pub use job::{Executed, Finished, Job};
 pub use layout::Layout;
+pub use optimistic::Copies;
 pub use oversized::{is_oversized, may_be_oversized};
 pub use pages::Page;
 pub use parts::{NarrowedCommand, blocking_parts, with_first_keys};

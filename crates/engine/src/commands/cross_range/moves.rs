@@ -155,7 +155,7 @@ impl Executor<'_> {
     fn notifications(&self, transfer: Transfer, source: Location<'_>, target: Location<'_>) -> Vec<Publication> {
         let notify = |(database, key): Location<'_>, class: KeyspaceEvents, event: &'static str| {
             let mut outbox = Outbox::default();
-            outbox.configure(self.options(database));
+            outbox.configure(self.layout.options(database));
             outbox.notify(class, event, key);
             outbox.take()
         };

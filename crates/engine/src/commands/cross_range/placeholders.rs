@@ -83,13 +83,15 @@ pub(super) fn stage(changes: &[Change], keyspace: &mut Keyspace, log: &mut Chang
     stage_in(changes.iter().map(ChangeRef::from), keyspace, log)
 }
 
-/// Like [`stage`], in the range that `log` has entered. That range must reflect all earlier changes to its keys.
+/// Like [`stage`], in the range that `log` has entered. That range must reflect all earlier changes
+/// to the same keys. It reflects new collections afterwards, so that the next ones get other ids.
 pub(super) fn stage_in<'a>(
     changes: impl Iterator<Item = ChangeRef<'a>>,
     keyspaces: &mut impl Keyspaces,
     log: &mut ChangeLog,
 ) -> Base {
     let mut base = Base::of(keyspaces.keyspace(log.range));
+    let mut has_created = false;
     for change in changes {
         if usage::is_note(change) {
             log.apply_early(keyspaces);
@@ -97,12 +99,18 @@ pub(super) fn stage_in<'a>(
             continue;
         }
         match id_of(change).and_then(|id| id.resolve(base.0)) {
-            Some(id) => log.push((&with_id(change, id)).into(), keyspaces),
+            Some(id) => {
+                log.push((&with_id(change, id)).into(), keyspaces);
+                has_created = true;
+            }
             None => log.push(change, keyspaces),
         }
         if matches!(change, ChangeRef::Clear) {
             base = Base::AFTER_FLUSH;
         }
+    }
+    if has_created {
+        log.apply_early(keyspaces);
     }
     base
 }

@@ -34,7 +34,7 @@ pub enum ParticipantRequest {
         token: Option<LockToken>,
         /// The operations to run in this range, in order.
         steps: Vec<Step>,
-        /// Without a plan, the head runs all steps or refuses the request.
+        /// Without a plan, all steps are certain, and no earlier one is undone.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         plan: Option<Plan>,
         /// The version of the key groups by which the coordinator has chosen the range (guard K3 in docs/internals/protocol.md).
@@ -192,7 +192,7 @@ pub enum StepResult {
     Reply(Reply),
     /// The changes that recreate the exported keys. Their collection ids are placeholders, since a real id is valid in one range only.
     Records(Vec<Change>),
-    /// The step was refused with this error, and neither it nor the following steps had an effect. Only with a [`Plan`].
+    /// The step was refused with this error, and neither it nor the following steps  had an effect.
     Refused(Reply),
     /// The result of [`Step::ExportPage`].
     Page(Page),
@@ -224,7 +224,7 @@ pub enum ParticipantReply {
         /// How long the request waited for locks, if it did.
         #[serde(with = "optional_span")]
         waited: Option<Duration>,
-        /// The size of the transaction's uncommitted changes in this range. Only for a request with a [`Plan`].
+        /// The size of the transaction's uncommitted changes  in this range.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         draft_bytes: Option<usize>,
     },

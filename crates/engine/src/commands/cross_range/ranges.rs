@@ -16,13 +16,6 @@ pub struct Work {
     pub plan: Option<Plan>,
 }
 
-impl Work {
-    /// About how many bytes the steps take in a request.
-    pub fn bytes(&self) -> usize {
-        self.steps.iter().map(Step::bytes).sum()
-    }
-}
-
 /// What a head has made of its [`Work`].
 #[derive(Debug)]
 pub struct Results {

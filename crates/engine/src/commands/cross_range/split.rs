@@ -1,4 +1,5 @@
-//! Divides `MGET`, `MSET`, `DEL` and their like into the same command for the keys of each range, and joins the replies.
+//! Runs `MSET`, `DEL`, `JSON.MGET` and their like as the same command for the keys of each range,
+//! and joins the replies.
 
 use std::collections::BTreeMap;
 
@@ -6,51 +7,49 @@ use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_types::RangeId;
 
+use super::executor::{Command, Executor};
 use super::failure::{Failure, is_error, malformed};
-use crate::commands::{Args, Call, Join, Route, arg_list};
+use super::parts::owned;
+use super::protocol::Step;
+use crate::commands::groups::Locator;
+use crate::commands::{Join, errors};
 
-/// The command for each range, in ascending order of the ranges.
-type Parts = Vec<(RangeId, Vec<Bytes>)>;
-
-/// What is needed to join the replies to the parts of a command.
-#[derive(Debug)]
-pub(super) struct SplitCommand {
-    join: Join,
-    /// For each key of the command, the index of the part that has it.
-    part_of_key: Vec<u16>,
-}
-
-impl SplitCommand {
-    /// Divides a command. None if it is not of this kind, or if a key lacks its value.
-    pub fn new(words: &[Bytes], range_of: impl Fn(&[u8]) -> RangeId) -> Option<(Self, Parts)> {
-        let command = Call::new(Args(&arg_list(words)))?.command;
-        let (Route::Split(join), width) = (command.work.route, command.keys.step as usize) else { return None };
-        if !(words.len() - 1).is_multiple_of(width) {
-            return None;
+impl Executor<'_> {
+    pub(super) fn split(&self, command: Command<'_>, join: Join, map: Locator<'_>) -> Result<Reply, Failure> {
+        let name = command.call.command.name;
+        let args = command.call.args.0;
+        // Each key has `width` arguments. All keys of `JSON.MGET` share its last one.
+        let width = command.call.command.keys.step as usize;
+        let (own, shared) = args[1..].split_at(args.len() - 1 - usize::from(name == "json.mget"));
+        if !own.len().is_multiple_of(width) {
+            return Ok(errors::wrong_number(name));
         }
-        let (mut parts, mut ranges) = (BTreeMap::new(), Vec::new());
-        for item in words[1..].chunks(width) {
-            let range = range_of(&item[0]);
-            parts.entry(range).or_insert_with(|| vec![words[0].clone()]).extend_from_slice(item);
-            ranges.push(range);
+        let ranges: Vec<RangeId> = own.chunks(width).map(|piece| self.range_of(map, piece[0])).collect();
+        let mut parts: BTreeMap<RangeId, Vec<Bytes>> = BTreeMap::new();
+        for (piece, range) in own.chunks(width).zip(&ranges) {
+            parts.entry(*range).or_insert_with(|| owned(&args[..1])).extend(owned(piece));
         }
-        let parts: Parts = parts.into_iter().collect();
-        let part_of = |range| parts.partition_point(|(other, _)| *other < range) as u16;
-        Some((Self { join, part_of_key: ranges.into_iter().map(part_of).collect() }, parts))
-    }
-
-    /// The command's reply, from those of its parts in their order.
-    ///
-    /// # Errors
-    /// If only some parts have failed.
-    pub fn join(&self, replies: Vec<Reply>) -> Result<Reply, Failure> {
-        if self.join != Join::Values || replies.iter().any(is_error) {
-            return join_replies(replies, self.join);
+        parts.values_mut().for_each(|part| part.extend(owned(shared)));
+        let run = |step: &dyn Fn(Vec<Bytes>) -> Step| {
+            self.replies(parts.iter().map(|(range, part)| (*range, step(part.clone()))).collect())
+        };
+        // An error in one part must leave the others without effect.
+        if name == "json.mset"
+            && let Some(error) = run(&Step::Probe)?.into_iter().find(is_error)
+        {
+            return Ok(error);
         }
-        let values = |reply| if let Reply::Array(values) = reply { Ok(values.into_iter()) } else { Err(malformed()) };
-        let mut parts = replies.into_iter().map(values).collect::<Result<Vec<_>, _>>()?;
-        let value = |part: &u16| parts.get_mut(usize::from(*part)).and_then(Iterator::next).ok_or_else(malformed);
-        self.part_of_key.iter().map(value).collect::<Result<_, _>>().map(Reply::Array)
+        let replies = run(&|part| command.step(part))?;
+        if join != Join::Values {
+            return join_replies(replies, join);
+        }
+        let mut values = BTreeMap::new();
+        for (range, reply) in parts.keys().zip(replies) {
+            let Reply::Array(found) = reply else { return Ok(reply) };
+            values.insert(*range, found.into_iter());
+        }
+        let value = |range: &RangeId| values.get_mut(range).and_then(Iterator::next).ok_or_else(malformed);
+        ranges.iter().map(value).collect::<Result<_, _>>().map(Reply::Array)
     }
 }
 
@@ -62,6 +61,8 @@ pub(super) fn join_replies(replies: Vec<Reply>, join: Join) -> Result<Reply, Fai
     let count = |reply: &Reply| if let Reply::Integer(count) = reply { *count } else { 0 };
     let items = |reply| if let Reply::Array(items) = reply { items } else { Vec::new() };
     Ok(match join {
+        // `JSON.MSET` replies with a null if it cannot set a path.
+        Join::Ok if replies.contains(&Reply::Null) => Reply::Null,
         Join::Ok => Reply::ok(),
         Join::Sum => Reply::Integer(replies.iter().map(count).sum()),
         Join::Values | Join::Each => Reply::Array(replies.into_iter().flat_map(items).collect()),

@@ -86,7 +86,7 @@ fn ledger_name(id: CollectionId) -> Vec<u8> {
 }
 
 fn has_intent(keyspace: &Keyspace, id: CollectionId) -> bool {
-    keyspace.has_ledger(Ledger::Locks) && keyspace.ledger_get(Ledger::Locks, &ledger_name(id)).is_some()
+    keyspace.ledger_get(Ledger::Locks, &ledger_name(id)).is_some()
 }
 
 /// Ends the protection of the collections that an intent with these changes has staged.
@@ -95,6 +95,9 @@ pub(super) fn release_staged<'a>(
     keyspace: &Keyspace,
     log: &mut ChangeLog,
 ) {
+    if !keyspace.has_ledger(Ledger::Locks) {
+        return;
+    }
     for id in headers(changes).filter(|id| has_intent(keyspace, *id)) {
         log.delete_ledger(Ledger::Locks, &ledger_name(id));
     }

@@ -1,12 +1,14 @@
-//! Runs a transaction's commands for one range in a single step, and turns their changes into an intent.
+//! Runs a transaction's commands for one range in a single step, and turns their changes into the share of an intent.
 
 use bytes::BytesMut;
+use keyval_faults::planted::{self, Bug};
 use keyval_messages::changes::put_change;
 
 use super::batch::{Commands, put_result};
 use super::failure::is_error;
 use super::intent::IntentHeader;
 use super::placeholders::Base;
+use crate::commands::tally::{Observation, ScriptCalls};
 use crate::commands::{ArgList, Args, CallContext, ChangeLog, Flags, Route, Txn};
 use crate::keyspace::Keyspace;
 
@@ -20,23 +22,28 @@ pub struct Trial<'a> {
     pub calls: CallContext<'a>,
     /// Whether a command that may need memory would have to wait or fail.
     pub is_full: bool,
-    /// That of the intent.
+    /// That of the share.
     pub header: IntentHeader<'a>,
-    /// The most bytes in the buffer of intents.
+    /// The most bytes of the intent.
     pub max_record_bytes: usize,
 }
 
 impl Trial<'_> {
-    /// Appends the results of the commands to `results`, and their intent to `record`. Leaves `keyspace` as it was, and `log` empty.
+    /// Appends the results of the commands to `results`, and their share to `record`. Leaves `keyspace` as it was, and `log` empty.
     ///
-    /// None if a key is locked, or if the transaction would have to fail as a whole. The buffers must then be discarded.
+    /// None if a key is locked, if a checked command has another result, or if the transaction would
+    /// have to fail as a whole. The buffers must then be discarded.
     pub fn run(
         self,
         commands: Commands<'_>,
         (keyspace, log): (&mut Keyspace, &mut ChangeLog),
-        is_locked: impl Fn(&Keyspace, &[u8]) -> bool,
+        is_locked: impl Fn(&[u8]) -> bool,
         (results, record): (&mut BytesMut, &mut Vec<u8>),
     ) -> Option<()> {
+        // A monitor must see the calls of a script in their order, which only steps keep across shards.
+        if commands.is_checked && log.tally.is_monitored() {
+            return None;
+        }
         let mut base = Base::of(keyspace);
         let mut txn = Txn::begin(keyspace, log, self.calls);
         txn.tally().is_step = true;
@@ -55,7 +62,7 @@ impl Trial<'_> {
         self,
         mut commands: Commands<'c>,
         txn: &mut Txn<'_>,
-        is_locked: impl Fn(&Keyspace, &[u8]) -> bool,
+        is_locked: impl Fn(&[u8]) -> bool,
         results: &mut BytesMut,
     ) -> Option<ArgList<'c>> {
         let mut keys = ArgList::new();
@@ -70,7 +77,7 @@ impl Trial<'_> {
                 return None;
             }
             let savepoint = txn.savepoint();
-            if call.keys().any(|key| is_locked(txn.keyspace(), key)) {
+            if call.keys().any(&is_locked) {
                 return None;
             }
             let reply = txn.run(call);
@@ -83,7 +90,16 @@ impl Trial<'_> {
             {
                 return None;
             }
+            let result_start = results.len();
             put_result(&reply, results);
+            if commands.is_checked {
+                if commands.expected_result()? != &results[result_start..] && !planted::is(Bug::ReplyUnchecked) {
+                    return None;
+                }
+                results.truncate(result_start);
+                let calls = ScriptCalls { command, calls: 1, failed: is_error(&reply).into(), rejected: 0 };
+                txn.tally().observe(Observation::ScriptCalls(calls));
+            }
             keys.extend(command.key_places(&arguments).map(|index| arguments[index]));
         }
         Some(keys)

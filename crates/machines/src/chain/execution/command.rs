@@ -118,6 +118,7 @@ impl Executor {
             log.tally.set_step(is_evidence);
             let gate = gate.insert(Gate {
                 ranges: &mut self.ranges,
+                intents: &self.locks.intents,
                 held: invocation.is_direct().then_some(&self.held),
                 replication: is_compound.then_some(replication),
                 groups,

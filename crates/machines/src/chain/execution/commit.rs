@@ -217,9 +217,13 @@ impl Dataset for Executor {
 
     #[inline]
     fn apply(&mut self, replication: &Replication, range: RangeId, write: WriteRef<'_>, ctx: &mut Context) {
+        let records_before = self.ranges[range].keyspace.ledger_count();
         self.apply_entry(replication, (range, write), None, ctx, |keyspace, ctx| {
             apply_changes(range, keyspace, write, ctx);
         });
+        if records_before + self.ranges[range].keyspace.ledger_count() > 0 && !replication.is_head() {
+            self.locks.intents.note_change(range);
+        }
     }
 
     fn replay(&mut self, range: RangeId, command: &ReplicatedCommand, ctx: &Context) -> Option<Write> {

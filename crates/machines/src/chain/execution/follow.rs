@@ -17,7 +17,7 @@ use crate::chain::context::Context;
 use crate::chain::replication::{OlderFollower, Replication};
 use keyval_engine::commands::errors;
 use keyval_engine::keyspace::readers::{self, Downgrade, Unsupported};
-use keyval_engine::keyspace::{Keyspace, Ledger, RecordKey};
+use keyval_engine::keyspace::{Keyspace, RecordKey};
 use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
 use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition};
@@ -61,10 +61,6 @@ pub(super) fn follow_reply(
         Err(refusal) => return refusal,
     };
     let level = readers::level_at_head(&words[2]);
-    // An acknowledged transaction may still be an intent, and this follower cannot wait for those.
-    if place.is_none() && level < FeatureLevel::CROSS_RANGE && keyspace.has_ledger(Ledger::Intents) {
-        return Reply::error("TRYAGAIN the range has not finished a cross-range transaction");
-    }
     replication.keep_for_follower(ctx);
     let is_older = readers::is_older(level);
     let known = match &place {

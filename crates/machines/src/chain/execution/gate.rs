@@ -9,10 +9,11 @@ use bytes::Bytes;
 use keyval_engine::commands::groups::GroupTable;
 use keyval_engine::commands::{KeyMap, Keyspaces, Shard};
 use keyval_engine::keyspace::Keyspace;
+use keyval_faults::planted::{self, Bug};
 use keyval_types::{Database, RangeId};
 use smallvec::SmallVec;
 
-use super::cross_range::Claim;
+use super::cross_range::{Claim, Intents};
 use super::held::HeldRequests;
 use super::ranges::{RangeData, Ranges};
 use super::{Cleared, GroupView};
@@ -65,6 +66,7 @@ pub(super) struct LastKey {
 
 pub(super) struct Gate<'a> {
     pub ranges: &'a mut Ranges,
+    pub intents: &'a Intents,
     /// Present for a direct command.
     pub held: Option<&'a HeldRequests>,
     /// Present for a script or an `EXEC`, whose arguments do not tell which keys its reply reflects.
@@ -101,7 +103,7 @@ impl Gate<'_> {
     fn check_key(&mut self, database: Database, key: &[u8]) -> Result<RangeId, Barrier> {
         let place = self.groups.locator(self.groups.key_map(database)).place_of(key);
         let data = self.available(place.range)?;
-        if data.has_intent_on(key) {
+        if self.intents.has_locked(place.range, key) && !planted::is(Bug::IntentIgnored) {
             self.findings.locked.add(place.range, Some(key));
             return Err(Barrier::Locked);
         }
@@ -116,7 +118,8 @@ impl Gate<'_> {
         if self.groups.is_moving() && self.groups.holds_zero(range) {
             return Err(Barrier::Moving);
         }
-        if self.available(range)?.has_intents() {
+        self.available(range)?;
+        if self.intents.has_locks_in(range) {
             self.findings.locked.add(range, None);
             return Err(Barrier::Locked);
         }

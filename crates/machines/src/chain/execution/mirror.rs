@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use keyval_engine::commands::errors;
+use keyval_engine::keyspace::Keyspace;
 use keyval_engine::keyspace::readers::{self, Unsupported};
 use keyval_engine::keyspace::updates::{self, Changed, Cursor, Filters, Position, Reader, Request, Response, Update};
-use keyval_engine::keyspace::{Keyspace, Ledger};
 use keyval_messages::client::Reply;
 use keyval_messages::follow::FollowPosition;
 use keyval_types::{FeatureLevel, RangeId};
@@ -25,6 +25,7 @@ pub(super) fn is_mirror_request(arguments: &[Bytes]) -> bool {
 pub(super) fn mirror_reply(
     replication: &mut Replication,
     (range, keyspace): (RangeId, &mut Keyspace),
+    has_intents: bool,
     arguments: &[Bytes],
     ctx: &mut Context,
 ) -> Reply {
@@ -46,7 +47,7 @@ pub(super) fn mirror_reply(
         }
         None => Filters::Merged,
     };
-    let response = mirror_response(replication, (range, keyspace), (&request, filters), known, ctx);
+    let response = mirror_response(replication, (range, keyspace), (&request, filters), known, has_intents, ctx);
     if let Err(unsupported) = check_types(&response, level) {
         return Reply::error(unsupported.to_string());
     }
@@ -84,6 +85,7 @@ fn mirror_response(
     (range, keyspace): (RangeId, &Keyspace),
     (request, filters): (&Request, Filters),
     known: Option<&Position>,
+    has_intents: bool,
     ctx: &Context,
 ) -> Response {
     let since = known.map_or(replication.last_write_to(range), |position| position.applied);
@@ -110,6 +112,6 @@ fn mirror_response(
         updates,
         position: Position { begun: replication.begun(range), applied: replication.last_write_to(range), cursor },
         client_writes: changed.client_writes(),
-        has_intents: keyspace.has_ledger(Ledger::Intents),
+        has_intents,
     }
 }

@@ -226,6 +226,10 @@ impl Executor {
         self.run_held(replication, ctx);
         self.audit.run(&self.ranges, replication.is_head(), ctx);
         self.wake_waiters(replication, ctx);
+        // The seal follows at once, so that no prepare comes between.
+        if replication.owes_seal() {
+            self.divide_intents(replication, ctx);
+        }
     }
 
     /// Ends a step: sends the announcements of clean writes, ends the requests that have waited too
@@ -289,6 +293,7 @@ impl Executor {
             }
             Tenure::Ended => self.abandon(replication, ctx),
         }
+        self.locks.intents.reload(&self.ranges, ctx.instant());
     }
 
     /// Fails the requests and unsent replies of a shard that this worker no longer heads.

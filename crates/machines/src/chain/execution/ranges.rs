@@ -8,7 +8,7 @@ use std::ops::{Index, IndexMut};
 
 use fixedbitset::FixedBitSet;
 use keyval_engine::commands::Keyspaces;
-use keyval_engine::keyspace::{Keyspace, Ledger};
+use keyval_engine::keyspace::Keyspace;
 use keyval_types::{Instant, RangeId, prefetch};
 
 use super::blocking::Purge;
@@ -77,12 +77,6 @@ impl RangeData {
     #[inline]
     pub fn is_lent(&self) -> bool {
         self.is_lent
-    }
-
-    /// Whether a cross-range transaction has prepared here, and has not ended.
-    #[inline]
-    pub(super) fn has_intents(&self) -> bool {
-        self.keyspace.ledger_count() > 0 && self.keyspace.has_ledger(Ledger::Intents)
     }
 
     /// Takes the range out of this store's accounts, before it moves to another worker.

@@ -307,7 +307,8 @@ impl Executor {
         match pending.kind {
             RequestKind::Stamps => stamps_reply(replication, (range, &data.keyspace), ctx),
             RequestKind::Follow if is_mirror_request(words) => {
-                mirror_reply(replication, (range, &mut data.keyspace), words, ctx)
+                let has_intents = self.locks.intents.has_share_in(range);
+                mirror_reply(replication, (range, &mut data.keyspace), has_intents, words, ctx)
             }
             RequestKind::Follow => follow_reply(replication, (range, &data.keyspace), words, ctx),
             RequestKind::Watch => data.watch_reply(replication, &words[1..], ctx),

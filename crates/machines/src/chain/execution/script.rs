@@ -233,7 +233,7 @@ impl Executor {
         if let Some(lent) = ranges.iter().find(|range| self.ranges[**range].is_lent) {
             return Err(Blocked::Lent(*lent));
         }
-        if ranges.iter().any(|range| self.has_locks(*range)) {
+        if ranges.iter().any(|range| self.has_locks(*range) || self.locks.intents.has_share_in(*range)) {
             let mut claim = Claim::new(Access::Write);
             ranges.iter().for_each(|range| claim.add(*range, None));
             self.claim_keys(replication, claim, invocation, ctx)?;
@@ -255,10 +255,9 @@ impl Executor {
         let mut keyspaces = BTreeMap::new();
         for range in ranges.iter().copied() {
             let data = &mut self.ranges[range];
-            assert!(!data.is_lent && !data.has_intents(), "{range}: lent while it is in use");
+            assert!(!data.is_lent && !self.locks.intents.has_share_in(range), "{range}: lent while it is in use");
             data.is_lent = true;
             keyspaces.insert(range, std::mem::take(&mut data.keyspace));
-            ctx.shared.indexes.rule_out_intents(range);
         }
         ctx.shared.scripts.lent.extend(&ranges);
         ctx.shared.scripts.borrowers += 1;

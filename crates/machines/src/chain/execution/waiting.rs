@@ -107,7 +107,7 @@ impl Executor {
     pub(super) fn run_held(&mut self, replication: &mut Replication, ctx: &mut Context) {
         self.locks.check_leases(ctx);
         if self.held.is_empty() {
-            return self.locks.forget_ended(&self.ranges);
+            return;
         }
         if replication.may_execute(ctx) {
             self.held.wake_stalled(!replication.writes_wait(ctx), |range| self.ranges[range].is_lent);
@@ -117,7 +117,7 @@ impl Executor {
                 self.retry(replication, number, Phase::Queue, ctx);
                 continue;
             }
-            match self.locks.next_event(&self.ranges, ctx) {
+            match self.locks.next_event(ctx) {
                 Some(LockEvent::Free(number)) => self.retry(replication, number, Phase::Locks, ctx),
                 Some(LockEvent::Cancelled(number)) => self.cancel(replication, number, ctx),
                 Some(LockEvent::StillLocked(number)) => self.refuse_queue(number, NotApplied::Locked, ctx),

@@ -134,6 +134,12 @@ impl Replication {
         }
     }
 
+    /// Whether this head has yet to write the seal that the commander has asked for.
+    #[inline]
+    pub fn owes_seal(&self) -> bool {
+        self.handover.owes_seal()
+    }
+
     /// Writes the seal, once it is requested and the other replicas are ready to acknowledge it.
     #[inline]
     pub fn seal_if_requested(&mut self, ctx: &mut Context) {

@@ -47,7 +47,6 @@ impl Replication {
         // Keys may be moving by the head's table if that is not this node's.
         let is_moving = groups.is_moving() || !self.is_head() && self.head_groups_version != groups.version();
         if !is_moving && self.move_intents.0.is_empty()
-            || !groups.holds_zero(range)
             || !matches!(ctx.shared.limits.archiving, Archiving::Behind(_))
             || planted::is(Bug::MoveNotDurable)
         {
@@ -59,7 +58,8 @@ impl Replication {
             is_empty = false;
             is_awaited |= self.move_intents.note(range, change, is_moving);
         });
-        if is_awaited || is_empty && is_moving {
+        // An intent of database 0 may be stored in a range of any database.
+        if is_awaited || is_empty && is_moving && groups.holds_zero(range) {
             self.await_next_write(ctx);
         }
     }
@@ -79,10 +79,9 @@ impl Replication {
         if shared.groups.version() == 0 || !matches!(shared.limits.archiving, Archiving::Behind(_)) {
             return;
         }
-        let ranges = self.ranges().iter().copied().filter(|range| shared.groups.holds_zero(*range));
         let intents =
             |range| dataset.keyspace(range).ledger(Ledger::Intents).map(move |(name, _)| (range, name.to_vec()));
-        self.move_intents.0 = ranges.flat_map(intents).collect();
+        self.move_intents.0 = self.ranges().iter().copied().flat_map(intents).collect();
     }
 
     /// The version of the table that travels with this replica's forwards.

@@ -1,6 +1,7 @@
 //! Tests of shards: one log for several ranges, splits and merges, and what survives them.
 
 pub(super) mod commands;
+mod intents;
 mod pending_joins;
 mod resuming;
 
@@ -32,7 +33,7 @@ impl TestMesh {
         let regroup = Regroup { parents, children: children.iter().map(|ranges| ranges.to_vec()).collect() };
         let entry = LogEntry { wall_ms: None, observations: Vec::new(), proposal: Some(Proposal::Regroup(regroup)) };
         let mut dictionary = Dictionary::clone(&self.dictionary);
-        log_entry::replay(&log_entry::encode(entry, FeatureLevel::HIGHEST), &mut dictionary).unwrap();
+        log_entry::replay(&log_entry::encode(entry, dictionary.feature_level()), &mut dictionary).unwrap();
         assert!(dictionary.version > self.dictionary.version, "the regroup was refused");
         self.dictionary = Arc::new(dictionary);
     }

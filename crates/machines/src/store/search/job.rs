@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keyval_engine::documents::StoredDocument;
-use keyval_engine::keyspace::Ledger;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
+use keyval_messages::cross_range::AttemptId;
 use keyval_search::{Budget, Document, IndexStatistics, KeyType, Partials, Query, QueryRun, Source, StatisticsRun};
 use keyval_types::{Instant, NodeId, Now, RangeId};
 use keyval_wire::codec;
@@ -44,7 +44,7 @@ pub(super) struct Job {
     index: u64,
     groups: u64,
     /// The intents that the ranges had when the job began, and may still have. Their transactions may be acknowledged (guard Q2).
-    intents: Vec<(RangeId, Bytes)>,
+    intents: Vec<AttemptId>,
     stage: Stage,
     /// Once it is set, the job does nothing more.
     result: Option<Reply>,
@@ -94,21 +94,6 @@ pub(super) fn failed(error: &impl ToString) -> ShardReply {
     ShardReply::Failed(error.to_string())
 }
 
-/// The intents of some enrolled ranges. None if a script has a range that may have some.
-fn list_intents(scope: &Scope, replicas: &Replicas, indexes: &mut Indexes) -> Option<Vec<(RangeId, Bytes)>> {
-    let written: Vec<usize> = indexes.may_have_intents.intersection(&scope.bits).collect();
-    let mut intents = Vec::new();
-    for range in written.into_iter().map(|range| RangeId(range as u16)) {
-        let keyspace = replicas.range(range).filter(|replica| !replica.data.is_lent())?.keyspace();
-        if !keyspace.has_ledger(Ledger::Intents) {
-            indexes.rule_out_intents(range);
-        } else if !planted::is(Bug::SearchSkipsIntents) {
-            intents.extend(keyspace.ledger(Ledger::Intents).map(|(name, _)| (range, Bytes::copy_from_slice(name))));
-        }
-    }
-    Some(intents)
-}
-
 impl Job {
     /// The job for a request whose range this store heads, or the reply if it cannot begin. The job has no waiter yet.
     #[expect(clippy::result_large_err, reason = "a job is larger still")]
@@ -124,7 +109,10 @@ impl Job {
         if !indexes.has_enrolled(&scope.bits) {
             indexes.enroll(scope.ranges.iter());
         }
-        let intents = list_intents(&scope, replicas, indexes).ok_or(ShardReply::Again)?;
+        let executor = &replicas.shard(pending.request.range).ok_or(ShardReply::Again)?.executor;
+        let is_awaited =
+            |range: RangeId| scope.bits.contains(usize::from(range.0)) && !planted::is(Bug::SearchSkipsIntents);
+        let intents = executor.prepared_in(is_awaited).collect();
         let mut parse = |QueryText { kind, arguments }| {
             let query = Query::parse(&definition, kind, &arguments).map_err(|error| failed(&error))?;
             memory.resize(query.memory()).map_err(|_| failed(&OutOfMemory::MESSAGE))?;
@@ -193,10 +181,8 @@ impl Job {
 
     /// Does some of the work. The queue of the indexes must be empty.
     pub fn take_turn(&mut self, replicas: &Replicas, shared: &mut StoreContext, now: Now, budget: &mut Budget) -> Turn {
-        self.intents.retain(|(range, name)| {
-            let Some(replica) = replicas.range(*range) else { return false };
-            replica.data.is_lent() || replica.keyspace().ledger_get(Ledger::Intents, name).is_some()
-        });
+        let shard = replicas.shard(self.home).filter(|_| self.is_at_head(replicas));
+        self.intents.retain(|attempt| shard.is_some_and(|shard| shard.executor.is_prepared(*attempt)));
         if !self.is_runnable() {
             return Turn::Idle;
         }

@@ -34,7 +34,9 @@ impl<'a> Census<'a> {
                 let node = world.places[host.0].node.as_ref().filter(|node| node.me().1 == replica.incarnation)?;
                 let store = node.store_of(range);
                 store.chain(range).filter(|known| known.epoch == chain.epoch)?;
-                let keyspace = store.keyspace(range).filter(|keyspace| !keyspace.has_ledger(Ledger::Intents))?;
+                let settled = |range| store.keyspace(range).filter(|keyspace| !keyspace.has_ledger(Ledger::Intents));
+                // The shard's first range may store the intents of this one, and belong to another database.
+                let keyspace = settled(dictionary.shard_id(range)).and(settled(range))?;
                 if replica.node == head && store.may_reply(range, world.clock(host)) {
                     heads.push((range, keyspace));
                 }

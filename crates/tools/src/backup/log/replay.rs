@@ -2,7 +2,9 @@
 //!
 //! All segments are read, and each range's writes are checked for gaps, before the first key is restored.
 
-use keyval_engine::intents;
+use std::sync::OnceLock;
+
+use keyval_engine::intents::{self, ForeignShares};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::{Reader as ChangeReader, put_change};
@@ -129,6 +131,8 @@ pub struct Replay {
     /// The time of the last complete cut that has been passed.
     passed_ms: u64,
     spool: Spool,
+    /// Collected when the first range is read.
+    foreign: OnceLock<ForeignShares>,
 }
 
 impl Replay {
@@ -248,6 +252,7 @@ impl Replay {
             lacks_definitions: false,
             passed_ms: manifest.map_or(0, |it| it.cut_ms),
             spool: Spool::new()?,
+            foreign: OnceLock::new(),
             base,
         };
         replay.lacks_definitions = replay.break_after_base().is_some();
@@ -325,12 +330,25 @@ impl Replay {
             };
         }
         let mut keyspace = self.read_unresolved(range)?;
-        match intents::resolve(&mut keyspace, |other| self.read_unresolved(other).ok()).undecidable {
+        let read = |other| self.read_unresolved(other).ok();
+        match intents::resolve((range, &mut keyspace), self.foreign_shares()?, read).undecidable {
             0 => Ok(keyspace),
             count => {
                 Err(Failure::Input(format!("BackupDamaged: {count} transactions of range {range} are unreadable")))
             }
         }
+    }
+
+    /// A backup has no intents, so only the ranges whose logs have some are read for this.
+    fn foreign_shares(&self) -> Result<&ForeignShares, Failure> {
+        if let Some(foreign) = self.foreign.get() {
+            return Ok(foreign);
+        }
+        let mut foreign = ForeignShares::default();
+        for (range, _) in (0..).map(RangeId).zip(&self.ranges).filter(|(_, replay)| replay.history.has_intents) {
+            foreign.add(range, &self.read_unresolved(range)?);
+        }
+        Ok(self.foreign.get_or_init(|| foreign))
     }
 
     fn read_unresolved(&self, range: RangeId) -> Result<Keyspace, Failure> {

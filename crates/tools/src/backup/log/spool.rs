@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use keyval_engine::keyspace::Keyspace;
+use keyval_engine::keyspace::{Keyspace, Ledger};
 use keyval_messages::changes::Reader;
 use keyval_types::RangeId;
 
@@ -19,6 +19,8 @@ pub struct History {
     /// The offset and the length of each piece in the file.
     pieces: Vec<(u64, usize)>,
     buffer: Vec<u8>,
+    /// Whether any change concerns an intent.
+    pub has_intents: bool,
 }
 
 pub struct Spool {
@@ -37,6 +39,9 @@ impl Spool {
     }
 
     pub fn add(&mut self, history: &mut History, changes: &[u8]) {
+        let mut reader = Reader::new(changes);
+        let mut tables = std::iter::from_fn(|| reader.change_ref()).filter_map(Ledger::changed_by);
+        history.has_intents = history.has_intents || tables.any(|(table, _)| table == Ledger::Intents);
         history.buffer.extend_from_slice(changes);
         self.buffered += changes.len();
     }

@@ -62,13 +62,6 @@ impl Read {
         self.key.len() + self.selection.iter().map(|argument| argument.len() + 8).sum::<usize>()
     }
 
-    /// Passes on the parts that tell this read from others.
-    pub(in crate::commands::cross_range) fn identify(&self, mut put: impl FnMut(&[u8])) {
-        put([self.skip, self.count].map(usize::to_le_bytes).as_flattened());
-        put(&self.key);
-        self.selection.iter().for_each(|argument| put(argument));
-    }
-
     /// Replies with an encoded page, or with the error of the selecting command.
     pub(in crate::commands::cross_range) fn run(&self, txn: &mut Txn<'_>) -> Reply {
         if self.skip == 0 && self.count > 0 {

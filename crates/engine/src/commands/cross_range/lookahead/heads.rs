@@ -13,9 +13,12 @@ use crate::commands::cross_range::failure::{Failure, malformed};
 use crate::commands::cross_range::protocol::{Plan, Step, StepResult};
 use crate::commands::cross_range::ranges::{Ranges, Results, Work};
 
-/// A wave ends once it has this many steps, or this many bytes of them.
+/// A wave takes no further range once it has this many steps, or this many bytes of them.
 const WAVE_STEPS: usize = 4_096;
-const WAVE_BYTES: usize = 4 << 20;
+const WAVE_BYTES: usize = 512 << 10;
+
+/// A range takes no further step in a wave once it has this many bytes of them.
+const RANGE_BYTES: usize = 4 << 20;
 
 /// The limits of an attempt, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -106,7 +109,7 @@ impl<'a> Heads<'a> {
             }
             let (mut taken, mut own_bytes) = (Vec::new(), 0);
             for (_, step) in queue.steps.iter().take(WAVE_STEPS) {
-                if own_bytes >= WAVE_BYTES {
+                if own_bytes >= RANGE_BYTES {
                     break;
                 }
                 own_bytes += step.bytes();

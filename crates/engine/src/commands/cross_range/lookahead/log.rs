@@ -2,9 +2,7 @@
 
 use std::collections::VecDeque;
 
-use keyval_messages::chain::Change;
-use keyval_messages::changes::put_change;
-use keyval_messages::pubsub::Publication;
+use keyval_wire::codec;
 use twox_hash::XxHash3_64;
 
 use crate::commands::cross_range::protocol::{Step, StepResult};
@@ -27,70 +25,16 @@ impl Digest {
                 _ => buffer.extend_from_slice(hash(seed, bytes).map(u64::to_le_bytes).as_flattened()),
             }
         };
-        let put_write = |buffer: &mut Vec<u8>, changes: &[Change], messages: &[Publication]| {
-            buffer.extend_from_slice(&changes.len().to_le_bytes());
-            changes.iter().for_each(|change| put_change(buffer, change.into()));
-            for message in messages {
-                buffer.push(message.is_sharded.into());
-                put(buffer, &message.channel);
-                put(buffer, &message.message);
-            }
-        };
         buffer.clear();
         match step {
+            // Nearly all steps are commands, which are spared the general encoding.
             Step::Command { arguments, needs_memory, is_scripted } => {
                 buffer.extend([0, u8::from(*needs_memory), u8::from(*is_scripted)]);
                 arguments.iter().for_each(|argument| put(buffer, argument));
             }
-            Step::Probe(arguments) => {
+            step => {
                 buffer.push(1);
-                arguments.iter().for_each(|argument| put(buffer, argument));
-            }
-            Step::Unchanged(key, token) => {
-                buffer.push(2);
-                buffer.extend_from_slice([token.epoch.0, token.serial].map(u64::to_le_bytes).as_flattened());
-                put(buffer, key);
-            }
-            Step::Export { key, with_value } => {
-                buffer.extend([3, u8::from(*with_value)]);
-                put(buffer, key);
-            }
-            Step::ExportAll => buffer.push(4),
-            Step::LargeKeys => buffer.push(9),
-            Step::CountKeys => buffer.push(18),
-            Step::Cleared(keys) => {
-                buffer.push(10);
-                keys.iter().for_each(|key| put(buffer, key));
-            }
-            Step::Inspect(key) => {
-                buffer.push(11);
-                put(buffer, key);
-            }
-            Step::CountSlots { ranges, .. } => {
-                buffer.push(17);
-                buffer.extend(ranges.iter().flat_map(|range| range.0.to_le_bytes()));
-            }
-            Step::Read(read) => {
-                buffer.push(16);
-                read.identify(|part| put(buffer, part));
-            }
-            Step::Write { changes, messages, needs_memory } => {
-                buffer.extend([5, u8::from(*needs_memory)]);
-                put_write(buffer, changes, messages);
-            }
-            Step::ExportPage { key, from } => {
-                buffer.push(6);
-                buffer.extend_from_slice(&from.to_le_bytes());
-                put(buffer, key);
-            }
-            Step::Stage { key, is_first, elements, ignores_limit } => {
-                buffer.extend([7, u8::from(*is_first), u8::from(*ignores_limit)]);
-                put(buffer, key);
-                put_write(buffer, elements, &[]);
-            }
-            Step::Adopt { header, messages } => {
-                buffer.push(8);
-                put_write(buffer, std::slice::from_ref(header), messages);
+                codec::encode_into(step, &mut *buffer);
             }
         }
         Self(hash(seed, buffer))

@@ -5,48 +5,41 @@
 //! keys like any read, so it claims only the keys that it has changed, once it has run. A request
 //! whose claim conflicts waits in line. A direct command is declined, and comes back as a request.
 
-use keyval_engine::commands::cross_range::has_lock;
+use keyval_engine::commands::cross_range::StoredIntent;
 use keyval_engine::commands::{Args, Call, arg_list};
-use keyval_engine::keyspace::{Keyspace, Ledger};
-use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ChangeRef;
-use keyval_messages::cross_range::LockSet;
-use keyval_messages::request::BlockingStep;
+use keyval_messages::cross_range::AttemptId;
+use keyval_messages::request::{BlockingStep, RangeRequest};
 use keyval_types::RangeId;
 
-use super::locks::{Access, Claim, Rank, key_set, locked_by_intents};
+use super::locks::{Access, Claim, HolderId, Rank};
 use crate::chain::context::Context;
+use crate::chain::execution::Executor;
 use crate::chain::execution::execute::{Blocked, Invocation, Operation, require};
 use crate::chain::execution::request::{PendingRequest, RequestKind};
-use crate::chain::execution::{Executor, RangeData};
 use crate::chain::replication::Replication;
 
-/// Whether a prepared transaction has a key.
-#[inline]
-pub(super) fn is_prepared(keyspace: &Keyspace, key: &[u8]) -> bool {
-    keyspace.ledger_count() > 0
-        && keyspace.has_ledger(Ledger::Locks)
-        && (has_lock(keyspace, None) || has_lock(keyspace, Some(key)))
-}
-
-impl RangeData {
-    /// Whether not even a read may use a key, because a prepared transaction has it.
-    #[inline]
-    pub(in crate::chain::execution) fn has_intent_on(&self, key: &[u8]) -> bool {
-        is_prepared(&self.keyspace, key) && !planted::is(Bug::IntentIgnored)
-    }
-}
-
 impl Executor {
-    /// Whether a cross-range transaction has a lock or an intent in a range.
+    /// Whether a cross-range transaction has locked anything in a range.
     #[inline(always)]
     pub(in crate::chain::execution) fn has_locks(&self, range: RangeId) -> bool {
-        self.ranges[range].has_intents() || self.locks.has_holders(range)
+        !self.locks.is_idle() && self.locks.has_any_in(range)
     }
 
     /// Whether a cross-range transaction has locked a key, so that expiry and eviction must skip it (guard T12).
     pub(in crate::chain::execution) fn is_locked(&self, range: RangeId, key: &[u8]) -> bool {
-        self.locks.is_held(range, key) || is_prepared(&self.ranges[range].keyspace, key)
+        self.locks.is_locked(range, key)
+    }
+
+    /// The prepared transactions that have a share in one of the selected ranges. Only for a head.
+    pub fn prepared_in(&self, is_selected: impl Fn(RangeId) -> bool) -> impl Iterator<Item = AttemptId> {
+        let intents = self.locks.intents.iter();
+        intents.filter(move |(_, ranges)| ranges.iter().any(|range| is_selected(*range))).map(|(attempt, _)| attempt)
+    }
+
+    /// Whether a transaction still has an intent in this shard. Only for a head.
+    pub fn is_prepared(&self, attempt: AttemptId) -> bool {
+        self.locks.intents.find(attempt, |_| true).is_some()
     }
 
     /// Claims what a command that is confined to its home needs before it runs.
@@ -57,46 +50,68 @@ impl Executor {
         invocation: &Invocation<'_>,
         ctx: &mut Context,
     ) -> Result<(), Blocked> {
-        if invocation.spans_shard || !self.has_locks(invocation.range) || invocation.is_cascaded() {
-            return Ok(());
-        }
-        let Some(claim) = self.claim_before(invocation, ctx) else { return Ok(()) };
-        self.claim_keys(replication, claim, invocation, ctx)
+        if self.locks.is_idle() { Ok(()) } else { self.claim_before(replication, invocation, ctx) }
     }
 
-    /// None if the command depends on no key that can be locked now.
     #[inline(never)]
-    fn claim_before(&self, invocation: &Invocation<'_>, ctx: &Context) -> Option<Claim> {
+    fn claim_before(
+        &mut self,
+        replication: &Replication,
+        invocation: &Invocation<'_>,
+        ctx: &mut Context,
+    ) -> Result<(), Blocked> {
         let range = invocation.range;
-        match invocation.operation {
-            Operation::Data(..) if invocation.is_compound() && !self.ranges[range].has_intents() => None,
+        self.locks.intents.refresh(&self.ranges, ctx.instant());
+        let claim = match invocation.operation {
+            _ if invocation.spans_shard || invocation.is_cascaded() => None,
+            Operation::Other(pending) if is_snapshot_point(pending, ctx) => {
+                self.claim_keys(replication, Claim::of(range, [None], Access::Read), invocation, ctx)?;
+                return require(!self.locks.intents.has_share_in(range));
+            }
+            _ if !self.locks.has_any_in(range) => None,
+            Operation::Data(..) if invocation.is_compound() && !self.locks.intents.has_locks_in(range) => None,
             Operation::Data(call, _) => Some(claim_of_call(range, call, invocation.writes)),
             Operation::Other(pending) => self.claim_of_request(pending, ctx),
             Operation::Participant => None,
-        }
+        };
+        claim.map_or(Ok(()), |claim| self.claim_keys(replication, claim, invocation, ctx))
     }
 
+    /// None if the request depends on no key that can be locked now.
     fn claim_of_request(&self, pending: &PendingRequest, ctx: &Context) -> Option<Claim> {
-        let request = &pending.request;
-        let data = &self.ranges[request.range];
-        let keys = match pending.kind {
+        let RangeRequest { range, ref words, write, .. } = pending.request;
+        Some(match pending.kind {
             RequestKind::Blocking(_, BlockingStep::Attempt(_) | BlockingStep::Join | BlockingStep::JoinFor(_)) => {
-                let command = arg_list(&request.words);
-                return Some(claim_of_call(request.range, Call::new(Args(&command))?, request.write));
+                claim_of_call(range, Call::new(Args(&arg_list(words)))?, write)
             }
-            RequestKind::Watch => key_set(request.words[1..].iter().map(|key| &key[..])),
-            // A backup takes `MESH STAMPS` of a paused mesh as its snapshot point. That must not
-            // split a transaction, so the request waits for all prepared ones (guard T13).
-            RequestKind::Stamps if ctx.shared.mesh.paused().is_some() => LockSet::All,
+            RequestKind::Watch => Claim::of(range, words[1..].iter().map(|key| Some(&key[..])), Access::Read),
+            // A copy must have every acknowledged transaction, and its reader cannot see the intents
+            // that other ranges store. So it begins only without any.
+            RequestKind::Follow if words.len() == 3 => Claim::of(range, [None], Access::Read),
             // A listing waits for the intents on keys that must leave (guard K4). It waits only once,
             // so that a stream of moves cannot starve it: a later intent was prepared under the
             // listing's table, and creates no such key.
-            RequestKind::Listing { .. } if pending.conflict.is_none() && !data.is_stale(pending, ctx.shared) => {
-                locked_by_intents(&data.keyspace, |key| ctx.shared.groups.is_departing(key, request.range))
+            RequestKind::Listing { .. }
+                if pending.conflict.is_none() && !self.ranges[range].is_stale(pending, ctx.shared) =>
+            {
+                self.claim_of_prepared(range, |key| ctx.shared.groups.is_departing(key, range))
             }
             _ => return None,
-        };
-        Some(Claim::of_range(request.range, keys, Access::Read))
+        })
+    }
+
+    /// A read of the keys of a range that intents have locked, among those that `is_selected` accepts.
+    fn claim_of_prepared(&self, range: RangeId, is_selected: impl Fn(&[u8]) -> bool) -> Claim {
+        let mut claim = Claim::new(Access::Read);
+        for (attempt, ranges) in self.locks.intents.iter().filter(|(_, ranges)| ranges.contains(&range)) {
+            let record = StoredIntent::upgrade(self.intent_record(HolderId { attempt, range: ranges[0] }));
+            let Some(intent) = StoredIntent::parse(ranges[0], &record) else {
+                return Claim::of(range, [None], Access::Read);
+            };
+            let keys = intent.shares.iter().filter(|share| share.range == range).flat_map(|share| share.locked());
+            keys.filter(|key| key.is_none_or(&is_selected)).for_each(|key| claim.add(range, key));
+        }
+        claim
     }
 
     /// Claims the changes that could not be foreseen: those of a script, an `EXEC` or a command that
@@ -109,7 +124,7 @@ impl Executor {
         ctx: &mut Context,
     ) -> Result<(), Blocked> {
         let was_claimed = invocation.writes && !invocation.spans_shard && !invocation.is_compound();
-        if was_claimed || matches!(invocation.operation, Operation::Participant) {
+        if was_claimed || self.locks.is_idle() || matches!(invocation.operation, Operation::Participant) {
             return Ok(());
         }
         let log = ctx.shared.change_log();
@@ -144,7 +159,7 @@ impl Executor {
         invocation: &Invocation<'_>,
         ctx: &mut Context,
     ) -> Result<(), Blocked> {
-        let is_free = self.locks.is_free(&claim, &self.ranges);
+        let is_free = self.locks.is_free(&claim);
         let Some(pending) = invocation.request.filter(|_| !is_free && replication.is_head()) else {
             ctx.shared.transactions.lock_operations += 1;
             return require(is_free);
@@ -159,10 +174,16 @@ impl Executor {
             claim.include(&earlier.claim);
         }
         self.is_unsettled = true;
-        self.locks.acquire(claim, rank, &self.ranges, ctx)?;
+        self.locks.acquire(claim, rank, ctx)?;
         self.locks.forget_rank(pending.queue());
         Ok(())
     }
+}
+
+/// A backup takes `MESH STAMPS` of a paused mesh as its snapshot point. That must not split a
+/// transaction, so the request waits for all prepared ones (guard T13).
+fn is_snapshot_point(pending: &PendingRequest, ctx: &Context) -> bool {
+    matches!(pending.kind, RequestKind::Stamps) && ctx.shared.mesh.paused().is_some()
 }
 
 /// A script or an `EXEC` only reads at first. As a write it would wait for every older attempt, and
@@ -170,6 +191,6 @@ impl Executor {
 fn claim_of_call(range: RangeId, call: Call<'_>, writes: bool) -> Claim {
     let is_compound = call.command.work.is_compound;
     let names_keys = call.command.is_keyed() && !is_compound && !call.command.reads_unnamed_keys();
-    let keys = if names_keys { key_set(call.keys()) } else { LockSet::All };
-    Claim::of_range(range, keys, if writes && !is_compound { Access::Write } else { Access::Read })
+    let access = if writes && !is_compound { Access::Write } else { Access::Read };
+    if names_keys { Claim::of(range, call.keys().map(Some), access) } else { Claim::of(range, [None], access) }
 }

@@ -5,9 +5,17 @@
 //! time, and the transaction then restarts. A request that meets a lock or an intent waits in line
 //! for it, and holds up no requests for other keys (`conflicts`).
 //!
-//! The commit arrives in `batch`es for a whole shard. A prepare makes the changes an *intent*, which
-//! is replicated like any record and stays until the transaction commits or aborts. `overdue` finds
-//! the records that their coordinator has left behind. `ages` serves reads that take no locks.
+//! The commit arrives in `batch`es for a whole shard. A prepare makes the changes in all its ranges
+//! one *intent*, which is replicated like any record and stays until the transaction commits or
+//! aborts. Its locks are derived from that record. `overdue` finds the records that their
+//! coordinator has left behind. `ages` serves reads that take no locks.
+//!
+//! # Invariants
+//!
+//! - A head has the locks of exactly the intents that its ledgers store.
+//! - No two transactions have a lock on the same key.
+//! - A range with a share of an intent is not lent to a script.
+//! - A sealed log has no intent that covers several ranges.
 
 mod ages;
 mod batch;
@@ -16,10 +24,11 @@ mod locks;
 mod overdue;
 
 use keyval_engine::commands::cross_range::{
-    self, MAX_KEYS, ParticipantReply, ParticipantRequest, Plan, Step, StepContext, StepResult, locks_of, steps_to_run,
+    self, MAX_KEYS, ParticipantReply, ParticipantRequest, Plan, Step, StepContext, locks_of, record_name, steps_to_run,
 };
 use keyval_engine::commands::transaction::WatchToken;
 use keyval_engine::commands::{KeyScope, ReplyWriter, errors};
+use keyval_engine::keyspace::Ledger;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{LockSet, LockToken};
@@ -29,7 +38,7 @@ use keyval_wire::codec;
 pub(crate) use ages::KeyTimes;
 pub(super) use ages::RangeTimes;
 pub(crate) use batch::CommitLeases;
-pub(super) use locks::{Access, Claim, LockEvent, Locks};
+pub(super) use locks::{Access, Claim, Intents, LockEvent, Locks};
 pub(crate) use locks::{Conflict, TransactionCounters};
 use locks::{HolderId, Rank};
 pub(super) use overdue::Audit;
@@ -103,14 +112,14 @@ impl Executor {
         &mut self,
         replication: &mut Replication,
         (id, priority, token): (HolderId, u64, Option<LockToken>),
-        (steps, given_plan): (&[Step], Option<Plan>),
+        (steps, plan): (&[Step], Option<Plan>),
         invocation: &Invocation<'_>,
         ctx: &mut Context,
     ) -> Result<ParticipantReply, Blocked> {
         let range = id.range;
         ctx.shared.transactions.clock = ctx.shared.transactions.clock.max(priority);
         let whole = Plan { keep: usize::MAX, certain: steps.len(), write_room: usize::MAX, reply_room: usize::MAX };
-        let plan = given_plan.unwrap_or(whole);
+        let plan = plan.unwrap_or(whole);
         let steps = steps_to_run(steps, plan, ctx.shared.change_log());
         // Staging waits for back pressure before it runs, because an attempt loses its locks if its write is blocked afterwards.
         if steps.iter().any(Step::is_replicated) {
@@ -135,15 +144,16 @@ impl Executor {
         };
         let rank = Rank::of_attempt(id.attempt, priority);
         if steps.contains(&Step::CountKeys) {
-            self.locks.acquire(Claim::of_range(range, LockSet::All, Access::Read), rank, &self.ranges, ctx)?;
+            self.locks.acquire(Claim::of(range, [None], Access::Read), rank, ctx)?;
         }
-        let claim = self.locks.acquire(Claim::of_range(range, missing, Access::Lock(id)), rank, &self.ranges, ctx)?;
+        let claim = self.locks.acquire(Claim::of_attempt(id, &missing), rank, ctx)?;
 
         let out_of_memory = refuse_growth(replication, range, ctx);
         let epoch = replication.epoch();
         let token = ctx.shared.transactions.next_token(epoch);
         let keyspace = &mut self.ranges[range].keyspace;
-        let holder = self.locks.grant((id, rank), claim, (token, invocation.reply_to.since), keyspace, ctx);
+        let holder = self.locks.grant((id, rank), &claim, (token, invocation.reply_to.since), ctx);
+        holder.draft.lock(missing, keyspace);
         if holder.draft.key_count() > MAX_KEYS {
             self.locks.release(id);
             return Ok(ParticipantReply::Refused(cross_range::too_many_keys()));
@@ -165,15 +175,6 @@ impl Executor {
         let results = holder.draft.run((steps, plan), (keyspace, log), context);
         note_cleared(range, steps, &results, ctx.shared);
 
-        let refusal = match results.last() {
-            _ if given_plan.is_some() => None,
-            Some(StepResult::Refused(refusal)) => Some(refusal.clone()),
-            _ => (results.len() < steps.len()).then(cross_range::too_large),
-        };
-        if let Some(refusal) = refusal {
-            self.locks.release(id);
-            return Ok(ParticipantReply::Refused(refusal));
-        }
         let has_waited = invocation.request.is_some_and(|pending| pending.conflict.is_some());
         Ok(ParticipantReply::Ran {
             token,
@@ -181,7 +182,7 @@ impl Executor {
             writes: holder.draft.writes(),
             clock: ctx.shared.transactions.clock,
             waited: has_waited.then(|| ctx.instant().since(invocation.reply_to.since)),
-            draft_bytes: given_plan.map(|_| holder.draft.bytes()),
+            draft_bytes: Some(holder.draft.bytes()),
         })
     }
 
@@ -193,6 +194,12 @@ impl Executor {
         holder.draft.count_script_calls(log);
         cross_range::apply(&holder.draft.changes, &holder.draft.messages, &mut self.ranges[id.range].keyspace, log);
         true
+    }
+
+    /// The record of an intent that `locks` has.
+    fn intent_record(&self, id: HolderId) -> &[u8] {
+        let record = self.ranges[id.range].keyspace.ledger_get(Ledger::Intents, &record_name(id.attempt));
+        record.expect("a head has the locks of exactly the stored intents")
     }
 
     /// How many transaction attempts hold locks, counted once for each range.

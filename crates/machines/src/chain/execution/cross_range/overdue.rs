@@ -80,8 +80,10 @@ impl Audit {
 /// None if the record is damaged.
 fn report(table: Ledger, (range, id): (RangeId, AttemptId), record: &[u8]) -> Option<Overdue> {
     Some(match table {
-        // Decoding whole intents at every check would slow a large transaction down so much that it stayed overdue.
-        Ledger::Intents => Overdue::Intent { id, range, primary: StoredIntent::parent_of(record)? },
+        Ledger::Intents => {
+            let primary = StoredIntent::parse(range, &StoredIntent::upgrade(record))?.home().header.parent;
+            Overdue::Intent { id, range, primary }
+        }
         Ledger::Decisions => Overdue::Decision { id, range, others: codec::decode::<Decision>(record).ok()?.others },
         // No other range depends on a fence, so it is simply forgotten.
         _ => Overdue::Decision { id, range, others: Vec::new() },

@@ -1,16 +1,18 @@
 //! Executes the batches of a coordinator, whose items may use every range of the shard.
 //!
 //! - An item never waits. If it cannot be carried out now, it has no effect and its verdict says so.
-//! - An item makes at most one write. The writes of a batch leave for the next replica together.
+//! - The changes of an item are never divided between writes. Those of consecutive items share one,
+//!   so that a range has one entry for all of them.
 //! - The reply waits until every write that it reflects is clean (guard G11 in docs/internals/protocol.md).
+//!   A fetch does not, because its values are only guesses (guard T21).
 
 mod prepare;
 mod resolve;
 mod snapshot;
 
 use bytes::BytesMut;
-use keyval_engine::commands::ReplyWriter;
 use keyval_engine::commands::cross_range::batch::{Verdict, items, put_item};
+use keyval_engine::commands::{ChangeLog, ReplyWriter};
 use keyval_messages::client::Reply;
 use keyval_messages::request::BatchKind;
 use keyval_types::RangeId;
@@ -24,6 +26,9 @@ use crate::chain::execution::groups::is_stale_coordinator;
 use crate::chain::execution::replies::ReplyKind;
 use crate::chain::replication::Replication;
 
+/// A write takes no further items once it stores or applies this many bytes of intents.
+const MAX_WRITE_BYTES: usize = 256 << 10;
+
 /// A batch that is being executed.
 struct BatchRun<'a> {
     executor: &'a mut Executor,
@@ -32,6 +37,10 @@ struct BatchRun<'a> {
     admission: Admission,
     /// Whether the reply reflects a write that may not be clean.
     saw_dirty: bool,
+    /// The intents that have yet to be written. The store's change log must be empty for each trial.
+    prepared: Option<ChangeLog>,
+    /// The size of the intents that the next write stores or applies.
+    unwritten_bytes: usize,
 }
 
 impl Executor {
@@ -49,16 +58,27 @@ impl Executor {
         let invocation = Invocation { operation: Operation::Participant, writes, replica_reads: false, ..*invocation };
         let admission = self.admit(replication, &invocation, ctx)?;
         require(self.has_reply_room(ctx) && (kind != BatchKind::Resolve || replication.accepts_writes(ctx)))?;
-        let saw_dirty = kind != BatchKind::Snapshot;
-        let mut batch = BatchRun { executor: self, replication, invocation, admission, saw_dirty };
-        let mut verdicts = BytesMut::with_capacity(if kind == BatchKind::Snapshot { 4 * payload.len() } else { 256 });
+        let is_read = matches!(kind, BatchKind::Snapshot | BatchKind::Fetch);
+        let mut batch = BatchRun {
+            executor: self,
+            replication,
+            invocation,
+            admission,
+            saw_dirty: !is_read,
+            prepared: None,
+            unwritten_bytes: 0,
+        };
+        let mut verdicts = BytesMut::with_capacity(if is_read { 4 * payload.len() } else { 256 });
         for item in items(payload) {
             put_item(&mut verdicts, |output| batch.execute_item((kind, is_paused), item, output, ctx));
+            if batch.unwritten_bytes >= MAX_WRITE_BYTES {
+                batch.commit(ctx);
+            }
         }
         batch.commit(ctx);
         let must_wait = batch.saw_dirty && !batch.replication.is_clean();
         let verdicts = Reply::Bulk(verdicts.freeze());
-        if kind != BatchKind::Snapshot {
+        if !is_read {
             self.audit.note_records(ctx);
         }
         if admission.may_reply && !must_wait {
@@ -86,6 +106,7 @@ impl BatchRun<'_> {
             BatchKind::Prepare => self.prepare(item, output, ctx),
             BatchKind::Resolve => self.resolve(item, ctx).map(|verdict| verdict.put(output)),
             BatchKind::Snapshot => self.read(item, output, ctx),
+            BatchKind::Fetch => self.fetch(item, output),
         };
         if let Err(refusal) = result {
             ctx.shared.change_log().tally.roll_back_to(tally);
@@ -100,9 +121,14 @@ impl BatchRun<'_> {
         if ranges.all(is_at_hand) { Ok(()) } else { Err(Verdict::Elsewhere) }
     }
 
-    /// Makes the changes in the change log one write, if there are any, and has its messages follow it.
+    /// Makes the changes of the items so far one write, if there are any, and has its messages follow it.
     fn commit(&mut self, ctx: &mut Context) {
         let log = ctx.shared.change_log();
+        if let Some(prepared) = self.prepared.take() {
+            assert!(log.is_empty(), "a trial has left changes");
+            log.join(prepared);
+        }
+        self.unwritten_bytes = 0;
         let messages = log.outbox.take();
         if !log.is_empty() {
             log.sort_by_range();

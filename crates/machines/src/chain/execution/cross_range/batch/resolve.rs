@@ -39,21 +39,21 @@ impl BatchRun<'_> {
         let Resolve { action, id, ranges } = Resolve::parse(item).ok_or(Verdict::Declined)?;
         self.open(ranges.iter())?;
         let first = ranges.iter().next().expect("an item has a range");
-        let verdict = match action {
+        Ok(match action {
             Action::Apply | Action::Abort => {
-                let is_known = self.has(first, Ledger::Intents, id) || self.has(first, Ledger::Decisions, id);
-                let damaged =
-                    ranges.iter().filter(|range| !self.end_intent(*range, id, action == Action::Apply, ctx)).count();
-                match action {
-                    _ if damaged > 0 => Verdict::Declined,
-                    Action::Apply if is_known => Verdict::Committed,
-                    _ => Verdict::Aborted,
+                let has_committed = action == Action::Apply;
+                ranges.iter().for_each(|range| self.executor.locks.release(HolderId { attempt: id, range }));
+                let has_ended = self.end_intents(id, |range| ranges.contains(range), has_committed, ctx)?;
+                if has_committed && !has_ended {
+                    // An earlier item may have made the decision.
+                    self.commit(ctx);
                 }
+                let is_applied = has_committed && (has_ended || self.has(first, Ledger::Decisions, id));
+                if is_applied { Verdict::Committed } else { Verdict::Aborted }
             }
             Action::Forget => {
                 ranges.iter().for_each(|range| self.forget(range, id, ctx));
-                // The deletions join the write of the next item.
-                return Ok(Verdict::Committed);
+                Verdict::Committed
             }
             Action::Renew => {
                 let now = ctx.instant();
@@ -61,28 +61,40 @@ impl BatchRun<'_> {
                 *ctx.shared.commit_leases.entry(id, now, until) = until;
                 Verdict::Pending
             }
-            Action::Status | Action::Probe | Action::Cancel => self.inquire(action, first, id, ctx),
-        };
-        self.commit(ctx);
-        Ok(verdict)
+            Action::Status | Action::Probe | Action::Cancel => {
+                // The answer is read from the ledger, which must reflect the earlier items.
+                self.commit(ctx);
+                self.inquire(action, first, id, ctx)?
+            }
+        })
     }
 
     fn has(&self, range: RangeId, table: Ledger, id: AttemptId) -> bool {
         self.executor.ranges[range].keyspace.ledger_get(table, &record_name(id)).is_some()
     }
 
-    /// Drops an attempt's locks in a range, and stages the end of its intent. Returns false if the intent is damaged.
-    fn end_intent(&mut self, range: RangeId, id: AttemptId, has_committed: bool, ctx: &mut Context) -> bool {
-        self.executor.locks.release(HolderId { attempt: id, range });
-        let Some(stored) = self.executor.ranges[range].keyspace.ledger_get(Ledger::Intents, &record_name(id)) else {
-            return true;
-        };
-        let record = SmallVec::<[u8; 1024]>::from_slice(&StoredIntent::upgrade(stored));
-        let Some(intent) = StoredIntent::parse(&record) else { return false };
-        let log = ctx.shared.change_log();
-        log.enter_range(range);
-        intent.resolve(id, has_committed, &mut self.executor.ranges, log);
-        true
+    /// Stages the end of an attempt's intents that have a share in the selected ranges. Returns
+    /// whether there was one, and declines at one that is damaged.
+    fn end_intents(
+        &mut self,
+        attempt: AttemptId,
+        is_selected: impl Fn(RangeId) -> bool,
+        has_committed: bool,
+        ctx: &mut Context,
+    ) -> Result<bool, Verdict> {
+        let mut has_ended = false;
+        while let Some((id, is_damaged)) = self.executor.locks.intents.find(attempt, &is_selected) {
+            if is_damaged {
+                return Err(Verdict::Declined);
+            }
+            let record = SmallVec::<[u8; 1024]>::from_slice(&StoredIntent::upgrade(self.executor.intent_record(id)));
+            let intent = self.executor.own_shares(id, &record);
+            intent.resolve(attempt, has_committed, &mut self.executor.ranges, ctx.shared.change_log());
+            self.executor.locks.remove_intent(id);
+            self.unwritten_bytes += record.len();
+            has_ended = true;
+        }
+        Ok(has_ended)
     }
 
     fn forget(&mut self, range: RangeId, id: AttemptId, ctx: &mut Context) {
@@ -94,33 +106,41 @@ impl BatchRun<'_> {
     }
 
     /// Reports what a range has of a transaction. Before it reports an abort, it makes sure that the attempt never prepares there.
-    fn inquire(&mut self, action: Action, range: RangeId, id: AttemptId, ctx: &mut Context) -> Verdict {
+    fn inquire(
+        &mut self,
+        action: Action,
+        range: RangeId,
+        id: AttemptId,
+        ctx: &mut Context,
+    ) -> Result<Verdict, Verdict> {
         if self.has(range, Ledger::Decisions, id) {
             // A coordinator tells its client of the commit on this verdict, so like any write it needs the minimum number of replicas.
             let is_safe = action != Action::Cancel || self.replication.has_min_replicas(ctx);
-            return if is_safe { Verdict::Committed } else { Verdict::Pending };
+            return Ok(if is_safe { Verdict::Committed } else { Verdict::Pending });
         }
         if action == Action::Status && is_coordinator_at_work(id, ctx) {
-            return Verdict::Pending;
+            return Ok(Verdict::Pending);
         }
+        let holder = HolderId { attempt: id, range };
         if action != Action::Cancel {
-            if let Some(stored) = self.executor.ranges[range].keyspace.ledger_get(Ledger::Intents, &record_name(id)) {
-                let participants = StoredIntent::parse(stored).map_or(&[][..], |intent| intent.header.participants);
-                return Verdict::Prepared(Bytes::copy_from_slice(participants));
+            if let Some(record) = self.executor.ranges[range].keyspace.ledger_get(Ledger::Intents, &record_name(id)) {
+                let participants =
+                    StoredIntent::parse(range, record).map_or(&[][..], |it| it.home().header.participants);
+                return Ok(Verdict::Prepared(Bytes::copy_from_slice(participants)));
             }
-            if self.executor.locks.is_leased(HolderId { attempt: id, range }, ctx.instant()) {
-                return Verdict::Pending;
+            if self.executor.locks.is_leased(holder, ctx.instant()) {
+                return Ok(Verdict::Pending);
             }
         }
-        let keeps_locks = planted::is(Bug::CommitUnfenced) && !self.has(range, Ledger::Intents, id);
-        if !keeps_locks && !self.end_intent(range, id, false, ctx) {
-            return Verdict::Declined;
+        if !planted::is(Bug::CommitUnfenced) {
+            self.executor.locks.release(holder);
         }
+        self.end_intents(id, |other| other == range, false, ctx)?;
         // The fence is a write, which also makes this copy newer than that of an earlier head with an unreplicated intent or decision.
         let log = ctx.shared.change_log();
         log.enter_range(range);
         log.put_ledger(Ledger::Fences, &record_name(id), b"");
-        Verdict::Aborted
+        Ok(Verdict::Aborted)
     }
 }
 

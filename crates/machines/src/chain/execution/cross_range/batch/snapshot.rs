@@ -1,10 +1,14 @@
-//! Reads keys of a shard at one instant, and reports their age (guard T16 in docs/internals/protocol.md).
+//! Reads keys without locks: for a snapshot at one instant and with their age, and for a fetch as
+//! they are (guards T16 and T21 in docs/internals/protocol.md).
 
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use keyval_engine::commands::cross_range::batch::{ReadOptions, Share, Snapshot, Verdict};
+use keyval_engine::commands::cross_range::Copies;
+use keyval_engine::commands::cross_range::batch::{ReadOptions, Share, Snapshot, Verdict, fetched_keys};
 use keyval_engine::commands::{ArgList, Args, Call, CallContext, ReplyWriter, Route, Txn};
+use keyval_faults::planted::{self, Bug};
+
 use keyval_resp::Protocol;
 use keyval_types::RangeId;
 
@@ -15,6 +19,19 @@ use crate::chain::context::Context;
 const MAX_REPLY_BYTES: usize = 32 << 20;
 
 impl BatchRun<'_> {
+    /// Declines a key that is locked, because the prepare would most likely find it changed.
+    pub(super) fn fetch(&self, item: &[u8], output: &mut BytesMut) -> Result<(), Verdict> {
+        Verdict::Fetched(Bytes::new()).put(output);
+        for (range, key) in fetched_keys(item) {
+            self.open([range].into_iter())?;
+            if self.executor.is_locked(range, key) || output.len() > MAX_REPLY_BYTES {
+                return Err(Verdict::Declined);
+            }
+            Copies::put_copy(&self.executor.ranges[range].keyspace, key, output).ok_or(Verdict::Declined)?;
+        }
+        Ok(())
+    }
+
     pub(super) fn read(&mut self, item: &[u8], output: &mut BytesMut, ctx: &mut Context) -> Result<(), Verdict> {
         let Snapshot { groups, options, shares } = Snapshot::parse(item).ok_or(Verdict::Declined)?;
         self.open(shares.ranges())?;
@@ -59,17 +76,19 @@ impl BatchRun<'_> {
         let data = &self.executor.ranges[range];
         let is_dirty = !self.replication.is_clean() && self.replication.is_dirty(key);
         self.saw_dirty |= is_dirty && waits;
-        let is_changing = is_dirty && !waits || data.has_intent_on(key);
+        let is_prepared = self.executor.locks.intents.has_locked(range, key) && !planted::is(Bug::IntentIgnored);
+        let is_changing = is_dirty && !waits || is_prepared;
         let age = if is_changing { Duration::ZERO } else { data.age(self.replication, [key].into_iter(), ctx) };
         // The deletion of an expired key is a write (guard G9). The key then has no age, so the read is tried again.
         let is_kept = match ctx.shared.change_log().is_empty() {
             true => is_first && self.executor.announcements.has_room(ctx),
             false => !self.executor.is_locked(range, key) && self.replication.accepts_writes(ctx),
         };
-        if is_kept {
+        let log = ctx.shared.change_log();
+        if !is_kept {
+            log.roll_back(&mut self.executor.ranges);
+        } else if !log.is_empty() || !log.outbox.is_empty() {
             self.commit(ctx);
-        } else {
-            ctx.shared.change_log().roll_back(&mut self.executor.ranges);
         }
         if is_encoded { Ok(age) } else { Err(Verdict::Declined) }
     }

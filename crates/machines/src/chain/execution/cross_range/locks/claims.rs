@@ -1,37 +1,61 @@
 //! What a request needs from the locks of a shard, how old it is, and what can be in its way.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use keyval_messages::cross_range::{AttemptId, LockSet};
 use keyval_types::{NodeId, RangeId};
+use twox_hash::XxHash3_64;
 
 use super::TransactionCounters;
 
-/// An attempt in one range. A coordinator locks, prepares and releases each range by itself.
+/// An attempt in one range. A coordinator locks and releases each range by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct HolderId {
     pub attempt: AttemptId,
     pub range: RangeId,
 }
 
-/// The locks, intents and reservations of one range that a request can wait for. If they block a
-/// request, they also block every younger one with the same kind of [`Access`].
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Obstacle {
+/// Something that can be held, reserved or waited for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Lock {
     pub range: RangeId,
     pub extent: Extent,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Extent {
-    /// Those that name this key.
-    Key(Bytes),
-    /// Those that cover the whole range.
+    /// The keys with this hash. A collision only makes two keys share a lock.
+    Key(u64),
     WholeRange,
-    /// All of them, for a request that needs the whole range.
+    /// Never claimed. Every lock in the range comes with it, so a claim of the whole range waits for it.
     Any,
+}
+
+impl Lock {
+    /// The lock on a key, or with None on a whole range.
+    #[inline]
+    pub fn of(range: RangeId, key: Option<&[u8]>) -> Self {
+        Self { range, extent: key.map_or(Extent::WholeRange, |key| Extent::Key(XxHash3_64::oneshot(key))) }
+    }
+
+    pub fn any_in(range: RangeId) -> Self {
+        Self { range, extent: Extent::Any }
+    }
+
+    /// The locks that nobody else may have if this one is to be taken.
+    pub fn obstacles(self) -> impl Iterator<Item = Self> {
+        let (wide, own) = match self.extent {
+            Extent::Key(_) => (Self::of(self.range, None), Some(self)),
+            Extent::WholeRange | Extent::Any => (Self::any_in(self.range), None),
+        };
+        std::iter::once(wide).chain(own)
+    }
+
+    /// The obstacles that this lock is to others.
+    pub fn implied(self) -> [Self; 2] {
+        [self, Self::any_in(self.range)]
+    }
 }
 
 /// Why a request has to wait.
@@ -40,7 +64,7 @@ pub(crate) struct Conflict {
     pub rank: Rank,
     pub claim: Claim,
     /// One of the things in the request's way. The others are looked at once this one is gone.
-    pub(super) obstacle: Obstacle,
+    pub(super) obstacle: Lock,
 }
 
 /// The age of a request. The lower rank is older.
@@ -51,22 +75,6 @@ pub(crate) struct Rank {
     worker: u64,
     /// Reversed, so that a restarted transaction can take over the locks of its own earlier attempts.
     attempt: Reverse<u64>,
-}
-
-/// The keys that a request needs.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Claim {
-    pub(super) keys: BTreeMap<RangeId, LockSet>,
-    pub(super) access: Access,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Access {
-    #[default]
-    Read,
-    Write,
-    /// An attempt wants to lock the keys, which are in the holder's range.
-    Lock(HolderId),
 }
 
 impl Rank {
@@ -82,23 +90,42 @@ impl Rank {
     }
 }
 
+/// The keys that a request needs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Claim {
+    pub(super) locks: BTreeSet<Lock>,
+    pub(super) access: Access,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Access {
+    #[default]
+    Read,
+    Write,
+    /// An attempt wants to lock the keys, which are in the holder's range.
+    Lock(HolderId),
+}
+
 impl Claim {
     pub fn new(access: Access) -> Self {
-        Self { keys: BTreeMap::new(), access }
+        Self { locks: BTreeSet::new(), access }
     }
 
-    pub fn of_range(range: RangeId, keys: LockSet, access: Access) -> Self {
-        Self { keys: BTreeMap::from([(range, keys)]), access }
+    /// The claim of some keys of a range. None stands for all of them.
+    pub fn of<'k>(range: RangeId, keys: impl IntoIterator<Item = Option<&'k [u8]>>, access: Access) -> Self {
+        Self { locks: keys.into_iter().map(|key| Lock::of(range, key)).collect(), access }
+    }
+
+    pub fn of_attempt(id: HolderId, keys: &LockSet) -> Self {
+        match keys {
+            LockSet::Keys(keys) => Self::of(id.range, keys.iter().map(|key| Some(&key[..])), Access::Lock(id)),
+            LockSet::All => Self::of(id.range, [None], Access::Lock(id)),
+        }
     }
 
     /// Adds a key, or with None a whole range.
     pub fn add(&mut self, range: RangeId, key: Option<&[u8]>) {
-        let claimed = self.keys.entry(range).or_insert_with(|| LockSet::Keys(BTreeSet::new()));
-        match (claimed, key) {
-            (LockSet::Keys(keys), Some(key)) => _ = keys.insert(Bytes::copy_from_slice(key)),
-            (claimed, None) => *claimed = LockSet::All,
-            (LockSet::All, Some(_)) => {}
-        }
+        self.locks.insert(Lock::of(range, key));
     }
 
     /// Adds what an earlier claim of the same command has.
@@ -106,34 +133,15 @@ impl Claim {
         if earlier.access == Access::Write {
             self.access = Access::Write;
         }
-        for (range, keys) in &earlier.keys {
-            match keys {
-                LockSet::Keys(keys) => keys.iter().for_each(|key| self.add(*range, Some(key))),
-                LockSet::All => self.add(*range, None),
-            }
-        }
+        self.locks.extend(&earlier.locks);
     }
 
-    /// Everything that could be in the way of this claim.
-    pub(super) fn obstacles(&self) -> impl Iterator<Item = Obstacle> {
-        self.expand(|keys| match keys {
-            LockSet::Keys(keys) => (!keys.is_empty()).then_some(Extent::WholeRange).into_iter(),
-            LockSet::All => Some(Extent::Any).into_iter(),
-        })
+    pub(super) fn obstacles(&self) -> impl Iterator<Item = Lock> {
+        self.locks.iter().copied().flat_map(Lock::obstacles)
     }
 
-    /// The obstacles that a reservation of this claim is part of.
-    pub(super) fn reservations(&self) -> impl Iterator<Item = Obstacle> {
-        self.expand(|keys| (*keys == LockSet::All).then_some(Extent::WholeRange).into_iter().chain([Extent::Any]))
-    }
-
-    /// For each range: the extents that `wide` gives, and then each claimed key.
-    fn expand<I: Iterator<Item = Extent>>(&self, wide: fn(&LockSet) -> I) -> impl Iterator<Item = Obstacle> {
-        self.keys.iter().flat_map(move |(range, keys)| {
-            let named = if let LockSet::Keys(keys) = keys { Some(keys) } else { None };
-            let extents = wide(keys).chain(named.into_iter().flatten().cloned().map(Extent::Key));
-            extents.map(|extent| Obstacle { range: *range, extent })
-        })
+    pub(super) fn implied(&self) -> impl Iterator<Item = Lock> {
+        self.locks.iter().copied().flat_map(Lock::implied)
     }
 }
 
@@ -143,6 +151,34 @@ impl Access {
     }
 }
 
-pub(in crate::chain::execution) fn key_set<'k>(keys: impl Iterator<Item = &'k [u8]>) -> LockSet {
-    LockSet::Keys(keys.map(Bytes::copy_from_slice).collect())
+/// Any number of values under each key, oldest first. The None before them is only searched for.
+#[derive(Clone, Debug)]
+pub(super) struct ByAge<K, V>(BTreeSet<(K, Option<(Rank, V)>)>);
+
+impl<K, V> Default for ByAge<K, V> {
+    fn default() -> Self {
+        Self(BTreeSet::new())
+    }
+}
+
+impl<K: Copy + Ord, V: Copy + Ord> ByAge<K, V> {
+    pub fn insert(&mut self, key: K, entry: (Rank, V)) {
+        self.0.insert((key, Some(entry)));
+    }
+
+    /// Returns whether the entry was the oldest under its key.
+    pub fn remove(&mut self, key: K, entry: (Rank, V)) -> bool {
+        let was_oldest = self.oldest(key) == Some(entry);
+        self.0.remove(&(key, Some(entry)));
+        was_oldest
+    }
+
+    pub fn get(&self, key: K) -> impl Iterator<Item = (Rank, V)> {
+        self.0.range((key, None)..).map_while(move |(other, entry)| entry.filter(|_| *other == key))
+    }
+
+    #[inline]
+    pub fn oldest(&self, key: K) -> Option<(Rank, V)> {
+        if self.0.is_empty() { None } else { self.get(key).next() }
+    }
 }

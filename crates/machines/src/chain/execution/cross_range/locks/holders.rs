@@ -1,4 +1,4 @@
-//! The transaction attempts that hold locks in a shard, indexed by key, by age and by the end of their lease.
+//! The transaction attempts that hold locks in a shard, indexed by lock and by the end of their lease.
 //!
 //! A holder is *live* while its lease runs, and for one more failure timeout if the dictionary lists
 //! its coordinator as up, because a busy worker may renew late. Then it *lapses*, and any request may
@@ -6,13 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use keyval_engine::commands::cross_range::Draft;
-use keyval_engine::keyspace::Keyspace;
-use keyval_messages::cross_range::{AttemptId, LockSet, LockToken};
+use keyval_messages::cross_range::{AttemptId, LockToken};
 use keyval_types::{Instant, RangeId};
 
-use super::claims::{Extent, HolderId, Obstacle, Rank};
+use super::claims::{ByAge, Claim, HolderId, Lock, Rank};
 use super::is_up;
 use super::lines::Lines;
 use crate::chain::context::Context;
@@ -31,8 +29,8 @@ pub(in crate::chain::execution) struct LockHolder {
     /// After this instant the locks last only while the coordinator's node is up.
     lease_until: Instant,
     has_lapsed: bool,
-    /// Its entries in `RangeLocks::by_key`.
-    keys: Vec<Bytes>,
+    /// Its entries in `Holders::by_lock`.
+    locks: BTreeSet<Lock>,
     /// Its entry in `Holders::checks`.
     check_at: Instant,
 }
@@ -40,21 +38,9 @@ pub(in crate::chain::execution) struct LockHolder {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holders {
     all: BTreeMap<HolderId, LockHolder>,
-    /// Has exactly the ranges with a holder.
-    by_range: BTreeMap<RangeId, RangeLocks>,
+    by_lock: ByAge<Lock, AttemptId>,
     /// When each holder's lease is looked at next.
     checks: BTreeSet<(Instant, HolderId)>,
-}
-
-#[derive(Clone, Debug, Default)]
-struct RangeLocks {
-    attempts: BTreeSet<AttemptId>,
-    /// Who has locked each key.
-    by_key: BTreeMap<Bytes, AttemptId>,
-    /// Who has locked the whole range.
-    whole_range: Option<AttemptId>,
-    /// The live holders that have locked something, oldest first.
-    live: BTreeSet<(Rank, AttemptId)>,
 }
 
 /// When the locks that a request takes expire; `since` is when it arrived (guard T11). A request that
@@ -66,13 +52,9 @@ fn lease(since: Instant, ctx: &Context) -> Instant {
 }
 
 impl Holders {
+    #[inline(always)]
     pub fn len(&self) -> usize {
         self.all.len()
-    }
-
-    #[inline(always)]
-    pub fn any_in(&self, range: RangeId) -> bool {
-        !self.by_range.is_empty() && self.by_range.contains_key(&range)
     }
 
     pub fn get(&self, id: HolderId) -> Option<&LockHolder> {
@@ -83,9 +65,20 @@ impl Holders {
         self.all.keys().copied()
     }
 
-    pub fn drafts(&self, range: RangeId) -> impl Iterator<Item = &Draft> {
-        let attempts = self.by_range.get(&range).into_iter().flat_map(|locks| &locks.attempts);
-        attempts.map(move |&attempt| &self.all[&HolderId { attempt, range }].draft)
+    /// The holders of a lock, oldest first.
+    pub fn of(&self, lock: Lock) -> impl Iterator<Item = (HolderId, &LockHolder)> {
+        let ids = self.by_lock.get(lock).map(move |(_, attempt)| HolderId { attempt, range: lock.range });
+        ids.map(|id| (id, &self.all[&id]))
+    }
+
+    #[inline]
+    pub fn has(&self, lock: Lock) -> bool {
+        self.by_lock.oldest(lock).is_some()
+    }
+
+    /// Whether a live holder that is older than `rank` has a lock.
+    pub fn has_older(&self, lock: Lock, rank: Rank) -> bool {
+        self.of(lock).take_while(|(_, holder)| holder.rank < rank).any(|(_, holder)| !holder.has_lapsed)
     }
 
     /// Whether an attempt's lease runs, or its coordinator was up at the last check.
@@ -93,46 +86,12 @@ impl Holders {
         self.get(id).is_some_and(|holder| now < holder.lease_until || !holder.has_lapsed)
     }
 
-    pub fn has_locked(&self, range: RangeId, key: &[u8]) -> bool {
-        self.by_range.get(&range).is_some_and(|locks| locks.whole_range.is_some() || locks.by_key.contains_key(key))
-    }
-
-    /// Whether a live holder that is older than `rank` has a lock of this kind.
-    pub fn has_older(&self, &Obstacle { range, ref extent }: &Obstacle, rank: Rank) -> bool {
-        let Some(locks) = self.by_range.get(&range) else { return false };
-        let attempt = match extent {
-            Extent::Key(key) => locks.by_key.get(key),
-            Extent::WholeRange => locks.whole_range.as_ref(),
-            Extent::Any => locks.live.first().map(|(_, attempt)| attempt),
-        };
-        let Some(&attempt) = attempt else { return false };
-        let holder = &self.all[&HolderId { attempt, range }];
-        holder.rank < rank && !holder.has_lapsed
-    }
-
-    /// The holders of any of these keys. One may appear more than once.
-    pub fn overlapping(&self, range: RangeId, wanted: &LockSet) -> Vec<HolderId> {
-        let Some(locks) = self.by_range.get(&range) else { return Vec::new() };
-        let id = |attempt: &AttemptId| HolderId { attempt: *attempt, range };
-        let of_range = locks.whole_range.iter().map(id);
-        match wanted {
-            LockSet::Keys(keys) if keys.is_empty() => Vec::new(),
-            LockSet::Keys(keys) => {
-                of_range.chain(keys.iter().filter_map(|key| locks.by_key.get(key)).map(id)).collect()
-            }
-            LockSet::All => {
-                of_range.chain(locks.attempts.iter().map(id).filter(|id| !self.all[id].keys.is_empty())).collect()
-            }
-        }
-    }
-
-    /// Locks keys that no other attempt has locked, under a new token. `since` is when the request arrived.
+    /// Takes locks that no other attempt has, under a new token. `since` is when the request arrived.
     pub fn grant(
         &mut self,
         (id, rank): (HolderId, Rank),
-        keys: LockSet,
+        claim: &Claim,
         (token, since): (LockToken, Instant),
-        keyspace: &Keyspace,
         ctx: &Context,
     ) -> &mut LockHolder {
         let holder = self.all.entry(id).or_insert_with(|| LockHolder {
@@ -142,22 +101,16 @@ impl Holders {
             rank,
             lease_until: Instant(0),
             has_lapsed: false,
-            keys: Vec::new(),
+            locks: BTreeSet::new(),
             check_at: Instant(0),
         });
-        let locks = self.by_range.entry(id.range).or_default();
-        locks.attempts.insert(id.attempt);
-        match &keys {
-            LockSet::Keys(keys) => {
-                let is_new = |key: &&Bytes| locks.by_key.insert((*key).clone(), id.attempt).is_none();
-                holder.keys.extend(keys.iter().filter(is_new).cloned());
-            }
-            LockSet::All => locks.whole_range = Some(id.attempt),
-        }
         holder.token = token;
-        holder.draft.lock(keys, keyspace);
-        self.extend_lease(id, lease(since, ctx));
-        self.all.get_mut(&id).expect("it was just inserted")
+        for lock in claim.implied() {
+            if holder.locks.insert(lock) {
+                self.by_lock.insert(lock, (holder.rank, id.attempt));
+            }
+        }
+        self.extend_lease(id, lease(since, ctx))
     }
 
     /// Extends an attempt's lease in all ranges. `since` is when the request arrived.
@@ -168,48 +121,30 @@ impl Holders {
         }
     }
 
-    fn extend_lease(&mut self, id: HolderId, until: Instant) {
-        let holder = self.all.get_mut(&id).expect("the attempt has locks");
-        holder.lease_until = holder.lease_until.max(until);
-        let until = holder.lease_until;
-        self.schedule(id, until, false);
+    fn extend_lease(&mut self, id: HolderId, until: Instant) -> &mut LockHolder {
+        let until = until.max(self.all[&id].lease_until);
+        let holder = self.schedule(id, until, false);
+        holder.lease_until = until;
+        holder
     }
 
-    fn schedule(&mut self, id: HolderId, check_at: Instant, has_lapsed: bool) {
+    fn schedule(&mut self, id: HolderId, check_at: Instant, has_lapsed: bool) -> &mut LockHolder {
         let holder = self.all.get_mut(&id).expect("the attempt has locks");
-        let locks = self.by_range.get_mut(&id.range).expect("the range has a holder");
         self.checks.remove(&(holder.check_at, id));
         self.checks.insert((check_at, id));
         holder.check_at = check_at;
         holder.has_lapsed = has_lapsed;
-        if has_lapsed {
-            locks.live.remove(&(holder.rank, id.attempt));
-        } else if !holder.keys.is_empty() || locks.whole_range == Some(id.attempt) {
-            locks.live.insert((holder.rank, id.attempt));
-        }
+        holder
     }
 
     /// Drops a holder's locks, and wakes the next requests that wait for them.
     pub fn remove(&mut self, id: HolderId, lines: &mut Lines) {
-        self.wake_waiters(id, lines);
         let Some(holder) = self.all.remove(&id) else { return };
         self.checks.remove(&(holder.check_at, id));
-        let locks = self.by_range.get_mut(&id.range).expect("the range has a holder");
-        locks.attempts.remove(&id.attempt);
-        holder.keys.iter().for_each(|key| _ = locks.by_key.remove(key));
-        locks.live.remove(&(holder.rank, id.attempt));
-        locks.whole_range.take_if(|attempt| *attempt == id.attempt);
-        if locks.attempts.is_empty() {
-            self.by_range.remove(&id.range);
+        for lock in &holder.locks {
+            self.by_lock.remove(*lock, (holder.rank, id.attempt));
         }
-    }
-
-    fn wake_waiters(&self, id: HolderId, lines: &mut Lines) {
-        let Some(holder) = self.get(id) else { return };
-        lines.wake_keys(id.range, &holder.keys);
-        if self.by_range[&id.range].whole_range == Some(id.attempt) {
-            lines.wake(id.range, Extent::WholeRange);
-        }
+        lines.wake(holder.locks);
     }
 
     pub fn deadline(&self) -> Option<Instant> {
@@ -227,8 +162,7 @@ impl Holders {
             if due >= dropped_at {
                 self.remove(id, lines);
             } else if !is_up(id.attempt, ctx) || due >= lapses_at {
-                self.schedule(id, dropped_at, true);
-                self.wake_waiters(id, lines);
+                lines.wake(self.schedule(id, dropped_at, true).locks.iter().copied());
             } else if now < lapses_at {
                 self.schedule(id, lapses_at.min(now + timing.heartbeat_interval()), false);
             } else {

@@ -1,168 +1,210 @@
-//! The locks of prepared transactions (*intents*), which are records in the ledger of their range.
+//! The locks of prepared transactions, which follow from the *intents* in the ledgers of a shard.
 //!
-//! A lock's record does not name its transaction. So once a request waits for one, the intents of
-//! its range are decoded and indexed by key. That tells which requests to wake when an intent is
-//! removed, and whether it is worth waiting for.
+//! A head adds and removes each intent in the step that writes or deletes its record. Any other
+//! replica only notes which ledgers have changed, and reads those again if it serves a read. Every
+//! replica reads all ledgers when an epoch begins, so a new head has all locks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
-use keyval_engine::commands::cross_range::{StoredIntent, has_lock, record_name};
-use keyval_engine::keyspace::{Keyspace, Ledger};
-use keyval_messages::cross_range::{AttemptId, LockSet};
+use keyval_engine::commands::cross_range::{StoredIntent, record_name};
+use keyval_engine::keyspace::Ledger;
+use keyval_messages::cross_range::AttemptId;
 use keyval_types::{Instant, RangeId};
+use rustc_hash::FxHashMap;
+use smallvec::{SmallVec, smallvec};
 
-use super::claims::{Extent, HolderId, Obstacle, key_set};
-use super::lines::Lines;
+use super::claims::{Extent, HolderId, Lock};
 use super::{is_serving, is_up};
 use crate::chain::context::Context;
 use crate::chain::execution::ranges::Ranges;
 
-/// An intent counts as stuck this long after it was indexed, even if all nodes that it depends on are up.
+/// An intent counts as stuck at this age, even if all nodes that it depends on are up.
 const MAX_AGE: Duration = Duration::from_secs(30);
 
-/// The keys that intents have locked, among those that `is_selected` accepts. All keys if an intent has locked the whole range.
-pub(in crate::chain::execution) fn locked_by_intents(
-    keyspace: &Keyspace,
-    is_selected: impl Fn(&[u8]) -> bool,
-) -> LockSet {
-    if has_lock(keyspace, None) {
-        return LockSet::All;
-    }
-    let keys = keyspace.ledger(Ledger::Locks).filter_map(|(name, _)| name.strip_prefix(b"k"));
-    key_set(keys.filter(|key| is_selected(key)))
-}
-
-/// Whether an intent has a lock of this kind.
-pub(super) fn has_intent(ranges: &Ranges, obstacle: &Obstacle) -> bool {
-    let data = &ranges[obstacle.range];
-    data.has_intents()
-        && match &obstacle.extent {
-            Extent::Key(key) => has_lock(&data.keyspace, Some(key)),
-            Extent::WholeRange => has_lock(&data.keyspace, None),
-            Extent::Any => true,
-        }
-}
-
-fn is_stored(keyspace: &Keyspace, attempt: AttemptId) -> bool {
-    keyspace.ledger_get(Ledger::Intents, &record_name(attempt)).is_some()
-}
-
-/// Those of a shard's intents that were there when a request met one in their range.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Intents {
-    /// No entry is empty.
-    by_range: BTreeMap<RangeId, RangeIntents>,
-    /// The indexed intents that a request has set out to remove. The request may have been rolled back.
-    ending: Vec<HolderId>,
-}
+/// The table of locked keys is freed when it is empty and has room for more than this.
+const MAX_IDLE_CAPACITY: usize = 4_096;
 
 #[derive(Clone, Debug, Default)]
-struct RangeIntents {
-    indexed: BTreeMap<AttemptId, Indexed>,
-    by_key: BTreeMap<Bytes, AttemptId>,
-    whole_range: Option<AttemptId>,
+pub(in crate::chain::execution) struct Intents {
+    /// By the attempt, and the range that stores the record.
+    stored: BTreeMap<HolderId, Intent>,
+    /// How often `stored` has the lock on each key. Never iterated.
+    keys: FxHashMap<Lock, u32>,
+    /// Indexed by range id.
+    counts: Vec<RangeCounts>,
+    /// The ranges whose ledgers have changed since they were read. A head has none.
+    stale: BTreeSet<RangeId>,
 }
 
 #[derive(Clone, Debug)]
-struct Indexed {
+pub(super) struct Intent {
     /// The range that is asked about the intent. None if the record is damaged.
     parent: Option<RangeId>,
-    locks: LockSet,
     since: Instant,
+    /// The ranges that have a share, in ascending order.
+    pub ranges: SmallVec<[RangeId; 8]>,
+    pub locks: SmallVec<[Lock; 4]>,
 }
 
-impl Intents {
-    /// Makes sure that the intent which is this obstacle, if there is one, is in the index.
-    pub fn index(&mut self, obstacle: &Obstacle, ranges: &Ranges, now: Instant) {
-        if !has_intent(ranges, obstacle) {
-            return;
-        }
-        let keyspace = &ranges[obstacle.range].keyspace;
-        let intents = self.by_range.entry(obstacle.range).or_default();
-        if intents.owner(&obstacle.extent).is_some_and(|attempt| is_stored(keyspace, attempt)) {
-            return;
-        }
-        for (name, value) in keyspace.ledger(Ledger::Intents) {
-            let Some(attempt) = AttemptId::from_name(name).filter(|it| !intents.indexed.contains_key(it)) else {
-                continue;
-            };
-            let (parent, locks) = match StoredIntent::parse(&StoredIntent::upgrade(value)) {
-                Some(intent) => (Some(intent.header.parent), intent.locks()),
-                None => (None, LockSet::Keys(BTreeSet::new())),
-            };
-            match &locks {
-                LockSet::Keys(keys) => intents.by_key.extend(keys.iter().map(|key| (key.clone(), attempt))),
-                LockSet::All => intents.whole_range = Some(attempt),
-            }
-            intents.indexed.insert(attempt, Indexed { parent, locks, since: now });
-        }
-    }
-
-    pub fn note_ending(&mut self, id: HolderId) {
-        if self.by_range.get(&id.range).is_some_and(|intents| intents.indexed.contains_key(&id.attempt)) {
-            self.ending.push(id);
-        }
-    }
-
-    /// Forgets the intents that have been removed, and wakes the next requests that wait for their keys.
-    pub fn forget_ended(&mut self, ranges: &Ranges, lines: &mut Lines) {
-        for HolderId { attempt, range } in self.ending.drain(..) {
-            let Some(intents) = self.by_range.get_mut(&range) else { continue };
-            if is_stored(&ranges[range].keyspace, attempt) {
-                continue;
-            }
-            match intents.indexed.remove(&attempt).map(|intent| intent.locks) {
-                Some(LockSet::Keys(keys)) => {
-                    for key in &keys {
-                        if intents.by_key.get(key) == Some(&attempt) {
-                            intents.by_key.remove(key);
-                        }
-                    }
-                    lines.wake_keys(range, &keys);
-                }
-                Some(LockSet::All) => {
-                    intents.whole_range.take_if(|owner| *owner == attempt);
-                    lines.wake(range, Extent::WholeRange);
-                    lines.wake(range, Extent::Any);
-                }
-                None => {}
-            }
-            if intents.indexed.is_empty() {
-                self.by_range.remove(&range);
-            }
-        }
-    }
-
-    /// Whether an obstacle is an indexed intent whose transaction does not seem to advance.
-    pub fn is_stuck(&self, obstacle: &Obstacle, ctx: &Context) -> bool {
-        let Some(intents) = self.by_range.get(&obstacle.range) else { return false };
-        if obstacle.extent == Extent::Any {
-            return intents.indexed.iter().any(|(attempt, intent)| !intent.advances(*attempt, ctx));
-        }
-        match intents.owner(&obstacle.extent) {
-            Some(attempt) => !intents.indexed[&attempt].advances(attempt, ctx),
-            // A damaged intent may have locked any key.
-            None => intents.indexed.values().any(|intent| intent.parent.is_none()),
-        }
-    }
+/// What all intents together have in one range.
+#[derive(Clone, Copy, Debug, Default)]
+struct RangeCounts {
+    shares: u32,
+    locks: u32,
+    whole_range_locks: u32,
 }
 
-impl RangeIntents {
-    fn owner(&self, extent: &Extent) -> Option<AttemptId> {
-        match extent {
-            Extent::Key(key) => self.by_key.get(key).copied(),
-            Extent::WholeRange => self.whole_range,
-            Extent::Any => self.indexed.keys().next().copied(),
+impl Intent {
+    pub fn new(stored: &StoredIntent<'_>, since: Instant) -> Self {
+        let mut locks = SmallVec::new();
+        for share in &stored.shares {
+            share.locked().for_each(|key| locks.push(Lock::of(share.range, key)));
+        }
+        let ranges = stored.shares.iter().map(|share| share.range).collect();
+        Self { parent: Some(stored.home().header.parent), since, ranges, locks }
+    }
+
+    /// A damaged record may have locked any key of its range.
+    fn load(home: RangeId, record: &[u8], since: Instant) -> Self {
+        match StoredIntent::parse(home, &StoredIntent::upgrade(record)).filter(StoredIntent::is_intact) {
+            Some(stored) => Self::new(&stored, since),
+            None => Self { parent: None, since, ranges: smallvec![home], locks: smallvec![Lock::of(home, None)] },
         }
     }
-}
 
-impl Indexed {
     fn advances(&self, attempt: AttemptId, ctx: &Context) -> bool {
         let chain = ctx.shared.mesh.dictionary().and_then(|it| it.chains.get(usize::from(self.parent?.0)));
         let has_head = chain.and_then(|it| it.head()).is_some_and(|head| is_serving(head.node, head.incarnation, ctx));
         has_head && is_up(attempt, ctx) && ctx.instant() < self.since + MAX_AGE
+    }
+}
+
+impl Intents {
+    /// Whether the shard certainly has no intent.
+    #[inline(always)]
+    pub fn is_empty(&self) -> bool {
+        self.stored.is_empty() && self.stale.is_empty()
+    }
+
+    #[inline]
+    fn counts(&self, range: RangeId) -> RangeCounts {
+        debug_assert!(self.stale.is_empty(), "the locks are used before the changed ledgers were read");
+        self.counts.get(usize::from(range.0)).copied().unwrap_or_default()
+    }
+
+    /// Whether an intent has a share in a range, with or without locks. Its end then writes there.
+    pub fn has_share_in(&self, range: RangeId) -> bool {
+        self.counts(range).shares > 0
+    }
+
+    /// Whether an intent has locked anything in a range.
+    #[inline]
+    pub fn has_locks_in(&self, range: RangeId) -> bool {
+        self.counts(range).locks > 0
+    }
+
+    /// Whether an intent has locked a key, by itself or with its range.
+    #[inline]
+    pub fn has_locked(&self, range: RangeId, key: &[u8]) -> bool {
+        let counts = self.counts(range);
+        counts.locks > 0 && (counts.whole_range_locks > 0 || self.keys.contains_key(&Lock::of(range, Some(key))))
+    }
+
+    pub(super) fn has(&self, lock: Lock) -> bool {
+        match lock.extent {
+            Extent::Key(_) => self.keys.contains_key(&lock),
+            Extent::WholeRange => self.counts(lock.range).whole_range_locks > 0,
+            Extent::Any => self.has_locks_in(lock.range),
+        }
+    }
+
+    /// Each intent with the ranges of its shares. The first of those stores the record.
+    pub fn iter(&self) -> impl Iterator<Item = (AttemptId, &[RangeId])> {
+        self.stored.iter().map(|(id, intent)| (id.attempt, &intent.ranges[..]))
+    }
+
+    /// An intent of an attempt that has a share in one of the selected ranges, and whether it is damaged.
+    pub fn find(&self, attempt: AttemptId, is_selected: impl Fn(RangeId) -> bool) -> Option<(HolderId, bool)> {
+        let later = self.stored.range(HolderId { attempt, range: RangeId(0) }..);
+        let mut own = later.take_while(|(id, _)| id.attempt == attempt);
+        let (id, intent) = own.find(|(_, intent)| intent.ranges.iter().any(|range| is_selected(*range)))?;
+        Some((*id, intent.parent.is_none()))
+    }
+
+    pub(super) fn insert(&mut self, id: HolderId, intent: Intent) {
+        let end = intent.ranges.iter().map(|range| usize::from(range.0) + 1).fold(self.counts.len(), usize::max);
+        self.counts.resize(end, RangeCounts::default());
+        intent.ranges.iter().for_each(|range| self.counts[usize::from(range.0)].shares += 1);
+        for lock in &intent.locks {
+            let counts = &mut self.counts[usize::from(lock.range.0)];
+            counts.locks += 1;
+            match lock.extent {
+                Extent::Key(_) => *self.keys.entry(*lock).or_default() += 1,
+                _ => counts.whole_range_locks += 1,
+            }
+        }
+        let replaced = self.stored.insert(id, intent);
+        assert!(replaced.is_none(), "{id:?} has prepared twice");
+    }
+
+    pub(super) fn remove(&mut self, id: HolderId) -> Intent {
+        let intent = self.stored.remove(&id).expect("only a known intent ends");
+        intent.ranges.iter().for_each(|range| self.counts[usize::from(range.0)].shares -= 1);
+        for lock in &intent.locks {
+            let counts = &mut self.counts[usize::from(lock.range.0)];
+            counts.locks -= 1;
+            match self.keys.remove(lock) {
+                Some(1) => {}
+                Some(count) => _ = self.keys.insert(*lock, count - 1),
+                None => counts.whole_range_locks -= 1,
+            }
+        }
+        if self.keys.is_empty() && self.keys.capacity() > MAX_IDLE_CAPACITY {
+            self.keys = FxHashMap::default();
+        }
+        intent
+    }
+
+    /// Notes that the ledger of a range has changed, or may have.
+    pub fn note_change(&mut self, range: RangeId) {
+        self.stale.insert(range);
+    }
+
+    /// Reads the ledgers that have changed.
+    pub fn refresh(&mut self, ranges: &Ranges, now: Instant) {
+        if self.stale.is_empty() {
+            return;
+        }
+        let stale = std::mem::take(&mut self.stale);
+        let is_stored = |id: &HolderId| ranges[id.range].keyspace.ledger_get(Ledger::Intents, &record_name(id.attempt));
+        let ended = self.stored.keys().filter(|id| stale.contains(&id.range) && is_stored(id).is_none());
+        for id in ended.copied().collect::<Vec<_>>() {
+            self.remove(id);
+        }
+        for range in stale {
+            for (name, record) in ranges[range].keyspace.ledger(Ledger::Intents) {
+                let id = AttemptId::from_name(name).map(|attempt| HolderId { attempt, range });
+                if let Some(id) = id.filter(|id| !self.stored.contains_key(id)) {
+                    self.insert(id, Intent::load(range, record, now));
+                }
+            }
+        }
+    }
+
+    /// Reads all ledgers.
+    pub fn reload(&mut self, ranges: &Ranges, now: Instant) {
+        let stale = ranges.all().iter().filter(|data| data.keyspace.ledger_count() > 0).map(|data| data.id);
+        *self = Self { stale: stale.collect(), ..Self::default() };
+        self.refresh(ranges, now);
+    }
+
+    /// Whether an obstacle is an intent whose transaction does not seem to advance.
+    pub(super) fn is_stuck(&self, obstacle: Lock, ctx: &Context) -> bool {
+        self.stored.iter().any(|(id, intent)| {
+            intent.ranges.binary_search(&obstacle.range).is_ok()
+                && !intent.advances(id.attempt, ctx)
+                && (obstacle.extent == Extent::Any || intent.locks.contains(&obstacle))
+        })
     }
 }

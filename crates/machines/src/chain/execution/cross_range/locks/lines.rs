@@ -7,41 +7,47 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use keyval_types::{Instant, RangeId};
+use keyval_types::Instant;
 
-use super::claims::{Access, Conflict, Extent, HolderId, Obstacle, Rank};
+use super::claims::{Access, ByAge, Conflict, HolderId, Lock, Rank};
 use crate::chain::execution::held::RequestNumber;
 
-type Place = (Rank, RequestNumber);
-
-/// The reads, the writes and the lock requests that wait for one obstacle.
-type Line = [BTreeSet<Place>; 3];
+/// Reads, writes and lock requests wait for different things, so each kind has a line of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Read,
+    Write,
+    Lock,
+}
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lines {
     /// Each request's conflict, and when its patience is looked at next.
     blocked: BTreeMap<RequestNumber, (Box<Conflict>, Instant)>,
     checks: BTreeSet<(Instant, RequestNumber)>,
-    /// No line is empty.
-    lines: BTreeMap<Obstacle, Line>,
-    /// For each obstacle, the requests whose claims make it one for younger transactions. No set is empty.
-    reservations: BTreeMap<Obstacle, BTreeSet<Place>>,
+    lines: ByAge<(Lock, Kind), RequestNumber>,
+    /// The requests whose claims make each lock an obstacle for younger transactions.
+    reservations: ByAge<Lock, RequestNumber>,
     /// The blocked request of each attempt in each range.
     attempts: BTreeMap<HolderId, RequestNumber>,
     /// The requests whose obstacle may be gone.
-    woken: BTreeSet<Place>,
+    woken: BTreeSet<(Rank, RequestNumber)>,
 }
 
-fn kind(access: Access) -> usize {
-    match access {
-        Access::Read => 0,
-        Access::Write => 1,
-        Access::Lock(_) => 2,
+fn line_of(conflict: &Conflict) -> (Lock, Kind) {
+    match conflict.claim.access {
+        Access::Read => (conflict.obstacle, Kind::Read),
+        Access::Write => (conflict.obstacle, Kind::Write),
+        Access::Lock(_) => (conflict.obstacle, Kind::Lock),
     }
 }
 
 impl Lines {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.blocked.is_empty()
+    }
+
     pub fn get(&self, number: RequestNumber) -> Option<&Conflict> {
         self.blocked.get(&number).map(|(conflict, _)| &**conflict)
     }
@@ -50,46 +56,29 @@ impl Lines {
         self.attempts.get(&id).copied()
     }
 
-    /// Whether a request that is older than `rank` has made a reservation of this kind (guard T2 in docs/internals/protocol.md).
-    pub fn has_older(&self, obstacle: &Obstacle, rank: Rank) -> bool {
-        self.reservations.get(obstacle).and_then(BTreeSet::first).is_some_and(|(oldest, _)| *oldest < rank)
-    }
-
-    /// Whether any request that waits has reserved this key.
-    pub fn has_reserved(&self, range: RangeId, key: &[u8]) -> bool {
-        let is_reserved = |extent| self.reservations.contains_key(&Obstacle { range, extent });
-        !self.reservations.is_empty()
-            && is_reserved(Extent::Any)
-            && (is_reserved(Extent::WholeRange) || is_reserved(Extent::Key(Bytes::copy_from_slice(key))))
+    /// The age of the oldest request that has reserved a lock (guard T2 in docs/internals/protocol.md).
+    pub fn reserved_since(&self, lock: Lock) -> Option<Rank> {
+        self.reservations.oldest(lock).map(|(rank, _)| rank)
     }
 
     pub fn insert(&mut self, number: RequestNumber, conflict: Box<Conflict>, check_at: Instant) {
         let place = (conflict.rank, number);
-        for obstacle in conflict.claim.reservations() {
-            self.reservations.entry(obstacle).or_default().insert(place);
-        }
+        conflict.claim.implied().for_each(|lock| self.reservations.insert(lock, place));
+        self.lines.insert(line_of(&conflict), place);
         self.attempts.extend(conflict.claim.access.holder().map(|id| (id, number)));
         self.checks.insert((check_at, number));
         self.blocked.insert(number, (conflict, check_at));
-        self.join_line(number);
     }
 
     /// Withdraws a request's claim, and wakes those that it held back.
     pub fn remove(&mut self, number: RequestNumber) -> Option<Box<Conflict>> {
-        self.get(number)?;
-        self.leave_line(number);
         let (conflict, check_at) = self.blocked.remove(&number)?;
-        self.checks.remove(&(check_at, number));
         let place = (conflict.rank, number);
-        for obstacle in conflict.claim.reservations() {
-            let places = self.reservations.get_mut(&obstacle).expect("a blocked request has reserved its keys");
-            let was_oldest = places.first() == Some(&place);
-            places.remove(&place);
-            if places.is_empty() {
-                self.reservations.remove(&obstacle);
-            }
-            if was_oldest {
-                self.wake(obstacle.range, obstacle.extent);
+        self.leave(line_of(&conflict), place);
+        self.checks.remove(&(check_at, number));
+        for lock in conflict.claim.implied() {
+            if self.reservations.remove(lock, place) {
+                self.wake([lock]);
             }
         }
         if let Some(id) = conflict.claim.access.holder().filter(|id| self.of_attempt(*id) == Some(number)) {
@@ -99,48 +88,29 @@ impl Lines {
     }
 
     /// Moves a request to the line of another obstacle.
-    pub fn move_to(&mut self, number: RequestNumber, obstacle: Obstacle) {
-        self.leave_line(number);
-        self.blocked.get_mut(&number).expect("the request is blocked").0.obstacle = obstacle;
-        self.join_line(number);
-    }
-
-    fn join_line(&mut self, number: RequestNumber) {
-        let (conflict, _) = &self.blocked[&number];
-        let line = self.lines.entry(conflict.obstacle.clone()).or_default();
-        line[kind(conflict.claim.access)].insert((conflict.rank, number));
-    }
-
-    fn leave_line(&mut self, number: RequestNumber) {
-        let (conflict, _) = &self.blocked[&number];
+    pub fn move_to(&mut self, number: RequestNumber, obstacle: Lock) {
+        let (conflict, _) = self.blocked.get_mut(&number).expect("the request is blocked");
         let place = (conflict.rank, number);
-        let line = self.lines.get_mut(&conflict.obstacle).expect("a blocked request stands in a line");
-        let places = &mut line[kind(conflict.claim.access)];
-        let was_first = places.first() == Some(&place);
-        places.remove(&place);
+        let left = line_of(conflict);
+        conflict.obstacle = obstacle;
+        self.lines.insert(line_of(conflict), place);
+        self.leave(left, place);
+    }
+
+    fn leave(&mut self, line: (Lock, Kind), place: (Rank, RequestNumber)) {
+        let was_first = self.lines.remove(line, place);
         if self.woken.remove(&place) || was_first {
-            self.woken.extend(places.first());
-        }
-        if line.iter().all(BTreeSet::is_empty) {
-            self.lines.remove(&conflict.obstacle);
+            self.woken.extend(self.lines.oldest(line));
         }
     }
 
-    pub fn wake(&mut self, range: RangeId, extent: Extent) {
-        let line = self.lines.get(&Obstacle { range, extent });
-        self.woken.extend(line.into_iter().flatten().filter_map(BTreeSet::first));
-    }
-
-    /// Wakes the next requests that wait for any of these keys, or for all keys of their range.
-    pub fn wake_keys<'k>(&mut self, range: RangeId, keys: impl IntoIterator<Item = &'k Bytes>) {
-        if !self.lines.is_empty() {
-            keys.into_iter().for_each(|key| self.wake(range, Extent::Key(key.clone())));
-            self.wake(range, Extent::Any);
+    /// Wakes the next requests that wait for these obstacles.
+    pub fn wake(&mut self, obstacles: impl IntoIterator<Item = Lock>) {
+        if self.is_empty() {
+            return;
         }
-    }
-
-    pub fn wake_all(&mut self) {
-        self.woken.extend(self.lines.values().flatten().filter_map(BTreeSet::first));
+        let lines = obstacles.into_iter().flat_map(|lock| [Kind::Read, Kind::Write, Kind::Lock].map(|it| (lock, it)));
+        self.woken.extend(lines.filter_map(|line| self.lines.oldest(line)));
     }
 
     pub fn has_woken(&self) -> bool {

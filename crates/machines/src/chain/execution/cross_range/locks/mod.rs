@@ -21,25 +21,22 @@ mod lines;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use keyval_engine::commands::cross_range::Draft;
-use keyval_engine::keyspace::Keyspace;
+use keyval_engine::commands::cross_range::{Draft, StoredIntent};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::cross_range::{AttemptId, LockToken};
 use keyval_types::{Epoch, Incarnation, Instant, NodeId, RangeId};
 
-pub(super) use claims::key_set;
 pub(crate) use claims::{Access, Claim, Conflict, HolderId, Rank};
-use claims::{Extent, Obstacle};
+use claims::{Extent, Lock};
 use holders::{Holders, LockHolder};
-pub(super) use intents::locked_by_intents;
-use intents::{Intents, has_intent};
+use intents::Intent;
+pub(in crate::chain::execution) use intents::Intents;
 use kept_ranks::KeptRanks;
 use lines::Lines;
 
 use crate::chain::context::Context;
 use crate::chain::execution::execute::Blocked;
 use crate::chain::execution::held::RequestNumber;
-use crate::chain::execution::ranges::Ranges;
 use crate::chain::execution::request::QueueId;
 
 /// Keeps the checks of a blocked request apart even if `client.park` is 0.
@@ -72,7 +69,7 @@ impl TransactionCounters {
 #[derive(Clone, Debug, Default)]
 pub(in crate::chain::execution) struct Locks {
     holders: Holders,
-    intents: Intents,
+    pub intents: Intents,
     lines: Lines,
     kept_ranks: KeptRanks,
     /// The waiting requests of attempts that have ended.
@@ -100,10 +97,6 @@ pub(super) fn is_up(id: AttemptId, ctx: &Context) -> bool {
     is_serving(id.node, id.incarnation, ctx)
 }
 
-fn meets_intent(obstacle: &Obstacle, access: Access, ranges: &Ranges) -> bool {
-    has_intent(ranges, obstacle) && !(access == Access::Read && planted::is(Bug::IntentIgnored))
-}
-
 /// Whether a request conflicts with the locks of attempts that have not prepared.
 fn meets_holders(access: Access) -> bool {
     !(access == Access::Read || access == Access::Write && planted::is(Bug::LockIgnored))
@@ -115,24 +108,31 @@ impl Locks {
         self.holders.len()
     }
 
+    /// Whether no transaction has a lock or an intent in the shard.
     #[inline(always)]
-    pub fn has_holders(&self, range: RangeId) -> bool {
-        self.holders.any_in(range)
+    pub fn is_idle(&self) -> bool {
+        self.holders.len() == 0 && self.intents.is_empty()
     }
 
-    /// Whether an attempt that has not prepared has locked a key.
-    pub fn is_held(&self, range: RangeId, key: &[u8]) -> bool {
-        self.holders.has_locked(range, key)
+    /// Whether a transaction has locked anything in a range.
+    pub fn has_any_in(&self, range: RangeId) -> bool {
+        self.intents.has_locks_in(range) || self.holders.has(Lock::any_in(range))
     }
 
-    /// Whether a request that waits has reserved a key.
-    pub fn is_reserved(&self, range: RangeId, key: &[u8]) -> bool {
-        self.lines.has_reserved(range, key)
+    /// Whether a transaction has locked a key.
+    pub fn is_locked(&self, range: RangeId, key: &[u8]) -> bool {
+        let is_held = || Lock::of(range, Some(key)).obstacles().any(|lock| self.holders.has(lock));
+        self.intents.has_locked(range, key) || self.holders.len() > 0 && is_held()
+    }
+
+    /// Whether a request that waits has reserved a key, or with None the whole range.
+    pub fn is_reserved(&self, range: RangeId, key: Option<&[u8]>) -> bool {
+        !self.lines.is_empty() && self.lines.reserved_since(Lock::of(range, key)).is_some()
     }
 
     /// The uncommitted changes of the attempts that hold locks in a range.
     pub fn drafts(&self, range: RangeId) -> impl Iterator<Item = &Draft> {
-        self.holders.drafts(range)
+        self.holders.of(Lock::any_in(range)).map(|(_, holder)| &holder.draft)
     }
 
     /// An attempt's locks, if it has held them without interruption since it got `token`.
@@ -152,20 +152,19 @@ impl Locks {
     }
 
     /// Whether a command can run without waiting and without taking any locks away.
-    pub fn is_free(&self, claim: &Claim, ranges: &Ranges) -> bool {
-        !claim.obstacles().any(|obstacle| meets_intent(&obstacle, claim.access, ranges))
-            && self.victims(claim).is_empty()
+    pub fn is_free(&self, claim: &Claim) -> bool {
+        !claim.obstacles().any(|lock| self.meets_intent(lock, claim.access)) && self.victims(claim).next().is_none()
     }
 
     /// Frees the claimed keys by dropping the locks of younger or lapsed attempts, and returns the
     /// claim. Or tells why the request has to wait (guards T1 and T2).
-    pub fn acquire(&mut self, claim: Claim, rank: Rank, ranges: &Ranges, ctx: &mut Context) -> Result<Claim, Blocked> {
+    pub fn acquire(&mut self, claim: Claim, rank: Rank, ctx: &mut Context) -> Result<Claim, Blocked> {
         ctx.shared.transactions.lock_operations += 1;
-        if let Some(obstacle) = self.obstacle(&claim, rank, ranges) {
-            self.intents.index(&obstacle, ranges, ctx.instant());
+        if let Some(obstacle) = self.obstacle(&claim, rank) {
             return Err(Blocked::Locked(Box::new(Conflict { rank, claim, obstacle })));
         }
-        self.victims(&claim).into_iter().for_each(|victim| self.release(victim));
+        let victims: BTreeSet<HolderId> = self.victims(&claim).collect();
+        victims.into_iter().for_each(|victim| self.release(victim));
         Ok(claim)
     }
 
@@ -173,24 +172,21 @@ impl Locks {
     pub fn grant(
         &mut self,
         (id, rank): (HolderId, Rank),
-        mut claim: Claim,
+        claim: &Claim,
         (token, since): (LockToken, Instant),
-        keyspace: &Keyspace,
         ctx: &Context,
     ) -> &mut LockHolder {
-        debug_assert!(self.victims(&claim).is_empty(), "{}: another attempt has the keys", id.range);
-        let keys = claim.keys.remove(&id.range).expect("an attempt claims keys of its holder's range");
-        self.holders.grant((id, rank), keys, (token, since), keyspace, ctx)
+        debug_assert!(self.is_free(claim), "{}: another transaction has the keys", id.range);
+        self.holders.grant((id, rank), claim, (token, since), ctx)
     }
 
-    /// Drops an attempt's locks in a range, and its waiting request. A request that removes the
-    /// attempt's intent there must call this too.
+    /// Drops the locks that an attempt has not prepared in a range, and its waiting request.
+    #[inline]
     pub fn release(&mut self, id: HolderId) {
         self.holders.remove(id, &mut self.lines);
-        self.intents.note_ending(id);
-        self.cancelled.extend(self.lines.of_attempt(id));
-        // The requests that need the whole range may wait for an intent that is not indexed.
-        self.lines.wake(id.range, Extent::Any);
+        if let Some(number) = self.lines.of_attempt(id) {
+            self.cancelled.insert(number);
+        }
     }
 
     /// Drops the locks that are not prepared in some ranges, because this node's tenure as the head
@@ -199,27 +195,46 @@ impl Locks {
         for id in self.holders.ids().filter(|id| is_selected(id.range)).collect::<Vec<_>>() {
             self.holders.remove(id, &mut self.lines);
         }
-        self.intents = Intents::default();
-        self.lines.wake_all();
+    }
+
+    /// Takes the locks of an intent, whose record the head writes in this step.
+    pub fn add_intent(&mut self, attempt: AttemptId, intent: &StoredIntent<'_>, now: Instant) {
+        self.intents.insert(HolderId { attempt, range: intent.home().range }, Intent::new(intent, now));
+    }
+
+    /// Drops the locks of an intent, whose record the head deletes or replaces in this step.
+    pub fn remove_intent(&mut self, id: HolderId) {
+        let Intent { locks, ranges, .. } = self.intents.remove(id);
+        self.lines.wake(locks.iter().copied().chain(ranges.iter().copied().map(Lock::any_in)));
+    }
+
+    /// A write of a whole range also waits for the shares without locks, because a long script
+    /// must not borrow a range that stores an intent.
+    fn meets_intent(&self, obstacle: Lock, access: Access) -> bool {
+        match access {
+            Access::Write if obstacle.extent == Extent::Any => self.intents.has_share_in(obstacle.range),
+            Access::Read if planted::is(Bug::IntentIgnored) => false,
+            _ => self.intents.has(obstacle),
+        }
     }
 
     /// Whether a request has to wait for this obstacle (guards T1, T2 and T5).
-    fn blocks(&self, obstacle: &Obstacle, access: Access, rank: Rank, ranges: &Ranges) -> bool {
-        meets_intent(obstacle, access, ranges)
+    fn blocks(&self, obstacle: Lock, access: Access, rank: Rank) -> bool {
+        self.meets_intent(obstacle, access)
             || meets_holders(access) && self.holders.has_older(obstacle, rank)
-            || access.holder().is_some() && self.lines.has_older(obstacle, rank)
+            || access.holder().is_some() && self.lines.reserved_since(obstacle).is_some_and(|oldest| oldest < rank)
     }
 
     /// Something that a request has to wait for.
-    fn obstacle(&self, claim: &Claim, rank: Rank, ranges: &Ranges) -> Option<Obstacle> {
-        claim.obstacles().find(|obstacle| self.blocks(obstacle, claim.access, rank, ranges))
+    fn obstacle(&self, claim: &Claim, rank: Rank) -> Option<Lock> {
+        claim.obstacles().find(|obstacle| self.blocks(*obstacle, claim.access, rank))
     }
 
-    /// The attempts that must lose their locks for a request that does not have to wait.
-    fn victims(&self, claim: &Claim) -> BTreeSet<HolderId> {
-        let claimed = claim.keys.iter().filter(|_| meets_holders(claim.access));
-        let holders = claimed.flat_map(|(range, keys)| self.holders.overlapping(*range, keys));
-        holders.filter(|id| claim.access != Access::Lock(*id)).collect()
+    /// The attempts that must lose their locks for a request that does not have to wait. One may appear more than once.
+    fn victims(&self, claim: &Claim) -> impl Iterator<Item = HolderId> {
+        let obstacles = claim.obstacles().filter(|_| meets_holders(claim.access));
+        let holders = obstacles.flat_map(|lock| self.holders.of(lock)).map(|(id, _)| id);
+        holders.filter(|id| claim.access != Access::Lock(*id))
     }
 
     /// Puts a request in line. At `check_at` it has waited too long for its router.
@@ -239,7 +254,7 @@ impl Locks {
 
     /// Whether a request waits for an intent whose transaction does not seem to advance.
     pub fn is_stuck(&self, conflict: &Conflict, ctx: &Context) -> bool {
-        self.intents.is_stuck(&conflict.obstacle, ctx)
+        self.intents.is_stuck(conflict.obstacle, ctx)
     }
 
     /// Counts the wait of a request that has just arrived, unless it is an attempt's or has waited before.
@@ -271,20 +286,13 @@ impl Locks {
         self.kept_ranks.expire(ctx.instant());
     }
 
-    /// Wakes the requests behind the intents that have been removed.
-    #[inline]
-    pub fn forget_ended(&mut self, ranges: &Ranges) {
-        self.intents.forget_ended(ranges, &mut self.lines);
-    }
-
     /// Whether the obstacle of a blocked request may be gone.
     pub fn has_woken(&self) -> bool {
         self.lines.has_woken()
     }
 
     /// The next request whose wait ends.
-    pub fn next_event(&mut self, ranges: &Ranges, ctx: &mut Context) -> Option<LockEvent> {
-        self.forget_ended(ranges);
+    pub fn next_event(&mut self, ctx: &mut Context) -> Option<LockEvent> {
         if let Some(number) = self.cancelled.pop_first() {
             return Some(LockEvent::Cancelled(number));
         }
@@ -292,17 +300,14 @@ impl Locks {
         while let Some(number) = self.lines.next_woken() {
             ctx.shared.transactions.lock_operations += 1;
             let Conflict { rank, claim, obstacle } = self.lines.get(number).expect("a woken request is blocked");
-            if self.blocks(obstacle, claim.access, *rank, ranges) {
-                self.intents.index(obstacle, ranges, now);
+            if self.blocks(*obstacle, claim.access, *rank) {
                 continue;
             }
-            let Some(next) = self.obstacle(claim, *rank, ranges) else { return Some(LockEvent::Free(number)) };
-            self.intents.index(&next, ranges, now);
+            let Some(next) = self.obstacle(claim, *rank) else { return Some(LockEvent::Free(number)) };
             self.lines.move_to(number, next);
         }
         while let Some((check_at, number)) = self.lines.next_check().filter(|(check_at, _)| *check_at <= now) {
             let conflict = self.lines.get(number).expect("a checked request is blocked");
-            self.intents.index(&conflict.obstacle, ranges, now);
             if !self.is_stuck(conflict, ctx) {
                 return Some(LockEvent::StillLocked(number));
             }
