@@ -7,7 +7,7 @@
 //! once all heads have prepared, it has run as it would have on the real keys.
 //!
 //! Expiry, notifications, statistics and memory limits thus stay with the heads. A script that
-//! calls anything else than commands on small declared keys runs in steps instead.
+//! calls anything else than commands on small declared keys, or changes nothing, runs in steps instead.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -130,7 +130,12 @@ impl Copies {
             let ranges = used.chunk_by(|one, next| one.0 == next.0).count() as u32;
             finished.push(Finished { reply, is_refused: false, ranges, joined, unmoved: Vec::new() });
         }
-        let Recording { commands, replies, .. } = recorder.recording.into_inner();
+        let Recording { commands, replies, log, .. } = recorder.recording.into_inner();
+        // Steps can end without a replicated write, and without holding up any read.
+        if log.is_empty() {
+            return None;
+        }
+
         let division = Division::new(commands.iter(), false, |database| job.layout.locator(database), shard_of)?;
         Some((division.expecting(replies), finished))
     }

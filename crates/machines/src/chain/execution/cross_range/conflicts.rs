@@ -86,8 +86,11 @@ impl Executor {
             }
             RequestKind::Watch => Claim::of(range, words[1..].iter().map(|key| Some(&key[..])), Access::Read),
             // A copy must have every acknowledged transaction, and its reader cannot see the intents
-            // that other ranges store. So it begins only without any.
-            RequestKind::Follow if words.len() == 3 => Claim::of(range, [None], Access::Read),
+            // that other ranges store. So it first waits for those that exist when it is asked for.
+            RequestKind::Follow if words.len() == 3 => match &pending.conflict {
+                Some(earlier) => earlier.claim.clone(),
+                None => self.claim_of_prepared(range, |_| true),
+            },
             // A listing waits for the intents on keys that must leave (guard K4). It waits only once,
             // so that a stream of moves cannot starve it: a later intent was prepared under the
             // listing's table, and creates no such key.

@@ -73,9 +73,10 @@ impl TestMesh {
         RANGES.map(|range| self.nodes[&id].store.keyspace(range).unwrap().ledger(table).count())
     }
 
+    /// Uses a session of its own, so that no other request waits behind it.
     fn submit_get(&mut self, at: NodeId, range: u16) -> u64 {
-        let ticket =
-            self.submit_in(at, RangeRequest { range: RangeId(range), ..request(&format!("GET {}", key_in(range))) });
+        let read = request(&format!("GET {}", key_in(range)));
+        let ticket = self.submit_in(at, RangeRequest { range: RangeId(range), session: 7, ..read });
         self.deliver();
         ticket
     }
@@ -167,14 +168,15 @@ fn a_script_that_ran_on_copies_commits_only_if_its_commands_get_the_same_replies
 }
 
 #[test]
-fn a_script_does_not_run_on_copies_if_it_needs_more_than_its_small_declared_keys() {
+fn only_a_short_script_that_changes_its_small_declared_keys_runs_on_copies() {
     let mut mesh = shard_mesh();
     for source in [
-        "return~redis.pcall('get','undeclared')",
-        "redis.call('get',KEYS[1])~return~redis.pcall('dbsize')",
-        "redis.call('get',KEYS[1])~return~redis.pcall('publish','channel','text')",
+        "return~redis.call('get',KEYS[1])",
+        "redis.call('incr',KEYS[1])~return~redis.pcall('get','undeclared')",
+        "redis.call('incr',KEYS[1])~return~redis.pcall('dbsize')",
+        "redis.call('incr',KEYS[1])~return~redis.pcall('publish','channel','text')",
         "while~true~do~redis.pcall('incr',KEYS[1])~end",
-        "while~true~do~end",
+        "redis.call('incr',KEYS[1])~while~true~do~end",
     ] {
         assert!(mesh.run_on_copies(&format!("EVAL {source} 2 @3 @4")).is_none(), "{source}");
     }

@@ -37,7 +37,10 @@ impl CommitLeases {
 impl BatchRun<'_> {
     pub(super) fn resolve(&mut self, item: &[u8], ctx: &mut Context) -> Result<Verdict, Verdict> {
         let Resolve { action, id, ranges } = Resolve::parse(item).ok_or(Verdict::Declined)?;
-        self.open(ranges.iter())?;
+        // A range that is lent has no share of an intent, so an abort need not wait for it.
+        let is_in_shard = |range| self.executor.range(range).is_some();
+        self.open(ranges.iter().filter(|range| action != Action::Abort || !is_in_shard(*range)))?;
+
         let first = ranges.iter().next().expect("an item has a range");
         Ok(match action {
             Action::Apply | Action::Abort => {

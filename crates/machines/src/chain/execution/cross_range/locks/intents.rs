@@ -44,6 +44,7 @@ pub(super) struct Intent {
     since: Instant,
     /// The ranges that have a share, in ascending order.
     pub ranges: SmallVec<[RangeId; 8]>,
+    /// In ascending order.
     pub locks: SmallVec<[Lock; 4]>,
 }
 
@@ -57,10 +58,11 @@ struct RangeCounts {
 
 impl Intent {
     pub fn new(stored: &StoredIntent<'_>, since: Instant) -> Self {
-        let mut locks = SmallVec::new();
+        let mut locks: SmallVec<[Lock; 4]> = SmallVec::new();
         for share in &stored.shares {
             share.locked().for_each(|key| locks.push(Lock::of(share.range, key)));
         }
+        locks.sort_unstable();
         let ranges = stored.shares.iter().map(|share| share.range).collect();
         Self { parent: Some(stored.home().header.parent), since, ranges, locks }
     }
@@ -204,7 +206,7 @@ impl Intents {
         self.stored.iter().any(|(id, intent)| {
             intent.ranges.binary_search(&obstacle.range).is_ok()
                 && !intent.advances(id.attempt, ctx)
-                && (obstacle.extent == Extent::Any || intent.locks.contains(&obstacle))
+                && (obstacle.extent == Extent::Any || intent.locks.binary_search(&obstacle).is_ok())
         })
     }
 }
