@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_machines::forwarding::GRACE;
+use keyval_machines::router::GRACE;
 use keyval_messages::client::Reply;
 use keyval_settings::OnTerm;
 use keyval_sim::network::Host;
@@ -16,7 +16,6 @@ use tokio::task::{JoinHandle, spawn_local};
 use super::client::Connection;
 use super::tests::{key_headed_by, scenario};
 use super::world::{Plan, RANGES, RECOVERY_TIMEOUT, World};
-use crate::actors::runtime::faults::{Fault, Target};
 
 const IDLE: Plan = Plan { clients: 0, ..Plan::DEFAULT };
 
@@ -74,18 +73,16 @@ async fn counters(world: &mut World) -> Result<[String; 3], String> {
 }
 
 #[test]
-fn with_read_any_a_write_behind_a_read_of_its_range_bypasses_the_router() {
+fn with_read_any_a_write_behind_a_read_of_its_range_keeps_its_place() {
     scenario(Plan { servers: 2, workers: 1, read_any: true, ..IDLE }, async |world| {
         world.advance(SPREADING).await?;
         let first = key_headed_by(world, "n2", |_| true).await;
         let range_of_first = RangeId::of_key(first.as_bytes(), usize::from(RANGES));
         let second = key_headed_by(world, "n2", |range| range != range_of_first).await;
-        world.servers[0].node().expect("it runs").faults.inject(Target::Router, Fault::Stall(MOMENT * 10));
-        world.advance(MOMENT).await?;
-        // The first write begins a round, so that the read does not run directly.
+        // The first write is queued, so that the read does not run directly.
         let pipeline = send(world, &[format!("INCR {first}"), format!("GET {second}"), format!("INCR {second}")]).await;
         world.advance(MOMENT * 4).await?;
-        assert!(pipeline.is_finished(), "the pipeline waits for the stalled router");
+        assert!(pipeline.is_finished(), "the pipeline waits");
         assert_eq!(replies(world, pipeline).await?, ["1", "Reply(Null)", "1"]);
         Ok(())
     });

@@ -242,7 +242,7 @@ fn no_worker_acknowledges_a_write_that_its_follower_lacks() {
         let mut writes = Vec::new();
         for worker in 0..2 {
             let key = key_headed_by(world, "n1", |range| range.worker(2) == worker).await;
-            // Clients are assigned to workers in turn, so one of these writes directly and the other sends a bundle.
+            // Clients are assigned to workers in turn, so one of these writes directly and the other through its router.
             for name in 0..2 {
                 let address = world.servers[0].settings.client.listen;
                 let client = Connection::to(&world.network, name, address).await.ok_or("the node is not listening")?;
@@ -315,7 +315,7 @@ fn allocations(command: &str, reply: &str, (times, workers): (usize, usize)) -> 
         }
         turns.tick().await;
     };
-    let plan = Plan { servers: 1, copies: 1, workers, multi_key: MultiKey::Split, ..Plan::DEFAULT };
+    let plan = Plan { servers: 1, copies: 1, workers, ..Plan::DEFAULT };
     allocation_counter::measure(|| run_simulation(7, |_| plan, run_pipelines)).count_total
 }
 
@@ -370,9 +370,6 @@ fn bundles_allocate_per_worker_and_not_per_command() {
     let baseline = allocations("", "", (0, 2));
     let more = allocations(&gets, &"$-1\r\n".repeat(64), (1, 2)) - baseline;
     assert!(more < 32_000, "{more} allocations for 64 thousand GETs");
-    let mget = format!("*65\r\n$4\r\nMGET\r\n{}", gets.replace("*2\r\n$3\r\nGET\r\n", ""));
-    let more = allocations(&mget, &format!("*64\r\n{}", "$-1\r\n".repeat(64)), (1, 2)) - baseline;
-    assert!(more < 48_000, "{more} allocations for a thousand MGETs of 64 keys");
 }
 
 /// The replies to a fixed sequence of random pipelines, which should not depend on the shape of the mesh.

@@ -17,7 +17,8 @@
 //! ├── Store                      every worker     store/
 //! ├── Router                     every worker     client/
 //! ├── Gateway                    every worker     client/
-//! │   └── Session                per client       client/
+//! │   ├── SessionLoop            every worker     client/    a task that writes most replies
+//! │   └── SessionActor           per client       client/
 //! └── archive Writer             archive thread   archive/
 //! ```
 //!
@@ -25,7 +26,7 @@
 //! restarted: a state machine that has lost its state cannot safely continue, and the mesh already handles a node that
 //! restarts. If an actor that the node depends on stops, the process exits.
 //!
-//! A client command goes from `Session` to `Router` to `Store`, unless the session can run it on the fast path. A peer
+//! A client command goes from `Session` to `Router` to `Store`, unless the session can run it directly. A peer
 //! message goes from `Connection` through `Dispatcher` to its actor. An outgoing one is encoded into the `Outbox` that
 //! the `ConnectionTable` selects.
 //!

@@ -18,17 +18,17 @@ pub enum BatchMessage {
     Memory(MemoryMessage),
 }
 
-/// Commands of one client, to be run in order.
+/// Commands of one or more clients, to be run in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandBatch {
     /// Matches replies to this batch. The sender never reuses an id.
     pub id: u64,
-    /// The database that the client has chosen with `SELECT`.
+    /// The database that the clients have chosen with `SELECT`.
     pub database: u8,
     /// Whether the replies are encoded in RESP3 rather than RESP2.
     pub is_resp3: bool,
-    /// Whether keyspace hits and misses are counted by the forwarding node instead of the head. The forwarding node may discard
-    /// replies and repeat the reads, which the head would count twice.
+    /// Whether keyspace hits and misses are counted by the forwarding node instead of the head. Only a node of 0.4.0
+    /// sets it, and a later head ignores it.
     pub counts_lookups: bool,
     /// The commands as the client sent them: complete RESP arrays, concatenated.
     pub commands: Bytes,

@@ -124,13 +124,12 @@ fn only_the_edges_use_the_legacy_encodings() {
 /// Replication may use the keyspace and the store's shared state, but nothing that knows a command.
 #[test]
 fn replication_imports_no_command() {
-    const ALLOWED: [&str; 7] = [
+    const ALLOWED: [&str; 6] = [
         // A visibility, not an import.
         "crate::chain)",
         "crate::chain::replication",
         "crate::chain::context",
         "crate::exactly_once",
-        "crate::forwarding",
         "crate::store::Effect",
         "keyval_engine::keyspace",
     ];

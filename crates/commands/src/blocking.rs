@@ -8,6 +8,7 @@
 //! ```
 //!
 //! - One request is outstanding at a time. The router takes it to the current head, so the command outlasts moves and failovers.
+//!   The driver may first offer an attempt to the store of its own worker.
 //! - An attempt with an unknown outcome is followed by another only after a head has confirmed that it took nothing.
 //! - `PRESUMED` blocks the client like `BLOCKED`, but a timeout ends the command only after a `BLOCKED` or a refusal.
 //! - If its keys move to another range, the command goes on at the coordinator, which follows them.
@@ -66,6 +67,8 @@ pub enum Input {
     Timer,
     /// The reply to the outstanding request.
     Reply(Response),
+    /// The driver has taken the outstanding attempt straight to a store, which has not run it.
+    Declined,
     /// Ends the command as soon as no result can be lost by that.
     Interrupt(Interruption),
 }
@@ -138,6 +141,12 @@ impl Machine for BlockingCommand {
                 if let Some(result) = self.on_reply(now, reply.into_reply().into(), is_transient) {
                     return effects.push(Effect::Finish(Some(result)));
                 }
+            }
+            Input::Declined => {
+                assert!(self.step == Step::Attempt && self.send_at.is_none(), "only an attempt is declined");
+                self.next_attempt -= 1;
+                self.send_at = Some(now);
+                self.withdraw_at = None;
             }
             Input::Interrupt(interruption) => self.interrupt(now, interruption, effects),
         }

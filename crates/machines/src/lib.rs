@@ -26,16 +26,7 @@ pub mod store;
 /// The fast path, on which a client session executes commands directly on its worker's store, bypassing the router.
 pub mod direct {
     pub use crate::store::direct::{
-        Client, DirectCall, DirectTransaction, Execution, Lookahead, MAX_ARGUMENTS, MAX_REPLY_LOG_BYTES,
-        TransactionLookahead,
+        Client, ClientOptions, DirectCall, DirectTransaction, Execution, Lookahead, MAX_ARGUMENTS, MAX_REPLY_LOG_BYTES,
+        ParsedCommand, TransactionLookahead,
     };
-}
-
-/// The router's rule for lost replies, its timeout and its errors, which also apply to commands that are forwarded in batches. Such a
-/// command may also be answered by the tail of its range.
-pub mod forwarding {
-    pub use crate::chain::replication::replies::tail::{TailReply, is_tail_of_pair};
-    pub use crate::router::deadlines::GRACE;
-    pub use crate::router::refusals::{head_lost, link_broke, overtaken, unanswered, unconfirmed};
-    pub use crate::router::resending::is_head_lost;
 }

@@ -5,33 +5,8 @@ use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::Call;
 use keyval_engine::commands::groups::Locator;
 use keyval_machines::direct::{DirectCall, DirectTransaction};
-use keyval_machines::store::Store;
 use keyval_messages::client::Reply;
-use keyval_resp::Protocol;
-use keyval_types::{Database, RangeId};
-
-/// The state of a connection that the routes depend on.
-#[derive(Clone, Copy, Debug)]
-pub struct Client {
-    /// The RESP version in which to encode the replies.
-    pub protocol: Protocol,
-    /// Whether the client accepts a read from a replica that is not the head.
-    pub replica_reads: bool,
-    /// The database that the client has selected.
-    pub database: Database,
-    /// Whether commands for other nodes are forwarded, rather than answered with `MOVED`.
-    pub forwards: bool,
-    /// Whether `MGET` may run as an independent command for each key although the mesh could make it atomic.
-    pub splits_reads: bool,
-}
-
-impl Client {
-    /// Finds the ranges of the client's keys. Only on the client port may a command use several.
-    #[inline(always)]
-    pub(crate) fn locator(self, store: &Store) -> Option<Locator<'_>> {
-        store.locator_for(self.database, self.forwards)
-    }
-}
+use keyval_types::RangeId;
 
 /// What the statistics need to know of a reply.
 #[derive(Clone, Copy, Debug)]
@@ -75,9 +50,9 @@ pub trait Host {
     /// Whether a script or `EXEC` for a range publishes no message that could overtake an earlier one of the connection.
     fn keeps_message_order(&self, call: Call<'_>, range: RangeId, dictionary: &Dictionary) -> bool;
 
-    /// Whether a script may be sent together with later commands: the node knows it, and expects it to stay within its range
-    /// or a packed mesh.
-    fn knows_script(&self, call: Call<'_>, locator: Locator<'_>) -> bool;
+    /// Whether a script may be sent together with later commands: the dictionary has it, and the node
+    /// expects it to stay within its range or a packed mesh.
+    fn knows_script(&self, call: Call<'_>, locator: Locator<'_>, dictionary: &Dictionary) -> bool;
 
     /// Some direct commands are about to run.
     fn begin_group<'a>(&mut self) -> Self::Group<'a>;

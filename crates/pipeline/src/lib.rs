@@ -1,19 +1,27 @@
-//! The way from a client's input to the heads and back. It decides the route of each command, when the command may start, and what
-//! becomes of it if its reply is lost. It has no clock, socket or thread, so sessions and the simulator drive the same code.
+//! The way from a client's input to its replies. The pipeline chooses the route of each command, and
+//! decides when it may start. It has no clock, socket or thread, so sessions and the simulator drive
+//! the same code.
 //!
-//! Each command takes the cheapest route that can run it:
+//! There are three routes:
 //!
-//! 1. *Direct* (`direct`): a data command for a range of this worker runs from the input buffer, and replies in place.
-//! 2. *Bundled* (`round`, `bundle`): data commands for other workers travel there as raw bytes, and run directly there.
-//! 3. *Forwarded* (`forwarded`): the same for other nodes.
-//! 4. *Routed* (`batch`): the driver parses anything else, and adds requests for the router. So it does with a declined command.
+//! 1. *Direct*: a data command for a shard of this worker runs from the input buffer, and replies in
+//!    place (`start`).
+//! 2. *Queued*: any other command for one shard goes to the worker's router, which returns its reply.
+//!    Most go as raw bytes (`batch/queued`), which the shard's worker runs directly (`bundle`). The
+//!    driver parses the others, and adds them as requests (`batch/requests`).
+//! 3. *Coordinated*: a command that needs several shards is a request for the worker's coordinator.
 //!
-//! - The commands for one range keep their order: none overtakes a request, and no request starts before the direct writes are over.
-//! - The first three routes keep the order of a whole shard, and a command on them may use all its ranges. The router keeps only that
-//!   of a range, so a request for a whole shard (`shards`) has a stage to itself and its like.
-//! - Commands for different ranges start in *stages* (`order`).
-//! - One table of key groups routes all commands of a batch, so that a key has one range in it ([`planning_dictionary`]).
-//! - The first three routes send a command once. If its outcome is unknown, it goes to the router under the number that it had.
+//! # Invariants
+//!
+//! - The pipeline sends nothing twice, and has no timeout. A direct write with an unknown outcome goes
+//!   to the router under the number that it had (`direct_writes`).
+//! - Commands for different shards start in *stages* (`order`).
+//! - No request starts before all direct writes and raw commands are answered, and no raw command is
+//!   added behind a request. A direct command overtakes neither for its keys.
+//! - Direct and raw commands keep the order of a whole shard, and may use all its ranges. Requests keep
+//!   only that of a range, so one for a whole shard (`shards`) has a stage to itself and its like.
+//! - One table of key groups locates all commands of a batch, so that a key has one range in it
+//!   ([`planning_dictionary`]).
 //!
 //! A driver passes each read to [`Pipeline::start`], and each reply to the matching `on_` method. After either it performs the
 //! [`Step`]s of [`Pipeline::next_step`], and then writes the replies of the [`Batch`].
@@ -22,25 +30,18 @@
 
 mod batch;
 mod bundle;
-mod direct;
-mod forwarded;
+mod direct_writes;
 mod host;
 mod order;
 mod pipeline;
-mod resending;
-mod round;
-mod routes;
 mod shards;
-mod spares;
+mod start;
 mod worker;
 
 pub use batch::{Batch, Known};
-pub use bundle::{Bundle, Cost, Meter, PeerBundles, divide};
-pub use forwarded::{CHECK_INTERVAL, Forwarded, Returned, sender_of};
-pub use host::{Client, Host, Observed, Summary};
+pub use bundle::{Bundle, Meter};
+pub use host::{Host, Observed, Summary};
 pub use order::Ordering;
 pub use pipeline::{Context, MAX_UNREAD_BYTES, Pipeline, Step, Turn};
-pub use round::{Replies, Sent, Unpacked};
-pub use routes::{Destination, Peer, planning_dictionary};
-pub use shards::Shards;
+pub use shards::{Shards, planning_dictionary};
 pub use worker::WorkerState;

@@ -18,7 +18,6 @@
 use bytes::Bytes;
 use keyval_commands::{lookup, precedence};
 use keyval_engine::commands::Precedence;
-use keyval_engine::commands::groups::Locator;
 use keyval_faults::planted::{self, Bug};
 use keyval_types::RangeId;
 
@@ -62,10 +61,10 @@ pub(crate) enum Extent {
 }
 
 impl Access {
-    /// The access of a raw command whose routing key is in this range.
+    /// The access of a raw command whose first key is in `range`. `shard` is present if it may use others.
     #[inline(always)]
-    pub fn raw(precedence: Precedence, range: RangeId, writes: bool, locator: Locator<'_>) -> Self {
-        match locator.shard_of(range) {
+    pub fn raw(precedence: Precedence, range: RangeId, shard: Option<RangeId>, writes: bool) -> Self {
+        match shard {
             Some(shard) => Self { precedence, range: shard, writes, extent: Extent::Shard },
             None => Self { precedence, range, writes, extent: Extent::Range },
         }
@@ -118,11 +117,6 @@ impl Stages {
         self.last.is_none()
     }
 
-    /// Whether some command has to wait for another stage.
-    pub fn has_several(&self) -> bool {
-        self.last.is_some_and(|last| last > 0)
-    }
-
     /// The earliest stage for the next command.
     #[inline]
     pub fn stage_of(&self, access: Access) -> u16 {
@@ -151,11 +145,6 @@ impl Stages {
     #[inline]
     fn behind_script(&self, range: RangeId) -> u16 {
         self.script.map_or(0, |(own, stage)| stage.saturating_add(u16::from(own != range)))
-    }
-
-    /// Whether the commands for some ranges wait for a script.
-    pub fn has_script(&self) -> bool {
-        self.script.is_some()
     }
 
     /// The earliest stage for a next command that may use any range.

@@ -4,13 +4,25 @@
 //! and a script to the range of its first key. [`Shards::address`] revises that plan. It is a guess
 //! like any route: a head hands back what its shard cannot run.
 
+use std::sync::Arc;
+
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::cross_range::{Confinement, any_range, may_escape, widen};
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::request::{RangeOperation, RangeRequest};
-use keyval_types::{Database, RangeId, Stamp, Version};
+use keyval_types::{Database, RangeId};
+
+/// The dictionary by which a driver plans a parsed command. `of_batch` is that of the worker's store when the batch began, and decides
+/// where keys belong. The node's `latest` one knows more of heads and ranges, and serves if it has the same key groups.
+#[inline]
+pub fn planning_dictionary<'a>(
+    latest: &'a Arc<Dictionary>,
+    of_batch: Option<&'a Arc<Dictionary>>,
+) -> &'a Arc<Dictionary> {
+    of_batch.filter(|of_batch| of_batch.groups().version() != latest.groups().version()).unwrap_or(latest)
+}
 
 /// What decides whether the requests of a connection to the client port go to whole shards.
 #[derive(Clone, Copy, Debug)]
@@ -92,18 +104,10 @@ impl<'a> Shards<'a> {
 }
 
 /// The id of a range's shard, if that has other ranges too.
-pub(crate) fn shard_with_others(dictionary: &Dictionary, range: RangeId) -> Option<RangeId> {
+fn shard_with_others(dictionary: &Dictionary, range: RangeId) -> Option<RangeId> {
     let id = dictionary.shard_id(range);
     (id != range || dictionary.shard(range).ranges().len() > 1).then_some(id)
 }
 
-/// Whether a range may have changed its shard since a version of the dictionary. That changes its chain.
-#[inline]
-pub(crate) fn may_have_regrouped(dictionary: &Dictionary, range: RangeId, since: Version) -> bool {
-    since < dictionary.version
-        && dictionary.chains.get(usize::from(range.0)).is_some_and(|chain| chain.changed > since)
-        && dictionary.shard(range).base() != Stamp::default()
-}
-
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

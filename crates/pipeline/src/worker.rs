@@ -1,70 +1,86 @@
-//! What the pipelines of one worker share: the cached routes, and the numbers of their writes.
+//! What the pipelines of one worker share: the numbers of their direct writes, and unused buffers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use keyval_control::dictionary::Dictionary;
-use keyval_engine::commands::groups::Locator;
+use keyval_machines::direct::ClientOptions;
 use keyval_machines::exactly_once::{Numbers, Sender};
-use keyval_machines::store::{Config, Store};
-use keyval_types::RangeId;
+use keyval_machines::router::raw::RawCommands;
+use keyval_machines::store::Config;
+use keyval_types::{Instant, RangeId};
 
-use crate::bundle::first_command;
-use crate::host::Client;
-use crate::routes::Routes;
-use crate::spares::Spares;
+/// A worker keeps at most this many bytes of unused lists.
+const MAX_SPARE_BYTES: usize = 2 << 20;
 
 /// What the pipelines of one worker share.
 #[derive(Debug)]
 pub struct WorkerState {
-    /// The worker's index on its node.
-    pub(crate) number: usize,
-    pub(crate) workers: usize,
-    /// How long after its first send a lost write is sent again (`client.park`).
-    pub(crate) park: Duration,
-    pub(crate) routes: Routes,
+    pub(crate) config: Config,
     pub(crate) sender: Sender,
     pub(crate) numbers: Numbers,
-    pub(crate) spares: Spares,
+    /// The block from which the encoded replies of consecutive bundles are cut.
+    pub(crate) reply_block: BytesMut,
+    /// Emptied lists, so that an idle connection holds none and a busy one allocates none.
+    #[expect(clippy::vec_box, reason = "the boxes themselves are reused")]
+    spares: Vec<Box<RawCommands>>,
+    spare_bytes: usize,
 }
 
 impl WorkerState {
     /// The state for the worker whose store has this configuration.
-    pub fn new(Config { me, incarnation, worker, workers, park }: Config) -> Self {
-        let (routes, sender) = (Routes::new(me, workers), Sender::sessions(me, incarnation, worker));
-        Self { number: worker, workers, park, routes, sender, numbers: Numbers::default(), spares: Spares::default() }
+    pub fn new(config: Config) -> Self {
+        Self {
+            config,
+            sender: Sender::sessions(config.me, config.incarnation, config.worker),
+            numbers: Numbers::default(),
+            reply_block: BytesMut::new(),
+            spares: Vec::new(),
+            spare_bytes: 0,
+        }
     }
 
     /// Takes a new value of `client.park`.
     pub fn set_park(&mut self, park: Duration) {
-        self.park = park;
+        self.config.park = park;
     }
 
-    /// Whether another worker or node serves a key. The store would decline its command, but only after loading a range that is
-    /// rarely in the CPU cache.
+    /// An empty list. A spare one keeps its dictionary, whose reference count would otherwise bounce
+    /// between the cores.
     #[inline]
-    pub fn is_key_elsewhere(&mut self, store: &Store, locator: Locator<'_>, key: &[u8]) -> bool {
-        self.is_elsewhere(store, || Some(locator.range_of(key)))
+    pub(crate) fn new_list(
+        &mut self,
+        dictionary: &Arc<Dictionary>,
+        shard: RangeId,
+        client: ClientOptions,
+        now: Instant,
+    ) -> Box<RawCommands> {
+        let Some(mut list) = self.spares.pop_if(|list| Arc::ptr_eq(&list.dictionary, dictionary)) else {
+            self.spares.clear();
+            self.spare_bytes = 0;
+            return Box::new(RawCommands::new(dictionary.clone(), shard, client, now));
+        };
+        self.spare_bytes -= footprint(&list);
+        list.shard = shard;
+        list.client = client;
+        list.passes_on = client.forwards;
+        list.since = now;
+        list
     }
 
-    /// The same for the command at the front of `input`.
-    pub(crate) fn is_command_elsewhere(&mut self, store: &Store, client: Client, input: &[u8]) -> bool {
-        self.is_elsewhere(store, || Some(first_command(input, client.locator(store)?)?.0))
-    }
-
-    /// Whether no other worker of this node has a shard.
+    /// Keeps a list that is no longer needed, if there is room.
     #[inline]
-    pub(crate) fn has_all_shards(&self, dictionary: &Dictionary) -> bool {
-        self.number == 0 && dictionary.workers_with_shards(self.workers) == 1
+    pub(crate) fn recycle(&mut self, mut list: Box<RawCommands>) {
+        list.clear();
+        if self.spare_bytes + footprint(&list) <= MAX_SPARE_BYTES {
+            self.spare_bytes += footprint(&list);
+            self.spares.push(list);
+        }
     }
+}
 
-    /// `range` is not called if this is the only worker of the mesh that has shards.
-    #[inline]
-    fn is_elsewhere(&mut self, store: &Store, range: impl FnOnce() -> Option<RangeId>) -> bool {
-        let dictionary =
-            store.dictionary().filter(|dictionary| dictionary.roster.len() > 1 || !self.has_all_shards(dictionary));
-        let Some((dictionary, range)) = dictionary.and_then(|it| Some((it, range()?))) else { return false };
-        self.routes.adopt(dictionary);
-        let route = self.routes.of(range, dictionary);
-        route.replica.is_none() && route.head.is_some_and(|head| usize::from(head) != self.number)
-    }
+#[inline]
+fn footprint(list: &RawCommands) -> usize {
+    size_of::<RawCommands>() + list.capacity()
 }

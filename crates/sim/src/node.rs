@@ -24,18 +24,19 @@ use keyval_control::{election, heartbeat, joining, ownership};
 use keyval_engine::commands::cross_range::Confinement;
 use keyval_faults::sites;
 use keyval_machines::coordinator::{self, Coordinator};
+use keyval_machines::router::raw::RawInput;
 use keyval_machines::store::{Progress, Store};
 use keyval_machines::{Machine, router, store};
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::cross_range::Overdue as Leftover;
 use keyval_messages::election::Recovered;
+use keyval_messages::forwarding::BatchReplies;
 use keyval_messages::node::Forecast;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::ownership::{MeshSettings, NodeDescriptor};
 use keyval_messages::peer::Lane;
 use keyval_messages::request::RelayMessage;
-use keyval_pipeline::sender_of;
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId};
 
 pub(crate) use control::Proposal;
@@ -59,7 +60,7 @@ enum Delivery {
 pub(crate) struct RouteCounts {
     /// Commands that ran from their raw bytes, on any worker.
     pub direct: u64,
-    /// Bundles for other workers, and for other nodes.
+    /// Messages of raw commands for other workers, and for other nodes.
     pub bundled: u64,
     pub forwarded: u64,
     /// Batches of requests from sessions to routers.
@@ -348,12 +349,6 @@ impl Node {
         self.tickets
     }
 
-    /// Reports that no byte of a forwarded batch of commands was sent.
-    pub(crate) fn on_batch_not_sent(&mut self, id: u64, now: Now, out: &mut Vec<Output>) {
-        self.post_to_worker(sender_of(id, self.workers.len()), WorkerInput::NotSent(id));
-        self.deliver(now, out);
-    }
-
     /// Fires the timer of each state machine that is due, and asserts that it then moves its deadline forward.
     pub(crate) fn fire_timers(&mut self, now: Now, out: &mut Vec<Output>) {
         self.refresh_deadlines();
@@ -457,12 +452,11 @@ impl Node {
             }
             NodeMessage::Service(_) => unreachable!("simulated nodes have no services"),
             NodeMessage::Batch(BatchMessage::Commands(batch)) => {
-                self.on_commands(peer, connection, &batch, out);
+                self.on_commands(peer, connection, batch);
                 return self.deliver(now, out);
             }
             NodeMessage::Batch(BatchMessage::Replies(replies)) => {
-                self.post_to_worker(sender_of(replies.id, self.workers.len()), WorkerInput::Replies(peer, replies));
-                return self.deliver(now, out);
+                NodeInput::Router(router::Input::Raw(RawInput::Replies(Some(peer), replies)))
             }
             NodeMessage::Batch(BatchMessage::Memory(message)) => {
                 self.post_memory_message(peer, &message);
@@ -488,7 +482,6 @@ impl Node {
         if lane == Lane::Data {
             let input = if up { router::Input::LinkUp(peer) } else { router::Input::LinkDown(peer) };
             self.take_input(NodeInput::Router(input), now, out);
-            (0..self.workers.len()).filter(|_| !up).for_each(|to| self.post_to_worker(to, WorkerInput::LinkDown(peer)));
         }
         for worker in 0..self.stores.len() {
             let input = if up { store::Input::LinkUp(peer) } else { store::Input::LinkDown(peer) };
@@ -586,7 +579,7 @@ impl Node {
                 while let Some((to, handoff)) = self.stores[worker].take_handoff() {
                     self.post(NodeInput::Store(to, store::Input::Handoff(Box::new(handoff))));
                 }
-                self.check_bundles(worker, now, out);
+                self.check_sessions(worker, now, out);
             }
             NodeInput::Router(input) => self.step_routers(input, now, out),
         }
@@ -609,12 +602,19 @@ impl Node {
 
     /// Gives an input to the router that it is for, or to all. A router's ids carry its worker's index, as on the wire.
     fn step_routers(&mut self, mut input: router::Input, now: Now, out: &mut Vec<Output>) {
-        use router::Input::{Carried, NotSent, Outcomes, Overdue, Submit, Withdraw};
+        use router::Input::{Carried, NotSent, Outcomes, Overdue, Raw, Submit, Withdraw};
         let count = self.routers.len();
         let only = match &mut input {
             Submit { session, .. } | Withdraw(session) => Some(self.worker_of_session(*session)),
-            Outcomes { ticket: id, .. } | Carried { id, .. } | NotSent { id, .. } => {
-                Some(sender_of(std::mem::replace(id, *id / count as u64), count))
+            Raw(RawInput::Submit(lists)) => Some(self.worker_of_session(lists[0].session)),
+            Raw(RawInput::FromTail(from_tail)) => Some(from_tail.worker),
+            Outcomes { ticket: id, .. }
+            | Carried { id, .. }
+            | NotSent { id, .. }
+            | Raw(RawInput::Replies(_, BatchReplies { id, .. })) => {
+                let worker = *id % count as u64;
+                *id /= count as u64;
+                Some(worker as usize)
             }
             Overdue(Leftover::Intent { range, .. } | Leftover::Decision { range, .. }) => Some(self.worker(*range)),
             _ => None,

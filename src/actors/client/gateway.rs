@@ -33,7 +33,7 @@ use crate::actors::client::mesh_clients;
 use crate::actors::client::router::Router;
 use crate::actors::client::sentinel;
 use crate::actors::client::session::{
-    CloseForShutdown, IdleTimeoutChanged, Overdue, Place, PortableState, ReplyCache, Session,
+    CloseForShutdown, IdleTimeoutChanged, Overdue, Place, PortableState, ReplyCache, Session, SessionActor, SessionLoop,
 };
 use crate::actors::runtime::accept::{ACCEPT_RETRY_DELAY, Handshakes};
 use crate::actors::runtime::environment::Thread;
@@ -104,7 +104,7 @@ pub struct Gateway {
     node: Arc<Node>,
     worker: usize,
     router: Addr<Router>,
-    sessions: BTreeMap<u64, (Arc<Client>, Addr<Session>)>,
+    sessions: BTreeMap<u64, (Arc<Client>, Addr<SessionActor>)>,
     /// The gateways of all workers, once they have started.
     gateways: Arc<OnceLock<Vec<Addr<Gateway>>>>,
     load: LoadMeter,
@@ -113,6 +113,7 @@ pub struct Gateway {
     idle_timeout: Option<Duration>,
     /// Encoded replies to `COMMAND` and the slot map commands, shared by the sessions of this worker.
     reply_cache: Rc<RefCell<ReplyCache>>,
+    session_loop: Rc<SessionLoop>,
 }
 
 impl Gateway {
@@ -132,6 +133,7 @@ impl Gateway {
             thread.start(move |_| Self {
                 idle_timeout: node.server.idle_timeout(),
                 load: LoadMeter::new(&node.environment),
+                session_loop: SessionLoop::start(Worker::find(&node, worker).expect("stores start before gateways")),
                 gateways,
                 node,
                 worker,
@@ -415,8 +417,9 @@ impl Handler<Connected> for Gateway {
             router: self.router.clone(),
             gateway: context.address(),
             reply_cache: self.reply_cache.clone(),
+            session_loop: self.session_loop.clone(),
         };
-        let session = Session::new(place, client.clone(), stream.ok(), state).start();
+        let session = SessionActor::start(|address| Session::new(place, address, client.clone(), stream.ok(), state));
         self.load.add_client(&client);
         self.sessions.insert(client.id, (client, session));
         self.publish_connections();

@@ -1,45 +1,53 @@
 //! The actor around the routing state machine (`machines::router`) and its transaction coordinator. Each worker has one, for the
 //! sessions of its thread.
 //!
-//! A session submits the commands of one socket read as a batch. The state machine decides which go to this node's stores and which
+//! Raw commands come from the sessions and return to them through the worker's inboxes. A session submits its
+//! requests of one socket read as a batch. The state machine decides which go to this node's stores and which
 //! are forwarded to other nodes. A batch's replies are buffered until the mailbox is empty, and reach the session as one message.
 
 use std::collections::HashMap;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
-use actix::{Addr, AsyncContext, Context, Handler, Message, Recipient};
+use actix::{ActorFuture, Addr, AsyncContext, Context, Handler, Message, Recipient};
 use bytes::Bytes;
 use keyval_commands::blocking::WaiterId;
 use keyval_control::groups::Evidence;
 use keyval_control::{heartbeat, ownership};
 use keyval_machines::coordinator::batches_of;
 use keyval_machines::coordinator::{self, Coordinator};
+use keyval_machines::router::raw::{RawEffect, RawInput};
 use keyval_machines::router::{self, Effect, Input};
+use keyval_messages::batch::BatchMessage;
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::Report;
 use keyval_messages::heartbeat::FailureReason;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{RangeRequest, RelayMessage};
 use keyval_messages::response::Response;
+use keyval_pipeline::Bundle;
 use keyval_types::{Instant, NodeId, Version};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
-use crate::actors::client::session::Session;
-use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
+use crate::actors::client::session::SessionActor;
+use crate::actors::runtime::machine_actor::{Driver, MachineActor};
 use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine_accessors};
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::client_signals::Signal;
 use crate::actors::state::clients::Client;
+use crate::actors::state::connections;
 pub use crate::actors::state::messages::Query;
 use crate::actors::state::messages::{GroupsSample, OrderRequest, SampleGroups};
 use crate::actors::state::node::Node;
 use crate::actors::state::scripts::{ScriptServer, script_clock};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::batches::{Runs, split};
-use crate::actors::store::waiting::{Requester, Run};
+use crate::actors::store::bundle::{Execute, Origin};
+use crate::actors::store::waiting::{Requester, Run, SessionInput};
 use crate::actors::store::worker::Worker;
 
 /// The router yields its thread once it has been busy for this long.
@@ -49,7 +57,7 @@ const TIME_SLICE: Duration = Duration::from_millis(5);
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Submit {
-    pub session: Addr<Session>,
+    pub session: Addr<SessionActor>,
     /// The id of the client that sent the commands.
     pub client: u64,
     pub requests: Vec<RangeRequest>,
@@ -95,7 +103,7 @@ struct PendingBatch {
 }
 
 enum ReplyTo {
-    Session(Addr<Session>),
+    Session(Addr<SessionActor>),
     BlockingCommand(Arc<Client>, WaiterId),
     Query(UnboundedSender<Vec<(u32, Reply)>>),
 }
@@ -106,6 +114,9 @@ pub struct Router {
     /// This actor's address, shared so that a batch need not allocate a copy.
     reply_to: Arc<Recipient<Runs>>,
     worker: usize,
+    shared: Rc<Worker>,
+    /// An empty list, kept for its memory.
+    raw_inputs: Vec<RawInput>,
     /// The version of the dictionary that the routing state machine uses.
     version: Version,
     driver: Driver<Coordinator>,
@@ -136,6 +147,8 @@ impl Router {
         machine.list_long_scripts_in(node.scripts.long_scripts.clone());
         machine.set_server(ScriptServer::for_coordinator(&node));
         Self {
+            shared: Worker::find(&node, worker).expect("stores start before routers"),
+            raw_inputs: Vec::new(),
             node,
             stores,
             reply_to: Arc::new(address.recipient()),
@@ -221,9 +234,66 @@ impl Router {
             }
         }
     }
+
+    /// Steps the state machine with the inputs in the worker's inbox.
+    fn take_raw_inputs(&mut self, context: &mut Context<Self>) {
+        let mut inputs = std::mem::take(&mut self.raw_inputs);
+        self.shared.router_inbox.take(&mut inputs);
+        if !inputs.is_empty() {
+            let transfers = self.changed_transfers();
+            self.step_all(transfers.into_iter().chain(inputs.drain(..).map(Input::Raw)), context);
+            self.report_unsent(context);
+        }
+        self.raw_inputs = inputs;
+    }
+
+    fn perform_raw(&mut self, effect: RawEffect) {
+        match effect {
+            RawEffect::Send(to, mut batch) => {
+                let id = batch.id;
+                batch.id = id * self.node.workers as u64 + self.worker as u64;
+                let Some(outbox) = self.node.connections.outbox_of_worker(to, self.worker) else {
+                    return self.unsent.push((to, id));
+                };
+                self.shared.count_send(&outbox);
+                if connections::push(&outbox, &NodeMessage::Batch(BatchMessage::Commands(batch))).is_err() {
+                    self.unsent.push((to, id));
+                }
+            }
+            RawEffect::Execute(shard, client, batch) => {
+                let execute = Execute { origin: Origin::Router(self.worker), bundle: Bundle::local(batch, client) };
+                let store =
+                    self.shared.store().dictionary().map_or(0, |known| known.worker_of(shard, self.node.workers));
+                // `deliver` ignores the mailbox capacity, but the number of clients bounds the queued messages.
+                deliver(&self.stores[store], execute);
+            }
+            RawEffect::Answered(list) => self.shared.session_inbox.push(SessionInput::Answered(list)),
+            RawEffect::InvalidReplies(peer) => {
+                tracing::warn!(peer = %self.node.name_of(peer), "received invalid replies to forwarded commands");
+            }
+        }
+    }
 }
 
-critical_actor!(Router, "router", |_, context| _ = context.spawn(FlushOnIdle));
+/// The future that flushes whenever the router has emptied its mailbox, or the worker's inbox has inputs.
+struct Intake;
+
+impl ActorFuture<Router> for Intake {
+    type Output = ();
+
+    fn poll(
+        self: Pin<&mut Self>,
+        router: &mut Router,
+        context: &mut Context<Router>,
+        task: &mut std::task::Context<'_>,
+    ) -> Poll<()> {
+        router.shared.router_inbox.watch(task.waker());
+        router.flush(context);
+        Poll::Pending
+    }
+}
+
+critical_actor!(Router, "router", |_, context| _ = context.spawn(Intake));
 arm_timer_on_start!(Router);
 
 impl Handler<Submit> for Router {
@@ -340,6 +410,7 @@ impl Handler<Input> for Router {
                     self.step(Input::NotSent { peer: *peer, id: number / workers }, context);
                 }
             }
+            Input::Raw(RawInput::Replies(Some(_), _)) => self.shared.count_thread_change(),
             _ => {}
         }
         self.step_and_yield([input], context);
@@ -357,6 +428,7 @@ impl MachineActor for Router {
 
     fn perform(&mut self, effect: Effect, _context: &mut Context<Self>) {
         match effect {
+            Effect::Raw(effect) => self.perform_raw(effect),
             Effect::Local { ticket, requests } => self.send_to_stores(ticket, requests),
             Effect::Carry { to, id, requests } => {
                 // Encode this worker's number in the batch id, so that the peer's replies are passed back to this router.
@@ -379,6 +451,7 @@ impl MachineActor for Router {
     }
 
     fn flush(&mut self, context: &mut Context<Self>) {
+        self.take_raw_inputs(context);
         // The end of a transaction leaves before its reply, and so ahead of the client's next command.
         if self.driver.machine().has_unsent_batches() {
             self.step(Input::Timer, context);

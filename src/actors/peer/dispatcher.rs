@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use actix::prelude::SendError;
 use actix_rt::time::sleep;
+use bytes::Bytes;
+use keyval_machines::router::raw::RawInput;
 use keyval_machines::{router, store};
 use keyval_messages::batch::{BatchMessage, CommandBatch};
 use keyval_messages::chain::ChainFrame;
@@ -15,7 +17,7 @@ use keyval_messages::forwarding::{BatchReplies, MemoryMessage};
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{NotApplied, Outcome, RelayMessage};
 use keyval_messages::watches::WatchHandover;
-use keyval_pipeline::{PeerBundles, divide, sender_of};
+use keyval_pipeline::Bundle;
 use keyval_types::{Instant, NodeId};
 
 use crate::actors::peer::connection::Remote;
@@ -25,8 +27,7 @@ use crate::actors::state::outbox::Outbox;
 use crate::actors::store::actor::{MemoryMail, PeerFrames};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::batches::split;
-use crate::actors::store::bundle::{Execute, Origin, send_replies};
-use crate::actors::store::forwarded::BatchEvent;
+use crate::actors::store::bundle::{Execute, Origin};
 use crate::actors::store::waiting::Requester;
 use crate::actors::store::worker::Worker;
 
@@ -61,15 +62,6 @@ impl Dispatcher {
         }
     }
 
-    /// Tells worker `sender` that commands which it forwarded to a peer were not sent, or that the connection broke. The event takes
-    /// the same path as the peer's replies, so that it stays in order with them.
-    pub fn notify_sender(&self, sender: usize, event: BatchEvent) {
-        match Worker::on_this_thread(&self.node, self.worker, sender) {
-            Some(worker) => worker.on_batch_event(event),
-            None => deliver(&self.stores[sender], event),
-        }
-    }
-
     pub fn node(&self) -> &Node {
         &self.node
     }
@@ -91,7 +83,7 @@ impl Dispatcher {
             }
             NodeMessage::Chain(frame) => self.deliver_frames(from, &mut vec![frame]).await,
             NodeMessage::Relay(message) => self.on_relay(from, message, replies).await,
-            NodeMessage::Batch(BatchMessage::Commands(batch)) => self.on_commands(from.node, &batch, replies).await,
+            NodeMessage::Batch(BatchMessage::Commands(batch)) => self.on_commands(from.node, batch, replies).await,
             NodeMessage::Batch(BatchMessage::Replies(replies)) => self.on_replies(from.node, replies).await,
             NodeMessage::Batch(BatchMessage::Memory(message)) => self.on_memory(from.node, message).await,
             NodeMessage::Watches(handover) => self.on_watches(from, handover).await,
@@ -126,38 +118,32 @@ impl Dispatcher {
         true
     }
 
-    async fn on_commands(&self, peer: NodeId, batch: &CommandBatch, replies: &Arc<Outbox>) -> bool {
-        for (store, bundle) in self.bundles_of(peer, batch, replies) {
-            let bundle = Execute { origin: Origin::Peer(replies.clone()), bundle };
-            if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
-                bundle.execute(&worker, self.node.now());
-                continue;
-            }
-            if !send_or_wait(&self.node, &self.stores[store], bundle).await {
-                return false;
-            }
-        }
-        true
-    }
-
-    /// Splits a peer's batch of forwarded commands by worker. If that fails, replies that none has run and returns no parts.
-    fn bundles_of(&self, peer: NodeId, batch: &CommandBatch, replies: &Arc<Outbox>) -> PeerBundles {
-        let worker = self.worker.filter(|_| self.node.workers > 1).and_then(|number| Worker::find(&self.node, number));
-        let bundles = divide(peer, batch, self.node.workers, worker.as_ref().map(|worker| worker.store()).as_deref());
-        bundles.unwrap_or_else(|declined| {
-            send_replies(replies, declined);
-            PeerBundles::new()
-        })
-    }
-
-    async fn on_replies(&self, peer: NodeId, replies: BatchReplies) -> bool {
-        let sender = sender_of(replies.id, self.node.workers);
-        let event = BatchEvent::Replies(peer, replies);
-        if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, sender) {
-            worker.on_batch_event(event);
+    async fn on_commands(&self, peer: NodeId, batch: CommandBatch, replies: &Arc<Outbox>) -> bool {
+        let bundle = Bundle::of_peer(peer, batch);
+        let store = match self.worker.and_then(|number| Worker::find(&self.node, number)) {
+            Some(own) => bundle.worker(&own.store(), self.node.workers),
+            None => 0,
+        };
+        let execute = Execute { origin: Origin::Peer(replies.clone()), bundle };
+        if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
+            execute.execute(&worker, self.node.now());
             return true;
         }
-        send_or_wait(&self.node, &self.stores[sender], event).await
+        send_or_wait(&self.node, &self.stores[store], execute).await
+    }
+
+    async fn on_replies(&self, peer: NodeId, mut replies: BatchReplies) -> bool {
+        let workers = self.node.workers as u64;
+        let sender = (replies.id % workers) as usize;
+        replies.id /= workers;
+        // The replies outlive this call, and would keep the connection from reusing its read buffer.
+        replies.encoded = Bytes::copy_from_slice(&replies.encoded);
+        let input = RawInput::Replies(Some(peer), replies);
+        if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, sender) {
+            worker.router_inbox.push(input);
+            return true;
+        }
+        send_or_wait(&self.node, &self.node.actors().routers[sender], router::Input::Raw(input)).await
     }
 
     async fn on_memory(&self, from: NodeId, message: MemoryMessage) -> bool {

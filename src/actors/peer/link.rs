@@ -18,10 +18,10 @@ use actix_rt::time::sleep;
 use bytes::BytesMut;
 use keyval_broker::Broker;
 use keyval_control::{election, heartbeat};
+use keyval_machines::router::raw::RawInput;
 use keyval_machines::{router, store};
 use keyval_messages::node::DataLink;
 use keyval_messages::peer::Lane;
-use keyval_pipeline::sender_of;
 use keyval_types::{FeatureLevel, NodeId};
 use keyval_wire::frame;
 use tokio::io::AsyncWriteExt;
@@ -35,7 +35,6 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::connections::LastReceived;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{FrameKind, LinkState, Outbox};
-use crate::actors::store::forwarded::BatchEvent;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
@@ -344,12 +343,9 @@ impl LinkTask {
         let workers = self.node.workers as u64;
         for kind in frames {
             match kind {
-                FrameKind::Forward(number) => {
+                FrameKind::Forward(number) | FrameKind::Batch(number) => {
                     let router = &self.node.actors().routers[(number % workers) as usize];
                     deliver(router, router::Input::NotSent { peer: self.peer, id: number / workers });
-                }
-                FrameKind::Batch(id) => {
-                    self.dispatcher.notify_sender(sender_of(id, self.node.workers), BatchEvent::NotSent(id));
                 }
                 FrameKind::Control | FrameKind::Reply | FrameKind::Chain => {}
             }
@@ -381,7 +377,7 @@ impl LinkTask {
 
     fn report_down(&self) {
         if let DataLink::Worker { worker, .. } = self.role {
-            self.dispatcher.notify_sender(worker, BatchEvent::LinkDown(self.peer));
+            deliver(&self.node.actors().routers[worker], router::Input::Raw(RawInput::LinkDown(self.peer)));
             // The store resynchronises at once, over the shared connection.
             return self.report_up();
         }
@@ -399,9 +395,6 @@ impl LinkTask {
             self.node.pubsub.link_down(self.peer);
             for router in &self.node.actors().routers {
                 deliver(router, router::Input::LinkDown(self.peer));
-            }
-            for worker in 0..self.node.workers {
-                self.dispatcher.notify_sender(worker, BatchEvent::LinkDown(self.peer));
             }
         }
         self.dispatcher.notify_stores(|| store::Input::LinkDown(self.peer));

@@ -7,6 +7,7 @@ pub mod environment;
 pub mod exit;
 #[cfg(test)]
 pub mod faults;
+pub mod local_inbox;
 pub mod machine_actor;
 pub mod macros;
 pub mod mailbox;

@@ -85,7 +85,7 @@ pub struct Clients {
 
 impl Client {
     pub fn record_activity(&self, wall_ms: u64, state: &ConnectionState, command: &'static str) {
-        self.active_ms.store(wall_ms, Ordering::Relaxed);
+        self.record_time(wall_ms);
         let mut latest = lock(&self.latest);
         latest.1 = command;
         if latest.0 != *state {
@@ -96,6 +96,12 @@ impl Client {
             }
             latest.0 = state.clone();
         }
+    }
+
+    /// Records when the client last sent a command.
+    #[inline]
+    pub fn record_time(&self, wall_ms: u64) {
+        self.active_ms.store(wall_ms, Ordering::Relaxed);
     }
 
     fn shown(&self, address: SocketAddr) -> String {

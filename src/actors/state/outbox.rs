@@ -86,7 +86,7 @@ pub enum FrameKind {
     Control,
     /// Client requests that a router forwards to the peer, with the id of their batch.
     Forward(u64),
-    /// Raw commands that a session forwards to the peer without the router, with the id of their batch.
+    /// Raw commands that a router forwards to the peer, with the id of their batch.
     Batch(u64),
     /// The outcomes of forwarded commands.
     Reply,
@@ -148,8 +148,8 @@ impl State {
         match self.link {
             _ if self.broken => false,
             LinkState::Up | LinkState::Idle => true,
-            // Replication frames and replies are valid only on the connection that they were meant for. A session's raw commands
-            // are refused too, so that they fall back to the router, which can reroute them while the connection is down.
+            // Replication frames and replies are valid only on the connection that they were meant for. Raw commands are refused
+            // too, so that they become requests, which the router can reroute while the connection is down.
             LinkState::Dialling => !matches!(kind, FrameKind::Chain | FrameKind::Reply | FrameKind::Batch(_)),
             LinkState::Down => false,
         }

@@ -1,7 +1,7 @@
 //! The store actor. Each worker thread has one, for the shards that the dictionary gives it.
 //!
 //! It takes batches of requests from this node's routers and from other nodes, and answers each in parts as outcomes become certain. It
-//! also executes the raw commands (`Bundle`) that sessions on other threads and nodes send, and owns the state machine's timer.
+//! also executes the raw commands (`Bundle`) that routers on other threads and nodes send, and owns the state machine's timer.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,7 +11,6 @@ use keyval_machines::store::{self, Effect, Input};
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::forwarding::MemoryMessage;
 use keyval_messages::request::RangeRequest;
-use keyval_pipeline::CHECK_INTERVAL;
 use keyval_types::{Incarnation, NodeId};
 
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor, Pause};
@@ -20,8 +19,7 @@ use crate::actors::runtime::mailbox::offer;
 use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
 use crate::actors::store::addresses::Stores;
-use crate::actors::store::bundle::Execute;
-use crate::actors::store::forwarded::{BatchEvent, WatchForwarded};
+use crate::actors::store::bundle::{Execute, Origin};
 use crate::actors::store::waiting::Requester;
 use crate::actors::store::worker::{Shared, Worker};
 
@@ -113,31 +111,11 @@ impl Handler<Execute> for Store {
     type Result = ();
 
     fn handle(&mut self, bundle: Execute, context: &mut Context<Self>) {
-        self.shared.count_thread_change();
+        if !matches!(bundle.origin, Origin::Router(router) if router == self.worker) {
+            self.shared.count_thread_change();
+        }
         bundle.execute(&self.shared, self.node.now());
         self.yield_if_busy(context);
-    }
-}
-
-impl Handler<BatchEvent> for Store {
-    type Result = ();
-
-    fn handle(&mut self, event: BatchEvent, context: &mut Context<Self>) {
-        self.shared.count_thread_change();
-        self.shared.on_batch_event(event);
-        self.yield_if_busy(context);
-    }
-}
-
-impl Handler<WatchForwarded> for Store {
-    type Result = ();
-
-    fn handle(&mut self, _: WatchForwarded, context: &mut Context<Self>) {
-        context.run_later(CHECK_INTERVAL, |store, context| {
-            if store.shared.check_forwarded() {
-                store.handle(WatchForwarded, context);
-            }
-        });
     }
 }
 

@@ -1,10 +1,11 @@
-//! Carries bundles (`keyval_pipeline::Bundle`) between sessions, workers and peer connections, and executes them on a worker.
+//! Carries bundles (`keyval_pipeline::Bundle`) between routers, workers and peer connections, and executes them on a worker.
 
 use std::sync::Arc;
 
-use actix::{Message, Recipient};
+use actix::Message;
 use keyval_engine::commands::Call;
 use keyval_machines::direct::{DirectCall, Execution};
+use keyval_machines::router::raw::RawInput;
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::BatchReplies;
@@ -13,7 +14,6 @@ use keyval_pipeline::{Bundle, Meter};
 use keyval_types::{Instant, Now};
 use keyval_wire::frame::DATA_LIMIT;
 
-use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::connections;
 use crate::actors::state::outbox::{Outbox, SendError};
 use crate::actors::store::waiting::reply_too_long;
@@ -27,73 +27,50 @@ pub struct Execute {
     pub bundle: Bundle,
 }
 
-/// A bundle on its way back to its session.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Executed(pub Bundle);
-
-/// The address of a session, shared among its bundles.
-pub type SessionAddress = Arc<Recipient<Executed>>;
-
 /// Who sent a bundle, and so receives the replies.
 #[derive(Debug)]
 pub enum Origin {
-    Session(SessionAddress),
+    /// The router of this node's worker with this index.
+    Router(usize),
     /// The send queue of the connection on which a peer's bundle arrived.
     Peer(Arc<Outbox>),
 }
 
 impl Execute {
-    /// Executes the bundle on the worker of this thread, and sends it back. `now` was read after it arrived.
-    pub fn execute(self, worker: &Worker, now: Now) {
-        if let Some(done) = self.run(worker, now) {
-            done.send_back(worker);
-        }
-    }
-
-    /// Executes the bundle on this thread's worker. Returns it with its replies, or `None` if some wait for replication, in which case
-    /// it is sent back later, or if the reply travels with the write.
-    pub fn run(mut self, worker: &Worker, now: Now) -> Option<Self> {
+    /// Executes the bundle on this thread's worker. `now` was read after it arrived. The replies are sent
+    /// back once its writes are replicated, unless they travel with the write.
+    pub fn execute(mut self, worker: &Worker, now: Now) {
         // Decline all commands of a peer whose send queue is backed up with replies that it has not read.
         if matches!(&self.origin, Origin::Peer(outbox) if !outbox.has_room()) {
-            return Some(self);
+            return self.send_back(worker);
         }
-        self.bundle.borrow_buffers(&mut worker.pipelines.borrow_mut());
-        let (ticket, mut store) = (worker.waiting.next_ticket(), worker.store());
-        worker.collect_tally(&mut store);
-        let waiting = self.bundle.execute(&mut store, now, ticket, &mut Stopwatch(worker));
+        let ticket = worker.waiting.next_ticket();
+        let mut store = worker.store();
+        let waiting =
+            self.bundle.execute((&mut store, &mut worker.pipelines.borrow_mut()), now, ticket, &mut Stopwatch(worker));
         worker.collect_tally(&mut store);
         if store.is_unsettled() {
             worker.settle_soon();
         }
-        if self.bundle.is_left_to_tail() {
-            self.bundle.recycle(&mut worker.pipelines.borrow_mut());
-            return None;
-        }
-        if waiting == 0 {
-            drop(store);
+        drop(store);
+        if waiting > 0 {
+            worker.waiting.register_bundle(ticket, self, waiting);
+        } else if !self.bundle.is_left_to_tail() {
             worker.announce_before_replies();
-            return Some(self);
+            self.send_back(worker);
         }
-        worker.waiting.register_bundle(ticket, self, waiting);
-        None
     }
 
-    /// Sends the replies to the session or peer that sent the commands.
-    pub fn send_back(mut self, worker: &Worker) {
+    /// Sends the replies to the router or peer that sent the commands.
+    pub fn send_back(self, worker: &Worker) {
+        let replies = self.bundle.into_replies(&mut worker.pipelines.borrow_mut());
         match self.origin {
-            // `deliver` ignores the mailbox capacity, but a session has one bundle out per destination, plus any that timed out.
-            Origin::Session(session) => {
-                worker.count_thread_change();
-                deliver(&*session, Executed(self.bundle));
-            }
+            Origin::Router(router) => worker.send_to_router(router, RawInput::Replies(None, replies)),
             Origin::Peer(outbox) => {
-                let replies = self.bundle.take_replies();
                 // Copying large values into the frame takes time, so suspend the timeouts of the commands that wait for this node.
                 worker.node.record_progress(replies.values.iter().map(|it| it.bulk_bytes().max(it.footprint())).sum());
                 worker.count_send(&outbox);
                 send_replies(&outbox, replies);
-                self.bundle.recycle(&mut worker.pipelines.borrow_mut());
             }
         }
     }
@@ -121,7 +98,7 @@ impl Meter for Stopwatch<'_> {
 
 /// Sends replies to a peer, replacing one that is too long for a frame with an error. Any other failure means that the connection
 /// is gone, and the peer then treats the outcome as unknown.
-pub fn send_replies(outbox: &Outbox, replies: BatchReplies) {
+fn send_replies(outbox: &Outbox, replies: BatchReplies) {
     let may_fit = replies.values.iter().map(Reply::bulk_bytes).sum::<usize>() <= DATA_LIMIT;
     let message = NodeMessage::Batch(BatchMessage::Replies(replies));
     if may_fit && connections::push(outbox, &message) != Err(SendError::TooLong) {

@@ -4,10 +4,10 @@
 pub mod actor;
 pub mod addresses;
 pub mod batches;
+mod buffers;
 pub mod bundle;
 mod counters;
 pub mod flushed;
-pub mod forwarded;
 mod lag;
 pub mod large_keys;
 pub mod meter;

@@ -3,30 +3,30 @@
 //! Outcomes are buffered and delivered together, so that a client that wrote to many ranges is woken once.
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
-use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Waker;
 
 use actix::Recipient;
+use keyval_commands::errors;
+use keyval_machines::router::raw::RawCommands;
 use keyval_machines::store::Outcomes;
 use keyval_messages::client::Reply;
 use keyval_messages::node::NodeMessage;
-use keyval_messages::request::{Outcome, RelayMessage};
-use keyval_pipeline::Bundle;
+use keyval_messages::request::{Outcome, RelayMessage, WaiterId};
 use keyval_types::NodeId;
 use keyval_wire::frame::DATA_LIMIT;
 use rustc_hash::FxHashMap;
 
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::client_signals::Signal;
+use crate::actors::state::clients::Client;
 use crate::actors::state::connections;
 use crate::actors::state::outbox::{Outbox, SendError};
 use crate::actors::store::batches::Runs;
 use crate::actors::store::bundle::Execute;
 use crate::actors::store::worker::Worker;
 
-/// The router or peer that sent a batch of requests to a store, and receives the outcomes.
+/// Who has sent a batch of requests to a store, and receives the outcomes.
 #[derive(Clone, Debug)]
 pub enum Requester {
     /// A router of this node.
@@ -35,6 +35,13 @@ pub enum Requester {
         router: Arc<Recipient<Runs>>,
         /// The router's id for the batch.
         ticket: u64,
+    },
+    /// A session of the store's own worker, with one attempt of a blocking command.
+    BlockedClient {
+        /// The session's client.
+        client: Arc<Client>,
+        /// The blocking command.
+        id: WaiterId,
     },
     /// Another node, over the connection that brought the batch.
     Peer {
@@ -47,13 +54,39 @@ pub enum Requester {
     },
 }
 
-/// Receives what a session's own worker has for it: the replies to its direct writes, and its forwarded bundles. Both are on one
-/// thread, so delivery needs no message.
-#[derive(Default)]
-pub struct ReplyInbox {
-    runs: RefCell<Vec<Run>>,
-    bundles: RefCell<VecDeque<Bundle>>,
-    session: RefCell<Option<Waker>>,
+/// What a worker's store or router has for one of its sessions.
+#[derive(Debug)]
+pub enum SessionInput {
+    /// The outcomes of direct writes, with the position of the first.
+    Outcomes { client: u64, from: u32, outcomes: Outcomes },
+    /// Raw commands with their replies.
+    Answered(Box<RawCommands>),
+}
+
+impl SessionInput {
+    /// The id of the session's client.
+    #[inline]
+    pub fn client(&self) -> u64 {
+        match self {
+            Self::Outcomes { client, .. } => *client,
+            Self::Answered(list) => list.session,
+        }
+    }
+}
+
+/// The tickets from here on are those of sessions. [`Waiting::next_ticket`] never gets so far.
+const FIRST_SESSION_TICKET: u64 = 1 << 63;
+
+/// The ticket under which the store reports the outcomes of a client's direct writes.
+#[inline]
+pub fn session_ticket(client: u64) -> u64 {
+    FIRST_SESSION_TICKET + client
+}
+
+/// The client whose session has a ticket, if any.
+#[inline]
+pub fn session_of(ticket: u64) -> Option<u64> {
+    ticket.checked_sub(FIRST_SESSION_TICKET)
 }
 
 /// A batch that has unanswered commands.
@@ -64,7 +97,6 @@ struct PendingBatch {
 }
 
 enum Waiter {
-    Session(Rc<ReplyInbox>),
     Bundle(Box<Execute>),
     /// A router or peer, with the commands' positions in its original batch if that was split between stores.
     Requester(Requester, Option<Vec<u32>>),
@@ -98,13 +130,6 @@ impl Waiting {
             .insert(ticket, PendingBatch { waiter: Waiter::Requester(requester, places), left: count });
     }
 
-    /// Registers `count` writes that a session of this thread has run on the store, and that wait for replication.
-    pub fn register_session(&self, ticket: u64, reply_inbox: &Rc<ReplyInbox>, count: usize) {
-        self.batches
-            .borrow_mut()
-            .insert(ticket, PendingBatch { waiter: Waiter::Session(reply_inbox.clone()), left: count });
-    }
-
     /// Keeps a bundle of commands until its `count` writes that wait for replication have their outcomes. Then it is sent back.
     pub fn register_bundle(&self, ticket: u64, bundle: Execute, count: usize) {
         self.batches
@@ -123,9 +148,12 @@ impl Waiting {
         }
     }
 
-    /// Delivers all buffered outcomes to the sessions, routers and peers that wait for them.
+    /// Delivers all buffered outcomes to the routers and peers that wait for them.
     pub fn answer_all(&self, worker: &Worker) {
         let mut runs = self.runs.borrow_mut();
+        if runs.is_empty() {
+            return;
+        }
         runs.sort_unstable_by_key(|(ticket, (from, _))| (*ticket, *from));
         for batch in runs.chunk_by_mut(|(one, _), (next, _)| one == next) {
             self.answer(worker, batch);
@@ -147,7 +175,6 @@ impl Waiting {
         }
         let runs = runs.iter_mut().map(|(_, run)| std::mem::take(run));
         match waiter {
-            Waiter::Session(reply_inbox) => reply_inbox.put(runs),
             Waiter::Bundle(sent) => for_each_outcome(runs, |place, outcome| sent.bundle.on_outcome(place, outcome)),
             Waiter::Requester(requester, None) => requester.answer(runs),
             Waiter::Requester(requester, Some(places)) => {
@@ -159,35 +186,6 @@ impl Waiting {
         {
             bundle.send_back(worker);
         }
-    }
-}
-
-impl ReplyInbox {
-    fn put(&self, runs: impl Iterator<Item = Run>) {
-        self.runs.borrow_mut().extend(runs);
-        self.session.borrow().iter().for_each(Waker::wake_by_ref);
-    }
-
-    pub(super) fn put_bundle(&self, bundle: Bundle) {
-        let mut bundles = self.bundles.borrow_mut();
-        // The queue lasts as long as the connection, and most have one bundle at a time.
-        bundles.reserve_exact(1);
-        bundles.push_back(bundle);
-        self.session.borrow().iter().for_each(Waker::wake_by_ref);
-    }
-
-    /// The next bundle that has come back from a peer.
-    pub fn take_bundle(&self) -> Option<Bundle> {
-        self.bundles.borrow_mut().pop_front()
-    }
-
-    /// Takes the outcomes, each with the index of its command, and returns whether there were any. `session` is woken when more arrive.
-    pub fn take(&self, session: &Waker, each: impl FnMut(u32, Outcome)) -> bool {
-        self.session.borrow_mut().get_or_insert_with(|| session.clone()).clone_from(session);
-        let mut runs = self.runs.borrow_mut();
-        let has_any = !runs.is_empty();
-        for_each_outcome(runs.drain(..), each);
-        has_any
     }
 }
 
@@ -214,12 +212,19 @@ fn spread(places: &[u32], from: u32, outcomes: Outcomes) -> Vec<Run> {
 }
 
 impl Requester {
-    /// Sends outcomes to the router or peer that submitted the batch.
+    /// Sends outcomes to whoever submitted the batch.
     pub fn answer(&self, runs: impl IntoIterator<Item = Run>) {
         match self {
             Self::Router { router, ticket } => {
                 deliver(&**router, Runs { ticket: *ticket, runs: runs.into_iter().collect() })
             }
+            Self::BlockedClient { client, id } => for_each_outcome(runs.into_iter(), |_, outcome| {
+                client.signals.send(match outcome {
+                    Outcome::Replied(reply) => Signal::BlockingAnswer(*id, reply.into()),
+                    Outcome::Uncertain => Signal::BlockingAnswer(*id, errors::uncertain().into()),
+                    Outcome::NotApplied(_) | Outcome::Rejected(_) => Signal::BlockingDeclined(*id),
+                });
+            }),
             Self::Peer { outbox, id, .. } => {
                 runs.into_iter().for_each(|(from, outcomes)| send_to_peer(outbox, *id, from, outcomes.into_vec()));
             }

@@ -1,4 +1,4 @@
-//! What the actors of one worker thread share: the store's state machine and two I/O buffers.
+//! What the actors of one worker thread share: the store's state machine, inboxes and I/O buffers.
 //!
 //! Sessions, the router and peer connections of the thread call the state machine directly, which saves a mailbox hop. That needs no
 //! lock, because each borrow ends before another task of the thread runs.
@@ -12,17 +12,18 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::BytesMut;
 use keyval_control::{heartbeat, ownership};
-use keyval_machines::store::{Config, Effect, Input, KeyLocation, PREFETCH_GROUP, Store};
+use keyval_machines::router::raw::{RawCommands, RawInput};
+use keyval_machines::store::{Config, Effect, Input, PREFETCH_GROUP, Store};
 use keyval_machines::{Machine, router};
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::node::NodeMessage;
-use keyval_pipeline::{Forwarded, WorkerState};
-use keyval_types::{Database, Incarnation, Instant, NodeId, Now, RangeId};
+use keyval_pipeline::WorkerState;
+use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
 use crate::actors::archive::reader;
+use crate::actors::runtime::local_inbox::LocalInbox;
 use crate::actors::runtime::machine_actor::step_all;
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::runtime::read_batching;
@@ -34,11 +35,11 @@ use crate::actors::state::outbox::Outbox;
 use crate::actors::state::scripts::{ScriptServer, script_clock};
 use crate::actors::store::actor::{MemoryMail, Settle, StoreRequests};
 use crate::actors::store::addresses::Stores;
+use crate::actors::store::buffers::Buffers;
 use crate::actors::store::counters::Counted;
-use crate::actors::store::forwarded::BatchEvent;
 use crate::actors::store::lag::Lags;
 use crate::actors::store::meter::CommandIds;
-use crate::actors::store::waiting::{ReplyInbox, Requester, Waiting};
+use crate::actors::store::waiting::{Requester, SessionInput, Waiting, session_of};
 
 /// Identifies a worker: node, incarnation and number.
 type Name = (NodeId, Incarnation, usize);
@@ -57,9 +58,10 @@ pub struct Worker {
     pub stores: Stores,
     /// What the pipelines of this worker's sessions share.
     pub pipelines: RefCell<WorkerState>,
-    /// The unanswered commands that this worker's sessions have forwarded to other nodes, and whether the store actor checks them.
-    pub(super) forwarded: RefCell<Forwarded<Rc<ReplyInbox>>>,
-    pub(super) is_watching_forwarded: Cell<bool>,
+    /// What the other tasks of this thread have for its router, and for its sessions.
+    pub router_inbox: LocalInbox<RawInput>,
+    pub session_inbox: LocalInbox<SessionInput>,
+    pub buffers: Buffers,
     pub(super) node: Arc<Node>,
     store: RefCell<Store>,
     /// The buffer for the state machine's effects, reused between steps to avoid allocation.
@@ -70,10 +72,6 @@ pub struct Worker {
     is_settle_pending: Cell<bool>,
     /// The state machine's deadline when the store actor last set its timer. If the deadline moves earlier, the actor must be woken.
     armed_deadline: Cell<Option<Instant>>,
-    /// The keys that sessions are about to use, to be prefetched into the CPU cache together.
-    prefetch_queue: RefCell<Vec<KeyLocation>>,
-    /// One input and one output buffer, lent to whichever session is running, so that idle connections need none.
-    buffers: [Cell<BytesMut>; 2],
     /// When the worker last counted its keys and memory.
     pub(super) counted: Cell<Counted>,
     /// Finds the statistics counters of a command.
@@ -116,15 +114,6 @@ impl Drop for StoreGuard<'_> {
     }
 }
 
-/// Which of the worker's two shared I/O buffers a session borrows.
-#[derive(Clone, Copy, Debug)]
-pub enum BufferKind {
-    /// Input from a client.
-    Input,
-    /// Replies to a client.
-    Output,
-}
-
 impl Worker {
     /// Creates a worker around its store state machine, and registers it on the current thread.
     pub fn create(node: &Arc<Node>, stores: Stores, number: usize, mut store: Store) -> Rc<Self> {
@@ -140,16 +129,15 @@ impl Worker {
             waiting: Waiting::default(),
             stores,
             pipelines: RefCell::new(WorkerState::new(config)),
-            forwarded: RefCell::new(Forwarded::new(config)),
-            is_watching_forwarded: Cell::new(false),
+            router_inbox: LocalInbox::default(),
+            session_inbox: LocalInbox::default(),
             node: node.clone(),
             store: RefCell::new(store),
             effects: Cell::default(),
             unsent_frames: RefCell::default(),
             is_settle_pending: Cell::new(false),
             armed_deadline: Cell::default(),
-            prefetch_queue: RefCell::default(),
-            buffers: Default::default(),
+            buffers: Buffers::default(),
             counted: Cell::default(),
             command_ids: CommandIds::default(),
             lags: RefCell::default(),
@@ -257,36 +245,47 @@ impl Worker {
 
     /// Delivers the outcomes so far. The counters are updated first, so that a client with a reply sees its write in `INFO`.
     pub fn answer_all(&self) {
-        let tally = &self.node.stats[self.number];
-        tally.unarchived.store(self.store().unarchived() as u64, Ordering::Relaxed);
-        tally.unarchived_changes.store(self.store().unarchived_changes(), Ordering::Relaxed);
-        // Updated at every step, because transfer rates are computed from it over a few heartbeats.
-        tally.bytes_streamed.store(self.store().transfers().bytes_streamed, Ordering::Relaxed);
-        self.collect_tally(&mut self.store());
+        self.publish_counters();
         self.waiting.answer_all(self);
     }
 
-    /// Queues a key that a session is about to use, for prefetching into the CPU cache. Returns false if this store will not run the
-    /// command.
-    pub fn queue_prefetch(&self, database: Database, key: &[u8], writes: bool) -> bool {
-        let store = self.store();
-        let locator =
-            store.locator(database).filter(|it| !self.pipelines.borrow_mut().is_key_elsewhere(&store, *it, key));
-        let Some(way) = locator.and_then(|locator| store.locate_by(locator, key, writes)) else { return false };
-        self.prefetch_queue.borrow_mut().push(way);
-        true
+    fn publish_counters(&self) {
+        let tally = &self.node.stats[self.number];
+        let store = &mut *self.store.borrow_mut();
+        tally.unarchived.store(store.unarchived() as u64, Ordering::Relaxed);
+        tally.unarchived_changes.store(store.unarchived_changes(), Ordering::Relaxed);
+        // Updated at every step, because transfer rates are computed from it over a few heartbeats.
+        tally.bytes_streamed.store(store.transfers().bytes_streamed, Ordering::Relaxed);
+        self.collect_tally(store);
     }
 
-    /// Prefetches the keys from `queue_prefetch` into the CPU cache, in groups.
-    pub fn prefetch_queued(&self) {
-        let mut expected = self.prefetch_queue.borrow_mut();
-        expected.chunks_mut(PREFETCH_GROUP).for_each(|ways| self.store().prefetch(ways));
-        expected.clear();
+    /// The node's current time.
+    #[inline]
+    pub fn now(&self) -> Now {
+        self.node.now()
+    }
+
+    /// Submits a session's raw commands to the router, together with those of the other sessions.
+    #[inline]
+    pub fn queue(&self, list: Box<RawCommands>) {
+        self.router_inbox.update(|inputs| match inputs.last_mut() {
+            Some(RawInput::Submit(lists)) => lists.push(list),
+            _ => inputs.push(RawInput::Submit(smallvec::smallvec![list])),
+        });
+    }
+
+    /// Sends replies to the router of a worker. Its own commands bound their number.
+    pub(super) fn send_to_router(&self, worker: usize, input: RawInput) {
+        if worker == self.number {
+            return self.router_inbox.push(input);
+        }
+        self.count_thread_change();
+        deliver(&self.node.actors().routers[worker], router::Input::Raw(input));
     }
 
     /// Steps the store so that fast-path writes are sent to the replicas: now, or with several active clients after the others have run.
     pub fn settle(&self) {
-        if read_batching::has_several_clients() { self.settle_soon() } else { self.process([Input::Timer]) }
+        if read_batching::has_several_clients() { self.session_inbox.wake() } else { self.process([Input::Timer]) }
     }
 
     /// Sends the invalidations of fast-path writes that needed no replication. Called before their replies leave, so that a client
@@ -317,7 +316,7 @@ impl Worker {
     pub fn register_batch(&self, batch: StoreRequests) -> Input {
         let ticket = self.waiting.next_ticket();
         let from = match &batch.requester {
-            Requester::Router { .. } => self.node.me.id,
+            Requester::Router { .. } | Requester::BlockedClient { .. } => self.node.me.id,
             Requester::Peer { node, .. } => *node,
         };
         self.waiting.register(ticket, batch.requester, batch.places, batch.requests.len());
@@ -349,13 +348,13 @@ impl Worker {
 
     /// Counts commands, writes or replies that this worker has got from another, or has passed to one.
     #[inline]
-    pub(super) fn count_thread_change(&self) {
+    pub fn count_thread_change(&self) {
         self.node.stats[self.number].thread_changes.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a change of thread if another worker writes this queue to its socket.
     #[inline]
-    pub(super) fn count_send(&self, outbox: &Outbox) {
+    pub fn count_send(&self, outbox: &Outbox) {
         if outbox.worker() != Some(self.number) {
             self.count_thread_change();
         }
@@ -364,10 +363,9 @@ impl Worker {
     fn deliver_tail_replies(&self) {
         loop {
             let Some(from_tail) = self.store.borrow_mut().take_tail_reply() else { return };
-            match from_tail.worker {
-                worker if worker == self.number => self.on_batch_event(BatchEvent::FromTail(from_tail)),
-                worker => deliver(&self.stores[worker], BatchEvent::FromTail(from_tail)),
-            }
+            let answered = u64::from(from_tail.reply.is_some());
+            self.node.stats[self.number].tail_replies.fetch_add(answered, Ordering::Relaxed);
+            self.send_to_router(from_tail.worker, RawInput::FromTail(from_tail));
         }
     }
 
@@ -395,7 +393,10 @@ impl Worker {
 
     fn perform_one(&self, effect: Effect) {
         match effect {
-            Effect::Outcomes { ticket, from, outcomes } => self.waiting.buffer_outcomes(ticket, from, outcomes),
+            Effect::Outcomes { ticket, from, outcomes } => match session_of(ticket) {
+                Some(client) => self.session_inbox.push(SessionInput::Outcomes { client, from, outcomes }),
+                None => self.waiting.buffer_outcomes(ticket, from, outcomes),
+            },
             Effect::Send { to, frame } => {
                 assert_ne!(to, self.node.me.id, "a node forwards nothing to itself");
                 if let ChainMessage::Forward { writes, .. } = &frame.message {
@@ -457,19 +458,6 @@ impl Worker {
     pub fn on_settle(&self) {
         self.is_settle_pending.set(false);
     }
-
-    /// Lends an empty buffer with a capacity of at least `room` bytes.
-    pub fn borrow(&self, usage: BufferKind, room: usize) -> BytesMut {
-        let mut buffer = self.buffers[usage as usize].take();
-        buffer.clear();
-        buffer.reserve(room);
-        buffer
-    }
-
-    /// Returns a borrowed buffer to the worker.
-    pub fn give_back(&self, usage: BufferKind, buffer: BytesMut) {
-        self.buffers[usage as usize].set(buffer);
-    }
 }
 
 /// The configuration of a worker's store.
@@ -494,7 +482,6 @@ impl Machine for Shared {
             let limits = self.0.node.settings.limits_in(&adoption.published.dictionary);
             limits.apply_to_store(&mut self.0.store());
             self.0.pipelines.borrow_mut().set_park(limits.park);
-            self.0.forwarded.borrow_mut().set_park(limits.park);
         }
         self.0.store().step(now, input, effects);
     }

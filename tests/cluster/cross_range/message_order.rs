@@ -67,7 +67,7 @@ fn pipelined_scripts_for_different_ranges_publish_in_order() {
         let mut subscribers: Vec<Client> = (0..mesh.nodes.len()).map(|node| subscribe(&mesh, node)).collect();
         let client = &mut connect(&mesh, 0);
         let sha = pipeline(client, &format!("SCRIPT LOAD \"{SCRIPT}\""));
-        // Only commands in RESP can take the direct and bundled routes. Each key comes twice, so that some do.
+        // Only commands in RESP can run from their raw bytes. Each key comes twice, so that some do.
         let command = |number: usize| {
             let arguments =
                 ["EVALSHA".into(), sha.clone(), "1".into(), format!("{{{}}}", number / 2), number.to_string()];

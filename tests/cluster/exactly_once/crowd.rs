@@ -91,7 +91,7 @@ impl Connection {
         Self(connect(&mesh.nodes[node].client, database))
     }
 
-    /// Sends the commands in one write, as RESP arrays, so that they qualify for the direct and bundled routes.
+    /// Sends the commands in one write, as RESP arrays, so that they can run from their raw bytes.
     pub fn send(&mut self, lines: &[String]) -> Result<(), Failures> {
         self.0.send_lines(lines).map_err(|error| vec![format!("cannot send: {error}")])
     }

@@ -20,7 +20,7 @@ pub fn settled_mesh() -> Mesh {
     mesh
 }
 
-/// Sends the commands in one write, as RESP arrays, so that they qualify for the direct and bundled routes.
+/// Sends the commands in one write, as RESP arrays, so that they can run from their raw bytes.
 pub fn pipeline(client: &mut Client, lines: impl IntoIterator<Item = String>) -> Vec<Reply> {
     let commands: Vec<String> = lines.into_iter().collect();
     client.send_lines(&commands).expect("a connection");

@@ -65,6 +65,7 @@ impl From<Input> for router::Input {
 impl From<router::Effect> for Effect {
     fn from(value: router::Effect) -> Self {
         match value {
+            router::Effect::Raw(_) => unreachable!("no released input has raw commands"),
             router::Effect::Local { ticket, requests } => Self::Local { ticket, requests: encode_requests(requests) },
             router::Effect::Carry { to, id, requests } => Self::Carry { to, id, requests: encode_requests(requests) },
             router::Effect::Answer { ticket, place, reply } => {

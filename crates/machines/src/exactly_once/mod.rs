@@ -12,9 +12,17 @@ pub use keyval_messages::write_id::{Attempt, Sender, WriteId};
 pub use numbers::Numbers;
 
 use keyval_control::dictionary::Dictionary;
+use keyval_messages::client::Reply;
 
 /// Whether writes are numbered. On a mesh of one node, no other head can take over.
 #[inline]
 pub fn needs_numbers(dictionary: &Dictionary) -> bool {
     dictionary.roster.len() > 1
+}
+
+/// The refusal of a command that may not be sent again, because a later one may have been applied.
+pub(crate) fn overtaken() -> Reply {
+    Reply::error(
+        "TRYAGAIN the range moved and a later command of this connection was executed first; nothing was applied",
+    )
 }

@@ -104,7 +104,14 @@ impl Router {
             RangeOperation::Blocking(_, BlockingStep::Await(hold)) => hold,
             _ => Duration::ZERO,
         };
-        let held_until = sent.at + sent.slots.iter().flatten().map(hold).min().unwrap_or_default() + GRACE;
+        let held = match self.dictionary() {
+            // A store of this node needs no link, and reports each write within its own timeout.
+            Some(dictionary) if sent.raw.is_some() && sent.to == Destination::Here => {
+                self.config.park + 2 * dictionary.settings.timing.failure_timeout
+            }
+            _ => sent.slots.iter().flatten().map(hold).min().unwrap_or_default(),
+        };
+        let held_until = sent.at + held + GRACE;
         (now < held_until)
             .then_some(held_until)
             .or_else(|| self.may_be_answered(now, sent).then(|| now + RECHECK_INTERVAL))
@@ -140,7 +147,7 @@ impl Router {
     }
 
     fn may_be_answered(&self, now: Instant, sent: &Sent) -> bool {
-        sent.slots.iter().flatten().any(|command| self.is_delayed(now, self.request(*command).range, sent.to))
+        self.ranges_of(sent).any(|range| self.is_delayed(now, range, sent.to))
     }
 
     /// Whether this node or a replica of the range is busy with a large value. A suspected node is not waited for.

@@ -202,7 +202,11 @@ impl Router {
 
     fn answer_overtaken(&mut self, command: CommandId, effects: &mut Vec<Effect>) {
         let is_script = may_escape(&self.request(command).words);
-        self.answer(command, if is_script { refusals::script_overtaken() } else { refusals::overtaken() }, effects);
+        self.answer(
+            command,
+            if is_script { refusals::script_overtaken() } else { crate::exactly_once::overtaken() },
+            effects,
+        );
     }
 
     /// Hands over the diverted commands whose turn has come. Returns whether it has refused any, which may let others go on.
@@ -228,6 +232,7 @@ impl Router {
     }
 
     /// Whether a command is diverted, and its queue has nothing in flight and nothing ahead of it but diverted commands of its batch.
+    /// A script may use any key, so it also waits for the earlier raw commands of its connection.
     fn is_ready(&self, command: CommandId) -> bool {
         let RangeRequest { range, session, .. } = *self.request(command);
         let is_first = |queue: &Queue| {
@@ -235,7 +240,9 @@ impl Router {
                 && queue.parked.first().is_none_or(|parked| *parked > command)
                 && queue.diverted.first().is_some_and(|first| first.batch == command.batch)
         };
-        self.entry(command).diverted == Some(Diverted::Waiting) && self.queues.get(range, session).is_some_and(is_first)
+        self.entry(command).diverted == Some(Diverted::Waiting)
+            && self.queues.get(range, session).is_some_and(is_first)
+            && !(may_escape(&self.request(command).words) && self.follows_other_shard(command))
     }
 
     /// Makes a run of those commands that may still be applied, and refuses the others. Returns the length of the run.

@@ -1,30 +1,55 @@
-//! Routes each client command to the head of its range, on this node or another, and returns the reply.
+//! A worker's queue to the shards: it takes the commands that a session cannot run on its own store,
+//! and returns their replies. Only the router sends a command again, holds it, or times it out.
 //!
-//! The router follows the dictionary and never decides who heads a range. During a failover or a move it holds commands rather than
-//! refusing them, so clients see latency instead of errors. A command is either *parked* (held until it can be sent) or *sent* (only
-//! the receiver knows its outcome).
+//! # Protocol
 //!
-//! - A write whose outcome is unknown is resent only under its number (`resending`). Any other
-//!   write is resent only if the receiver said that it was not applied, or if none of its bytes were sent (guard G25 in
-//!   docs/internals/protocol.md). A read may always be resent.
-//! - A command that is still parked after `client.park` is refused with an error that clients retry. A write that may have been
-//!   applied gets `UNCERTAIN` instead, which no client retries automatically.
-//! - A command that waits for a live transaction does not time out: each time its head says so, its queue gets `client.park` again.
-//! - The commands of one session for one range form a *queue*, and keep their order. None is sent while an earlier one is parked or in
-//!   flight in another message, because a store keeps the order of the commands that it refuses only within one message.
-//! - A command that comes back not applied after a later one of its queue was applied is refused, not applied out of order. So is
-//!   one that is behind a failed write of its batch and range (`order`).
-//! - A command that its head cannot run keeps its place in its queue while the coordinator runs it as a transaction (`diversion`).
+//! The router follows the dictionary, and never decides who heads a shard. During a failover or a
+//! move it holds commands rather than refusing them, so clients see latency instead of errors.
 //!
-//! `parking` holds and resumes commands, `outcomes` handles replies and broken links, `deadlines` handles timeouts, `refusals`
-//! builds the errors, and `redirects` limits `MOVED` replies. Sessions decide which range a command belongs to, and `chain`
-//! whether a head may serve.
+//! A data command first travels *raw*, as the bytes that its client sent (`raw`). The commands that
+//! the worker's connections have for one shard share a message, whether the shard is on another
+//! node or on another worker. The store runs them in order, and replies once their writes are
+//! replicated. It never holds a raw command: it *declines* the first that would have to wait, and
+//! all after it.
+//!
+//! A command that was declined, or whose reply is lost, keeps its place and becomes a *request*
+//! (`raw/retry`). A request is parsed and addressed to a range, and its head may hold it. What has no
+//! raw form begins as a request: a very large command, a `SCAN`, a step of a blocking command, and
+//! all that a coordinator sends. A request is either *sent*, or *parked* until its range has a
+//! reachable head (`parking`).
+//!
+//! A message of either form is *lost* if its link breaks, if its head is dead or has been replaced
+//! (`outcomes`), or if it stays unanswered for `client.park` and a second (`deadlines`). In a mesh of
+//! several nodes every write is numbered, and the replicas keep its reply. So after a loss the
+//! router sends the write again under its number, and the head either answers from its reply log or
+//! runs it (`resending`).
+//!
+//! # Invariants
+//!
+//! - Every command gets exactly one reply.
+//! - A write whose outcome is unknown is resent only under its number. Any other write is resent only
+//!   if the receiver said that it was not applied, or if none of its bytes were sent (guard G25 in
+//!   docs/internals/protocol.md). A read may be resent unless it could then see a later write.
+//! - A command that is still parked after `client.park` is refused with an error that clients retry.
+//!   A write that may have been applied gets `UNCERTAIN` instead (`refusals`).
+//! - A command that waits for a live transaction does not time out. Each time its head says so, it
+//!   gets `client.park` again.
+//! - A session's raw commands for one shard keep their order, and so do its requests for one range.
+//!   None is sent while an earlier one is parked or in flight in another message, because a store
+//!   keeps the order of the commands that it refuses only within one message.
+//! - A command that comes back not applied after a later one was applied is refused, not applied out
+//!   of order. So is one that is behind a failed write (`order`).
+//! - A command that its head cannot run keeps its place while the coordinator runs it as a
+//!   transaction (`diversion`).
+//!
+//! The order across shards belongs to the connection's pipeline. `redirects` limits `MOVED` replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use self::diversion::Diversions;
+use self::raw::{RawEffect, RawInput, RawState, Retried};
 use self::redirects::RecentRedirects;
 use self::refusals::ParkReason;
 use self::state::{
@@ -41,17 +66,20 @@ use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_messages::response::{Rejection, Response};
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
-pub(crate) mod deadlines;
+mod deadlines;
 pub(crate) mod diversion;
 mod order;
 mod outcomes;
 mod parking;
+pub mod raw;
 mod redirects;
-pub(crate) mod refusals;
-pub(crate) mod resending;
+mod refusals;
+mod resending;
 mod state;
 #[cfg(test)]
 mod tests;
+
+pub use deadlines::GRACE;
 
 /// The router's configuration.
 #[derive(Clone, Copy, Debug)]
@@ -81,7 +109,9 @@ pub enum Input {
     Timer,
     /// New committed state (dictionary, term and commander), from the `heartbeat` state machine.
     Adopt(Arc<Adoption>),
-    /// A batch of commands from a session. Each gets one `Effect::Answer`, in any order.
+    /// An input about raw commands.
+    Raw(RawInput),
+    /// A batch of requests from a session. Each gets one `Effect::Answer`, in any order.
     Submit {
         /// Identifies the batch. Unique within this router.
         ticket: u64,
@@ -119,7 +149,7 @@ pub enum Input {
     NotSent {
         /// The node that the batch should have been forwarded to.
         peer: NodeId,
-        /// The batch id from `Effect::Carry`.
+        /// The id of the message, which may have requests or raw commands.
         id: u64,
     },
     /// The connection that carries forwarded commands to a node broke. The outcomes of its unanswered commands are unknown.
@@ -139,6 +169,8 @@ pub enum Input {
 /// The effects of the router.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
+    /// An effect about raw commands.
+    Raw(RawEffect),
     /// Execute commands in the local stores. The actor splits them by worker if there are several.
     Local {
         /// Identifies the batch in `Input::Outcomes`. The router assigns it; it is not a session's ticket.
@@ -231,6 +263,7 @@ pub struct Router {
     /// When to look again at the sent messages that got more time, with their ids. Some may have been answered since.
     extended: BTreeSet<(Instant, u64)>,
     diversions: Diversions,
+    raw: RawState,
     /// The messages to send at the end of this step.
     outgoing: Vec<Outgoing>,
 }
@@ -263,7 +296,7 @@ impl Router {
     pub(crate) fn step_all(&mut self, now: Now, inputs: impl IntoIterator<Item = Input>, effects: &mut Vec<Effect>) {
         inputs.into_iter().for_each(|input| self.handle(now.instant, input, effects));
         self.resume_unblocked(now.instant, effects);
-        while self.start_runs(effects) {
+        while self.start_runs(effects) | self.retry_raw(now.instant, effects) {
             self.resume_unblocked(now.instant, effects);
         }
         self.flush_outgoing(now.instant, effects);
@@ -274,8 +307,9 @@ impl Router {
             Input::Timer => self.on_timer(now, effects),
             Input::Adopt(adoption) => self.on_adopt(now, adoption, effects),
             Input::Submit { ticket, session, requests, passes_on, reads_here } => {
-                self.on_submit(now, (ticket, session), requests, (passes_on, reads_here), effects);
+                self.on_submit(now, (ticket, session), requests, (passes_on, reads_here), None, effects);
             }
+            Input::Raw(input) => self.on_raw(now, input, effects),
             Input::Outcomes { ticket, from, outcomes } => self.on_outcomes(now, None, ticket, from, outcomes, effects),
             Input::Carried { peer, id, from, outcomes } => {
                 self.on_outcomes(now, Some(peer), id, from, outcomes, effects)
@@ -321,6 +355,7 @@ impl Router {
             first_unchecked: 0,
             extended: BTreeSet::new(),
             diversions: Diversions::default(),
+            raw: RawState::default(),
             outgoing: Vec::new(),
         }
     }
@@ -331,6 +366,7 @@ impl Router {
         (ticket, session): (u64, u64),
         requests: Vec<RangeRequest>,
         (passes_on, reads_here): (bool, bool),
+        retried: Option<Retried>,
         effects: &mut Vec<Effect>,
     ) {
         if requests.is_empty() {
@@ -356,6 +392,7 @@ impl Router {
                 unanswered,
                 hold: None,
                 failed,
+                retried,
             },
         );
         for command in (0..unanswered).map(|index| CommandId { batch, index }) {
@@ -511,7 +548,8 @@ impl Router {
     fn flush_outgoing(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         for Outgoing { id, to, requests, slots, .. } in self.outgoing.drain(..) {
             let outstanding = slots.len() as u32;
-            self.sent.insert(id, Sent { to, at: now, slots: slots.into_iter().map(Some).collect(), outstanding });
+            let slots = slots.into_iter().map(Some).collect();
+            self.sent.insert(id, Sent { to, at: now, slots, outstanding, raw: None });
             effects.push(match to {
                 Destination::Here => Effect::Local { ticket: id, requests },
                 Destination::There(node, _) => Effect::Carry { to: node, id, requests },
@@ -524,12 +562,16 @@ impl Router {
         let Some(batch) = self.batches.get_mut(&command.batch) else { return };
         let answered = batch.commands[command.index as usize].request.take();
         assert!(answered.is_some(), "command {command:?} is answered twice");
-        effects.push(Effect::Answer { ticket: batch.ticket, place: command.index, reply: reply.into() });
+        match &mut batch.retried {
+            Some(retried) => retried.answer(command.index, reply.into()),
+            None => effects.push(Effect::Answer { ticket: batch.ticket, place: command.index, reply: reply.into() }),
+        }
         batch.unanswered -= 1;
         if batch.unanswered == 0 {
             if let Some(hold) = batch.hold {
                 self.numbers.release(hold);
             }
+            self.raw.to_retry.extend(batch.retried.take().map(|retried| retried.list));
             self.batches.remove(&command.batch);
         }
     }

@@ -4,9 +4,10 @@
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
 
-use super::refusals::{self, ParkReason};
+use super::refusals::ParkReason;
 use super::state::CommandId;
 use super::{Effect, Router};
+use crate::exactly_once::overtaken;
 
 impl Router {
     /// Gives up on a command that is neither parked nor in flight. It gets `error`, unless it may already have been applied.
@@ -51,7 +52,7 @@ impl Router {
         let Some(queue) = self.queues.get(range, session) else { return };
         let earlier = queue.parked.range(..by).copied();
         for command in earlier.filter(|it| self.entry(*it).park_reason != ParkReason::Lost).collect::<Vec<_>>() {
-            self.refuse_parked(command, refusals::overtaken(), effects);
+            self.refuse_parked(command, overtaken(), effects);
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::raw::RawMessage;
 use super::refusals::{self, ParkReason};
 use super::resending::is_head_lost;
 use super::state::{CommandId, Destination, Route, Sent};
@@ -27,7 +28,7 @@ impl Router {
     ) {
         // The reply is late, or came over a link to another incarnation. No command waits for it.
         let Some(mut sent) = self.sent.remove(&id) else { return };
-        if peer == node_of(sent.to) {
+        if peer == sent.to.node() {
             let slots = sent.slots.get_mut(from as usize..).unwrap_or_default();
             for (slot, outcome) in slots.iter_mut().zip(outcomes) {
                 let Some(command) = slot.take() else { continue };
@@ -38,7 +39,7 @@ impl Router {
                 link.backoff = Duration::ZERO;
             }
         }
-        if sent.outstanding > 0 {
+        if sent.is_awaited() {
             self.sent.insert(id, sent);
         }
     }
@@ -99,9 +100,13 @@ impl Router {
     }
 
     pub(super) fn on_not_sent(&mut self, now: Instant, peer: NodeId, id: u64, effects: &mut Vec<Effect>) {
-        let Some(sent) = self.sent.get(&id).filter(|sent| node_of(sent.to) == Some(peer)) else { return };
-        assert!(sent.outstanding > 0, "a sent message has no outstanding outcome");
+        let Some(sent) = self.sent.get(&id).filter(|sent| sent.to.node() == Some(peer)) else { return };
+        assert!(sent.is_awaited(), "a sent message has no outstanding outcome");
         let sent = self.sent.remove(&id).expect("the entry was just looked up");
+        // A link that is being dialled takes no raw commands, but may still take them as requests.
+        if let Some(message) = sent.raw {
+            return self.on_raw_not_sent(message, effects);
+        }
         self.back_off_node(now, peer);
         self.report_unreachable(now, peer, effects);
         for command in sent.slots.into_iter().flatten() {
@@ -113,20 +118,44 @@ impl Router {
     pub(super) fn on_link_down(&mut self, now: Instant, peer: NodeId, effects: &mut Vec<Effect>) {
         self.back_off_node(now, peer);
         self.delay_redirects(now, peer);
-        let reply = refusals::link_broke(&self.name(peer));
-        if self.abandon_matching(now, &reply, effects, |sent| node_of(sent.to) == Some(peer)) {
-            self.report_unreachable(now, peer, effects);
-        }
+        self.abandon_link(now, peer, |_| true, effects);
         // Retry the held commands now: the range of a read that was just taken back for resending may already have another head.
         self.resume_all(now, effects);
+    }
+
+    /// Abandons the messages to a peer that were on a connection which has broken.
+    pub(super) fn abandon_link(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+        was_on_link: impl Fn(&Sent) -> bool,
+        effects: &mut Vec<Effect>,
+    ) {
+        let lost = self.sent.iter().filter(|(_, sent)| sent.to.node() == Some(peer) && was_on_link(sent));
+        let ids: Vec<u64> = lost.map(|(id, _)| *id).collect();
+        let reply = refusals::link_broke(&self.name(peer));
+        for id in &ids {
+            let sent = self.sent.remove(id).expect("the entry was just looked up");
+            self.abandon(now, sent, &reply, effects);
+        }
+        if !ids.is_empty() {
+            self.report_unreachable(now, peer, effects);
+        }
+    }
+
+    /// The ranges of the commands of a message that have no outcome yet.
+    pub(super) fn ranges_of(&self, sent: &Sent) -> impl Iterator<Item = RangeId> {
+        let of_requests = sent.slots.iter().flatten().map(|command| self.request(*command).range);
+        of_requests.chain(sent.raw.as_ref().map(RawMessage::shard))
     }
 
     /// Stops waiting for the replies of the heads that are lost according to a new dictionary.
     pub(super) fn abandon_lost(&mut self, now: Instant, dictionary: &Dictionary, effects: &mut Vec<Effect>) {
         let lost = self.sent.iter().filter_map(|(id, sent)| {
             let Destination::There(node, incarnation) = sent.to else { return None };
-            let ranges = sent.slots.iter().flatten().map(|command| self.request(*command).range);
-            is_head_lost(dictionary, (node, incarnation), ranges).then_some((*id, node))
+            let is_lost = is_head_lost(dictionary, (node, incarnation), self.ranges_of(sent))
+                || sent.raw.as_ref().is_some_and(|message| self.is_outdated(message));
+            is_lost.then_some((*id, node))
         });
         for (id, node) in lost.collect::<Vec<_>>() {
             let sent = self.sent.remove(&id).expect("the entry was just looked up");
@@ -137,32 +166,19 @@ impl Router {
     /// Abandons a sent batch of commands that has timed out, and reports the node that it went to as unreachable.
     pub(super) fn give_up_waiting(&mut self, now: Instant, id: u64, effects: &mut Vec<Effect>) {
         let sent = self.sent.remove(&id).expect("the batch is outstanding");
-        let peer = node_of(sent.to);
-        let name = peer.map_or_else(|| "this node's store".to_owned(), |node| self.name(node));
+        let peer = sent.to.node();
+        let name = self.name_of(sent.to);
         self.abandon(now, sent, &refusals::unanswered(&name), effects);
         if let Some(node) = peer {
             self.report_unreachable(now, node, effects);
         }
     }
 
-    /// Abandons all sent messages that match `lost`. Returns whether there were any.
-    fn abandon_matching(
-        &mut self,
-        now: Instant,
-        reply: &Reply,
-        effects: &mut Vec<Effect>,
-        lost: impl Fn(&Sent) -> bool,
-    ) -> bool {
-        let ids: Vec<u64> = self.sent.iter().filter(|(_, sent)| lost(sent)).map(|(id, _)| *id).collect();
-        for id in &ids {
-            let sent = self.sent.remove(id).expect("the entry was just looked up");
-            self.abandon(now, sent, reply, effects);
-        }
-        !ids.is_empty()
-    }
-
     /// Abandons a message whose reply will never come. Its numbered commands and its reads are held to be resent.
     fn abandon(&mut self, now: Instant, sent: Sent, reply: &Reply, effects: &mut Vec<Effect>) {
+        if let Some(message) = sent.raw {
+            return self.on_raw_lost(now, sent.at, message, reply, effects);
+        }
         for command in sent.slots.into_iter().flatten() {
             let (_, write) = self.end_flight(command);
             if self.entry(command).numbering.has_id() {
@@ -179,7 +195,7 @@ impl Router {
     pub(super) fn reroute(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         for (id, mut sent) in std::mem::take(&mut self.sent) {
             self.take_back(now, &mut sent, effects);
-            if sent.outstanding > 0 {
+            if sent.is_awaited() {
                 self.sent.insert(id, sent);
             }
         }
@@ -189,7 +205,7 @@ impl Router {
     /// number or no time left, or is at a local store, which is sure to reply. The commands ahead of it in its queue then stay too.
     fn take_back(&mut self, now: Instant, sent: &mut Sent, effects: &mut Vec<Effect>) {
         let (mut stay, mut in_doubt) = (BTreeSet::new(), BTreeSet::new());
-        let peer = node_of(sent.to);
+        let peer = sent.to.node();
         for slot in sent.slots.iter_mut().rev() {
             let Some(command) = *slot else { continue };
             let RangeRequest { range, session, write, .. } = *self.request(command);
@@ -232,12 +248,5 @@ impl Router {
             link.last_reported = Some(now);
             effects.push(Effect::Unreachable(node));
         }
-    }
-}
-
-fn node_of(to: Destination) -> Option<NodeId> {
-    match to {
-        Destination::Here => None,
-        Destination::There(node, _) => Some(node),
     }
 }

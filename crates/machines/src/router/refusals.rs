@@ -3,7 +3,7 @@
 //! Many clients retry on `TRYAGAIN` and `CLUSTERDOWN`, so these are sent only if nothing of the command was applied. No client knows
 //! `UNCERTAIN`, so none retries on it.
 
-use super::{CommandId, Effect, Route, Router};
+use super::{CommandId, Destination, Effect, Route, Router};
 use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
@@ -35,13 +35,6 @@ pub(super) fn too_many_parked() -> Reply {
     Reply::error("TRYAGAIN too many commands are held at this node; nothing was applied")
 }
 
-/// The refusal of a command that may not be sent again, because a later one may have been applied.
-pub fn overtaken() -> Reply {
-    Reply::error(
-        "TRYAGAIN the range moved and a later command of this connection was executed first; nothing was applied",
-    )
-}
-
 /// The error for a script that first turns out to need other ranges after a later command for its range has already run.
 pub(super) fn script_overtaken() -> Reply {
     Reply::error(
@@ -50,26 +43,26 @@ pub(super) fn script_overtaken() -> Reply {
 }
 
 /// The reply to a write that was sent on a connection that then broke.
-pub fn link_broke(name: &str) -> Reply {
+pub(super) fn link_broke(name: &str) -> Reply {
     Reply::error(format!(
         "UNCERTAIN the link to {name} broke before it replied; the command may or may not have been applied"
     ))
 }
 
 /// The reply to a write that timed out.
-pub fn unanswered(name: &str) -> Reply {
+pub(super) fn unanswered(name: &str) -> Reply {
     Reply::error(format!("UNCERTAIN {name} did not reply in time; the command may or may not have been applied"))
 }
 
 /// The reply to a write whose head could not tell whether all replicas have it.
-pub fn unconfirmed() -> Reply {
+pub(super) fn unconfirmed() -> Reply {
     Reply::error(
         "UNCERTAIN not all replicas confirmed in time (see keyval ctl status); the command may or may not have been applied",
     )
 }
 
 /// The reply to a write whose head was declared dead.
-pub fn head_lost(name: &str) -> Reply {
+pub(super) fn head_lost(name: &str) -> Reply {
     Reply::error(format!("UNCERTAIN {name} was lost before it replied; the command may or may not have been applied"))
 }
 
@@ -81,7 +74,7 @@ impl Router {
         let Some(range) = entry.request.as_ref().map(|request| request.range) else { return too_many_parked() };
         if !batch.forwards
             && !self.is_pinned(range)
-            && let Route::To(super::Destination::There(node, _)) = self.route(range)
+            && let Route::To(Destination::There(node, _)) = self.route(range)
         {
             return self.moved(node, command);
         }
@@ -158,6 +151,11 @@ impl Router {
         }
         let (first, last) = range.slots(self.ranges());
         format!("slots {first}-{last}")
+    }
+
+    /// The receiver of a message, for error messages.
+    pub(super) fn name_of(&self, to: Destination) -> String {
+        to.node().map_or_else(|| "this node's store".to_owned(), |node| self.name(node))
     }
 
     /// A node's name, for error messages.

@@ -2,7 +2,7 @@
 //! docs/internals/protocol.md).
 //!
 //! - A command keeps its number through all its sends, and its batch holds the low-water mark until its last reply.
-//! - A session hands over the commands that it has lost with their ids. Those keep their sender, number and mark.
+//! - A raw command in doubt comes with the id of its first send. A direct write keeps the sender and the mark of its session.
 //! - A command is *in doubt* once one of its sends has had an unknown outcome. Such a write gets its reply or `UNCERTAIN`.
 
 use std::collections::BTreeSet;
@@ -25,7 +25,7 @@ use keyval_control::dictionary::Dictionary;
 
 /// Whether no reply should be expected from `head` any more: it is dead, or it is suspected and all of `ranges` have other heads.
 /// Without the second case, a client would wait for a frozen node long after the failover.
-pub fn is_head_lost(
+pub(super) fn is_head_lost(
     dictionary: &Dictionary,
     head: (NodeId, Incarnation),
     mut ranges: impl Iterator<Item = RangeId>,
@@ -120,6 +120,10 @@ impl Router {
         if id.sender == self.sender {
             id.low_water = self.numbers.low_water();
         }
+        if planted::is(Bug::LowWaterEarly) {
+            id.low_water = id.low_water.min(id.number);
+        }
+        assert!(id.low_water <= id.number, "the replicas may forget {id:?}, which is still being sent");
         *numbering.id.insert(id)
     }
 

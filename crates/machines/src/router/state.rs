@@ -6,6 +6,7 @@ use std::time::Duration;
 use rustc_hash::FxHashMap;
 
 use super::diversion::Diverted;
+use super::raw::{RawMessage, Retried};
 use super::refusals::ParkReason;
 use super::resending::Numbering;
 use super::{MAX_MESSAGE_BYTES, MAX_MESSAGE_COMMANDS};
@@ -29,6 +30,16 @@ pub(super) enum Destination {
     Here,
     /// Another node, in the incarnation that the dictionary lists.
     There(NodeId, Incarnation),
+}
+
+impl Destination {
+    /// None for this node.
+    pub fn node(self) -> Option<NodeId> {
+        match self {
+            Self::Here => None,
+            Self::There(node, _) => Some(node),
+        }
+    }
 }
 
 /// Where the commands for a range go according to the current dictionary: to its head, or nowhere.
@@ -58,6 +69,8 @@ pub(super) struct SubmittedCommands {
     pub hold: Option<u64>,
     /// For each range, the index of the first write that the router has given up on.
     pub failed: BTreeMap<RangeId, u32>,
+    /// Present if the requests repeat raw commands.
+    pub retried: Option<Retried>,
 }
 
 /// One of the [`SubmittedCommands`].
@@ -94,9 +107,17 @@ impl Entry {
 pub(super) struct Sent {
     pub to: Destination,
     pub at: Instant,
-    /// The message's commands. A slot is `None` once its outcome has arrived or is no longer awaited.
+    /// The message's requests. A slot is `None` once its outcome has arrived or is no longer awaited.
     pub slots: Vec<Option<CommandId>>,
     pub outstanding: u32,
+    /// Present if the message has raw commands instead of requests. They are answered all at once.
+    pub raw: Option<RawMessage>,
+}
+
+impl Sent {
+    pub fn is_awaited(&self) -> bool {
+        self.outstanding > 0 || self.raw.is_some()
+    }
 }
 
 /// A message that is being assembled in the current step.
@@ -200,6 +221,8 @@ pub(super) struct RangeState {
     /// The head refused a command, and is not tried again before this instant unless the chain changes.
     pub not_before: Option<Instant>,
     pub backoff: Duration,
+    /// For the first range of a shard: until when each connection's raw commands travel alone.
+    pub unshared_until: Instant,
 }
 
 /// The state of the link to another node.

@@ -4,9 +4,9 @@ mod diversion;
 mod locked;
 mod order;
 mod random;
+mod raw;
 mod resending;
 
-use super::deadlines::GRACE;
 use super::*;
 use crate::exactly_once::{Attempt, WriteId};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
@@ -34,9 +34,9 @@ fn ms(ms: u64) -> Instant {
     Instant(ms * 1_000_000)
 }
 
-fn member(id: NodeId) -> Member {
+fn descriptor(id: NodeId) -> NodeDescriptor {
     let addresses = Addresses { cluster: format!("10.0.0.{}:7234", id.0), ..Addresses::default() };
-    let node = NodeDescriptor {
+    NodeDescriptor {
         id,
         incarnation: INCARNATION,
         name: format!("drone-{}", id.0),
@@ -46,8 +46,11 @@ fn member(id: NodeId) -> Member {
         role: Role::Drone,
         archives: false,
         shares: false,
-    };
-    Member::new(id.0 as u16, node, MemberState::Up)
+    }
+}
+
+fn member(id: NodeId) -> Member {
+    Member::new(id.0 as u16, descriptor(id), MemberState::Up)
 }
 
 fn chain(head: Option<NodeId>, changed: u64) -> Arc<Chain> {

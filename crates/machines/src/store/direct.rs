@@ -5,28 +5,50 @@
 //! nothing is copied or queued, and the reply is encoded in place. The caller must not overtake an earlier request of its client for the
 //! same range, and must step the store afterwards if [`Store::is_unsettled`].
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter};
-use keyval_engine::keyspace::ElementPrefetch;
-use keyval_resp as resp;
+use keyval_engine::commands::groups::Locator;
+use keyval_engine::commands::{Call, ReplyWriter};
+use keyval_resp::Protocol;
 use keyval_types::{Database, Now, RangeId};
-use smallvec::SmallVec;
 
 use crate::chain::{Context, Invocation, Operation, ReplyTo, ShardReplica, Status};
 use crate::exactly_once::WriteId;
-use crate::store::{KeyLocation, PREFETCH_GROUP, Store};
+use crate::store::{KeyLocation, Store};
 use keyval_control::dictionary::Dictionary;
 
+mod lookahead;
 mod transactions;
 
 pub use crate::chain::replication::replies::MAX_REPLY_LOG_BYTES;
+pub use lookahead::{Lookahead, ParsedCommand};
 pub use transactions::{DirectTransaction, TransactionLookahead};
 
 /// A command with more arguments skips the fast path and is queued as a request, so that other clients are served in between.
 pub const MAX_ARGUMENTS: usize = 257;
+
+/// The state of a connection that its data commands depend on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClientOptions {
+    /// The RESP version in which to encode the replies.
+    pub protocol: Protocol,
+    /// The database that the client has selected.
+    pub database: Database,
+    /// Whether the client is on the client port. Its commands may then use all ranges of a shard
+    /// together, and are forwarded to other nodes rather than answered with `MOVED`.
+    pub forwards: bool,
+    /// Whether the client accepts a read from a replica that is not the head.
+    pub replica_reads: bool,
+}
+
+impl ClientOptions {
+    /// Finds the ranges of the client's keys. None before the store's first dictionary.
+    #[inline(always)]
+    pub fn locator(self, store: &Store) -> Option<Locator<'_>> {
+        store.locator_for(self.database, self.forwards)
+    }
+}
 
 /// What a command on the fast path needs to know about its client.
 #[derive(Clone, Copy, Debug)]
@@ -115,101 +137,19 @@ impl DirectCall<'_> {
     }
 }
 
-/// The next few commands of an input buffer, read ahead so that their keys are prefetched together.
-#[derive(Default)]
-pub struct Lookahead<'a> {
-    arguments: SmallVec<[&'a [u8]; 4 * PREFETCH_GROUP]>,
-    commands: SmallVec<[Parsed; PREFETCH_GROUP]>,
-    ways: SmallVec<[KeyLocation; PREFETCH_GROUP]>,
-    /// The data command that ended the lookahead, because its keys span slots or the store does not hold them.
-    rejected: Option<Parsed>,
-    spans_shards: bool,
-}
-
-struct Parsed {
-    command: &'static DataCommand,
-    arguments: Range<usize>,
-    /// The length of the command in the input buffer, in bytes.
-    length: usize,
-}
-
-impl<'a> Lookahead<'a> {
-    /// With `spans_shards`, a command may use all ranges of its shard.
-    #[inline]
-    pub fn new(spans_shards: bool) -> Self {
-        Self { spans_shards, ..Self::default() }
-    }
-
-    /// Reads up to `limit` commands for a database, as long as they qualify for direct execution on `store`. Returns how many.
-    #[inline]
-    pub fn fill(&mut self, mut input: &'a [u8], store: &Store, database: Database, limit: usize) -> usize {
-        self.arguments.clear();
-        self.commands.clear();
-        self.ways.clear();
-        self.rejected = None;
-        let Some(locator) = store.locator_for(database, self.spans_shards) else { return 0 };
-        while self.commands.len() < limit.min(PREFETCH_GROUP) {
-            let first = self.arguments.len();
-            let Some(length) = resp::borrow_arguments(input, MAX_ARGUMENTS, &mut self.arguments) else { break };
-            let Some(call) = Call::new(Args(&self.arguments[first..])) else { break };
-            let parsed = Parsed { command: call.command, arguments: first..self.arguments.len(), length };
-            let Some(mut way) =
-                call.routing_key_in(locator).and_then(|key| store.locate_by(locator, key, call.command.writes()))
-            else {
-                self.rejected = Some(parsed);
-                break;
-            };
-            way.spans_shard = call.may_leave_range(locator) && locator.shard_of(way.range).is_some();
-            self.commands.push(parsed);
-            self.ways.push(way);
-            input = &input[length..];
-        }
-        self.commands.len()
-    }
-
-    /// Prefetches the first key of each command, and then the element that it names in a large collection.
-    #[inline]
-    pub fn prefetch(&mut self, store: &Store) {
-        store.prefetch(&mut self.ways);
-        if self.commands.len() < 2 {
-            return;
-        }
-        let mut elements = SmallVec::<[ElementPrefetch<'_>; PREFETCH_GROUP]>::new();
-        for (DirectCall { call, way }, _) in self.calls() {
-            if let Some((key, subkey)) = call.likely_element()
-                && let Some(replica) = store.replica(way.range)
-                && let Some(element) = replica.keyspace().prefetch_element(way.hint, key, subkey)
-            {
-                elements.push(element);
-            }
-        }
-        ElementPrefetch::run(&mut elements);
-    }
-
-    /// The commands that were read ahead, each with its length in the input.
-    #[inline]
-    pub fn calls(&self) -> impl Iterator<Item = (DirectCall<'_>, usize)> {
-        let calls = self.commands.iter().zip(&self.ways);
-        calls.map(|(parsed, way)| (DirectCall { call: self.call(parsed), way: *way }, parsed.length))
-    }
-
-    /// The data command that follows `calls`, with its length, if it was parsed but cannot take the fast path.
-    pub fn rejected(&self) -> Option<(Call<'_>, usize)> {
-        self.rejected.as_ref().map(|parsed| (self.call(parsed), parsed.length))
-    }
-
-    #[inline]
-    fn call(&self, parsed: &Parsed) -> Call<'_> {
-        Call { command: parsed.command, args: Args(&self.arguments[parsed.arguments.clone()]) }
-    }
-}
-
 impl Store {
     /// The newest dictionary that this store has processed. None before the first.
     #[doc(hidden)]
     #[inline]
     pub fn dictionary(&self) -> Option<&Arc<Dictionary>> {
         self.shared.mesh.dictionary()
+    }
+
+    /// Whether this store has the head of a range.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_head(&self, range: RangeId) -> bool {
+        self.replicas.shard(range).is_some_and(|replica| replica.replication.is_head())
     }
 
     /// A counter that grows by the size of each fast-path reply that has to wait for replication. The store's next step resets it.

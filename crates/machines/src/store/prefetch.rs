@@ -54,7 +54,7 @@ impl Store {
     }
 
     #[inline(always)]
-    fn locate_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<KeyLocation> {
+    pub(super) fn locate_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<KeyLocation> {
         let touch = match writes {
             false => AccessKind::Read,
             true if self.shared.mesh.factor() > 1 || self.limits.archiving != Archiving::Off => AccessKind::SharedWrite,
@@ -65,8 +65,12 @@ impl Store {
         Some(KeyLocation { range, hint: Hint::of(key), touch, spans_shard: false })
     }
 
-    /// Prefetches up to [`PREFETCH_GROUP`] keys, and updates each hint with where its key was found.
+    /// Prefetches up to [`PREFETCH_GROUP`] keys, and updates each hint with where its key was found. A single
+    /// key has nothing to overlap with.
     pub fn prefetch(&self, ways: &mut [KeyLocation]) {
+        if ways.len() < 2 {
+            return;
+        }
         let keys = &mut [None; PREFETCH_GROUP][..ways.len()];
         for (key, way) in keys.iter_mut().zip(&*ways) {
             *key = self.replica(way.range).map(|replica| KeyPrefetch::new(replica.keyspace(), way.hint));
@@ -87,9 +91,7 @@ impl Store {
         let locator = self.locator_of(self.shared.groups.key_map_of(home));
         let mut ways = SmallVec::<[KeyLocation; PREFETCH_GROUP]>::new();
         ways.extend(call.keys().skip(1).take(PREFETCH_GROUP).filter_map(|key| self.locate_by(locator, key, false)));
-        if ways.len() > 1 {
-            self.prefetch(&mut ways);
-        }
+        self.prefetch(&mut ways);
     }
 
     /// Prefetches the first key of each of the next requests of a batch. A single request has nothing to overlap with.
@@ -106,6 +108,9 @@ impl Store {
 
     /// Prefetches the replicas and keys that the next [`PREFETCH_GROUP`] replication frames will touch.
     pub fn prefetch_frames(&self, frames: &[ChainFrame]) {
+        if frames.len() < 2 {
+            return;
+        }
         let ways = &mut [KeyLocation::default(); PREFETCH_GROUP][..frames.len().min(PREFETCH_GROUP)];
         for (way, ChainFrame { range, message, .. }) in ways.iter_mut().zip(frames) {
             self.replica(*range).into_iter().for_each(|replica| replica.prefetch(AccessKind::SharedWrite));

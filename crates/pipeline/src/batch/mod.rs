@@ -2,6 +2,7 @@
 
 mod large_reply;
 mod large_value;
+mod queued;
 mod requests;
 #[cfg(test)]
 mod tests;
@@ -26,13 +27,12 @@ use keyval_types::RangeId;
 
 use large_reply::LargeReply;
 pub(crate) use large_value::CHUNK_BYTES;
+use queued::Queued;
 use requests::{RequestIndex, Requests, Unsent};
 use whole::{WholeCommand, needs_new_plan};
 
-use crate::host::Client;
 use crate::order::{Access, Extent, Failure, Ordering, Stages, precedence_of};
 use crate::pipeline::MAX_UNREAD_BYTES;
-use crate::resending::Resend;
 
 /// A longer reply is encoded only when the client is ready for it.
 const MAX_EAGER_REPLY_BYTES: usize = 16 << 10;
@@ -44,6 +44,7 @@ pub struct Batch {
     slots: VecDeque<Slot>,
     /// The number of replies already written and removed from `slots`. A command's position is this plus its index in `slots`.
     written: usize,
+    queued: Queued,
     requests: Requests,
     stages: Stages,
     /// Outlasts the batch, until the client can know of the failure.
@@ -138,9 +139,10 @@ impl Batch {
         self.slots.front().is_some_and(|slot| matches!(slot.state, State::Begun | State::Encoded(_)))
     }
 
-    /// How many commands are not answered.
-    pub(crate) fn len(&self) -> usize {
-        self.slots.len()
+    /// Whether [`Batch::write`] has a reply to write.
+    #[inline]
+    pub fn has_known_reply(&self) -> bool {
+        self.slots.front().is_some_and(|slot| !slot.is_open())
     }
 
     /// Whether no command may be added until the batch is done.
@@ -185,12 +187,6 @@ impl Batch {
         !self.requests.is_empty()
     }
 
-    /// Whether this batch may have a request that a raw command must queue behind.
-    #[inline]
-    pub(crate) fn may_have_request(&self, access: Access) -> bool {
-        if access.extent == Extent::Range { self.requests.may_have(access.range) } else { self.requests.may_have_any() }
-    }
-
     /// The range that gets the last requests, if those are for its whole shard.
     pub fn open_shard(&self) -> Option<RangeId> {
         self.stages.open_shard()
@@ -200,10 +196,15 @@ impl Batch {
         &self.stages
     }
 
-    /// Whether the next command may start at once, without the router.
+    /// Whether the next command is in the first stage, and could overtake no request.
     #[inline]
     pub(crate) fn may_start(&self, access: Access) -> bool {
-        !self.may_have_request(access) && self.stages.stage_of(access) == 0 && !self.refuses(access.precedence)
+        let may_have_request = if access.extent == Extent::Range {
+            self.requests.may_have(access.range)
+        } else {
+            self.requests.may_have_any()
+        };
+        !may_have_request && self.stages.stage_of(access) == 0
     }
 
     /// Whether the next command of this precedence must get [`errors::behind_refused`], because a write that it relies on has failed. The
@@ -213,16 +214,13 @@ impl Batch {
         self.failure.is_some_and(|failure| failure.refuses(precedence, self.stages.ordering()))
     }
 
-    pub(crate) fn has_failure(&self) -> bool {
-        self.failure.is_some()
-    }
-
-    /// Records that the write at a position has failed for lack of a head, and refuses the unsent requests that rely on it.
+    /// Records that the write at a position has failed for lack of a head, and refuses the unsent commands that rely on it.
     #[cold]
-    pub(crate) fn note_failure(&mut self, place: u32, precedence: Precedence) {
+    fn note_failure(&mut self, place: u32, precedence: Precedence) {
         let ordering = self.stages.ordering();
         self.failure = Failure::after(self.failure, (place, precedence), ordering);
         let Some(failure) = self.failure else { return };
+        self.queued.refuse_after(place);
         // A command in a later stage may have a lower precedence, but then follows another one for its range.
         // A cross-range transaction is in a later stage anyway.
         let relies = |unsent: &Unsent| {
@@ -240,12 +238,6 @@ impl Batch {
         self.requests.refuse(|unsent| {
             unsent.part.0 > place && (is_strict || access_of(&unsent.request).precedence > precedence)
         });
-    }
-
-    /// Whether a resent command may be unanswered.
-    #[inline]
-    pub(crate) fn may_resend(&self) -> bool {
-        self.requests.may_resend()
     }
 
     /// Whether a write has just failed. Before the driver writes its error, it must buffer all the input that has arrived, and call
@@ -296,17 +288,17 @@ impl Batch {
     /// Adds the next reply. It is encoded at once if possible, so that the replies after it can be encoded in place. `on_error` is
     /// called if that happens to an error.
     #[inline]
-    pub fn reply(&mut self, reply: Reply, client: Client, output: &mut BytesMut, on_error: impl FnOnce(&str)) {
+    pub fn reply(&mut self, reply: Reply, protocol: Protocol, output: &mut BytesMut, on_error: impl FnOnce(&str)) {
         if !self.is_done() || reply.bulk_bytes().max(reply.footprint()) > MAX_EAGER_REPLY_BYTES {
-            return self.ready(client.protocol, reply);
+            return self.ready(protocol, reply);
         }
         if let Some(text) = error_text(&reply) {
             on_error(text);
         }
-        resp::encode(&reply, client.protocol, output);
+        resp::encode(&reply, protocol, output);
     }
 
-    /// Adds the next reply, or a part of it, which `encode` appends to a buffer.
+    /// Adds the next reply, which `encode` appends to a buffer.
     #[inline]
     pub(crate) fn reply_encoded(&mut self, output: &mut BytesMut, encode: impl FnOnce(&mut BytesMut)) {
         if self.is_done() {
@@ -347,31 +339,9 @@ impl Batch {
         self.next_place() - 1
     }
 
-    /// Queues the request that repeats a direct write, ahead of all others.
-    pub(crate) fn resend_first(&mut self, place: u32, Resend { request, shard }: Resend) {
-        self.requests.push_front(Unsent {
-            request,
-            part: (place, 0),
-            stage: 0,
-            is_resent: true,
-            shard,
-            is_refused: false,
-        });
-    }
-
-    /// Adds a bundled command that is repeated, and returns its position. What it had to wait for was acknowledged before its first send.
-    pub(crate) fn add_resent(&mut self, protocol: Protocol, precedence: Precedence, resend: Resend) -> u32 {
-        let Resend { request, shard } = resend;
-        let (place, write) = (self.next_place(), request.write.then_some(precedence));
-        self.stages.add(Access { precedence, range: request.range, writes: request.write, extent: Extent::Range }, 0);
-        self.requests.push(Unsent { request, part: (place, 0), stage: 0, is_resent: true, shard, is_refused: false });
-        self.slots.push_back(Slot { protocol, write, state: State::Waiting, held: 0 });
-        place
-    }
-
-    /// Makes later commands for other ranges wait for the direct or resent script that was just added. It may escape at a new head.
-    pub(crate) fn hold_behind_script(&mut self, range: RangeId) {
-        self.stages.hold_behind_script(range, 0);
+    /// Makes later commands for other ranges wait for the direct or raw script that was just added. It may escape.
+    pub(crate) fn hold_behind_script(&mut self, range: RangeId, stage: u16) {
+        self.stages.hold_behind_script(range, stage);
     }
 
     /// The position that the next command will have.
@@ -435,14 +405,7 @@ impl Batch {
     fn queue(&mut self, request: RangeRequest, part: RequestIndex, stage: u16) {
         let access = access_of(&request);
         self.stages.add(access, stage);
-        self.requests.push(Unsent {
-            request,
-            part,
-            stage,
-            is_resent: false,
-            shard: None,
-            is_refused: self.refuses(access.precedence),
-        });
+        self.requests.push(Unsent { request, part, stage, is_refused: self.refuses(access.precedence) });
     }
 
     /// Adds a command for any number of ranges, whose replies are merged.
@@ -546,13 +509,7 @@ impl Batch {
         }
         // The refusal of a write refuses the requests that rely on it in turn.
         while let Some(refused) = self.requests.take_refused() {
-            for Unsent { request, part, is_resent, .. } in refused {
-                let is_in_doubt = is_resent && request.write;
-                self.record_reply(
-                    part,
-                    if is_in_doubt { errors::uncertain().into() } else { Rejection::BehindFailure.into() },
-                );
-            }
+            refused.into_iter().for_each(|unsent| self.record_reply(unsent.part, Rejection::BehindFailure.into()));
         }
         self.requests.take()
     }
@@ -571,7 +528,6 @@ impl Batch {
         if reply.is_for_waiting() && !needs_new_plan(&reply) && !planted::is(Bug::FailureForgotten) {
             let (stage, is_strict) = (self.requests.stage(), self.stages.ordering() == Ordering::Strict);
             self.requests.refuse(|unsent| unsent.stage == stage || is_strict);
-            self.requests.give_up_behind(place);
         }
         self.record_reply(part, reply);
     }
@@ -596,10 +552,7 @@ impl Batch {
                 self.note_failure(place, precedence);
             }
         }
-        if let Some(failure) = &mut self.failure {
-            // This reply may be the one that the failed write's error has waited behind.
-            failure.is_new |= failure.place.is_some_and(|failed| failed as usize >= self.written);
-        }
+        self.renew_failure();
         let slot = &mut self.slots[index];
         if reply.is(Rejection::Relocated)
             && let State::Intercepted(then, _) | State::Many { then: Continuation::Intercept(then), .. } =
@@ -637,6 +590,14 @@ impl Batch {
         }
     }
 
+    /// Call it for each reply, which may be the one that a failed write's error has waited behind.
+    #[inline]
+    fn renew_failure(&mut self) {
+        if let Some(failure) = &mut self.failure {
+            failure.is_new |= failure.place.is_some_and(|failed| failed as usize >= self.written);
+        }
+    }
+
     /// Records the reply to a command that was added with [`Batch::add_pending`].
     pub fn answer_later(&mut self, place: usize, reply: Reply) {
         self.record_reply((place as u32, 0), reply.into());
@@ -651,6 +612,9 @@ impl Batch {
             }
             match &mut slot.state {
                 _ if is_known && self.muted.front() == Some(&(self.written as u32)) => _ = self.muted.pop_front(),
+                State::Ready(reply @ (Reply::Simple(_) | Reply::Integer(_) | Reply::Null)) => {
+                    resp::encode(reply, slot.protocol, output)
+                }
                 State::Ready(reply) => {
                     if let Some(text) = error_text(reply) {
                         on_error(text);
@@ -675,15 +639,16 @@ impl Batch {
             self.written += 1;
         }
         (self.written, self.is_sealed, self.has_open_series) = (0, false, false);
+        self.clear_queued();
         self.requests.clear();
         self.stages.clear();
         self.failure.iter_mut().for_each(|failure| failure.place = None);
         false
     }
 
-    /// Fails every unanswered command because the connection is closing: writes with `UNCERTAIN`, reads with `TRYAGAIN`.
-    pub fn fail_unanswered(&mut self) {
+    pub(crate) fn fail_unanswered(&mut self) {
         // Ignore late replies, which must not replace an error that is already partly written.
+        self.clear_queued();
         self.requests.clear();
         self.whole = None;
         for slot in &mut self.slots {

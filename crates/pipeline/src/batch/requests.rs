@@ -1,7 +1,5 @@
 //! The requests of a batch, which go to the router one stage at a time, and a large stage in parts.
 
-use std::collections::BTreeMap;
-
 use keyval_messages::request::RangeRequest;
 use keyval_types::RangeId;
 
@@ -16,11 +14,6 @@ pub(super) struct Unsent {
     pub request: RangeRequest,
     pub part: RequestIndex,
     pub stage: u16,
-    /// The request repeats a command whose outcome is unknown.
-    pub is_resent: bool,
-    /// For a resent command whose shard has several ranges: that shard. Its first send was in order
-    /// with the shard's other commands, which a router cannot keep across ranges.
-    pub shard: Option<RangeId>,
     /// An earlier command has failed, so the request gets an error in place of being sent.
     pub is_refused: bool,
 }
@@ -30,11 +23,10 @@ pub(super) struct Requests {
     /// In command order.
     unsent: Vec<Unsent>,
     /// What the requests that were last sent to the router belong to.
-    submitted: Vec<(RequestIndex, Option<RangeId>)>,
+    submitted: Vec<RequestIndex>,
     /// The stage of those requests, and how many have no reply yet.
     stage: u16,
     in_flight: usize,
-    has_resent: bool,
     /// A bitmap of the ranges that have had requests: one bit per range number, modulo 256.
     ranges: [u64; 4],
 }
@@ -67,42 +59,23 @@ impl Requests {
     pub fn push(&mut self, unsent: Unsent) {
         let (word, bit) = filter_position(unsent.request.range);
         self.ranges[word] |= bit;
-        self.has_resent |= unsent.is_resent;
         self.unsent.push(unsent);
     }
 
-    pub fn push_front(&mut self, unsent: Unsent) {
-        self.push(unsent);
-        self.unsent.rotate_right(1);
-    }
-
-    /// Marks some unsent requests as refused. A resent one is spared, because only a head can tell its outcome. The cross-range
-    /// transactions behind a refused one are refused too, since they may have the same keys.
+    /// Marks some unsent requests as refused. The cross-range transactions behind a refused one are
+    /// refused too, since they may have the same keys.
     pub fn refuse(&mut self, is_affected: impl Fn(&Unsent) -> bool) {
         let mut has_refused_transaction = false;
         for unsent in &mut self.unsent {
             let is_spanning = unsent.request.is_spanning();
-            unsent.is_refused |= !unsent.is_resent && (is_affected(unsent) || is_spanning && has_refused_transaction);
+            unsent.is_refused |= is_affected(unsent) || is_spanning && has_refused_transaction;
             has_refused_transaction |= is_spanning && unsent.is_refused;
         }
-    }
-
-    /// Gives up the resent commands that wait behind the submitted request with this index, as a
-    /// router does with those for its range.
-    pub fn give_up_behind(&mut self, index: u32) {
-        let Some(&(_, Some(shard))) = self.submitted.get(index as usize) else { return };
-        self.unsent.iter_mut().filter(|unsent| unsent.shard == Some(shard)).for_each(|unsent| unsent.is_refused = true);
     }
 
     /// The stage of the requests that were sent last.
     pub fn stage(&self) -> u16 {
         self.stage
-    }
-
-    /// Whether a resent request may be unanswered.
-    #[inline]
-    pub fn may_resend(&self) -> bool {
-        self.has_resent && !self.is_empty()
     }
 
     /// Removes the refused requests, if there are any.
@@ -120,11 +93,8 @@ impl Requests {
     /// Removes the next requests of the first stage, up to [`MAX_SUBMITTED_ARGUMENTS`]. None while others are in flight.
     pub fn take(&mut self) -> Option<Vec<RangeRequest>> {
         let stage = self.unsent.iter().map(|unsent| unsent.stage).min().filter(|_| self.in_flight == 0)?;
-        if self.has_resent && self.unsent.iter().any(|unsent| unsent.shard.is_some()) {
-            return Some(self.take_resent());
-        }
         let (mut arguments, mut requests) = (0, Vec::with_capacity(self.unsent.len().min(MAX_SUBMITTED_ARGUMENTS)));
-        // A write that is resent may join the stage of a cross-range transaction, but not its submission.
+        // A submission is for the coordinator or for the router, never for both.
         let is_spanning = self.unsent.iter().find(|unsent| unsent.stage == stage)?.request.is_spanning();
         let is_next = |unsent: &mut Unsent| {
             let is_due = unsent.stage == stage && unsent.request.is_spanning() == is_spanning;
@@ -134,34 +104,16 @@ impl Requests {
         };
         self.submitted.clear();
         for Unsent { request, part, .. } in self.unsent.extract_if(.., is_next) {
-            self.submitted.push((part, None));
+            self.submitted.push(part);
             requests.push(request);
         }
         (self.stage, self.in_flight) = (stage, requests.len());
         Some(requests)
     }
 
-    /// Removes the first resent commands of each shard, as far as they are for one range.
-    fn take_resent(&mut self) -> Vec<RangeRequest> {
-        // For each shard, the range of its first command, until a command for another range comes.
-        let mut ranges = BTreeMap::new();
-        let is_next = |unsent: &mut Unsent| {
-            let Some(shard) = unsent.shard else { return false };
-            let range = ranges.entry(shard).or_insert(Some(unsent.request.range));
-            *range = range.filter(|range| *range == unsent.request.range);
-            range.is_some()
-        };
-        let taken = self.unsent.extract_if(.., is_next).map(|unsent| ((unsent.part, unsent.shard), unsent.request));
-        let requests: Vec<RangeRequest>;
-        (self.submitted, requests) = taken.unzip();
-        self.stage = 0;
-        self.in_flight = requests.len();
-        requests
-    }
-
     /// What the request with this index among those submitted last belongs to.
     pub fn part_of(&self, index: u32) -> Option<RequestIndex> {
-        self.submitted.get(index as usize).map(|(part, _)| *part)
+        self.submitted.get(index as usize).copied()
     }
 
     /// Counts a request as answered.

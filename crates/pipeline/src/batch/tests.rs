@@ -1,11 +1,21 @@
 //! The order of replies, the size of the output, and the stages and refusals of requests.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyval_control::spread::Spread;
 use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::Precedence;
 use keyval_engine::commands::groups::group_range;
+use keyval_machines::direct::ClientOptions;
+use keyval_machines::router::raw::RawReply;
+use keyval_machines::store::Config;
+use keyval_types::{Database, Incarnation, Instant, NodeId};
 
 use super::requests::MAX_SUBMITTED_ARGUMENTS;
 use super::*;
+use crate::shards::tests::founded;
+use crate::worker::WorkerState;
 
 impl Batch {
     fn add_single_range(&mut self, protocol: Protocol, request: RangeRequest) {
@@ -57,7 +67,7 @@ fn writing_stops_at_the_output_limit() {
     (1..=3).for_each(|number| batch.ready(Protocol::Resp2, Reply::Integer(number)));
     let mut output = BytesMut::new();
     assert!(batch.write(&mut output, 5, |_| {}));
-    assert_eq!((&output[..], batch.len()), (&b":1\r\n:2\r\n"[..], 1));
+    assert_eq!((&output[..], batch.slots.len()), (&b":1\r\n:2\r\n"[..], 1));
     output.clear();
     assert!(!batch.write(&mut output, 5, |_| {}));
     assert_eq!((&output[..], batch.is_done()), (&b":3\r\n"[..], true));
@@ -224,7 +234,7 @@ fn a_failed_reference_refuses_its_signal_although_a_later_value_has_failed_first
 
 #[test]
 fn a_cross_range_transaction_follows_a_failed_write_unless_it_or_one_before_it_relies_on_that() {
-    let spanning = |name| RangeRequest { range: keyval_types::Database::ZERO.spanning_range(), ..write(name, 0) };
+    let spanning = |name| RangeRequest { range: Database::ZERO.spanning_range(), ..write(name, 0) };
     for (names, sent) in [(["MSET", "DEL"], Some(vec![spanning("MSET")])), (["DEL", "MSET"], None)] {
         let mut batch = Batch::new(Ordering::Causal);
         batch.add_single_range(Protocol::Resp2, write("SET", 1));
@@ -262,16 +272,6 @@ fn a_refused_reference_neither_renews_the_failure_nor_refuses_a_value() {
         batch.answer(0, Reply::ok());
     }
     assert!(!batch.has_new_failure());
-}
-
-#[test]
-fn a_write_in_doubt_is_sent_again_although_an_earlier_one_has_failed() {
-    let mut batch = Batch::new(Ordering::Strict);
-    batch.add_single_range(Protocol::Resp2, write("SET", 1));
-    batch.take_requests();
-    batch.add_resent(Protocol::Resp2, Precedence::Reference, Resend { request: write("LPUSH", 2), shard: None });
-    batch.answer(0, errors::try_again());
-    assert_eq!(batch.take_requests(), Some(vec![write("LPUSH", 2)]));
 }
 
 #[test]
@@ -352,44 +352,28 @@ fn confined_scripts_for_sharded_ranges_are_in_flight_together() {
 }
 
 #[test]
-fn a_command_for_another_range_waits_for_a_resent_script() {
-    let (mut batch, group) = (Batch::new(Ordering::Causal), group_range(16, 0));
-    batch.add_resent(Protocol::Resp2, Precedence::Signal, Resend { request: script(group), shard: None });
-    batch.hold_behind_script(group);
-    batch.add_single_range(Protocol::Resp2, request(false));
-    assert_eq!(batch.take_requests(), Some(vec![script(group)]));
-}
+fn a_request_behind_a_raw_write_that_has_failed_is_refused() {
+    use keyval_engine::commands::{Args, Call};
 
-/// Resends a `SET` for each of these ranges. Those below 8 are one shard, and the others another.
-fn resending(ranges: &[u16]) -> Batch {
-    let mut batch = Batch::new(Ordering::Causal);
-    for range in ranges {
-        let resend = Resend { request: write("SET", *range), shard: Some(RangeId(range / 8 * 8)) };
-        batch.add_resent(Protocol::Resp2, Precedence::Value, resend);
+    let dictionary = Arc::new(founded(Spread::Always));
+    let config = Config { me: NodeId(1), incarnation: Incarnation(1), worker: 0, workers: 1, park: Duration::ZERO };
+    let mut worker = WorkerState::new(config);
+    let client =
+        ClientOptions { protocol: Protocol::Resp2, database: Database::ZERO, forwards: true, replica_reads: false };
+    let range = request(true).range;
+    let now = Instant(0);
+    for ordering in [Ordering::Causal, Ordering::Strict, Ordering::Slot] {
+        let mut batch = Batch::new(ordering);
+        let access = Access::raw(Precedence::Value, range, None, true);
+        let new_list = || worker.new_list(&dictionary, range, client, now);
+        let (place, list) = batch.add_queued(access, (0, range), (client, now), new_list);
+        list.push(Call::new(Args(&[b"DEL".as_slice(), b"k"])).unwrap(), range, true, place, None, |_| {});
+        batch.add_single_range(Protocol::Resp2, request(true));
+
+        let mut list = batch.take_queued(false, || now).unwrap();
+        list.commands[0].reply = Some(RawReply::Value(Reply::error("CLUSTERDOWN no head").into()));
+        batch.answer_queued(list, &mut worker, |_, _| {});
+        assert!(batch.take_requests().is_none(), "{ordering:?}");
+        assert!(written(&mut batch).starts_with("-CLUSTERDOWN no head\r\n-TRYAGAIN"), "{ordering:?}");
     }
-    batch
-}
-
-#[test]
-fn the_resent_commands_of_a_shard_keep_their_order_and_precede_other_requests() {
-    let mut batch = resending(&[1, 1, 9, 2, 1, 10]);
-    batch.add_single_range(Protocol::Resp2, write("SET", 3));
-    for expected in [&[1, 1, 9][..], &[2, 10], &[1], &[3]] {
-        let ranges: Vec<u16> = batch.take_requests().unwrap().iter().map(|request| request.range.0).collect();
-        assert_eq!(ranges, expected);
-        (0..ranges.len() as u32).for_each(|place| batch.answer(place, Reply::ok()));
-    }
-    assert_eq!(written(&mut batch), "+OK\r\n".repeat(7));
-}
-
-#[test]
-fn a_resent_write_behind_one_that_has_failed_in_its_shard_is_uncertain() {
-    let mut batch = resending(&[1, 9, 2, 10]);
-    batch.take_requests();
-    batch.answer(0, errors::uncertain());
-    batch.answer(1, Reply::ok());
-    assert_eq!(batch.take_requests(), Some(vec![write("SET", 10)]));
-    batch.answer(0, Reply::ok());
-    let codes: Vec<String> = written(&mut batch).lines().map(|line| line[..3].to_owned()).collect();
-    assert_eq!(codes, ["-UN", "+OK", "-UN", "+OK"]);
 }

@@ -218,7 +218,7 @@ mod tests {
         let mut batch = Batch::new(Ordering::Strict);
         add(&mut batch, "FLUSHDB", None);
         answer(&mut batch, vec![Reply::ok().into(), Rejection::Stale.into()]);
-        assert!(written(&mut batch).is_empty() && batch.is_sealed() && !batch.has_failure());
+        assert!(written(&mut batch).is_empty() && batch.is_sealed() && batch.failure.is_none());
         assert_eq!((batch.take_pause(), batch.take_pause()), (Some(FIRST_PAUSE), None));
         batch.replan(planner(Some(&table(RuleState::Joining))), Reach::Mesh, Instant(0), PARK);
         assert_eq!(answer(&mut batch, vec![Reply::ok().into()])[0].range, Database::ZERO.spanning_range());

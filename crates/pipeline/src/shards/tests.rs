@@ -10,7 +10,7 @@ use keyval_types::{Epoch, Incarnation, MeshId, NodeId};
 
 use super::*;
 
-fn founded(spread: Spread) -> Dictionary {
+pub(crate) fn founded(spread: Spread) -> Dictionary {
     let founder = NodeDescriptor {
         id: NodeId(1),
         incarnation: Incarnation(1),

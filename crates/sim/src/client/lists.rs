@@ -147,12 +147,6 @@ impl ListTask {
         Self { commands: [format!("MGET {}", keys.join(" "))].into(), ..Self::audit(name, start) }
     }
 
-    /// The same transaction, with a `MULTI` in place of an `MGET`.
-    pub(crate) fn without_mget(self) -> Self {
-        let ListTransaction { round, id, start, .. } = self.transaction;
-        if self.command().starts_with("MGET ") { Self::audit((round, id), start) } else { self }
-    }
-
     fn in_multi((round, id): (u64, u64), start: Time, accesses: Vec<ListAccess>) -> Self {
         let encoding = Encoding::of(round);
         let commands = multi(accesses.iter().map(|access| match arguments(round, access) {

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use super::worker::WorkerInput;
+use super::worker::{Origin, WorkerInput};
 use super::{BatchCommand, BatchSource, Node, NodeInput, Output, PendingBatch};
 use keyval_control::{heartbeat, ownership};
+use keyval_machines::router::raw::{RawEffect, RawInput};
 use keyval_machines::{router, store};
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::forwarding::MemoryMessage;
@@ -14,6 +15,7 @@ use keyval_messages::node::NodeMessage;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::{Outcome, RangeRequest, RelayMessage};
 use keyval_messages::response::Rejection;
+use keyval_pipeline::Bundle;
 use keyval_types::{NodeId, RangeId};
 
 /// The requests that belong to cross-range transactions, or to cross-range reads without locks.
@@ -81,7 +83,7 @@ impl Node {
                 self.answering_tails.push((from_tail.range, progress));
                 self.routes.from_tails += 1;
             }
-            self.post_to_worker(from_tail.worker, WorkerInput::FromTail(from_tail));
+            self.post(NodeInput::Router(router::Input::Raw(RawInput::FromTail(from_tail))));
         }
     }
 
@@ -105,6 +107,19 @@ impl Node {
         let workers = self.routers.len() as u64;
         let unique = |id: u64| id * workers + worker as u64;
         match effect {
+            router::Effect::Raw(RawEffect::Send(to, mut batch)) => {
+                self.routes.forwarded += 1;
+                batch.id = unique(batch.id);
+                out.push(Output::Send(to, NodeMessage::Batch(BatchMessage::Commands(batch))));
+            }
+            router::Effect::Raw(RawEffect::Execute(shard, client, mut batch)) => {
+                let to = self.worker(shard);
+                self.routes.bundled += u64::from(to != worker);
+                batch.id = unique(batch.id);
+                self.post_to_worker(to, WorkerInput::Execute(Origin::Router, Bundle::local(batch, client)));
+            }
+            router::Effect::Raw(RawEffect::Answered(list)) => self.post_to_worker(worker, WorkerInput::Answered(list)),
+            router::Effect::Raw(RawEffect::InvalidReplies(peer)) => panic!("{peer} has sent invalid replies"),
             router::Effect::Local { ticket, requests } => {
                 out.extend(of_coordinators(&requests).map(|request| Output::Requested(self.me().0, request)));
                 self.submit_to_stores(BatchSource::Router { ticket: unique(ticket) }, requests, out);

@@ -11,14 +11,12 @@ use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::cross_range::Confinement;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::{Args, Call, arg_list};
-use keyval_machines::direct::DirectTransaction;
+use keyval_machines::direct::{ClientOptions, DirectTransaction};
 use keyval_machines::store::Store;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
 use keyval_messages::request::requests_of;
-use keyval_pipeline::{
-    Client, Context, Host, Observed, Ordering, Pipeline, Replies, Shards, Summary, Turn, Unpacked, WorkerState,
-};
+use keyval_pipeline::{Context, Host, Observed, Ordering, Pipeline, Shards, Summary, Turn, WorkerState};
 use keyval_resp::{self as resp, Limits, Parser, Protocol};
 use keyval_types::{Database, Instant, RangeId};
 
@@ -65,7 +63,7 @@ pub(super) struct Ran {
 #[derive(Debug)]
 pub(super) struct Session {
     pub pipeline: Pipeline,
-    pub client: Client,
+    pub client: ClientOptions,
     /// When a stale command is planned again.
     pub replan_at: Option<Instant>,
     state: ConnectionState,
@@ -84,8 +82,7 @@ impl Session {
             resp::encode(&Reply::Array(arguments.into_iter().map(Reply::Bulk).collect()), Protocol::Resp2, &mut input);
         }
         let forwards = port == PortKind::Plain;
-        let client =
-            Client { protocol: Protocol::Resp3, replica_reads: forwards, database, forwards, splits_reads: true };
+        let client = ClientOptions { protocol: Protocol::Resp3, replica_reads: forwards, database, forwards };
         let (pipeline, state) = (Pipeline::new(ordering), ConnectionState::new(id, false));
         let (transaction, parser) = (Transaction::default(), Parser::new(Limits::CLIENT));
         Self {
@@ -131,14 +128,6 @@ impl Session {
         }
     }
 
-    pub fn unpack(&mut self, mut replies: Replies, node: &Dispatch) {
-        while let Some(next) = replies.next(&mut self.pipeline.batch, &mut self.output, |_| {}) {
-            if let Unpacked::Dispatch(arguments) = next {
-                self.dispatch(arguments, node);
-            }
-        }
-    }
-
     pub fn replan(&mut self, node: &Dispatch, worker: &WorkerState) {
         self.pipeline.replan(node.planner(), Reach::Mesh, node.view.now.instant, worker);
     }
@@ -168,7 +157,7 @@ impl Session {
     }
 
     fn reply(&mut self, reply: Reply) {
-        self.pipeline.batch.reply(reply, self.client, &mut self.output, |_| {});
+        self.pipeline.batch.reply(reply, self.client.protocol, &mut self.output, |_| {});
     }
 
     fn dispatch(&mut self, arguments: CommandArgsVec, node: &Dispatch) {
@@ -187,8 +176,12 @@ impl Session {
             let added = self.pipeline.batch.add_whole(protocol, (spec, arguments), (planner, Reach::Mesh), seed);
             return added.unwrap_or_else(|reply| self.reply(reply));
         }
-        if let Some(request) = self.for_one_shard(spec, &arguments, node) {
-            return self.add_request(request, node);
+        match self.for_several_ranges(spec, &arguments, node) {
+            Some(request) if request.spans_shard => return self.add_request(request, node),
+            Some(request) if spec.name == "mget" && self.client.forwards => {
+                return self.pipeline.batch.add_to_series(protocol, request);
+            }
+            _ => {}
         }
         match planner.plan_command(spec, arguments.clone(), Reach::Mesh) {
             Ok(Plan::One(request)) => self.add_request(request, node),
@@ -228,14 +221,14 @@ impl Session {
         }
     }
 
-    /// The request for `MGET`, `MSET` or their like, if the keys are in several ranges of one shard.
-    fn for_one_shard(&self, spec: &Spec, arguments: &CommandArgsVec, node: &Dispatch) -> Option<RangeRequest> {
+    /// The request for `MGET`, `MSET` or their like, if the keys are in several ranges.
+    fn for_several_ranges(&self, spec: &Spec, arguments: &CommandArgsVec, node: &Dispatch) -> Option<RangeRequest> {
         let locator = node.planner().locator();
         let mut ranges = commands::keys(spec, arguments).map(|key| locator.range_of(key));
         let first = ranges.next().filter(|_| matches!(spec.work, Work::Data(Route::Split(_), _)))?;
         let spanning =
             || RangeRequest::command(self.client.database.spanning_range(), arguments.clone().into(), spec.writes());
-        ranges.any(|range| range != first).then(|| self.address(spanning(), node)).filter(|request| request.spans_shard)
+        ranges.any(|range| range != first).then(|| self.address(spanning(), node))
     }
 
     fn address(&self, request: RangeRequest, node: &Dispatch) -> RangeRequest {
@@ -278,7 +271,7 @@ impl Host for Observer<'_> {
         true
     }
 
-    fn knows_script(&self, call: Call<'_>, locator: Locator<'_>) -> bool {
+    fn knows_script(&self, call: Call<'_>, locator: Locator<'_>, _: &Dictionary) -> bool {
         self.node.is_confined(call.args, locator)
     }
 

@@ -1,27 +1,23 @@
-//! What runs on a worker's thread beside its store: sessions, and the bundles that they exchange with other workers and nodes.
+//! What runs on a worker's thread beside its store: sessions, and the bundles that routers send to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyval_commands::Layout;
 use keyval_commands::view::{Identity, PortKind, View};
 use keyval_control::dictionary::Dictionary;
-use keyval_control::heartbeat;
 use keyval_engine::commands::Call;
 use keyval_machines::coordinator::batches_of;
-use keyval_machines::direct::{DirectCall, Execution};
-use keyval_machines::forwarding::TailReply;
+use keyval_machines::direct::{ClientOptions, DirectCall, Execution};
+use keyval_machines::router::raw::{RawCommands, RawInput, RawLists};
 use keyval_machines::{router, store};
 use keyval_messages::batch::{BatchMessage, CommandBatch};
-use keyval_messages::forwarding::{BatchReplies, MemoryMessage};
-use keyval_messages::heartbeat::FailureReason;
+use keyval_messages::forwarding::MemoryMessage;
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_messages::response::Response;
-use keyval_pipeline::{
-    Bundle, CHECK_INTERVAL, Client, Destination, Forwarded, Meter, Returned, Shards, Step, Turn, WorkerState, divide,
-    planning_dictionary,
-};
+use keyval_pipeline::{Bundle, Meter, Shards, Step, Turn, WorkerState, planning_dictionary};
 use keyval_types::{Database, Eviction, Instant, NodeId, Now, RangeId};
 
 use super::session::{Connection, Dispatch, Ran, Session};
@@ -30,40 +26,40 @@ use super::{Delivery, Node, NodeInput, Output};
 /// The bit that is set in the ticket of a transaction's releases, so that no client takes their replies for its own.
 const RELEASE_TICKET: u64 = 1 << 62;
 
+/// While faults are injected, raw commands wait this long for those of other sessions, as on a busy thread.
+const GATHERING_TIME: Duration = Duration::from_millis(2);
+
 /// An input for the sessions and bundles of one worker.
 #[derive(Debug)]
 pub(super) enum WorkerInput {
     Connect(Connection),
     Execute(Origin, Bundle),
-    /// A bundle returns to the session with this id.
-    Executed(u64, Bundle),
+    /// The router returns a session's raw commands.
+    Answered(Box<RawCommands>),
     /// The router's reply to a request of the session with this id.
     Answer(u64, u32, Response),
     /// The outcome of a direct write of the session with this id.
     Outcome(u64, u32, Outcome),
-    Replies(NodeId, BatchReplies),
-    FromTail(TailReply),
-    NotSent(u64),
-    LinkDown(NodeId),
     /// A message for the worker's store from another store, of this node or of another.
     Memory(NodeId, MemoryMessage),
 }
 
-/// Where a bundle returns to: a session of this node, or the connection from a peer, each by its id.
+/// Where a bundle returns to: a router of this node, or the connection with this id from a peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Origin {
-    Session(u64),
+    Router,
     Peer(u64),
 }
 
 #[derive(Debug)]
 pub(super) struct Worker {
     pipelines: WorkerState,
-    forwarded: Forwarded<u64>,
+    /// The raw commands that the router gets at `check_at`.
+    gathered: RawLists,
     pub sessions: BTreeMap<u64, Session>,
     /// The direct writes that wait for replication, by the ticket of their outcomes.
     waiting: BTreeMap<u64, Waiting>,
-    /// When to check the bundles that are out, and the commands to plan again. None if there are none.
+    /// When to submit the gathered commands, or to plan a command again. None if there are none.
     pub check_at: Option<Instant>,
 }
 
@@ -82,8 +78,17 @@ enum Waiter {
 
 impl Worker {
     pub fn new(config: store::Config) -> Self {
-        let (pipelines, forwarded) = (WorkerState::new(config), Forwarded::new(config));
-        Self { pipelines, forwarded, sessions: BTreeMap::new(), waiting: BTreeMap::new(), check_at: None }
+        Self {
+            pipelines: WorkerState::new(config),
+            gathered: RawLists::new(),
+            sessions: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            check_at: None,
+        }
+    }
+
+    fn check_by(&mut self, at: Instant) {
+        self.check_at = Some(self.check_at.map_or(at, |earlier| earlier.min(at)));
     }
 
     pub fn awaits(&self, ticket: u64) -> bool {
@@ -127,99 +132,79 @@ impl Node {
         self.mail.push_back(Delivery::Worker(worker, Box::new(input)));
     }
 
-    /// Divides a peer's batch of commands among the workers.
-    pub(super) fn on_commands(&mut self, peer: NodeId, connection: u64, batch: &CommandBatch, out: &mut Vec<Output>) {
-        match divide(peer, batch, self.workers.len(), Some(&self.stores[0])) {
-            Ok(parts) => parts.into_iter().for_each(|(worker, bundle)| {
-                self.post_to_worker(worker, WorkerInput::Execute(Origin::Peer(connection), bundle));
-            }),
-            Err(declined) => {
-                out.push(Output::SendBack(connection, NodeMessage::Batch(BatchMessage::Replies(declined))))
-            }
-        }
+    /// Passes a peer's raw commands to the worker that has their shard.
+    pub(super) fn on_commands(&mut self, peer: NodeId, connection: u64, batch: CommandBatch) {
+        let bundle = Bundle::of_peer(peer, batch);
+        let worker = bundle.worker(&self.stores[0], self.workers.len());
+        self.post_to_worker(worker, WorkerInput::Execute(Origin::Peer(connection), bundle));
     }
 
     pub(super) fn step_worker(&mut self, worker: usize, input: WorkerInput, now: Now, out: &mut Vec<Output>) {
-        let Worker { sessions, forwarded, .. } = &mut self.workers[worker];
         match input {
             WorkerInput::Connect(connection) => {
                 let id = connection.id;
-                sessions.insert(id, Session::new(connection));
-                self.with_session(id, now, out, |_| {});
+                self.workers[worker].sessions.insert(id, Session::new(connection));
+                self.with_session(id, now, out, |_, _| {});
             }
             WorkerInput::Execute(origin, bundle) => self.execute(worker, (origin, bundle), now, out),
-            WorkerInput::Executed(id, bundle) => self.with_session(id, now, out, |it| it.pipeline.on_bundle(bundle)),
+            WorkerInput::Answered(list) => self.with_session(list.session, now, out, |session, worker| {
+                session.pipeline.batch.answer_queued(list, worker, |_, _| {});
+            }),
             WorkerInput::Answer(id, place, reply) => {
-                self.with_session(id, now, out, |session| session.pipeline.batch.answer(place, reply));
+                self.with_session(id, now, out, |session, _| session.pipeline.batch.answer(place, reply));
             }
             WorkerInput::Outcome(id, place, outcome) => {
-                self.with_session(id, now, out, |session| session.pipeline.on_outcome(place, outcome));
-            }
-            WorkerInput::Replies(from, replies) => {
-                let returned = forwarded.on_replies(from, replies);
-                self.return_bundles(returned);
-            }
-            WorkerInput::FromTail(from_tail) => {
-                let returned = forwarded.on_tail_reply(from_tail);
-                self.return_bundles(returned);
-            }
-            WorkerInput::NotSent(id) => {
-                let returned = forwarded.on_not_sent(id);
-                self.return_bundles(returned);
+                self.with_session(id, now, out, |session, _| session.pipeline.on_outcome(place, outcome));
             }
             WorkerInput::Memory(from, message) => {
                 self.stores[worker].receive_memory_message(from, &message);
                 self.step(NodeInput::Store(worker, store::Input::Timer), now, out);
             }
-            WorkerInput::LinkDown(peer) => {
-                let returned = forwarded.on_link_down(peer);
-                self.return_bundles(returned);
-            }
         }
     }
 
-    /// Gives up the bundles that will not return, if it is time to look for them.
-    pub(super) fn check_bundles(&mut self, worker: usize, now: Now, out: &mut Vec<Output>) {
-        let (Worker { sessions, forwarded, check_at, .. }, store) = (&mut self.workers[worker], &self.stores[worker]);
-        if check_at.take_if(|at| *at <= now.instant).is_none() {
+    /// Submits the gathered commands and resumes the sessions that must plan again, if it is time.
+    pub(super) fn check_sessions(&mut self, worker: usize, now: Now, out: &mut Vec<Output>) {
+        if self.workers[worker].check_at.take_if(|at| *at <= now.instant).is_none() {
             return;
         }
-        let lost = store.dictionary().map(|dictionary| forwarded.check(dictionary, now.instant, false));
-        let mut waiting = Vec::new();
-        for (id, session) in sessions.iter_mut().filter(|(_, it)| it.pipeline.has_round() || it.replan_at.is_some()) {
-            session.pipeline.check_round(now.instant, store);
-            waiting.push(*id);
+        self.submit_gathered(worker);
+        let sessions = self.workers[worker].sessions.iter();
+        let replans: Vec<(u64, Instant)> = sessions.filter_map(|(id, it)| Some((*id, it.replan_at?))).collect();
+        for (id, at) in replans {
+            if at <= now.instant {
+                self.with_session(id, now, out, |_, _| {});
+            } else {
+                self.workers[worker].check_by(at);
+            }
         }
-        *check_at = (!waiting.is_empty() || !forwarded.is_empty()).then_some(now.instant + CHECK_INTERVAL);
-        self.return_bundles(lost.unwrap_or_default());
-        waiting.into_iter().for_each(|id| self.with_session(id, now, out, |_| {}));
     }
 
-    fn return_bundles(&mut self, all: impl IntoIterator<Item = Returned<u64>>) {
-        for returned in all {
-            assert!(!returned.has_invalid_replies(), "{} has sent invalid replies", returned.peer);
-            if returned.is_peer_unreachable() {
-                self.post(NodeInput::Heartbeat(heartbeat::Input::Unreachable(
-                    returned.peer,
-                    FailureReason::Unreachable,
-                )));
-            }
-            self.post_to_session(returned.to, WorkerInput::Executed(returned.to, returned.bundle));
+    fn submit_gathered(&mut self, worker: usize) {
+        let lists = std::mem::take(&mut self.workers[worker].gathered);
+        if !lists.is_empty() {
+            self.post(NodeInput::Router(router::Input::Raw(RawInput::Submit(lists))));
         }
     }
 
     /// Gives a session an input, and then does whatever its pipeline is ready for.
-    fn with_session(&mut self, id: u64, now: Now, out: &mut Vec<Output>, input: impl FnOnce(&mut Session)) {
+    fn with_session(
+        &mut self,
+        id: u64,
+        now: Now,
+        out: &mut Vec<Output>,
+        input: impl FnOnce(&mut Session, &mut WorkerState),
+    ) {
         let worker = self.worker_of_session(id);
         let Some(mut session) = self.workers[worker].sessions.remove(&id) else { return };
-        input(&mut session);
+        input(&mut session, &mut self.workers[worker].pipelines);
         if session.replan_at.take_if(|at| *at <= now.instant).is_some() {
             let dispatch = self.dispatch(session.client, self.stores[worker].dictionary(), now);
             session.replan(&dispatch, &self.workers[worker].pipelines);
         }
         loop {
             while let Some(step) = session.pipeline.next_step(|| now.instant, &mut self.workers[worker].pipelines) {
-                self.perform_step((worker, id), &mut session, step, now, out);
+                self.perform_step((worker, id), &mut session, step, now);
             }
             out.extend(
                 session.take_replies().into_iter().map(|(position, reply)| Output::Answer(id, position, reply.into())),
@@ -229,7 +214,7 @@ impl Node {
                 return drop(self.workers[worker].sessions.insert(id, session));
             }
             if !session.has_input() {
-                return drop(session.pipeline.close(now.instant, &mut self.workers[worker].pipelines));
+                return session.pipeline.close(&mut self.workers[worker].pipelines);
             }
             let (ticket, dispatch) =
                 (self.next_ticket(), self.dispatch(session.client, self.stores[worker].dictionary(), now));
@@ -248,40 +233,20 @@ impl Node {
         }
     }
 
-    fn perform_step(
-        &mut self,
-        (worker, id): (usize, u64),
-        session: &mut Session,
-        step: Step,
-        now: Now,
-        out: &mut Vec<Output>,
-    ) {
+    fn perform_step(&mut self, (worker, id): (usize, u64), session: &mut Session, step: Step, now: Now) {
         match step {
-            Step::Send(to, bundle) => {
-                self.workers[worker].check_at.get_or_insert(now.instant + CHECK_INTERVAL);
-                match to {
-                    Destination::Worker(to) if to == worker => {
-                        self.execute(to, (Origin::Session(id), bundle), now, out)
-                    }
-                    Destination::Worker(to) => {
-                        self.routes.bundled += 1;
-                        self.post_to_worker(to, WorkerInput::Execute(Origin::Session(id), bundle));
-                    }
-                    Destination::Peer(peer) => {
-                        self.routes.forwarded += 1;
-                        let version = self.stores[worker].version();
-                        let batch = self.workers[worker].forwarded.forward((id, bundle), peer, now.instant, version);
-                        out.push(Output::Send(peer.node, NodeMessage::Batch(BatchMessage::Commands(batch))));
-                    }
+            Step::Queue(mut list) => {
+                list.session = id;
+                self.workers[worker].gathered.push(list);
+                if self.setup.luck.is_any_enabled() {
+                    self.workers[worker].check_by(now.instant + GATHERING_TIME);
+                } else {
+                    self.submit_gathered(worker);
                 }
-            }
-            Step::Unpack(replies) => {
-                let dispatch = self.dispatch(session.client, Some(replies.dictionary()), now);
-                session.unpack(replies, &dispatch);
             }
             Step::Replan(pause) => {
                 session.replan_at = Some(now.instant + pause);
-                self.workers[worker].check_at.get_or_insert(now.instant + CHECK_INTERVAL);
+                self.workers[worker].check_by(now.instant + pause);
             }
             Step::Submit(requests) => {
                 self.routes.routed += 1;
@@ -299,7 +264,7 @@ impl Node {
 
     fn execute(&mut self, worker: usize, (origin, mut bundle): (Origin, Bundle), now: Now, out: &mut Vec<Output>) {
         let (ticket, mut listing) = (self.next_ticket(), Listing(Vec::new()));
-        bundle.execute(&mut self.stores[worker], now, ticket, &mut listing);
+        bundle.execute((&mut self.stores[worker], &mut self.workers[worker].pipelines), now, ticket, &mut listing);
         if bundle.is_left_to_tail() {
             self.routes.direct += 1;
             return self.post(NodeInput::Store(worker, store::Input::Timer));
@@ -307,7 +272,7 @@ impl Node {
         let mut bundle = Some(Box::new(bundle));
         let waiter = || Waiter::Bundle(origin, bundle.take().expect("it waits once"));
         self.after_direct((worker, ticket), &listing.0, waiter, out);
-        bundle.into_iter().for_each(|bundle| self.send_back(origin, *bundle, out));
+        bundle.into_iter().for_each(|bundle| self.send_back(worker, origin, *bundle, out));
     }
 
     /// Reports the replies of direct commands to the checkers, registers those that wait, and lets the store send their writes on.
@@ -350,30 +315,28 @@ impl Node {
         if !waiting.ranges.is_empty() {
             self.workers[worker].waiting.insert(ticket, waiting);
         } else if let Waiter::Bundle(origin, bundle) = waiting.waiter {
-            self.send_back(origin, *bundle, out);
+            self.send_back(worker, origin, *bundle, out);
         }
     }
 
-    fn send_back(&mut self, origin: Origin, mut bundle: Bundle, out: &mut Vec<Output>) {
+    fn send_back(&mut self, worker: usize, origin: Origin, bundle: Bundle, out: &mut Vec<Output>) {
+        let replies = bundle.into_replies(&mut self.workers[worker].pipelines);
         match origin {
-            Origin::Session(id) => self.post_to_session(id, WorkerInput::Executed(id, bundle)),
+            Origin::Router => self.post(NodeInput::Router(router::Input::Raw(RawInput::Replies(None, replies)))),
             Origin::Peer(connection) => {
-                out.push(Output::SendBack(
-                    connection,
-                    NodeMessage::Batch(BatchMessage::Replies(bundle.take_replies())),
-                ));
+                out.push(Output::SendBack(connection, NodeMessage::Batch(BatchMessage::Replies(replies))));
             }
         }
     }
 
-    /// `of_batch` has the key groups that route the session's batch.
     /// Addresses a request to a whole shard where a session of this node would.
     pub fn address(&self, request: RangeRequest, database: Database) -> RangeRequest {
         let Some(known) = self.known() else { return request };
         Shards { dictionary: &known.dictionary, database, confinement: &self.confinement }.address(request, None)
     }
 
-    fn dispatch(&self, client: Client, of_batch: Option<&Arc<Dictionary>>, now: Now) -> Dispatch {
+    /// `of_batch` has the key groups that route the session's batch.
+    fn dispatch(&self, client: ClientOptions, of_batch: Option<&Arc<Dictionary>>, now: Now) -> Dispatch {
         let candidate = &self.setup.candidate;
         let me = Identity {
             node: candidate.id,

@@ -35,9 +35,6 @@ const TYPICAL_FRAME_BYTES: usize = 256;
 /// Every nth message is encoded and decoded. It is a prime, so that periodic traffic cannot hide a kind of message.
 const ENCODE_PERIOD: u64 = 61;
 
-/// The bit that tells the id of a batch of raw commands from that of a batch of requests, when the network returns either unsent.
-const BATCH: u64 = 1 << 63;
-
 impl World {
     pub(super) fn send(&mut self, from: Host, to: NodeId, message: NodeMessage) {
         if let NodeMessage::Control(ControlMessage::Election(message)) = &message {
@@ -48,7 +45,7 @@ impl World {
         let kind = match &message {
             NodeMessage::Control(_) | NodeMessage::Service(_) => Kind::Word,
             NodeMessage::Relay(RelayMessage::Carry { id, .. }) => Kind::Carry(*id),
-            NodeMessage::Batch(BatchMessage::Commands(batch)) => Kind::Carry(batch.id | BATCH),
+            NodeMessage::Batch(BatchMessage::Commands(batch)) => Kind::Carry(batch.id),
             NodeMessage::Relay(RelayMessage::Carried { .. })
             | NodeMessage::Batch(BatchMessage::Replies(_) | BatchMessage::Memory(_))
             | NodeMessage::Chain(_)
@@ -236,14 +233,8 @@ impl World {
             }
             Notification::NotSent { peer, carries, .. } => {
                 for id in carries {
-                    match id & BATCH {
-                        0 => node.take_input(
-                            NodeInput::Router(keyval_machines::router::Input::NotSent { peer, id }),
-                            now,
-                            &mut out,
-                        ),
-                        _ => node.on_batch_not_sent(id & !BATCH, now, &mut out),
-                    }
+                    let input = keyval_machines::router::Input::NotSent { peer, id };
+                    node.take_input(NodeInput::Router(input), now, &mut out);
                 }
             }
         }

@@ -66,10 +66,7 @@ impl Round {
             9 => Work::Lists(ListTask::read_by_copy(name, now, random.gen_range(0..LISTS), &self.private_key(random))),
             10 | 11 => {
                 let count = random.gen_range(2..=MAX_PIPELINED);
-                // A simulated connection runs `MGET` as `client.multi_key = "split"` does, which is not atomic.
-                Work::Pipeline(
-                    (0..count).map(|_| ListTask::draw(self.next_name(), now, true, random).without_mget()).collect(),
-                )
+                Work::Pipeline((0..count).map(|_| ListTask::draw(self.next_name(), now, true, random)).collect())
             }
             _ => Work::Lists(ListTask::draw(name, now, true, random)),
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use actix::{Addr, AsyncContext, Context, Handler, Message, SpawnHandle};
+use actix::{Addr, AsyncContext, Message, SpawnHandle};
 use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
 use keyval_commands::precedence;
 use keyval_commands::{Flags, Plan, Spec, errors, keys};
@@ -10,15 +10,18 @@ use keyval_engine::commands::{Args, Call, DataCommand, arg_list};
 use keyval_machines::{Machine, router};
 use keyval_messages::client::Request;
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
-use keyval_messages::request::RangeRequest;
+use keyval_messages::request::{BlockingStep, RangeOperation, RangeRequest};
 use keyval_messages::response::Response;
 use keyval_types::Instant;
 
 use super::Session;
+use super::actor::{Context, Handles};
 use super::scripting::Suspension;
 use crate::actors::client::router::{Router, SubmitBlocking};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::client_waits::{Wait, key_hash};
+use crate::actors::store::actor::StoreRequests;
+use crate::actors::store::waiting::Requester;
 
 /// A session's state for blocking commands.
 #[derive(Default)]
@@ -26,6 +29,8 @@ pub(super) struct Blocking {
     command: Option<Box<BlockingCommand>>,
     timer: Option<(Instant, SpawnHandle)>,
     next_attempt: u64,
+    /// The store has declined an attempt, so the next goes to the router.
+    is_declined: bool,
     /// What the latest command waits for, if it blocks.
     wait: Option<Wait>,
     /// The router of the running command, if the session has moved to another worker since that began.
@@ -75,7 +80,7 @@ impl Session {
         spec: &Spec,
         arguments: CommandArgsVec,
         timeout: Duration,
-        context: &mut Context<Self>,
+        context: &mut Context,
     ) {
         if !self.pipeline.batch.is_done() {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
@@ -105,14 +110,14 @@ impl Session {
 
     /// If the connection is closing, ends its blocking command. There is no reply, unless a request in flight still returns a result.
     #[inline]
-    pub(super) fn interrupt_if_closing(&mut self, context: &mut Context<Self>) {
+    pub(super) fn interrupt_if_closing(&mut self, context: &mut Context) {
         if self.closing {
             self.cancel_blocking(context);
         }
     }
 
     /// Ends the blocking command and the connection, unless a request in flight still returns a result.
-    pub(super) fn cancel_blocking(&mut self, context: &mut Context<Self>) {
+    pub(super) fn cancel_blocking(&mut self, context: &mut Context) {
         self.step_blocking(Input::Interrupt(Interruption::Close), context);
     }
 
@@ -122,7 +127,7 @@ impl Session {
     }
 
     /// Ends the blocking command with an error, unless a request in flight still returns a result.
-    pub(super) fn deny_blocking(&mut self, error: Reply, context: &mut Context<Self>) {
+    pub(super) fn deny_blocking(&mut self, error: Reply, context: &mut Context) {
         if let Some(command) = &mut self.blocking.command {
             command.set_error(error);
         }
@@ -136,19 +141,26 @@ impl Session {
         command.on_close().into_iter().for_each(|effect| self.perform_blocking(command.id(), effect));
     }
 
-    pub(super) fn on_blocking_answer(&mut self, id: WaiterId, reply: Response, context: &mut Context<Self>) {
+    pub(super) fn on_blocking_answer(&mut self, id: WaiterId, reply: Response, context: &mut Context) {
         if self.blocking.command.as_ref().is_some_and(|command| command.id() == id) {
             self.step_blocking(Input::Reply(reply), context);
         }
     }
 
-    pub(super) fn on_unblock(&mut self, interruption: Interruption, context: &mut Context<Self>) {
+    pub(super) fn on_blocking_declined(&mut self, id: WaiterId, context: &mut Context) {
+        if self.blocking.command.as_ref().is_some_and(|command| command.id() == id) {
+            self.blocking.is_declined = true;
+            self.step_blocking(Input::Declined, context);
+        }
+    }
+
+    pub(super) fn on_unblock(&mut self, interruption: Interruption, context: &mut Context) {
         if self.blocking.command.as_ref().is_some_and(|command| command.is_blocked()) {
             self.step_blocking(Input::Interrupt(interruption), context);
         }
     }
 
-    fn step_blocking(&mut self, input: Input, context: &mut Context<Self>) {
+    fn step_blocking(&mut self, input: Input, context: &mut Context) {
         let Some(command) = &mut self.blocking.command else { return };
         let (id, was_blocked, mut effects) = (command.id(), command.is_blocked(), Vec::new());
         let attempt = command.next_attempt();
@@ -167,10 +179,27 @@ impl Session {
         self.arm_blocking_timer(context);
     }
 
+    /// Whether a request is an attempt that this worker's store can probably answer without waiting for a head.
+    fn tries_directly(&mut self, request: &RangeRequest) -> bool {
+        let is_attempt = matches!(request.operation, RangeOperation::Blocking(_, BlockingStep::Attempt(_)));
+        let is_declined = std::mem::take(&mut self.blocking.is_declined);
+        if !is_attempt || is_declined || request.range.spanned_database().is_some() {
+            return false;
+        }
+        let store = self.worker.store();
+        let is_paused = store.dictionary().is_some_and(|dictionary| dictionary.paused.is_some());
+        !is_paused && store.may_reply(request.range, self.node.now())
+    }
+
     fn perform_blocking(&mut self, id: WaiterId, effect: Effect) {
+        let is_direct = matches!(&effect, Effect::Send { request, .. } if self.tries_directly(request));
         let router = self.blocking.earlier_router.as_ref().unwrap_or(&self.router);
         // `deliver` ignores the mailbox capacity, but a client queues at most one request, plus the `Leave` of its previous command.
         match effect {
+            Effect::Send { request, .. } if is_direct => {
+                let requester = Requester::BlockedClient { client: self.client.clone(), id };
+                self.worker.execute_batch(StoreRequests { requester, requests: vec![request], places: None });
+            }
             Effect::Send { request, may_redirect } => {
                 let forwards = self.connection.forwards() || !may_redirect;
                 deliver(router, SubmitBlocking { request, forwards, reply_to: Some((self.client.clone(), id)) });
@@ -189,7 +218,7 @@ impl Session {
         }
     }
 
-    pub(super) fn arm_blocking_timer(&mut self, context: &mut Context<Self>) {
+    pub(super) fn arm_blocking_timer(&mut self, context: &mut Context) {
         let deadline = self.blocking.command.as_ref().and_then(|command| command.deadline());
         if let Some((_, handle)) = self.blocking.timer.take_if(|(at, _)| Some(*at) != deadline) {
             context.cancel_future(handle);
@@ -201,10 +230,8 @@ impl Session {
     }
 }
 
-impl Handler<Tick> for Session {
-    type Result = ();
-
-    fn handle(&mut self, _: Tick, context: &mut Context<Self>) {
+impl Handles<Tick> for Session {
+    fn handle(&mut self, _: Tick, context: &mut Context) {
         // The timer may have fired a little before the deadline, and must then be armed again.
         if let Some((_, handle)) = self.blocking.timer.take() {
             context.cancel_future(handle);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Addr, Context};
+use actix::Addr;
 use actix_rt::time::timeout;
 use bytes::Bytes;
 use keyval_commands::Spec;
@@ -14,6 +14,7 @@ use keyval_messages::request::RangeRequest;
 use tokio::sync::mpsc::unbounded_channel;
 
 use super::Session;
+use super::actor::Context;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::router::{Query, Router};
 use crate::actors::runtime::mailbox::deliver;
@@ -36,7 +37,7 @@ impl Session {
     }
 
     /// Fetches the key counts from the heads once the earlier commands are answered, and then dispatches the command again.
-    pub(super) fn take_census(&mut self, arguments: CommandArgsVec, context: &mut Context<Self>) {
+    pub(super) fn take_census(&mut self, arguments: CommandArgsVec, context: &mut Context) {
         let Some(published) = self.connection.published.as_ref().filter(|_| self.pipeline.batch.is_done()) else {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;

@@ -10,10 +10,9 @@ use keyval_control::election::Published;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::scripting::{ScriptKind, Sha};
 use keyval_engine::commands::{Args, Call};
-use keyval_messages::request::RangeRequest;
+use keyval_machines::direct::ClientOptions;
 use keyval_pipeline::{Ordering, Shards, planning_dictionary};
 use keyval_resp::{Limits, Protocol};
-use keyval_settings::MultiKey;
 use keyval_types::{Database, NodeId, RangeId, Version};
 
 use crate::actors::state::clients::Client;
@@ -124,16 +123,17 @@ impl Connection {
         self.port == PortKind::Plain
     }
 
-    /// Whether these requests are forwarded. On the cluster port, a node that is shown as a replica
+    /// Whether commands for other nodes are passed on to them. On the cluster port, a node that is shown as a replica
     /// answers for its primary, like a replica in Valkey: commands on all keys, and reads after
     /// `READONLY`.
-    pub(super) fn forwards_requests(&mut self, node: &Node, requests: &[RangeRequest]) -> bool {
+    pub(super) fn passes_on(&mut self, node: &Node, writes: impl FnOnce() -> bool) -> bool {
         if self.forwards() || self.covers_mesh {
             return true;
         }
-        if !self.state.readonly || requests.iter().any(|request| request.write) {
+        if !self.state.readonly || writes() {
             return false;
         }
+        self.refresh(node);
         self.update_heads(node);
         self.heads.is_single
     }
@@ -224,29 +224,37 @@ impl Connection {
     }
 
     /// Whether a script may be sent together with later commands: the node knows it, and expects it to stay within its range.
-    pub(super) fn knows_script(&self, node: &Node, call: Call<'_>, locator: Locator<'_>) -> bool {
-        let Some(published) = self.published.as_ref().filter(|_| self.is_confined(node, call.args, locator)) else {
+    pub(super) fn knows_script(
+        &self,
+        node: &Node,
+        call: Call<'_>,
+        locator: Locator<'_>,
+        dictionary: &Dictionary,
+    ) -> bool {
+        if !self.is_confined(node, call.args, locator) {
             return false;
-        };
-        let (scripts, name) = (&published.dictionary.scripts, call.args[1]);
+        }
+        let scripts = &dictionary.scripts;
+        let name = call.args[1];
         match ScriptKind::of(call.command) {
             Some(ScriptKind::Sha) => Sha::parse(name).is_some_and(|sha| scripts.scripts.contains_key(sha.as_str())),
             Some(ScriptKind::Function) => {
                 scripts.function(&String::from_utf8_lossy(name).to_ascii_lowercase()).is_some()
             }
-            Some(ScriptKind::Source) | None => true,
+            // A new script is dispatched, which stores it for `EVALSHA`.
+            Some(ScriptKind::Source) => scripts.scripts.contains_key(Sha::of(name).as_str()),
+            None => true,
         }
     }
 
     /// What the routes of the connection's commands depend on.
     #[inline]
-    pub(super) fn routing(&self, node: &Node) -> keyval_pipeline::Client {
-        keyval_pipeline::Client {
+    pub(super) fn options(&self) -> ClientOptions {
+        ClientOptions {
             protocol: self.protocol(),
             replica_reads: self.accepts_replica_reads(),
             database: self.database(),
             forwards: self.forwards(),
-            splits_reads: node.settings.client_multi_key == MultiKey::Split,
         }
     }
 

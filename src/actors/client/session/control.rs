@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use actix::{AsyncContext, Context, Handler, Message};
+use actix::{AsyncContext, Message};
 use keyval_commands::client_control::{Action, ReplyMode};
 use keyval_commands::resolve;
 use keyval_messages::client::CommandArgsVec;
 use keyval_types::Instant;
 
 use super::Session;
+use super::actor::{Context, Handles};
 use crate::actors::client::server_actions;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::client_waits::Wait;
@@ -35,7 +36,7 @@ impl Session {
     }
 
     /// Dispatches a command unless a pause holds it, and drops its reply if the client wants none.
-    pub(super) fn start(&mut self, arguments: CommandArgsVec, now: Instant, context: &mut Context<Self>) {
+    pub(super) fn start(&mut self, arguments: CommandArgsVec, now: Instant, context: &mut Context) {
         if self.is_paused(&arguments, now) {
             self.held_command = Some(arguments);
             self.node.clients.set_wait(&self.client, Some(Wait::Pause));
@@ -76,10 +77,8 @@ impl Session {
     }
 }
 
-impl Handler<RetryHeld> for Session {
-    type Result = ();
-
-    fn handle(&mut self, _: RetryHeld, context: &mut Context<Self>) {
+impl Handles<RetryHeld> for Session {
+    fn handle(&mut self, _: RetryHeld, context: &mut Context) {
         let Some(arguments) = self.held_command.take().filter(|_| !self.closing) else { return };
         if self.pipeline.is_done() {
             self.refresh_for_batch()
@@ -89,7 +88,7 @@ impl Handler<RetryHeld> for Session {
         self.start(arguments, self.node.now().instant, context);
         if self.held_command.is_none() {
             self.node.clients.end_pause(&self.client);
-            self.advance(context);
+            self.advance();
             self.settle(context);
         }
     }

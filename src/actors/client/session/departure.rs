@@ -5,9 +5,8 @@
 //!   ends with it, as in Valkey: the commands behind it may rely on that result.
 //! - A search query ends with an error: at once if its reply cannot be sent, and otherwise after a moment.
 
-use actix::Context;
-
 use super::Session;
+use super::actor::Context;
 
 impl Session {
     /// Whether the client is known to have closed at least one direction of the connection.
@@ -16,7 +15,7 @@ impl Session {
     }
 
     /// Drops the output after a failed write, and all later output.
-    pub(super) fn lose_output(&mut self, context: &mut Context<Self>) {
+    pub(super) fn lose_output(&mut self, context: &mut Context) {
         (self.output_lost, self.stuck) = (true, false);
         self.cancel_blocking(context);
         self.end_queries_if_departed();
@@ -24,7 +23,7 @@ impl Session {
     }
 
     /// Handles the end of the socket's input while the session is not ready for more commands.
-    pub(super) fn note_end_of_input(&mut self, context: &mut Context<Self>) {
+    pub(super) fn note_end_of_input(&mut self, context: &mut Context) {
         self.input_closed = true;
         self.end_queries_if_departed();
         if self.blocking.is_running() {

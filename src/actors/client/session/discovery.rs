@@ -1,12 +1,13 @@
 //! What the client port tells each client about the kind of server (`client.discovery`).
 
-use actix::{AsyncContext, Context};
+use actix::AsyncContext;
 use keyval_commands::view::PortKind;
 use keyval_commands::{Spec, libraries, sentinel};
 use keyval_control::compatibility::Compatibility;
 use keyval_messages::client::Reply;
 use keyval_settings::Discovery;
 
+use super::actor::Context;
 use super::{Later, Session};
 use crate::actors::client::sentinel::announce_first_use;
 use crate::actors::runtime::mailbox::deliver;
@@ -46,7 +47,7 @@ impl Session {
 
     /// Replies with a list of replicas. The first list of a mesh waits until the nodes know that it has Sentinel clients, because only
     /// then does their `ROLE` agree with the list.
-    pub(super) fn reply_with_replicas(&mut self, reply: Reply, context: &mut Context<Self>) {
+    pub(super) fn reply_with_replicas(&mut self, reply: Reply, context: &mut Context) {
         let has_replicas = matches!(&reply, Reply::Array(replicas) if !replicas.is_empty());
         let state = discovery_state(&self.node).filter(|_| has_replicas && self.discovery() == Discovery::Auto);
         let Some(change) = state.and_then(|state| sentinel::first_use(&state)) else { return self.reply(reply) };

@@ -1,6 +1,6 @@
 //! Dispatches a parsed command: the session answers it from the connection's state, or turns it into requests for ranges.
 
-use actix::{AsyncContext, Context};
+use actix::AsyncContext;
 use bytes::Bytes;
 use keyval_commands::connection::{self as connection_commands, Need};
 use keyval_commands::server::runs_alone;
@@ -9,6 +9,7 @@ use keyval_engine::commands::scripting::time_reply;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_resp as resp;
 
+use super::actor::Context;
 use super::reply_cache::is_cached;
 use super::{Later, Session};
 use crate::actors::client::admin;
@@ -17,7 +18,7 @@ use crate::actors::runtime::mailbox::deliver;
 
 impl Session {
     /// Answers a command, or adds its requests to the batch.
-    pub(super) fn dispatch(&mut self, arguments: CommandArgsVec, context: &mut Context<Self>) {
+    pub(super) fn dispatch(&mut self, arguments: CommandArgsVec, context: &mut Context) {
         self.follow_users(context);
         match admit(&self.connection.state, &arguments) {
             Ok(spec) => {
@@ -29,7 +30,7 @@ impl Session {
         }
     }
 
-    fn dispatch_admitted(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
+    fn dispatch_admitted(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context) {
         self.connection.command = spec.name;
         self.connection.follow_handshake(spec, &arguments[0]);
         let Some(arguments) = self.authorize(spec, arguments, context) else { return };
@@ -94,7 +95,7 @@ impl Session {
 
     /// Refuses a command, unless it only lacks a login and `sentinel.open_discovery` allows it.
     #[cold]
-    fn on_not_admitted(&mut self, mut arguments: CommandArgsVec, refusal: Reply, context: &mut Context<Self>) {
+    fn on_not_admitted(&mut self, mut arguments: CommandArgsVec, refusal: Reply, context: &mut Context) {
         let is_open = self.node.settings.sentinel.open_discovery && !self.connection.is_authenticated();
         if is_open {
             sentinel::narrow_subscription(&self.connection.state, &mut arguments);
@@ -113,7 +114,7 @@ impl Session {
         self.after_dispatch();
     }
 
-    fn on_connection(&mut self, spec: &'static Spec, arguments: &[Bytes], context: &mut Context<Self>) {
+    fn on_connection(&mut self, spec: &'static Spec, arguments: &[Bytes], context: &mut Context) {
         if is_cached(spec.name, arguments.len()) && self.discovery_override(spec).is_none() {
             return self.on_cached(spec, arguments, context);
         }
@@ -180,7 +181,7 @@ impl Session {
 
     /// Answers `COMMAND` or a slot map request from the reply cache. Just after a head has failed, the slot map is delayed, because
     /// clients ask at that very moment and would be sent to the failed node again.
-    fn on_cached(&mut self, spec: &'static Spec, arguments: &[Bytes], context: &mut Context<Self>) {
+    fn on_cached(&mut self, spec: &'static Spec, arguments: &[Bytes], context: &mut Context) {
         let protocol = self.connection.protocol();
         let is_map = spec.name.starts_with("cluster|");
         if is_map && let Some(hold) = SlotMapDelay::of(&self.node) {
@@ -208,7 +209,7 @@ impl Session {
     }
 
     /// Runs a `MESH` command. Queries are answered locally, and changes wait for the commander.
-    fn on_mesh(&mut self, arguments: &[Bytes], context: &mut Context<Self>) {
+    fn on_mesh(&mut self, arguments: &[Bytes], context: &mut Context) {
         let protocol = self.connection.protocol();
         match admin::mesh(&self.node, &self.login.user(), arguments) {
             admin::Answer::Now(reply) => self.reply(reply),

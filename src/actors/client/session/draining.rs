@@ -4,12 +4,12 @@ use std::pin::{Pin, pin};
 use std::task::{Context as Task, Poll, ready};
 use std::time::Duration;
 
-use actix::{ActorFuture, Context};
+use actix::ActorFuture;
 use tokio::io::AsyncWrite;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::Session;
+use super::actor::{Context, SessionActor};
 
 /// How often the memory of unread replies is recounted. It grows when a key is deleted and a reply becomes its value's only owner.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,15 +27,16 @@ impl Default for Draining {
     }
 }
 
-impl ActorFuture<Session> for Draining {
+impl ActorFuture<SessionActor> for Draining {
     type Output = ();
 
     fn poll(
         mut self: Pin<&mut Self>,
-        session: &mut Session,
-        context: &mut Context<Session>,
+        actor: &mut SessionActor,
+        context: &mut Context,
         task: &mut Task<'_>,
     ) -> Poll<()> {
+        let session = &mut *actor.0.borrow_mut();
         while self.0.as_mut().poll(task).is_ready() {
             self.0.as_mut().reset(Instant::now() + RECOUNT_INTERVAL);
             session.pipeline.batch.recount_memory();

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 
-use actix::{AsyncContext, Context, Handler, Message};
+use actix::{AsyncContext, Message};
 use bytes::{Bytes, BytesMut};
 use keyval_broker::{Effect, Push};
 use keyval_commands::client_control::{Action, ReplyMode};
@@ -19,6 +19,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
 use keyval_resp::{self as resp, Protocol};
 
+use super::actor::{Context, Handles};
 use super::{Session, scripting};
 use crate::actors::client::server_actions;
 use crate::actors::runtime::mailbox::deliver;
@@ -68,7 +69,7 @@ impl Session {
     }
 
     /// Runs the connection commands of an `EXEC` until one waits. Returns whether the `EXEC` has its reply now.
-    pub(super) fn continue_exec_tail(&mut self, context: &mut Context<Self>) -> bool {
+    pub(super) fn continue_exec_tail(&mut self, context: &mut Context) -> bool {
         let Some(mut tail) = self.exec_tail.take_if(|tail| tail.progress == Progress::Ready) else { return false };
         // A node that shuts down has answered the `EXEC` with an error.
         if self.pipeline.batch.is_done() {
@@ -201,10 +202,8 @@ impl Session {
     }
 }
 
-impl Handler<Waited> for Session {
-    type Result = ();
-
-    fn handle(&mut self, Waited(reply): Waited, _context: &mut Context<Self>) {
+impl Handles<Waited> for Session {
+    fn handle(&mut self, Waited(reply): Waited, _context: &mut Context) {
         let Some(tail) = &mut self.exec_tail else { return };
         if let Some(reply) = reply {
             tail.remainder.answer(reply);

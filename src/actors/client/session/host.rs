@@ -40,8 +40,8 @@ impl Host for SessionHost<'_> {
         !self.has_watches && self.login.is_unrestricted()
     }
 
-    fn knows_script(&self, call: Call<'_>, locator: Locator<'_>) -> bool {
-        self.connection.knows_script(self.node, call, locator)
+    fn knows_script(&self, call: Call<'_>, locator: Locator<'_>, dictionary: &Dictionary) -> bool {
+        self.connection.knows_script(self.node, call, locator, dictionary)
     }
 
     fn keeps_message_order(&self, call: Call<'_>, range: RangeId, dictionary: &Dictionary) -> bool {

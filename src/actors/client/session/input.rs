@@ -1,18 +1,22 @@
 //! Takes the commands of one read, in order. The pipeline starts those that can run from their raw bytes. The session parses each of the
 //! others, and answers it or adds requests for the router (`dispatch`).
 
-use actix::Context;
 use bytes::{Buf, BytesMut};
+use keyval_machines::direct::ParsedCommand;
+use keyval_machines::store::Store;
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
-use keyval_pipeline::Turn;
-use keyval_resp::{self as resp, ProtocolError};
+use keyval_pipeline::{Pipeline, Turn};
+use keyval_resp::ProtocolError;
+use keyval_types::{Instant, Now};
 
 use super::Session;
+use super::actor::Context;
 use super::host::SessionHost;
 use crate::actors::runtime::read_batching;
+use crate::actors::store::waiting::session_ticket;
 
 /// A longer command is not copied just to prefetch its key together with those of other clients.
-const MAX_ANNOUNCED_BYTES: usize = 2 << 10;
+const MAX_SINGLE_BYTES: usize = 2 << 10;
 
 /// After this much input has been parsed at once, the input buffer is reallocated, to free the memory that it grew by.
 const LONG_INPUT_BYTES: usize = 128 << 10;
@@ -23,40 +27,56 @@ const MAX_DEFERRED_OUTPUT_BYTES: usize = 16 << 10;
 impl Session {
     /// Executes the session's buffered input. Returns whether the session should yield to other clients, because it has handled a
     /// whole command or part of a very long one.
-    pub(super) fn process_input(&mut self, context: &mut Context<Self>) -> bool {
-        self.worker.prefetch_queued();
-        let (mut turn, length) = (self.begin_turn(), self.input.len());
+    pub(super) fn process_input(&mut self, context: &mut Context) -> bool {
+        let mut turn = self.begin_turn(self.node.now());
+        let length = self.input.len();
         self.execute_buffered(&mut turn, context);
         self.finish_turn(turn, length, context)
     }
 
     /// Like [`Session::process_input`], for input in the worker's shared buffer. Only what is left over gets copied.
-    pub(super) fn process_shared_input(&mut self, buffer: &[u8], context: &mut Context<Self>) -> bool {
+    pub(super) fn process_shared_input(&mut self, buffer: &[u8], context: &mut Context) -> bool {
         self.input.clear();
-        if self.announce(buffer) {
-            self.input.extend_from_slice(buffer);
-            (self.announced, self.unparsed) = (true, true);
+        if self.sends_single_commands && buffer.len() <= MAX_SINGLE_BYTES && read_batching::has_several_clients() {
+            self.is_in_loop = true;
+            self.session_loop.start_soon(self.client.id, buffer);
             return true;
         }
-        let mut turn = self.begin_turn();
+        let mut turn = self.begin_turn(self.node.now());
         let consumed = self.execute_in_place(buffer, &mut turn, context);
         self.input.extend_from_slice(&buffer[consumed..]);
         self.finish_turn(turn, buffer.len(), context)
     }
 
-    /// If `input` is one short command and the worker has several active clients, queues its key to be prefetched into the CPU cache
-    /// together with theirs. Returns whether it did, in which case the command runs after the other clients have been read.
-    fn announce(&self, input: &[u8]) -> bool {
-        if input.len() > MAX_ANNOUNCED_BYTES
-            || !read_batching::has_several_clients()
-            || !self.connection.is_authenticated()
-        {
-            return false;
+    /// Starts the input that the session has left to the worker's loop, if that has parsed it as one
+    /// command. Otherwise the actor gets it back. `clock` is the loop's latest reading.
+    #[inline]
+    pub(super) fn start_single(
+        &mut self,
+        input: &[u8],
+        command: Option<ParsedCommand<'_>>,
+        store: &mut Store,
+        (now, clock): (Now, &mut Instant),
+    ) {
+        let mut turn = self.begin_turn(now);
+        let earlier_command = self.connection.command;
+        if let Some(command) = command.filter(|command| command.bytes.len() == input.len()) {
+            self.start_raw(input, &mut turn, store, Some(clock), |pipeline, turn, context| {
+                pipeline.start_parsed(command, turn, context)
+            });
         }
-        let Some(glance) = resp::borrow_command(input).filter(|glance| glance.length == input.len()) else {
-            return false;
-        };
-        matches!(glance.arguments(), [_, key, rest @ ..] if self.worker.queue_prefetch(self.connection.database(), key, !rest.is_empty()))
+        if turn.commands == 0 {
+            self.input.extend_from_slice(input);
+            self.unparsed = true;
+            return;
+        }
+        // A raw command changes nothing else that `CLIENT LIST` shows.
+        if std::ptr::eq(earlier_command, turn.last_command) {
+            self.client.record_time(now.wall_ms);
+        } else {
+            self.connection.record_activity(&self.client, now.wall_ms);
+        }
+        self.record_input(&turn, input.len());
     }
 
     /// Whether the session waits for something before it starts another command.
@@ -65,40 +85,72 @@ impl Session {
         self.held_command.is_some() || !self.suspension.is_none()
     }
 
-    fn begin_turn(&mut self) -> Turn {
+    #[inline]
+    fn begin_turn(&mut self, now: Now) -> Turn {
         self.pipeline.set_ordering(self.connection.ordering(&self.node));
-        let mut turn = Turn::new(self.node.now(), self.worker.waiting.next_ticket());
-        (turn.is_prefetched, turn.expected_reply_bytes) = (self.announced, self.last_write_bytes);
-        turn
+        self.connection.covers_mesh &= !self.pipeline.is_done();
+        Turn::new(now, session_ticket(self.client.id))
+    }
+
+    /// Whether the next command may start from its raw bytes, without the checks of `dispatch`.
+    #[inline]
+    pub(super) fn may_start_raw(&self, now: Instant) -> bool {
+        let is_logged_in = self.login.is_current(&self.node) && self.connection.is_authenticated();
+        let is_held = self.closing || self.transaction.is_open() || self.is_paused_by_command();
+        is_logged_in && !is_held && !self.is_controlled(now)
     }
 
     /// Starts the commands at the front of `input` that can run from their raw bytes, here or on another worker or node. Returns
     /// their length in bytes.
-    fn execute_in_place(&mut self, input: &[u8], turn: &mut Turn, context: &mut Context<Self>) -> usize {
-        if input.is_empty() || !self.follow_users(context) {
+    fn execute_in_place(&mut self, input: &[u8], turn: &mut Turn, context: &mut Context) -> usize {
+        if input.is_empty() || !self.follow_users(context) || !self.may_start_raw(turn.now.instant) {
             return 0;
         }
-        if self.closing || !self.connection.is_authenticated() || self.transaction.is_open() {
-            return 0;
-        }
-        if self.is_paused_by_command() || self.is_controlled(turn.now.instant) {
-            return 0;
-        }
+        let worker = self.worker.clone();
+        let store = &mut *worker.store();
+        let mut now = turn.now.instant;
+        let clock = (turn.commands == 0).then_some(&mut now);
+        let consumed =
+            self.start_raw(input, turn, store, clock, |pipeline, turn, context| pipeline.start(input, turn, context));
+        worker.collect_tally(store);
+        consumed
+    }
+
+    /// Calls `start` with what the pipeline needs to start commands of `input`, and returns their length
+    /// in bytes. `clock` is the latest reading, if nothing has run since, and is kept so.
+    #[inline(always)]
+    fn start_raw(
+        &mut self,
+        input: &[u8],
+        turn: &mut Turn,
+        store: &mut Store,
+        clock: Option<&mut Instant>,
+        start: impl FnOnce(&mut Pipeline, &mut Turn, &mut keyval_pipeline::Context<'_, SessionHost<'_>>) -> usize,
+    ) -> usize {
         self.prepare_output();
-        let (store, worker) = (&mut *self.worker.store(), &mut *self.worker.pipelines.borrow_mut());
-        let host = &mut SessionHost {
+        let mut host = SessionHost {
             node: &self.node,
             connection: &self.connection,
             login: &self.login,
             message_order: &self.message_order,
             statistics: &mut self.statistics,
             has_watches: self.transaction.watched() > 0,
-            since: (turn.commands == 0).then_some(turn.now.instant),
+            since: clock.as_deref().copied(),
         };
-        let (client, output) = (self.connection.routing(&self.node), &mut self.output);
-        let consumed =
-            self.pipeline.start(input, turn, &mut keyval_pipeline::Context { store, worker, client, output, host });
-        self.worker.collect_tally(store);
+        let context = &mut keyval_pipeline::Context {
+            store,
+            worker: &mut self.worker.pipelines.borrow_mut(),
+            client: self.connection.options(),
+            output: &mut self.output,
+            host: &mut host,
+        };
+        let consumed = start(&mut self.pipeline, turn, context);
+        if let Some(latest) = host.since {
+            clock.into_iter().for_each(|clock| *clock = latest);
+            if consumed == input.len() {
+                self.statistics.note_submitted(|| latest);
+            }
+        }
         if consumed > 0 {
             // The parser may have read the start of the first of these commands in an earlier turn.
             self.parser.discard_partial();
@@ -107,7 +159,7 @@ impl Session {
         consumed
     }
 
-    fn execute_buffered(&mut self, turn: &mut Turn, context: &mut Context<Self>) {
+    fn execute_buffered(&mut self, turn: &mut Turn, context: &mut Context) {
         let input = std::mem::take(&mut self.input);
         let consumed = self.execute_in_place(&input, turn, context);
         self.input = input;
@@ -116,39 +168,43 @@ impl Session {
 
     /// Runs the rest of the input, then submits the requests to the router and writes the replies. `length` is the size of the input
     /// before any of it ran.
-    fn finish_turn(&mut self, mut turn: Turn, length: usize, context: &mut Context<Self>) -> bool {
-        self.activity.record();
+    fn finish_turn(&mut self, mut turn: Turn, length: usize, context: &mut Context) -> bool {
         self.unparsed = false;
+        self.sends_single_commands = turn.commands == 1 && self.input.is_empty();
         let mut parsed = 0;
         while !self.input.is_empty() && self.parse_next(&mut turn, parsed, context) {
             parsed += 1;
             self.execute_buffered(&mut turn, context);
         }
-        if !self.pipeline.has_round() && self.input.len() > self.node.settings.client.query_limit {
+        if !self.pipeline.batch.has_queued() && self.input.len() > self.node.settings.client.query_limit {
             self.reply(ProtocolError::CommandTooBig.reply());
             self.closing = true;
         }
-        self.finish_direct(&turn);
+        self.finish_direct();
         self.connection.record_activity(&self.client, turn.now.wall_ms);
-        self.parsed = length - self.input.len();
-        if !self.client.is_internal() {
-            self.node.clients.record_input(turn.commands as u64, self.parsed as u64);
-        }
-        self.client.meter.record_input(turn.commands as u64, self.parsed as u64);
+        self.record_input(&turn, length - self.input.len());
         if self.input.is_empty() || self.parsed > LONG_INPUT_BYTES {
             // Shrink the buffer to the remaining input, so that an idle connection holds none and a long command's memory is freed.
             self.input = BytesMut::from(&self.input[..]);
         }
-        self.advance(context);
+        self.advance();
         self.write_or_defer(context);
         turn.commands > 0 || self.parser.expects_many()
     }
 
-    /// Registers for the outcomes of the direct writes that await replication, and lets the store send those writes on.
-    fn finish_direct(&self, turn: &Turn) {
-        if turn.waiting_writes > 0 {
-            self.worker.waiting.register_session(turn.ticket, &self.reply_inbox, turn.waiting_writes);
-        } else {
+    #[inline]
+    fn record_input(&mut self, turn: &Turn, bytes: usize) {
+        self.activity.record();
+        self.parsed = bytes;
+        if !self.client.is_internal() {
+            self.node.clients.record_input(turn.commands as u64, bytes as u64);
+        }
+        self.client.meter.record_input(turn.commands as u64, bytes as u64);
+    }
+
+    /// Lets the store send the direct writes on to the replicas.
+    fn finish_direct(&self) {
+        if !self.pipeline.has_direct_writes() {
             self.worker.announce_before_replies();
         }
         if self.worker.store().is_unsettled() {
@@ -157,7 +213,7 @@ impl Session {
     }
 
     /// Parses and dispatches one command, after `parsed` others of this turn. Returns false if no more can be started now.
-    fn parse_next(&mut self, turn: &mut Turn, parsed: usize, context: &mut Context<Self>) -> bool {
+    fn parse_next(&mut self, turn: &mut Turn, parsed: usize, context: &mut Context) -> bool {
         let has_room = parsed < MAX_BATCH_COMMANDS
             && self.pipeline.has_room_for_request(&self.output)
             && (!self.pipeline.batch.is_sealed() || self.continues_series());
@@ -183,18 +239,13 @@ impl Session {
         true
     }
 
-    fn write_or_defer(&mut self, context: &mut Context<Self>) {
-        let has_waited = std::mem::take(&mut self.announced);
+    fn write_or_defer(&mut self, context: &mut Context) {
         let is_short = self.pipeline.batch.is_done() && self.output.len() <= MAX_DEFERRED_OUTPUT_BYTES;
-        if self.pipeline.has_round() {
-            // Commands are out at other workers or nodes. Hold the replies so far, to write them together with theirs.
-            self.set_timeout(self.progress_timeout());
-            self.report_memory(context);
-            self.return_output();
-        } else if !has_waited && read_batching::has_many_clients() && is_short {
+        if read_batching::has_many_clients() && is_short {
             // With many clients, all are read before the first is answered, which saves wake-ups.
-            self.write_deferred = true;
-        } else {
+            self.is_in_loop = true;
+            self.session_loop.write_soon(self.client.id);
+        } else if !self.try_settle() {
             self.settle(context);
         }
     }

@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use actix::{Context, Handler};
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_acl::log::Refusal;
@@ -22,6 +21,7 @@ use keyval_messages::response::code_of;
 use keyval_types::{Database, Instant};
 
 use super::Session;
+use super::actor::{Context, Handles};
 use super::connection::Connection;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::acl_actions::AclCommand;
@@ -57,6 +57,12 @@ pub(super) struct Login {
 }
 
 impl Login {
+    /// Whether the permissions are those of the mesh's latest users.
+    #[inline]
+    pub(super) fn is_current(&self, node: &Node) -> bool {
+        self.generation == node.users.generation() && self.knowledge == Knowledge::Current
+    }
+
     /// The login of a new connection, which is authenticated at once if the default user needs no password.
     pub fn new(node: &Node, connection: &mut Connection, is_internal: bool) -> Self {
         let mut login = Self { is_internal, ..Self::default() };
@@ -125,7 +131,7 @@ impl Session {
     /// Applies any change of the ACL users to this session. Returns whether the node knows the current users, which the fast paths
     /// require.
     #[inline]
-    pub(super) fn follow_users(&mut self, context: &mut Context<Self>) -> bool {
+    pub(super) fn follow_users(&mut self, context: &mut Context) -> bool {
         if self.login.generation != self.node.users.generation() {
             self.on_users_changed(context);
         }
@@ -133,7 +139,7 @@ impl Session {
     }
 
     #[cold]
-    fn on_users_changed(&mut self, context: &mut Context<Self>) {
+    fn on_users_changed(&mut self, context: &mut Context) {
         let (earlier, was_provisional) = (self.login.user.clone(), self.login.knowledge != Knowledge::Current);
         let exists = self.login.refresh(&self.node, &mut self.connection) && self.login.user.continues(&earlier);
         let is_void = was_provisional && !self.login.user.accepts_logins_of(&earlier);
@@ -194,7 +200,7 @@ impl Session {
         &mut self,
         spec: &Spec,
         arguments: CommandArgsVec,
-        context: &mut Context<Self>,
+        context: &mut Context,
     ) -> Option<CommandArgsVec> {
         let mut refusal = self.denial_of(&arguments);
         if refusal.is_none() && self.login.knowledge != Knowledge::Current && acl::reaches_mesh(spec) {
@@ -274,7 +280,7 @@ impl Session {
     }
 
     /// Runs `AUTH` or `HELLO`. A failed login is tried once more after its delay, in which the node may learn of a new user.
-    pub(super) fn on_login(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
+    pub(super) fn on_login(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context) {
         let reply = self.run_locally(spec, &arguments);
         if !matches!(reply, Reply::Error(_)) {
             self.switch_user();
@@ -297,7 +303,7 @@ impl Session {
     }
 
     /// Runs a subcommand of `ACL` in the background, once the commands before it are answered.
-    pub(super) fn on_acl(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
+    pub(super) fn on_acl(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context) {
         if !self.pipeline.batch.is_done() {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
@@ -338,10 +344,8 @@ async fn await_users(node: &Node, deadline: Instant) {
     let _ = timeout(deadline.since(node.now().instant), is_current).await;
 }
 
-impl Handler<UsersChanged> for Session {
-    type Result = ();
-
-    fn handle(&mut self, _: UsersChanged, context: &mut Context<Self>) {
+impl Handles<UsersChanged> for Session {
+    fn handle(&mut self, _: UsersChanged, context: &mut Context) {
         self.follow_users(context);
     }
 }

@@ -4,7 +4,6 @@
 //! Commands with the same *origin* keep their order by themselves, and stay pipelined. A command with another origin first waits for
 //! the replies to the earlier commands, and then for the broker to flush the node that their messages have left from.
 
-use actix::Context;
 use bytes::Bytes;
 use keyval_commands::pubsub::Command;
 use keyval_commands::transaction::Routing;
@@ -16,6 +15,7 @@ use keyval_messages::client::CommandArgsVec;
 use keyval_types::{NodeId, RangeId};
 
 use super::Session;
+use super::actor::Context;
 use super::scripting::{Resume, Suspension};
 use crate::actors::state::node::Node;
 use crate::actors::state::pubsub::flushed;
@@ -55,7 +55,7 @@ pub(super) struct MessageOrder {
 }
 
 impl MessageOrder {
-    /// Whether a script or `EXEC` for a range may bypass [`Session::order_messages`], and take the direct or bundled route.
+    /// Whether a script or `EXEC` for a range may bypass [`Session::order_messages`], and start from its raw bytes.
     pub fn is_kept_by(&self, call: Call<'_>, range: RangeId, (node, dictionary): (&Node, &Dictionary)) -> bool {
         self.pending.is_some() && self.continues(Origin::of_range(range, dictionary))
             || !node.scripts.publishers.may_publish(call.args, &dictionary.scripts)
@@ -80,7 +80,7 @@ impl Session {
         &mut self,
         spec: &Spec,
         arguments: CommandArgsVec,
-        context: &mut Context<Self>,
+        context: &mut Context,
     ) -> Option<CommandArgsVec> {
         let is_candidate = match spec.work {
             _ if self.transaction.is_open() => spec.name == "exec",
@@ -95,7 +95,7 @@ impl Session {
         &mut self,
         spec: &Spec,
         arguments: CommandArgsVec,
-        context: &mut Context<Self>,
+        context: &mut Context,
     ) -> Option<CommandArgsVec> {
         let Some((origin, dictionary)) = self.origin_of(spec, &arguments) else { return Some(arguments) };
         if let Some(earlier) = self.message_order.conflict(origin) {

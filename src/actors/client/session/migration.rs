@@ -11,12 +11,13 @@
 
 use std::mem::{replace, take};
 
-use actix::{ActorContext, Context, Handler};
+use actix::ActorContext;
 use bytes::BytesMut;
 use keyval_commands::transaction::Transaction;
 use keyval_pipeline::Pipeline;
 use keyval_resp::Parser;
 
+use super::actor::{Context, Handles};
 use super::blocking::Blocking;
 use super::connection::Connection;
 use super::login::Login;
@@ -107,8 +108,8 @@ impl Session {
     }
 
     fn is_between_batches(&self) -> bool {
-        let is_written = self.output.is_empty() && !self.answered && !self.write_deferred && !self.draining;
-        let has_command = self.announced || self.held_command.is_some() || self.exec_tail.is_some();
+        let is_written = self.output.is_empty() && !self.answered && !self.is_in_loop && !self.draining;
+        let has_command = self.held_command.is_some() || self.exec_tail.is_some();
         let is_suspended = !self.suspension.is_none() && !self.blocking.is_running();
         let is_open = !self.closing && !self.has_departed() && self.writer.is_some();
         self.pipeline.is_done() && is_written && !has_command && !is_suspended && is_open
@@ -116,7 +117,7 @@ impl Session {
 
     /// Hands the connection to the gateway, which passes it on to the right worker, and stops.
     #[cold]
-    pub(super) fn move_away(&mut self, reader: Reader, context: &mut Context<Self>) {
+    pub(super) fn move_away(&mut self, reader: Reader, context: &mut Context) {
         context.stop();
         let writer = self.writer.take().expect("only an open connection moves");
         let stream = match Stream::join(reader, writer).detach() {
@@ -129,8 +130,8 @@ impl Session {
     }
 
     fn take_portable_state(&mut self) -> PortableState {
-        let unanswered = self.pipeline.close(self.node.now().instant, &mut self.worker.pipelines.borrow_mut());
-        assert!(unanswered.is_none(), "a session moves between batches");
+        assert!(self.pipeline.is_done(), "a session moves between batches");
+        self.pipeline.close(&mut self.worker.pipelines.borrow_mut());
         self.blocking.prepare_move(&self.router);
         PortableState {
             parser: replace(&mut self.parser, Parser::new(self.connection.limits())),
@@ -154,7 +155,7 @@ impl Session {
     }
 
     /// Catches up with what has changed while no gateway knew this session.
-    pub(super) fn arrive(&mut self, context: &mut Context<Self>) {
+    pub(super) fn arrive(&mut self, context: &mut Context) {
         self.follow_users(context);
         self.arm_blocking_timer(context);
         // A move must not extend a deadline, so only a timeout that was switched on or off is applied.
@@ -164,10 +165,8 @@ impl Session {
     }
 }
 
-impl Handler<WorkersChanged> for Session {
-    type Result = ();
-
-    fn handle(&mut self, _: WorkersChanged, _context: &mut Context<Self>) {
+impl Handles<WorkersChanged> for Session {
+    fn handle(&mut self, _: WorkersChanged, _context: &mut Context) {
         self.residence = Residence::Unsettled;
     }
 }

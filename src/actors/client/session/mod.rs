@@ -1,6 +1,7 @@
 //! One client's connection: its bytes become commands, and their replies become bytes, in order.
 //!
 //! The session owns the socket, the buffers and the timers. Its `Pipeline` decides where and when each command runs (`input`, `steps`).
+//! Its `actor` reads the socket. Most replies are written by the one loop that serves all sessions of the worker (`session_loop`).
 //!
 //! The commands of one read are a batch. Nothing more is read while replies of a batch are outstanding. The client's next
 //! commands wait in the socket's buffer, so a client that sends faster than the mesh answers is slowed down rather than refused.
@@ -8,6 +9,7 @@
 //! until then its input is buffered (`read_ahead`). The commands of a client that has gone still run (`departure`).
 //! Between two batches a session can move to another worker (`migration`).
 
+mod actor;
 mod blocking;
 mod census;
 mod connection;
@@ -34,6 +36,7 @@ mod reply_cache;
 mod scripting;
 mod search;
 mod server;
+mod session_loop;
 mod statistics;
 mod steps;
 mod topology;
@@ -42,13 +45,12 @@ mod transaction;
 
 use std::cell::RefCell;
 use std::io;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context as Task, Poll};
+use std::task::Waker;
 use std::time::Duration;
 
-use actix::{Actor, ActorContext, ActorFuture, Addr, AsyncContext, Context, Handler, Message};
+use actix::{ActorContext, Addr, AsyncContext, Message};
 use bytes::{Buf, BytesMut};
 use keyval_commands::errors;
 use keyval_commands::transaction::Transaction;
@@ -58,21 +60,20 @@ use keyval_messages::response::ErrorCode;
 use keyval_pipeline::{MAX_UNREAD_BYTES, Pipeline};
 use keyval_resp::Parser;
 
-use crate::actors::client::gateway::{Ended, Gateway};
+use crate::actors::client::gateway::Gateway;
 use crate::actors::client::router::Router;
 use crate::actors::client::search::QueryControl;
-use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::read_batching::ClientActivity;
 use crate::actors::state::client_memory::STEP;
 use crate::actors::state::client_meter::Buffers;
 use crate::actors::state::client_signals::{Signal, Signalled};
 use crate::actors::state::clients::Client;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
-use crate::actors::store::bundle::SessionAddress;
-use crate::actors::store::waiting::ReplyInbox;
-use crate::actors::store::worker::{BufferKind, Worker};
+use crate::actors::store::worker::Worker;
 use crate::io::streams::{Reader, Stream, Writer};
 
+pub use actor::SessionActor;
+use actor::{Context, Handles};
 use blocking::Blocking;
 use connection::Connection;
 use draining::Draining;
@@ -82,10 +83,10 @@ pub use migration::PortableState;
 use migration::Residence;
 use pubsub::Listening;
 use read_ahead::ReadAhead;
-use reading::Reading;
 pub use reply_cache::ReplyCache;
 use scripting::Suspension;
 pub use server::IdleTimeoutChanged;
+pub use session_loop::SessionLoop;
 use statistics::Statistics;
 use topology::Notices;
 
@@ -132,9 +133,10 @@ pub struct Place {
     pub router: Addr<Router>,
     pub gateway: Addr<Gateway>,
     pub reply_cache: Rc<RefCell<ReplyCache>>,
+    pub session_loop: Rc<SessionLoop>,
 }
 
-/// The actor of one connection. What outlasts a batch also belongs in [`PortableState`].
+/// The state of one connection. What outlasts a batch also belongs in [`PortableState`].
 pub struct Session {
     node: Arc<Node>,
     client: Arc<Client>,
@@ -176,9 +178,10 @@ pub struct Session {
     notices: Notices,
     reply_cache: Rc<RefCell<ReplyCache>>,
     worker: Rc<Worker>,
-    reply_inbox: Rc<ReplyInbox>,
-    /// Where other workers send its bundles back to. Made when it is first needed.
-    address: Option<SessionAddress>,
+    session_loop: Rc<SessionLoop>,
+    address: Addr<SessionActor>,
+    /// Wakes the actor. Present once that has run.
+    task: Option<Waker>,
     output: BytesMut,
     /// The peak length of `output` since it was last empty. That memory is still allocated.
     longest: usize,
@@ -186,10 +189,12 @@ pub struct Session {
     last_write_bytes: usize,
     /// Replies have arrived and are not written yet.
     answered: bool,
-    /// Replies wait in `output` until the worker's other clients have been read.
-    write_deferred: bool,
-    /// `input` is a single command that runs once its key has been prefetched together with those of the worker's other clients.
-    announced: bool,
+    /// The worker's loop has input or replies of this session, and will call [`Session::leave_loop`].
+    is_in_loop: bool,
+    /// The last read was exactly one raw command, so the next is probably one too.
+    sends_single_commands: bool,
+    /// The session takes no commands, and its actor will be woken by the next input.
+    is_watching_socket: bool,
     /// A future is writing the output as the client reads it.
     draining: bool,
     /// The client has not read its replies for a while, perhaps because it first wants to finish sending a pipeline.
@@ -206,8 +211,14 @@ pub struct Session {
 impl Session {
     /// Creates the session of a new connection, or of one that has moved here. Without a stream it
     /// only releases what the client holds.
-    pub fn new(place: Place, client: Arc<Client>, stream: Option<Stream>, state: PortableState) -> Self {
-        let Place { node, worker, router, gateway, reply_cache } = place;
+    pub fn new(
+        place: Place,
+        address: Addr<SessionActor>,
+        client: Arc<Client>,
+        stream: Option<Stream>,
+        state: PortableState,
+    ) -> Self {
+        let Place { node, worker, router, gateway, reply_cache, session_loop } = place;
         let (reader, writer) = stream.map(Stream::split).unzip();
         let statistics = Statistics::new(node.clone(), worker.clone(), client.from, state.statistics);
         Self {
@@ -243,14 +254,16 @@ impl Session {
             notices: state.notices,
             reply_cache,
             worker,
-            reply_inbox: Rc::default(),
-            address: None,
+            session_loop,
+            address,
+            task: None,
             output: BytesMut::new(),
             longest: 0,
             last_write_bytes: 0,
             answered: false,
-            write_deferred: false,
-            announced: false,
+            is_in_loop: false,
+            sends_single_commands: false,
+            is_watching_socket: false,
             draining: false,
             stuck: false,
             closing: false,
@@ -266,8 +279,10 @@ impl Session {
     }
 
     /// Whether the session can start more commands now.
+    #[inline]
     fn accepts_commands(&self) -> bool {
-        !self.closing && self.is_answered() && self.held_command.is_none() && self.output.len() < MAX_UNREAD_BYTES
+        let is_busy = self.is_in_loop || !self.is_answered() || self.held_command.is_some();
+        !is_busy && !self.closing && self.output.len() < MAX_UNREAD_BYTES
     }
 
     /// Whether to keep buffering the input of a client that is not reading its replies. Never for an unauthenticated client.
@@ -284,20 +299,21 @@ impl Session {
     }
 
     /// Borrows the worker's output buffer, unless the session has one.
+    #[inline]
     fn prepare_output(&mut self) {
         if self.output.capacity() == 0 {
-            self.output = self
-                .worker
-                .borrow(BufferKind::Output, self.last_write_bytes.next_multiple_of(OUTPUT_STEP).max(OUTPUT_STEP));
+            self.output =
+                self.worker.buffers.lend_output(self.last_write_bytes.next_multiple_of(OUTPUT_STEP).max(OUTPUT_STEP));
         }
     }
 
     /// Returns an empty output buffer to the worker: an idle connection keeps none, and a large one is not reused.
+    #[inline]
     fn return_output(&mut self) {
         if self.output.is_empty() {
             let output = std::mem::take(&mut self.output);
             if (1..=MAX_UNREAD_BYTES).contains(&output.capacity()) {
-                self.worker.give_back(BufferKind::Output, output);
+                self.worker.buffers.return_output(output);
             }
         }
     }
@@ -306,15 +322,15 @@ impl Session {
     fn reply(&mut self, reply: Reply) {
         self.statistics.end_command(Some(&reply));
         self.prepare_output();
-        let client = self.connection.routing(&self.node);
         // The clients of the client port know nothing of slots.
-        let needs_advice = client.forwards && ErrorCode::of(&reply) == Some(ErrorCode::CrossSlot);
+        let needs_advice = self.connection.forwards() && ErrorCode::of(&reply) == Some(ErrorCode::CrossSlot);
         let reply = if needs_advice { errors::cross_slot_with_advice() } else { reply };
-        self.pipeline.batch.reply(reply, client, &mut self.output, |text| self.node.clients.record_error(text));
+        let protocol = self.connection.protocol();
+        self.pipeline.batch.reply(reply, protocol, &mut self.output, |text| self.node.clients.record_error(text));
     }
 
     /// Writes the known replies, sets the next deadline, and closes if the session is finished.
-    fn settle(&mut self, context: &mut Context<Self>) {
+    fn settle(&mut self, context: &mut Context) {
         self.interrupt_if_closing(context);
         // Encode only as much as the socket takes. An unencoded reply shares its values with the keyspace, and needs no extra memory.
         for round in 0.. {
@@ -347,13 +363,68 @@ impl Session {
         }
     }
 
+    /// Whether the known replies wait for others that are due soon, so that all share one write. That is
+    /// so for the replies before a raw command, and for the `OK` and `QUEUED` before an `EXEC`.
+    #[inline]
+    fn holds_replies(&self) -> bool {
+        self.pipeline.batch.has_queued() || self.connection.command == "exec" && self.pipeline.is_waiting()
+    }
+
+    /// Does what [`Session::settle`] does in the common case, for which the actor is not needed.
+    /// Returns false if the actor must do the rest.
+    #[inline]
+    fn try_settle(&mut self) -> bool {
+        let is_open = !self.closing && !self.draining && !self.has_departed() && !self.must_buffer_input();
+        if !is_open {
+            return false;
+        }
+        if !self.holds_replies() {
+            let has_other_output = !self.notices.is_empty() || self.client.pushes.bytes() > 0;
+            let has_sequel = self.pipeline.batch.is_sealed() || !self.suspension.is_none() || self.exec_tail.is_some();
+            if has_other_output || has_sequel || !self.write_known_replies() {
+                return false;
+            }
+        }
+        self.return_output();
+        self.set_timeout(self.progress_timeout());
+        if self.count_memory() {
+            self.node.evict_client(self.client.id);
+        }
+        true
+    }
+
+    /// Returns whether the socket has taken all replies that are known.
+    #[inline]
+    fn write_known_replies(&mut self) -> bool {
+        if self.pipeline.batch.has_known_reply() {
+            self.prepare_output();
+            self.statistics.record_replies(&self.pipeline.batch);
+            let on_error = |text: &str| self.node.clients.record_error(text);
+            if self.pipeline.batch.write(&mut self.output, MAX_UNREAD_BYTES, on_error) {
+                return false;
+            }
+        }
+        self.write_output().is_ok()
+    }
+
+    /// Ends the session's part in a run of the worker's loop, and wakes the actor if that has work.
+    #[inline]
+    fn leave_loop(&mut self) {
+        self.is_in_loop = false;
+        self.advance();
+        self.answered |= !self.try_settle();
+        let misses_input = !self.is_watching_socket || self.unparsed || self.residence == Residence::Unsettled;
+        if self.answered || misses_input && self.accepts_commands() {
+            self.task.iter().for_each(Waker::wake_by_ref);
+        }
+    }
+
     /// How long the client may make no progress from now on. None means indefinitely.
+    #[inline]
     fn progress_timeout(&self) -> Option<Duration> {
         let settings = &self.node.settings.client;
         match () {
-            // Commands are out at other workers or nodes. When this deadline passes, the session checks whether those have stalled.
-            () if self.pipeline.has_round() => Some(self.node.settings.park()),
-            () if !self.output.is_empty() => {
+            () if !self.output.is_empty() && (self.draining || !self.holds_replies()) => {
                 let unread = self.output.len() + self.pipeline.batch.unwritten_bytes();
                 if unread > settings.output_limit { Some(OVER_LIMIT_TIMEOUT) } else { self.pause_timeout() }
             }
@@ -388,7 +459,15 @@ impl Session {
     }
 
     /// Reports the size of this client's buffers if it has changed much. Disconnects a client if `client.memory_limit` is exceeded.
-    fn report_memory(&mut self, context: &mut Context<Self>) {
+    fn report_memory(&mut self, context: &mut Context) {
+        if self.count_memory() {
+            self.evict(context);
+        }
+    }
+
+    /// Like [`Session::report_memory`], but returns whether this client must be disconnected.
+    #[inline]
+    fn count_memory(&mut self) -> bool {
         let unanswered = if self.is_answered() && self.held_command.is_none() { 0 } else { self.parsed };
         let (input, arguments) = (self.read_ahead.held() + self.input.len(), self.parser.held_bytes() + unanswered);
         let (transaction, encoded, unencoded) =
@@ -397,16 +476,17 @@ impl Session {
         let held = input + arguments + transaction + unencoded + self.longest + self.client.pushes.bytes();
         let held = if self.connection.state.no_evict { 0 } else { held - held % STEP };
         if std::mem::replace(&mut self.held, held) == held {
-            return;
+            return false;
         }
         match self.node.clients.buffers.hold(self.client.id, held, self.node.settings.client.memory_limit) {
-            Some(id) if id == self.client.id => self.evict(context),
+            Some(id) if id == self.client.id => return true,
             Some(id) => self.node.evict_client(id),
             None => {}
         }
+        false
     }
 
-    fn evict(&mut self, context: &mut Context<Self>) {
+    fn evict(&mut self, context: &mut Context) {
         if context.state().alive() {
             let (client, bytes) = (self.client.from, self.held);
             tracing::warn!(%client, bytes, "disconnected a client with large buffers: all clients together exceed client.memory_limit");
@@ -415,24 +495,32 @@ impl Session {
         }
     }
 
-    fn flush(&mut self, context: &mut Context<Self>) {
-        while !self.output.is_empty() {
-            let Some(writer) = self.writer.as_mut().filter(|_| !self.output_lost) else {
-                self.output.clear();
-                return;
-            };
-            match writer.try_write(&self.output) {
-                Ok(count) => self.wrote(count),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return self.drain(context),
-                Err(_) => self.lose_output(context),
-            }
+    fn flush(&mut self, context: &mut Context) {
+        match self.write_output() {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return self.drain(context),
+            Err(_) => self.lose_output(context),
         }
-        self.longest = 0;
         self.return_output();
     }
 
+    /// Writes the output until it is empty, or the socket takes no more.
+    #[inline]
+    fn write_output(&mut self) -> io::Result<()> {
+        while !self.output.is_empty() {
+            let Some(writer) = self.writer.as_mut().filter(|_| !self.output_lost) else {
+                self.output.clear();
+                break;
+            };
+            let count = writer.try_write(&self.output)?;
+            self.wrote(count);
+        }
+        self.longest = 0;
+        Ok(())
+    }
+
     /// Starts the future that writes the remaining output as the client reads it.
-    fn drain(&mut self, context: &mut Context<Self>) {
+    fn drain(&mut self, context: &mut Context) {
         if !std::mem::replace(&mut self.draining, true) {
             context.spawn(Draining::default());
         }
@@ -453,7 +541,7 @@ impl Session {
     }
 
     /// Closes our side and waits briefly for the client's. Closing at once would discard the replies that it has not read.
-    fn close_gracefully(&mut self, context: &mut Context<Self>) {
+    fn close_gracefully(&mut self, context: &mut Context) {
         if self.input_closed {
             return context.stop();
         }
@@ -463,81 +551,18 @@ impl Session {
     }
 }
 
-/// The future that writes new replies after the session's mailbox has been drained, so that they share one socket write.
-struct Settling;
-
-impl ActorFuture<Session> for Settling {
-    type Output = ();
-
-    fn poll(
-        self: Pin<&mut Self>,
-        session: &mut Session,
-        context: &mut Context<Session>,
-        task: &mut Task<'_>,
-    ) -> Poll<()> {
-        let has_outcomes =
-            session.reply_inbox.take(task.waker(), |place, outcome| session.pipeline.on_outcome(place, outcome));
-        if has_outcomes {
-            session.advance(context);
-            // While commands are out at other workers or nodes, these replies wait to be written together with theirs.
-            session.answered |= !session.pipeline.has_round();
-        }
-        while let Some(bundle) = session.reply_inbox.take_bundle() {
-            session.pipeline.on_bundle(bundle);
-            session.advance(context);
-        }
-        if session.must_buffer_input() {
-            return Poll::Pending;
-        }
-        if std::mem::take(&mut session.answered) | std::mem::take(&mut session.write_deferred) {
-            session.settle(context);
-        }
-        Poll::Pending
-    }
-}
-
-impl Actor for Session {
-    type Context = Context<Self>;
-
-    fn started(&mut self, context: &mut Context<Self>) {
-        let Some(reader) = self.reader.take() else { return context.stop() };
-        self.client.pushes.set_session(context.address().recipient());
-        self.client.signals.set_session(context.address().recipient());
-        context.spawn(Settling);
-        context.spawn(Reading::new(reader));
-        self.arrive(context);
-    }
-
-    fn stopped(&mut self, _context: &mut Context<Self>) {
-        if self.residence == Residence::Moved {
-            return;
-        }
-        self.abandon_blocking();
-        self.close_pipeline();
-        self.reset_transaction();
-        self.stop_listening();
-        deliver(&self.gateway, Ended(self.client.id));
-    }
-}
-
-impl Handler<Later> for Session {
-    type Result = ();
-
-    fn handle(&mut self, later: Later, _context: &mut Context<Self>) {
+impl Handles<Later> for Session {
+    fn handle(&mut self, later: Later, _context: &mut Context) {
         self.pipeline.batch.answer_later(later.place, later.reply);
         self.answered = true;
     }
 }
 
-impl Handler<Overdue> for Session {
-    type Result = ();
-
-    fn handle(&mut self, _: Overdue, context: &mut Context<Self>) {
-        if self.pipeline.has_round() {
-            return self.check_round(context);
-        }
+impl Handles<Overdue> for Session {
+    fn handle(&mut self, _: Overdue, context: &mut Context) {
         // Ignore the timeout if the client has sent a command in the meantime, or if its replies are about to be written.
-        if self.write_deferred || self.answered || self.announced && self.accepts_commands() {
+        let is_put_off = self.client.deadline().is_none_or(|at| self.node.now().instant < at);
+        if is_put_off || self.is_in_loop || self.answered {
             return;
         }
         match self.output.len() + self.pipeline.batch.unwritten_bytes() {
@@ -550,33 +575,29 @@ impl Handler<Overdue> for Session {
     }
 }
 
-impl Handler<Signalled> for Session {
-    type Result = ();
-
-    fn handle(&mut self, _: Signalled, context: &mut Context<Self>) {
+impl Handles<Signalled> for Session {
+    fn handle(&mut self, _: Signalled, context: &mut Context) {
         for signal in self.client.signals.take() {
             match signal {
                 Signal::Evict if self.client.is_killed() => context.stop(),
                 Signal::Evict => self.evict(context),
                 Signal::Unblock(interruption) => self.on_unblock(interruption, context),
                 Signal::BlockingAnswer(id, reply) => self.on_blocking_answer(id, reply, context),
+                Signal::BlockingDeclined(id) => self.on_blocking_declined(id, context),
                 Signal::Notice(notice) => self.on_notice(notice),
             }
         }
     }
 }
 
-impl Handler<CloseForShutdown> for Session {
-    type Result = ();
-
-    fn handle(&mut self, _: CloseForShutdown, context: &mut Context<Self>) {
+impl Handles<CloseForShutdown> for Session {
+    fn handle(&mut self, _: CloseForShutdown, context: &mut Context) {
         self.closing = true;
         self.settle(context);
         // Give the commands in flight most of the drain time to finish, then fail those that are still unanswered.
-        context.run_later(CLIENT_DRAIN_TIME * 4 / 5, |session, context| {
-            session.pipeline.abandon_round();
-            session.advance(context);
-            session.pipeline.batch.fail_unanswered();
+        context.run_later(CLIENT_DRAIN_TIME * 4 / 5, |actor, context| {
+            let mut session = actor.0.borrow_mut();
+            session.pipeline.fail_unanswered();
             session.settle(context);
         });
     }

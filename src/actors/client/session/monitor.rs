@@ -2,17 +2,17 @@
 //!
 //! While any client runs `MONITOR`, all commands go through `dispatch`, so the fast paths need not support it.
 
-use actix::Context;
 use bytes::Bytes;
 use keyval_broker::Scope;
 use keyval_commands::statistics::monitor_line;
 use keyval_commands::{Flags, Spec};
 
 use super::Session;
+use super::actor::Context;
 
 impl Session {
     /// Runs `MONITOR`. As in Valkey, repeating the command gets no reply.
-    pub(super) fn start_monitoring(&mut self, context: &mut Context<Self>) {
+    pub(super) fn start_monitoring(&mut self, context: &mut Context) {
         if std::mem::replace(&mut self.connection.state.is_monitor, true) {
             return;
         }

@@ -1,4 +1,5 @@
-//! Makes `MGET`, `MSET`, `DEL` and their like atomic on the client port (`client.multi_key`).
+//! Makes `MGET`, `MSET`, `DEL` and their like atomic on the client port. `client.multi_key = "split"`
+//! exempts all but `MGET`.
 //!
 //! Such a command goes to the coordinator if its keys span shards. It then seals the batch against all other commands, but not against
 //! those of its kind that follow it directly. The coordinator keeps such a *series* in order, and runs it in few round trips.
@@ -15,8 +16,9 @@ use super::Session;
 const MAX_HEADER_BYTES: usize = 32;
 
 impl Session {
-    fn is_multi_key_atomic(&self) -> bool {
-        self.node.settings.client_multi_key == MultiKey::Atomic && self.connection.forwards()
+    fn is_atomic(&self, spec: &Spec) -> bool {
+        let may_split = self.node.settings.client_multi_key == MultiKey::Split && spec.name != "mget";
+        self.connection.forwards() && !may_split
     }
 
     /// Whether a command belongs to a series. Once one has begun, so does a command of one range, which would otherwise cut it in two.
@@ -24,7 +26,7 @@ impl Session {
         let locator = is_multi_key(spec).then(|| self.connection.planner(&self.node).locator());
         let Some(locator) = locator.filter(|locator| !locator.is_pinned()) else { return false };
         let mut ranges = keys(spec, arguments).map(|key| locator.range_of(key));
-        self.is_multi_key_atomic()
+        self.is_atomic(spec)
             && (self.pipeline.batch.has_open_series()
                 || ranges.next().is_some_and(|first| ranges.any(|range| range != first)))
     }
@@ -48,7 +50,8 @@ impl Session {
 
     /// Whether the next command of the input may be added to a batch that a series has sealed.
     pub(super) fn continues_series(&self) -> bool {
-        self.pipeline.batch.has_open_series() && next_name(&self.input).and_then(lookup).is_some_and(is_multi_key)
+        let belongs = |spec| is_multi_key(spec) && self.is_atomic(spec);
+        self.pipeline.batch.has_open_series() && next_name(&self.input).and_then(lookup).is_some_and(belongs)
     }
 }
 

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use actix::Context;
 use bytes::Bytes;
 use keyval_commands::Spec;
 use keyval_messages::client::{CommandArgsVec, Reply};
@@ -16,6 +15,7 @@ use keyval_settings::ListScope;
 use keyval_types::NodeId;
 
 use super::Session;
+use super::actor::Context;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::mesh_clients::{self, Selection, is_mesh_wide, is_partial, merge};
 use crate::actors::state::node::Node;
@@ -35,7 +35,7 @@ impl Session {
         &mut self,
         spec: &'static Spec,
         arguments: CommandArgsVec,
-        context: &mut Context<Self>,
+        context: &mut Context,
     ) -> Option<CommandArgsVec> {
         let is_exec = spec.name == "exec";
         let is_needed = if is_exec {
@@ -66,7 +66,7 @@ impl Session {
         peers: Vec<NodeId>,
         spec: &'static Spec,
         arguments: CommandArgsVec,
-        context: &mut Context<Self>,
+        context: &mut Context,
     ) {
         if is_too_long(&arguments) {
             return self.reply(too_long());
@@ -84,7 +84,7 @@ impl Session {
         self.suspend(merged, context);
     }
 
-    fn prepare_other_clients(&mut self, peers: Vec<NodeId>, exec: CommandArgsVec, context: &mut Context<Self>) {
+    fn prepare_other_clients(&mut self, peers: Vec<NodeId>, exec: CommandArgsVec, context: &mut Context) {
         let commands = self.transaction.commands().filter(|(spec, _)| is_mesh_wide(spec));
         let commands: BTreeSet<Vec<Bytes>> = commands.map(|(_, arguments)| arguments.to_vec()).collect();
         let (node, caller, prepared) = (self.node.clone(), self.client.id, Prepared::default());

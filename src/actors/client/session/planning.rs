@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use actix::{AsyncContext, Context, Handler, Message};
+use actix::Message;
 use keyval_commands::view::PortKind;
 use keyval_commands::{Flags, Plan, Route, Spec, Work, errors};
 use keyval_engine::commands::{Args, arg_list};
@@ -12,6 +12,7 @@ use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
 
 use super::Session;
+use super::actor::{Context, Handles};
 use crate::actors::runtime::mailbox::deliver;
 
 /// It is time to plan a stale command again. This is a message, not a callback, so that the session resumes reading afterwards.
@@ -35,9 +36,7 @@ impl Session {
     pub(super) fn refresh_for_batch(&mut self) {
         self.connection.refresh(&self.node);
         self.connection.plan_by(self.worker.store().dictionary());
-        if self.connection.covers_mesh && self.pipeline.is_done() {
-            self.connection.covers_mesh = false;
-        }
+        self.connection.covers_mesh &= !self.pipeline.is_done();
     }
 
     pub(super) fn on_data(&mut self, spec: &'static Spec, mut arguments: CommandArgsVec) {
@@ -96,15 +95,17 @@ impl Session {
         self.pipeline.batch.add_request(self.connection.protocol(), request, locator, is_confined);
     }
 
-    pub(super) fn replan_after(pause: Duration, context: &mut Context<Self>) {
-        context.run_later(pause, |_, context| deliver(&context.address(), Replan));
+    pub(super) fn replan_after(&self, pause: Duration) {
+        let session = self.address.clone();
+        actix_rt::spawn(async move {
+            actix_rt::time::sleep(pause).await; // deliberate delay: the key groups may be about to change
+            deliver(&session, Replan);
+        });
     }
 }
 
-impl Handler<Replan> for Session {
-    type Result = ();
-
-    fn handle(&mut self, _: Replan, context: &mut Context<Self>) {
+impl Handles<Replan> for Session {
+    fn handle(&mut self, _: Replan, _context: &mut Context) {
         self.refresh_for_batch();
         if self.connection.port == PortKind::Cluster {
             self.connection.prepare_for_all_keys(&self.node);
@@ -113,6 +114,6 @@ impl Handler<Replan> for Session {
         let reach = self.connection.reach_of_all_keys();
         self.pipeline.replan(planner, reach, self.node.now().instant, &self.worker.pipelines.borrow());
         self.answered = true;
-        self.advance(context);
+        self.advance();
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use actix::{ActorContext, AsyncContext, Context, Handler, Message};
+use actix::{ActorContext, AsyncContext, Message};
 use actix_rt::time::sleep;
 use bytes::Bytes;
 use keyval_broker::{Push, Scope, TRACKING};
@@ -18,6 +18,7 @@ use keyval_engine::commands::Precedence;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::{Publication, Topic};
 
+use super::actor::{Context, Handles};
 use super::scripting::{Resume, Suspension};
 use super::tracking::PendingReads;
 use super::{MAX_UNREAD_BYTES, Session};
@@ -44,7 +45,7 @@ pub(super) struct Listening {
 }
 
 impl Session {
-    pub(super) fn on_pubsub(&mut self, command: Command, arguments: CommandArgsVec, context: &mut Context<Self>) {
+    pub(super) fn on_pubsub(&mut self, command: Command, arguments: CommandArgsVec, context: &mut Context) {
         if self.connection.published.is_none() {
             return self.reply(errors::joining());
         }
@@ -76,7 +77,7 @@ impl Session {
         &mut self,
         adds: bool,
         names: (Topic, &[Bytes]),
-        context: &mut Context<Self>,
+        context: &mut Context,
     ) -> Result<(), Reply> {
         self.register();
         let (now, client) = (self.node.now().instant, self.client.id);
@@ -92,7 +93,7 @@ impl Session {
     }
 
     /// Suspends the session and holds its push messages until the other nodes know the client's new subscriptions.
-    pub(super) fn await_confirmation(&mut self, context: &mut Context<Self>) {
+    pub(super) fn await_confirmation(&mut self, context: &mut Context) {
         (self.suspension, self.listening.is_confirming) = (Suspension::Waiting, true);
         let (node, session) = (self.node.clone(), context.address());
         actix_rt::spawn(async move {
@@ -101,12 +102,7 @@ impl Session {
         });
     }
 
-    fn publish(
-        &mut self,
-        is_sharded: bool,
-        arguments: CommandArgsVec,
-        context: &mut Context<Self>,
-    ) -> Result<(), Reply> {
+    fn publish(&mut self, is_sharded: bool, arguments: CommandArgsVec, context: &mut Context) -> Result<(), Reply> {
         if self.has_caught_up || self.node.pubsub.is_ready(self.node.now().instant) {
             let publication = Publication { is_sharded, channel: arguments[1].clone(), message: arguments[2].clone() };
             let receivers = self.node.pubsub.with(|broker, effects| broker.publish(publication, effects));
@@ -128,7 +124,7 @@ impl Session {
         Ok(())
     }
 
-    fn configure_tracking(&mut self, arguments: &[Bytes], context: &mut Context<Self>) -> Result<(), Reply> {
+    fn configure_tracking(&mut self, arguments: &[Bytes], context: &mut Context) -> Result<(), Reply> {
         // The invalidations so far are due under the present options. They must not be dropped together with a suppressed reply.
         if self.connection.state.reply_mode == ReplyMode::On && !self.is_suspended_mute {
             self.encode_pushes(usize::MAX);
@@ -232,10 +228,8 @@ impl Session {
     }
 }
 
-impl Handler<Confirmed> for Session {
-    type Result = ();
-
-    fn handle(&mut self, _: Confirmed, _context: &mut Context<Self>) {
+impl Handles<Confirmed> for Session {
+    fn handle(&mut self, _: Confirmed, _context: &mut Context) {
         (self.suspension, self.listening.is_confirming, self.is_suspended_mute) = (Suspension::None, false, false);
         self.statistics.end_command(None);
         // The replies to `SUBSCRIBE` and the like are queued as pushes. Encode them now, so that they precede the next command's reply.
@@ -245,10 +239,8 @@ impl Handler<Confirmed> for Session {
     }
 }
 
-impl Handler<Pushed> for Session {
-    type Result = ();
-
-    fn handle(&mut self, _: Pushed, context: &mut Context<Self>) {
+impl Handles<Pushed> for Session {
+    fn handle(&mut self, _: Pushed, context: &mut Context) {
         if !self.client.pushes.has_overflowed() {
             // Trigger no write while earlier output is unread: that would extend the deadline of a client that reads nothing.
             self.answered |= !self.draining;

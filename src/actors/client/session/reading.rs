@@ -4,15 +4,15 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::task::{Context as Task, Poll, ready};
 
-use actix::{ActorContext, ActorFuture, Context};
+use actix::{ActorContext, ActorFuture};
 use bytes::{BufMut, BytesMut};
 use tokio::io::AsyncReadExt;
 use tokio::task::yield_now;
 
+use super::actor::{Context, SessionActor};
 use super::read_ahead::ReadAhead;
 use super::{STALL_TIMEOUT, Session};
 use crate::actors::runtime::read_buffer::reserve_for_read;
-use crate::actors::store::worker::BufferKind;
 use crate::io::streams::Reader;
 
 /// The most bytes taken from the socket in one read.
@@ -41,15 +41,17 @@ enum ReadResult {
     End,
 }
 
-impl ActorFuture<Session> for Reading {
+impl ActorFuture<SessionActor> for Reading {
     type Output = ();
 
     fn poll(
         mut self: Pin<&mut Self>,
-        session: &mut Session,
-        context: &mut Context<Session>,
+        actor: &mut SessionActor,
+        context: &mut Context,
         task: &mut Task<'_>,
     ) -> Poll<()> {
+        let session = &mut *actor.0.borrow_mut();
+        session.is_watching_socket = false;
         if session.must_buffer_input() {
             let has_more = self.buffer_input(session, context, task);
             if !has_more || session.read_ahead.held() >= session.node.settings.client.query_limit / 2 {
@@ -63,11 +65,6 @@ impl ActorFuture<Session> for Reading {
         // Yield to the thread's other sessions after one buffer of commands, or a few parts of a long command.
         let mut had_turn = false;
         for _ in 0..MAX_READS_PER_TURN {
-            // Yield, so that the thread's other clients are read before this session's deferred write or prefetched command goes on.
-            if session.write_deferred || session.announced && had_turn {
-                task.waker().wake_by_ref();
-                return Poll::Pending;
-            }
             if let Some(reader) = self.reader.take_if(|_| session.is_ready_to_move() && context.state().alive()) {
                 session.move_away(reader, context);
                 return Poll::Ready(());
@@ -79,6 +76,7 @@ impl ActorFuture<Session> for Reading {
                 had_turn = session.process_input(context);
                 continue;
             }
+            let needs_socket = session.read_ahead.is_empty() && !session.input_closed;
             if !session.accepts_commands() && session.writer.is_some() {
                 let watches = session.blocking.is_running() && !session.closing;
                 let reads =
@@ -86,10 +84,13 @@ impl ActorFuture<Session> for Reading {
                 if reads && self.buffer_input(session, context, task) {
                     break;
                 }
+                // The next input then wakes the actor, and the worker's loop need not when it has replied.
+                session.is_watching_socket = !reads && needs_socket && self.reader().poll_read_ready(task).is_pending();
                 return Poll::Pending;
             }
-            let needs_socket = session.read_ahead.is_empty() && !session.input_closed;
-            let ready = if needs_socket { ready!(self.reader().poll_read_ready(task)) } else { Ok(()) };
+            // A read that finds nothing costs no more than this check, unless it has to copy earlier input.
+            let checks_first = needs_socket && (had_turn || !session.input.is_empty());
+            let ready = if checks_first { ready!(self.reader().poll_read_ready(task)) } else { Ok(()) };
             if had_turn {
                 break;
             }
@@ -130,7 +131,7 @@ impl Reading {
     fn read_once(
         &mut self,
         session: &mut Session,
-        context: &mut Context<Session>,
+        context: &mut Context,
         task: &mut Task<'_>,
     ) -> Poll<io::Result<ReadResult>> {
         let result_of = |is_whole| if is_whole { ReadResult::Commands } else { ReadResult::Bytes };
@@ -161,7 +162,7 @@ impl Reading {
                 }
             });
         }
-        let mut buffer = session.worker.borrow(BufferKind::Input, MAX_COPIED_BYTES + MAX_READ_BYTES);
+        let mut buffer = session.worker.buffers.lend_input(MAX_COPIED_BYTES + MAX_READ_BYTES);
         buffer.extend_from_slice(&session.input);
         let read = self.read(&mut session.read_ahead, &mut buffer, task).map_ok(|count| match count {
             0 => ReadResult::End,
@@ -170,15 +171,15 @@ impl Reading {
                 result_of(!is_discarding && session.process_shared_input(&buffer, context))
             }
         });
-        session.worker.give_back(BufferKind::Input, buffer);
+        session.worker.buffers.return_input(buffer);
         read
     }
 
     /// Reads a bounded amount of input into `read_ahead` without executing it, and returns whether the future must be polled again,
     /// because there may be more input or a blocking command may have ended.
-    fn buffer_input(&mut self, session: &mut Session, context: &mut Context<Session>, task: &mut Task<'_>) -> bool {
+    fn buffer_input(&mut self, session: &mut Session, context: &mut Context, task: &mut Task<'_>) -> bool {
         let (mut buffer, mut reads, before) =
-            (session.worker.borrow(BufferKind::Input, MAX_READ_BYTES), 0, session.read_ahead.held());
+            (session.worker.buffers.lend_input(MAX_READ_BYTES), 0, session.read_ahead.held());
         let mut has_ended = false;
         while reads < MAX_READS_PER_TURN
             && let Poll::Ready(result) = self.receive(&mut buffer, task)
@@ -191,7 +192,7 @@ impl Reading {
             buffer.clear();
             reads += 1;
         }
-        session.worker.give_back(BufferKind::Input, buffer);
+        session.worker.buffers.return_input(buffer);
         // At the limit the session stops reading, and could no longer notice that a blocked client has gone, so it closes.
         let is_over_limit = session.read_ahead.held() >= session.node.settings.client.query_limit;
         if has_ended {
@@ -204,7 +205,7 @@ impl Reading {
         if session.read_ahead.held() > before {
             session.report_memory(context);
             let timeout = session.progress_timeout();
-            if !session.pipeline.has_round() && timeout.is_some_and(|timeout| timeout >= STALL_TIMEOUT) {
+            if timeout.is_some_and(|timeout| timeout >= STALL_TIMEOUT) {
                 session.set_timeout(timeout);
             }
         }

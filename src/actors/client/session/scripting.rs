@@ -5,7 +5,7 @@
 use std::future::Future;
 use std::sync::Arc;
 
-use actix::{AsyncContext, Context, Handler, Message};
+use actix::{AsyncContext, Message};
 use keyval_commands::errors;
 use keyval_commands::scripting::{self, Catalog, Preparation, Step, kill_requests};
 use keyval_control::dictionary::Dictionary;
@@ -14,6 +14,7 @@ use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::requests_of;
 
 use super::Session;
+use super::actor::{Context, Handles};
 use crate::actors::client::router::Notify;
 use crate::actors::client::script_orders;
 use crate::actors::runtime::mailbox::deliver;
@@ -57,7 +58,7 @@ impl Session {
         &mut self,
         command: &DataCommand,
         mut arguments: CommandArgsVec,
-        context: &mut Context<Self>,
+        context: &mut Context,
     ) -> Option<CommandArgsVec> {
         let Some(dictionary) = self.dictionary() else { return Some(arguments) };
         let scripts = &*dictionary.scripts;
@@ -82,7 +83,7 @@ impl Session {
         &mut self,
         handler: scripting::Handler,
         arguments: CommandArgsVec,
-        context: &mut Context<Self>,
+        context: &mut Context,
     ) {
         let Some(dictionary) = self.dictionary() else { return self.reply(errors::joining()) };
         if !self.pipeline.batch.is_done() {
@@ -114,7 +115,7 @@ impl Session {
     }
 
     /// Starts the command that waited for all earlier commands to be answered, once they are. Returns whether there was one.
-    pub(super) fn resume_scripting(&mut self, context: &mut Context<Self>) -> bool {
+    pub(super) fn resume_scripting(&mut self, context: &mut Context) -> bool {
         if !matches!(self.suspension, Suspension::AfterBatch(_)) || !self.pipeline.batch.is_done() {
             return false;
         }
@@ -126,7 +127,7 @@ impl Session {
                 self.mute_since(output_length, place);
             }
             self.has_caught_up = false;
-            self.advance(context);
+            self.advance();
         }
         true
     }
@@ -135,7 +136,7 @@ impl Session {
         self.connection.published.as_ref().map(|published| published.dictionary.clone())
     }
 
-    fn catch_up(&mut self, arguments: CommandArgsVec, context: &mut Context<Self>) {
+    fn catch_up(&mut self, arguments: CommandArgsVec, context: &mut Context) {
         let node = self.node.clone();
         let caught_up = async move {
             script_orders::catch_up(&node).await;
@@ -144,17 +145,15 @@ impl Session {
         self.suspend(caught_up, context);
     }
 
-    pub(super) fn suspend(&mut self, work: impl Future<Output = Resume> + 'static, context: &mut Context<Self>) {
+    pub(super) fn suspend(&mut self, work: impl Future<Output = Resume> + 'static, context: &mut Context) {
         self.suspension = Suspension::Waiting;
         let session = context.address();
         actix_rt::spawn(async move { deliver(&session, work.await) });
     }
 }
 
-impl Handler<Resume> for Session {
-    type Result = ();
-
-    fn handle(&mut self, resume: Resume, _context: &mut Context<Self>) {
+impl Handles<Resume> for Session {
+    fn handle(&mut self, resume: Resume, _context: &mut Context) {
         self.suspension = Suspension::None;
         match &resume {
             Resume::Reply(reply) => self.statistics.end_command(Some(reply)),

@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 
-use actix::Context;
 use bytes::Bytes;
 use keyval_commands::{Spec, with_categories_of};
 use keyval_control::indexes::IndexEdit;
@@ -12,6 +11,7 @@ use keyval_resp::Protocol;
 use keyval_types::Database;
 
 use super::Session;
+use super::actor::Context;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::search::{Permissions, Searcher, definitions};
 
@@ -19,7 +19,7 @@ use crate::actors::client::search::{Permissions, Searcher, definitions};
 const MAX_WATCHED_BYTES: usize = 128 << 10;
 
 impl Session {
-    pub(super) fn on_search(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
+    pub(super) fn on_search(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context) {
         if !self.pipeline.batch.is_done() {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
@@ -80,7 +80,7 @@ impl Session {
         &mut self,
         spec: &Spec,
         arguments: CommandArgsVec,
-        context: &mut Context<Self>,
+        context: &mut Context,
     ) -> Option<CommandArgsVec> {
         let is_flush =
             matches!(spec.name, "flushall" | "flushdb") && !self.transaction.is_open() && !self.has_caught_up;

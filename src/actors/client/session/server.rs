@@ -1,12 +1,13 @@
 //! The session's part of the commands that [run alone](keyval_commands::server::runs_alone), such as `CONFIG SET` and `SAVE`.
 
-use actix::{Context, Handler, Message};
+use actix::Message;
 use keyval_commands::Spec;
 use keyval_commands::client_control::Action;
 use keyval_commands::connection::CommandOutcome;
 use keyval_messages::client::CommandArgsVec;
 
 use super::Session;
+use super::actor::{Context, Handles};
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::server_actions;
 
@@ -16,7 +17,7 @@ use crate::actors::client::server_actions;
 pub struct IdleTimeoutChanged;
 
 impl Session {
-    pub(super) fn run_alone(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context<Self>) {
+    pub(super) fn run_alone(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context) {
         if !self.pipeline.batch.is_done() {
             self.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
@@ -34,14 +35,12 @@ impl Session {
     }
 }
 
-impl Handler<IdleTimeoutChanged> for Session {
-    type Result = ();
-
-    fn handle(&mut self, _: IdleTimeoutChanged, _context: &mut Context<Self>) {
+impl Handles<IdleTimeoutChanged> for Session {
+    fn handle(&mut self, _: IdleTimeoutChanged, _context: &mut Context) {
         // A connection that needs a login and has sent nothing keeps the deadline for its first command.
         let has_logged_in = self.connection.is_authenticated();
         let is_idle = self.is_answered() && self.input.is_empty() && self.output.is_empty();
-        if has_logged_in && !self.pipeline.has_round() || is_idle && !self.connection.command.is_empty() {
+        if has_logged_in || is_idle && !self.connection.command.is_empty() {
             self.set_timeout(self.progress_timeout());
         }
     }

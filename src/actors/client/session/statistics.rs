@@ -4,7 +4,7 @@
 //! the part of that which it may have caused, and goes into the slow log. They differ when commands of a pipeline wait together.
 //!
 //! - `run` records the commands that run on this worker's store and reply at once.
-//! - `round` records the commands that were bundled for other workers and nodes, when their replies are back.
+//! - `round` records the commands that were queued for other workers and nodes, when their replies are back.
 //! - `in_flight` records the commands that go through `dispatch`, and this worker's writes that wait for replication.
 
 mod exec;
@@ -30,6 +30,7 @@ use crate::actors::store::meter::Metered;
 use crate::actors::store::worker::Worker;
 
 use in_flight::InFlight;
+pub(super) use round::count_unclaimed;
 pub(super) use run::Run;
 
 /// A longer key or client name is cut off in an incident.

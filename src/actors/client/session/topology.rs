@@ -16,11 +16,18 @@ pub(super) struct Notices {
     is_migrating: bool,
 }
 
+impl Notices {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+}
+
 impl Session {
     /// Writes the queued slot migration notices. They may overtake replies that are still awaited, but never split one.
     #[inline]
     pub(super) fn write_notices(&mut self) {
-        if self.notices.queue.is_empty() || self.pipeline.batch.is_in_reply() || self.output.len() >= MAX_UNREAD_BYTES {
+        if self.notices.is_empty() || self.pipeline.batch.is_in_reply() || self.output.len() >= MAX_UNREAD_BYTES {
             return;
         }
         self.prepare_output();

@@ -15,7 +15,7 @@ use std::hash::Hasher;
 
 use super::tail::KEY;
 use super::*;
-use crate::forwarding::is_tail_of_pair;
+use crate::chain::replication::replies::tail::is_tail_of_pair;
 
 /// How many events of each kind may still happen.
 #[derive(Clone, Copy, Debug)]

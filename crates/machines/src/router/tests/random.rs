@@ -362,6 +362,7 @@ impl Simulation {
                 Effect::Carry { to, id, requests } => self.transmit(to.0 as usize - 1, id, requests),
                 Effect::Answer { ticket, place, reply } => self.on_answer(ticket, place, &reply.into_reply()),
                 Effect::Unreachable(_) => {}
+                Effect::Raw(effect) => panic!("no raw command was submitted: {effect:?}"),
                 Effect::Coordinated { .. } => panic!("only a coordinator reports"),
                 Effect::CreateRange(range) => panic!("range {range} exists"),
             }

@@ -3,7 +3,7 @@
 use keyval_messages::request::{BlockingStep, RangeOperation, WaiterId};
 
 use super::*;
-use crate::forwarding::is_head_lost;
+use crate::router::resending::is_head_lost;
 
 const IN_DOUBT: Attempt = Attempt::InDoubt(Generation(1));
 

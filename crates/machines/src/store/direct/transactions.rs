@@ -7,12 +7,12 @@ use std::ops::Range;
 
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::transaction::exec_call;
-use keyval_engine::commands::{Args, Call, Flags};
+use keyval_engine::commands::{Args, Call, DataCommand, Flags};
 use keyval_resp as resp;
 use keyval_types::{Database, Now};
 use smallvec::SmallVec;
 
-use super::{Client, DirectCall, Execution, MAX_ARGUMENTS, Parsed, ReplyWriter};
+use super::{Client, DirectCall, Execution, MAX_ARGUMENTS, ReplyWriter};
 use crate::store::{KeyLocation, PREFETCH_GROUP, Store};
 
 /// The most arguments of a command inside `MULTI` on the fast path, so that `decimal` needs at most two digits for their count.
@@ -27,6 +27,14 @@ pub struct TransactionLookahead<'a> {
     transactions: SmallVec<[ParsedTransaction; PREFETCH_GROUP]>,
     ways: SmallVec<[KeyLocation; PREFETCH_GROUP]>,
     spans_shards: bool,
+}
+
+/// A command between `MULTI` and `EXEC`.
+struct Parsed {
+    command: &'static DataCommand,
+    arguments: Range<usize>,
+    /// The length of the command in the input buffer, in bytes.
+    length: usize,
 }
 
 struct ParsedTransaction {

@@ -7,7 +7,6 @@
 
 use std::cell::RefCell;
 
-use actix::{Context, Handler};
 use bytes::Bytes;
 use keyval_commands::connection::awaits_earlier_commands;
 use keyval_commands::statistics::{Excerpt, Outcome, ReplyKind, request_bytes};
@@ -23,6 +22,7 @@ use super::exec::{EXEC_REQUEST_BYTES, Queued};
 use super::{Measurement, Statistics, Summary, nanos_between};
 use crate::actors::client::router::Coordinated;
 use crate::actors::client::session::Session;
+use crate::actors::client::session::actor::{Context, Handles};
 use crate::actors::client::session::scripting::Suspension;
 use crate::actors::store::meter::Metered;
 
@@ -215,9 +215,9 @@ impl Statistics {
     /// Records when the waiting commands were sent off. The slow log charges their wait only from here, because the time before was
     /// spent on dispatching later commands of the pipeline.
     #[inline]
-    pub fn note_submitted(&mut self) {
+    pub fn note_submitted(&mut self, clock: impl FnOnce() -> Instant) {
         if let Some(in_flight) = self.in_flight.as_mut().filter(|it| it.submitted.is_none() && !it.waiting.is_empty()) {
-            in_flight.last_reply = *in_flight.submitted.insert(self.node.environment.instant());
+            in_flight.last_reply = *in_flight.submitted.insert(clock());
         }
     }
 
@@ -338,10 +338,8 @@ fn describe(Report { ranges, restarts, waits, waited, .. }: &Report) -> Bytes {
         .into()
 }
 
-impl Handler<Coordinated> for Session {
-    type Result = ();
-
-    fn handle(&mut self, Coordinated(place, report): Coordinated, _: &mut Context<Self>) {
+impl Handles<Coordinated> for Session {
+    fn handle(&mut self, Coordinated(place, report): Coordinated, _: &mut Context) {
         let place = self.pipeline.batch.command_of(place);
         let mut waiting = self.statistics.in_flight.iter_mut().flat_map(|in_flight| &mut in_flight.waiting);
         if let Some(command) = waiting.find(|command| Some(command.place) == place) {

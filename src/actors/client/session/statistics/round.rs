@@ -1,60 +1,62 @@
-//! Times the commands that were bundled and sent together to other workers and nodes. Each one's latency is the whole round trip,
-//! but the slow log charges it only the execution time that its worker measured.
+//! Times the raw commands that were queued for other workers and nodes. Each one's latency is the whole
+//! round trip, but the slow log charges it only the execution time that its worker measured.
 //!
-//! The rest of the round trip went into queues and replication. It is charged to the first write, or else to the first command.
+//! The rest of the round trip went into queues and replication. It is charged to the first command
+//! that had to wait at its head, or else to the first write, or else to the first command.
 
-use keyval_commands::statistics::Excerpt;
-use keyval_engine::commands::ArgList;
-use keyval_pipeline::{Cost, Replies, Sent};
-use keyval_resp::borrow_arguments;
+use keyval_commands::statistics::{Excerpt, Outcome};
+use keyval_machines::router::raw::{RawCommand, RawCommands, RawReply};
+use keyval_messages::response::Response;
 use keyval_types::Instant;
 
 use super::{Measurement, Statistics, Summary, nanos_between};
-
-/// The times of commands that were sent together to other workers and nodes, once their replies are back.
-#[derive(Clone, Copy)]
-pub struct RoundTimes {
-    latency_ns: u64,
-    /// The byte offset of the command to which the slow log charges `unexplained_ns`, the time spent in queues and replication.
-    culprit: u32,
-    unexplained_ns: u64,
-}
+use crate::actors::store::worker::Worker;
 
 impl Statistics {
-    pub fn round_times(&self, replies: &Replies, now: Instant) -> RoundTimes {
-        let latency_ns = nanos_between(replies.started_at(), now);
-        let culprit = replies.commands().find(|sent| sent.command.writes()).map_or(0, |sent| sent.start);
-        RoundTimes { latency_ns, culprit, unexplained_ns: latency_ns.saturating_sub(replies.measured_nanos()) }
-    }
-
-    /// Counts a bundled command that has its reply.
-    #[inline]
-    pub fn record_bundled(&self, (replies, times): (&Replies, RoundTimes), sent: Sent, reply: Summary, cost: Cost) {
-        self.worker.activity().count_lookups(cost.lookups);
-        let blame_ns =
-            Some(cost.nanos.saturating_add(if sent.start == times.culprit { times.unexplained_ns } else { 0 }));
-        let (command, request_bytes) = (self.worker.metered(sent.command, sent.arguments.into()), sent.length as usize);
-        let measurement = Measurement { command, request_bytes, reply, latency_ns: times.latency_ns, blame_ns };
-        self.record(measurement, || Excerpt::logged(&arguments(replies, sent)));
-    }
-
-    /// Goes on timing a bundled command that is sent again, until the reply at `place` of the batch arrives.
-    pub fn track_resent(&mut self, replies: &Replies, sent: Sent, place: u32) {
-        let command = self.worker.metered(sent.command, sent.arguments.into());
-        self.track_write((command, &arguments(replies, sent), sent.length as usize), place, replies.started_at(), 0);
-    }
-
-    /// Counts the bundled commands of a connection that has closed before their replies.
-    pub fn record_abandoned_round(&self, replies: &Replies, now: Instant) {
-        let times = self.round_times(replies, now);
-        for sent in replies.commands() {
-            self.record_bundled((replies, times), sent, Summary::encoded(0), Cost::default());
+    /// Counts the commands of one stage, which have their replies. Their batch has begun at `began`.
+    pub fn record_queued_lists(&self, lists: &[Box<RawCommands>], began: Instant) {
+        // A direct write is tracked from its start, and counted with the other replies of its batch.
+        let lists = || lists.iter().filter(|list| !list.were_direct);
+        let commands = || lists().flat_map(|list| &list.commands);
+        let metered = |command: &RawCommand| self.worker.metered(command.command, command.arguments.into());
+        let is_costly = |command: &RawCommand| command.is_retried && !metered(command).is_cheap;
+        let Some(culprit) = commands().min_by_key(|it| (!is_costly(it), !it.is_retried, !it.writes, it.place)) else {
+            return;
+        };
+        let now = self.node.environment.instant();
+        let latency_ns = nanos_between(began, now);
+        let measured_ns = commands().fold(0, |sum: u64, command| sum.saturating_add(command.nanos));
+        for list in lists() {
+            let unexplained_ns = nanos_between(list.since, now).saturating_sub(measured_ns);
+            for command in &list.commands {
+                let waited_ns = if command.place == culprit.place { unexplained_ns } else { 0 };
+                let measurement = Measurement {
+                    command: metered(command),
+                    request_bytes: command.length(),
+                    reply: summary(command),
+                    latency_ns,
+                    blame_ns: Some(command.nanos.saturating_add(waited_ns)),
+                };
+                self.record(measurement, || Excerpt::logged(&list.arguments(command)));
+            }
         }
     }
 }
 
-fn arguments(replies: &Replies, sent: Sent) -> ArgList<'_> {
-    let mut arguments = ArgList::new();
-    borrow_arguments(replies.bytes_of(sent), usize::MAX, &mut arguments);
-    arguments
+/// Counts raw commands whose connection has closed before their stage was answered.
+pub fn count_unclaimed(worker: &Worker, list: &RawCommands) {
+    let latency_ns = nanos_between(list.since, worker.now().instant);
+    for command in list.commands.iter().filter(|_| !list.were_direct) {
+        let id = worker.metered(command.command, command.arguments.into()).id;
+        worker.activity().count(id, Outcome::Succeeded, 1, latency_ns);
+    }
+}
+
+#[inline]
+fn summary(command: &RawCommand) -> Summary {
+    match command.reply.as_ref().expect("the list is answered") {
+        RawReply::Encoded(bytes) => Summary::encoded(bytes.len()),
+        RawReply::Value(Response::Reply(reply)) => Summary::of(reply),
+        RawReply::Value(rejected) => Summary::of(&rejected.clone().into_reply()),
+    }
 }

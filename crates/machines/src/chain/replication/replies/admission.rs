@@ -6,8 +6,8 @@ use keyval_messages::response::Response;
 
 use super::{SharedReplies, restore};
 use crate::chain::replication::Replication;
+use crate::exactly_once::overtaken;
 use crate::exactly_once::{Attempt, WriteId};
-use crate::forwarding::overtaken;
 
 /// What a head does with a numbered command.
 #[derive(Debug)]

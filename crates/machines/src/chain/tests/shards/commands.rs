@@ -15,7 +15,7 @@ use keyval_wire::codec;
 
 use super::*;
 use crate::chain::tests::announcements::Nobody;
-use crate::direct::{Client, Execution, Lookahead};
+use crate::direct::{Client, ClientOptions, Execution, Lookahead};
 
 pub(in crate::chain::tests) fn key_in(range: u16) -> String {
     (0..).map(|key: u32| format!("k{key}")).find(|key| RangeId::of_key(key.as_bytes(), 16).0 == range).unwrap()
@@ -59,10 +59,12 @@ impl TestMesh {
         keyval_resp::encode(&Reply::Array(arguments), keyval_resp::Protocol::Resp2, &mut input);
         let now = self.now_of(A);
         let store = &mut self.nodes.get_mut(&A).unwrap().store;
-        let mut lookahead = Lookahead::new(true);
-        lookahead.fill(&input, store, Database::ZERO, 1);
+        let mut lookahead = Lookahead::default();
+        let protocol = keyval_resp::Protocol::Resp2;
+        let options = ClientOptions { protocol, database: Database::ZERO, forwards: true, replica_reads: false };
+        lookahead.push(&input, store, options);
         let client = Client { replica_reads: false, ticket, place: 0, id };
-        let execution = lookahead.calls().next().map(|(call, _)| {
+        let execution = lookahead.commands().find_map(|command| command.direct()).map(|call| {
             let execution = call.execute(store, now, client, &mut ReplyWriter::building());
             if let Some(id) = id {
                 store.leave_reply_to_tail(now, call.range(), id);

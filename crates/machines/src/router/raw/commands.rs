@@ -1,0 +1,191 @@
+//! The raw commands that a session hands to its router, and gets back with their replies.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use keyval_control::dictionary::Dictionary;
+use keyval_engine::commands::{ArgList, Call, DataCommand};
+use keyval_messages::response::Response;
+use keyval_resp::borrow_arguments;
+use keyval_types::{Instant, RangeId};
+
+use crate::direct::ClientOptions;
+use crate::exactly_once::WriteId;
+
+/// One connection's commands for one shard, as the client sent them. They run in this order.
+#[derive(Clone, Debug)]
+pub struct RawCommands {
+    /// Identifies the connection, as in [`Input::Submit`](crate::router::Input::Submit).
+    pub session: u64,
+    /// Whether a command that must wait may go to another node, instead of getting `MOVED`.
+    pub passes_on: bool,
+    /// The state of the connection.
+    pub client: ClientOptions,
+    /// The dictionary that has located the commands.
+    pub dictionary: Arc<Dictionary>,
+    /// The shard of all commands in that dictionary.
+    pub shard: RangeId,
+    /// When the commands were submitted, or ran directly.
+    pub since: Instant,
+    /// Whether these are writes that have run on the session's own worker, with an unknown outcome.
+    pub were_direct: bool,
+    /// Present if some commands are in doubt: the id of their first send, except for its number.
+    pub first_id: Option<WriteId>,
+    /// The commands, in the client's order.
+    pub commands: Vec<RawCommand>,
+    pub(super) bytes: BytesMut,
+    pub(super) writes: bool,
+    /// Keeps the replicas from forgetting the commands in doubt that the router has numbered.
+    pub(super) hold: Option<u64>,
+}
+
+/// One of the [`RawCommands`].
+#[derive(Clone, Debug)]
+pub struct RawCommand {
+    /// The entry in the command table.
+    pub command: &'static DataCommand,
+    /// The number of arguments, counting the name.
+    pub arguments: u16,
+    /// The range of the first key.
+    pub range: RangeId,
+    /// The position among the connection's unanswered commands.
+    pub place: u32,
+    /// Whether the command may change a key.
+    pub writes: bool,
+    /// Present if the command was sent under this number, and may have run.
+    pub number: Option<u64>,
+    /// Present once the command is answered.
+    pub reply: Option<RawReply>,
+    /// The execution time in nanoseconds. Zero if it was not measured.
+    pub nanos: u64,
+    /// Whether the command was sent again as a request.
+    pub is_retried: bool,
+    /// Where the command is in `RawCommands::bytes`.
+    span: Range<usize>,
+}
+
+/// The reply to a [`RawCommand`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum RawReply {
+    /// The bytes for the client. They are never an error.
+    Encoded(Bytes),
+    /// An error, a long reply, or the reply to a request.
+    Value(Response),
+}
+
+impl RawCommands {
+    /// An empty list for a shard of this dictionary.
+    pub fn new(dictionary: Arc<Dictionary>, shard: RangeId, client: ClientOptions, since: Instant) -> Self {
+        Self {
+            session: 0,
+            passes_on: client.forwards,
+            client,
+            dictionary,
+            shard,
+            since,
+            were_direct: false,
+            first_id: None,
+            commands: Vec::new(),
+            bytes: BytesMut::new(),
+            writes: false,
+            hold: None,
+        }
+    }
+
+    /// Empties the list, so that its buffers can be used for other commands.
+    #[inline]
+    pub fn clear(&mut self) {
+        self.were_direct = false;
+        self.first_id = None;
+        self.commands.clear();
+        self.bytes.clear();
+        self.writes = false;
+    }
+
+    /// The memory of the buffers, in bytes.
+    #[inline]
+    pub fn capacity(&self) -> usize {
+        self.bytes.capacity() + self.commands.capacity() * size_of::<RawCommand>()
+    }
+
+    /// Whether any command may change a key.
+    #[inline]
+    pub fn writes(&self) -> bool {
+        self.writes
+    }
+
+    /// Adds a command, which `encode` appends to a buffer in RESP.
+    #[inline]
+    pub fn push(
+        &mut self,
+        call: Call<'_>,
+        range: RangeId,
+        writes: bool,
+        place: u32,
+        number: Option<u64>,
+        encode: impl FnOnce(&mut BytesMut),
+    ) {
+        let start = self.bytes.len();
+        encode(&mut self.bytes);
+        self.writes |= writes;
+        self.commands.push(RawCommand {
+            command: call.command,
+            arguments: call.args.len() as u16,
+            range,
+            place,
+            writes,
+            number,
+            reply: None,
+            nanos: 0,
+            is_retried: false,
+            span: start..self.bytes.len(),
+        });
+    }
+
+    /// Removes the last command if its position is beyond `place`, and returns that position.
+    pub fn pop_after(&mut self, place: u32) -> Option<u32> {
+        let last = self.commands.pop_if(|last| last.place > place)?;
+        self.bytes.truncate(last.span.start);
+        Some(last.place)
+    }
+
+    /// The arguments of one of the commands.
+    pub fn arguments(&self, command: &RawCommand) -> ArgList<'_> {
+        let mut arguments = ArgList::new();
+        borrow_arguments(&self.bytes[command.span.clone()], usize::MAX, &mut arguments).expect("it was parsed before");
+        arguments
+    }
+
+    pub(super) fn unanswered(&mut self) -> impl Iterator<Item = &mut RawCommand> {
+        self.commands.iter_mut().filter(|command| command.reply.is_none())
+    }
+}
+
+/// Effects are compared in tests, for which a list is identified by its contents.
+impl PartialEq for RawCommands {
+    fn eq(&self, other: &Self) -> bool {
+        let replies = self.commands.iter().map(|command| &command.reply);
+        self.session == other.session
+            && self.bytes == other.bytes
+            && replies.eq(other.commands.iter().map(|command| &command.reply))
+    }
+}
+
+impl RawCommand {
+    /// The command's length in RESP.
+    #[inline]
+    pub fn length(&self) -> usize {
+        self.span.len()
+    }
+
+    /// Whether the command has failed for lack of a head.
+    #[inline]
+    pub fn has_failed(&self) -> bool {
+        matches!(&self.reply, Some(RawReply::Value(response)) if response.is_for_waiting())
+    }
+
+    pub(super) fn answer(&mut self, response: impl Into<Response>) {
+        self.reply = Some(RawReply::Value(response.into()));
+    }
+}
