@@ -546,9 +546,7 @@ impl Store {
         let limits = &self.limits.clone();
         let was_full = self.shared.archive.is_full(&self.shared.limits);
         let settled = self.shared.archive.settle(number);
-        for (turn, (range, place)) in settled.iter().copied().enumerate() {
-            let ahead = settled.get(turn + 4).and_then(|(range, _)| self.replica(*range));
-            ahead.into_iter().for_each(|replica| replica.replication.prefetch_durable());
+        for (range, place) in settled {
             let Some(replica) = self.replicas.shard_mut(range) else { continue };
             if replica.replication.on_archived(place, limits) {
                 self.touched.push(range);
@@ -572,11 +570,7 @@ impl Store {
         let (mut copies, mut snapshot_bytes) = (Vec::with_capacity(changed.len()), 0);
         self.archive_buffers.reserve(self.shared.archive.unflushed_bytes());
         records.reserve(changed.len());
-        for (place, range) in changed.iter().copied().enumerate() {
-            let ahead = |by| changed.get(place + by).and_then(|range| self.replicas.shard(*range));
-            ahead(3).into_iter().for_each(keyval_types::prefetch::value);
-            ahead(2).into_iter().for_each(|replica| replica.replication.prefetch_backlog());
-            ahead(1).into_iter().for_each(|replica| replica.replication.prefetch_unflushed());
+        for range in changed {
             // A replica that was dropped since it changed already has a deletion record.
             let Some(ShardReplica { replication, executor, .. }) = self.replicas.shard_mut(range) else { continue };
             let taken =

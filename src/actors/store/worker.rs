@@ -204,7 +204,6 @@ impl Worker {
         while !frames.as_slice().is_empty() {
             let (now, mut effects, mut store) = (self.node.now(), self.effects.take(), self.store());
             step_all(&mut *store, now, self.changed_transfers(), &mut effects);
-            store.prefetch_frames(frames.as_slice());
             for frame in frames.by_ref().take(PREFETCH_GROUP) {
                 tracing::trace!(target: "keyval::steps", %from, ?frame);
                 store.take_frame(now, (from, incarnation), frame, &mut effects);

@@ -37,9 +37,9 @@ pub(super) use execution::{DECISION_LIFETIME, Invocation, Operation, PendingRequ
 pub use execution::{FULL_LEVEL, RemovedKeys, ScriptJob};
 pub use keyval_engine::commands::blocking::RECEIPT_LIFETIME;
 pub use keyval_engine::commands::scripting::kill_request;
+pub(super) use replication::Dataset;
 use replication::Replication;
 use replication::range_map::RangeMap;
-pub(super) use replication::{AccessKind, Dataset};
 pub use replication::{Archiving, Progress, ReplicaSnapshot, position_in};
 
 pub use crate::deprecated::chain::*;
@@ -235,19 +235,5 @@ impl<'a> RangeRef<'a> {
     #[inline]
     pub fn keyspace(self) -> &'a Keyspace {
         self.data.keyspace()
-    }
-
-    /// Prefetches the fields that this kind of access needs into the CPU cache, without reading any.
-    #[inline(always)]
-    pub fn prefetch(self, access: AccessKind) {
-        self.replication.prefetch(access);
-        self.data.prefetch(access);
-    }
-
-    /// Prefetches the backlog, the reply log and the dirty keys. For a replicated or archived write, call it after `prefetch`.
-    #[inline]
-    pub fn prefetch_lists(self) {
-        self.replication.prefetch_logs();
-        self.replication.prefetch_dirty();
     }
 }

@@ -119,10 +119,11 @@ pub mod store {
             self.prefetch(ways)
         }
 
-        #[deprecated(note = "use `prefetch_frames`")]
-        pub fn approach_frames(&self, frames: &[ChainFrame]) {
-            self.prefetch_frames(frames)
-        }
+        #[deprecated(note = "frames need no prefetching")]
+        pub fn approach_frames(&self, _: &[ChainFrame]) {}
+
+        #[deprecated(note = "frames need no prefetching")]
+        pub fn prefetch_frames(&self, _: &[ChainFrame]) {}
 
         #[deprecated(note = "use `write_timeout`")]
         pub fn patience(&self) -> Duration {

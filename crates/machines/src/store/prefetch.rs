@@ -4,12 +4,10 @@
 //! processor overlaps misses that are issued close together. So each stage of the lookup runs for all keys before the next stage starts
 //! (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
 
-use crate::chain::{AccessKind, Archiving, RangeRef};
 use crate::store::Store;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::{Call, KeyMap};
 use keyval_engine::keyspace::{Hint, KeyPrefetch};
-use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::request::RangeRequest;
 use keyval_types::{Database, RangeId, prefetch};
 use smallvec::SmallVec;
@@ -22,14 +20,13 @@ pub const PREFETCH_GROUP: usize = 16;
 pub struct KeyLocation {
     pub(crate) range: RangeId,
     pub(super) hint: Hint,
-    touch: AccessKind,
     /// Whether the key's command may use the other ranges of the shard.
     pub(super) spans_shard: bool,
 }
 
 impl Default for KeyLocation {
     fn default() -> Self {
-        Self { range: RangeId(u16::MAX), hint: Hint::default(), touch: AccessKind::Read, spans_shard: false }
+        Self { range: RangeId(u16::MAX), hint: Hint::default(), spans_shard: false }
     }
 }
 
@@ -55,14 +52,9 @@ impl Store {
 
     #[inline(always)]
     pub(super) fn locate_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<KeyLocation> {
-        let touch = match writes {
-            false => AccessKind::Read,
-            true if self.shared.mesh.factor() > 1 || self.limits.archiving != Archiving::Off => AccessKind::SharedWrite,
-            true => AccessKind::Write,
-        };
-        self.replica(range)?.prefetch(touch);
+        self.replica(range)?.data.prefetch(writes);
         self.shared.commands_by_range.get(usize::from(range.0)).into_iter().for_each(prefetch::value);
-        Some(KeyLocation { range, hint: Hint::of(key), touch, spans_shard: false })
+        Some(KeyLocation { range, hint: Hint::of(key), spans_shard: false })
     }
 
     /// Prefetches up to [`PREFETCH_GROUP`] keys, and updates each hint with where its key was found. A single
@@ -75,11 +67,7 @@ impl Store {
         for (key, way) in keys.iter_mut().zip(&*ways) {
             *key = self.replica(way.range).map(|replica| KeyPrefetch::new(replica.keyspace(), way.hint));
         }
-        let shared =
-            ways.iter().filter(|way| way.touch == AccessKind::SharedWrite).filter_map(|way| self.replica(way.range));
-        shared.clone().for_each(RangeRef::prefetch_lists);
         KeyPrefetch::run(keys);
-        shared.for_each(|replica| replica.replication.prefetch_end());
         for (way, key) in ways.iter_mut().zip(keys) {
             way.hint = key.map_or(way.hint, |key| key.hint());
         }
@@ -105,28 +93,4 @@ impl Store {
         }
         self.prefetch(ways);
     }
-
-    /// Prefetches the replicas and keys that the next [`PREFETCH_GROUP`] replication frames will touch.
-    pub fn prefetch_frames(&self, frames: &[ChainFrame]) {
-        if frames.len() < 2 {
-            return;
-        }
-        let ways = &mut [KeyLocation::default(); PREFETCH_GROUP][..frames.len().min(PREFETCH_GROUP)];
-        for (way, ChainFrame { range, message, .. }) in ways.iter_mut().zip(frames) {
-            self.replica(*range).into_iter().for_each(|replica| replica.prefetch(AccessKind::SharedWrite));
-            if let Some((range, key)) = first_key(*range, message) {
-                *way = KeyLocation { range, hint: Hint::of(key), touch: AccessKind::SharedWrite, spans_shard: false };
-            }
-        }
-        let acks = frames.iter().take(PREFETCH_GROUP).filter(|frame| matches!(frame.message, ChainMessage::Ack { .. }));
-        acks.filter_map(|ack| self.replica(ack.range)).for_each(|replica| replica.replication.prefetch_dirty());
-        self.prefetch(ways);
-    }
-}
-
-/// The first key that a replication message for this shard writes, with its range.
-fn first_key(shard: RangeId, message: &ChainMessage) -> Option<(RangeId, &[u8])> {
-    let ChainMessage::Forward { previous, writes } = message else { return None };
-    let (_, target, first) = writes.entries_after(*previous, shard).next()?;
-    Some((target.range, first.changes().next()?.key()?))
 }

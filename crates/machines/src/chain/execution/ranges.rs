@@ -17,7 +17,6 @@ use super::groups::Traffic;
 use super::memory::Usage;
 use super::sweep::Sweep;
 use crate::chain::context::Context;
-use crate::chain::replication::AccessKind;
 use crate::chain::replication::range_map::RangeMap;
 
 /// The keys of one range, and what is derived from them. The field order is the memory layout.
@@ -95,12 +94,12 @@ impl RangeData {
         ctx.shared.garbage.add_keyspace(self.keyspace);
     }
 
-    /// Prefetches the fields that this kind of access needs into the CPU cache, without reading any.
+    /// Prefetches the fields that a read or a write needs into the CPU cache, without reading any.
     #[inline(always)]
-    pub fn prefetch(&self, access: AccessKind) {
-        match access {
-            AccessKind::Read => prefetch::prefix(self, offset_of!(Self, memory)),
-            AccessKind::Write | AccessKind::SharedWrite => prefetch::prefix(self, offset_of!(Self, ttl_key_count)),
+    pub fn prefetch(&self, writes: bool) {
+        match writes {
+            false => prefetch::prefix(self, offset_of!(Self, memory)),
+            true => prefetch::prefix(self, offset_of!(Self, ttl_key_count)),
         }
     }
 }

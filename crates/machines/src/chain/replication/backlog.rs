@@ -7,7 +7,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChangeRef, Write};
 use keyval_messages::pool::Pool;
 use keyval_messages::writes::{Ending, Target, WriteRef, Writes, changes_of, put_counted_write};
-use keyval_types::{Epoch, RangeId, Sequence, Stamp, prefetch};
+use keyval_types::{Epoch, RangeId, Sequence, Stamp};
 
 /// The overhead of a write in the backlog, on top of its encoded bytes.
 const WRITE_BYTES: usize = size_of::<Entry>();
@@ -291,31 +291,6 @@ impl Backlog {
 
     fn count(&self) -> usize {
         (self.last.sequence.0 - self.base.sequence.0) as usize
-    }
-
-    /// Prefetches the header of the newest segment.
-    #[inline]
-    pub fn prefetch(&self) {
-        self.segments.back().into_iter().for_each(prefetch::value);
-    }
-
-    /// Prefetches the memory for the next write into the CPU cache. Call it after `prefetch`.
-    #[inline]
-    pub fn prefetch_end(&self) {
-        let Some(segment) = self.segments.back() else { return };
-        prefetch::after_end(&segment.text);
-        segment.entries.last().into_iter().for_each(prefetch::value);
-    }
-
-    /// Prefetches the writes after `sequence` in the two newest segments, assuming that they are about equally long.
-    pub fn prefetch_after(&self, sequence: Sequence) {
-        let mut left = (self.last.sequence.0 - sequence.0) as usize;
-        for Segment { text, entries, .. } in self.segments.iter().rev().take(2) {
-            let before = entries.len().saturating_sub(left);
-            prefetch::value(&entries[before..]);
-            prefetch::value(&text[text.len() * before / entries.len()..]);
-            left = left.saturating_sub(entries.len());
-        }
     }
 
     /// Drops the oldest writes while the backlog exceeds `bytes` or `count`. Keeps all after `floor`, and the newest `last` writes.

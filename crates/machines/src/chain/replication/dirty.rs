@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use keyval_messages::chain::ChangeRef;
-use keyval_types::{Sequence, prefetch};
+use keyval_types::Sequence;
 use twox_hash::XxHash3_64;
 
 /// The memory is freed when no key is dirty, if there is room for more keys than this.
@@ -107,7 +107,6 @@ impl Dirty {
             count += 1;
         }
         self.index.iter_mut().for_each(|index| index.first += count);
-        prefetch::rewind(&mut self.written);
         if self.written.is_empty() && self.written.capacity() > MAX_IDLE_CAPACITY {
             self.written = VecDeque::new();
             self.index = None;
@@ -124,12 +123,6 @@ impl Dirty {
         let Some(index) = &self.index else { return self.written.iter().any(is_match) };
         let newest = index.entry(&self.written, index.buckets[index.bucket(hash)]);
         std::iter::successors(newest, |entry| index.entry(&self.written, entry.previous)).any(|entry| is_match(&entry))
-    }
-
-    /// Prefetches the front of `written` into the CPU cache.
-    #[inline]
-    pub fn prefetch(&self) {
-        prefetch::queue_front(&self.written);
     }
 }
 

@@ -77,7 +77,6 @@ mod frames;
 mod handover;
 mod lease;
 mod moves;
-mod prefetch;
 mod range_log;
 pub(super) mod range_map;
 mod reconcile;
@@ -111,7 +110,6 @@ use handover::{Handover, Releases};
 pub(super) use lease::HeldLeases;
 use lease::LeaseState;
 use moves::MoveIntents;
-pub(crate) use prefetch::AccessKind;
 use range_log::RangeLog;
 use reconcile::{Predecessor, Successor};
 use regroup::Inexact;
@@ -124,11 +122,9 @@ use crate::chain::context::{Context, StoreContext};
 use crate::deadline::earliest;
 use range_map::RangeMap;
 
-/// One replica's log, and its role in the chain. The field order is the memory layout.
+/// One replica's log, and its role in the chain.
 #[derive(Clone, Debug)]
-#[repr(C, align(64))]
 pub(crate) struct Replication {
-    // The fields that every command reads come first: with a thousand shards, most of a replica's cache lines are cold.
     /// The interval in which the leases allow this replica to reply.
     leases: LeaseState,
     /// This incarnation's position and state in the chain. None if it is not a member (guard G1).
@@ -151,7 +147,7 @@ pub(crate) struct Replication {
     clean_frozen_until: Instant,
     /// The shard's list of replicas, from the newest dictionary that this replica has processed.
     chain: Arc<Chain>,
-    /// The epoch of `chain`, cached because every write and frame needs it and the chain is another cache miss away.
+    /// The epoch of `chain`, which every write and frame needs.
     epoch: Epoch,
     /// The keys written after the commit point (`clean`).
     dirty: Dirty,

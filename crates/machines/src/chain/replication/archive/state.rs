@@ -7,7 +7,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::Changes;
 use keyval_messages::pool::Pool;
-use keyval_types::{RangeId, Sequence, prefetch};
+use keyval_types::{RangeId, Sequence};
 
 use super::queue::{ArchiveQueue, Archiving, Position};
 use crate::chain::context::Limits;
@@ -174,10 +174,6 @@ impl ArchiveState {
             return self.durable;
         }
         self.awaited.front().map_or(Sequence(u64::MAX), |first| Sequence(first.0 - 1))
-    }
-
-    pub fn prefetch_durable(&self) {
-        prefetch::value(&self.durable);
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
 use keyval_messages::replies::{ReplyEntry, StoredReply, entries, mark_for_tail};
-use keyval_types::{Sequence, Stamp, prefetch};
+use keyval_types::{Sequence, Stamp};
 
 use super::sender_of;
 use super::senders::Senders;
@@ -17,9 +17,6 @@ const MIN_CAPACITY: usize = 512;
 
 /// A buffer beyond this capacity shrinks once it is nearly empty.
 const MAX_IDLE_CAPACITY: usize = 16 << 10;
-
-/// About the length of an entry with a compact reply.
-const USUAL_ENTRY_BYTES: usize = 32;
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::chain::replication) struct ReplyLog {
@@ -85,14 +82,6 @@ impl ReplyLog {
     #[inline]
     pub fn bytes(&self) -> usize {
         self.text.len()
-    }
-
-    /// Prefetches the memory for the next entry.
-    #[inline]
-    pub fn prefetch_end(&self) {
-        if self.text.capacity() > 0 {
-            prefetch::prefix(&self.text[self.text.len()..], USUAL_ENTRY_BYTES);
-        }
     }
 
     /// Appends an entry, and returns its length.
