@@ -9,13 +9,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::commands::ChangeLog;
-use crate::commands::cross_range::{IntentShare, StoredIntent};
+use crate::commands::cross_range::{IntentShare, SHARD_FORMAT, StoredIntent};
 use crate::keyspace::{Keyspace, Ledger};
+use keyval_messages::chain::ChangeRef;
 use keyval_types::RangeId;
 
 /// Identifies the cross-range transactions that have unapplied changes (intents) in this keyspace.
 pub fn names(keyspace: &Keyspace) -> BTreeSet<Vec<u8>> {
     keyspace.ledger(Ledger::Intents).map(|(name, _)| name.to_vec()).collect()
+}
+
+/// Whether a change stores an intent for several ranges, which releases before 0.5.0 cannot read.
+pub fn is_shard_intent(change: ChangeRef<'_>) -> bool {
+    let ChangeRef::PutElement(_, record, _) = change else { return false };
+    record.slice().first() == Some(&SHARD_FORMAT) && matches!(Ledger::changed_by(change), Some((Ledger::Intents, _)))
 }
 
 /// The result of resolving the unapplied cross-range transactions (intents) in a copy of a range.

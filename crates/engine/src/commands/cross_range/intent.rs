@@ -35,7 +35,7 @@ use crate::commands::{ChangeLog, Keyspaces};
 use crate::keyspace::Ledger;
 
 const SHARE_FORMAT: u8 = 1;
-const SHARD_FORMAT: u8 = 2;
+pub(crate) const SHARD_FORMAT: u8 = 2;
 
 /// The name of an attempt's records in the ledger. It equals [`AttemptId::to_name`], which allocates.
 pub fn record_name(id: AttemptId) -> [u8; 32] {

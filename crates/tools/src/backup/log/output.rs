@@ -53,6 +53,11 @@ impl Output {
     }
 
     pub fn append(&mut self, record: &Record) -> Result<(), Failure> {
+        if !self.state.has_shard_intents && record.has_shard_intent() {
+            self.state.has_shard_intents = true;
+            // A cut may be under way, and the new segment must not begin after it.
+            self.next_segment(self.state.spans.last().map_or(0, |span| span.to_ms + 1))?;
+        }
         self.state.advance(record);
         let offset = self.length();
         segment::append(&mut self.buffer, offset, record);

@@ -1,7 +1,10 @@
 //! The format of a segment: a [`Header`] and then [`Record`]s, each in CBOR after its length and checksum.
 
 use bytes::Bytes;
+use keyval_engine::intents::is_shard_intent;
+use keyval_messages::changes;
 use keyval_messages::follow::FollowReply;
+use keyval_messages::shard_log::LoggedWrites;
 use keyval_types::{RangeId, Stamp};
 use keyval_wire::codec;
 use serde::de::DeserializeOwned;
@@ -14,6 +17,9 @@ use crate::backup::state::StoredState;
 
 /// The first bytes of a segment. The last is the number of the format.
 const MAGIC: &[u8; 8] = b"KVLOG\0\0\x01";
+
+/// Format 2 has the same layout. It keeps older releases from restoring intents that they would misread.
+const MAGIC_WITH_SHARD_INTENTS: &[u8; 8] = b"KVLOG\0\0\x02";
 
 /// The size of the length and the checksum before each record.
 const FRAME_BYTES: usize = 12;
@@ -68,9 +74,12 @@ pub struct Header {
     pub skipped: Vec<RangeId>,
     /// The spans of all earlier segments, so that a listing need not read those.
     pub spans: Vec<Span>,
+    /// Whether the segment has format 2, which its first bytes tell.
+    #[serde(skip)]
+    pub has_shard_intents: bool,
 }
 
-/// The writes that take a range from one stamp to another, as [`keyval_messages::shard_log::LoggedWrites`].
+/// The writes that take a range from one stamp to another, as [`LoggedWrites`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RangeWrites {
     pub range: RangeId,
@@ -95,6 +104,23 @@ pub enum Record {
     },
     /// What a backup has besides keys, whenever it has changed.
     Definitions(Libraries, StoredState),
+}
+
+impl Record {
+    /// Whether the record needs a segment of format 2.
+    pub fn has_shard_intent(&self) -> bool {
+        let is_among = |changes: &[u8]| {
+            let mut reader = changes::Reader::new(changes);
+            std::iter::from_fn(|| reader.change_ref()).any(is_shard_intent)
+        };
+        match self {
+            Self::Writes(all) => {
+                all.iter().flat_map(|it| LoggedWrites(&it.writes)).any(|(_, changes)| is_among(changes))
+            }
+            Self::Page(_, page) => page.changes.iter().any(|change| is_shard_intent(change.into())),
+            Self::Cut { .. } | Self::Definitions(..) => false,
+        }
+    }
 }
 
 /// How far the log is stored. A file of its own has this, so that a reader notices if the newest
@@ -149,7 +175,7 @@ impl Header {
 
     /// The first bytes of a segment.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = MAGIC.to_vec();
+        let mut bytes = if self.has_shard_intents { MAGIC_WITH_SHARD_INTENTS } else { MAGIC }.to_vec();
         append(&mut bytes, MAGIC.len() as u64, self);
         bytes
     }
@@ -175,11 +201,12 @@ impl<'a> Reader<'a> {
         if bytes.len() < MAGIC.len() || bytes.iter().all(|byte| *byte == 0) {
             return Ok(None);
         }
-        if !bytes.starts_with(MAGIC) {
+        let has_shard_intents = bytes.starts_with(MAGIC_WITH_SHARD_INTENTS);
+        if !has_shard_intents && !bytes.starts_with(MAGIC) {
             return Err("it is no segment of a log, or needs a newer keyval".into());
         }
         let mut reader = Self { bytes, offset: MAGIC.len() };
-        Ok(reader.read()?.map(|header| (header, reader)))
+        Ok(reader.read()?.map(|header| (Header { has_shard_intents, ..header }, reader)))
     }
 
     /// The length of what has been read.

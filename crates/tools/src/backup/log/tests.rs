@@ -5,6 +5,8 @@ mod model;
 use std::fs;
 use std::path::Path;
 
+use keyval_engine::commands::ChangeLog;
+use keyval_engine::keyspace::Ledger;
 use keyval_messages::chain::{Change, Value};
 use keyval_messages::changes::put_change;
 use keyval_messages::follow::{FollowPosition, FollowReply};
@@ -213,6 +215,55 @@ fn a_backup_from_the_future_is_not_taken_for_the_newest() {
     log.back_up(5, keyval_os::clock::wall_ms() + 86_400_000);
     assert!(log.keys_at(None).unwrap_err().contains("in the future"));
     assert_eq!(restore(log.folder.path(), Wanted::Latest, true).as_deref(), Ok("21"));
+}
+
+/// A write that stores an intent for two ranges, and deletes it again.
+fn shard_intent(sequence: u64) -> Record {
+    let golden = include_str!("../../../../../tests/formats/golden/shard-intent.txt");
+    let hex = golden.trim().strip_prefix("intent ").unwrap();
+    let record: Vec<u8> =
+        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
+    let mut log = ChangeLog::default();
+    log.put_ledger(Ledger::Intents, &[1; 32], &record);
+    log.delete_ledger(Ledger::Intents, &[1; 32]);
+    let mut bytes = Vec::new();
+    let start = LoggedWrites::begin(&mut bytes, Sequence(sequence));
+    log.changes().for_each(|change| put_change(&mut bytes, change));
+    LoggedWrites::end(&mut bytes, start);
+    Record::Writes(vec![RangeWrites {
+        range: RANGE,
+        from: stamp(sequence - 1),
+        to: stamp(sequence),
+        writes: bytes.into(),
+    }])
+}
+
+#[test]
+fn a_log_has_format_2_from_its_first_intent_for_a_shard_on() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = || Store::open(&Target::Folder(folder.path().into()), MESH, &Cancellation::default()).unwrap();
+    let mut output = output::Output::resume(open(), 1, Default::default(), 100_000).unwrap();
+    for record in [Record::Page(RANGE, copy(1)), writes(1, 3), cut(101), shard_intent(4), cut(102)] {
+        output.append(&record).unwrap();
+    }
+    output.finish().unwrap();
+    drop(output);
+
+    let files =
+        fs::read_dir(folder.path().join(format!("keyval-log-{MESH}"))).unwrap().map(|file| file.unwrap().path());
+    let mut segments: Vec<_> = files.filter(|path| path.extension().is_some_and(|it| it == "log")).collect();
+    segments.sort();
+    assert_eq!(segments.iter().map(|path| fs::read(path).unwrap()[7]).collect::<Vec<_>>(), [1, 2]);
+    assert!(open().resume().unwrap().unwrap().has_shard_intents, "a later writer keeps the format");
+    for second in [101, 102] {
+        assert_eq!(keys_at(folder.path(), Some(second)).as_deref(), Ok("3"));
+    }
+}
+
+#[test]
+fn the_fixture_of_format_2_opens() {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/backup-log-2");
+    assert_eq!(keys_at(&fixture, None).as_deref(), Ok("3"));
 }
 
 #[test]
