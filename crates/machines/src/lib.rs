@@ -10,7 +10,6 @@ pub use keyval_control::Machine;
 pub mod chain;
 pub mod coordinator;
 pub mod cuts;
-mod deadline;
 pub mod deprecated;
 pub mod exactly_once;
 pub mod group_size;

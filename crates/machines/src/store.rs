@@ -34,8 +34,8 @@ use std::sync::Arc;
 use fixedbitset::FixedBitSet;
 
 use crate::Machine;
+use crate::chain::context::deadline::earliest;
 use crate::chain::{Context, Dataset, PendingRequest, RangeRef, ReplyTo, ShardReplica, StoreContext};
-use crate::deadline::earliest;
 use eviction::Evictor;
 pub use interface::{Config, Effect, Input, Outcomes};
 use keyval_control::heartbeat::{Adoption, Leases};

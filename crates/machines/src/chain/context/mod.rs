@@ -1,6 +1,7 @@
 //! The state and limits that all ranges of a store share, and the context that a range gets for one step.
 
 mod databases;
+pub(crate) mod deadline;
 pub(crate) mod delays;
 pub(crate) mod flushed;
 pub(super) mod garbage;

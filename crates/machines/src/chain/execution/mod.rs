@@ -101,10 +101,10 @@ pub use script::ScriptJob;
 pub(crate) use script::ScriptState;
 pub(super) use watch::Watches;
 
+use crate::chain::context::deadline::earliest;
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::replication::range_map::RangeMap;
 use crate::chain::replication::{Replication, Tenure};
-use crate::deadline::earliest;
 
 /// One replica's keys, and everything that it keeps for clients.
 #[derive(Clone, Debug)]

@@ -118,8 +118,8 @@ use replies::ReplyLog;
 use transfer::CatchUpGate;
 pub(super) use transfer::{Budget, Window};
 
+use crate::chain::context::deadline::earliest;
 use crate::chain::context::{Context, StoreContext};
-use crate::deadline::earliest;
 use range_map::RangeMap;
 
 /// One replica's log, and its role in the chain.

@@ -22,8 +22,8 @@ use keyval_messages::forwarding::MemoryMessage;
 use keyval_types::{Instant, NodeId, Now};
 
 use super::{Config, Effect, Store};
+use crate::chain::context::deadline::earliest;
 use crate::chain::{Context, Memory, Policies, ShardReplica};
-use crate::deadline::earliest;
 use arbiter::Arbiter;
 use campaign::patience;
 use keyval_control::dictionary::Dictionary;
