@@ -91,6 +91,7 @@ mod topology;
 mod transactions;
 mod typed_commands;
 mod upgrade;
+mod upgrade_transactions;
 mod users;
 mod webhook;
 mod whole_mesh;
