@@ -189,8 +189,8 @@ pub(super) struct Room {
 }
 
 impl Room {
-    /// A copy also fits if it leaves the drone about as full as another one is. Otherwise a full cache
-    /// could never replace a node.
+    /// If another drone is full already, a copy also fits if it leaves this one about as full.
+    /// Otherwise a full cache could never replace a node.
     pub fn fit(&self, shard: RangeId, node: NodeId) -> Fit {
         let (drone, bytes) = match (self.drones.get(&node), self.shards.get(&shard)) {
             (Some(drone), _) if drone.limit == 0 => return Fit::Yes,
@@ -201,7 +201,7 @@ impl Room {
         let after = drone.fill(drone.bytes + bytes);
         let others = self.drones.iter().filter(|(other, _)| **other != node);
         let fullest = others.map(|(_, other)| other.fill(other.bytes)).fold(0.0, f64::max).min(FULL);
-        let catches_up = f64::midpoint(before, after) <= fullest && after <= fullest * UNEVENNESS;
+        let catches_up = fullest > MAX_FILL && f64::midpoint(before, after) <= fullest && after <= fullest * UNEVENNESS;
         if after <= MAX_FILL || catches_up { Fit::Yes } else { Fit::No }
     }
 
@@ -210,5 +210,28 @@ impl Room {
         if let (Some(drone), Some(bytes)) = (self.drones.get_mut(&node), self.shards.get(&shard)) {
             drone.bytes += bytes;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a copy fits a drone beside one other drone. All sizes are percentages of the limit.
+    fn fit(copy: f64, used: f64, used_by_other: f64) -> Fit {
+        let drone = |bytes| DroneUse { limit: 100, bytes };
+        let room = Room {
+            drones: BTreeMap::from([(NodeId(1), drone(used)), (NodeId(2), drone(used_by_other))]),
+            shards: BTreeMap::from([(RangeId(0), copy)]),
+            are_reports_due: false,
+        };
+        room.fit(RangeId(0), NodeId(1))
+    }
+
+    #[test]
+    fn a_copy_fills_a_drone_up_only_if_another_is_full_already() {
+        assert_eq!(fit(15.0, 80.0, 91.0), Fit::Yes);
+        assert_eq!(fit(19.0, 80.0, 91.0), Fit::No);
+        assert_eq!(fit(19.0, 80.0, 99.0), Fit::Yes);
     }
 }
