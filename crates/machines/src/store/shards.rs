@@ -13,7 +13,7 @@ use keyval_control::heartbeat::Adoption;
 use keyval_messages::watches::WatchedKeys;
 use keyval_types::{Now, RangeId, Version};
 
-use super::{Effect, Store};
+use super::{Effect, Progress, Store};
 use crate::chain::{Context, ShardReplica, position_in};
 
 /// Ranges that move to another worker of the same node, with this node's copies of them.
@@ -31,6 +31,12 @@ pub struct Handoff {
 impl Handoff {
     fn empty(version: Version) -> Self {
         Self { version, ranges: Vec::new(), fragments: Vec::new(), unwanted: Vec::new() }
+    }
+
+    /// The replication progress of a range's shard, if the handoff carries a copy of the range.
+    pub fn progress(&self, range: RangeId) -> Option<Progress> {
+        let copy = self.fragments.iter().find_map(|(fragment, _)| fragment.range(range))?;
+        Some(copy.replication.progress(range))
     }
 }
 
@@ -60,6 +66,12 @@ impl Store {
     #[inline]
     pub fn take_handoff(&mut self) -> Option<(usize, Handoff)> {
         self.custody.outgoing.pop_front()
+    }
+
+    /// The handoffs that have arrived ahead of their dictionary.
+    #[doc(hidden)]
+    pub fn early_handoffs(&self) -> &[Handoff] {
+        &self.custody.early
     }
 
     /// Whether this store knows what the node has of a range.

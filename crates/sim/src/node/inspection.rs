@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 
 use keyval_engine::keyspace::Keyspace;
 use keyval_machines::direct::MAX_REPLY_LOG_BYTES;
-use keyval_machines::store::{Limits, Store};
+use keyval_machines::store::{Handoff, Input, Limits, Progress, Store};
 use keyval_messages::chain::Change;
 use keyval_types::RangeId;
 
-use super::{MachineId, Node};
+use super::{Delivery, MachineId, Node, NodeInput};
 use crate::network::MAX_FRAMES;
 
 /// The most bytes that a simulated client writes at once. The checks of memory limits allow an overshoot of one such write.
@@ -45,6 +45,21 @@ impl Node {
     pub fn store_of(&self, range: RangeId) -> &Store {
         let holder = self.stores.iter().find(|store| store.keyspace(range).is_some());
         holder.unwrap_or(&self.stores[self.worker(range)])
+    }
+
+    /// The replication progress of the node's copy of a range, which may be on its way to another worker.
+    pub(crate) fn progress(&self, range: RangeId) -> Option<Progress> {
+        let in_store = self.store_of(range).progress(range);
+        in_store.or_else(|| self.pending_handoffs().find_map(|handoff| handoff.progress(range)))
+    }
+
+    /// The handoffs that one store has given up and the next has not accepted yet.
+    fn pending_handoffs(&self) -> impl Iterator<Item = &Handoff> {
+        let queued = self.stalled.values().flatten().filter_map(|delivery| match delivery {
+            Delivery::Machine(NodeInput::Store(_, Input::Handoff(handoff))) => Some(&**handoff),
+            _ => None,
+        });
+        queued.chain(self.stores.iter().flat_map(Store::early_handoffs))
     }
 
     /// The name, size and limit of everything that must stay bounded. `max_workers` is the most that any node of the mesh has.

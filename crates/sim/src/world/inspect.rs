@@ -138,7 +138,7 @@ impl World {
         let nodes = self.places.iter().filter_map(|place| place.node.as_ref());
         let copied = |node: &Node| {
             let (id, life) = node.me();
-            let progress = node.store_of(range).progress(range).map(|it| self.shards.in_merged_generation(range, it));
+            let progress = node.progress(range).map(|it| self.shards.in_merged_generation(range, it));
             ReplicaView { node: id, life, progress, digest: None }
         };
         nodes.map(copied).collect()
