@@ -72,6 +72,12 @@ fn both_layouts_are_measured_with_several_workers() {
 }
 
 #[test]
+fn the_default_settings_are_measured_and_get_a_table_of_their_own() {
+    let text = measure("layouts", "default: SET pipeline=16");
+    assert_has(&text, &["| CPU, default settings | SET, pipeline 16 |", "with WAIT 1 |"]);
+}
+
+#[test]
 fn a_bulk_load_is_measured_in_both_orders() {
     let text = measure("ordering", "one node pipeline=500");
     assert_has(&text, &["relative to slot", "| HSET and LPUSH on one node | 500 |"]);

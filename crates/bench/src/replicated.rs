@@ -83,7 +83,7 @@ fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, result
         let mut entries = vec![Entry { name: "keyval", peer: &mesh, load: load(&targets, Codec::resp(VALUE, KEYS)) }];
         if let (Some(cluster), Some(targets)) = (&cluster, &theirs) {
             for (name, wait) in waits(copies - 1, pipeline) {
-                let codec = wait.map_or(Codec::resp(VALUE, KEYS), |wait| Codec::waiting(VALUE, KEYS, wait));
+                let codec = wait.map_or(Codec::resp(VALUE, KEYS), |wait| Codec::resp(VALUE, KEYS).waiting(wait));
                 entries.push(Entry { name, peer: cluster, load: load(targets, codec) });
             }
         }

@@ -67,8 +67,7 @@ pub(super) fn entries<'a>(
         let load = |codec| Load { targets: targets.clone(), codec, connections, pipeline, probe: None };
         entries.push(Entry::of(peer, load(Codec::resp(value, KEYS))));
         if verb == Verb::Set && peer.name == "valkey" {
-            // One WAIT covers all earlier writes of its connection, so one per batch is Valkey's best case.
-            let codec = Codec::waiting(value, KEYS, Wait { replicas: 1, every: pipeline });
+            let codec = Codec::resp(value, KEYS).waiting(Wait::after_each_batch(pipeline));
             entries.push(Entry { name: WAITING, peer, load: load(codec) });
         }
     }

@@ -1,6 +1,6 @@
 //! Transactions, scripts and multi-key commands whose keys lie in several ranges, in the set-up of [`headline`](super::headline).
 //!
-//! Three nodes are compared with Valkey. Some loads also run on a mesh that splits multi-key commands, and some again on a mesh whose
+//! Three nodes are compared with Valkey. `MSET` also runs on a mesh that splits multi-key commands, and some loads again on a mesh whose
 //! nodes are 1 ms apart. Each of those meshes runs only while it is needed, because all servers share one core.
 
 mod delay;
@@ -10,13 +10,13 @@ pub(super) mod workloads;
 use std::time::Duration;
 
 use super::contest::{case, contest_by};
-use super::load::protocol::{Codec, Verb};
+use super::load::protocol::{Codec, Verb, Wait};
 use super::load::sequence::Sequence;
 use super::load::{Load, Span};
 use super::machine::Cores;
 use super::results::{Case, Results};
 use super::servers::{self, Folder, Mesh, Peer};
-use super::setups::{wait_until_idle, with_replica};
+use super::setups::{WAITING, wait_until_idle, with_replica};
 use super::stage::Stage;
 use delay::DelayProxy;
 use keyval_local::layout::{self, Node};
@@ -62,8 +62,11 @@ impl<'a> Bench<'a> {
     }
 
     fn run_without_delay(&self, valkey: Option<&Peer>, results: &mut Results) -> Result<(), String> {
-        let atomic = self.select([vec![workloads::msetnx()], workloads::scripts_and_transactions()].concat(), "");
-        let splittable = self.select(workloads::splittable(), "");
+        let atomic = self.select(
+            [vec![workloads::msetnx()], workloads::scripts_and_transactions(), vec![workloads::mget()]].concat(),
+            "",
+        );
+        let splittable = self.select(vec![workloads::mset()], "");
         if atomic.is_empty() && splittable.is_empty() && !large_copies::is_wanted(self.stage) {
             return Ok(());
         }
@@ -113,34 +116,38 @@ impl<'a> Bench<'a> {
         Mesh::of_nodes(nodes, 3, 2, &self.cores).map(servers::by_client_port)
     }
 
-    pub(super) fn measure_all(
-        &self,
-        cases: Vec<(Workload, Case)>,
-        peers: &[&Peer],
-        results: &mut Results,
-    ) -> Result<(), String> {
+    fn measure_all(&self, cases: Vec<(Workload, Case)>, peers: &[&Peer], results: &mut Results) -> Result<(), String> {
         for (workload, case) in cases {
-            results.cases.push(self.measure(&workload, case, peers)?);
+            results.cases.push(self.measure(&workload, case, peers, None)?);
         }
         Ok(())
     }
 
-    fn measure(&self, workload: &Workload, case: Case, peers: &[&Peer]) -> Result<Case, String> {
+    /// `waiting` is one of `peers`, which takes part a second time, as [`WAITING`].
+    pub(super) fn measure(
+        &self,
+        workload: &Workload,
+        case: Case,
+        peers: &[&Peer],
+        waiting: Option<&Peer>,
+    ) -> Result<Case, String> {
         let mut sha = String::new();
         for peer in peers {
             sha = self.prepare(workload, peer).map_err(|why| format!("preparing {}: {why}", case.what))?;
         }
         wait_until_all_idle(peers)?;
         let span = Span { warm_up: self.stage.warm_up(), measured: self.stage.measured };
+        let entrants: Vec<&Peer> = peers.iter().copied().chain(waiting).collect();
         let measure = |index: usize, round: usize| {
-            let (peer, codec) = (peers[index], Codec::Template(workload.template(&sha, round).accepting_errors()));
-            Load::at(peer, workload.sequence(), codec, workload.pipeline, workload.clients).run(
-                span,
-                &peer.cpu,
-                &self.cores,
-            )
+            let mut codec = Codec::Template(workload.template(&sha, round).accepting_errors());
+            if index == peers.len() {
+                codec = codec.waiting(Wait::after_each_batch(workload.pipeline));
+            }
+            let peer = entrants[index];
+            let load = Load::at(peer, workload.sequence(), codec, workload.pipeline, workload.clients);
+            load.run(span, &peer.cpu, &self.cores)
         };
-        let names: Vec<&str> = peers.iter().map(|peer| peer.name.as_str()).collect();
+        let names: Vec<&str> = peers.iter().map(|peer| peer.name.as_str()).chain(waiting.map(|_| WAITING)).collect();
         contest_by(self.stage, &names, self.stage.rounds, case, measure)
     }
 

@@ -52,6 +52,10 @@ impl Workload {
         Template::new(&steps, if self.needs_new_keys { u32::MAX } else { KEYS })
     }
 
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.steps.iter().all(|(line, _)| line.starts_with("GET ") || line.starts_with("MGET "))
+    }
+
     pub(crate) fn sequence(&self) -> Sequence {
         match self.needs_new_keys {
             true => Sequence::Each { verb: Verb::Set, first: 0, count: u32::MAX, step: 1 },
@@ -102,12 +106,12 @@ fn on_ten_keys(name: &'static str, command: &str, suffix: &str, reply: &'static 
     Workload { steps, setup: Some(format!("MSET{}", keys(" <value>"))), ..Workload::new(name, &[]) }
 }
 
-/// The commands that `client.multi_key` applies to.
-pub(crate) fn splittable() -> Vec<Workload> {
-    vec![
-        on_ten_keys("MGET of ten keys", "MGET", "", "*10\r\n"),
-        on_ten_keys("MSET of ten keys", "MSET", " <value>", OK),
-    ]
+pub(crate) fn mget() -> Workload {
+    on_ten_keys("MGET of ten keys", "MGET", "", "*10\r\n")
+}
+
+pub(crate) fn mset() -> Workload {
+    on_ten_keys("MSET of ten keys", "MSET", " <value>", OK)
 }
 
 /// The loads that compare a packed with a spread mesh.
@@ -120,7 +124,6 @@ pub(crate) fn for_layouts() -> Vec<Workload> {
         .into_iter()
         .flat_map(|pipeline| [plain("SET", (SET, OK), pipeline), plain("GET", get, pipeline)])
         .collect();
-    workloads.extend(splittable());
-    workloads.extend([on_ten_keys("DEL of ten keys", "DEL", "", INTEGER), on_three_random_keys()]);
+    workloads.extend([mget(), mset(), on_ten_keys("DEL of ten keys", "DEL", "", INTEGER), on_three_random_keys()]);
     workloads
 }

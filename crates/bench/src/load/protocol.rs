@@ -49,6 +49,8 @@ pub(crate) enum Codec {
     Template(super::template::Template),
     /// The JSON gateway of etcd.
     Etcd(super::etcd::Etcd),
+    /// The commands of another codec, with `WAIT` in between.
+    Waiting(Box<Codec>, Wait),
 }
 
 /// The Redis protocol.
@@ -57,8 +59,6 @@ pub(crate) struct Resp {
     head: Vec<u8>,
     filler: Vec<u8>,
     keys: u32,
-    /// If set, writes are followed by `WAIT`.
-    wait: Option<Wait>,
 }
 
 /// How many replicas `WAIT` waits for, and how often it is sent.
@@ -69,55 +69,95 @@ pub(crate) struct Wait {
     pub(crate) every: usize,
 }
 
+impl Wait {
+    /// Waits for one replica after each batch. One `WAIT` covers all earlier writes of its
+    /// connection, so this is Valkey's cheapest way to confirm two copies.
+    pub(crate) fn after_each_batch(pipeline: usize) -> Self {
+        Self { replicas: 1, every: pipeline }
+    }
+
+    fn follows(self, place: usize) -> bool {
+        (place + 1).is_multiple_of(self.every)
+    }
+
+    /// Appends `WAIT` if it follows the command at this place of the batch.
+    fn encode(self, place: usize, output: &mut Vec<u8>) {
+        if self.follows(place) {
+            let replicas = self.replicas;
+            output.extend_from_slice(format!("*3\r\n$4\r\nWAIT\r\n$1\r\n{replicas}\r\n$5\r\n10000\r\n").as_bytes());
+        }
+    }
+
+    /// Checks the reply to what `encode` has appended, and returns its length.
+    fn check(self, place: usize, input: &[u8]) -> Result<Option<usize>, String> {
+        if !self.follows(place) {
+            return Ok(Some(0));
+        }
+        match parse_integer(input)? {
+            Some((reached, length)) if reached >= u64::from(self.replicas) => Ok(Some(length)),
+            Some((reached, _)) => Err(format!("WAIT {} reached {reached} replicas", self.replicas)),
+            None => Ok(None),
+        }
+    }
+}
+
 impl Codec {
     /// The Redis protocol, with `keys` keys and values of `value` bytes.
     pub(crate) fn resp(value: usize, keys: u32) -> Self {
-        Self::Resp(Resp::new(value, keys, None))
+        Self::Resp(Resp::new(value, keys))
     }
 
-    /// Like `resp`, with `WAIT`.
-    pub(crate) fn waiting(value: usize, keys: u32, wait: Wait) -> Self {
-        Self::Resp(Resp::new(value, keys, Some(wait)))
+    /// The same commands, with `WAIT` in between.
+    pub(crate) fn waiting(self, wait: Wait) -> Self {
+        Self::Waiting(Box::new(self), wait)
     }
 
     /// Appends a command. `place` is its index in the batch.
     pub(super) fn encode(&self, op: Op, place: usize, output: &mut Vec<u8>) {
         match self {
-            Self::Resp(resp) => resp.encode(op, place, output),
+            Self::Resp(resp) => resp.encode(op, output),
             Self::Fixed { request, .. } => output.extend_from_slice(request),
             Self::Template(template) => template.encode(op.key, output),
             Self::Etcd(etcd) => etcd.encode(op, output),
+            Self::Waiting(codec, wait) => {
+                codec.encode(op, place, output);
+                wait.encode(place, output);
+            }
         }
     }
 
     /// Checks the reply to a command at the start of `input`, and returns its length. None while it is incomplete.
     pub(super) fn check(&self, op: Op, place: usize, input: &[u8]) -> Result<Option<usize>, String> {
         match self {
-            Self::Resp(resp) => resp.check(op, place, input),
+            Self::Resp(resp) => resp.check(op, input),
             Self::Fixed { reply, .. } => Ok((input.len() >= *reply).then_some(*reply)),
             Self::Template(template) => template.check(input),
             Self::Etcd(etcd) => etcd.check(input),
+            Self::Waiting(codec, wait) => {
+                let Some(length) = codec.check(op, place, input)? else { return Ok(None) };
+                Ok(wait.check(place, &input[length..])?.map(|more| length + more))
+            }
         }
     }
 
     /// Whether a reply that has passed [`Self::check`] is an error.
     pub(super) fn has_failed(&self, reply: &[u8]) -> bool {
-        matches!(self, Self::Template(template) if template.has_failed(reply))
+        match self {
+            Self::Template(template) => template.has_failed(reply),
+            Self::Waiting(codec, _) => codec.has_failed(reply),
+            _ => false,
+        }
     }
 }
 
 impl Resp {
-    fn new(value: usize, keys: u32, wait: Option<Wait>) -> Self {
+    fn new(value: usize, keys: u32) -> Self {
         assert!(value >= KEY, "a value repeats its key's name");
         let head = format!("${value}\r\n").into_bytes();
-        Self { head, filler: [vec![b'x'; value - KEY], b"\r\n".to_vec()].concat(), keys, wait }
+        Self { head, filler: [vec![b'x'; value - KEY], b"\r\n".to_vec()].concat(), keys }
     }
 
-    fn waits(&self, place: usize) -> Option<u8> {
-        self.wait.filter(|wait| (place + 1).is_multiple_of(wait.every)).map(|wait| wait.replicas)
-    }
-
-    fn encode(&self, op: Op, place: usize, output: &mut Vec<u8>) {
+    fn encode(&self, op: Op, output: &mut Vec<u8>) {
         match op.verb {
             Verb::Get => encode_key(b"*2\r\n$3\r\nGET\r\n", op.key, output),
             Verb::Del => encode_key(b"*2\r\n$3\r\nDEL\r\n", op.key, output),
@@ -140,9 +180,6 @@ impl Resp {
                 (0..MANY).for_each(|place| encode_key(b"", self.beside(op.key, place), output));
             }
         }
-        if let Some(replicas) = self.waits(place) {
-            output.extend_from_slice(format!("*3\r\n$4\r\nWAIT\r\n$1\r\n{replicas}\r\n$5\r\n10000\r\n").as_bytes());
-        }
     }
 
     fn beside(&self, key: u32, place: u32) -> u32 {
@@ -155,19 +192,13 @@ impl Resp {
         output.extend_from_slice(&self.filler);
     }
 
-    fn check(&self, op: Op, place: usize, input: &[u8]) -> Result<Option<usize>, String> {
-        let length = match op.verb {
+    fn check(&self, op: Op, input: &[u8]) -> Result<Option<usize>, String> {
+        Ok(match op.verb {
             Verb::Set | Verb::SetEx => check_exactly(b"+OK\r\n", input)?,
             Verb::Get => self.check_value(op.key, input)?,
             Verb::Incr | Verb::Del => parse_integer(input)?.map(|(_, length)| length),
             Verb::Mget => self.check_values(op.key, input)?,
-        };
-        let (Some(length), Some(replicas)) = (length, self.waits(place)) else { return Ok(length) };
-        match parse_integer(&input[length..])? {
-            Some((reached, more)) if reached >= u64::from(replicas) => Ok(Some(length + more)),
-            Some((reached, _)) => Err(format!("WAIT {replicas} reached {reached} replicas")),
-            None => Ok(None),
-        }
+        })
     }
 
     fn check_values(&self, key: u32, input: &[u8]) -> Result<Option<usize>, String> {
@@ -260,7 +291,7 @@ mod tests {
             "*3\r\n$3\r\nSET\r\n$16\r\nkey:000000000007\r\n$20\r\nkey:000000000007xxxx\r\n"
         );
         assert!(encoded(&plain, Verb::Mget, 99).matches("$16\r\nkey:").count() == 10);
-        let waiting = Codec::waiting(20, 100, Wait { replicas: 2, every: 1 });
+        let waiting = Codec::resp(20, 100).waiting(Wait { replicas: 2, every: 1 });
         assert!(encoded(&waiting, Verb::Set, 7).ends_with("*3\r\n$4\r\nWAIT\r\n$1\r\n2\r\n$5\r\n10000\r\n"));
     }
 
@@ -281,7 +312,7 @@ mod tests {
 
     #[test]
     fn a_write_counts_when_enough_replicas_have_it() {
-        let waiting = Codec::waiting(20, 100, Wait { replicas: 1, every: 1 });
+        let waiting = Codec::resp(20, 100).waiting(Wait { replicas: 1, every: 1 });
         let check = |input: &str| waiting.check(Op { verb: Verb::Set, key: 7 }, 0, input.as_bytes());
         assert_eq!(check("+OK\r\n"), Ok(None));
         assert_eq!(check("+OK\r\n:1\r\n"), Ok(Some(9)));

@@ -1,27 +1,54 @@
-//! The table of the layouts part, which the README repeats.
+//! The tables of the layouts part, with a column for each load. The README repeats the first.
 
 use super::comparison::REFERENCE;
 use super::cross_range::ABSENT;
 use super::format::{label, plain, short, table};
 use super::{NOT_MEASURED, distinct, newest_with};
-use crate::layouts::{PART, SEPARATOR};
+use crate::layouts::{DEFAULT, PART, SEPARATOR};
 use crate::results::{Case, Results};
+use crate::setups::WAITING;
 
-/// A row for each mesh, and a column for each load.
-pub(super) fn section(runs: &[Results]) -> String {
+/// The mesh with the default settings: a row for Valkey without and with `WAIT 1`.
+pub(super) fn default_settings(runs: &[Results]) -> String {
     let Some(run) = newest_with(runs, PART) else { return NOT_MEASURED.to_owned() };
-    let loads = distinct(run.cases_of(PART).map(load));
-    let row = |name: String| {
-        let ratio = |wanted: &String| {
-            let case = run.cases_of(PART).find(|case| mesh(case) == name && load(case) == *wanted);
-            let ratios = case.and_then(|case| case.ratios.get(REFERENCE));
-            ratios.map_or(ABSENT.to_owned(), |ratios| short(ratios.cpu.median))
-        };
-        [name.clone()].into_iter().chain(loads.iter().map(ratio)).collect()
+    let cases: Vec<&Case> = run.cases_of(PART).filter(|case| is_default(case)).collect();
+    if cases.is_empty() {
+        return String::new();
+    }
+    let loads = distinct(cases.iter().map(|case| load(case)));
+    let rows =
+        [REFERENCE, WAITING].map(|server| row(format!("keyval / {}", label(server, run)), &cases, &loads, server));
+    table(&[vec!["CPU, default settings".to_owned()], loads].concat(), rows)
+}
+
+/// A row for each of the other meshes.
+pub(super) fn fixed_layouts(runs: &[Results]) -> String {
+    let Some(run) = newest_with(runs, PART) else { return String::new() };
+    let cases = || run.cases_of(PART).filter(|case| !is_default(case));
+    let loads = distinct(cases().map(load));
+    let mut rows = Vec::new();
+    for name in distinct(cases().map(mesh)) {
+        let of_mesh: Vec<&Case> = cases().filter(|case| mesh(case) == name).collect();
+        rows.push(row(name, &of_mesh, &loads, REFERENCE));
+    }
+    if rows.is_empty() {
+        return String::new();
+    }
+    table(&[vec![format!("CPU, keyval / {}", label(REFERENCE, run))], loads].concat(), rows)
+}
+
+/// The ratio of CPU to `server` for each load.
+fn row(name: String, cases: &[&Case], loads: &[String], server: &str) -> Vec<String> {
+    let ratio = |wanted: &String| {
+        let case = cases.iter().find(|case| load(case) == *wanted);
+        let ratios = case.and_then(|case| case.ratios.get(server));
+        ratios.map_or(ABSENT.to_owned(), |ratios| short(ratios.cpu.median))
     };
-    let title = format!("CPU, keyval / {}", label(REFERENCE, run));
-    let head: Vec<&String> = [&title].into_iter().chain(&loads).collect();
-    table(&head, distinct(run.cases_of(PART).map(mesh)).into_iter().map(row))
+    [name].into_iter().chain(loads.iter().map(ratio)).collect()
+}
+
+fn is_default(case: &Case) -> bool {
+    case.what.split(SEPARATOR).next() == Some(DEFAULT)
 }
 
 fn mesh(case: &Case) -> String {

@@ -93,8 +93,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
 fn sections(runs: &[Results]) -> Vec<Section> {
     let mut sections = vec![Section::text(format!("## Three nodes, two copies\n\n{}", comparison::THREE_NODES))];
     sections.push(Section::text(format!(
-        "{}The following tables show a spread mesh with one worker.\n\n",
-        layouts::section(runs)
+        "{}{}The following tables show a spread mesh with one worker.\n\n",
+        layouts::default_settings(runs),
+        layouts::fixed_layouts(runs)
     )));
     sections.extend(comparison::PORTS.map(|port| port.section(runs)));
     sections.extend([
@@ -115,7 +116,7 @@ fn sections(runs: &[Results]) -> Vec<Section> {
 /// The README's table, and the time of a failover.
 fn summary(runs: &[Results]) -> String {
     let failover = newest(runs, |run| !run.failovers.is_empty()).and_then(failover::summary);
-    layouts::section(runs) + &failover.unwrap_or_default()
+    layouts::default_settings(runs) + &failover.unwrap_or_default()
 }
 
 /// The cases in which keyval is behind another server. Empty if there are none.
