@@ -4,7 +4,6 @@
 //! those keys lie in the slot of the sorted key. For other patterns, a coordinator reads the keys (`cross_range`).
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -304,24 +303,6 @@ fn sort(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, may_stor
 pub(super) fn has_foreign_patterns(call: Call<'_>, slot: Slot) -> bool {
     let parse = |slot| Sort::parse(call.args, slot, call.command.writes()).err();
     parse(Some(slot)) != parse(None)
-}
-
-/// The keys that the patterns of a call form from the elements of its key, up to `limit` of them.
-pub(super) fn pattern_keys(txn: &mut Txn<'_>, call: Call<'_>, limit: usize) -> BTreeSet<Bytes> {
-    let mut keys = BTreeSet::new();
-    let Ok(sort) = Sort::parse(call.args, None, call.command.writes()) else { return keys };
-    let Ok(Some(collection)) = txn.read_all(&call.args[1..2], &SORTED_KINDS).map(|read| read[0]) else { return keys };
-    let elements = copy_elements(collection, 0..collection.len());
-    let lookups =
-        sort.by.iter().chain(&sort.gets).flat_map(|pattern| elements.iter().map(move |element| (pattern, element)));
-    for (pattern, element) in lookups.take(MAX_LOOKUPS) {
-        if let Pattern::Key { prefix, suffix, .. } = pattern
-            && keys.len() < limit
-        {
-            keys.insert([prefix, &element[..], suffix].concat().into());
-        }
-    }
-    keys
 }
 
 const SORT: DataCommand = DataCommand {

@@ -18,7 +18,7 @@ use super::pages::{FIRST_PAGE_ELEMENTS, Page};
 use super::placeholders::Base;
 use super::protocol::Step;
 use crate::commands::groups::Locator;
-use crate::commands::{Call, ChangeLog, Txn, sort};
+use crate::commands::{Call, ChangeLog, Txn};
 use crate::keyspace::{Amount, DiscardedKeyspace, Keyspace};
 
 /// The coordinator lets other work go first after it has copied or freed this much without a round.
@@ -40,19 +40,44 @@ impl Executor<'_> {
         Scratch { keyspace: Keyspace::new(), log: ChangeLog::default(), now: self.now }
     }
 
+    /// Runs a command's own handler on copies of its keys.
     pub(super) fn gather(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
+        self.on_whole_values(command, map, |txn| Ok(txn.run(command.call)))
+    }
+
+    /// Copies a command's keys, and calls `run` on them. Unless that fails, writes the changed keys
+    /// back, and has the notifications sent.
+    pub(super) fn on_whole_values<E: From<Failure>>(
+        &self,
+        command: Command<'_>,
+        map: Locator<'_>,
+        run: impl FnOnce(&mut Txn<'_>) -> Result<Reply, E>,
+    ) -> Result<Reply, E> {
         let mut scratch = self.scratch();
-        let named = named_keys(command.call);
-        self.fetch(&named, map, &mut scratch)?;
-        if command.call.command.reads_unnamed_keys() {
-            let unnamed = sort::pattern_keys(&mut self.txn(&mut scratch, command), command.call, MAX_KEYS + 1);
-            scratch.log.roll_back(&mut scratch.keyspace);
-            let unnamed = unnamed.into_iter().filter(|key| named.get(key) != Some(&true));
-            self.fetch(&unnamed.map(|key| (key, true)).collect(), map, &mut scratch)?;
+        self.fetch(&named_keys(command.call), map, &mut scratch)?;
+        let reply = run(&mut self.txn(&mut scratch, command))?;
+
+        let of_keys = scratch.log.changes().filter(|change| !change.is_element()).filter_map(ChangeRef::key);
+        let changed: BTreeSet<Bytes> = of_keys.map(Bytes::copy_from_slice).collect();
+        // One range sends all notifications, so that they keep their order.
+        let mut messages = scratch.log.outbox.take();
+        for key in changed {
+            self.store(command, map, &key, &mut scratch, std::mem::take(&mut messages))?;
         }
-        let reply = self.txn(&mut scratch, command).run(command.call);
-        self.write_back(command, map, scratch)?;
+        self.publish(command, map, messages)?;
+        self.discard(scratch)?;
         Ok(reply)
+    }
+
+    /// Has the range of a command's first key send notifications that accompany no change.
+    pub(super) fn publish(
+        &self,
+        command: Command<'_>,
+        map: Locator<'_>,
+        messages: Vec<Publication>,
+    ) -> Result<(), Failure> {
+        let Some(key) = command.call.keys().next().filter(|_| !messages.is_empty()) else { return Ok(()) };
+        self.reply(map.range_of(key), Step::Write { changes: Vec::new(), messages, needs_memory: false }).map(drop)
     }
 
     pub(super) fn txn<'t>(&self, scratch: &'t mut Scratch, command: Command<'_>) -> Txn<'t> {
@@ -104,24 +129,6 @@ impl Executor<'_> {
             let Some(from) = page.next else { return Ok(()) };
             page = page_of(self.round(vec![(range, Step::ExportPage { key: key.clone(), from })])?.pop())?;
         }
-    }
-
-    /// Writes the keys that the scratch log has changed to their ranges, with the notifications in that log.
-    pub(super) fn write_back(
-        &self,
-        command: Command<'_>,
-        map: Locator<'_>,
-        mut scratch: Scratch,
-    ) -> Result<(), Failure> {
-        let of_keys = scratch.log.changes().filter(|change| !change.is_element()).filter_map(ChangeRef::key);
-        let changed: BTreeSet<Bytes> = of_keys.map(Bytes::copy_from_slice).collect();
-        // One range sends all notifications, so that they keep their order.
-        let mut messages = scratch.log.outbox.take();
-        scratch.log.commit_to(&mut scratch.keyspace);
-        for key in changed {
-            self.store(command, map, &key, &mut scratch, std::mem::take(&mut messages))?;
-        }
-        self.discard(scratch)
     }
 
     /// Replaces a key in its range by its committed value in the scratch keyspace, or deletes it if it has none there.

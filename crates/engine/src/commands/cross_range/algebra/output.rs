@@ -121,7 +121,7 @@ impl<'a> Effects<'a> {
 
     /// Ends a command that changes no key.
     pub fn reply(self, reply: Reply) -> Result<Reply, Stop> {
-        self.reader.publish(self.messages)?;
+        self.reader.executor.publish(self.reader.command, self.reader.map, self.messages)?;
         Ok(reply)
     }
 }

@@ -6,7 +6,6 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_messages::pubsub::Publication;
 
 use super::read::{BYTES_PER_ELEMENT, Member, PAGE, Page, Read};
 use crate::commands::cross_range::executor::{Command, Executor};
@@ -65,12 +64,6 @@ impl<'a> Reader<'a> {
         }
         self.handled.set(0);
         self.executor.replies(steps.into_iter().map(|(key, step)| (self.map.range_of(key), step)).collect())
-    }
-
-    /// Has the range of the command's first key send the notifications of a command that changes nothing.
-    pub fn publish(&self, messages: Vec<Publication>) -> Result<(), Failure> {
-        let Some(key) = self.command.call.keys().next().filter(|_| !messages.is_empty()) else { return Ok(()) };
-        self.round(vec![(key, Step::Write { changes: Vec::new(), messages, needs_memory: false })], 0).map(drop)
     }
 
     /// Counts work on elements that take so many bytes together, and pauses after each slice.

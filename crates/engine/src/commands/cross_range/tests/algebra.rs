@@ -183,6 +183,14 @@ fn errors_come_in_the_order_of_the_handlers() {
 }
 
 #[test]
+fn a_command_on_whole_values_reports_its_misses_although_it_changes_nothing() {
+    let mut pair = Pair::default();
+    pair.both("SET a text");
+    pair.check("LCS a b");
+    pair.check("PFCOUNT b c");
+}
+
+#[test]
 fn a_destination_loses_its_expiry_and_may_be_an_operand() {
     let mut pair = mixed_operands();
     for line in [
