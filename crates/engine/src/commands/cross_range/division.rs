@@ -238,11 +238,8 @@ impl Division {
             if index > part.start && self.is_merged(&self.pieces[index - 1], &piece) {
                 continue;
             }
-            let result = if self.is_snapshot { read_value(&mut input, encoded)? } else { read_result(&mut input)? };
-            self.results[piece.result as usize] = match (self.commands[piece.command as usize].join, result) {
-                (Some(Join::Values), Reply::Array(mut value)) => value.pop()?,
-                (_, result) => result,
-            };
+            self.results[piece.result as usize] =
+                if self.is_snapshot { read_value(&mut input, encoded)? } else { read_result(&mut input)? };
         }
         input.is_empty().then_some(())
     }
@@ -263,7 +260,10 @@ impl Division {
         let mut commands = self.commands.iter().peekable();
         self.requests.iter().enumerate().map(move |(index, request)| {
             let own = std::iter::from_fn(|| commands.next_if(|command| command.request == index));
-            let mut replies = own.map(|command| join(command.join, results.by_ref().take(command.results.len())));
+            let mut replies = own.map(|command| match command.join {
+                Some(kind) => join(kind, results.by_ref().take(command.results.len())),
+                None => results.next().expect("a command has a piece"),
+            });
             if request.is_exec {
                 Reply::Array(replies.collect())
             } else {
@@ -303,14 +303,21 @@ pub(super) fn stays_with_its_keys(call: Call<'_>, database: Database) -> bool {
         && !(is_staged_when_large(command) && call.keys().nth(1).is_some())
 }
 
-/// The reply to a command, from the results of its pieces.
-pub(super) fn join(join: Option<Join>, results: impl Iterator<Item = Reply>) -> Reply {
+/// The reply to a command, from the results of its pieces. In a list, a result that is a list itself
+/// stands for its elements.
+pub(in crate::commands) fn join(kind: Join, results: impl Iterator<Item = Reply>) -> Reply {
     let count = |result| if let Reply::Integer(count) = result { count } else { 0 };
-    match join {
-        None => results.last().expect("a command has a piece"),
-        Some(Join::Sum) => Reply::Integer(results.map(count).sum()),
-        Some(Join::Values | Join::Each) => Reply::Array(results.collect()),
-        Some(Join::Ok) => {
+    match kind {
+        Join::Sum => Reply::Integer(results.map(count).sum()),
+        Join::Values | Join::Each => {
+            let mut list = Vec::with_capacity(results.size_hint().0);
+            results.for_each(|result| match result {
+                Reply::Array(elements) => list.extend(elements),
+                element => list.push(element),
+            });
+            Reply::Array(list)
+        }
+        Join::Ok => {
             results.for_each(drop);
             Reply::ok()
         }

@@ -77,4 +77,5 @@ pub use staging::Garbage;
 pub use trial::Trial;
 
 pub(super) use databases::{COMMANDS, needs_client_port};
+pub(super) use division::join;
 pub(super) use oversized::is_too_large_to_copy;

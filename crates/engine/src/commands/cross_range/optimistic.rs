@@ -28,7 +28,7 @@ use super::job::{Finished, Job};
 use crate::commands::groups::Locator;
 use crate::commands::scripting::ScriptKind;
 use crate::commands::txn::Remote;
-use crate::commands::{ArgList, Args, Call, CallContext, ChangeLog, Join, Route, Txn, arg_list};
+use crate::commands::{ArgList, Args, Call, CallContext, ChangeLog, Route, Txn, arg_list};
 use crate::keyspace::Keyspace;
 
 /// The most keys that the scripts of one run may declare.
@@ -194,13 +194,10 @@ impl Remote for Recorder<'_> {
         let mut replies = Vec::new();
         for piece in call.args.0[1..].chunks(call.command.keys.step as usize) {
             let args: ArgList<'_> = call.args.0[..1].iter().chain(piece).copied().collect();
-            replies.push(match self.record(Call::new(Args(&args))?)? {
-                error if is_error(&error) => return None,
-                Reply::Array(mut value) if kind == Join::Values => value.pop()?,
-                reply => reply,
-            });
+            let reply = self.record(Call::new(Args(&args))?).filter(|reply| !is_error(reply))?;
+            replies.push(reply);
         }
-        Some(join(Some(kind), replies.into_iter()))
+        Some(join(kind, replies.into_iter()))
     }
 
     /// A run cannot be suspended, so a long script goes to the steps.

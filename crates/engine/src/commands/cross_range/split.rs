@@ -7,6 +7,7 @@ use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_types::RangeId;
 
+use super::division;
 use super::executor::{Command, Executor};
 use super::failure::{Failure, is_error, malformed};
 use super::parts::owned;
@@ -58,13 +59,9 @@ pub(super) fn join_replies(replies: Vec<Reply>, join: Join) -> Result<Reply, Fai
     if let Some(error) = replies.iter().find(|reply| is_error(reply)) {
         return if replies.iter().all(is_error) { Ok(error.clone()) } else { Err(Failure::Refused(error.clone())) };
     }
-    let count = |reply: &Reply| if let Reply::Integer(count) = reply { *count } else { 0 };
-    let items = |reply| if let Reply::Array(items) = reply { items } else { Vec::new() };
-    Ok(match join {
-        // `JSON.MSET` replies with a null if it cannot set a path.
-        Join::Ok if replies.contains(&Reply::Null) => Reply::Null,
-        Join::Ok => Reply::ok(),
-        Join::Sum => Reply::Integer(replies.iter().map(count).sum()),
-        Join::Values | Join::Each => Reply::Array(replies.into_iter().flat_map(items).collect()),
-    })
+    // `JSON.MSET` replies with a null if it cannot set a path.
+    if join == Join::Ok && replies.contains(&Reply::Null) {
+        return Ok(Reply::Null);
+    }
+    Ok(division::join(join, replies.into_iter()))
 }

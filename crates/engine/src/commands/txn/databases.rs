@@ -7,7 +7,7 @@ use keyval_types::RangeId;
 use super::Txn;
 use crate::commands::groups::{Locator, ScanOrder};
 use crate::commands::scan::{Scan, parse_cursor};
-use crate::commands::{Args, Call, CommandError, Join, ReplyWriter, Route, arg_list, errors};
+use crate::commands::{Args, Call, CommandError, Join, ReplyWriter, Route, arg_list, cross_range, errors};
 
 impl Txn<'_> {
     /// Runs a command without keys.
@@ -59,18 +59,12 @@ impl Txn<'_> {
             return Ok(self.give_up());
         }
         let mut replies = ranges.iter().map(|range| self.run_in(call, *range)).collect::<Result<Vec<_>, _>>()?;
-        let count = |reply: &Reply| if let Reply::Integer(count) = reply { *count } else { 0 };
-        let items = |reply| if let Reply::Array(items) = reply { items } else { Vec::new() };
-        Ok(match join {
-            _ if call.command.name == "randomkey" => {
-                replies.retain(|key| *key != Reply::Null);
-                let index = (self.random() as usize).checked_rem(replies.len());
-                index.map_or(Reply::Null, |index| replies.swap_remove(index))
-            }
-            Join::Ok => Reply::ok(),
-            Join::Sum => Reply::Integer(replies.iter().map(count).sum()),
-            Join::Values | Join::Each => Reply::Array(replies.into_iter().flat_map(items).collect()),
-        })
+        if call.command.name != "randomkey" {
+            return Ok(cross_range::join(join, replies.into_iter()));
+        }
+        replies.retain(|key| *key != Reply::Null);
+        let index = (self.random() as usize).checked_rem(replies.len());
+        Ok(index.map_or(Reply::Null, |index| replies.swap_remove(index)))
     }
 
     /// The cursor is that of a `SCAN` outside a transaction.
