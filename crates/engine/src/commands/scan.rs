@@ -1,9 +1,11 @@
 //! `SCAN` within one range. The planner in `keyval-commands` combines the ranges into one cursor.
 
 use bytes::Bytes;
-use keyval_types::Database;
+use keyval_messages::client::Reply;
+use keyval_types::{Database, RangeId};
 
 use super::args::integer;
+use super::groups::ScanOrder;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Route, Txn, glob};
 use crate::keyspace::{CURSOR_BITS, Kind};
 
@@ -66,6 +68,33 @@ impl<'a> Scan<'a> {
             arguments.extend(["TYPE".into(), name.into()]);
         }
         arguments
+    }
+
+    /// Scans one range after the other for a transaction or script, whose cursor is that of a `SCAN`
+    /// outside one. `run` runs the given arguments in a range. None if its reply is malformed.
+    pub(super) fn across<E>(
+        mut self,
+        order: &ScanOrder,
+        mut run: impl FnMut(RangeId, Vec<Bytes>) -> Result<Reply, E>,
+    ) -> Result<Option<Reply>, E> {
+        let ranges = order.ranges();
+        let (mut index, position) = order.resolve(self.cursor);
+        let mut found = Vec::new();
+        self.cursor = position;
+        while index < ranges.len() && found.len() < self.count {
+            let page = run(ranges[index], self.to_arguments())?;
+            let Reply::Array(page) = page else { return Ok(Some(page)) };
+            let Ok([Reply::Bulk(cursor), Reply::Array(keys)]) = <[Reply; 2]>::try_from(page) else { return Ok(None) };
+            let Ok(cursor) = parse_cursor(&cursor) else { return Ok(None) };
+            found.extend(keys);
+            self.cursor = cursor;
+            if cursor != 0 {
+                break;
+            }
+            index += 1;
+        }
+        let cursor = if index < ranges.len() { order.cursor(index, self.cursor) } else { 0 };
+        Ok(Some(Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(found)])))
     }
 }
 

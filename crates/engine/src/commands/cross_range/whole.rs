@@ -12,7 +12,7 @@ use super::parts::owned;
 use super::protocol::Step;
 use super::split::join_replies;
 use crate::commands::groups::{GroupTable, Locator, RuleState, ScanOrder};
-use crate::commands::scan::{Scan, parse_cursor};
+use crate::commands::scan::Scan;
 use crate::commands::{Join, Route, errors};
 
 impl Executor<'_> {
@@ -73,30 +73,11 @@ impl Executor<'_> {
 
     /// The cursor is that of a `SCAN` outside a transaction.
     fn scan(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
-        let mut scan = match Scan::parse(command.call.args) {
+        let scan = match Scan::parse(command.call.args) {
             Ok(scan) => scan,
             Err(error) => return Ok(error.into()),
         };
         let order = ScanOrder::new(map, self.layout.groups.map_or(0, GroupTable::departures));
-        let (ranges, (first, position)) = (order.ranges(), order.resolve(scan.cursor));
-        scan.cursor = position;
-        let (mut index, mut found) = (first, Vec::new());
-        while index < ranges.len() && found.len() < scan.count {
-            let step = match self.reply(ranges[index], command.step(scan.to_arguments()))? {
-                Reply::Array(step) => step,
-                error => return Ok(error),
-            };
-            let Ok([Reply::Bulk(cursor), Reply::Array(keys)]) = <[Reply; 2]>::try_from(step) else {
-                return Err(malformed());
-            };
-            found.extend(keys);
-            scan.cursor = parse_cursor(&cursor).map_err(|_| malformed())?;
-            if scan.cursor != 0 {
-                break;
-            }
-            index += 1;
-        }
-        let cursor = if index < ranges.len() { order.cursor(index, scan.cursor) } else { 0 };
-        Ok(Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(found)]))
+        scan.across(&order, |range, arguments| self.reply(range, command.step(arguments)))?.ok_or_else(malformed)
     }
 }

@@ -6,7 +6,7 @@ use keyval_types::RangeId;
 
 use super::Txn;
 use crate::commands::groups::{Locator, ScanOrder};
-use crate::commands::scan::{Scan, parse_cursor};
+use crate::commands::scan::Scan;
 use crate::commands::{Args, Call, CommandError, Join, ReplyWriter, Route, arg_list, cross_range, errors};
 
 impl Txn<'_> {
@@ -24,7 +24,10 @@ impl Txn<'_> {
             _ if call.command.group == "cluster" && !is_pinned => Ok(errors::not_in_transaction(call.command.name)),
             Route::Scan if !is_pinned => {
                 let order = ScanOrder::new(locator, shard.groups().departures());
-                self.scan_ranges(call, &order)
+                let reply = Scan::parse(call.args)?.across(&order, |range, arguments| {
+                    self.run_in(Call { args: Args(&arg_list(&arguments)), ..call }, range)
+                })?;
+                Ok(reply.expect("SCAN replies with a cursor and keys"))
             }
             Route::Every(join) if ranges.len() > 1 => self.run_in_each(call, &ranges, join),
             _ => self.run_in(call, ranges[0]),
@@ -65,30 +68,5 @@ impl Txn<'_> {
         replies.retain(|key| *key != Reply::Null);
         let index = (self.random() as usize).checked_rem(replies.len());
         Ok(index.map_or(Reply::Null, |index| replies.swap_remove(index)))
-    }
-
-    /// The cursor is that of a `SCAN` outside a transaction.
-    fn scan_ranges(&mut self, call: Call<'_>, order: &ScanOrder) -> Result<Reply, CommandError> {
-        let mut scan = Scan::parse(call.args)?;
-        let ranges = order.ranges();
-        let (mut index, position) = order.resolve(scan.cursor);
-        let mut found = Vec::new();
-        scan.cursor = position;
-        while index < ranges.len() && found.len() < scan.count {
-            let arguments = scan.to_arguments();
-            let page = self.run_in(Call { args: Args(&arg_list(&arguments)), ..call }, ranges[index])?;
-            let Reply::Array(page) = page else { return Ok(page) };
-            let Ok([Reply::Bulk(cursor), Reply::Array(keys)]) = <[Reply; 2]>::try_from(page) else {
-                unreachable!("SCAN replies with a cursor and keys");
-            };
-            found.extend(keys);
-            scan.cursor = parse_cursor(&cursor)?;
-            if scan.cursor != 0 {
-                break;
-            }
-            index += 1;
-        }
-        let cursor = if index < ranges.len() { order.cursor(index, scan.cursor) } else { 0 };
-        Ok(Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(found)]))
     }
 }
