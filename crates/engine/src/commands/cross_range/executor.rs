@@ -32,7 +32,8 @@ use crate::keyspace::Keyspace;
 /// # Errors
 /// When the attempt must be aborted.
 pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) -> Result<Executed, Failure> {
-    let (lookahead, home) = (RefCell::new(Lookahead::new(requests, job, ranges)), Cell::new(None));
+    let lookahead = RefCell::new(Lookahead::new(requests, job));
+    let home = Cell::new(None);
     let (whereabouts, mut transactions) = (RefCell::new(Whereabouts::default()), Vec::new());
     // Each run of a transaction sees the same `TIME`, or its steps would never match those that the heads have run on a guess.
     let mut times_us = vec![None; requests.len()];
@@ -43,6 +44,7 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
             scripting.time_us.set(times_us[index]);
             let executor = Executor {
                 lookahead: &lookahead,
+                ranges,
                 layout: job.layout,
                 now: job.now,
                 seed: Cell::new(job.seed_of(index)),
@@ -77,7 +79,7 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
                 break;
             }
         }
-        lookahead.borrow_mut().send_guesses()?;
+        lookahead.borrow_mut().send_guesses(ranges)?;
         whereabouts.borrow_mut().roll_back();
     }
     let (mut lookahead, whereabouts) = (lookahead.into_inner(), whereabouts.into_inner());
@@ -85,13 +87,13 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
     let cleared = whereabouts.cleared();
     if !cleared.is_empty() {
         lookahead.begin_run(false, 1);
-        let result = lookahead.round(cleared).map(|_| Reply::ok());
+        let result = lookahead.round(cleared, ranges).map(|_| Reply::ok());
         lookahead.finish_transaction(result)?;
     }
     if let Some(last) = transactions.last_mut() {
         last.unmoved = whereabouts.unmoved();
     }
-    let mut unused = lookahead.finish()?;
+    let mut unused = lookahead.finish(ranges)?;
     unused.extend(whereabouts.idle_sources());
     Ok(Executed { transactions, unused })
 }
@@ -103,7 +105,8 @@ fn is_count_of_database_zero(request: &RangeRequest) -> bool {
 
 /// One run of one transaction.
 pub(super) struct Executor<'a> {
-    lookahead: &'a dyn Rounds,
+    lookahead: &'a RefCell<Lookahead>,
+    ranges: &'a dyn Ranges,
     pub layout: Layout<'a>,
     pub now: Now,
     /// Seeds the random numbers of the next script.
@@ -121,32 +124,6 @@ pub(super) struct Executor<'a> {
     witness: RefCell<Option<Witness>>,
     /// Why the running script was stopped, if one of its commands is the reason.
     failure: RefCell<Option<Failure>>,
-}
-
-/// The [`Lookahead`] without its lifetime, so that the executor needs only one.
-trait Rounds {
-    fn round(&self, steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure>;
-    fn pause(&self) -> Result<(), Failure>;
-    fn require_certainty(&self) -> Result<(), Failure>;
-    fn allow_changes(&self, bytes: usize);
-}
-
-impl Rounds for RefCell<Lookahead<'_>> {
-    fn round(&self, steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure> {
-        self.borrow_mut().round(steps)
-    }
-
-    fn pause(&self) -> Result<(), Failure> {
-        self.borrow_mut().pause()
-    }
-
-    fn require_certainty(&self) -> Result<(), Failure> {
-        self.borrow_mut().require_certainty()
-    }
-
-    fn allow_changes(&self, bytes: usize) {
-        self.borrow_mut().allow_changes(bytes);
-    }
 }
 
 impl fmt::Debug for Executor<'_> {
@@ -193,22 +170,22 @@ impl Executor<'_> {
 
     /// Like [`Executor::round`], but runs the steps where they are addressed to, wherever their keys are.
     pub fn send(&self, steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure> {
-        if steps.is_empty() { Ok(Vec::new()) } else { self.lookahead.round(steps) }
+        if steps.is_empty() { Ok(Vec::new()) } else { self.lookahead.borrow_mut().round(steps, self.ranges) }
     }
 
     /// Lets the coordinator's thread do other work. Call it after every few milliseconds of computation without a round.
     pub fn pause(&self) -> Result<(), Failure> {
-        self.lookahead.pause()
+        self.lookahead.borrow_mut().pause(self.ranges)
     }
 
     /// Call this before work on a large value. From then on no result is a guess, and the transaction does not run again.
     pub fn require_certainty(&self) -> Result<(), Failure> {
-        self.lookahead.require_certainty()
+        self.lookahead.borrow_mut().require_certainty()
     }
 
     /// Raises the limit on the attempt's changes, for some that the client has not asked for.
     pub fn allow_changes(&self, bytes: usize) {
-        self.lookahead.allow_changes(bytes);
+        self.lookahead.borrow_mut().allow_changes(bytes);
     }
 
     /// Makes a range the one that publishes messages, unless another one is.

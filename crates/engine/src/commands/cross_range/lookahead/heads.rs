@@ -44,8 +44,7 @@ struct Queue {
     certain: usize,
 }
 
-pub(super) struct Heads<'a> {
-    pub ranges: &'a dyn Ranges,
+pub(super) struct Heads {
     pub logs: BTreeMap<RangeId, RangeLog>,
     /// The bytes of all results so far.
     pub received: usize,
@@ -55,9 +54,9 @@ pub(super) struct Heads<'a> {
     written: usize,
 }
 
-impl<'a> Heads<'a> {
-    pub fn new(ranges: &'a dyn Ranges, limits: ByteLimits) -> Self {
-        Self { ranges, logs: BTreeMap::new(), received: 0, limits, queues: BTreeMap::new(), written: 0 }
+impl Heads {
+    pub fn new(limits: ByteLimits) -> Self {
+        Self { logs: BTreeMap::new(), received: 0, limits, queues: BTreeMap::new(), written: 0 }
     }
 
     /// Adds a step to the next [`Heads::send`]. Certain steps precede all guesses.
@@ -73,12 +72,12 @@ impl<'a> Heads<'a> {
     }
 
     /// Runs all certain steps unless one meets an obstacle, and the guesses as far as the heads have room for them.
-    pub fn send(&mut self) -> Result<Option<Obstacle>, Failure> {
+    pub fn send(&mut self, ranges: &dyn Ranges) -> Result<Option<Obstacle>, Failure> {
         let (read_until, mut width) = (self.received.saturating_add(self.limits.read), usize::MAX);
         while !self.queues.is_empty() {
             let (work, queued) = (self.next_wave(width, read_until.saturating_sub(self.received)), self.queued());
             let sent: Vec<(RangeId, usize)> = work.iter().map(|work| (work.range, work.steps.len())).collect();
-            let (mut replies, written) = (self.ranges.run(work)?.into_iter(), self.written);
+            let (mut replies, written) = (ranges.run(work)?.into_iter(), self.written);
             let mut obstacle = None;
             for &(range, count) in &sent {
                 obstacle = obstacle.or(self.enter(range, count, replies.next().ok_or_else(malformed)?)?);

@@ -53,8 +53,8 @@ const MAX_SMALL_ROUND_BYTES: usize = 1 << 20;
 const STEPS_PER_SLICE: usize = 2_048;
 
 /// The steps of one attempt, and the state of its current run.
-pub(super) struct Lookahead<'a> {
-    heads: Heads<'a>,
+pub(super) struct Lookahead {
+    heads: Heads,
     now: Now,
     /// Keys the digests of steps.
     seed: u64,
@@ -100,8 +100,8 @@ impl Run {
     }
 }
 
-impl<'a> Lookahead<'a> {
-    pub fn new(requests: &[RangeRequest], job: &Job<'_>, ranges: &'a dyn Ranges) -> Self {
+impl Lookahead {
+    pub fn new(requests: &[RangeRequest], job: &Job<'_>) -> Self {
         // What the client has sent does not count toward the limit, because it is in memory already.
         let sent: usize = requests.iter().flat_map(RangeRequest::contents).map(|word| word.len() + 64).sum();
         let has_script = requests.iter().any(|request| may_escape(&request.words));
@@ -113,7 +113,7 @@ impl<'a> Lookahead<'a> {
         };
         let limits = ByteLimits { written: written.saturating_add(sent), read };
         Self {
-            heads: Heads::new(ranges, limits),
+            heads: Heads::new(limits),
             now: job.now,
             seed: job.now.instant.0 ^ u64::from(job.seed) << 32,
             buffer: Vec::new(),
@@ -148,13 +148,13 @@ impl<'a> Lookahead<'a> {
     }
 
     /// The results of some steps. Fails with [`Failure::Abandoned`] also to end a run that may guess no more.
-    pub fn round(&mut self, steps: Vec<(RangeId, Step)>) -> Result<Vec<StepResult>, Failure> {
+    pub fn round(&mut self, steps: Vec<(RangeId, Step)>, ranges: &dyn Ranges) -> Result<Vec<StepResult>, Failure> {
         self.count_work(steps.len())?;
         self.run.steps += steps.len();
         self.run.rounds += 1;
         self.run.stopwatch.charge(STEP_TIME * steps.len() as u32)?;
         if self.steps_since_suspension >= STEPS_PER_SLICE {
-            self.suspend(|heads| heads.ranges.pause())?;
+            self.suspend(|_| ranges.pause())?;
         }
         let is_guessable = steps.iter().all(|(_, step)| step.is_guessable());
         if steps.iter().any(|(_, step)| step.is_bulk()) {
@@ -166,7 +166,7 @@ impl<'a> Lookahead<'a> {
         self.run.is_last |= !self.is_guessing() && self.has_kept_too_much();
         let (mut results, missing) = self.known_results(steps);
         if !missing.is_empty() {
-            self.supply(missing, &mut results, is_guessable)?;
+            self.supply(missing, &mut results, is_guessable, ranges)?;
         }
         results.into_iter().map(|result| result.ok_or_else(malformed)).collect()
     }
@@ -186,10 +186,10 @@ impl<'a> Lookahead<'a> {
     }
 
     /// Ends a slice of computation, and lets other work go first.
-    pub fn pause(&mut self) -> Result<(), Failure> {
+    pub fn pause(&mut self, ranges: &dyn Ranges) -> Result<(), Failure> {
         self.count_work(STEPS_PER_SLICE)?;
         self.run.stopwatch.charge_slice()?;
-        self.suspend(|heads| heads.ranges.pause())
+        self.suspend(|_| ranges.pause())
     }
 
     /// Ends a run that has made no guess. A transaction that was refused leaves no steps behind.
@@ -209,16 +209,16 @@ impl<'a> Lookahead<'a> {
     }
 
     /// Has the heads run the steps that were collected since the first guess, if there was one.
-    pub fn send_guesses(&mut self) -> Result<(), Failure> {
+    pub fn send_guesses(&mut self, ranges: &dyn Ranges) -> Result<(), Failure> {
         if self.guesses.take().is_some() {
-            self.obstacle = self.suspend(Heads::send)?;
+            self.obstacle = self.suspend(|heads| heads.send(ranges))?;
             self.heads.logs.values_mut().for_each(|log| log.restart());
         }
         Ok(())
     }
 
     /// Has the heads undo the steps that no transaction has used. Returns the ranges that have only such steps.
-    pub fn finish(mut self) -> Result<Vec<RangeId>, Failure> {
+    pub fn finish(mut self, ranges: &dyn Ranges) -> Result<Vec<RangeId>, Failure> {
         let (mut unused, mut surplus) = (Vec::new(), Vec::new());
         for (range, log) in &mut self.heads.logs {
             log.cut().for_each(drop);
@@ -226,7 +226,7 @@ impl<'a> Lookahead<'a> {
             surplus.extend((!log.is_unused() && log.has_surplus()).then_some(*range));
         }
         surplus.into_iter().for_each(|range| self.heads.queue_rewind(range));
-        match self.heads.send()? {
+        match self.heads.send(ranges)? {
             None => Ok(unused),
             Some(_) => Err(malformed()),
         }
@@ -245,7 +245,7 @@ impl<'a> Lookahead<'a> {
         Ok(())
     }
 
-    fn suspend<T>(&mut self, wait: impl FnOnce(&mut Heads<'a>) -> Result<T, Failure>) -> Result<T, Failure> {
+    fn suspend<T>(&mut self, wait: impl FnOnce(&mut Heads) -> Result<T, Failure>) -> Result<T, Failure> {
         let result = wait(&mut self.heads);
         self.steps_since_suspension = 0;
         self.run.stopwatch.resume();
@@ -287,6 +287,7 @@ impl<'a> Lookahead<'a> {
         missing: Vec<Missing>,
         results: &mut [Option<StepResult>],
         is_guessable: bool,
+        ranges: &dyn Ranges,
     ) -> Result<(), Failure> {
         if self.is_guessing() {
             self.guess(missing, results, false)
@@ -295,7 +296,7 @@ impl<'a> Lookahead<'a> {
         } else if is_guessable && self.start_guessing(&missing) {
             self.guess(missing, results, true)
         } else {
-            self.fetch(missing, results)
+            self.fetch(missing, results, ranges)
         }
     }
 
@@ -337,11 +338,16 @@ impl<'a> Lookahead<'a> {
     }
 
     /// Has the heads run steps, and waits for their results.
-    fn fetch(&mut self, missing: Vec<Missing>, results: &mut [Option<StepResult>]) -> Result<(), Failure> {
+    fn fetch(
+        &mut self,
+        missing: Vec<Missing>,
+        results: &mut [Option<StepResult>],
+        ranges: &dyn Ranges,
+    ) -> Result<(), Failure> {
         self.undone.clear();
         let places: Vec<_> = missing.iter().map(|it| (it.index, it.range, it.digest)).collect();
         missing.into_iter().for_each(|it| self.heads.queue(it.range, (it.digest, it.step), true));
-        if let Some(obstacle) = self.suspend(Heads::send)? {
+        if let Some(obstacle) = self.suspend(|heads| heads.send(ranges))? {
             return Err(self.failure(obstacle));
         }
         self.run.is_last |= self.has_kept_too_much();
