@@ -375,11 +375,9 @@ impl Coordinator {
         let Some((purpose, range)) = self.links.take_answer(ticket, place) else { return };
         match purpose {
             Purpose::Attempt { transaction, id, phase } => {
-                let reply = reply.into_reply();
-                let bytes = reply.bulk_bytes();
-                let reply = decode(reply);
+                let reply = decode(reply.into_reply());
                 if self.is_current(transaction, id) {
-                    self.with_transaction(transaction, |it, links| it.on_reply(phase, range, (reply, bytes), links));
+                    self.with_transaction(transaction, |it, links| it.on_reply(phase, range, reply, links));
                 } else if let Ok(ParticipantReply::Ran { .. }) = reply {
                     // This `Run` took locks for an attempt that was already aborted, because the `Abort` arrived first. Abort again
                     // to free them.

@@ -23,7 +23,7 @@ use std::time::Duration;
 use keyval_engine::commands::blocking::WaiterId;
 use keyval_engine::commands::cross_range::batch::Verdict;
 use keyval_engine::commands::cross_range::{
-    Copies, Executed, Failure, Finished, MAX_BYTES, ParticipantReply, Results, may_escape, too_large,
+    Copies, Executed, Failure, Finished, ParticipantReply, Results, may_escape,
 };
 use keyval_engine::commands::errors;
 use keyval_engine::commands::signal::{is_try_again, is_unavailable, is_uncertain};
@@ -136,8 +136,6 @@ struct Attempt {
     started: Instant,
     renew_at: Instant,
     steps: Steps,
-    /// The total size of the replies since the coroutine last ran.
-    received_bytes: usize,
     /// Whether the attempt's scripts run on copies.
     is_optimistic: bool,
     phase: Phase,
@@ -248,7 +246,6 @@ impl Transaction {
             started: now,
             renew_at: now + 2 * links.timing().heartbeat_interval(),
             steps: Steps::new((self.number, id), priority),
-            received_bytes: 0,
             is_optimistic: matches!(phase, Phase::Fetching(_)),
             phase,
         });
@@ -403,19 +400,14 @@ impl Transaction {
         &mut self,
         round: Round,
         range: RangeId,
-        (reply, bytes): (Result<ParticipantReply, Reply>, usize),
+        reply: Result<ParticipantReply, Reply>,
         links: &mut Links,
     ) {
         let attempt = self.attempt.as_mut().expect("the reply is for the current attempt");
-        attempt.received_bytes += bytes;
         let is_running = matches!(attempt.phase, Phase::Running(_));
         match (round, reply) {
             (Round::Renew, Ok(ParticipantReply::Lost)) if is_running => self.restart_at_once(links),
             (Round::Renew, _) => attempt.steps.on_renewed(range),
-            // The limits of a script can be raised beyond what a coordinator may hold.
-            (Round::Run, _) if attempt.received_bytes > MAX_BYTES => {
-                self.on_failure(Ok(ParticipantReply::Refused(too_large())), links);
-            }
             (Round::Run, Ok(ParticipantReply::Ran { token, results, writes, clock, waited, draft_bytes })) => {
                 links.observe_clock(clock);
                 let results = Results { results, draft_bytes: draft_bytes.unwrap_or_default() };
@@ -440,11 +432,9 @@ impl Transaction {
 
     /// Resumes the coroutine that runs the transaction's commands, with the results that the heads have returned.
     fn resume(&mut self, links: &mut Links) {
-        let Some(Attempt { phase: Phase::Running(program), steps, groups, received_bytes, .. }) = &mut self.attempt
-        else {
+        let Some(Attempt { phase: Phase::Running(program), steps, groups, .. }) = &mut self.attempt else {
             unreachable!("only a running attempt is resumed");
         };
-        *received_bytes = 0;
         match program.resume(steps.take_results()) {
             Progress::Suspended(Suspension::Steps(work)) => steps.run(work, *groups, links),
             Progress::Suspended(Suspension::Pause) => self.wake_at = Some(links.now.instant + SCRIPT_PAUSE),

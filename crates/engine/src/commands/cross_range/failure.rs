@@ -21,14 +21,6 @@ pub enum Failure {
     Refused(Reply),
 }
 
-/// The error for more than [`MAX_BYTES`] of changes or results.
-pub fn too_large() -> Reply {
-    Reply::error(format!(
-        "ERR a cross-range transaction moves or changes at most {} MiB; nothing was applied, split it or give its keys a common {{hash tag}}",
-        MAX_BYTES >> 20
-    ))
-}
-
 /// The error for more than [`MAX_KEYS`] keys.
 pub fn too_many_keys() -> Reply {
     Reply::error(format!("ERR a cross-range transaction uses at most {MAX_KEYS} keys; nothing was applied, split it"))

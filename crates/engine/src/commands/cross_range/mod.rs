@@ -60,7 +60,7 @@ pub use draft::{Draft, StepContext, locks_of, steps_to_run};
 pub use encoding::{Participants, RangeList};
 pub use evidence::JoinedKeys;
 pub use executor::execute;
-pub use failure::{Failure, MAX_BYTES, MAX_KEYS, too_large, too_many_keys};
+pub use failure::{Failure, MAX_BYTES, MAX_KEYS, too_many_keys};
 pub(crate) use intent::SHARD_FORMAT;
 pub use intent::{IntentHeader, IntentShare, StoredIntent, record_name};
 pub use job::{Executed, Finished, Job};

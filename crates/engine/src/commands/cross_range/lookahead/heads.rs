@@ -9,7 +9,7 @@ use keyval_messages::client::Reply;
 use keyval_types::RangeId;
 
 use super::log::{Digest, RangeLog};
-use crate::commands::cross_range::failure::{Failure, malformed};
+use crate::commands::cross_range::failure::{Failure, MAX_BYTES, malformed};
 use crate::commands::cross_range::protocol::{Plan, Step, StepResult};
 use crate::commands::cross_range::ranges::{Ranges, Results, Work};
 
@@ -75,7 +75,9 @@ impl Heads {
     pub fn send(&mut self, ranges: &dyn Ranges) -> Result<Option<Obstacle>, Failure> {
         let (read_until, mut width) = (self.received.saturating_add(self.limits.read), usize::MAX);
         while !self.queues.is_empty() {
-            let (work, queued) = (self.next_wave(width, read_until.saturating_sub(self.received)), self.queued());
+            // The limits of a script can be raised beyond what a coordinator may receive at once.
+            let reply_room = read_until.saturating_sub(self.received).min(MAX_BYTES);
+            let (work, queued) = (self.next_wave(width, reply_room), self.queued());
             let sent: Vec<(RangeId, usize)> = work.iter().map(|work| (work.range, work.steps.len())).collect();
             let (mut replies, written) = (ranges.run(work)?.into_iter(), self.written);
             let mut obstacle = None;
