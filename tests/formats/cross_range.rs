@@ -126,7 +126,8 @@ fn an_intent_of_level_10_keeps_its_bytes_and_reads_like_an_older_one() {
     let anchor = StoredIntent::parse(RANGE, &anchor).filter(StoredIntent::is_intact).expect("an intent").home();
     assert_eq!((anchor.header.parent, anchor.locked().collect()), (RANGE, vec![Some(&KEY[..])]));
     assert_eq!(anchor.participants().expect("an anchor").ranges.iter().collect::<Vec<_>>(), others());
-    let older = Intent { primary: RANGE, locks: draft.locks(), changes: all_changes(), messages: messages() };
+    let older =
+        Intent { primary: RANGE, locks: LockSet::Keys([KEY].into()), changes: all_changes(), messages: messages() };
     assert_eq!(StoredIntent::upgrade(&codec::encode(&older))[..], golden.bytes("other", &record(&[])));
     golden.finish();
 }

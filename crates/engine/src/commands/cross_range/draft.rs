@@ -182,11 +182,6 @@ impl Draft {
         self.bytes = mark.bytes;
     }
 
-    /// The keys that the draft depends on.
-    pub fn locks(&self) -> LockSet {
-        if self.locks_all { LockSet::All } else { LockSet::Keys(self.keys.clone()) }
-    }
-
     /// Appends the share of an intent that the draft becomes.
     pub fn put_intent(&self, header: IntentHeader<'_>, record: &mut Vec<u8>) {
         let keys = (!self.locks_all).then(|| self.keys.iter().map(|key| &key[..]));
@@ -409,7 +404,11 @@ pub(super) fn run_step(
         Step::Read(read) => read.run(&mut txn),
         Step::Inspect(key) => Presence::of(&mut txn, key).into_reply(),
         Step::Cleared(_) => Reply::ok(),
-        Step::Export { key, with_value } => return export_key(&mut txn, key, *with_value, room),
+        Step::Export { key, .. } => {
+            let record =
+                txn.peek(key).map(|entry| ChangeRef::Put(key, DataRef::Among(b""), entry.expires_ms).to_change());
+            return Ok(StepResult::Records(record.into_iter().collect()));
+        }
         Step::ExportPage { key, from } => {
             if *from == 0 && txn.peek(key).is_some() {
                 txn.touch(key);
@@ -426,8 +425,7 @@ pub(super) fn run_step(
             Reply::Integer(txn.keyspace().count(is_counted) as i64)
         }
         Step::ExportAll => {
-            let keyspace = txn.keyspace();
-            return placeholders::export(keyspace, keyspace.keys(), room).map(StepResult::Records).ok_or(Stop::NoRoom);
+            return placeholders::export(txn.keyspace(), room).map(StepResult::Records).ok_or(Stop::NoRoom);
         }
         Step::Write { changes, messages, .. } => {
             placeholders::apply(changes, messages, keyspace, log);
@@ -456,17 +454,4 @@ fn run_command(txn: &mut Txn<'_>, arguments: &[Bytes], is_scripted: bool) -> Res
         txn.tally().observe(Observation::ScriptCommand(database, call.args));
     }
     Ok(reply)
-}
-
-fn export_key(txn: &mut Txn<'_>, key: &Bytes, with_value: bool, room: &mut usize) -> Result<StepResult, Stop> {
-    let records = match txn.peek(key).map(|entry| entry.expires_ms) {
-        None => Vec::new(),
-        Some(expires_ms) if !with_value => vec![ChangeRef::Put(key, DataRef::Among(b""), expires_ms).to_change()],
-        Some(_) => {
-            txn.touch(key);
-            let keyspace = txn.keyspace();
-            placeholders::export(keyspace, keyspace.peek(key).into_iter(), room).ok_or(Stop::NoRoom)?
-        }
-    };
-    Ok(StepResult::Records(records))
 }

@@ -12,7 +12,7 @@ use super::pages::put_element;
 use super::usage;
 use crate::commands::{ChangeLog, Keyspaces};
 use crate::keyspace::collection::{CollectionId, Stored};
-use crate::keyspace::{Entry, Keyspace, Kind};
+use crate::keyspace::{Keyspace, Kind};
 
 /// What a change takes besides its key and value.
 const OVERHEAD_BYTES: usize = 64;
@@ -149,28 +149,21 @@ pub(super) fn with_id(change: ChangeRef<'_>, id: CollectionId) -> Change {
     }
 }
 
-/// Appends the puts that recreate a key: its elements under `id`, then the key itself.
-fn copy_key(keyspace: &Keyspace, entry: Entry<'_>, id: Option<CollectionId>, records: &mut Vec<Change>) {
-    let Some((id, collection)) = id.zip(keyspace.collection(entry)) else {
-        return records.push(entry.as_change().to_change());
-    };
-    records.extend(collection.iter().keyed().map(|element| put_element(id, element)));
-    records.push(with_id(entry.as_change(), id));
-}
-
-/// The portable puts that recreate these keys. None if they exceed `room`, which is reduced by their size.
-pub(super) fn export<'a>(
-    keyspace: &Keyspace,
-    entries: impl Iterator<Item = Entry<'a>>,
-    room: &mut usize,
-) -> Option<Vec<Change>> {
+/// The portable puts that recreate all keys, each after its elements. None if they exceed `room`,
+/// which is reduced by their size.
+pub(super) fn export(keyspace: &Keyspace, room: &mut usize) -> Option<Vec<Change>> {
     let mut records = Vec::new();
-    for (entry, number) in entries.zip(0..) {
+    for (entry, number) in keyspace.keys().zip(0..) {
         let large = entry.collection_id().and(keyspace.collection(entry));
         let elements = large.map_or(0, |large| large.data_bytes() + large.len() * OVERHEAD_BYTES);
         *room = room.checked_sub(OVERHEAD_BYTES + entry.key().len() + entry.data().len() + elements)?;
-        let id = entry.collection_id().map(|id| CollectionId::placeholder(number, id.kind()));
-        copy_key(keyspace, entry, id, &mut records);
+        let Some((id, large)) = entry.collection_id().zip(large) else {
+            records.push(entry.as_change().to_change());
+            continue;
+        };
+        let id = CollectionId::placeholder(number, id.kind());
+        records.extend(large.iter().keyed().map(|element| put_element(id, element)));
+        records.push(with_id(entry.as_change(), id));
     }
     Some(records)
 }

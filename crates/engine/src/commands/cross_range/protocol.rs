@@ -76,11 +76,11 @@ pub enum Step {
     Probe(Vec<Bytes>),
     /// Replies 1 if a key is unchanged since the `WATCH` that got this token, and otherwise 0.
     Unchanged(Bytes, LockToken),
-    /// Returns the stored records of a key, including its collection elements, so that it can be recreated elsewhere.
+    /// Returns a record with a key's expiry and an empty value, if the key exists.
     Export {
         /// The key to export.
         key: Bytes,
-        /// Whether to export the value too. False if only the key's existence and expiry are needed.
+        /// Always false. A head of 0.4.0 requires the field.
         with_value: bool,
     },
     /// Returns the stored records of every key in the range.

@@ -91,7 +91,8 @@ impl Ranges for Mesh {
             assert_eq!((keyspace.digest(), keyspace.record_count()), before, "a draft changed the keyspace");
             self.commit(log, keyspace);
             assert_eq!(keyspace.digest(), before.0, "staged elements are visible");
-            if !self.is_undisturbed && matches!(draft.locks(), LockSet::Keys(keys) if !keys.contains(&b"other"[..])) {
+            let other = LockSet::Keys(["other".into()].into());
+            if !self.is_undisturbed && draft.missing(other.clone()) == other {
                 disturb(keyspace, draft, round);
             }
             Ok(Results { results, draft_bytes: draft.bytes() })

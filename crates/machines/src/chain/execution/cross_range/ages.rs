@@ -72,22 +72,17 @@ impl KeyTimes {
         }
     }
 
-    /// An instant since which none of the keys has changed.
-    fn latest<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, now: Instant) -> Instant {
+    /// An instant since which a key has not changed.
+    fn latest(&mut self, key: &[u8], now: Instant) -> Instant {
         self.needed_until = now + KEPT_FOR;
         self.times.resize(KEY_TIMES, now);
-        keys.map(|key| self.times[Self::index(key)]).max().unwrap_or(now)
+        self.times[Self::index(key)]
     }
 }
 
 impl RangeData {
-    /// The age of keys that the running command has read.
-    pub(super) fn age<'k>(
-        &self,
-        replication: &Replication,
-        keys: impl Iterator<Item = &'k [u8]>,
-        ctx: &mut Context,
-    ) -> Duration {
+    /// The age of a key that the running command has read.
+    pub(super) fn age(&self, replication: &Replication, key: &[u8], ctx: &mut Context) -> Duration {
         let now = ctx.instant();
         let RangeTimes { mut written, flushed } = self.times;
         // A key that the read has found expired changes now. Where replicas serve reads, so does one that they may not have yet.
@@ -96,7 +91,7 @@ impl RangeData {
             return Duration::ZERO;
         }
         if now < written + RECENT {
-            written = written.min(ctx.shared.key_times.latest(keys, now));
+            written = written.min(ctx.shared.key_times.latest(key, now));
         }
         now.since(written.max(flushed).max(replication.stale_reads_until()))
     }

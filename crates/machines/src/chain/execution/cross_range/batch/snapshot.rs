@@ -78,7 +78,7 @@ impl BatchRun<'_> {
         self.saw_dirty |= is_dirty && waits;
         let is_prepared = self.executor.locks.intents.has_locked(range, key) && !planted::is(Bug::IntentIgnored);
         let is_changing = is_dirty && !waits || is_prepared;
-        let age = if is_changing { Duration::ZERO } else { data.age(self.replication, [key].into_iter(), ctx) };
+        let age = if is_changing { Duration::ZERO } else { data.age(self.replication, key, ctx) };
         // The deletion of an expired key is a write (guard G9). The key then has no age, so the read is tried again.
         let is_kept = match ctx.shared.change_log().is_empty() {
             true => is_first && self.executor.announcements.has_room(ctx),
