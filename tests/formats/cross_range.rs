@@ -63,7 +63,7 @@ fn requests_and_replies_keep_their_bytes() {
         CountKeys,
     );
     let replies = variants!(ParticipantReply:
-        Ran { token: TOKEN, results: Vec::new(), writes: true, clock: 78, waited: Some(Duration::from_micros(1_500)), draft_bytes: None },
+        Ran { token: TOKEN, results: Vec::new(), writes: true, clock: 78, waited_ns: Some(1_500_000), draft_bytes: None },
         Done,
         Lost,
         Retired,
@@ -78,7 +78,7 @@ fn requests_and_replies_keep_their_bytes() {
     let planned = ParticipantRequest::Run { id: ID, priority: 77, token: None, steps: Vec::new(), plan, groups: 0 };
     let grouped = ParticipantRequest::Run { id: ID, priority: 77, token: None, steps: Vec::new(), plan, groups: 5 };
     let (results, draft_bytes) = (Vec::new(), Some(640));
-    let ran = ParticipantReply::Ran { token: TOKEN, results, writes: true, clock: 78, waited: None, draft_bytes };
+    let ran = ParticipantReply::Ran { token: TOKEN, results, writes: true, clock: 78, waited_ns: None, draft_bytes };
     golden = golden
         .cbor(case("Run-with-plan", planned))
         .cbor(case("Ran-with-plan", ran))

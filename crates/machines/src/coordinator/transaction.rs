@@ -408,12 +408,12 @@ impl Transaction {
         match (round, reply) {
             (Round::Renew, Ok(ParticipantReply::Lost)) if is_running => self.restart_at_once(links),
             (Round::Renew, _) => attempt.steps.on_renewed(range),
-            (Round::Run, Ok(ParticipantReply::Ran { token, results, writes, clock, waited, draft_bytes })) => {
+            (Round::Run, Ok(ParticipantReply::Ran { token, results, writes, clock, waited_ns, draft_bytes })) => {
                 links.observe_clock(clock);
                 let results = Results { results, draft_bytes: draft_bytes.unwrap_or_default() };
                 attempt.steps.on_ran(range, token, writes, results);
-                self.report.waits += u32::from(waited.is_some());
-                self.report.waited += waited.unwrap_or_default();
+                self.report.waits += u32::from(waited_ns.is_some());
+                self.report.waited += Duration::from_nanos(waited_ns.unwrap_or_default());
                 if attempt.steps.count_reply() {
                     self.resume(links);
                 }

@@ -5,7 +5,6 @@
 //! docs/internals/protocol.md lists the safety rules.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_messages::chain::Change;
@@ -221,9 +220,8 @@ pub enum ParticipantReply {
         writes: bool,
         /// The highest transaction start time (`priority`) that the head has seen. The coordinator advances its logical clock to it.
         clock: u64,
-        /// How long the request waited for locks, if it did.
-        #[serde(with = "optional_span")]
-        waited: Option<Duration>,
+        /// For how many nanoseconds the request waited for locks, if it did.
+        waited_ns: Option<u64>,
         /// The size of the transaction's uncommitted changes  in this range.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         draft_bytes: Option<usize>,
@@ -240,23 +238,4 @@ pub enum ParticipantReply {
     Refused(Reply),
     /// The head has another version of the key groups than the `Run` request, and has run nothing.
     Stale,
-}
-
-/// [`keyval_types::span`] for an optional duration.
-mod optional_span {
-    use std::time::Duration;
-
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    #[derive(Serialize, Deserialize)]
-    #[serde(transparent)]
-    struct Span(#[serde(with = "keyval_types::span")] Duration);
-
-    pub fn serialize<S: Serializer>(span: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
-        span.map(Span).serialize(serializer)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
-        Ok(Option::<Span>::deserialize(deserializer)?.map(|span| span.0))
-    }
 }

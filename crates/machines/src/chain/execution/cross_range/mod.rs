@@ -181,7 +181,7 @@ impl Executor {
             results,
             writes: holder.draft.writes(),
             clock: ctx.shared.transactions.clock,
-            waited: has_waited.then(|| ctx.instant().since(invocation.reply_to.since)),
+            waited_ns: has_waited.then(|| ctx.instant().since(invocation.reply_to.since).as_nanos() as u64),
             draft_bytes: Some(holder.draft.bytes()),
         })
     }
