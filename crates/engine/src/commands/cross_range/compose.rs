@@ -26,7 +26,7 @@ impl Executor<'_> {
             return Ok(reply);
         }
         for (number, key) in command.call.keys().enumerate() {
-            reply = self.reply(map.range_of(key), command.step(with_keys(command.call, &[number])))?;
+            reply = self.reply(map.range_of(key), command.step(with_keys(command.call, number..number + 1)))?;
             if !is_null(&reply) {
                 break;
             }
@@ -77,7 +77,7 @@ impl Executor<'_> {
     /// `XREAD` and `XREADGROUP`: the same command for each stream.
     pub(super) fn read_streams(&self, command: Command<'_>, map: Locator<'_>) -> Result<Reply, Failure> {
         let reads = |step: &dyn Fn(Vec<Bytes>) -> Step| {
-            let read = |(number, key)| (map.range_of(key), step(with_keys(command.call, &[number])));
+            let read = |(number, key)| (map.range_of(key), step(with_keys(command.call, number..number + 1)));
             self.replies(command.call.keys().enumerate().map(read).collect())
         };
         if command.call.command.writes()

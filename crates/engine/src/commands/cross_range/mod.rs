@@ -68,7 +68,7 @@ pub use layout::Layout;
 pub use optimistic::Copies;
 pub use oversized::{is_oversized, may_be_oversized};
 pub use pages::Page;
-pub use parts::{NarrowedCommand, blocking_parts, with_first_keys};
+pub use parts::with_keys;
 pub use placeholders::apply;
 pub use protocol::{ParticipantReply, ParticipantRequest, Plan, Step, StepResult};
 pub use ranges::{Ranges, Results, Work};

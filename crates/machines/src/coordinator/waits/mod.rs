@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_engine::commands::blocking::{BlockingReply, Interest, WaiterId, Waiting};
-use keyval_engine::commands::cross_range::{JoinedKeys, with_first_keys};
+use keyval_engine::commands::cross_range::{JoinedKeys, with_keys};
 use keyval_engine::commands::signal::{is_unavailable, is_uncertain};
 use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::Reply;
@@ -309,7 +309,7 @@ impl Waits {
         let mut command = client.command.clone();
         if let Some((_, untried)) = client.lines.get(count) {
             let args = arg_list(&client.command.words);
-            command.words = with_first_keys(Call::new(Args(&args)).expect("it was admitted"), *untried).into();
+            command.words = with_keys(Call::new(Args(&args)).expect("it was admitted"), 0..*untried).into();
         }
         let action = Action::Try(command, origin, client.waiter);
         self.actions.push_back(action);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keyval_engine::commands::blocking::BlockingReply;
-use keyval_engine::commands::cross_range::{NarrowedCommand, blocking_parts};
+use keyval_engine::commands::cross_range::with_keys;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
@@ -42,8 +42,8 @@ pub(super) struct Positions {
 struct Query {
     command: Command,
     clients: Vec<Arrival>,
-    /// Each part is sent as a `Join`, which reports the IDs, and a `Leave`.
-    parts: Vec<NarrowedCommand>,
+    /// The number of streams. Each is sent a `Join`, which reports its ID, and a `Leave`.
+    streams: usize,
     outstanding: usize,
     resolution: Resolution,
 }
@@ -58,22 +58,23 @@ impl Positions {
     }
 
     fn ask(&mut self, command: Command, clients: Vec<Arrival>, links: &mut Links) {
-        let parts = {
-            let args = arg_list(&command.1);
-            blocking_parts(Call::new(Args(&args)).expect("it is a valid XREAD"), links.locator(command.0))
-        };
         let number = links.next_own_id();
-        let waiter = links.own_waiter(number);
-        let pair = |part: &NarrowedCommand| {
-            [
-                RangeRequest::join(part.range, waiter, part.arguments.clone().into()),
-                RangeRequest::blocking(part.range, waiter, BlockingStep::Leave),
-            ]
-        };
-        links.submit(Purpose::Positions(number), parts.iter().flat_map(pair).collect());
+        let mut requests = Vec::new();
+        let arguments = command.1.clone();
+        let args = arg_list(&arguments);
+        let call = Call::new(Args(&args)).expect("it is a valid XREAD");
+        for (stream, key) in call.keys().enumerate() {
+            let range = links.locator(command.0).range_of(key);
+            let owner = links.next_own_id();
+            let waiter = links.own_waiter(owner);
+            requests.push(RangeRequest::join(range, waiter, with_keys(call, stream..stream + 1).into()));
+            requests.push(RangeRequest::blocking(range, waiter, BlockingStep::Leave));
+        }
+        let streams = call.keys().count();
+        links.submit(Purpose::Positions(number), requests);
         self.next.insert(command.clone(), Vec::new());
-        let (outstanding, resolution) = (parts.len(), Resolution::Resolved(command.1.clone()));
-        self.queries.insert(number, Query { command, clients, parts, outstanding, resolution });
+        let resolution = Resolution::Resolved(arguments.clone());
+        self.queries.insert(number, Query { command, clients, streams, outstanding: streams, resolution });
     }
 
     /// Returns the result and its clients once all heads have replied.
@@ -83,9 +84,9 @@ impl Positions {
         reply: Response,
         links: &mut Links,
     ) -> Option<(Resolution, Vec<Arrival>)> {
-        let (part, is_join) = (place as usize / 2, place.is_multiple_of(2));
+        let is_join = place.is_multiple_of(2);
         let query = self.queries.get_mut(&number).filter(|_| is_join)?;
-        query.note(part, reply);
+        query.note(place as usize / 2, reply);
         if query.outstanding > 0 {
             return None;
         }
@@ -98,9 +99,8 @@ impl Positions {
 }
 
 impl Query {
-    fn note(&mut self, part: usize, reply: Response) {
+    fn note(&mut self, stream: usize, reply: Response) {
         self.outstanding -= 1;
-        let numbers = &self.parts[part].key_numbers;
         let Resolution::Resolved(arguments) = &mut self.resolution else { return };
         let reply = match reply {
             Response::Reply(reply) => reply,
@@ -108,9 +108,9 @@ impl Query {
             rejected => return self.resolution = Resolution::Failed(rejected),
         };
         match reply.into() {
-            BlockingReply::Blocked(ids) if ids.len() == numbers.len() => {
-                let first = arguments.len() - self.parts.iter().map(|it| it.key_numbers.len()).sum::<usize>();
-                numbers.iter().zip(ids).for_each(|(number, id)| arguments[first + number] = id);
+            BlockingReply::Blocked(mut ids) if ids.len() == 1 => {
+                let first_id = arguments.len() - self.streams;
+                arguments[first_id + stream] = ids.remove(0);
             }
             BlockingReply::Result(error) => self.resolution = Resolution::Failed(error.into()),
             _ => self.resolution = Resolution::Invalid,
