@@ -22,6 +22,7 @@ pub mod router;
 pub mod scripts;
 pub mod search;
 pub mod store;
+mod timers;
 
 /// The fast path, on which a client session executes commands directly on its worker's store, bypassing the router.
 pub mod direct {

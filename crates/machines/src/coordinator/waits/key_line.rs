@@ -66,8 +66,6 @@ pub(super) struct KeyLine {
     pub is_known: bool,
     /// When a line without clients is dropped.
     pub ends_at: Option<Instant>,
-    /// The line's entry among the timers of all lines.
-    pub timer: Option<Instant>,
     supply: u64,
     claims: Claims,
     turn: Option<Turn>,
@@ -116,7 +114,6 @@ impl KeyLine {
             unconfirmed: BTreeSet::new(),
             is_known: false,
             ends_at: None,
-            timer: None,
             supply: 0,
             claims: Claims::default(),
             turn: None,

@@ -8,6 +8,7 @@ use keyval_types::Instant;
 use super::Arrivals;
 use super::key_line::{KeyLine, Subject};
 use crate::coordinator::links::Links;
+use crate::timers::Timers;
 
 /// How long a line outlives its last client, so that a worker which repeats its pop finds the registration in place.
 const LINGER: Duration = Duration::from_secs(5);
@@ -19,7 +20,7 @@ const MAX_LINGERING: usize = 8192;
 pub(super) struct KeyLines {
     lines: BTreeMap<u64, KeyLine>,
     ids: BTreeMap<Subject, u64>,
-    timers: BTreeSet<(Instant, u64)>,
+    timers: Timers<u64>,
     /// The lines that must be advanced before the step ends.
     changed: BTreeSet<u64>,
 }
@@ -65,11 +66,9 @@ impl KeyLines {
             true => line.reset(links),
             false => line.advance(arrivals, links),
         }
-        let deadline = line.deadline().filter(|_| !is_over);
-        if line.timer != deadline {
-            line.timer.into_iter().for_each(|at| _ = self.timers.remove(&(at, id)));
-            self.timers.extend(deadline.map(|at| (at, id)));
-            line.timer = deadline;
+        match line.deadline().filter(|_| !is_over) {
+            Some(deadline) => self.timers.set(id, deadline),
+            None => self.timers.cancel(id),
         }
         if is_over {
             self.ids.remove(&line.subject);
@@ -78,11 +77,14 @@ impl KeyLines {
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        self.timers.first().map(|(at, _)| *at)
+        self.timers.deadline()
     }
 
     pub fn on_timer(&mut self, now: Instant) {
-        self.changed.extend(self.timers.iter().take_while(|(at, _)| *at <= now).map(|(_, id)| *id));
+        while let Some((_, id)) = self.timers.first_due(now) {
+            self.timers.cancel(id);
+            self.changed.insert(id);
+        }
     }
 
     pub fn reset_all(&mut self, links: &mut Links) {

@@ -14,6 +14,7 @@ use super::claims::{ByAge, Claim, HolderId, Lock, Rank};
 use super::is_up;
 use super::lines::Lines;
 use crate::chain::context::Context;
+use crate::timers::Timers;
 
 /// Locks are dropped this many failure timeouts after their lease has expired.
 const KEPT_TIMEOUTS: u32 = 3;
@@ -31,8 +32,6 @@ pub(in crate::chain::execution) struct LockHolder {
     has_lapsed: bool,
     /// Its entries in `Holders::by_lock`.
     locks: BTreeSet<Lock>,
-    /// Its entry in `Holders::checks`.
-    check_at: Instant,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -40,7 +39,7 @@ pub(super) struct Holders {
     all: BTreeMap<HolderId, LockHolder>,
     by_lock: ByAge<Lock, AttemptId>,
     /// When each holder's lease is looked at next.
-    checks: BTreeSet<(Instant, HolderId)>,
+    checks: Timers<HolderId>,
 }
 
 /// When the locks that a request takes expire; `since` is when it arrived (guard T11). A request that
@@ -102,7 +101,6 @@ impl Holders {
             lease_until: Instant(0),
             has_lapsed: false,
             locks: BTreeSet::new(),
-            check_at: Instant(0),
         });
         holder.token = token;
         for lock in claim.implied() {
@@ -130,9 +128,7 @@ impl Holders {
 
     fn schedule(&mut self, id: HolderId, check_at: Instant, has_lapsed: bool) -> &mut LockHolder {
         let holder = self.all.get_mut(&id).expect("the attempt has locks");
-        self.checks.remove(&(holder.check_at, id));
-        self.checks.insert((check_at, id));
-        holder.check_at = check_at;
+        self.checks.set(id, check_at);
         holder.has_lapsed = has_lapsed;
         holder
     }
@@ -140,7 +136,7 @@ impl Holders {
     /// Drops a holder's locks, and wakes the next requests that wait for them.
     pub fn remove(&mut self, id: HolderId, lines: &mut Lines) {
         let Some(holder) = self.all.remove(&id) else { return };
-        self.checks.remove(&(holder.check_at, id));
+        self.checks.cancel(id);
         for lock in &holder.locks {
             self.by_lock.remove(*lock, (holder.rank, id.attempt));
         }
@@ -148,13 +144,13 @@ impl Holders {
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        self.checks.first().map(|(at, _)| *at)
+        self.checks.deadline()
     }
 
     /// Looks at the holders whose lease has expired: lets them lapse, at once if their coordinator is down, and drops them in the end.
     pub fn check_leases(&mut self, lines: &mut Lines, ctx: &Context) {
         let now = ctx.instant();
-        while let Some(&(due, id)) = self.checks.first().filter(|(due, _)| *due <= now) {
+        while let Some((due, id)) = self.checks.first_due(now) {
             let timing = ctx.shared.mesh.timing();
             let lease_until = self.all[&id].lease_until;
             let lapses_at = lease_until + timing.failure_timeout;

@@ -11,6 +11,7 @@ use keyval_types::Instant;
 
 use super::claims::{Access, ByAge, Conflict, HolderId, Lock, Rank};
 use crate::chain::execution::held::RequestNumber;
+use crate::timers::Timers;
 
 /// Reads, writes and lock requests wait for different things, so each kind has a line of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,9 +23,9 @@ enum Kind {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lines {
-    /// Each request's conflict, and when its patience is looked at next.
-    blocked: BTreeMap<RequestNumber, (Box<Conflict>, Instant)>,
-    checks: BTreeSet<(Instant, RequestNumber)>,
+    blocked: BTreeMap<RequestNumber, Box<Conflict>>,
+    /// When each request's patience is looked at next.
+    pub checks: Timers<RequestNumber>,
     lines: ByAge<(Lock, Kind), RequestNumber>,
     /// The requests whose claims make each lock an obstacle for younger transactions.
     reservations: ByAge<Lock, RequestNumber>,
@@ -49,7 +50,7 @@ impl Lines {
     }
 
     pub fn get(&self, number: RequestNumber) -> Option<&Conflict> {
-        self.blocked.get(&number).map(|(conflict, _)| &**conflict)
+        self.blocked.get(&number).map(Box::as_ref)
     }
 
     pub fn of_attempt(&self, id: HolderId) -> Option<RequestNumber> {
@@ -66,16 +67,16 @@ impl Lines {
         conflict.claim.implied().for_each(|lock| self.reservations.insert(lock, place));
         self.lines.insert(line_of(&conflict), place);
         self.attempts.extend(conflict.claim.access.holder().map(|id| (id, number)));
-        self.checks.insert((check_at, number));
-        self.blocked.insert(number, (conflict, check_at));
+        self.checks.set(number, check_at);
+        self.blocked.insert(number, conflict);
     }
 
     /// Withdraws a request's claim, and wakes those that it held back.
     pub fn remove(&mut self, number: RequestNumber) -> Option<Box<Conflict>> {
-        let (conflict, check_at) = self.blocked.remove(&number)?;
+        let conflict = self.blocked.remove(&number)?;
         let place = (conflict.rank, number);
         self.leave(line_of(&conflict), place);
-        self.checks.remove(&(check_at, number));
+        self.checks.cancel(number);
         for lock in conflict.claim.implied() {
             if self.reservations.remove(lock, place) {
                 self.wake([lock]);
@@ -89,7 +90,7 @@ impl Lines {
 
     /// Moves a request to the line of another obstacle.
     pub fn move_to(&mut self, number: RequestNumber, obstacle: Lock) {
-        let (conflict, _) = self.blocked.get_mut(&number).expect("the request is blocked");
+        let conflict = self.blocked.get_mut(&number).expect("the request is blocked");
         let place = (conflict.rank, number);
         let left = line_of(conflict);
         conflict.obstacle = obstacle;
@@ -120,16 +121,5 @@ impl Lines {
     /// The oldest woken request. It stays in its line.
     pub fn next_woken(&mut self) -> Option<RequestNumber> {
         self.woken.pop_first().map(|(_, number)| number)
-    }
-
-    /// The next check of a request's patience.
-    pub fn next_check(&self) -> Option<(Instant, RequestNumber)> {
-        self.checks.first().copied()
-    }
-
-    pub fn postpone_check(&mut self, number: RequestNumber, until: Instant) {
-        let (_, check_at) = self.blocked.get_mut(&number).expect("the request is blocked");
-        self.checks.remove(&(std::mem::replace(check_at, until), number));
-        self.checks.insert((until, number));
     }
 }

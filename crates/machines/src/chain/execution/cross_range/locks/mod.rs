@@ -15,10 +15,9 @@
 mod claims;
 mod holders;
 mod intents;
-mod kept_ranks;
 mod lines;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use keyval_engine::commands::cross_range::{Draft, StoredIntent};
@@ -31,13 +30,13 @@ use claims::{Extent, Lock};
 use holders::{Holders, LockHolder};
 use intents::Intent;
 pub(in crate::chain::execution) use intents::Intents;
-use kept_ranks::KeptRanks;
 use lines::Lines;
 
 use crate::chain::context::Context;
 use crate::chain::execution::execute::Blocked;
 use crate::chain::execution::held::RequestNumber;
 use crate::chain::execution::request::QueueId;
+use crate::timers::Timers;
 
 /// Keeps the checks of a blocked request apart even if `client.park` is 0.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
@@ -71,7 +70,11 @@ pub(in crate::chain::execution) struct Locks {
     holders: Holders,
     pub intents: Intents,
     lines: Lines,
-    kept_ranks: KeptRanks,
+    /// The ages of commands that have stopped waiting without having run. Such a command comes back as
+    /// the next one of its queue, and would starve if it were the youngest each time (guard T2).
+    kept_ranks: BTreeMap<QueueId, Rank>,
+    /// When each of those ranks is forgotten, because its command has not come back.
+    kept_until: Timers<QueueId>,
     /// The waiting requests of attempts that have ended.
     cancelled: BTreeSet<RequestNumber>,
 }
@@ -259,7 +262,7 @@ impl Locks {
 
     /// Counts the wait of a request that has just arrived, unless it is an attempt's or has waited before.
     pub fn count_wait(&mut self, queue: QueueId, conflict: &Conflict, ctx: &mut Context) {
-        if conflict.claim.access.holder().is_none() && !self.kept_ranks.remove(queue) {
+        if conflict.claim.access.holder().is_none() && !self.forget_rank(queue) {
             ctx.shared.transactions.waits += 1;
         }
     }
@@ -267,23 +270,28 @@ impl Locks {
     /// Remembers the age of a command that goes back to its router. An attempt brings its own.
     pub fn keep_rank(&mut self, queue: QueueId, conflict: &Conflict, ctx: &Context) {
         if conflict.claim.access.holder().is_none() {
-            self.kept_ranks.keep(queue, conflict.rank, ctx.instant() + ctx.shared.park);
+            self.kept_ranks.insert(queue, conflict.rank);
+            self.kept_until.set(queue, ctx.instant() + ctx.shared.park);
         }
     }
 
     pub fn kept_rank(&self, queue: QueueId) -> Option<Rank> {
-        self.kept_ranks.get(queue)
+        self.kept_ranks.get(&queue).copied()
     }
 
-    pub fn forget_rank(&mut self, queue: QueueId) {
-        self.kept_ranks.remove(queue);
+    /// Returns whether the queue had a rank.
+    pub fn forget_rank(&mut self, queue: QueueId) -> bool {
+        self.kept_until.cancel(queue);
+        self.kept_ranks.remove(&queue).is_some()
     }
 
     /// Lets leases and kept ranks run out.
     #[inline]
     pub fn check_leases(&mut self, ctx: &Context) {
         self.holders.check_leases(&mut self.lines, ctx);
-        self.kept_ranks.expire(ctx.instant());
+        while let Some((_, queue)) = self.kept_until.first_due(ctx.instant()) {
+            self.forget_rank(queue);
+        }
     }
 
     /// Whether the obstacle of a blocked request may be gone.
@@ -306,20 +314,19 @@ impl Locks {
             let Some(next) = self.obstacle(claim, *rank) else { return Some(LockEvent::Free(number)) };
             self.lines.move_to(number, next);
         }
-        while let Some((check_at, number)) = self.lines.next_check().filter(|(check_at, _)| *check_at <= now) {
+        while let Some((check_at, number)) = self.lines.checks.first_due(now) {
             let conflict = self.lines.get(number).expect("a checked request is blocked");
             if !self.is_stuck(conflict, ctx) {
                 return Some(LockEvent::StillLocked(number));
             }
             // Behind a stuck intent, a request times out like any held one. The next check comes just before that.
             let next_check = check_at + ctx.shared.park / 2;
-            self.lines.postpone_check(number, next_check.max(now + MIN_CHECK_INTERVAL));
+            self.lines.checks.set(number, next_check.max(now + MIN_CHECK_INTERVAL));
         }
         None
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        let check = self.lines.next_check().map(|(at, _)| at);
-        [check, self.holders.deadline(), self.kept_ranks.deadline()].into_iter().flatten().min()
+        [self.lines.checks.deadline(), self.holders.deadline(), self.kept_until.deadline()].into_iter().flatten().min()
     }
 }
