@@ -19,7 +19,6 @@ use keyval_messages::cross_range::{AttemptId, Overdue};
 use keyval_types::RangeId;
 use smallvec::SmallVec;
 
-use super::commit::Committed;
 use super::links::{Answer, Links, Recipient};
 use super::parts::Parts;
 
@@ -94,7 +93,7 @@ fn parts_of(ranges: Vec<RangeId>, links: &Links) -> Parts {
 
 impl Cleanup {
     /// Has a committed transaction's intents applied, and then its decisions deleted.
-    pub fn apply(&mut self, Committed { id, parts }: Committed, links: &mut Links) {
+    pub fn apply(&mut self, id: AttemptId, parts: Parts, links: &mut Links) {
         let deciders = parts.anchors().collect();
         self.end((id, Action::Apply), parts, deciders, links);
     }

@@ -86,13 +86,6 @@ pub(super) enum Progress {
     Unknown,
 }
 
-/// A committed attempt whose intents have yet to be applied.
-#[derive(Debug)]
-pub(super) struct Committed {
-    pub id: AttemptId,
-    pub parts: Parts,
-}
-
 #[derive(Debug)]
 pub(super) struct Commit {
     transaction: u64,
@@ -282,7 +275,10 @@ impl Commit {
                 assert!(self.prepared < self.parts.anchors().len(), "{:?} is aborted with all its intents", self.id);
                 Progress::Failed(refusal)
             }
-            (None, Some(error)) if self.may_have_committed() => self.doubt(error, links),
+            (None, Some(_)) if self.may_have_committed() && !planted::is(Bug::DoubtAborts) => {
+                self.cancel(links);
+                Progress::Waiting
+            }
             (None, Some(error)) => Progress::Failed(Err(error)),
             (None, None) if !self.may_have_committed() => {
                 self.send_wave(links);
@@ -300,14 +296,6 @@ impl Commit {
         }
     }
 
-    fn doubt(&self, error: Reply, links: &mut Links) -> Progress {
-        if planted::is(Bug::DoubtAborts) {
-            return Progress::Failed(Err(error));
-        }
-        self.cancel(links);
-        Progress::Waiting
-    }
-
     /// The attempt has committed.
     fn publish(&self, links: &mut Links) -> Progress {
         match self.content {
@@ -319,18 +307,20 @@ impl Commit {
         }
     }
 
-    /// The ranges to abort in.
-    pub fn into_parts(self) -> Parts {
-        self.parts
+    /// Has the locks and intents dropped.
+    pub fn abort(self, links: &mut Links) {
+        links.with_cleanup(|cleanup, links| cleanup.abort(self.id, self.parts, links));
     }
 
-    /// Ends a commit that has succeeded. There are no results if recovery has committed it, and a head's reply was lost.
-    pub fn finish(self, links: &Links) -> (Option<Vec<Finished>>, Committed) {
-        let finished = match self.content {
+    /// Ends a commit that has succeeded, and has its intents applied. There are no results if recovery
+    /// has committed it, and a head's reply was lost.
+    pub fn finish(self, links: &mut Links) -> Option<Vec<Finished>> {
+        // This goes ahead of the next group's requests, so that those find the keys free.
+        links.with_cleanup(|cleanup, links| cleanup.apply(self.id, self.parts, links));
+        match self.content {
             Content::Drafts { finished, .. } | Content::Checked { finished, .. } => Some(finished),
             Content::Commands { division, missing } => (missing == 0 || division.needs_no_results())
                 .then(|| division.finish(links.locator(Database::ZERO.spanning_range()))),
-        };
-        (finished, Committed { id: self.id, parts: self.parts })
+        }
     }
 }

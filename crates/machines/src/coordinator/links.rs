@@ -12,7 +12,7 @@ use keyval_engine::commands::groups::Locator;
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::AttemptId;
 use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
-use keyval_types::{FeatureLevel, Instant, NodeId, Now, RangeId, Timing};
+use keyval_types::{FeatureLevel, NodeId, Now, RangeId, Timing};
 use keyval_wire::codec;
 use smallvec::SmallVec;
 
@@ -121,7 +121,7 @@ pub(super) struct Links {
     unsubmitted: Vec<Input>,
     submissions: BTreeMap<u64, Submission>,
     cleanup: Cleanup,
-    batches: Batches,
+    pub batches: Batches,
     /// The recipients of each batch that has been submitted, by its ticket.
     sent_batches: BTreeMap<u64, Vec<Recipient>>,
 }
@@ -289,18 +289,6 @@ impl Links {
         self.cleanup = cleanup;
     }
 
-    pub fn has_unsent_batches(&self) -> bool {
-        !self.batches.is_empty()
-    }
-
-    pub fn deadline(&self) -> Option<Instant> {
-        self.batches.deadline()
-    }
-
-    pub fn on_timer(&mut self) {
-        self.batches.on_timer(self.now.instant);
-    }
-
     pub fn submit_batches(&mut self) {
         while let Some(batch) = self.batches.pop() {
             self.submit_batch(batch);
@@ -309,16 +297,16 @@ impl Links {
 
     fn submit_batch(&mut self, batch: CommitBatch) {
         let (request, recipients) = batch.into_request();
-        let ticket = OWN_TICKET | self.next_number();
         let session = self.next_own_id();
+        let ticket = self.enqueue(session, vec![request]);
         self.sent_batches.insert(ticket, recipients);
-        self.unsubmitted.push(Input::Submit {
-            ticket,
-            session,
-            requests: vec![request],
-            passes_on: true,
-            reads_here: false,
-        });
+    }
+
+    /// Queues requests for the router, and returns their ticket.
+    fn enqueue(&mut self, session: u64, requests: Vec<RangeRequest>) -> u64 {
+        let ticket = OWN_TICKET | self.next_number();
+        self.unsubmitted.push(Input::Submit { ticket, session, requests, passes_on: true, reads_here: false });
+        ticket
     }
 
     /// The recipients of the batch that was submitted with this ticket, if it was one.
@@ -338,9 +326,10 @@ impl Links {
         }
         // A request must not overtake the end of an earlier transaction on its keys.
         self.submit_batches();
-        let (ticket, ranges) = (OWN_TICKET | self.next_number(), requests.iter().map(|it| it.range).collect());
-        self.submissions.insert(ticket, Submission { purpose, ranges, unanswered: requests.len() });
-        self.unsubmitted.push(Input::Submit { ticket, session, requests, passes_on: true, reads_here: false });
+        let ranges = requests.iter().map(|request| request.range).collect();
+        let submission = Submission { purpose, ranges, unanswered: requests.len() };
+        let ticket = self.enqueue(session, requests);
+        self.submissions.insert(ticket, submission);
     }
 
     /// Has the router refuse what [`Links::submit_as`] has submitted, unless it may have been applied.

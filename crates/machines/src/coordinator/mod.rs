@@ -44,7 +44,6 @@ use keyval_engine::commands::scripting::{Clock, MAX_RUNNING_SCRIPTS, ScriptLimit
 use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::AttemptId;
-use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
 use keyval_types::{Database, Instant, Now, RangeId};
@@ -148,7 +147,7 @@ impl Machine for Coordinator {
             Input::Submit { ticket, session, requests, .. }
                 if requests.first().is_some_and(RangeRequest::is_spanning) =>
             {
-                self.on_pipeline(Pipeline::new((Owner::Session(ticket), session), requests));
+                self.start_pipeline(Owner::Session(ticket), session, requests);
             }
             Input::Overdue(overdue) => self.links.with_cleanup(|cleanup, links| cleanup.on_overdue(overdue, links)),
             input => {
@@ -163,7 +162,7 @@ impl Machine for Coordinator {
 
     fn deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
-        [self.router.deadline(), timer, self.links.deadline(), self.waits.deadline(), self.sweeps.deadline()]
+        [self.router.deadline(), timer, self.links.batches.deadline(), self.waits.deadline(), self.sweeps.deadline()]
             .into_iter()
             .flatten()
             .min()
@@ -200,7 +199,7 @@ impl Coordinator {
 
     /// See [`Coordinator::defer_batches`].
     pub fn has_unsent_batches(&self) -> bool {
-        self.links.has_unsent_batches()
+        !self.links.batches.is_empty()
     }
 
     /// The worker's router, through which the coordinator sends all requests.
@@ -290,7 +289,7 @@ impl Coordinator {
 
     fn start_pull(&mut self, id: TaskId, request: RangeRequest) {
         let session = self.links.next_own_id();
-        self.on_pipeline(Pipeline::new((Owner::Sweep(id), session), vec![request]));
+        self.start_pipeline(Owner::Sweep(id), session, vec![request]);
     }
 
     /// A transaction moves the keys that a head could not.
@@ -305,7 +304,7 @@ impl Coordinator {
         let may_write = self.links.dictionary.as_ref().is_some_and(|known| known.paused.is_none());
         if may_write && let Some(request) = self.links.fetches.start() {
             let session = self.links.next_own_id();
-            self.on_pipeline(Pipeline::new((Owner::Fetch, session), vec![request]));
+            self.start_pipeline(Owner::Fetch, session, vec![request]);
         }
     }
 
@@ -329,7 +328,7 @@ impl Coordinator {
         for number in due.map(|(_, number)| *number).collect::<Vec<_>>() {
             self.with_transaction(number, Transaction::on_timer);
         }
-        self.links.on_timer();
+        self.links.batches.on_timer(self.links.now.instant);
         self.sweeps.on_timer(self.links.now.instant);
         self.with_waits(|waits, links| waits.on_timer(links.now.instant));
     }
@@ -344,7 +343,7 @@ impl Coordinator {
                 self.on_answer(ticket, place, reply);
             }
             for Run { id, session, requests } in self.router.take_runs() {
-                self.on_pipeline(Pipeline::new((Owner::Router(id), session), requests));
+                self.start_pipeline(Owner::Router(id), session, requests);
             }
             self.advance_sweeps();
             self.start_fetch();
@@ -418,10 +417,6 @@ impl Coordinator {
 
     fn is_current(&self, transaction: u64, id: AttemptId) -> bool {
         self.transactions.get(&transaction).is_some_and(|entry| entry.transaction.attempt() == Some(id))
-    }
-
-    fn on_blocking(&mut self, waiter: WaiterId, blocking: BlockingStep, origin: Origin, whole: RangeRequest) {
-        self.with_waits(|waits, links| waits.on_request((waiter, blocking), origin, whole, links));
     }
 
     /// Calls `step` on the blocked clients, and then does what they need.

@@ -56,13 +56,6 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    pub fn new((owner, session): (Owner, u64), requests: Vec<RangeRequest>) -> Self {
-        debug_assert!(requests.iter().all(RangeRequest::is_spanning), "{requests:?}");
-        let writes = requests.iter().map(|request| request.write).collect();
-        let queued = (0..).zip(requests.into_iter().map(|request| RangeRequest { session, ..request })).collect();
-        Self { owner, queued, writes, failed: None, running: 0, replies: Vec::new() }
-    }
-
     fn answer(&mut self, place: u32, reply: Response, effects: &mut Vec<Effect>) {
         match self.owner {
             Owner::Session(ticket) => effects.push(Effect::Answer { ticket, place, reply }),
@@ -90,7 +83,11 @@ impl Pipeline {
 }
 
 impl Coordinator {
-    pub(super) fn on_pipeline(&mut self, pipeline: Pipeline) {
+    pub(super) fn start_pipeline(&mut self, owner: Owner, session: u64, requests: Vec<RangeRequest>) {
+        debug_assert!(requests.iter().all(RangeRequest::is_spanning), "{requests:?}");
+        let writes = requests.iter().map(|request| request.write).collect();
+        let queued = (0..).zip(requests.into_iter().map(|request| RangeRequest { session, ..request })).collect();
+        let pipeline = Pipeline { owner, queued, writes, failed: None, running: 0, replies: Vec::new() };
         let number = self.links.next_number();
         self.pipelines.insert(number, pipeline);
         self.advance(number);
@@ -120,7 +117,8 @@ impl Coordinator {
         let (place, request) = pipeline.queued.pop_front().expect("a command is next");
         pipeline.running = 1;
         if let RangeOperation::Blocking(waiter, blocking) = request.operation {
-            return self.on_blocking(waiter, blocking, (number, place), request);
+            return self
+                .with_waits(|waits, links| waits.on_request((waiter, blocking), (number, place), request, links));
         }
         // A head that has diverted a read would not serve its part of a snapshot either.
         let is_of_session = matches!(pipeline.owner, Owner::Session(_));

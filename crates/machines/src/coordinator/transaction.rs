@@ -496,10 +496,7 @@ impl Transaction {
             links.odds.note_script(&self.members[0].request, true);
         }
         self.report.ranges = commit.ranges() as u32;
-        let (finished, committed) = commit.finish(links);
-        // This goes ahead of the next group's requests, so that those find the keys free.
-        links.with_cleanup(|cleanup, links| cleanup.apply(committed, links));
-        match finished {
+        match commit.finish(links) {
             Some(finished) => self.finish(finished, links),
             None => self.end_all(&lost_results(), Ending::Uncertain),
         }
@@ -601,9 +598,7 @@ impl Transaction {
             links.odds.note_script(&self.members[0].request, false);
         }
         match attempt.phase {
-            Phase::Committing(commit) => {
-                return links.with_cleanup(|cleanup, links| cleanup.abort(attempt.id, commit.into_parts(), links));
-            }
+            Phase::Committing(commit) => return commit.abort(links),
             Phase::Running(program) => program.retire(&mut links.stacks),
             Phase::Fetching(_) | Phase::Validating(_) => {}
         }
