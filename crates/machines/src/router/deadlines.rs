@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::refusals::{self, ParkReason};
-use super::state::{CommandId, Destination, Route, Sent};
+use super::state::{CommandId, Destination, Sent};
 use super::{Effect, Router};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_messages::ownership::MemberState;
@@ -132,7 +132,7 @@ impl Router {
             ParkReason::Moving | ParkReason::Held => return self.has_waited_for_room(now, command),
             ParkReason::Unreachable | ParkReason::Lost => false,
         };
-        is_queued && matches!(self.route(request.range), Route::To(head) if self.is_delayed(now, request.range, head))
+        is_queued && self.route(request.range).is_some_and(|head| self.is_delayed(now, request.range, head))
     }
 
     /// Whether a command that its head has returned was probably waiting for the mesh to spread,
@@ -141,7 +141,7 @@ impl Router {
         let request = self.request(command);
         now < self.large_transfers.latest()
             && self.dictionary().is_some_and(|dictionary| dictionary.is_spreading_urgently())
-            && matches!(self.route(request.range), Route::To(_))
+            && self.route(request.range).is_some()
             && !self.entry(command).numbering.is_in_doubt()
             && refusals::bytes_of(request) < LARGE_TRANSFER_BYTES
     }
@@ -152,15 +152,13 @@ impl Router {
 
     /// Whether this node or a replica of the range is busy with a large value. A suspected node is not waited for.
     fn is_delayed(&self, now: Instant, range: RangeId, to: Destination) -> bool {
-        let Some(adoption) = &self.adoption else { return false };
-        let dictionary = &adoption.published.dictionary;
+        let Some(dictionary) = self.dictionary() else { return false };
         if let Destination::There(node, _) = to
             && dictionary.member(node).is_none_or(|member| member.standing == MemberState::Suspect)
         {
             return false;
         }
         let transfers = &self.large_transfers;
-        let chain = dictionary.chains.get(usize::from(range.0));
-        now < transfers.until(self.config.me) || chain.is_some_and(|chain| now < transfers.until_in(chain))
+        now < transfers.until(self.config.me) || self.chain(range).is_some_and(|chain| now < transfers.until_in(chain))
     }
 }

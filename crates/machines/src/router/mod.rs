@@ -52,9 +52,7 @@ use self::diversion::Diversions;
 use self::raw::{RawEffect, RawInput, RawState, Retried};
 use self::redirects::RecentRedirects;
 use self::refusals::ParkReason;
-use self::state::{
-    CommandId, Destination, Entry, LinkState, Outgoing, Queues, RangeState, Route, Sent, SubmittedCommands,
-};
+use self::state::{CommandId, Destination, Entry, LinkState, Outgoing, Queues, RangeState, Sent, SubmittedCommands};
 use crate::Machine;
 use crate::exactly_once::{Numbers, Sender};
 use crate::large_transfers::LargeTransfers;
@@ -62,6 +60,7 @@ use keyval_control::dictionary::Dictionary;
 use keyval_control::heartbeat::Adoption;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::cross_range::{Overdue, Report};
+use keyval_messages::ownership::Chain;
 use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_messages::response::{Rejection, Response};
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
@@ -232,7 +231,7 @@ pub struct Router {
     last_message: u64,
     /// Each session's outstanding commands for each range, tracked so that they are applied in order.
     queues: Queues,
-    /// The cached head and the retry backoff of each range, indexed by range id.
+    /// The retry backoff of each range, indexed by range id.
     range_states: Vec<RangeState>,
     /// All parked commands (those held until they can be sent to a head), by the deadline that each had when it was last
     /// checked. A deadline may have been extended since.
@@ -420,7 +419,7 @@ impl Router {
     /// Decides whether to send, hold or redirect a session's new command for a range, assuming that no earlier command must go
     /// first.
     fn decide(&mut self, now: Instant, session: u64, range: RangeId, forwards: bool) -> Action {
-        let Route::To(to) = self.cached_route(range) else { return Action::Park(ParkReason::Moving) };
+        let Some(to) = self.route(range) else { return Action::Park(ParkReason::Moving) };
         if let Destination::There(node, _) = to {
             if !forwards && !self.redirects.should_forward(now, session, range) {
                 return if self.is_probably_down(now, node) {
@@ -442,51 +441,29 @@ impl Router {
     /// Whether this node may serve reads of a range as a replica that is not the head. If the store then cannot, the read goes to
     /// the head.
     fn is_read_here(&self, range: RangeId) -> bool {
-        let Some(adoption) = &self.adoption else { return false };
-        let dictionary = &adoption.published.dictionary;
-        let Some(chain) = dictionary.chains.get(range.0 as usize).filter(|_| dictionary.settings.read_any.is_some())
-        else {
-            return false;
-        };
-        let (me, incarnation) = (self.config.me, self.config.incarnation);
-        let heads = chain.head().is_some_and(|head| head.node == me);
-        let serves = chain.replica(me, incarnation).is_some_and(|holder| holder.state.serves());
+        let is_allowed = self.dictionary().is_some_and(|known| known.settings.read_any.is_some());
+        let Some(chain) = self.chain(range).filter(|_| is_allowed) else { return false };
+        let heads = chain.head().is_some_and(|head| head.node == self.config.me);
+        let serves = chain.replica(self.config.me, self.config.incarnation).is_some_and(|holder| holder.state.serves());
         serves && !heads
     }
 
     /// The head of a range in the adopted dictionary. There is no route while the listed head is known to be dead, or is an earlier
     /// incarnation of this node.
-    fn route(&self, range: RangeId) -> Route {
-        let Some(adoption) = &self.adoption else { return Route::Nobody };
-        let dictionary = &adoption.published.dictionary;
-        let head = dictionary.chains.get(range.0 as usize).and_then(|chain| chain.head());
-        match head {
-            Some(head) if head.node == self.config.me && head.incarnation == self.config.incarnation => {
-                Route::To(Destination::Here)
-            }
-            Some(head) if head.node != self.config.me && self.may_be_alive(head.node, head.incarnation) => {
-                Route::To(Destination::There(head.node, head.incarnation))
-            }
-            _ => Route::Nobody,
+    fn route(&self, range: RangeId) -> Option<Destination> {
+        let dictionary = self.dictionary()?;
+        let head = self.chain(range)?.head()?;
+        if head.node == self.config.me {
+            return (head.incarnation == self.config.incarnation).then_some(Destination::Here);
         }
-    }
-
-    /// Like `route`, but cached until the next adoption, because looking up one of a thousand chains causes cache misses.
-    fn cached_route(&mut self, range: RangeId) -> Route {
-        let route = self.range_state(range).route.unwrap_or_else(|| self.route(range));
-        debug_assert_eq!(route, self.route(range), "{range}");
-        *self.range_state(range).route.insert(route)
+        let is_dead = dictionary.is_dead(head.node, head.incarnation);
+        (!is_dead).then_some(Destination::There(head.node, head.incarnation))
     }
 
     /// Whether a range holds a whole (pinned) database or a key group. Such a range has no slots to redirect cluster clients to, so
     /// its commands are forwarded even on the cluster port.
     fn is_pinned(&self, range: RangeId) -> bool {
-        self.adoption.as_ref().is_some_and(|adoption| adoption.published.dictionary.key_map_of(range).is_pinned())
-    }
-
-    /// Whether this incarnation is on the roster and not known to be dead.
-    fn may_be_alive(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        self.adoption.as_ref().is_some_and(|adoption| !adoption.published.dictionary.is_dead(node, incarnation))
+        self.dictionary().is_some_and(|known| known.key_map_of(range).is_pinned())
     }
 
     fn range_state(&mut self, range: RangeId) -> &mut RangeState {
@@ -499,6 +476,10 @@ impl Router {
 
     fn dictionary(&self) -> Option<&Dictionary> {
         self.adoption.as_ref().map(|adoption| &*adoption.published.dictionary)
+    }
+
+    fn chain(&self, range: RangeId) -> Option<&Arc<Chain>> {
+        self.dictionary()?.chains.get(usize::from(range.0))
     }
 
     fn entry(&self, command: CommandId) -> &Entry {
@@ -515,7 +496,7 @@ impl Router {
     fn send(&mut self, command: CommandId, to: Destination) -> bool {
         let mut request = self.request(command).clone();
         // A read at a replica that is not the head needs no number, because the writes behind it wait for its reply.
-        let has_id = self.needs_id(command) && self.cached_route(request.range) == Route::To(to);
+        let has_id = self.needs_id(command) && self.route(request.range) == Some(to);
         let (bytes, last) =
             (refusals::bytes_of(&request), self.outgoing.iter().rposition(|outgoing| outgoing.to == to));
         let place = last.filter(|place| to == Destination::Here || self.outgoing[*place].has_room_for(bytes));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::raw::RawMessage;
 use super::refusals::{self, ParkReason};
 use super::resending::is_head_lost;
-use super::state::{CommandId, Destination, Route, Sent};
+use super::state::{CommandId, Destination, Sent};
 use super::{Effect, Router};
 use keyval_control::dictionary::Dictionary;
 use keyval_faults::planted::{self, Bug};
@@ -53,7 +53,7 @@ impl Router {
     ) {
         let (range, write) = self.end_flight(command);
         // Only the current head's outcomes affect the range's backoff. If the head has changed since, the new one is tried at once.
-        let is_of_head = |router: &Self| router.route(range) == Route::To(to);
+        let is_of_head = |router: &Self| router.route(range) == Some(to);
         let reason = match outcome {
             Outcome::Replied(reply) => return self.on_response(now, (command, to), reply.into(), effects),
             Outcome::Rejected(rejection) => return self.on_response(now, (command, to), rejection.into(), effects),
@@ -94,7 +94,7 @@ impl Router {
     ) {
         let range = self.request(command).range;
         self.on_head_response(now, command, response, effects);
-        if self.has_backoff(range) && self.route(range) == Route::To(to) && self.reset_backoff(range) {
+        if self.has_backoff(range) && self.route(range) == Some(to) && self.reset_backoff(range) {
             self.resume(now, range, effects);
         }
     }
@@ -210,7 +210,7 @@ impl Router {
             let Some(command) = *slot else { continue };
             let RangeRequest { range, session, write, .. } = *self.request(command);
             let (queue, has_id) = ((range, session), self.entry(command).numbering.has_id());
-            if !matches!(self.route(range), Route::To(head) if head != sent.to) || stay.contains(&queue) {
+            if self.route(range).is_none_or(|head| head == sent.to) || stay.contains(&queue) {
                 continue;
             }
             if write {
@@ -241,8 +241,8 @@ impl Router {
     }
 
     fn report_unreachable(&mut self, now: Instant, node: NodeId, effects: &mut Vec<Effect>) {
-        let Some(adoption) = &self.adoption else { return };
-        let beat = adoption.published.dictionary.settings.timing.heartbeat_interval();
+        let Some(dictionary) = self.dictionary() else { return };
+        let beat = dictionary.settings.timing.heartbeat_interval();
         let link = self.links.entry(node).or_default();
         if link.last_reported.is_none_or(|reported| reported + beat <= now) {
             link.last_reported = Some(now);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::refusals::{self, ParkReason};
-use super::state::{CommandId, Destination, LinkState, Route};
+use super::state::{CommandId, Destination, LinkState};
 use super::{Effect, MAX_PARKED, MAX_PARKED_BYTES, Router};
 use crate::coordinator::OWN_SESSION;
 use keyval_control::heartbeat::Adoption;
@@ -60,7 +60,7 @@ impl Router {
     /// Asks for the missing range of a pinned (single-range) database to be created, unless the backoff from the last request is
     /// still running.
     fn request_creation(&mut self, now: Instant, range: RangeId, effects: &mut Vec<Effect>) {
-        let is_missing = self.adoption.as_ref().is_some_and(|adoption| adoption.published.dictionary.can_create(range));
+        let is_missing = self.dictionary().is_some_and(|known| known.can_create(range));
         if is_missing && self.range_state(range).not_before.is_none_or(|at| at <= now) {
             effects.push(Effect::CreateRange(range));
             self.back_off_range(now, range);
@@ -145,8 +145,7 @@ impl Router {
     /// Whether a client that is redirected to this node would probably find it down.
     pub(super) fn is_probably_down(&self, now: Instant, node: NodeId) -> bool {
         let broken = self.links.get(&node).and_then(|link| link.no_redirects_until).is_some_and(|until| now < until);
-        let roster = self.adoption.as_ref().map(|adoption| &adoption.published.dictionary.roster);
-        let member = roster.and_then(|roster| roster.get(&node));
+        let member = self.dictionary().and_then(|known| known.member(node));
         broken || member.is_some_and(|member| member.standing == MemberState::Suspect)
     }
 
@@ -165,7 +164,6 @@ impl Router {
 
     pub(super) fn on_adopt(&mut self, now: Instant, adoption: Arc<Adoption>, effects: &mut Vec<Effect>) {
         let known = self.adoption.replace(Arc::clone(&adoption));
-        self.range_states.iter_mut().for_each(|state| state.route = None);
         let known = known.as_ref().map(|known| &*known.published.dictionary);
         let version = known.map_or(Version(0), |known| known.version);
         let dictionary = &adoption.published.dictionary;
@@ -214,7 +212,7 @@ impl Router {
 
     /// Sends or redirects one session's held commands for a range in order, until one must keep waiting.
     fn resume_queue(&mut self, now: Instant, range: RangeId, session: u64, effects: &mut Vec<Effect>) {
-        let Route::To(to) = self.route(range) else { return self.request_creation(now, range, effects) };
+        let Some(to) = self.route(range) else { return self.request_creation(now, range, effects) };
         if self.range_state(range).not_before.is_some_and(|at| now < at)
             || self.queues.get(range, session).is_some_and(|queue| queue.in_flight > 0 || now < queue.paused_until)
         {

@@ -3,7 +3,7 @@
 //! Many clients retry on `TRYAGAIN` and `CLUSTERDOWN`, so these are sent only if nothing of the command was applied. No client knows
 //! `UNCERTAIN`, so none retries on it.
 
-use super::{CommandId, Destination, Effect, Route, Router};
+use super::{CommandId, Destination, Effect, Router};
 use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
@@ -74,7 +74,7 @@ impl Router {
         let Some(range) = entry.request.as_ref().map(|request| request.range) else { return too_many_parked() };
         if !batch.forwards
             && !self.is_pinned(range)
-            && let Route::To(Destination::There(node, _)) = self.route(range)
+            && let Some(Destination::There(node, _)) = self.route(range)
         {
             return self.moved(node, command);
         }
@@ -82,7 +82,7 @@ impl Router {
             return Reply::error("CLUSTERDOWN this node has no dictionary yet; nothing was applied");
         };
         let slots = self.slots(range);
-        if self.route(range) == Route::Nobody {
+        if self.route(range).is_none() {
             let commander = if adoption.published.commander.is_none() { ", and no commander is known" } else { "" };
             return Reply::error(format!("CLUSTERDOWN no node serves {slots} now{commander}; nothing was applied"));
         }

@@ -42,14 +42,6 @@ impl Destination {
     }
 }
 
-/// Where the commands for a range go according to the current dictionary: to its head, or nowhere.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Route {
-    To(Destination),
-    /// The dictionary lists no live head.
-    Nobody,
-}
-
 /// The commands that a session submitted together.
 #[derive(Debug)]
 pub(super) struct SubmittedCommands {
@@ -213,11 +205,9 @@ impl Queues {
     }
 }
 
-/// The cached head and the retry backoff of a range.
+/// The retry backoff of a range.
 #[derive(Debug, Default)]
 pub(super) struct RangeState {
-    /// Where the range's commands go according to the current dictionary. Cached on first use.
-    pub route: Option<Route>,
     /// The head refused a command, and is not tried again before this instant unless the chain changes.
     pub not_before: Option<Instant>,
     pub backoff: Duration,

@@ -270,8 +270,7 @@ impl Router {
     /// shard's chain has changed, reads should follow it at once, and no tail will reply (guard G33).
     pub(super) fn is_outdated(&self, message: &RawMessage) -> bool {
         let list = &message.lists[0];
-        let chain = self.dictionary().and_then(|known| known.chains.get(usize::from(list.shard.0)));
-        let has_changed = chain.is_none_or(|chain| chain.changed > list.dictionary.version);
+        let has_changed = self.chain(list.shard).is_none_or(|chain| chain.changed > list.dictionary.version);
         has_changed && (!list.writes || message.numbering.is_some_and(|numbering| numbering.is_from_tail))
     }
 
