@@ -267,7 +267,7 @@ pub struct Router {
     outgoing: Vec<Outgoing>,
 }
 
-/// Whether a new command is sent to its head, held for later (parked), or answered with `MOVED`.
+/// Whether a command is sent to its head, held for later (parked), or answered with `MOVED`.
 enum Action {
     Send(Destination),
     Park(ParkReason),
@@ -407,7 +407,7 @@ impl Router {
             {
                 continue;
             }
-            match self.decide(now, session, range, forwards || self.is_pinned(range)) {
+            match self.decide(now, session, range, forwards) {
                 Action::Send(to) if is_next && self.send(command, to) => {}
                 Action::Send(_) => self.park_new(now, command, ParkReason::Order, effects),
                 Action::Park(reason) => self.park_new(now, command, reason, effects),
@@ -416,12 +416,11 @@ impl Router {
         }
     }
 
-    /// Decides whether to send, hold or redirect a session's new command for a range, assuming that no earlier command must go
-    /// first.
+    /// Decides whether to send, hold or redirect a session's command for a range, assuming that no earlier command must go first.
     fn decide(&mut self, now: Instant, session: u64, range: RangeId, forwards: bool) -> Action {
         let Some(to) = self.route(range) else { return Action::Park(ParkReason::Moving) };
         if let Destination::There(node, _) = to {
-            if !forwards && !self.redirects.should_forward(now, session, range) {
+            if !forwards && !self.is_pinned(range) && !self.redirects.should_forward(now, session, range) {
                 return if self.is_probably_down(now, node) {
                     Action::Park(ParkReason::Unreachable)
                 } else {

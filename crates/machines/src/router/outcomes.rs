@@ -94,7 +94,8 @@ impl Router {
     ) {
         let range = self.request(command).range;
         self.on_head_response(now, command, response, effects);
-        if self.has_backoff(range) && self.route(range) == Some(to) && self.reset_backoff(range) {
+        let has_backoff = !self.range_state(range).backoff.is_zero();
+        if has_backoff && self.route(range) == Some(to) && self.reset_backoff(range) {
             self.resume(now, range, effects);
         }
     }

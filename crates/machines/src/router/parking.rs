@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::refusals::{self, ParkReason};
-use super::state::{CommandId, Destination, LinkState};
-use super::{Effect, MAX_PARKED, MAX_PARKED_BYTES, Router};
+use super::state::{CommandId, LinkState};
+use super::{Action, Effect, MAX_PARKED, MAX_PARKED_BYTES, Router};
 use crate::coordinator::OWN_SESSION;
 use keyval_control::heartbeat::Adoption;
 use keyval_messages::ownership::MemberState;
@@ -127,11 +127,6 @@ impl Router {
         state.not_before.take().is_some_and(|at| self.retries.remove(&(at, range)))
     }
 
-    /// Whether the head of a range has refused a command since its last successful reply.
-    pub(super) fn has_backoff(&self, range: RangeId) -> bool {
-        self.range_states.get(usize::from(range.0)).is_some_and(|state| !state.backoff.is_zero())
-    }
-
     /// Starts a backoff for a node, twice as long as its last, unless one is running.
     pub(super) fn back_off_node(&mut self, now: Instant, node: NodeId) {
         let link = self.links.entry(node).or_default();
@@ -212,49 +207,24 @@ impl Router {
 
     /// Sends or redirects one session's held commands for a range in order, until one must keep waiting.
     fn resume_queue(&mut self, now: Instant, range: RangeId, session: u64, effects: &mut Vec<Effect>) {
-        let Some(to) = self.route(range) else { return self.request_creation(now, range, effects) };
+        if self.route(range).is_none() {
+            return self.request_creation(now, range, effects);
+        }
         if self.range_state(range).not_before.is_some_and(|at| now < at)
             || self.queues.get(range, session).is_some_and(|queue| queue.in_flight > 0 || now < queue.paused_until)
         {
             return;
         }
         while let Some(command) = self.first_parked(range, session) {
-            let forwards = self.batches[&command.batch].forwards
-                || self.is_pinned(range)
-                || self.redirects.should_forward(now, session, range);
-            if !self.resume_command(now, command, to, forwards, effects) {
-                return;
-            }
-        }
-    }
-
-    /// Sends or redirects one held command. Returns false if it must keep waiting.
-    fn resume_command(
-        &mut self,
-        now: Instant,
-        command: CommandId,
-        to: Destination,
-        forwards: bool,
-        effects: &mut Vec<Effect>,
-    ) -> bool {
-        if let Destination::There(node, _) = to {
-            if !forwards {
-                if self.is_probably_down(now, node) {
-                    return false;
+            match self.decide(now, session, range, self.batches[&command.batch].forwards) {
+                Action::Send(to) if self.send(command, to) => self.unpark(command),
+                Action::Send(_) | Action::Park(_) => return,
+                Action::Moved(node) => {
+                    self.unpark(command);
+                    self.redirect(now, command, node, effects);
                 }
-                self.unpark(command);
-                self.redirect(now, command, node, effects);
-                return true;
-            }
-            if self.links.get(&node).is_some_and(LinkState::is_blocked) {
-                return false;
             }
         }
-        let is_sent = self.send(command, to);
-        if is_sent {
-            self.unpark(command);
-        }
-        is_sent
     }
 
     pub(super) fn on_timer(&mut self, now: Instant, effects: &mut Vec<Effect>) {
