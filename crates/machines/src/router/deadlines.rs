@@ -48,8 +48,7 @@ impl Router {
 
     /// Enters a command in `parked`, or moves it there, to be checked at `deadline`.
     pub(super) fn check_parked_at(&mut self, command: CommandId, deadline: Instant) {
-        let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
-        let earlier = std::mem::replace(&mut batch.commands[command.index as usize].check_at, deadline);
+        let earlier = std::mem::replace(&mut self.entry_mut(command).check_at, deadline);
         self.parked.remove(&(earlier, command));
         self.parked.insert((deadline, command));
     }

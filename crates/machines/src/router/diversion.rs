@@ -20,17 +20,8 @@ use keyval_messages::response::{Rejection, Response};
 use keyval_types::Instant;
 
 use super::refusals::{self, ParkReason};
-use super::state::{CommandId, Entry, Queue};
+use super::state::{CommandId, Queue};
 use super::{Effect, Router};
-
-/// How far a diverted command has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Diverted {
-    /// It waits for earlier commands.
-    Waiting,
-    /// The coordinator has it.
-    Running,
-}
 
 /// Diverted commands of one batch, to be run in order. Their replies go to [`Router::finish_run`], all at once.
 #[derive(Debug)]
@@ -163,9 +154,8 @@ impl Router {
         if is_overtaken && !self.entry(command).numbering.is_in_doubt() {
             return self.answer_overtaken(command, effects);
         }
-        let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
-        let entry = &mut batch.commands[command.index as usize];
-        entry.diverted = Some(Diverted::Waiting);
+        let entry = self.entry_mut(command);
+        entry.awaits_run = true;
         entry.numbering.end_doubt();
         self.queues.get_or_create(range, session).diverted.insert(command);
         self.diversions.waiting.entry(command.batch).or_default();
@@ -194,7 +184,7 @@ impl Router {
             return;
         }
         for command in queue.diverted.range(..by).copied().collect::<Vec<_>>() {
-            debug_assert_eq!(self.entry(command).diverted, Some(Diverted::Waiting));
+            debug_assert!(self.entry(command).awaits_run, "a command has overtaken a run");
             self.end_diversion(command);
             self.answer_overtaken(command, effects);
         }
@@ -202,11 +192,8 @@ impl Router {
 
     fn answer_overtaken(&mut self, command: CommandId, effects: &mut Vec<Effect>) {
         let is_script = may_escape(&self.request(command).words);
-        self.answer(
-            command,
-            if is_script { refusals::script_overtaken() } else { crate::exactly_once::overtaken() },
-            effects,
-        );
+        let error = if is_script { refusals::script_overtaken() } else { crate::exactly_once::overtaken() };
+        self.answer(command, error, effects);
     }
 
     /// Hands over the diverted commands whose turn has come. Returns whether it has refused any, which may let others go on.
@@ -240,7 +227,7 @@ impl Router {
                 && queue.parked.first().is_none_or(|parked| *parked > command)
                 && queue.diverted.first().is_some_and(|first| first.batch == command.batch)
         };
-        self.entry(command).diverted == Some(Diverted::Waiting)
+        self.entry(command).awaits_run
             && self.queues.get(range, session).is_some_and(is_first)
             && !(may_escape(&self.request(command).words) && self.follows_other_shard(command))
     }
@@ -253,32 +240,22 @@ impl Router {
         for command in commands {
             if is_withdrawn || self.is_behind_failure(command) {
                 self.end_diversion(command);
-                self.refuse(
-                    command,
-                    if is_withdrawn {
-                        errors::try_again().into()
-                    } else {
-                        Response::Rejected(Rejection::BehindFailure)
-                    },
-                    effects,
-                );
+                let error: Response =
+                    if is_withdrawn { errors::try_again().into() } else { Rejection::BehindFailure.into() };
+                self.refuse(command, error, effects);
                 continue;
             }
             let request = self.request(command);
             let database = self.dictionary().map(|known| known.database_of(request.range)).unwrap_or_default();
             requests.push(widen(request, database));
             places.push(command.index);
-            self.entry_mut(command).diverted = Some(Diverted::Running);
+            self.entry_mut(command).awaits_run = false;
         }
         let count = requests.len();
         if count > 0 {
             self.diversions.runs.push(Run { id: RunId { batch, ticket, places }, session, requests });
         }
         count
-    }
-
-    fn entry_mut(&mut self, command: CommandId) -> &mut Entry {
-        &mut self.batches.get_mut(&command.batch).expect("the command is not answered").commands[command.index as usize]
     }
 }
 

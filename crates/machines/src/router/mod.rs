@@ -485,6 +485,10 @@ impl Router {
         &self.batches[&command.batch].commands[command.index as usize]
     }
 
+    fn entry_mut(&mut self, command: CommandId) -> &mut Entry {
+        &mut self.batches.get_mut(&command.batch).expect("the command is not answered").commands[command.index as usize]
+    }
+
     /// The request of a command that has not been answered yet.
     fn request(&self, command: CommandId) -> &RangeRequest {
         self.entry(command).request.as_ref().expect("the command is not answered yet")
@@ -519,8 +523,7 @@ impl Router {
         if has_id {
             request.id = Some(self.next_id(command, request.range));
         }
-        let batch = self.batches.get_mut(&command.batch).expect("the command is not answered yet");
-        batch.commands[command.index as usize].was_sent = true;
+        self.entry_mut(command).was_sent = true;
         self.outgoing[place].add(command, request, bytes);
         true
     }

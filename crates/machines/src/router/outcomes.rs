@@ -106,7 +106,7 @@ impl Router {
         let sent = self.sent.remove(&id).expect("the entry was just looked up");
         // A link that is being dialled takes no raw commands, but may still take them as requests.
         if let Some(message) = sent.raw {
-            return self.on_raw_not_sent(message, effects);
+            return self.end_raw(message, effects, |_, _| {});
         }
         self.back_off_node(now, peer);
         self.report_unreachable(now, peer, effects);
@@ -136,8 +136,7 @@ impl Router {
         let ids: Vec<u64> = lost.map(|(id, _)| *id).collect();
         let reply = refusals::link_broke(&self.name(peer));
         for id in &ids {
-            let sent = self.sent.remove(id).expect("the entry was just looked up");
-            self.abandon(now, sent, &reply, effects);
+            self.abandon(now, *id, &reply, effects);
         }
         if !ids.is_empty() {
             self.report_unreachable(now, peer, effects);
@@ -159,24 +158,22 @@ impl Router {
             is_lost.then_some((*id, node))
         });
         for (id, node) in lost.collect::<Vec<_>>() {
-            let sent = self.sent.remove(&id).expect("the entry was just looked up");
-            self.abandon(now, sent, &refusals::head_lost(&self.name(node)), effects);
+            self.abandon(now, id, &refusals::head_lost(&self.name(node)), effects);
         }
     }
 
     /// Abandons a sent batch of commands that has timed out, and reports the node that it went to as unreachable.
     pub(super) fn give_up_waiting(&mut self, now: Instant, id: u64, effects: &mut Vec<Effect>) {
-        let sent = self.sent.remove(&id).expect("the batch is outstanding");
-        let peer = sent.to.node();
-        let name = self.name_of(sent.to);
-        self.abandon(now, sent, &refusals::unanswered(&name), effects);
-        if let Some(node) = peer {
+        let to = self.sent[&id].to;
+        self.abandon(now, id, &refusals::unanswered(&self.name_of(to)), effects);
+        if let Some(node) = to.node() {
             self.report_unreachable(now, node, effects);
         }
     }
 
     /// Abandons a message whose reply will never come. Its numbered commands and its reads are held to be resent.
-    fn abandon(&mut self, now: Instant, sent: Sent, reply: &Reply, effects: &mut Vec<Effect>) {
+    pub(super) fn abandon(&mut self, now: Instant, id: u64, reply: &Reply, effects: &mut Vec<Effect>) {
+        let sent = self.sent.remove(&id).expect("the message is outstanding");
         if let Some(message) = sent.raw {
             return self.on_raw_lost(now, sent.at, message, reply, effects);
         }

@@ -36,10 +36,8 @@ impl Router {
     /// Holds a command until its range has a reachable head, or refuses it if its deadline has passed or a write ahead of it has
     /// failed.
     pub(super) fn park(&mut self, now: Instant, command: CommandId, reason: ParkReason, effects: &mut Vec<Effect>) {
-        let Some(batch) = self.batches.get_mut(&command.batch) else { return };
-        let entry = &mut batch.commands[command.index as usize];
-        entry.park_reason = reason;
-        let Some(request) = &entry.request else { return };
+        self.entry_mut(command).park_reason = reason;
+        let request = self.request(command);
         let (range, session, bytes) = (request.range, request.session, refusals::bytes_of(request));
         let deadline = self.command_deadline(command);
         let is_withdrawn_pop =

@@ -4,6 +4,7 @@
 //! `UNCERTAIN`, so none retries on it.
 
 use super::{CommandId, Destination, Effect, Router};
+use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
@@ -69,10 +70,9 @@ pub(super) fn head_lost(name: &str) -> Reply {
 impl Router {
     /// The error for a command that the router has held until its deadline without getting it applied.
     pub(super) fn refusal(&self, command: CommandId) -> Reply {
-        let Some(batch) = self.batches.get(&command.batch) else { return too_many_parked() };
-        let entry = &batch.commands[command.index as usize];
-        let Some(range) = entry.request.as_ref().map(|request| request.range) else { return too_many_parked() };
-        if !batch.forwards
+        let RangeRequest { range, write, .. } = *self.request(command);
+        let reason = self.entry(command).park_reason;
+        if !self.batches[&command.batch].forwards
             && !self.is_pinned(range)
             && let Some(Destination::There(node, _)) = self.route(range)
         {
@@ -81,7 +81,7 @@ impl Router {
         let Some(adoption) = &self.adoption else {
             return Reply::error("CLUSTERDOWN this node has no dictionary yet; nothing was applied");
         };
-        let slots = self.slots(range);
+        let slots = describe(range, &adoption.published.dictionary);
         if self.route(range).is_none() {
             let commander = if adoption.published.commander.is_none() { ", and no commander is known" } else { "" };
             return Reply::error(format!("CLUSTERDOWN no node serves {slots} now{commander}; nothing was applied"));
@@ -91,13 +91,12 @@ impl Router {
                 "CLUSTERDOWN no commander is known that could assign {slots}; nothing was applied"
             ));
         }
-        let write = entry.request.as_ref().is_some_and(|request| request.write);
-        if write && entry.park_reason == ParkReason::Held && adoption.published.dictionary.paused.is_some() {
+        if write && reason == ParkReason::Held && adoption.published.dictionary.paused.is_some() {
             return Reply::error(
                 "TRYAGAIN writes are paused by an operator (keyval ctl resume or MESH RESUME resumes them); nothing was applied",
             );
         }
-        let cause = match entry.park_reason {
+        let cause = match reason {
             ParkReason::Moving => "are moving to another head",
             ParkReason::Order => "timed out on an earlier command of this connection",
             ParkReason::Held => "could not be served by their head in time",
@@ -114,43 +113,11 @@ impl Router {
         self.answer(command, reply, effects);
     }
 
-    /// The `MOVED` error that points to `node`. It always has an explicit address.
-    pub(super) fn moved(&self, node: NodeId, command: CommandId) -> Reply {
-        let entry = self.batches.get(&command.batch).map(|batch| &batch.commands[command.index as usize]);
-        let slot = entry.and_then(|entry| entry.request.as_ref()).map_or(Slot(0), |request| self.slot(request));
-        let roster = self.adoption.as_ref().map(|adoption| &adoption.published.dictionary.roster);
-        match roster.and_then(|roster| roster.get(&node)) {
-            Some(member) => errors::moved(slot, &member.node.addresses.cluster),
-            None => Reply::error("TRYAGAIN the head of the slot is unknown; nothing was applied"),
-        }
-    }
-
-    /// The slot to name in a `MOVED` reply: that of the request's first key, or else any slot of its range, which leads to the same
-    /// head.
-    fn slot(&self, request: &RangeRequest) -> Slot {
-        let (ranges, args) = (self.ranges(), arg_list(&request.words));
-        let first_key = Call::new(Args(&args)).and_then(Call::first_key);
-        let mut slots = first_key.into_iter().chain(args.iter().skip(1).copied()).map(Slot::of_key);
-        slots.find(|slot| slot.range(ranges) == request.range).unwrap_or_else(|| request.range.slots(ranges).0)
-    }
-
-    fn ranges(&self) -> usize {
-        self.adoption.as_ref().map_or(1, |adoption| adoption.published.dictionary.sharded_ranges().max(1))
-    }
-
-    fn slots(&self, range: RangeId) -> String {
-        if let Some(database) = self.adoption.as_ref().and_then(|it| it.published.dictionary.pinned_database(range)) {
-            return format!("the keys of database {database}");
-        }
-        if let Some(dictionary) = self.dictionary().filter(|known| known.is_group_range(range)) {
-            let group = dictionary.groups().of_range(range);
-            return group.map_or_else(
-                || "the keys of a former group".to_owned(),
-                |it| format!("the keys of group {}", it.name),
-            );
-        }
-        let (first, last) = range.slots(self.ranges());
-        format!("slots {first}-{last}")
+    /// The `MOVED` error that points to `node`, the head of the command's range. It always has an explicit address.
+    fn moved(&self, node: NodeId, command: CommandId) -> Reply {
+        let dictionary = self.dictionary().expect("the range has a head");
+        let head = dictionary.member(node).expect("a live head is on the roster");
+        errors::moved(slot_of(self.request(command), dictionary), &head.node.addresses.cluster)
     }
 
     /// The receiver of a message, for error messages.
@@ -160,8 +127,30 @@ impl Router {
 
     /// A node's name, for error messages.
     pub(super) fn name(&self, node: NodeId) -> String {
-        let roster = self.adoption.as_ref().map(|adoption| &adoption.published.dictionary.roster);
-        let member = roster.and_then(|roster| roster.get(&node));
+        let member = self.dictionary().and_then(|known| known.member(node));
         member.map_or_else(|| format!("node {node}"), |member| member.node.name.clone())
     }
+}
+
+/// The slot to name in a `MOVED` reply: that of the request's first key, or else any slot of its range, which leads to the same head.
+fn slot_of(request: &RangeRequest, dictionary: &Dictionary) -> Slot {
+    let ranges = dictionary.sharded_ranges().max(1);
+    let args = arg_list(&request.words);
+    let first_key = Call::new(Args(&args)).and_then(Call::first_key);
+    let mut slots = first_key.into_iter().chain(args.iter().skip(1).copied()).map(Slot::of_key);
+    slots.find(|slot| slot.range(ranges) == request.range).unwrap_or_else(|| request.range.slots(ranges).0)
+}
+
+/// What a range holds, for error messages.
+fn describe(range: RangeId, dictionary: &Dictionary) -> String {
+    if let Some(database) = dictionary.pinned_database(range) {
+        return format!("the keys of database {database}");
+    }
+    if dictionary.is_group_range(range) {
+        let group = dictionary.groups().of_range(range);
+        return group
+            .map_or_else(|| "the keys of a former group".to_owned(), |it| format!("the keys of group {}", it.name));
+    }
+    let (first, last) = range.slots(dictionary.sharded_ranges().max(1));
+    format!("slots {first}-{last}")
 }

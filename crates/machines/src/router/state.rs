@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 
-use super::diversion::Diverted;
 use super::raw::{RawMessage, Retried};
 use super::refusals::ParkReason;
 use super::resending::Numbering;
@@ -76,8 +75,8 @@ pub(super) struct Entry {
     pub check_at: Instant,
     pub was_sent: bool,
     pub numbering: Numbering,
-    /// Present once a head has replied that the command must run as a transaction.
-    pub diverted: Option<Diverted>,
+    /// A head has replied that the command must run as a transaction, and the coordinator does not have it yet.
+    pub awaits_run: bool,
 }
 
 impl Entry {
@@ -89,7 +88,7 @@ impl Entry {
             check_at: Instant(0),
             was_sent: false,
             numbering,
-            diverted: None,
+            awaits_run: false,
         }
     }
 }

@@ -253,17 +253,19 @@ impl Router {
         });
     }
 
-    fn on_tail_reply(&mut self, now: Instant, TailReply { number, reply, .. }: TailReply, effects: &mut Vec<Effect>) {
-        let Some(id) = self.raw.left_to_tails.get(&number) else { return };
-        let Sent { to, at, raw, .. } = self.sent.remove(id).expect("a message that has ended is left to no tail");
-        let message = raw.expect("the message has raw commands");
-        match reply {
-            Some(reply) => {
-                let mut reply = Some(reply);
-                self.end_raw(message, effects, |write, _| write.answer(reply.take().expect("it is the only command")));
-            }
-            None => self.on_raw_lost(now, at, message, &refusals::unanswered(&self.name_of(to)), effects),
+    fn on_tail_reply(
+        &mut self,
+        now: Instant,
+        TailReply { number, mut reply, .. }: TailReply,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(&id) = self.raw.left_to_tails.get(&number) else { return };
+        if reply.is_none() {
+            return self.abandon(now, id, &refusals::unanswered(&self.name_of(self.sent[&id].to)), effects);
         }
+        let sent = self.sent.remove(&id).expect("a message that has ended is left to no tail");
+        let message = sent.raw.expect("the message has raw commands");
+        self.end_raw(message, effects, |write, _| write.answer(reply.take().expect("it is the only command")));
     }
 
     /// Whether a message to another node is not worth waiting for under the current dictionary. If the
@@ -272,11 +274,6 @@ impl Router {
         let list = &message.lists[0];
         let has_changed = self.chain(list.shard).is_none_or(|chain| chain.changed > list.dictionary.version);
         has_changed && (!list.writes || message.numbering.is_some_and(|numbering| numbering.is_from_tail))
-    }
-
-    /// Handles a message of which no byte was sent.
-    pub(super) fn on_raw_not_sent(&mut self, message: RawMessage, effects: &mut Vec<Effect>) {
-        self.end_raw(message, effects, |_, _| {});
     }
 
     /// Handles a message whose replies will never come. Its writes get `error`, unless they can be resent.
@@ -298,7 +295,7 @@ impl Router {
 
     /// Ends a message. `settle` gets each command with its number, and stores its reply, or else the
     /// number if the command is in doubt. A list that is not answered completely is retried.
-    fn end_raw(
+    pub(super) fn end_raw(
         &mut self,
         RawMessage { lists, numbering, hold }: RawMessage,
         effects: &mut Vec<Effect>,
