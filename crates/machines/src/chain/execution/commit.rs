@@ -46,7 +46,7 @@ impl Executor {
             replication.advance_clean(ctx);
         }
         self.is_unsettled |= !admission.is_unreplicated
-            || self.ranges.has_touched()
+            || !self.touched.is_empty()
             || self.has_announcements()
             || self.waiters.has_changed_keys();
     }
@@ -92,7 +92,7 @@ impl Executor {
             let data = &mut self.ranges[range];
             data.charge_sweep(entry.changes());
             if data.misses_expiry(entry.earliest_expiry(), ctx) || data.is_sweep_behind() {
-                self.ranges.touch(range);
+                self.touched.insert(range);
             }
         }
         if buffer.capacity() <= MAX_REUSED_BYTES {
@@ -206,7 +206,7 @@ impl Dataset for Executor {
 
     fn keyspace_mut(&mut self, range: RangeId) -> &mut Keyspace {
         // The next step updates the memory use.
-        self.ranges.touch(range);
+        self.touched.insert(range);
         &mut self.ranges[range].keyspace
     }
 

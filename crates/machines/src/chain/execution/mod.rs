@@ -92,7 +92,7 @@ use held::HeldRequests;
 pub(crate) use memory::{Allowance, Limit, Memory, Policies, Pool, Pressure, Quota, Usage};
 pub use memory::{FULL_LEVEL, RemovedKeys};
 pub(crate) use ranges::RangeData;
-use ranges::Ranges;
+use ranges::{Ranges, Touched};
 use replies::WaitingReplies;
 pub(super) use request::QueueId;
 pub(crate) use request::{PendingRequest, ReplyTo};
@@ -110,6 +110,7 @@ use crate::chain::replication::{Replication, Tenure};
 #[derive(Clone, Debug)]
 pub(crate) struct Executor {
     ranges: Ranges,
+    touched: Touched,
     /// Whether a command has left work that only the shard's next step does.
     is_unsettled: bool,
     /// The requests that have not run yet. Only a head has any.
@@ -133,7 +134,8 @@ pub(crate) struct Executor {
 impl Executor {
     pub fn new(ranges: RangeMap<RangeData>) -> Self {
         Self {
-            ranges: Ranges::new(ranges),
+            touched: Touched::new(&ranges),
+            ranges,
             is_unsettled: false,
             held: HeldRequests::default(),
             replies: WaitingReplies::default(),
@@ -150,7 +152,7 @@ impl Executor {
     pub fn into_ranges(mut self, replication: &Replication, ctx: &mut Context) -> RangeMap<RangeData> {
         assert!(self.loans.is_empty(), "{}: taken apart while a script runs", replication.id());
         self.end_tenure(replication, ctx);
-        self.ranges.into_map()
+        self.ranges
     }
 
     #[inline(always)]
@@ -164,13 +166,13 @@ impl Executor {
     }
 
     pub fn ranges_mut(&mut self) -> &mut [RangeData] {
-        self.ranges.all_mut()
+        self.ranges.values_mut()
     }
 
     /// Has the shard's next step look after this range.
     #[inline]
     pub fn touch(&mut self, range: RangeId) {
-        self.ranges.touch(range);
+        self.touched.insert(range);
     }
 
     /// Whether the shard must be settled, because a command has left work for its next step.
@@ -181,7 +183,7 @@ impl Executor {
 
     /// Whether a step has work left that needs no further input.
     pub fn has_due_work(&self) -> bool {
-        self.ranges.has_touched() || self.held.has_due() || self.locks.has_woken()
+        !self.touched.is_empty() || self.held.has_due() || self.locks.has_woken()
     }
 
     /// The number of requests for a range that wait to run.
@@ -207,7 +209,7 @@ impl Executor {
 
     /// Begins a step: returns the ranges that were touched, with their memory use up to date.
     pub fn begin_step(&mut self, replication: &Replication, due: &mut Vec<RangeId>, ctx: &mut Context) {
-        self.ranges.take_touched(due);
+        self.touched.take(due);
         due.iter().for_each(|range| self.ranges[*range].update_memory_use(replication, ctx.shared));
     }
 
@@ -256,7 +258,7 @@ impl Executor {
     /// Has the shard settled by this time. It uses the timer of its first range.
     #[inline]
     pub fn wake_by(&mut self, deadline: Option<Instant>, ctx: &mut Context) {
-        ctx.shared.alarms.wake_by(&mut self.ranges.all_mut()[0], deadline);
+        ctx.shared.alarms.wake_by(&mut self.ranges.values_mut()[0], deadline);
     }
 
     /// Until when timeouts are suspended, because the shard waits for a replica or an archive that
@@ -279,8 +281,8 @@ impl Executor {
     /// the next head. Executed writes may survive on any copy, so their outcome is uncertain (guard G25).
     pub fn begin_epoch(&mut self, replication: &Replication, tenure: Tenure, ctx: &mut Context) {
         self.announced_groups = 0;
-        self.ranges.all_mut().iter_mut().for_each(|range| range.traffic.begin_epoch());
-        self.ranges.touch_all();
+        self.ranges.values_mut().iter_mut().for_each(|range| range.traffic.begin_epoch());
+        self.ranges.ranges().iter().for_each(|range| self.touched.insert(*range));
         match tenure {
             Tenure::WasNotHead | Tenure::Continues => {}
             // A head that has only skipped epochs has seen every write that its copy has, so its
@@ -317,7 +319,7 @@ impl Executor {
 
     /// Forgets what holds only while no other node can have been the head.
     fn forget_promises(&mut self, replication: &Replication, ctx: &mut Context) {
-        for range in self.ranges.all_mut() {
+        for range in self.ranges.values_mut() {
             ctx.shared.cleared.forget(range.id);
             range.purge = None;
         }
@@ -334,7 +336,7 @@ impl Executor {
         let Self {
             ranges, held, replies,
             // In the model no script runs, no client blocks, and there are no transactions and no key groups.
-            is_unsettled: _, announcements: _, locks: _, audit: _, waiters: _, loans: _, announced_groups: _,
+            touched: _, is_unsettled: _, announcements: _, locks: _, audit: _, waiters: _, loans: _, announced_groups: _,
         } = self;
         let keyspaces: Vec<_> = ranges.all().iter().map(|range| &range.keyspace).collect();
         let held: Vec<_> = held.requests().map(|pending| (pending.reply_to, pending.from, &pending.request)).collect();

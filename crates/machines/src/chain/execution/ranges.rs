@@ -4,7 +4,6 @@
 //! has fired, or a write has given them keys to expire or elements to sweep.
 
 use std::mem::offset_of;
-use std::ops::{Index, IndexMut};
 
 use fixedbitset::FixedBitSet;
 use keyval_engine::commands::Keyspaces;
@@ -104,80 +103,46 @@ impl RangeData {
     }
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct Ranges {
-    map: RangeMap<RangeData>,
-    /// The touched ranges, in the order in which they were touched.
-    touched: Vec<RangeId>,
-    /// The positions of those in `map`.
-    is_touched: FixedBitSet,
-}
+pub(super) type Ranges = RangeMap<RangeData>;
 
 impl Ranges {
-    pub fn new(map: RangeMap<RangeData>) -> Self {
-        Self { is_touched: FixedBitSet::with_capacity(map.len()), touched: Vec::new(), map }
-    }
-
-    pub fn into_map(self) -> RangeMap<RangeData> {
-        self.map
-    }
-
-    #[inline(always)]
-    pub fn get(&self, range: RangeId) -> Option<&RangeData> {
-        self.map.get(range)
-    }
-
-    #[inline(always)]
-    pub fn get_mut(&mut self, range: RangeId) -> Option<&mut RangeData> {
-        self.map.get_mut(range)
-    }
-
     /// In ascending order.
     #[inline]
     pub fn all(&self) -> &[RangeData] {
-        self.map.values()
+        self.values()
+    }
+}
+
+/// The ranges that the shard's next step must look at.
+#[derive(Clone, Debug)]
+pub(super) struct Touched {
+    /// In the order in which they were touched.
+    order: Vec<RangeId>,
+    /// Indexed by range id.
+    members: FixedBitSet,
+}
+
+impl Touched {
+    pub fn new(ranges: &Ranges) -> Self {
+        let last = ranges.ranges()[ranges.len() - 1];
+        Self { order: Vec::new(), members: FixedBitSet::with_capacity(usize::from(last.0) + 1) }
     }
 
     #[inline]
-    pub fn all_mut(&mut self) -> &mut [RangeData] {
-        self.map.values_mut()
-    }
-
-    #[inline]
-    pub fn touch(&mut self, range: RangeId) {
-        if !self.is_touched.put(self.map.position(range)) {
-            self.touched.push(range);
+    pub fn insert(&mut self, range: RangeId) {
+        if !self.members.put(range.0.into()) {
+            self.order.push(range);
         }
     }
 
-    pub fn touch_all(&mut self) {
-        (0..self.map.len()).for_each(|position| self.touch(self.map.ranges()[position]));
+    pub fn is_empty(&self) -> bool {
+        self.order.is_empty()
     }
 
-    pub fn has_touched(&self) -> bool {
-        !self.touched.is_empty()
-    }
-
-    /// Moves the touched ranges to `due`.
-    pub fn take_touched(&mut self, due: &mut Vec<RangeId>) {
-        self.touched.iter().for_each(|range| self.is_touched.remove(self.map.position(*range)));
-        due.append(&mut self.touched);
-    }
-}
-
-impl Index<RangeId> for Ranges {
-    type Output = RangeData;
-
-    #[inline(always)]
-    fn index(&self, range: RangeId) -> &RangeData {
-        &self.map[range]
-    }
-}
-
-impl IndexMut<RangeId> for Ranges {
-    #[inline(always)]
-    fn index_mut(&mut self, range: RangeId) -> &mut RangeData {
-        &mut self.map[range]
+    /// Moves the ranges to `due`.
+    pub fn take(&mut self, due: &mut Vec<RangeId>) {
+        self.order.iter().for_each(|range| self.members.remove(range.0.into()));
+        due.append(&mut self.order);
     }
 }
 

@@ -323,7 +323,7 @@ impl Executor {
         for (range, keyspace) in job.keyspaces {
             self.ranges[range].keyspace = keyspace;
             self.ranges[range].is_lent = false;
-            self.ranges.touch(range);
+            self.touched.insert(range);
         }
         let mut log = job.log;
         // The script's keys were checked against the table of groups with which it started (guard K1 in docs/internals/protocol.md).

@@ -105,7 +105,7 @@ impl Executor {
                 Ok(respond(reply, response))
             })?;
         if self.ranges[caller.range].misses_purge() {
-            self.ranges.touch(caller.range);
+            self.touched.insert(caller.range);
         }
         match update {
             Update::Join(conditions, role) => self.waiters.join(caller, conditions, role, ctx),
