@@ -126,7 +126,7 @@ impl Executor {
                 keys_a_step: limits.keys_a_step,
                 wall_ms: context.now.wall_ms,
                 last_key: Default::default(),
-                findings: Findings::new(sample_weight.is_some()),
+                findings: Findings { sampled_keys: sample_weight.map(|_| Vec::new()), ..Findings::default() },
             });
             Txn::on_shard(gate, (home, groups.database_of(home)), log, context)
         } else {
@@ -147,7 +147,7 @@ impl Executor {
             aftermath.retry = scripting.retry();
             aftermath.rejection = scripting.rejection();
         }
-        if let Some(mut findings) = gate.map(Gate::into_findings) {
+        if let Some(mut findings) = gate.map(|gate| gate.findings) {
             log.tally.set_step(false);
             findings.barrier = findings.barrier.or(has_escaped.then_some(Barrier::Foreign));
             if let Some((keys, weight)) = findings.sampled_keys.take().zip(sample_weight).filter(|_| !has_escaped) {
@@ -180,7 +180,7 @@ impl Executor {
                 return Err(Blocked::NeedsThread(self.ranges_to_lend(replication, &used, invocation, ctx)?));
             }
             (Some(Barrier::Moving), _) => Some(Rejection::Relocated),
-            (Some(Barrier::Foreign), _) => Some(Rejection::Escaped),
+            (Some(Barrier::Foreign | Barrier::Absent(_)), _) => Some(Rejection::Escaped),
             (None, None) => rejection,
         };
         let refusal = match rejection {

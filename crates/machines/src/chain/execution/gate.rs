@@ -33,8 +33,10 @@ pub(super) enum Barrier {
     Locked,
     /// The key may still be at its source (guard K2).
     Moving,
-    /// Only a coordinator can run the command, mostly because the key is in another shard.
+    /// Only a coordinator can run the command.
     Foreign,
+    /// The key's range is in another shard, or is not among those that a long script has borrowed.
+    Absent(RangeId),
 }
 
 /// What the gate has found out while a command ran.
@@ -49,12 +51,6 @@ pub(super) struct Findings {
     pub used: SmallVec<[RangeId; 16]>,
     /// The keys of database 0 that were used, if the command is a sample for key groups.
     pub sampled_keys: Option<Vec<Bytes>>,
-}
-
-impl Findings {
-    pub fn new(is_sample: bool) -> Self {
-        Self { sampled_keys: is_sample.then(Vec::new), ..Self::default() }
-    }
 }
 
 /// The key that was opened last. A handler asks for one key several times in a row.
@@ -86,13 +82,9 @@ impl std::fmt::Debug for Gate<'_> {
 }
 
 impl Gate<'_> {
-    pub fn into_findings(self) -> Findings {
-        self.findings
-    }
-
     fn available(&self, range: RangeId) -> Result<&RangeData, Barrier> {
         match self.ranges.get(range) {
-            None => Err(Barrier::Foreign),
+            None => Err(Barrier::Absent(range)),
             Some(data) if data.is_lent => Err(Barrier::Lent(range)),
             Some(_) if self.held.is_some_and(|held| held.is_stalled(range)) => Err(Barrier::Held),
             Some(data) => Ok(data),

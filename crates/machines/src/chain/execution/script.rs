@@ -3,14 +3,13 @@
 //! The shard lends keyspaces to that thread as a [`ScriptJob`], and has empty ones meanwhile. When the job returns, its changes
 //! are admitted and committed like those of any command (docs/internals/decisions/0018-scripts.md).
 //!
-//! - A script borrows only the ranges that it has used so far, so that the others are served meanwhile (`borrowed`).
+//! - A script borrows only the ranges that it has used so far, so that the others are served meanwhile. If it needs one
+//!   more, it is rolled back and borrows the whole shard.
 //! - The requests for a lent range are held, and the range is copied neither to a joiner nor to the archive.
 //! - The shard still forwards, acknowledges and answers earlier writes.
 //! - Its chain does not change meanwhile: the store interrupts the script and defers the change (`store::scripts`).
 
-mod borrowed;
-
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -18,21 +17,21 @@ use keyval_acl::Users;
 use keyval_engine::commands::scripting::{Clock, ScriptLimits, Scripting, Server};
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
-    Args, Audience, Call, CallContext, CallRules, ChangeLog, Keyspaces, Options, ReplyWriter, Txn, arg_list,
+    Args, Audience, Call, CallContext, CallRules, ChangeLog, Options, ReplyWriter, Txn, arg_list,
 };
-use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::response::{Rejection, Response};
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Now, RangeId};
 
-use self::borrowed::Borrowed;
 use crate::chain::context::{Context, StoreContext};
 use crate::chain::execution::Executor;
-use crate::chain::execution::cross_range::{Access, Claim};
+use crate::chain::execution::cross_range::{Access, Claim, Intents};
 use crate::chain::execution::execute::{Blocked, Invocation, require};
-use crate::chain::execution::groups::{ClearedKeys, GroupView};
+use crate::chain::execution::gate::{Barrier, Findings, Gate};
+use crate::chain::execution::groups::{Cleared, ClearedKeys, GroupView};
 use crate::chain::execution::memory::refuse_growth;
+use crate::chain::execution::ranges::{RangeData, Ranges};
 use crate::chain::execution::request::PendingRequest;
 use crate::chain::replication::Replication;
 use crate::scripts::LongScripts;
@@ -106,8 +105,8 @@ pub(super) struct Loan {
 pub struct ScriptJob {
     pub(crate) range: RangeId,
     arguments: CommandArgs,
-    /// The keyspace of `range`, and those of the other ranges that the script has borrowed.
-    keyspaces: BTreeMap<RangeId, Keyspace>,
+    /// The keys of `range`, and of the other ranges that the script has borrowed. None has a lock or an intent.
+    borrowed: Ranges,
     spans_shard: bool,
     keys_a_step: usize,
     log: ChangeLog,
@@ -142,11 +141,17 @@ impl ScriptJob {
             .with_users(self.users.clone())
             .with_server(self.server.clone());
         let mut reply = ReplyWriter::building();
-        let mut borrowed = Borrowed {
-            keyspaces: &mut self.keyspaces,
+        let mut gate = Gate {
+            ranges: &mut self.borrowed,
+            intents: &Intents::default(),
+            held: None,
+            replication: None,
             groups: &self.groups,
+            cleared: &Cleared::default(),
             keys_a_step: self.keys_a_step,
-            missed: None,
+            wall_ms: self.now.wall_ms,
+            last_key: Default::default(),
+            findings: Findings::default(),
         };
         let mut context = CallContext {
             now: self.now,
@@ -159,19 +164,20 @@ impl ScriptJob {
             prefetched: None,
         };
         let mut txn = if self.spans_shard {
-            Txn::on_shard(&mut borrowed, (self.range, self.groups.database_of(self.range)), &mut self.log, context)
+            Txn::on_shard(&mut gate, (self.range, self.groups.database_of(self.range)), &mut self.log, context)
         } else {
             context.rules.scope = self.groups.scope(self.range, self.cleared.as_ref(), self.now.wall_ms);
-            Txn::begin(borrowed.keyspace_mut(self.range), &mut self.log, context)
+            Txn::begin(&mut gate.ranges[self.range].keyspace, &mut self.log, context)
         };
         txn.execute(call, &mut reply);
         if let Some(rejection) = scripting.rejection().or(txn.has_escaped().then_some(Rejection::Escaped)) {
-            self.log.roll_back(&mut borrowed);
+            self.log.roll_back(&mut gate);
             reply.respond(rejection.into());
         }
-        let shard_of = |range| self.groups.shards().shard_of(range);
-        self.needs_all_ranges =
-            borrowed.missed.and_then(shard_of).is_some_and(|shard| Some(shard) == shard_of(self.range));
+        if let Some(Barrier::Absent(missed)) = gate.findings.barrier {
+            let shard_of = |range| self.groups.shards().shard_of(range);
+            self.needs_all_ranges = shard_of(missed).is_some_and(|shard| Some(shard) == shard_of(self.range));
+        }
         self.reply = reply.take_response().filter(|_| scripting.retry().is_none() && !self.needs_all_ranges);
         self.was_stopped = scripting.was_killed();
     }
@@ -252,12 +258,12 @@ impl Executor {
         let ScriptState { clock, limits, .. } = ctx.shared.scripts;
         let Some(clock) = clock else { return pending.answer(busy(), ctx) };
         let limits = ctx.shared.mesh.dictionary().map_or(limits, |dictionary| limits.overridden_by(&dictionary.config));
-        let mut keyspaces = BTreeMap::new();
+        let mut borrowed = Vec::new();
         for range in ranges.iter().copied() {
             let data = &mut self.ranges[range];
             assert!(!data.is_lent && !self.locks.intents.has_share_in(range), "{range}: lent while it is in use");
             data.is_lent = true;
-            keyspaces.insert(range, std::mem::take(&mut data.keyspace));
+            borrowed.push((range, RangeData::new(range, std::mem::take(&mut data.keyspace))));
         }
         ctx.shared.scripts.lent.extend(&ranges);
         ctx.shared.scripts.borrowers += 1;
@@ -277,7 +283,7 @@ impl Executor {
             users: ctx.shared.users(),
             server: ctx.shared.scripts.server.clone(),
             audience: ctx.shared.listeners.audience.clone(),
-            keyspaces,
+            borrowed: Ranges::new(borrowed),
             spans_shard: pending.request.spans_shard,
             keys_a_step: ctx.shared.limits.keys_a_step,
             log: ctx.shared.change_log().fork(home),
@@ -317,11 +323,11 @@ impl Executor {
             pending.needs_all_ranges = true;
             pending.reply_to.since = ctx.instant();
         }
-        ctx.shared.scripts.lent.retain(|range| !job.keyspaces.contains_key(range));
+        ctx.shared.scripts.lent.retain(|range| job.borrowed.get(*range).is_none());
         ctx.shared.scripts.borrowers -= 1;
         ctx.shared.indexes.resume_deferred();
-        for (range, keyspace) in job.keyspaces {
-            self.ranges[range].keyspace = keyspace;
+        for (range, data) in job.borrowed.into_entries() {
+            self.ranges[range].keyspace = data.keyspace;
             self.ranges[range].is_lent = false;
             self.touched.insert(range);
         }
