@@ -258,8 +258,8 @@ impl<H: Host> Start<'_, '_, H> {
         if !self.context.host.allows_transactions() {
             return false;
         }
-        let mut lookahead = TransactionLookahead::new(self.context.client.forwards);
-        lookahead.fill(input, self.context.store, self.context.client.database, self.turn.lookahead);
+        let mut lookahead = TransactionLookahead::default();
+        lookahead.fill(input, self.context.store, self.context.client, self.turn.lookahead);
         let before = *consumed;
         for transaction in lookahead.transactions() {
             if !self.run_transaction(transaction) {
@@ -273,9 +273,8 @@ impl<H: Host> Start<'_, '_, H> {
     /// Returns false, without any effect, if the transaction cannot run here now.
     fn run_transaction(&mut self, transaction: DirectTransaction<'_>) -> bool {
         let exec = transaction.exec;
-        let writes = transaction.queued().any(|(call, _)| call.command.writes());
         let shard = self.context.client.locator(self.context.store).and_then(|locator| locator.shard_of(exec.range()));
-        let access = Access::raw(Precedence::Signal, exec.range(), shard, writes);
+        let access = Access::raw(Precedence::Signal, exec.range(), shard, transaction.writes);
         let keys = || transaction.queued().flat_map(|(call, _)| call.keys());
         // A direct transaction has neither a script nor `PUBLISH`, so it cannot overtake a message.
         if !self.may_add(access, keys) || !self.is_next(access, exec.range()) {

@@ -9,10 +9,10 @@ use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, DataCommand, Flags};
 use keyval_resp as resp;
-use keyval_types::{Database, Now};
+use keyval_types::Now;
 use smallvec::SmallVec;
 
-use super::{Client, DirectCall, Execution, MAX_ARGUMENTS, ReplyWriter};
+use super::{Client, ClientOptions, DirectCall, Execution, MAX_ARGUMENTS, ReplyWriter};
 use crate::store::{KeyLocation, PREFETCH_GROUP, Store};
 
 /// The most arguments of a command inside `MULTI` on the fast path, so that `decimal` needs at most two digits for their count.
@@ -26,7 +26,6 @@ pub struct TransactionLookahead<'a> {
     queued: SmallVec<[Parsed; 2 * PREFETCH_GROUP]>,
     transactions: SmallVec<[ParsedTransaction; PREFETCH_GROUP]>,
     ways: SmallVec<[KeyLocation; PREFETCH_GROUP]>,
-    spans_shards: bool,
 }
 
 /// A command between `MULTI` and `EXEC`.
@@ -51,7 +50,8 @@ pub struct DirectTransaction<'a> {
     pub exec: DirectCall<'a>,
     /// The length of the transaction in the input buffer, in bytes.
     pub length: usize,
-    writes: bool,
+    /// Whether any queued command may change a key.
+    pub writes: bool,
     queued: &'a [Parsed],
     /// The argument list that the index ranges in `queued` point into.
     arguments: &'a [&'a [u8]],
@@ -71,12 +71,6 @@ impl<'a> DirectTransaction<'a> {
 }
 
 impl<'a> TransactionLookahead<'a> {
-    /// With `spans_shards`, a transaction may use all ranges of its shard.
-    #[inline]
-    pub fn new(spans_shards: bool) -> Self {
-        Self { spans_shards, ..Self::default() }
-    }
-
     /// Whether the input begins with `MULTI`.
     #[inline]
     pub fn is_next(input: &[u8]) -> bool {
@@ -84,8 +78,8 @@ impl<'a> TransactionLookahead<'a> {
     }
 
     /// Reads up to `limit` transactions, as long as they qualify for direct execution on `store`, and prefetches their first keys.
-    pub fn fill(&mut self, mut input: &'a [u8], store: &Store, database: Database, limit: usize) {
-        let Some(locator) = store.locator_for(database, self.spans_shards) else { return };
+    pub fn fill(&mut self, mut input: &'a [u8], store: &Store, client: ClientOptions, limit: usize) {
+        let Some(locator) = client.locator(store) else { return };
         while self.transactions.len() < limit.min(PREFETCH_GROUP)
             && let Some((transaction, way)) = self.read(input, store, locator)
         {

@@ -40,8 +40,6 @@ pub(crate) struct Memory {
     held: usize,
     /// The part of `held` that the search indexes take.
     index_bytes: usize,
-    /// Whether a change in size concerns more than `held`.
-    is_tracking: bool,
     /// False only if every range may grow.
     is_restricted: bool,
     /// Whether the store has something to report or to evict.
@@ -183,7 +181,6 @@ impl Memory {
     }
 
     fn refresh(&mut self) {
-        self.is_tracking = !self.accounts.is_empty();
         self.is_restricted = self.accounts.iter().any(|account| account.pressure() != Pressure::Open)
             || self.statuses.values().any(|status| !status.closed.is_empty())
             || self.full.keys().any(|node| !self.statuses.contains_key(node));
@@ -294,7 +291,7 @@ impl RangeData {
         let before = self.memory;
         self.memory.bytes = bytes;
         shared.memory.held = shared.memory.held + bytes - before.bytes;
-        if shared.memory.is_tracking {
+        if !shared.memory.accounts.is_empty() {
             self.charge_memory(replication, before, shared);
         }
     }
@@ -308,9 +305,7 @@ impl RangeData {
 
     /// Charges this replica to the accounts, which [`Memory::adopt`] has cleared.
     pub fn recount_memory(&mut self, replication: &Replication, shared: &mut StoreContext) {
-        self.memory.has_candidates =
-            replication.serves() && shared.memory.policies.has_candidates(self.id, &self.keyspace);
-        shared.memory.charge(self.id, Usage::default(), self.memory);
+        self.charge_memory(replication, Usage::default(), shared);
     }
 
     /// Removes the replica from the store's memory use, before it is destroyed or moves to another worker.
