@@ -1,22 +1,25 @@
 //! Encodes a reply bit by bit, as fast as the client reads it.
 //!
-//! Encoding a large aggregate at once would stall the worker's other clients, and copy the values that it shares with the keyspace.
+//! Encoding a large value or aggregate at once would stall the worker's other clients, and copy the values that it shares with the keyspace.
 
 use std::vec::IntoIter;
 
-use bytes::BytesMut;
+use bytes::{Buf, Bytes, BytesMut};
 use keyval_messages::client::Reply;
 use keyval_resp::encode_aggregate_header;
 use keyval_resp::{self as resp, Protocol};
 
-use super::large_value::LargeValue;
+/// A longer value is written in chunks of this size.
+pub const CHUNK_BYTES: usize = 256 << 10;
 
 /// The part of a reply that is not encoded yet. Usually nothing.
 #[derive(Debug, Default)]
 pub struct LargeReply {
     protocol: Protocol,
     /// The unwritten part of the string that is being encoded.
-    value: LargeValue,
+    value: Bytes,
+    /// That string's full length if it shared its memory with the keyspace when writing began, and otherwise zero.
+    shared: usize,
     /// The remaining elements of each array, set or map that is being encoded, outermost first.
     open: Vec<Elements>,
     /// The approximate size in bytes of the elements in `open`.
@@ -71,18 +74,34 @@ impl LargeReply {
             Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs) => {
                 self.open.push(Elements::Pairs { rest: pairs.into_iter(), second: None, is_nested });
             }
+            Reply::Bulk(value) if value.len() > CHUNK_BYTES => {
+                resp::encode_length(value.len(), output);
+                self.weight -= value.len();
+                self.shared = if value.is_unique() { 0 } else { value.len() };
+                self.value = value;
+            }
             scalar => {
                 self.weight -= scalar.bulk_bytes();
-                self.value.begin(&scalar, self.protocol, output);
+                resp::encode(&scalar, self.protocol, output);
             }
+        }
+    }
+
+    fn write_chunk(&mut self, output: &mut BytesMut) {
+        let length = self.value.len().min(CHUNK_BYTES);
+        resp::encode_piece(&self.value[..length], length == self.value.len(), output);
+        self.value.advance(length);
+        if self.value.is_empty() {
+            self.value = Bytes::new();
+            self.shared = 0;
         }
     }
 
     /// Appends more of the reply, until it is done or `output` has `enough` bytes.
     pub fn continue_until(&mut self, enough: usize, output: &mut BytesMut) {
         while output.len() < enough {
-            if self.value.left() > 0 {
-                self.value.write_chunk(output);
+            if !self.value.is_empty() {
+                self.write_chunk(output);
                 continue;
             }
             match self.open.last_mut().map(|elements| elements.next(output)) {
@@ -95,23 +114,22 @@ impl LargeReply {
 
     /// Whether the whole reply is encoded.
     pub fn is_done(&self) -> bool {
-        self.open.is_empty() && self.value.left() == 0
+        self.open.is_empty() && self.value.is_empty()
     }
 
     /// About how many bytes are not encoded.
     pub fn left(&self) -> usize {
-        self.weight + self.value.left()
+        self.weight + self.value.len()
     }
 
     /// The bytes that only this reply keeps alive, because the key of the value being written was deleted or overwritten.
     pub fn held(&self) -> usize {
-        self.value.held()
+        if self.shared > 0 && self.value.is_unique() { self.shared } else { 0 }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::large_value::CHUNK_BYTES;
     use super::*;
 
     #[test]

@@ -1,7 +1,6 @@
 //! Keeps the replies of one batch in command order, whatever the order in which they arrive.
 
 mod large_reply;
-mod large_value;
 mod queued;
 mod requests;
 #[cfg(test)]
@@ -25,8 +24,8 @@ use keyval_messages::response::{Rejection, Response};
 use keyval_resp::{self as resp, Protocol};
 use keyval_types::RangeId;
 
+pub(crate) use large_reply::CHUNK_BYTES;
 use large_reply::LargeReply;
-pub(crate) use large_value::CHUNK_BYTES;
 use queued::Queued;
 use requests::{RequestIndex, Requests, Unsent};
 use whole::{WholeCommand, needs_new_plan};
