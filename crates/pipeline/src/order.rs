@@ -74,7 +74,8 @@ impl Access {
 /// The stages of a connection's unfinished commands.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stages {
-    ordering: Ordering,
+    /// It changes only while no command is unfinished.
+    pub ordering: Ordering,
     /// The last stage. None if no command is unfinished.
     last: Option<u16>,
     /// The last stage that has writes of values, and the last that has writes of references.
@@ -97,24 +98,6 @@ struct LastWrites {
 impl Stages {
     pub fn new(ordering: Ordering) -> Self {
         Self { ordering, ..Self::default() }
-    }
-
-    pub fn ordering(&self) -> Ordering {
-        self.ordering
-    }
-
-    /// Changes the ordering, unless a command is unfinished.
-    #[inline]
-    pub fn set_ordering(&mut self, ordering: Ordering) {
-        if self.is_empty() {
-            self.ordering = ordering;
-        }
-    }
-
-    /// Whether any command is unfinished.
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.last.is_none()
     }
 
     /// The earliest stage for the next command.
@@ -194,7 +177,7 @@ impl Stages {
     /// Records that all commands have finished.
     #[inline]
     pub fn clear(&mut self) {
-        if !self.is_empty() {
+        if self.last.is_some() {
             *self = Self::new(self.ordering);
         }
     }

@@ -90,7 +90,7 @@ impl Pipeline {
     #[inline]
     pub fn set_ordering(&mut self, ordering: Ordering) {
         if self.is_done() {
-            self.batch.set_ordering(ordering);
+            self.batch.stages.ordering = ordering;
         }
     }
 

@@ -162,7 +162,7 @@ impl<H: Host> Start<'_, '_, H> {
                 host.waits(observed, place, group);
                 self.await_write(call, access, id, |kept| kept.extend_from_slice(bytes));
                 if holds_others {
-                    self.batch.hold_behind_script(access.range, 0);
+                    self.batch.stages.hold_behind_script(access.range, 0);
                 }
             }
             Execution::Declined => return false,
@@ -201,7 +201,7 @@ impl<H: Host> Start<'_, '_, H> {
     /// Adds a command to the list for its stage and shard. Returns false if it must be a request.
     fn queue(&mut self, command: ParsedCommand<'_>, access: Access, holds_others: bool) -> bool {
         let ParsedCommand { call, range, bytes, .. } = command;
-        let stages = self.batch.stages();
+        let stages = &self.batch.stages;
         let stage = if holds_others { stages.stage_of_barrier(access) } else { stages.stage_of(access) };
         // In the first stage it would race with the direct writes for its shard, if those were resent.
         let may_race = stage == 0 && self.context.store.is_head(range);
@@ -220,7 +220,7 @@ impl<H: Host> Start<'_, '_, H> {
         });
         list.push(call, range, access.writes, place, None, |buffer| buffer.extend_from_slice(bytes));
         if holds_others {
-            self.batch.hold_behind_script(access.range, stage);
+            self.batch.stages.hold_behind_script(access.range, stage);
         }
         true
     }

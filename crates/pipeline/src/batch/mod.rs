@@ -45,7 +45,7 @@ pub struct Batch {
     written: usize,
     queued: Queued,
     requests: Requests,
-    stages: Stages,
+    pub(crate) stages: Stages,
     /// Outlasts the batch, until the client can know of the failure.
     failure: Option<Failure>,
     /// The bytes of memory held by all replies in `slots`.
@@ -123,11 +123,6 @@ impl Batch {
         Self { stages: Stages::new(ordering), ..Self::default() }
     }
 
-    #[inline]
-    pub(crate) fn set_ordering(&mut self, ordering: Ordering) {
-        self.stages.set_ordering(ordering);
-    }
-
     /// Whether every command is answered.
     pub fn is_done(&self) -> bool {
         self.slots.is_empty()
@@ -191,10 +186,6 @@ impl Batch {
         self.stages.open_shard()
     }
 
-    pub(crate) fn stages(&self) -> &Stages {
-        &self.stages
-    }
-
     /// Whether the next command is in the first stage, and could overtake no request.
     #[inline]
     pub(crate) fn may_start(&self, access: Access) -> bool {
@@ -210,13 +201,13 @@ impl Batch {
     /// batch sees to that for requests.
     #[inline]
     pub fn refuses(&self, precedence: Precedence) -> bool {
-        self.failure.is_some_and(|failure| failure.refuses(precedence, self.stages.ordering()))
+        self.failure.is_some_and(|failure| failure.refuses(precedence, self.stages.ordering))
     }
 
     /// Records that the write at a position has failed for lack of a head, and refuses the unsent commands that rely on it.
     #[cold]
     fn note_failure(&mut self, place: u32, precedence: Precedence) {
-        let ordering = self.stages.ordering();
+        let ordering = self.stages.ordering;
         self.failure = Failure::after(self.failure, (place, precedence), ordering);
         let Some(failure) = self.failure else { return };
         self.queued.refuse_after(place);
@@ -233,7 +224,7 @@ impl Batch {
     /// spared them.
     #[cold]
     fn note_refusal(&mut self, place: u32, precedence: Precedence) {
-        let is_strict = self.stages.ordering() == Ordering::Strict;
+        let is_strict = self.stages.ordering == Ordering::Strict;
         self.requests.refuse(|unsent| {
             unsent.part.0 > place && (is_strict || access_of(&unsent.request).precedence > precedence)
         });
@@ -336,11 +327,6 @@ impl Batch {
         }
         self.slots.push_back(Slot { protocol, write: Some(access.precedence), state: State::Waiting, held: 0 });
         self.next_place() - 1
-    }
-
-    /// Makes later commands for other ranges wait for the direct or raw script that was just added. It may escape.
-    pub(crate) fn hold_behind_script(&mut self, range: RangeId, stage: u16) {
-        self.stages.hold_behind_script(range, stage);
     }
 
     /// The position that the next command will have.
@@ -525,7 +511,7 @@ impl Batch {
         // This request timed out, so refuse the rest of its stage, or under strict order all. Each might wait as long again, and run
         // after the client has given up.
         if reply.is_for_waiting() && !needs_new_plan(&reply) && !planted::is(Bug::FailureForgotten) {
-            let (stage, is_strict) = (self.requests.stage(), self.stages.ordering() == Ordering::Strict);
+            let (stage, is_strict) = (self.requests.stage(), self.stages.ordering == Ordering::Strict);
             self.requests.refuse(|unsent| unsent.stage == stage || is_strict);
         }
         self.record_reply(part, reply);

@@ -151,7 +151,7 @@ impl Batch {
     fn store_raw_reply(&mut self, command: &mut RawCommand) {
         // All that is unsent comes later, and may be for the same keys. The router cannot refuse it,
         // because it knows of no failure outside a list.
-        let is_relied_on = command.writes || self.stages.ordering() == Ordering::Strict;
+        let is_relied_on = command.writes || self.stages.ordering == Ordering::Strict;
         if command.has_failed() && is_relied_on && !planted::is(Bug::FailureForgotten) {
             self.queued.refuse_after(command.place);
             self.requests.refuse(|_| true);
