@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use keyval_commands::{Planner, Reach, errors};
+use keyval_engine::commands::DataCommand;
 use keyval_machines::direct::{ClientOptions, ParsedCommand};
 use keyval_machines::router::raw::RawCommands;
 use keyval_machines::store::{PREFETCH_GROUP, Store};
@@ -74,6 +75,13 @@ pub enum Step {
     /// Name the session in these commands, and submit them to the router. They come back to
     /// [`Batch::answer_queued`].
     Queue(Box<RawCommands>),
+    /// Count a raw command that was refused behind a failure. The router never gets it.
+    Refused {
+        /// The entry in the command table.
+        command: &'static DataCommand,
+        /// The number of arguments, counting the name.
+        arguments: u16,
+    },
     /// Submit requests to the router. Their replies go to [`Batch::answer`].
     Submit(Vec<RangeRequest>),
     /// Call [`Pipeline::replan`] after this pause, because a head has other key groups than those that planned a command.
@@ -155,8 +163,8 @@ impl Pipeline {
     #[inline]
     pub fn next_step(&mut self, clock: impl Fn() -> Instant, worker: &mut WorkerState) -> Option<Step> {
         self.writes.finish(worker, |lost| self.batch.resend(lost));
-        if let Some(list) = self.batch.take_queued(self.writes.waiting > 0, clock) {
-            return Some(Step::Queue(list));
+        if let Some(step) = self.batch.take_queued(self.writes.waiting > 0, clock) {
+            return Some(step);
         }
         if self.has_direct_writes() || self.batch.has_queued() {
             return None;

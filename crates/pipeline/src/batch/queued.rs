@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 
 use super::{Batch, Slot, State};
 use crate::order::{Access, Ordering};
+use crate::pipeline::Step;
 use crate::worker::WorkerState;
 
 #[derive(Debug, Default)]
@@ -36,14 +37,13 @@ impl Queued {
         }
     }
 
-    /// Removes one refused command, and returns its position. A write in doubt is spared, because
-    /// only a head can tell its outcome.
-    fn pop_refused(&mut self) -> Option<u32> {
+    /// Removes one refused command. A write in doubt is spared, because only a head can tell its outcome.
+    fn pop_refused(&mut self) -> Option<RawCommand> {
         let failed = self.refused_after?;
         let mut lists = self.unsent.iter_mut().filter(|(_, list)| !list.were_direct);
-        let place = lists.find_map(|(_, list)| list.pop_after(failed))?;
+        let refused = lists.find_map(|(_, list)| list.pop_after(failed))?;
         self.unsent.retain(|(_, list)| !list.commands.is_empty());
-        Some(place)
+        Some(refused)
     }
 }
 
@@ -95,18 +95,15 @@ impl Batch {
         self.queued.unsent.push((0, writes));
     }
 
-    /// Answers the raw commands that are refused, and removes the next list to submit.
+    /// Answers a raw command that is refused, or else removes the next list to submit.
     #[inline]
-    pub(crate) fn take_queued(
-        &mut self,
-        has_direct_writes: bool,
-        clock: impl Fn() -> Instant,
-    ) -> Option<Box<RawCommands>> {
+    pub(crate) fn take_queued(&mut self, has_direct_writes: bool, clock: impl Fn() -> Instant) -> Option<Step> {
         if self.queued.unsent.is_empty() {
             return None;
         }
-        while let Some(place) = self.queued.pop_refused() {
+        if let Some(RawCommand { command, arguments, place, .. }) = self.queued.pop_refused() {
             self.record_reply((place, 0), Rejection::BehindFailure.into());
+            return Some(Step::Refused { command, arguments });
         }
         let Queued { unsent, stage, in_flight, .. } = &mut self.queued;
         if *in_flight == 0 && !has_direct_writes {
@@ -118,7 +115,7 @@ impl Batch {
             list.since = clock();
         }
         *in_flight += 1;
-        Some(list)
+        Some(Step::Queue(list))
     }
 
     /// Takes back a list with its replies. Once all lists of its stage are back, `observe` sees them,

@@ -8,7 +8,7 @@ use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::Precedence;
 use keyval_engine::commands::groups::group_range;
 use keyval_machines::direct::ClientOptions;
-use keyval_machines::router::raw::RawReply;
+use keyval_machines::router::raw::{RawCommands, RawReply};
 use keyval_machines::store::Config;
 use keyval_types::{Database, Incarnation, Instant, NodeId};
 
@@ -370,10 +370,33 @@ fn a_request_behind_a_raw_write_that_has_failed_is_refused() {
         list.push(Call::new(Args(&[b"DEL".as_slice(), b"k"])).unwrap(), range, true, place, None, |_| {});
         batch.add_single_range(Protocol::Resp2, request(true));
 
-        let mut list = batch.take_queued(false, || now).unwrap();
+        let Some(crate::Step::Queue(mut list)) = batch.take_queued(false, || now) else { panic!("{ordering:?}") };
         list.commands[0].reply = Some(RawReply::Value(Reply::error("CLUSTERDOWN no head").into()));
         batch.answer_queued(list, &mut worker, |_, _| {});
         assert!(batch.take_requests().is_none(), "{ordering:?}");
         assert!(written(&mut batch).starts_with("-CLUSTERDOWN no head\r\n-TRYAGAIN"), "{ordering:?}");
     }
+}
+
+#[test]
+fn a_raw_command_behind_a_failed_direct_write_is_refused_and_reported() {
+    use keyval_engine::commands::{Args, Call};
+
+    let dictionary = Arc::new(founded(Spread::Always));
+    let client =
+        ClientOptions { protocol: Protocol::Resp2, database: Database::ZERO, forwards: true, replica_reads: false };
+    let range = RangeId(2);
+    let now = Instant(0);
+    let mut batch = Batch::new(Ordering::Causal);
+    let direct = batch.add_direct_write(Protocol::Resp2, access_of(&write("SET", 1)), false);
+    let access = Access::raw(Precedence::Signal, range, None, true);
+    let new_list = || Box::new(RawCommands::new(dictionary, range, client, now));
+    let (place, list) = batch.add_queued(access, (1, range), (client, now), new_list);
+    list.push(Call::new(Args(&[b"DEL".as_slice(), b"k"])).unwrap(), range, true, place, None, |_| {});
+
+    batch.answer_later(direct as usize, errors::uncertain());
+    let step = batch.take_queued(false, || now);
+    assert!(matches!(step, Some(crate::Step::Refused { command, arguments: 2 }) if command.name == "del"), "{step:?}");
+    assert!(batch.take_queued(false, || now).is_none());
+    assert_eq!(codes(&mut batch), ["-UNCERTAIN", "-TRYAGAIN"]);
 }

@@ -244,6 +244,7 @@ impl Node {
                     self.submit_gathered(worker);
                 }
             }
+            Step::Refused { .. } => {}
             Step::Replan(pause) => {
                 session.replan_at = Some(now.instant + pause);
                 self.workers[worker].check_by(now.instant + pause);

@@ -31,6 +31,7 @@ impl Session {
                     list.passes_on = self.connection.passes_on(&self.node, || list.writes());
                     self.worker.queue(list);
                 }
+                Some(Step::Refused { command, arguments }) => self.statistics.count_refused(command, arguments),
                 Some(Step::Submit(requests)) => self.submit(requests),
                 Some(Step::Replan(pause)) => self.replan_after(pause),
                 None => return,

@@ -143,11 +143,11 @@ impl RawCommands {
         });
     }
 
-    /// Removes the last command if its position is beyond `place`, and returns that position.
-    pub fn pop_after(&mut self, place: u32) -> Option<u32> {
+    /// Removes the last command if its position is beyond `place`.
+    pub fn pop_after(&mut self, place: u32) -> Option<RawCommand> {
         let last = self.commands.pop_if(|last| last.place > place)?;
         self.bytes.truncate(last.span.start);
-        Some(last.place)
+        Some(last)
     }
 
     /// The arguments of one of the commands.

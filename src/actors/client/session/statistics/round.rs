@@ -5,6 +5,7 @@
 //! that had to wait at its head, or else to the first write, or else to the first command.
 
 use keyval_commands::statistics::{Excerpt, Outcome};
+use keyval_engine::commands::DataCommand;
 use keyval_machines::router::raw::{RawCommand, RawCommands, RawReply};
 use keyval_messages::response::Response;
 use keyval_types::Instant;
@@ -13,6 +14,12 @@ use super::{Measurement, Statistics, Summary, nanos_between};
 use crate::actors::store::worker::Worker;
 
 impl Statistics {
+    /// Counts a raw command that was never sent, because an earlier one has failed.
+    #[cold]
+    pub fn count_refused(&self, command: &'static DataCommand, arguments: u16) {
+        self.worker.activity().count(self.worker.metered(command, arguments.into()).id, Outcome::Rejected, 1, 0);
+    }
+
     /// Counts the commands of one stage, which have their replies. Their batch has begun at `began`.
     pub fn record_queued_lists(&self, lists: &[Box<RawCommands>], began: Instant) {
         // A direct write is tracked from its start, and counted with the other replies of its batch.
