@@ -225,3 +225,75 @@ fn a_write_for_another_worker_waits_as_long_as_its_store_may_take() {
     assert_eq!(case.until(case.now + (store_timeout + GRACE - Duration::from_millis(1))), []);
     assert_eq!(returned(&case.until(case.now + Duration::from_millis(1))), ["1: UNCERTAIN"]);
 }
+
+/// A packed mesh, in which a session has queued a write for a sharded range and then one for a pinned range.
+fn two_series(change: impl Fn(&mut RawCommands)) -> (Case, Vec<Effect>) {
+    let mut case = Case::new(None);
+    let settings = MeshSettings { ranges: RANGES, ..MeshSettings::default() };
+    let mut packed = Dictionary::bootstrap(MeshId(7), settings, descriptor(ME)).founded_with(Spread::Never);
+    packed.chains.push(chain(Some(ME), 1));
+    case.router = Router::new(case.router.config);
+    case.step(adopt(packed));
+    let effects = case.queue_changed(&["ww"], |list| {
+        list.commands[1].range = RangeId(RANGES);
+        change(list);
+    });
+    (case, effects)
+}
+
+fn stored(ticket: u64, outcome: Outcome) -> Input {
+    Input::Outcomes { ticket, from: 0, outcomes: vec![outcome] }
+}
+
+#[test]
+fn a_declined_command_for_another_database_is_sent_when_the_series_before_it_is_answered() {
+    let (mut case, _) = two_series(|_| {});
+    assert_eq!(sent(&case.step(Input::Raw(RawInput::Replies(None, oks(1, 0))))), [(None, 2, 1)]);
+    assert_eq!(sent(&case.step(stored(2, ok()))), [(None, 3, 1)]);
+    assert_eq!(returned(&case.step(stored(3, ok()))), ["1: OK OK"]);
+    assert!(case.is_idle());
+}
+
+#[test]
+fn the_series_behind_a_failed_one_is_refused() {
+    let (mut case, _) = two_series(|_| {});
+    case.step(Input::Raw(RawInput::Replies(None, oks(1, 0))));
+    assert_eq!(returned(&case.step(stored(2, Outcome::Replied(errors::try_again())))), ["1: TRYAGAIN TRYAGAIN"]);
+    assert!(case.is_idle());
+}
+
+#[test]
+fn a_write_in_doubt_behind_a_failed_series_is_uncertain() {
+    let (mut case, effects) = two_series(|list| {
+        list.were_direct = true;
+        list.first_id = Some(WriteId { attempt: Attempt::First, ..lost_id(4) });
+        list.commands[0].number = Some(4);
+        list.commands[1].number = Some(5);
+    });
+    assert_eq!(sent(&effects), [(None, 1, 1)]);
+    assert_eq!(returned(&case.step(stored(1, Outcome::Replied(errors::try_again())))), ["1: UNCERTAIN UNCERTAIN"]);
+    assert!(case.is_idle());
+}
+
+#[test]
+fn an_escaped_script_waits_for_an_earlier_command_of_its_connection_in_another_shard() {
+    let mut case = Case::new(Some(TWO));
+    case.router = case.router.with_diversion(Arc::default());
+    case.queue_changed(&["w", "w"], |list| {
+        if list.session == 2 {
+            let script = [b"EVAL".as_slice(), b"return 1", b"1", b"k"];
+            let encoded = b"*4\r\n$4\r\nEVAL\r\n$8\r\nreturn 1\r\n$1\r\n1\r\n$1\r\nk\r\n";
+            list.clear();
+            list.session = 1;
+            list.shard = RangeId(1);
+            list.push(Call::new(Args(&script)).unwrap(), RangeId(1), true, 1, None, |bytes| {
+                bytes.extend_from_slice(encoded)
+            });
+        }
+    });
+    assert_eq!(sent(&case.reply(oks(2, 0))), [(Some(TWO), 3, 1)]);
+    case.carried(TWO, 3, vec![Outcome::Rejected(Rejection::Escaped)]);
+    assert!(!case.router.has_runs());
+    assert_eq!(returned(&case.reply(oks(1, 1))), ["1: OK"]);
+    assert!(case.router.has_runs());
+}
