@@ -91,14 +91,13 @@ fn imports_point_down_the_layers() {
 /// Only the edges know how feature level 9 carries newer messages inside older ones.
 #[test]
 fn only_the_edges_use_the_legacy_encodings() {
-    const EDGES: [&str; 9] = [
+    const EDGES: [&str; 8] = [
         "crates/wire/src",
         "src/messages",
         "src/exports",
-        // The Raft log, the reply log and the receipts keep entries in those forms.
+        // The Raft log and the reply log keep entries in those forms.
         "crates/control/src/log_entry.rs",
         "crates/machines/src/chain/replication/replies/mod.rs",
-        "crates/machines/src/chain/execution/blocking/receipts/transactions.rs",
         // The response of an older node does not say its type.
         "src/actors/state/node/calls.rs",
         // The simulator's frames and outcomes are released types.
@@ -107,6 +106,7 @@ fn only_the_edges_use_the_legacy_encodings() {
     ];
     const NAMES: [&str; 6] =
         ["legacy::", "::legacy", "Request::NO_TOUCH", "REQUEST_NAME", "::LOCKED", "MonitoringMessage"];
+    EDGES.iter().for_each(|edge| assert!(root().join(edge).exists(), "{edge} does not exist"));
     let mut violations = Vec::new();
     for path in all_sources() {
         let name = path.strip_prefix(root()).expect("a path in the project").to_string_lossy().into_owned();
