@@ -260,20 +260,6 @@ impl Backlog {
         })
     }
 
-    /// Calls `each` with the range and the encoded changes of every write after `sequence`. None of
-    /// those writes may be stored out of line.
-    pub fn changes_after(&self, sequence: Sequence, mut each: impl FnMut(RangeId, &[u8])) {
-        assert!(sequence >= self.base.sequence, "recent writes from {} do not reach {sequence}", self.base);
-        for (segment, skip) in self.segments_after(sequence) {
-            for index in skip..segment.entries.len() {
-                let WriteRef::Packed(changes) = segment.write(index) else {
-                    panic!("the write at {} is stored out of line", segment.stamp(index + 1));
-                };
-                each(segment.entries[index].target.range, changes);
-            }
-        }
-    }
-
     /// The size of the writes after `sequence`.
     pub fn bytes_after(&self, sequence: Sequence) -> usize {
         (self.total - self.cost(sequence)) as usize

@@ -356,17 +356,7 @@ impl Replication {
         let floor = self.followers.floor(self.id, &self.backlog, bytes, ctx).map_or(floor, |read| floor.min(read));
         // The last write is kept for a running backup, which would otherwise have to restart after each value that overfills the backlog.
         let last = usize::from(self.followers.is_active());
-        let unflushed = self.archive.unflushed_after().filter(|after| *after < floor);
-        self.drop_writes(unflushed.unwrap_or(floor), (bytes, writes), last);
-        if unflushed == Some(self.backlog.base().sequence) {
-            self.copy_unflushed();
-            self.drop_writes(floor, (bytes, writes), last);
-        }
-    }
-
-    /// The arguments are those of `Backlog::trim`.
-    fn drop_writes(&mut self, floor: Sequence, limits: (usize, usize), last: usize) {
-        self.backlog.trim(floor, limits, last, |stamp, target| {
+        self.backlog.trim(floor, (bytes, writes), last, |stamp, target| {
             if target.ending != Ending::Seal {
                 self.ranges[target.range].kept_after = stamp;
             }

@@ -46,7 +46,6 @@ impl Replication {
         // Messages of a full copy from the failed predecessor may still be in flight. They belong to the dropped copy, and must be
         // ignored.
         self.predecessor = None;
-        self.copy_unflushed();
         self.archive.forget_awaited();
         self.clear_replies(&mut ctx.shared.replies);
         for (range, archived, keyspace) in copies {

@@ -41,25 +41,22 @@ impl Replication {
         self.clear_archive_from(0, ctx);
     }
 
-    /// Deletes the keys of the ranges from the index `first` on. The unflushed writes in the backlog
-    /// are dropped, so the copy must be discarded as a whole, or be partial and have none.
+    /// Deletes the keys of the ranges from the index `first` on.
     pub(super) fn clear_archive_from(&mut self, first: usize, ctx: &mut Context) {
-        self.archive.unflushed_after = None;
         for position in first..self.ranges.len() {
             self.archive_change(self.ranges()[position], ChangeRef::Clear, ctx);
         }
     }
 
-    /// Queues a change that the backlog does not have.
+    /// Queues a change that is no write of the log, such as a record of a full copy.
     pub(super) fn archive_change(&mut self, range: RangeId, change: ChangeRef<'_>, ctx: &mut Context) {
         if ctx.shared.limits.archiving != Archiving::Off {
-            self.copy_unflushed();
             self.ranges[range].archive.push(change, &mut ctx.shared.archive);
             self.list_range(range, ctx);
         }
     }
 
-    /// Queues the next entry for the archive. The caller adds the same entry to the backlog afterwards.
+    /// Queues the next entry for the archive.
     #[inline]
     pub(super) fn archive_write(
         &mut self,
@@ -74,13 +71,10 @@ impl Replication {
             return;
         }
         let queue = &mut ctx.shared.archive;
-        if write.is_out_of_line() || summary.has_clear {
-            // Needed even for a write without changes: `Backlog::changes_after` cannot read past a write that is stored out of line.
-            self.copy_unflushed();
-            write.changes().for_each(|change| self.ranges[range].archive.push(change, queue));
-        } else {
-            self.archive.unflushed_after.get_or_insert(self.applied.sequence);
-            self.ranges[range].archive.count(summary.changes, summary.data_bytes, queue);
+        let archive = &mut self.ranges[range].archive;
+        match write {
+            WriteRef::Packed(changes) if !summary.has_clear => archive.push_encoded(changes, summary, queue),
+            _ => write.changes().for_each(|change| archive.push(change, queue)),
         }
         self.list_range(range, ctx);
         if ending == Ending::Seal {
@@ -97,14 +91,6 @@ impl Replication {
     pub(super) fn await_next_write(&mut self, ctx: &mut Context) {
         self.archive.await_write(self.next_sequence());
         ctx.shared.archive.flush_awaited(ctx.now.instant);
-    }
-
-    /// Copies the unflushed writes out of the backlog, before another change is queued after them or the backlog drops them.
-    #[inline]
-    pub(super) fn copy_unflushed(&mut self) {
-        if let Some(after) = self.archive.unflushed_after.take() {
-            self.backlog.changes_after(after, |range, changes| self.ranges[range].archive.push_encoded(changes));
-        }
     }
 
     /// Lists all ranges for the next flush, because the metadata of the copy has changed.
@@ -151,10 +137,6 @@ impl Replication {
         if self.archive.is_flushed() {
             return None;
         }
-        // The writes of a single range go from the backlog straight into its record.
-        if self.archive.listed.len() > 1 || !self.ranges[self.archive.listed[0]].archive.is_empty() {
-            self.copy_unflushed();
-        }
         let mut snapshot_bytes = 0;
         self.archive.listed.sort_unstable();
         for range in self.archive.listed.drain(..) {
@@ -163,12 +145,9 @@ impl Replication {
             let snapshot =
                 if dataset.is_lent(range) { None } else { log.archive.start_snapshot(range, keyspace, limits) };
             let queued = log.archive.take(pool);
-            let changes = match (snapshot, self.archive.unflushed_after.take()) {
-                (Some(_), _) => Changes::build_in(pool, |all| write_snapshot(keyspace, all)),
-                (None, Some(after)) => {
-                    Changes::build_in(pool, |all| self.backlog.changes_after(after, |_, some| all.push_encoded(some)))
-                }
-                (None, None) => queued,
+            let changes = match snapshot {
+                Some(_) => Changes::build_in(pool, |all| write_snapshot(keyspace, all)),
+                None => queued,
             };
             let whole = self.whole && !log.is_missing;
             let copy = ArchivedCopy { epoch: self.epoch, generation: self.chain.generation, applied: log.stamp, whole };

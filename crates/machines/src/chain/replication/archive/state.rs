@@ -11,6 +11,7 @@ use keyval_types::{RangeId, Sequence};
 
 use super::queue::{ArchiveQueue, Archiving, Position};
 use crate::chain::context::Limits;
+use crate::chain::replication::write::WriteSummary;
 
 /// A range is archived as a snapshot once its archived changes exceed this many times its size, and also one chunk.
 const SNAPSHOT_FACTOR: usize = 3;
@@ -31,12 +32,9 @@ pub(in crate::chain::replication) struct RangeArchive {
     changes: Changes,
 }
 
-/// Which of a replica's writes are unflushed, and how many are durable.
+/// Which of a replica's ranges have unflushed changes, and how many of its writes are durable.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chain::replication) struct ArchiveState {
-    /// The writes after this sequence number follow the changes of their ranges. They are read from the backlog at the flush, because
-    /// also copying each one would cost another cache miss per write.
-    pub(super) unflushed_after: Option<Sequence>,
     /// The ranges that get a record at the next flush.
     pub(super) listed: Vec<RangeId>,
     /// The id of the replica's current copy of the data. The archive's confirmations for an earlier copy do not apply to it.
@@ -51,7 +49,6 @@ pub(in crate::chain::replication) struct ArchiveState {
 }
 
 impl RangeArchive {
-    /// Queues a change that the backlog does not have.
     pub(super) fn push(&mut self, change: ChangeRef<'_>, queue: &mut ArchiveQueue) {
         if let ChangeRef::Clear = change {
             self.history_bytes = 0;
@@ -60,14 +57,15 @@ impl RangeArchive {
         self.changes.push(change);
     }
 
-    /// Queues changes from the backlog, which have been counted.
+    /// Queues the encoded changes of a write. None of them may be a `Clear`.
     #[inline]
-    pub(super) fn push_encoded(&mut self, changes: &[u8]) {
+    pub(super) fn push_encoded(&mut self, changes: &[u8], summary: WriteSummary, queue: &mut ArchiveQueue) {
+        self.count(summary.changes, summary.data_bytes, queue);
         self.changes.push_encoded(changes);
     }
 
     #[inline]
-    pub(super) fn count(&mut self, changes: usize, data_bytes: usize, queue: &mut ArchiveQueue) {
+    fn count(&mut self, changes: usize, data_bytes: usize, queue: &mut ArchiveQueue) {
         let bytes = changes * CHANGE_BYTES + data_bytes;
         self.history_bytes += bytes;
         queue.count_changes(changes, bytes);
@@ -94,10 +92,6 @@ impl RangeArchive {
         Some(size)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.changes.is_empty()
-    }
-
     /// Ends the range's listing, and moves its changes into `pool`, which the whole batch shares.
     pub(super) fn take(&mut self, pool: &mut Pool) -> Changes {
         self.is_listed = false;
@@ -121,11 +115,6 @@ impl ArchiveState {
     /// Whether the archive has been handed everything.
     pub fn is_flushed(&self) -> bool {
         self.listed.is_empty()
-    }
-
-    /// The writes after this sequence number must stay in the backlog until they are flushed.
-    pub fn unflushed_after(&self) -> Option<Sequence> {
-        self.unflushed_after
     }
 
     pub(super) fn was_up_to_date(&self) -> bool {

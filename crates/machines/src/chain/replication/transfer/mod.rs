@@ -315,7 +315,6 @@ impl Replication {
             _ => {}
         }
         if is_last {
-            self.copy_unflushed();
             self.resume_from_ranges();
             self.schedule_flush(ctx);
         }
