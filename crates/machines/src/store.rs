@@ -79,8 +79,6 @@ pub struct Store {
     custody: Custody,
     /// The newest dictionary adopted, with the leases that this node had granted by then.
     adoption: Option<Arc<Adoption>>,
-    /// The number of sharded ranges, cached because every key needs it.
-    ranges: Option<usize>,
     /// The state that the ranges share.
     pub(crate) shared: StoreContext,
     /// An equal share of the node's own limits for each worker, without overrides by `CONFIG SET`.
@@ -222,7 +220,6 @@ impl Store {
             replicas: Replicas::default(),
             custody: Custody::default(),
             adoption: None,
-            ranges: None,
             shared: StoreContext::new(&config, limits),
             limits,
             evictor: Evictor::new(&config),
@@ -500,7 +497,7 @@ impl Store {
             self.drop_forgotten_ranges(now, (before, &dictionary), effects);
         }
         self.adopt_limits(&dictionary);
-        self.adopt_databases(&dictionary);
+        self.share_backlog(&dictionary);
         let groups_before = self.shared.groups.version();
         self.shared.adopt(now.instant, &dictionary);
         self.adopt_memory_rules(now, &dictionary);

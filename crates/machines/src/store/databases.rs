@@ -12,7 +12,7 @@ impl Store {
     /// How the keys of a database map to ranges. None before the first dictionary.
     #[inline(always)]
     pub fn key_map(&self, database: Database) -> Option<KeyMap> {
-        self.ranges.map(|sharded| KeyMap::of_database(database, sharded, self.shared.databases.is_zero_pinned()))
+        self.shared.mesh.dictionary().map(|_| self.shared.groups.key_map(database))
     }
 
     /// Finds the ranges of a database's keys. Unlike [`Store::key_map`], it knows the key groups. None before the first dictionary.
@@ -44,14 +44,9 @@ impl Store {
         self.shared.watches.groups_version = self.shared.groups.version();
     }
 
-    pub(super) fn adopt_databases(&mut self, dictionary: &Dictionary) {
-        self.ranges = Some(dictionary.sharded_ranges());
-        self.share_backlog(dictionary);
-    }
-
     /// Divides the backlog memory among the ranges. Those with a whole (pinned) database or a key group get half, because each may
     /// take all writes of the mesh.
-    fn share_backlog(&mut self, dictionary: &Dictionary) {
+    pub(super) fn share_backlog(&mut self, dictionary: &Dictionary) {
         let owns = |range| dictionary.worker_of(range, self.config.workers) == self.config.worker;
         let sharded = dictionary.sharded().filter(|(range, _)| owns(*range)).count();
         let pinned = dictionary.ranges().skip(dictionary.sharded_ranges());

@@ -1,6 +1,5 @@
 //! The state and limits that all ranges of a store share, and the context that a range gets for one step.
 
-mod databases;
 pub(crate) mod deadline;
 pub(crate) mod delays;
 pub(crate) mod flushed;
@@ -29,7 +28,6 @@ use keyval_messages::pool::Pool;
 use keyval_messages::request::Outcome;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, RangeId};
 
-use databases::DatabaseLayout;
 use delays::Delays;
 use flushed::Flushed;
 use garbage::Garbage;
@@ -74,9 +72,7 @@ pub struct StoreContext {
     pub limits: Limits,
     /// The adopted dictionary and its settings.
     pub mesh: MeshView,
-    /// How databases map to ranges.
-    pub databases: DatabaseLayout,
-    /// Where the keys of database 0 are.
+    /// How keys map to ranges, by their databases and key groups.
     pub(crate) groups: GroupView,
     /// In a packed mesh: the keys that commands have used together, which a spread would separate.
     pub(crate) evidence: Evidence,
@@ -157,7 +153,6 @@ impl StoreContext {
             park: config.park,
             limits,
             mesh: MeshView::default(),
-            databases: DatabaseLayout::default(),
             groups: GroupView::default(),
             evidence: Evidence::default(),
             cleared: Cleared::default(),
@@ -200,7 +195,6 @@ impl StoreContext {
     pub fn adopt(&mut self, now: Instant, dictionary: &Arc<Dictionary>) {
         self.replies.adopt(self.mesh.dictionary().map(Arc::as_ref), dictionary);
         self.mesh = MeshView::new(dictionary);
-        self.databases = DatabaseLayout::new(dictionary);
         if dictionary.groups().version() != self.groups.version() {
             self.cleared = Cleared::default();
         }
@@ -227,7 +221,7 @@ impl StoreContext {
     /// How many bytes and how many writes the backlog of a shard with these ranges may keep.
     #[inline]
     pub fn backlog_limits(&self, ranges: &[RangeId]) -> (usize, usize) {
-        let is_pinned = |range: &RangeId| self.databases.is_pinned(*range);
+        let is_pinned = |range: &RangeId| self.groups.is_pinned(*range);
         let has_pinned = ranges.last().is_some_and(is_pinned);
         let sharded = if has_pinned { ranges.partition_point(|range| !is_pinned(range)) } else { ranges.len() };
         let pinned = usize::from(has_pinned);
@@ -242,7 +236,7 @@ impl StoreContext {
         let level = self.mesh.dictionary().map_or(FeatureLevel::OLDEST_LIVE, |dictionary| dictionary.feature_level());
         let events = self.mesh.dictionary().map(|dictionary| dictionary.config.keyspace_events);
         let events = events.filter(|events| events.is_enabled()).unwrap_or_default();
-        let (pinned, stream_nodes) = (self.databases.pinned_database(range), self.mesh.stream_nodes());
+        let (pinned, stream_nodes) = (self.groups.pinned_database(range), self.mesh.stream_nodes());
         Options { level, events, packed_bytes: self.limits.packed_bytes, pinned, stream_nodes, defers_writes: true }
     }
 }

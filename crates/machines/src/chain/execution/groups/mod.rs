@@ -138,7 +138,7 @@ impl RangeData {
     /// Counts a data command that has run for a client of the node `from`, so that the head can follow its clients.
     #[inline]
     pub fn count_forwarded(&mut self, from: NodeId, shared: &StoreContext) {
-        if from == shared.me || !(shared.groups.is_packed() || shared.databases.is_pinned(self.id)) {
+        if from == shared.me || !(shared.groups.is_packed() || shared.groups.is_pinned(self.id)) {
             return;
         }
         match self.traffic.forwarded.iter_mut().find(|(node, _)| *node == from) {

@@ -92,6 +92,19 @@ impl GroupView {
         range.pinned_database(self.sharded_ranges).unwrap_or_default()
     }
 
+    /// Whether a range holds one whole (pinned) database or a key group.
+    #[inline]
+    pub fn is_pinned(&self, range: RangeId) -> bool {
+        usize::from(range.0) >= self.sharded_ranges
+    }
+
+    /// The database that is pinned to this range. None for a range that holds only a part of database 0.
+    #[inline]
+    pub fn pinned_database(&self, range: RangeId) -> Option<Database> {
+        let database = range.pinned_database(self.sharded_ranges)?;
+        (self.zero.is_pinned() || database != Database::ZERO).then_some(database)
+    }
+
     /// The map of the database that a range belongs to.
     #[inline]
     pub fn key_map_of(&self, range: RangeId) -> KeyMap {
