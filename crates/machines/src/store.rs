@@ -31,8 +31,6 @@ mod tail_replies;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use fixedbitset::FixedBitSet;
-
 use crate::Machine;
 use crate::chain::context::deadline::earliest;
 use crate::chain::{Context, Dataset, PendingRequest, RangeRef, ReplyTo, ShardReplica, StoreContext};
@@ -87,8 +85,6 @@ pub struct Store {
     evictor: Evictor,
     /// The ranges that the current input has affected. Their shards are settled at the end of the step.
     touched: Vec<RangeId>,
-    /// The shards that new leases or freed memory may unblock. A bit set, because every replicated write adds its shard and removes it again.
-    stalled: FixedBitSet,
     /// The ranges that are still to be loaded from the archive.
     pending_loads: PendingLoads,
     /// The shards that this node is to join once those are loaded.
@@ -224,7 +220,6 @@ impl Store {
             limits,
             evictor: Evictor::new(&config),
             touched: Vec::new(),
-            stalled: FixedBitSet::new(),
             pending_loads: PendingLoads::default(),
             pending_joins: PendingJoins::default(),
             shared_lookups: BTreeMap::new(),
@@ -518,7 +513,8 @@ impl Store {
 
     /// Schedules `settle` for the shards in which something waits, because the leases, the settings or the free memory have changed.
     fn touch_stalled(&mut self) {
-        self.touched.extend(self.stalled.ones().map(|range| RangeId(range as u16)));
+        let stalled = self.replicas.shards().filter(|replica| replica.waits_for_leases());
+        self.touched.extend(stalled.map(ShardReplica::id));
     }
 
     /// Reports which of these shards this incarnation serves in exactly the given epoch, before the commander removes another
@@ -618,15 +614,9 @@ impl Store {
         for id in touched.drain(..) {
             let Some(replica) = self.replicas.shard_mut(id) else { continue };
             replica.settle(&mut Context { now, shared: &mut self.shared, effects, expected: 1 });
-            mark(&mut self.stalled, id, replica.waits_for_leases());
         }
         self.touched = touched;
     }
-}
-
-fn mark(ranges: &mut FixedBitSet, range: RangeId, is_member: bool) {
-    ranges.grow(usize::from(range.0) + 1);
-    ranges.set(usize::from(range.0), is_member);
 }
 
 fn chain_of(adoption: &Adoption, range: RangeId) -> Option<&Arc<Chain>> {
