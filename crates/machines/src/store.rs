@@ -28,7 +28,7 @@ mod shards;
 mod statistics;
 mod tail_replies;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::Machine;
@@ -97,8 +97,6 @@ pub struct Store {
     deferred: Vec<Input>,
     /// The running queries on the search indexes.
     searches: Searches,
-    /// When the holds for the cuts of a continuous backup run out, in order.
-    hold_ends: VecDeque<Instant>,
 }
 
 impl Machine for Store {
@@ -166,7 +164,6 @@ impl Machine for Store {
         self.read_archive(effects);
         self.ask_sources(now, effects);
         self.fire_timers(now);
-        self.end_holds(now);
         self.drop_obsolete_copies(now, effects);
         if self.has_search_work() {
             self.advance_searches(now, effects);
@@ -197,7 +194,6 @@ impl Machine for Store {
             self.pending_loads.deadline(),
             self.pending_joins.deadline(),
             self.search_deadline(),
-            self.hold_ends.front().copied(),
         ])
     }
 }
@@ -226,7 +222,6 @@ impl Store {
             archive_buffers: Pool::new(ARCHIVE_BUFFER_BYTES),
             deferred: Vec::new(),
             searches: Searches::default(),
-            hold_ends: VecDeque::new(),
         }
     }
 

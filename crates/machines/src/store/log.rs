@@ -18,24 +18,11 @@ impl Store {
         let home = self.replicas.shard_mut(range).expect("the store heads the range");
         let reply = match codec::decode(&pending.request.contents()[0]) {
             Ok(LogRequest::Read(cursors)) => Reply::bulk(codec::encode(&home.replication.read_log(&cursors, &ctx))),
-            Ok(LogRequest::Mark { holds }) => {
-                let (position, held_until) = home.replication.mark_log(holds, &ctx);
-                self.hold_ends.extend(holds.then_some(held_until));
-                Reply::bulk(codec::encode(&position))
-            }
+            Ok(LogRequest::Mark { holds }) => Reply::bulk(codec::encode(&home.replication.mark_log(holds, &ctx))),
             Err(_) => errors::syntax(),
         };
         home.executor.reply_when_clean(&home.replication, pending.reply_to, reply, &mut ctx);
         // Settling the shard also runs the writes that a hold has delayed.
         self.touched.push(range);
-    }
-
-    /// Lets the writes go on that were held for a cut which nobody has ended.
-    #[inline]
-    pub(super) fn end_holds(&mut self, now: Now) {
-        while self.hold_ends.front().is_some_and(|end| *end <= now.instant) {
-            self.hold_ends.pop_front();
-            self.touch_stalled();
-        }
     }
 }

@@ -142,12 +142,12 @@ impl Replication {
     }
 
     /// The end of the log, for a reply that must wait until that is clean. With `holds`, the head
-    /// makes no write until the next mark, or until the instant that is returned too.
-    pub fn mark_log(&mut self, holds: bool, ctx: &Context) -> (ShardPosition, Instant) {
+    /// makes no write until the next mark, for at most `MAX_HOLD`.
+    pub fn mark_log(&mut self, holds: bool, ctx: &Context) -> ShardPosition {
         let holds = holds && !planted::is(Bug::CutUnheld);
         self.followers.held_until = if holds { ctx.instant() + MAX_HOLD } else { Instant(0) };
         let stamps: Vec<(RangeId, Stamp)> = self.ranges.iter().map(|(range, log)| (range, log.last_write)).collect();
-        (ShardPosition { applied: self.applied, stamps, range_count: range_count(ctx) }, self.followers.held_until)
+        ShardPosition { applied: self.applied, stamps, range_count: range_count(ctx) }
     }
 
     /// Hands the backlog of a shard that ends to its ranges, because a follower may lack its last writes.

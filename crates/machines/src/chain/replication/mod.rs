@@ -435,12 +435,14 @@ impl Replication {
         let waits_for_leases = has_waiting || self.commit_waits_for_leases();
         let lease_wait =
             (waits_for_leases && self.leases.is_waiting(ctx.instant())).then_some(self.leases.wait_until());
+        let held_until = self.followers.held_until;
+        let hold_end = (waits_for_leases && ctx.instant() < held_until).then_some(held_until);
         let unfreeze = self.is_clean_frozen(ctx).then_some(self.clean_frozen_until);
         let hello = self.predecessor.as_ref().and_then(|predecessor| predecessor.next_hello(timing));
         let caught_up = self.gate.reported_at().map(|reported_at| reported_at + beat);
         // A head repeats its ready-for-handover report only while no reply waits. Whatever ends such a wait causes another step.
         let parked = self.handover.next_report(beat).filter(|_| self.is_clean() && !has_waiting_replies);
-        earliest([lease_wait, unfreeze, hello, caught_up, parked, self.next_keepalive(ctx)])
+        earliest([lease_wait, hold_end, unfreeze, hello, caught_up, parked, self.next_keepalive(ctx)])
     }
 
     /// Asserts the invariants after each step. A violation ends the process before it can damage data.
