@@ -141,7 +141,6 @@ impl Machine for Store {
             }),
             Input::Handoff(handoff) => self.on_handoff(now, *handoff, effects),
             Input::Full(full) => self.shared.memory.on_full(full, self.config.me),
-            Input::PinnedBytes { .. } => {}
             Input::LargeTransfers(transfers) => self.shared.large_transfers = transfers,
             Input::Vouch { id, ranges } => self.confirm_serving(id, &ranges, effects),
             Input::Archived(number) => self.on_archived(number),

@@ -420,7 +420,6 @@ impl Worker {
                 let (worker, workers) = (self.number, self.node.workers);
                 deliver(&self.node.actors().heartbeat, heartbeat::Input::Filled { worker, workers, level });
             }
-            Effect::PinnedBytes(_) => {}
             Effect::Sealed { shard, seal } => {
                 deliver(&self.node.actors().ownership, ownership::Input::Sealed { shard, seal });
             }

@@ -82,7 +82,7 @@ pub enum Effect {
 impl From<Input> for store::Input {
     fn from(value: Input) -> Self {
         match value {
-            Input::Timer => Self::Timer,
+            Input::Timer | Input::PinnedBytes { .. } => Self::Timer,
             Input::Adopt(first) => Self::Adopt(first),
             Input::Leases(first) => Self::Leases(first),
             Input::Batch { ticket, from, requests } => {
@@ -102,7 +102,6 @@ impl From<Input> for store::Input {
             Input::Salvaged { range, epoch, copy } => Self::Salvaged { range, epoch, copy },
             Input::Count { asker, id, range, epoch, from } => Self::Count { asker, id, range, epoch, from },
             Input::LargeTransfers(first) => Self::LargeTransfers(first),
-            Input::PinnedBytes { worker, bytes } => Self::PinnedBytes { worker, bytes },
             Input::ScriptFinished(first) => Self::ScriptFinished(first),
             Input::FlushArchive => Self::FlushArchive,
         }
@@ -131,7 +130,6 @@ impl From<store::Effect> for Effect {
             store::Effect::CancelRecall(_) => Self::Recall(Vec::new()),
             store::Effect::Salvage(first) => Self::Salvage(first),
             store::Effect::Counted { asker, id, counted } => Self::Counted { asker, id, counted },
-            store::Effect::PinnedBytes(first) => Self::PinnedBytes(first),
             store::Effect::Announce(first, second) => Self::Announce(first, second),
             store::Effect::Overdue(first) => Self::Overdue(first),
         }

@@ -147,13 +147,6 @@ pub enum Input {
     },
     /// Which nodes are busy moving a large value. Commands that wait for them do not time out.
     LargeTransfers(Arc<LargeTransfers>),
-    /// Ignored. It exists only for compatibility.
-    PinnedBytes {
-        /// The index of the worker that reports.
-        worker: usize,
-        /// The bytes that the worker's pinned databases take.
-        bytes: usize,
-    },
     /// A long script from [`Store::take_script_job`](super::Store::take_script_job) has finished on its thread.
     ScriptFinished(Box<ScriptJob>),
     /// Hands all changes to the archive now, without waiting for the write-behind delay.
@@ -255,8 +248,6 @@ pub enum Effect {
         /// The digest, with the last write that it reflects.
         counted: ReplicaDigest,
     },
-    /// Never emitted. It exists only for compatibility.
-    PinnedBytes(usize),
     /// Hands the broker a range's pub/sub messages and cache invalidations, whose writes are now on all replicas.
     Announce(RangeId, Vec<Announcement>),
     /// Asks the worker's coordinator to finish a cross-range transaction whose own coordinator has left records behind.

@@ -47,7 +47,6 @@ impl Node {
                 let workers = self.stores.len();
                 self.post(NodeInput::Heartbeat(heartbeat::Input::Filled { worker, workers, level }));
             }
-            store::Effect::PinnedBytes(_) => {}
             store::Effect::Sealed { shard, seal } => {
                 self.post(NodeInput::Ownership(ownership::Input::Sealed { shard, seal }));
             }
