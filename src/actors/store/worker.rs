@@ -328,9 +328,6 @@ impl Worker {
         self.send_frames();
         self.deliver_tail_replies();
         self.send_memory_messages();
-        if self.store.borrow_mut().take_timeout_suspension() {
-            self.node.transfers.record_wait_for_room(self.node.now().instant);
-        }
         self.hand_off_ranges();
         self.start_script_jobs();
     }
@@ -420,6 +417,7 @@ impl Worker {
                 let (worker, workers) = (self.number, self.node.workers);
                 deliver(&self.node.actors().heartbeat, heartbeat::Input::Filled { worker, workers, level });
             }
+            Effect::SuspendTimeouts => self.node.transfers.record_wait_for_room(self.node.now().instant),
             Effect::Sealed { shard, seal } => {
                 deliver(&self.node.actors().ownership, ownership::Input::Sealed { shard, seal });
             }

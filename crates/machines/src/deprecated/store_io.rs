@@ -127,7 +127,7 @@ impl From<store::Effect> for Effect {
             store::Effect::Recollected { id, copies } => Self::Recollected { id, copies },
             store::Effect::Archive { number, records, is_awaited } => Self::Archive { number, records, is_awaited },
             store::Effect::Recall(first) => Self::Recall(first),
-            store::Effect::CancelRecall(_) => Self::Recall(Vec::new()),
+            store::Effect::CancelRecall(_) | store::Effect::SuspendTimeouts => Self::Recall(Vec::new()),
             store::Effect::Salvage(first) => Self::Salvage(first),
             store::Effect::Counted { asker, id, counted } => Self::Counted { asker, id, counted },
             store::Effect::Announce(first, second) => Self::Announce(first, second),

@@ -248,6 +248,9 @@ pub enum Effect {
         /// The digest, with the last write that it reflects.
         counted: ReplicaDigest,
     },
+    /// The node lets writes wait for the mesh to spread, so their timeouts must be suspended for
+    /// another while.
+    SuspendTimeouts,
     /// Hands the broker a range's pub/sub messages and cache invalidations, whose writes are now on all replicas.
     Announce(RangeId, Vec<Announcement>),
     /// Asks the worker's coordinator to finish a cross-range transaction whose own coordinator has left records behind.

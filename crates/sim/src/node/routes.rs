@@ -47,6 +47,8 @@ impl Node {
                 let workers = self.stores.len();
                 self.post(NodeInput::Heartbeat(heartbeat::Input::Filled { worker, workers, level }));
             }
+            // Simulated nodes never suspend timeouts.
+            store::Effect::SuspendTimeouts => {}
             store::Effect::Sealed { shard, seal } => {
                 self.post(NodeInput::Ownership(ownership::Input::Sealed { shard, seal }));
             }

@@ -252,7 +252,7 @@ impl TestMesh {
                     self.nodes.get_mut(&id).expect("a node").unsynced.push((number, records));
                 }
                 // Tests that need these reports pass them on explicitly.
-                Effect::Filled(_) => {}
+                Effect::Filled(_) | Effect::SuspendTimeouts => {}
                 Effect::Announce(_, all) => self.announced.extend(all),
                 Effect::CaughtUp { .. } | Effect::Parked { .. } | Effect::Recollected { .. } => {}
                 Effect::Recall(_) | Effect::CancelRecall(_) | Effect::Salvage(_) | Effect::Overdue(_) => {}

@@ -16,7 +16,8 @@ use super::campaign::{Campaign, Neighbours, Surroundings};
 use super::protocol::{ARBITER, Mail, Message};
 use super::random::Random;
 use super::spread_wait::{Fill, SpreadWait, Verdict};
-use crate::chain::{Allowance, Limit, Memory, Pressure, Quota, Usage};
+use crate::chain::{Allowance, Context, Limit, Pressure, Quota, Usage};
+use crate::store::Effect;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::memory_rules::Scope;
 
@@ -51,8 +52,6 @@ pub(super) struct Arbiter {
     next_status: Instant,
     status_until: Instant,
     spread_wait: SpreadWait,
-    /// Whether the driver has yet to renew the suspension of timeouts for that wait.
-    suspends_timeouts: bool,
 }
 
 /// The state of one limit.
@@ -116,22 +115,12 @@ impl Arbiter {
         self.budgets.iter_mut().find(|budget| budget.limit.quota == quota).map(|budget| &mut budget.campaign)
     }
 
-    pub fn take_timeout_suspension(&mut self) -> bool {
-        std::mem::take(&mut self.suspends_timeouts)
-    }
-
-    /// Acts on the latest reports. `memory` is that of the arbiter's own worker, and `busy_until` is
-    /// until when any node has suspended timeouts. Returns when it must be called again.
-    pub fn run(
-        &mut self,
-        (now, timing): (Instant, Timing),
-        busy_until: Instant,
-        memory: &mut Memory,
-        mail: &mut Mail,
-        random: &mut Random,
-    ) -> Option<Instant> {
-        self.on_usage(ARBITER, memory.report());
-        let waits_for_spread = self.review_spread_wait(now, busy_until);
+    /// Acts on the latest reports. Returns when it must be called again.
+    pub fn run(&mut self, mail: &mut Mail, random: &mut Random, ctx: &mut Context) -> Option<Instant> {
+        let now = ctx.instant();
+        let timing = *ctx.shared.mesh.timing();
+        self.on_usage(ARBITER, ctx.shared.memory.report());
+        let waits_for_spread = self.review_spread_wait(ctx);
         let mut has_news = std::mem::take(&mut self.has_new_limits);
         let mut due = waits_for_spread.then(|| now + SPREAD_WAIT_INTERVAL);
         let mut around = Surroundings { now, timing, neighbours: &self.neighbours, mail: &mut *mail, random };
@@ -152,7 +141,7 @@ impl Arbiter {
         for worker in std::mem::take(&mut self.reporters) {
             let allowances = self.allowances(worker, mail.workers);
             if worker == ARBITER {
-                memory.allow(&allowances);
+                ctx.shared.memory.allow(&allowances);
             } else {
                 mail.send((mail.me, worker), Message::Allowances(allowances));
             }
@@ -162,11 +151,13 @@ impl Arbiter {
     }
 
     /// Whether writes wait for the mesh to spread, at the limits that this would relieve.
-    fn review_spread_wait(&mut self, now: Instant, busy_until: Instant) -> bool {
+    fn review_spread_wait(&mut self, ctx: &mut Context) -> bool {
         let fill_of = |budget: &Budget| budget.fill(sum(self.usage.get(&budget.limit.quota)).bytes);
         let fill = self.budgets.iter().map(fill_of).max().unwrap_or(Fill::Low);
-        let verdict = self.spread_wait.review(now, fill, busy_until);
-        self.suspends_timeouts = verdict == Verdict::Wait;
+        let verdict = self.spread_wait.review(ctx.instant(), fill, ctx.shared.large_transfers.latest());
+        if verdict == Verdict::Wait {
+            ctx.effects.push(Effect::SuspendTimeouts);
+        }
         verdict != Verdict::Enforce
     }
 

@@ -85,8 +85,7 @@ impl Evictor {
 impl Duties {
     /// Handles the messages, evicts and reports. Returns when it must be called again.
     fn run(&mut self, heads: &mut Heads<'_>) -> Option<Instant> {
-        let (now, timing) = (heads.ctx.instant(), *heads.ctx.shared.mesh.timing());
-        let busy_until = heads.ctx.shared.large_transfers.latest();
+        let now = heads.ctx.instant();
         let mut arbiter_due = None;
         for _ in 0..MAX_EXCHANGES {
             while let Some((from, message)) = self.mail.take_incoming() {
@@ -94,10 +93,9 @@ impl Duties {
             }
             self.orders.run(heads);
             let done = self.orders.take_done(now, (self.mail.me, self.mail.worker), heads.replicas);
-            let memory = &mut heads.ctx.shared.memory;
-            self.report(done, memory);
+            self.report(done, &mut heads.ctx.shared.memory);
             if let Some(arbiter) = self.arbiter.as_mut().filter(|_| !self.mail.has_incoming()) {
-                arbiter_due = arbiter.run((now, timing), busy_until, memory, &mut self.mail, heads.random);
+                arbiter_due = arbiter.run(&mut self.mail, heads.random, &mut heads.ctx);
             }
             if !self.mail.has_incoming() {
                 break;
@@ -183,14 +181,6 @@ impl Store {
     #[doc(hidden)]
     pub fn is_waiting_for_spread(&self) -> bool {
         self.shared.memory.is_waiting_for_spread()
-    }
-
-    /// Whether this node lets writes wait for the mesh to spread, so that the caller must suspend
-    /// their timeouts for another while. The caller must ask after each step.
-    #[doc(hidden)]
-    #[inline]
-    pub fn take_timeout_suspension(&mut self) -> bool {
-        self.evictor.duties.arbiter.as_mut().is_some_and(|arbiter| arbiter.take_timeout_suspension())
     }
 
     /// Adopts the limits and policies of a dictionary, after its `CONFIG SET` parameters.
