@@ -101,6 +101,10 @@ impl Arbiter {
             let kept = old.iter().position(|budget| budget.limit == *limit).map(|index| old.swap_remove(index));
             self.budgets.push(kept.unwrap_or_else(|| Budget::new(*limit)));
         }
+        // Workers no longer update the figures of a quota whose limit has ended.
+        for ended in old.iter().filter(|old| limits.iter().all(|new| new.quota != old.limit.quota)) {
+            self.usage.remove(&ended.limit.quota);
+        }
         self.has_new_limits = true;
     }
 
@@ -159,13 +163,6 @@ impl Arbiter {
             ctx.effects.push(Effect::SuspendTimeouts);
         }
         verdict != Verdict::Enforce
-    }
-
-    /// Forgets the figures of a quota whose limit has ended, because workers no longer update them.
-    pub fn forget_ended(&mut self, before: &[Limit], after: &[Limit]) {
-        for ended in before.iter().filter(|old| after.iter().all(|new| new.quota != old.quota)) {
-            self.usage.remove(&ended.quota);
-        }
     }
 
     fn allowances(&self, worker: usize, workers: usize) -> Vec<(Quota, Allowance)> {

@@ -188,7 +188,6 @@ impl Store {
         let workers = self.config.workers;
         let policies = Policies::new(dictionary, self.node_memory(dictionary), self.shared.limits.eviction);
         if let Some(arbiter) = &mut self.evictor.duties.arbiter {
-            arbiter.forget_ended(self.shared.memory.policies().limits(), policies.limits());
             arbiter.adopt(now.instant, policies.limits(), dictionary, self.config.me);
             if !policies.limits().is_empty() {
                 self.evictor.wake_by(now.instant);
