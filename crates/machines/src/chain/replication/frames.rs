@@ -34,7 +34,7 @@ impl Replication {
         // stale (guard G4). The neighbours resynchronise with `Hello` once they share an epoch, which recovers whatever is lost
         // here.
         if planted::is(Bug::OldEpoch) && frame.epoch < self.epoch {
-            return self.on_stale_message(dataset, frame.range, frame.message, ctx);
+            return self.on_message(dataset, frame.range, frame.message, ctx);
         }
         if frame.epoch != self.epoch {
             if let ChainMessage::Released = frame.message
@@ -52,37 +52,20 @@ impl Replication {
             self.releases.receive(&self.chain.holders[0], from, incarnation);
             return;
         }
-        // Only messages from a neighbour, in its listed incarnation, are accepted (guard G4).
-        if self.predecessor.as_ref().is_some_and(|it| (it.node, it.incarnation) == (from, incarnation)) {
-            self.on_predecessor_message(dataset, frame.range, frame.message, ctx);
-        } else if self.successor.as_ref().is_some_and(|it| (it.node, it.incarnation) == (from, incarnation)) {
-            self.on_successor_message(dataset, frame.message, ctx);
-        }
-    }
-
-    /// Handles a message of an old epoch. Only a bug that the simulator injects gets here.
-    fn on_stale_message(
-        &mut self,
-        dataset: &mut impl Dataset,
-        range: RangeId,
-        message: ChainMessage,
-        ctx: &mut Context,
-    ) {
-        match message {
+        // A message is accepted only from the neighbour that sends its kind, in its listed
+        // incarnation (guard G4).
+        let sender = match frame.message {
             ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {
-                self.on_successor_message(dataset, message, ctx);
+                self.successor.as_ref().map(|it| (it.node, it.incarnation))
             }
-            _ => self.on_predecessor_message(dataset, range, message, ctx),
+            _ => self.predecessor.as_ref().map(|it| (it.node, it.incarnation)),
+        };
+        if sender == Some((from, incarnation)) {
+            self.on_message(dataset, frame.range, frame.message, ctx);
         }
     }
 
-    fn on_predecessor_message(
-        &mut self,
-        dataset: &mut impl Dataset,
-        range: RangeId,
-        message: ChainMessage,
-        ctx: &mut Context,
-    ) {
+    fn on_message(&mut self, dataset: &mut impl Dataset, range: RangeId, message: ChainMessage, ctx: &mut Context) {
         match message {
             ChainMessage::Forward { previous, writes } => self.on_forward(dataset, previous, writes, ctx),
             ChainMessage::Chunk { streaming, part, entries, complete } => {
@@ -103,21 +86,11 @@ impl Replication {
                 self.on_streamed(dataset, range, (streaming, part), (previous, writes), ctx);
             }
             ChainMessage::Mark { asker, id, from, to } => self.on_mark(dataset, range, (asker, id), (from, to), ctx),
-            // These messages only travel toward the head, so they are ignored when they come from the predecessor.
-            ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {}
-            ChainMessage::Released => {}
-        }
-    }
-
-    fn on_successor_message(&mut self, dataset: &impl Dataset, message: ChainMessage, ctx: &mut Context) {
-        match message {
             ChainMessage::Hello { applied, refused } => self.on_hello(dataset, applied, refused, ctx),
             ChainMessage::Ack { sequence, unkept } => self.on_ack(sequence, unkept, ctx),
             ChainMessage::Received { streaming, part } => self.on_received(streaming, part, ctx),
-            // These messages only travel toward the tail, so they are ignored when they come from the successor.
-            ChainMessage::Forward { .. } | ChainMessage::Chunk { .. } | ChainMessage::Streamed { .. } => {}
-            ChainMessage::Records { .. } | ChainMessage::ElementPiece { .. } => {}
-            ChainMessage::Piece { .. } | ChainMessage::Mark { .. } | ChainMessage::Released => {}
+            // The head sends this to all replicas, and `on_frame` handles it.
+            ChainMessage::Released => {}
         }
     }
 }
