@@ -5,7 +5,7 @@ use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_types::{Incarnation, NodeId, RangeId};
 
 use crate::chain::context::Context;
-use crate::chain::replication::transfer::Piece;
+use crate::chain::replication::transfer::{PartContents, Piece};
 use crate::chain::replication::{Dataset, Replication};
 use crate::store::Effect;
 
@@ -69,21 +69,21 @@ impl Replication {
         match message {
             ChainMessage::Forward { previous, writes } => self.on_forward(dataset, previous, writes, ctx),
             ChainMessage::Chunk { streaming, part, entries, complete } => {
-                self.on_chunk(dataset, range, (streaming, part), entries, complete, ctx);
+                self.on_part(dataset, range, (streaming, part), PartContents::Strings(entries, complete), ctx);
             }
             ChainMessage::Piece { streaming, part, key, offset, data, last, expires_ms, size } => {
                 let piece = Piece { key, offset, data, end: last.then_some(expires_ms), size, is_element: false };
-                self.on_piece(dataset, range, (streaming, part), piece, ctx);
+                self.on_part(dataset, range, (streaming, part), PartContents::Piece(piece), ctx);
             }
             ChainMessage::Records { streaming, part, records, complete } => {
-                self.on_records(dataset, range, (streaming, part), &records, complete, ctx);
+                self.on_part(dataset, range, (streaming, part), PartContents::Records(records, complete), ctx);
             }
             ChainMessage::ElementPiece { streaming, part, key, offset, data, last, expires_ms, size } => {
                 let piece = Piece { key, offset, data, end: last.then_some(expires_ms), size, is_element: true };
-                self.on_piece(dataset, range, (streaming, part), piece, ctx);
+                self.on_part(dataset, range, (streaming, part), PartContents::Piece(piece), ctx);
             }
             ChainMessage::Streamed { streaming, part, previous, writes } => {
-                self.on_streamed(dataset, range, (streaming, part), (previous, writes), ctx);
+                self.on_part(dataset, range, (streaming, part), PartContents::Writes(previous, writes), ctx);
             }
             ChainMessage::Mark { asker, id, from, to } => self.on_mark(dataset, range, (asker, id), (from, to), ctx),
             ChainMessage::Hello { applied, refused } => self.on_hello(dataset, applied, refused, ctx),

@@ -54,6 +54,18 @@ const REPAIR_SPEEDUP: u64 = 2;
 /// A throttled full copy is sent as about this many messages per second. Clients wait for at most one of them, and timers are no finer.
 const PARTS_PER_SECOND: u64 = 512;
 
+/// What one message of a full copy holds.
+pub(super) enum PartContents {
+    /// A chunk of plain strings, with the range's stamp if the chunk is its last.
+    Strings(Vec<(Bytes, Value)>, Option<Stamp>),
+    /// The same with records of any data type.
+    Records(Vec<Change>, Option<Stamp>),
+    /// A piece of a large value.
+    Piece(Piece),
+    /// The writes after this stamp, which the source has applied while it was sending the copy.
+    Writes(Stamp, Writes),
+}
+
 /// A transfer that is silent for this long counts as lost. This is a fallback for link failures that go unnoticed, so it is longer than
 /// one large value takes on a slow link.
 fn stall_timeout(timing: &Timing) -> Duration {
@@ -237,39 +249,46 @@ impl Replication {
         }
     }
 
-    /// Handles a chunk of a full copy that holds only plain strings.
-    pub(super) fn on_chunk(
+    /// Handles the message with the number `part` of the full copy `streaming`.
+    pub(super) fn on_part(
         &mut self,
         dataset: &mut impl Dataset,
         range: RangeId,
         (streaming, part): (u32, u32),
-        entries: Vec<(Bytes, Value)>,
-        complete: Option<Stamp>,
+        contents: PartContents,
         ctx: &mut Context,
     ) {
-        if !self.accept_records(dataset, range, streaming, part, ctx) {
+        // A serving replica never discards a write, so it never accepts a full copy (guard G5).
+        if self.serves() {
             return;
         }
-        for (key, value) in &entries {
-            self.archive_change(range, ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms), ctx);
+        if let PartContents::Writes(_, writes) = &contents {
+            if !self.has_ranges_of(writes) {
+                return;
+            }
+            if part == 0 {
+                return self.on_resumption(dataset, range, streaming, ctx);
+            }
         }
-        dataset.keyspace_mut(range).put_all(entries);
-        self.finish_records(range, complete, ctx);
-    }
-
-    /// Handles a chunk of a full copy that holds records of any data type.
-    pub(super) fn on_records(
-        &mut self,
-        dataset: &mut impl Dataset,
-        range: RangeId,
-        (streaming, part): (u32, u32),
-        records: &[Change],
-        complete: Option<Stamp>,
-        ctx: &mut Context,
-    ) {
-        if self.accept_records(dataset, range, streaming, part, ctx) {
-            records.iter().for_each(|record| self.load_record(dataset, range, record.into(), ctx));
-            self.finish_records(range, complete, ctx);
+        if !self.is_next_part(dataset, streaming, part, ctx) {
+            return;
+        }
+        match contents {
+            PartContents::Strings(entries, complete) => {
+                self.begin_records(dataset, range, ctx);
+                for (key, value) in &entries {
+                    self.archive_change(range, ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms), ctx);
+                }
+                dataset.keyspace_mut(range).put_all(entries);
+                self.finish_records(range, complete, ctx);
+            }
+            PartContents::Records(records, complete) => {
+                self.begin_records(dataset, range, ctx);
+                records.iter().for_each(|record| self.load_record(dataset, range, record.into(), ctx));
+                self.finish_records(range, complete, ctx);
+            }
+            PartContents::Piece(piece) => self.load_piece(dataset, range, piece, ctx),
+            PartContents::Writes(previous, writes) => self.load_writes(dataset, previous, &writes, ctx),
         }
     }
 
@@ -278,24 +297,12 @@ impl Replication {
         self.archive_change(range, record, ctx);
     }
 
-    /// Prepares to apply a chunk of a full copy. Returns false if the chunk must be ignored.
-    fn accept_records(
-        &mut self,
-        dataset: &mut impl Dataset,
-        range: RangeId,
-        streaming: u32,
-        part: u32,
-        ctx: &mut Context,
-    ) -> bool {
-        // A serving replica never discards a write, so it never accepts a full copy (guard G5).
-        if self.serves() || !self.is_next_part(dataset, streaming, part, ctx) {
-            return false;
-        }
+    /// Prepares to apply a chunk of a full copy.
+    fn begin_records(&mut self, dataset: &mut impl Dataset, range: RangeId, ctx: &Context) {
         if let Some(predecessor) = &mut self.predecessor {
             predecessor.transfer.discard_pieces();
         }
         dataset.keyspace_mut(range).tick(ctx.instant().seconds());
-        true
     }
 
     /// `complete` is the range's stamp, if the chunk was its last.
@@ -321,18 +328,7 @@ impl Replication {
         self.finish_part(is_last, ctx);
     }
 
-    /// Handles a piece of a large value in a full copy.
-    pub(super) fn on_piece(
-        &mut self,
-        dataset: &mut impl Dataset,
-        range: RangeId,
-        (streaming, part): (u32, u32),
-        piece: Piece,
-        ctx: &mut Context,
-    ) {
-        if self.serves() || !self.is_next_part(dataset, streaming, part, ctx) {
-            return;
-        }
+    fn load_piece(&mut self, dataset: &mut impl Dataset, range: RangeId, piece: Piece, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
         // A piece out of order is ignored and not confirmed, so the sender eventually restarts the copy.
         if !predecessor.transfer.add_piece(&piece) {
@@ -348,26 +344,9 @@ impl Replication {
         self.finish_part(false, ctx);
     }
 
-    /// Handles writes that the predecessor applied while it was sending the full copy.
-    pub(super) fn on_streamed(
-        &mut self,
-        dataset: &mut impl Dataset,
-        range: RangeId,
-        (streaming, part): (u32, u32),
-        (previous, writes): (Stamp, Writes),
-        ctx: &mut Context,
-    ) {
-        if self.serves() || !self.has_ranges_of(&writes) {
-            return;
-        }
-        if part == 0 {
-            return self.on_resumption(dataset, range, streaming, ctx);
-        }
-        if !self.is_next_part(dataset, streaming, part, ctx) {
-            return;
-        }
+    fn load_writes(&mut self, dataset: &mut impl Dataset, previous: Stamp, writes: &Writes, ctx: &mut Context) {
         if !self.whole {
-            self.apply_to_partial_copy(dataset, previous, &writes, ctx);
+            self.apply_to_partial_copy(dataset, previous, writes, ctx);
         } else if previous == self.applied {
             for (stamp, target, write) in writes.entries_after(previous, self.id) {
                 self.receive_write(dataset, stamp, target, write, ctx);
