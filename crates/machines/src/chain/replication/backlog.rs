@@ -168,27 +168,22 @@ impl Backlog {
         found == Some(stamp) || planted::is(Bug::StampBySequence) && found.is_some()
     }
 
-    /// The writes after `previous` as values, until their size reaches `limit`. Returns at least one write if there is any.
-    pub fn batch_after(&self, previous: Stamp, limit: usize, pool: &mut Pool) -> WriteBatch {
-        self.run(previous, limit, pool, |_, write| Write { recipe: None, ..write.clone() })
-    }
-
-    /// Like `batch_after`, for a serving replica: a write after `values_until` is sent as its command, if it has one to replay.
-    pub fn recipes_after(&self, previous: Stamp, values_until: Sequence, limit: usize, pool: &mut Pool) -> WriteBatch {
-        self.run(previous, limit, pool, |sequence, write| match &write.recipe {
-            Some(recipe) if sequence > values_until => Write { changes: Vec::new(), recipe: Some(recipe.clone()) },
-            _ => Write { recipe: None, ..write.clone() },
-        })
-    }
-
-    /// Builds a batch of the writes after `previous`. `encode` chooses the form (values or command) of each out-of-line write.
-    fn run(
+    /// The writes after `previous`, until their size reaches `limit`. Returns at least one write
+    /// if there is any. A write after `commands_after` is sent as its command, if it has one to
+    /// replay. All others are sent as values.
+    pub fn batch_after(
         &self,
         previous: Stamp,
+        commands_after: Option<Sequence>,
         limit: usize,
         pool: &mut Pool,
-        encode: impl Fn(Sequence, &Write) -> Write,
     ) -> WriteBatch {
+        let encode = |sequence: Sequence, write: &Write| match &write.recipe {
+            Some(recipe) if commands_after.is_some_and(|after| sequence > after) => {
+                Write { changes: Vec::new(), recipe: Some(recipe.clone()) }
+            }
+            _ => Write { recipe: None, ..write.clone() },
+        };
         // The receiver numbers the writes from `previous` on, so any other starting point would give them wrong sequence numbers.
         assert!(self.knows(previous), "recent writes from {} to {} do not reach {previous}", self.base, self.last());
         let (mut last, from) = (previous.sequence, self.cost(previous.sequence));
@@ -395,19 +390,19 @@ mod tests {
     #[test]
     fn a_batch_has_the_following_writes_with_their_stamps() {
         let backlog = backlog();
-        let all = backlog.batch_after(stamp(1, 3), usize::MAX, &mut pool());
+        let all = backlog.batch_after(stamp(1, 3), None, usize::MAX, &mut pool());
         let expected: Vec<_> =
             (4..=8).map(|sequence| (stamp(2, sequence), format!("k{sequence}").into_bytes())).collect();
         assert_eq!((stamps_and_keys(&all, stamp(1, 3)), all.last), (expected.clone(), stamp(2, 8)));
-        let one = backlog.batch_after(stamp(2, 5), 1, &mut pool());
+        let one = backlog.batch_after(stamp(2, 5), None, 1, &mut pool());
         assert_eq!((stamps_and_keys(&one, stamp(2, 5)), one.last), (expected[2..3].to_vec(), stamp(2, 6)));
-        assert!(backlog.batch_after(stamp(2, 8), 1, &mut pool()).writes.is_empty());
+        assert!(backlog.batch_after(stamp(2, 8), None, 1, &mut pool()).writes.is_empty());
     }
 
     #[test]
     #[should_panic(expected = "do not reach 1.4")]
     fn a_batch_after_an_unknown_stamp_panics() {
-        backlog().batch_after(stamp(1, 4), usize::MAX, &mut pool());
+        backlog().batch_after(stamp(1, 4), None, usize::MAX, &mut pool());
     }
 
     #[test]
@@ -421,7 +416,10 @@ mod tests {
         backlog.trim(Sequence(5), (0, 0), 0, |_, _| {});
         assert_eq!((backlog.base(), kept(&backlog)), (stamp(2, 5), 3));
         assert_eq!((backlog.bytes_after(Sequence(5)), backlog.bytes()), (3 * each, 3 * each));
-        assert_eq!(stamps_and_keys(&backlog.batch_after(stamp(2, 6), usize::MAX, &mut pool()), stamp(2, 6)).len(), 2);
+        assert_eq!(
+            stamps_and_keys(&backlog.batch_after(stamp(2, 6), None, usize::MAX, &mut pool()), stamp(2, 6)).len(),
+            2
+        );
         backlog.trim(Sequence(8), (2 * each, 100), 0, |_, _| {});
         assert_eq!(kept(&backlog), 2);
         backlog.trim(Sequence(8), (0, 0), 1, |_, _| {});
@@ -442,14 +440,14 @@ mod tests {
         push(&mut backlog, stamp(3, 11), WHOLE, WriteRef::One(ChangeRef::Clear));
         let writes =
             |run: WriteBatch| run.writes.iter_after(stamp(2, 8)).map(|(_, write)| write.to_write()).collect::<Vec<_>>();
-        let values = writes(backlog.batch_after(stamp(2, 8), usize::MAX, &mut pool()));
+        let values = writes(backlog.batch_after(stamp(2, 8), None, usize::MAX, &mut pool()));
         let [Write { changes, .. }, second, third] = &values[..] else { panic!("{values:?}") };
         let [Change::Put(_, value)] = &changes[..] else { panic!("{changes:?}") };
         assert_eq!(value.data.as_ptr(), data.as_ptr());
         assert_eq!((&second.changes, &second.recipe, &third.changes[..]), (&made.changes, &None, &[Change::Clear][..]));
-        let recipes = writes(backlog.recipes_after(stamp(2, 8), Sequence(9), usize::MAX, &mut pool()));
+        let recipes = writes(backlog.batch_after(stamp(2, 8), Some(Sequence(9)), usize::MAX, &mut pool()));
         assert_eq!(recipes[1], Write { changes: Vec::new(), recipe: Some(recipe) });
-        assert_eq!(writes(backlog.recipes_after(stamp(2, 8), Sequence(10), usize::MAX, &mut pool())), values);
+        assert_eq!(writes(backlog.batch_after(stamp(2, 8), Some(Sequence(10)), usize::MAX, &mut pool())), values);
         backlog.trim(Sequence(9), (0, 0), 0, |_, _| {});
         assert_eq!((backlog.segments.len(), backlog.base()), (2, stamp(2, 9)));
     }
@@ -469,7 +467,7 @@ mod tests {
         for (from, limit, count) in
             [(0, usize::MAX, 2_000), (5, 1, 1), (850, 100 * each, 100), (1_999, 9, 1), (2_000, 9, 0)]
         {
-            let run = backlog.batch_after(stamp(1 + from / 900, from), limit, &mut pool());
+            let run = backlog.batch_after(stamp(1 + from / 900, from), None, limit, &mut pool());
             let stamps: Vec<Stamp> =
                 run.writes.iter_after(stamp(1 + from / 900, from)).map(|(stamp, _)| stamp).collect();
             let expected: Vec<Stamp> = (from + 1..=from + count).map(|it| stamp(1 + it / 900, it)).collect();
@@ -512,7 +510,7 @@ mod tests {
             let data = if sequence == 2 { DataRef::Alone(&large) } else { DataRef::Among(b"v") };
             push(&mut backlog, stamp(1, sequence), target, WriteRef::One(ChangeRef::Put(b"k", data, None)));
         }
-        let batch = backlog.batch_after(Stamp::default(), 1, &mut pool());
+        let batch = backlog.batch_after(Stamp::default(), None, 1, &mut pool());
         let sent: Vec<Target> = batch.writes.entries_after(Stamp::default(), WHOLE.range).map(|it| it.1).collect();
         assert_eq!(sent, targets[..3]);
         let stamps_of =

@@ -207,11 +207,8 @@ impl Replication {
             let applied = self.applied.sequence;
             let Some(successor) = &mut self.successor else { return };
             let limit = if sites::fires(Site::OneAtATime) { 1 } else { ctx.shared.limits.chunk_bytes };
-            let run = if successor.serves {
-                self.backlog.recipes_after(successor.sent, successor.values_until, limit, &mut ctx.shared.sent)
-            } else {
-                self.backlog.batch_after(successor.sent, limit, &mut ctx.shared.sent)
-            };
+            let commands_after = successor.serves.then_some(successor.values_until);
+            let run = self.backlog.batch_after(successor.sent, commands_after, limit, &mut ctx.shared.sent);
             ctx.shared.transfers.recipes_sent += run.writes.recipes() as u64;
             assert!(!run.writes.is_empty(), "{}: what was applied after {} is not kept", self.id, successor.sent);
             let previous = std::mem::replace(&mut successor.sent, run.last);

@@ -210,11 +210,8 @@ impl TransferSender {
     pub(super) fn next_writes(&mut self, backlog: &Backlog, limit: usize, ctx: &mut Context) -> Option<ChainMessage> {
         let transfer = self.current.as_mut()?;
         let part = transfer.begin_part(ctx);
-        let batch = if planted::is(Bug::RecipesToJoiner) {
-            backlog.recipes_after(transfer.sent, Sequence(0), limit, &mut ctx.shared.sent)
-        } else {
-            backlog.batch_after(transfer.sent, limit, &mut ctx.shared.sent)
-        };
+        let commands_after = planted::is(Bug::RecipesToJoiner).then_some(Sequence(0));
+        let batch = backlog.batch_after(transfer.sent, commands_after, limit, &mut ctx.shared.sent);
         // The writes that have piled up during an interruption are no reason to delay clients.
         if transfer.resumed_at.is_none_or(|resumed_at| batch.last.sequence > resumed_at) {
             transfer.writes += batch.bytes;
