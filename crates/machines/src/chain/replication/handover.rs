@@ -70,21 +70,9 @@ impl Handover {
         self.0 == Stage::SealRequested
     }
 
-    fn is_requested(self) -> bool {
-        self.0 == Stage::Requested
-    }
-
-    fn park(&mut self) {
-        self.0 = Stage::Parked { reported_at: None };
-    }
-
     fn is_report_due(self, ctx: &Context) -> bool {
         !self.accepts_writes()
             && self.next_report(ctx.shared.mesh.timing().heartbeat_interval()).is_none_or(|at| ctx.instant() >= at)
-    }
-
-    fn note_report(&mut self, now: Instant, releases: bool) {
-        self.0 = if releases { Stage::Released { reported_at: now } } else { Stage::Parked { reported_at: Some(now) } };
     }
 }
 
@@ -183,8 +171,8 @@ impl Replication {
         ctx: &mut Context,
     ) {
         let now = ctx.instant();
-        if self.handover.is_requested() && self.successors_have_acked() {
-            self.handover.park();
+        if self.handover.0 == Stage::Requested && self.successors_have_acked() {
+            self.handover.0 = Stage::Parked { reported_at: None };
         }
         let is_sealed = matches!(self.handover.0, Stage::Sealed { .. });
         let is_clean = self.is_clean() || is_sealed && planted::is(Bug::SealNotClean);
@@ -201,7 +189,8 @@ impl Replication {
         // Once this head has waited out the leases of earlier heads, none of them can reply. So if it stops replying too, the next
         // head need not wait (guard G21).
         let releases = self.handover.is_released() || !self.leases.is_waiting(now) && self.chain.serving().count() > 1;
-        self.handover.note_report(now, releases);
+        self.handover.0 =
+            if releases { Stage::Released { reported_at: now } } else { Stage::Parked { reported_at: Some(now) } };
         if releases {
             let others: Vec<_> = self.chain.serving().map(|h| h.node).filter(|node| *node != ctx.shared.me).collect();
             others.into_iter().for_each(|node| self.send(node, ChainMessage::Released, ctx));

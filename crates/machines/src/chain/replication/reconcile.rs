@@ -148,14 +148,11 @@ impl Replication {
 
     /// Reports this replica's last write (`Hello`) again if the predecessor has not answered in time, or a full copy has stalled.
     pub(super) fn repeat_hello(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
-        let Some(predecessor) = &mut self.predecessor else { return };
-        if predecessor.next_hello(ctx.shared.mesh.timing()).is_none_or(|next| ctx.instant() < next) {
-            return;
+        let Some(predecessor) = &self.predecessor else { return };
+        if predecessor.next_hello(ctx.shared.mesh.timing()).is_some_and(|next| ctx.instant() >= next) {
+            self.abandon_partial_copy(dataset, ctx);
+            self.send_hello(ctx);
         }
-        if predecessor.transfer.abandon() {
-            self.suspend_partial_copy(dataset, ctx);
-        }
-        self.send_hello(ctx);
     }
 
     /// Probes whether the successor's last write is the same as this replica's.

@@ -27,6 +27,7 @@ use keyval_messages::ownership::Chain;
 use keyval_types::{RangeId, Stamp};
 
 use super::range_log::RangeLog;
+use super::replies::ReplyLog;
 use super::{Dataset, Replication};
 use crate::chain::context::Context;
 use crate::chain::replication::range_map::RangeMap;
@@ -128,7 +129,7 @@ impl Replication {
             log.role = role;
             log.clean = log.applied.sequence;
             log.dirty.clear();
-            log.inherit_replies(replies, &mut ctx.shared.replies);
+            log.put_replies(ReplyLog::merge(&replies, log.applied.sequence), &mut ctx.shared.replies);
         }
         (log, continues)
     }

@@ -55,9 +55,9 @@ impl InFlight {
 }
 
 impl ReplyLog {
-    /// The entries of sealed logs, for a log that begins at `base`. An entry behind its seal is
-    /// for a read that only the head knows of, and travels with the first write.
-    pub(super) fn merge(parents: &[(Self, Stamp)], base: Sequence) -> Self {
+    /// The entries of sealed logs, for a log that begins at `base` (guard S9). An entry behind its
+    /// seal is for a read that only the head knows of, and travels with the first write.
+    pub fn merge(parents: &[(Self, Stamp)], base: Sequence) -> Self {
         let mut merged = Self::default();
         // The halves of a split have the same entries.
         let mut seen = BTreeSet::new();

@@ -24,7 +24,6 @@ use keyval_messages::client::Reply;
 use keyval_messages::replies::{ReplyEntry, StoredReply};
 use keyval_messages::response::Response;
 use keyval_types::Sequence;
-use keyval_types::Stamp;
 use keyval_wire::{codec, legacy};
 
 pub(crate) use admission::Verdict;
@@ -143,7 +142,7 @@ impl Replication {
 
     /// Empties the log, because the writes that it describes are gone, or belong to an earlier generation.
     pub(super) fn clear_replies(&mut self, shared: &mut SharedReplies) {
-        shared.change(&mut self.replies, |log, _| *log = ReplyLog::default());
+        self.put_replies(ReplyLog::default(), shared);
     }
 
     /// Takes the entries that may still be needed out of a log that ends.
@@ -156,11 +155,6 @@ impl Replication {
 
     pub(super) fn put_replies(&mut self, replies: ReplyLog, shared: &mut SharedReplies) {
         shared.change(&mut self.replies, |log, _| *log = replies);
-    }
-
-    /// Begins the log with the entries of the shard's parents, each given with its seal (guard S9).
-    pub(super) fn inherit_replies(&mut self, parents: Vec<(ReplyLog, Stamp)>, shared: &mut SharedReplies) {
-        self.put_replies(ReplyLog::merge(&parents, self.applied.sequence), shared);
     }
 
     /// A replica that does not serve knows no commit point, and forwards nothing to a replica that serves.
