@@ -77,7 +77,7 @@ pub(crate) struct Indexes {
 
 #[derive(Debug)]
 pub(crate) struct WorkerIndex {
-    database: Database,
+    pub database: Database,
     pub index: Index,
 }
 
@@ -354,11 +354,5 @@ impl Indexes {
             None => index.remove(range.0.into(), key, budget),
         }
         self.bytes += index.memory();
-    }
-}
-
-impl WorkerIndex {
-    pub fn database(&self) -> Database {
-        self.database
     }
 }

@@ -97,12 +97,8 @@ pub enum Round {
 
 impl MeshSearch {
     /// Adds up the figures of an index. No other search of this node may have the same `id`.
-    pub fn describe(id: u64, dictionary: &Dictionary, database: Database, index: Arc<StoredIndex>) -> Self {
-        Self::describe_in(id, Arc::new(ShardLayout::new(dictionary, database)), index)
-    }
-
-    /// Like [`MeshSearch::describe`], with the layout of the current dictionary.
-    pub fn describe_in(id: u64, layout: Arc<ShardLayout>, index: Arc<StoredIndex>) -> Self {
+    /// `layout` is that of the current dictionary.
+    pub fn describe(id: u64, layout: Arc<ShardLayout>, index: Arc<StoredIndex>) -> Self {
         Self {
             id,
             requests_made: 0,

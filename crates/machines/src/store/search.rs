@@ -282,25 +282,18 @@ impl Store {
                 send_back(waiter, &mut ctx);
                 return false;
             }
-            if let Some(result) = job.take_result() {
-                let home = self.replicas.shard_mut(job.home).expect("the store heads the range");
-                home.executor.reply_when_clean(&home.replication, waiter, result, &mut ctx);
-                self.touched.push(job.home);
-                return false;
+            let result = job.take_result();
+            let is_running = result.is_none();
+            if is_running && now.instant < waiter.since + park / 4 {
+                return true;
             }
-            if now.instant >= waiter.since + park / 4 {
-                let home = self.replicas.shard_mut(job.home).expect("the store heads the range");
-                home.executor.reply_when_clean(
-                    &home.replication,
-                    waiter,
-                    ShardReply::Running.encode(Vec::new()),
-                    &mut ctx,
-                );
-                self.touched.push(job.home);
-                job.waiter = None;
-                job.asked_at = now.instant;
-            }
-            true
+            let reply = result.unwrap_or_else(|| ShardReply::Running.encode(Vec::new()));
+            let home = self.replicas.shard_mut(job.home).expect("the store heads the range");
+            home.executor.reply_when_clean(&home.replication, waiter, reply, &mut ctx);
+            self.touched.push(job.home);
+            job.waiter = None;
+            job.asked_at = now.instant;
+            is_running
         };
         let Searches { jobs, leftovers, .. } = &mut self.searches;
         let mut position = 0;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use keyval_control::indexes::{IndexChange, IndexEdit, StoredIndex};
 use keyval_engine::documents::parse_definition;
 use keyval_machines::search::protocol::QueryText;
-use keyval_machines::search::{Assembly, MeshSearch, Round, Step, find_divergence};
+use keyval_machines::search::{Assembly, MeshSearch, Round, ShardLayout, Step, find_divergence};
 use keyval_messages::client::Reply;
 use keyval_messages::node::MeshOrder;
 use keyval_search::{Budget, Protocol, Query, QueryKind, Reply as Found};
@@ -249,7 +249,8 @@ impl World {
         let index = dictionary.indexes().find(self.database, INDEX.as_bytes())?.clone();
         let definition = Arc::new(parse_definition(&index.arguments).expect("the definition is valid"));
         let query = Query::parse(&definition, text.kind, &text.arguments).expect("the query is valid");
-        let machine = MeshSearch::describe(id, dictionary, self.database, index).query(&query, text);
+        let layout = Arc::new(ShardLayout::new(dictionary, self.database));
+        let machine = MeshSearch::describe(id, layout, index).query(&query, text);
         let running =
             |key: &String| self.searches.write.iter().filter(|it| it.keys.contains(key)).map(|it| it.value).next();
         let possible = self

@@ -133,7 +133,7 @@ impl<'a> Runner<'a> {
             let dictionary = self.searcher.dictionary()?;
             let id = u64::from_le_bytes(node.environment.random());
             let layout = node.search_cache.layout(&dictionary, database);
-            Ok::<_, Reply>(plan(MeshSearch::describe_in(id, layout, index.clone()), &dictionary))
+            Ok::<_, Reply>(plan(MeshSearch::describe(id, layout, index.clone()), &dictionary))
         };
         self.interruption.check()?;
         let mut memory = self.reserve(held)?;

@@ -1,5 +1,6 @@
 //! Compares a store's indexes with a scan of its keys, for the simulator.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -8,8 +9,9 @@ use keyval_engine::documents::StoredDocument;
 use keyval_search::{Budget, Error, Merge, Partitions, Protocol, Query, QueryKind, QueryRun, Reply, TermStatistics};
 use keyval_types::RangeId;
 
-use super::job::Keys;
+use super::job::{FilteredKeys, Keys};
 use crate::chain::indexes::WorkerIndex;
+use crate::search::protocol::KeyFilter;
 use crate::store::Store;
 
 /// Runs an `FT.SEARCH` on the serving replicas of a store, with each index and without it. Describes the first difference.
@@ -36,14 +38,15 @@ fn both_replies(
 ) -> Result<Option<[Reply; 2]>, Error> {
     let definition = index.index.definition();
     let query = Query::parse(definition, QueryKind::Search, arguments)?;
-    let is_of_database = |range: RangeId| store.shared.groups.database_of(range) == index.database();
+    let is_of_database = |range: RangeId| store.shared.groups.database_of(range) == index.database;
     let replicas = || store.replicas.ranges().filter(|it| it.replication.serves() && is_of_database(it.id()));
     let budget = &mut Budget::new(u64::MAX);
 
     let partitions = replicas().map(|replica| u32::from(replica.id().0)).collect();
     let mut indexed = QueryRun::new(query.clone(), partitions, &TermStatistics::default());
     let keys = Keys { replicas: &store.replicas, shared: &store.shared, key_type: definition.key_type(), wall_ms };
-    while !indexed.step(&index.index, &keys, wall_ms, budget)? {}
+    let source = FilteredKeys { keys, filter: &KeyFilter::All, departing: &RefCell::default() };
+    while !indexed.step(&index.index, &source, wall_ms, budget)? {}
 
     let mut scanned = QueryRun::new(query.clone(), Partitions::default(), &TermStatistics::default());
     let mut seen = BTreeSet::new();

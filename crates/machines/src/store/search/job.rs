@@ -329,30 +329,21 @@ pub(super) struct Keys<'a> {
     pub wall_ms: u64,
 }
 
-impl Source for Keys<'_> {
-    fn document(&self, partition: u32, key: &[u8]) -> Option<Box<dyn Document + '_>> {
-        let keyspace = self.replicas.range(RangeId(partition as u16))?.keyspace();
-        Some(Box::new(StoredDocument::read(keyspace, key, self.key_type, self.wall_ms)?))
-    }
-
-    fn is_readable(&self, partition: u32) -> bool {
-        self.replicas.range(RangeId(partition as u16)).is_none_or(|replica| !replica.data.is_lent())
-    }
-}
-
-struct FilteredKeys<'a> {
-    keys: Keys<'a>,
-    filter: &'a KeyFilter,
-    departing: &'a RefCell<BTreeSet<Bytes>>,
+/// The documents that one query visits.
+pub(super) struct FilteredKeys<'a> {
+    pub keys: Keys<'a>,
+    pub filter: &'a KeyFilter,
+    pub departing: &'a RefCell<BTreeSet<Bytes>>,
 }
 
 impl Source for FilteredKeys<'_> {
     fn document(&self, partition: u32, key: &[u8]) -> Option<Box<dyn Document + '_>> {
-        self.keys.document(partition, key)
+        let keyspace = self.keys.replicas.range(RangeId(partition as u16))?.keyspace();
+        Some(Box::new(StoredDocument::read(keyspace, key, self.keys.key_type, self.keys.wall_ms)?))
     }
 
     fn is_readable(&self, partition: u32) -> bool {
-        self.keys.is_readable(partition)
+        self.keys.replicas.range(RangeId(partition as u16)).is_none_or(|replica| !replica.data.is_lent())
     }
 
     fn includes(&self, partition: u32, key: &Bytes) -> bool {
