@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use keyval_engine::keyspace::Keyspace;
-use keyval_types::{Instant, RangeId};
+use keyval_types::Instant;
 
 pub use crate::chain::context::delays::{Delay, MIN_DELAY};
+pub use crate::chain::context::flushed::Flushed;
 use crate::store::Store;
-use keyval_messages::flushes::Flush;
 
 /// Keeps flushed keys for `keep` from now on, and in at most `room` bytes. Returns the bytes that
 /// they take. The store frees what it has given up in its next steps.
@@ -17,34 +16,9 @@ pub fn trim_flushed(store: &mut Store, now: Instant, keep: Duration, room: usize
     shared.flushed.bytes()
 }
 
-/// The flushes that the store remembers.
-pub fn flushes(store: &Store) -> Vec<Flush> {
-    store.shared.flushed.list()
-}
-
-/// The flushes whose keys have expired or were erased.
-pub fn expired_flushes(store: &Store) -> Vec<Flush> {
-    store.shared.flushed.expired()
-}
-
-/// The id of the store's latest flush. Zero before the first.
-pub fn last_flush_id(store: &Store) -> u64 {
-    store.shared.flushed.last_id()
-}
-
-/// The Unix time of the oldest flush whose keys the store keeps.
-pub fn oldest_kept_flush_ms(store: &Store) -> Option<u64> {
-    store.shared.flushed.oldest_kept_ms()
-}
-
-/// The memory of the flushed keys that the store keeps.
-pub fn flushed_bytes(store: &Store) -> usize {
-    store.shared.flushed.bytes()
-}
-
-/// The keys that a flush has deleted, if they are still kept.
-pub fn flushed_keys(store: &Store, range: RangeId, id: u64) -> Option<&Keyspace> {
-    store.shared.flushed.keyspace(range, id)
+/// The flushes that the store remembers, with the keys that it keeps of them.
+pub fn flushed(store: &Store) -> &Flushed {
+    &store.shared.flushed
 }
 
 /// What the commands of the store's shards have recently waited for.

@@ -8,9 +8,7 @@ use bytes::Bytes;
 use keyval_control::incidents::FlushedKeys;
 use keyval_engine::commands::errors;
 use keyval_engine::keyspace::RecordKey;
-use keyval_machines::inspection::{
-    expired_flushes, flushed_bytes, flushed_keys, flushes, last_flush_id, oldest_kept_flush_ms, trim_flushed,
-};
+use keyval_machines::inspection::{flushed, trim_flushed};
 use keyval_messages::client::Reply;
 use keyval_messages::flushes::{FlushList, KeptFlush, MARK_BYTES};
 use keyval_messages::follow::{FollowPosition, FollowReply};
@@ -55,17 +53,17 @@ impl Worker {
     fn count_flushes(&self) {
         let stats = &self.node.stats[self.number];
         let store = self.store();
-        let counted = stats.counted_flush.swap(last_flush_id(&store), Ordering::Relaxed);
-        if let Some(dictionary) = store.dictionary().filter(|_| counted != last_flush_id(&store)) {
+        let counted = stats.counted_flush.swap(flushed(&store).last_id(), Ordering::Relaxed);
+        if let Some(dictionary) = store.dictionary().filter(|_| counted != flushed(&store).last_id()) {
             let is_head = |range: RangeId| {
                 let head = dictionary.chains.get(usize::from(range.0)).and_then(|chain| chain.head());
                 head.is_some_and(|head| head.node == self.node.me.id)
             };
-            let all = flushes(&store).into_iter().chain(expired_flushes(&store));
+            let all = flushed(&store).list().into_iter().chain(flushed(&store).expired());
             let keys = all.filter(|flush| flush.id > counted && is_head(flush.range)).map(|flush| flush.keys as u64);
             stats.flushed_keys.fetch_add(keys.sum(), Ordering::Relaxed);
         }
-        stats.oldest_kept_flush_ms.store(oldest_kept_flush_ms(&store).unwrap_or(0), Ordering::Relaxed);
+        stats.oldest_kept_flush_ms.store(flushed(&store).oldest_kept_ms().unwrap_or(0), Ordering::Relaxed);
     }
 
     fn limit_flushed(&self, keep: Duration, room: u64) {
@@ -84,14 +82,14 @@ impl Worker {
         let store = self.store();
         let own = |flush| KeptFlush { worker: self.number, flush };
         WorkerFlushes {
-            recent: flushes(&store).into_iter().map(own).collect(),
-            expired: expired_flushes(&store).into_iter().map(own).collect(),
-            used_bytes: (store.used_bytes() + flushed_bytes(&store)) as u64,
+            recent: flushed(&store).list().into_iter().map(own).collect(),
+            expired: flushed(&store).expired().into_iter().map(own).collect(),
+            used_bytes: (store.used_bytes() + flushed(&store).bytes()) as u64,
         }
     }
 
     fn read_flushed(&self, range: RangeId, id: u64, after: Option<&RecordKey>) -> Option<FollowReply> {
-        let records = flushed_keys(&self.store(), range, id)?.records(after, PAGE_BYTES);
+        let records = flushed(&self.store()).keyspace(range, id)?.records(after, PAGE_BYTES);
         let last = records.last_key().filter(|_| !records.is_last);
         let in_elements = last.as_ref().is_some_and(|last| last.is_element);
         let place = FollowPosition { applied: Stamp::default(), after: last.map(|last| last.key), in_elements };

@@ -24,8 +24,9 @@ struct Entry {
     has_expired: bool,
 }
 
+/// The flushes that one store remembers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Flushed {
+pub struct Flushed {
     keep: Duration,
     /// The oldest first.
     ranges: BTreeMap<RangeId, Vec<Entry>>,
@@ -49,6 +50,7 @@ impl Entry {
 }
 
 impl Flushed {
+    /// The memory of the keys that are kept.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -65,7 +67,7 @@ impl Flushed {
     }
 
     #[cold]
-    pub fn add(&mut self, range: RangeId, keyspace: Keyspace, now: Now, garbage: &mut Garbage) {
+    pub(crate) fn add(&mut self, range: RangeId, keyspace: Keyspace, now: Now, garbage: &mut Garbage) {
         self.last_id += 1;
         let has_expired = self.keep.is_zero();
         let bytes = size(&keyspace);
@@ -90,7 +92,7 @@ impl Flushed {
     }
 
     /// Gives up the keys that are older than `keep`, and the oldest that exceed `room`.
-    pub fn trim(&mut self, now: Instant, keep: Duration, room: usize, garbage: &mut Garbage) {
+    pub(crate) fn trim(&mut self, now: Instant, keep: Duration, room: usize, garbage: &mut Garbage) {
         self.keep = keep;
         self.ranges.retain(|_, entries| {
             entries.retain_mut(|entry| {
@@ -113,14 +115,17 @@ impl Flushed {
         }
     }
 
+    /// The flushes that have not expired.
     pub fn list(&self) -> Vec<Flush> {
         self.ranges.values().flatten().filter(|entry| !entry.has_expired).map(|entry| entry.flush).collect()
     }
 
+    /// The flushes whose keys have expired or were erased.
     pub fn expired(&self) -> Vec<Flush> {
         self.ranges.values().flatten().filter(|entry| entry.has_expired).map(|entry| entry.flush).collect()
     }
 
+    /// The keys that a flush has deleted, if they are still kept.
     pub fn keyspace(&self, range: RangeId, id: u64) -> Option<&Keyspace> {
         self.ranges.get(&range)?.iter().find(|entry| entry.flush.id == id)?.keyspace.as_deref()
     }
