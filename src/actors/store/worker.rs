@@ -197,8 +197,8 @@ impl Worker {
         self.follow_up();
     }
 
-    /// Gives the store's state machine consecutive replication frames from one peer, with one step for each group whose keys are
-    /// prefetched together. Drains `frames`.
+    /// Gives the store's state machine consecutive replication frames from one peer, with one step for each
+    /// group of them. Drains `frames`.
     pub fn process_frames(&self, from: NodeId, incarnation: Incarnation, frames: &mut Vec<ChainFrame>) {
         let mut frames = frames.drain(..);
         while !frames.as_slice().is_empty() {

@@ -1,6 +1,7 @@
-//! Takes the replication frames that arrive together, and leaves one step to settle their ranges.
+//! Takes the replication frames that arrive together, and leaves one step to settle their shards.
 //!
-//! With many ranges nearly every write has a `Forward` and an `Ack` of its own, so a step for each frame would be two more steps for each write.
+//! One read often brings frames for several shards, or several for a replica that lags. Each shard
+//! is then settled once, and acknowledges all its new writes with one message.
 
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_types::{Incarnation, NodeId, Now};

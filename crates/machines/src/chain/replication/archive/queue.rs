@@ -33,7 +33,7 @@ impl Archiving {
     pub fn window(self) -> Option<Duration> {
         match self {
             Self::Off => None,
-            Self::Behind(unflushed_bytes) => Some(unflushed_bytes / 2 * 3),
+            Self::Behind(delay) => Some(delay / 2 * 3),
             Self::Through => Some(Duration::ZERO),
         }
     }

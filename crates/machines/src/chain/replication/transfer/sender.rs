@@ -339,7 +339,7 @@ impl OutgoingTransfer {
     }
 }
 
-/// Plain strings are sent as a `Chunk`, which nodes of every feature level understand.
+/// Plain strings are sent as a `Chunk`, which is faster to encode and to load.
 fn records_message(streaming: u32, part: u32, records: Vec<Change>, complete: Option<Stamp>) -> ChainMessage {
     if records.iter().any(|record| ChangeRef::from(record).needs_data_types()) {
         return ChainMessage::Records { streaming, part, records, complete };
