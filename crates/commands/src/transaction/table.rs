@@ -20,7 +20,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
         name: "exec",
         flags: FLAGS.and(Flags::SKIP_COMMANDLOG),
         since: "1.2.0",
-        summary: "Executes the queued commands as one replicated write.",
+        summary: "Executes the queued commands atomically.",
         complexity: "That of the queued commands",
         work: Work::Transaction(Control::Exec),
         ..TRANSACTION

@@ -93,7 +93,7 @@ enum Config {
     Set {
         /// archive.wait_for_members, compatibility, databases.pin_zero, failure_timeout, node_expiry, placement.spread,
         /// replication.factor, replication.min_copies, replication.on_total_loss, replication.read_any or replication.repair_after.
-        /// Also read_only, memory.max, memory.policy, recovery.keep_flushed, and the keys of backup but its target; for the last two,
+        /// Also read_only, memory.max, memory.policy, recovery.keep_flushed, and the keys of backup but its target; for keep_flushed and backup,
         /// the value "default" returns to the nodes' own.
         key: String,
         /// The value as in config/default.toml, without quotes.
@@ -271,7 +271,7 @@ enum Verb {
         #[arg(long)]
         erase: bool,
     },
-    /// List the failures and planned changes, each with its cause, duration and repair. Exits with 1 if a listed failure is open.
+    /// List the failures and planned changes, each with its cause, duration and repair. Exits with 1 while a failure of nodes is open.
     Incidents {
         /// Show only this incident, with its events.
         id: Option<u64>,

@@ -106,7 +106,7 @@ pub struct Arguments {
     /// How long a cut-over waits for the source's writes to stop before it fails.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
     cut_over_timeout: Duration,
-    /// Delete the target's keys and functions, unless it is a mirror of this source. This works once per target, so a restart
+    /// Delete the target's keys and functions, unless it is a mirror of this source. This works once until the target is cut over to another mesh, so a restart
     /// after a cut-over or --promote deletes nothing.
     #[arg(long, conflicts_with_all = ["verify", "promote"])]
     replace: bool,

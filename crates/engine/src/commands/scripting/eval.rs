@@ -274,7 +274,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
     DataCommand {
         name: "eval",
         since: "2.6.0",
-        summary: "Runs a Lua script as one replicated write.",
+        summary: "Runs a Lua script atomically.",
         work: work(|txn, args, reply| attempt(txn, args, reply, ScriptKind::Source, false)),
         ..SCRIPT
     },
@@ -299,7 +299,7 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
     },
     DataCommand {
         name: "fcall",
-        summary: "Calls a function of a library as one replicated write.",
+        summary: "Calls a function of a library atomically.",
         work: work(|txn, args, reply| attempt(txn, args, reply, ScriptKind::Function, false)),
         ..SCRIPT
     },
