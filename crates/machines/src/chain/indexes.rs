@@ -321,6 +321,7 @@ impl Indexes {
                 self.update(id, range, &key, keys, budget);
             } else if let (Some(through), Some(cursor)) = (backfill.filling_through, backfill.cursor) {
                 if sites::fires(Site::SmallChunk) {
+                    budget.spend(budget.left() as usize);
                     break;
                 }
                 budget.spend(PAGE_WORK);

@@ -211,6 +211,9 @@ impl Job {
     /// Has the index read what it lacks of the job's ranges. Returns what has come of the turn, unless the job can go on.
     fn update_index(&mut self, indexes: &mut Indexes, keys: WorkerKeys<'_, '_>, budget: &mut Budget) -> Option<Turn> {
         let mut lagging = indexes.lagging(self.index, &self.scope.bits);
+        if planted::is(Bug::SearchSkipsBackfill) {
+            lagging.clear();
+        }
         if !lagging.is_empty() {
             lagging
                 .iter()
@@ -219,7 +222,7 @@ impl Job {
             lagging = indexes.lagging(self.index, &self.scope.bits);
         }
         let is_describing = matches!(self.stage, Stage::Describing);
-        if is_describing || planted::is(Bug::SearchSkipsBackfill) {
+        if is_describing {
             lagging.clear();
         }
         if lagging.is_empty() {
