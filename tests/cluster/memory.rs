@@ -66,10 +66,13 @@ fn every_eviction_policy_keeps_memory_at_the_limit() {
         };
         let lasting = (0..500).filter(|key| there(&mut client, *key)).count();
         assert_eq!(lasting == 500, policy.starts_with("volatile"), "{policy}: {lasting} are left");
+        // Only a head counts evictions, and a packed mesh has one.
+        let head = mesh.holders(0, "k0")[0];
         for index in 0..2 {
             let mut client = mesh.client(index);
             until("the memory usage is reported", Duration::from_secs(10), || {
-                reported(&mut client, "evicted_keys") > 0 && reported(&mut client, "used_memory") < MAX * 115 / 100
+                let has_counted = index != head || reported(&mut client, "evicted_keys") > 0;
+                has_counted && reported(&mut client, "used_memory") < MAX * 115 / 100
             });
             let held = reported(&mut client, "used_memory") - reported(&mut client, "mem_not_counted_for_evict");
             eprintln!("{policy}: node {index} holds {held} of {MAX} bytes");
