@@ -5,6 +5,7 @@ use rustix::process::Signal;
 use super::sources::{self, port, start_replica, until_reply_has};
 use super::workload::{COMMON, Workload};
 use super::{Tool, assert_migrated};
+use crate::collections;
 use crate::rdb::data::run;
 use crate::rdb::server::Program;
 use crate::rdb::{connect, start_mesh};
@@ -130,15 +131,16 @@ fn an_interrupted_migration_fails_and_runs_again_only_with_replace() {
 #[ignore = "slow: make test-long"]
 fn writes_that_a_frozen_node_holds_are_not_applied_twice() {
     let Some(path) = Program::Valkey.find() else { return };
-    let (mesh, server) = (start_mesh(3, 2), sources::start(&path, &[]));
+    // The tool sends writes only to heads, and in a spread mesh every node is one.
+    let mesh = collections::start(collections::plan(2).spread().with("KEYVAL__FAILURE_TIMEOUT", "2s"), 3);
+    let server = sources::start(&path, &[]);
     let workload = Workload::start(&server.address, false, &[COMMON]);
     let mut tool = Tool::follow(&server.address, &mesh.nodes[0].client, &[]);
     tool.until_more_writes(500);
-    let replica = mesh.holders(0, "any").into_iter().find(|node| *node != 0).expect("two replicas");
-    mesh.pause(replica);
+    mesh.pause(2);
     tool.until("the lag grows", |line| line["lag_ms"].as_u64() > Some(5_000));
     tool.until("the lag is gone", |line| line["lag_ms"].as_u64() < Some(2_000));
-    mesh.resume(replica);
+    mesh.resume(2);
     tool.until_more_writes(1000);
     workload.stop();
     tool.cut_over();
