@@ -57,7 +57,7 @@ fn served(mesh: &Mesh, since: Instant) -> (Duration, Duration) {
 }
 
 #[test]
-#[ignore = "slow: make test-long"]
+#[ignore = "alone: make test-long"]
 fn a_mesh_keeps_all_keys_when_every_node_is_killed() {
     let keys = number_from_environment("KEYVAL_KEYS", 20_000) as u32;
     let mut mesh = Mesh::of(Plan::of(5, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));

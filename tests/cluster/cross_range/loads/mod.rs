@@ -176,6 +176,8 @@ at_full_size! {
     a_million_members_are_renamed: large_values::rename,
     a_list_of_five_million_is_copied_and_renamed: large_values::copy,
     commands_on_hundreds_of_keys_of_mixed_sizes_complete: many_keys::all_types,
+    a_script_drains_a_queue_of_50_000_jobs: scripts::drain_queue,
+    a_job_finishes_with_a_backlog_of_50_000_to_trim: scripts::trim_backlog,
 }
 
 at_full_size! {
@@ -187,8 +189,6 @@ at_full_size! {
     a_script_sets_100_000_keys: scripts::set_keys,
     a_script_finds_and_deletes_50_000_keys: scripts::delete_by_pattern,
     a_script_empties_a_queue_of_6_000_jobs: scripts::empty_queue,
-    a_script_drains_a_queue_of_50_000_jobs: scripts::drain_queue,
-    a_job_finishes_with_a_backlog_of_50_000_to_trim: scripts::trim_backlog,
     a_script_that_writes_gigabytes_is_refused_in_bounded_memory: scripts::too_many_bytes,
 }
 
