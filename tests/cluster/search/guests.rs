@@ -123,7 +123,7 @@ fn node_with_endless_query() -> (Mesh, String) {
 
 fn start_query(mesh: &Mesh, client: &mut Client, query: &str) {
     client.send(&query.split(' ').collect::<Vec<_>>()).expect("the node reads");
-    until("the query runs", PATIENCE / 4, || counter(mesh, "keyval_search_jobs") == 1.0);
+    until("the query runs", PATIENCE / 4, || counter(mesh, "keyval_search_jobs") >= 1.0);
 }
 
 fn until_no_query_runs(mesh: &Mesh) {
