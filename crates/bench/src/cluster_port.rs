@@ -31,7 +31,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
 
 fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<Vec<Peer>, String> {
     stage.progress("starting three nodes, and a cluster of each peer")?;
-    let meshes = setups::meshes(stage, folder, &results.cores)?;
+    let meshes = setups::meshes(stage, folder, &[], &results.cores)?;
     let mut peers: Vec<Peer> = meshes.into_iter().map(by_cluster_ports).collect();
     for name in stage.others(&["valkey", "redis"]) {
         match cluster::of_three(name, 1, &APPEND_ONLY, folder, &results.cores)? {

@@ -67,7 +67,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
 /// Starts the meshes and the installed peers. Also returns the cluster ports of each mesh.
 fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(Vec<Peer>, Vec<ClusterPorts>), String> {
     stage.progress("starting three nodes, and each peer with a replica")?;
-    let meshes = setups::meshes(stage, folder, &results.cores)?;
+    let meshes = setups::meshes(stage, folder, &[], &results.cores)?;
     let ports_of = |mesh: &Mesh| -> ClusterPorts { mesh.described.iter().map(|node| node.cluster.clone()).collect() };
     let cluster_ports = meshes.iter().map(ports_of).collect();
     let mut peers: Vec<Peer> = meshes.into_iter().map(servers::by_client_port).collect();

@@ -34,9 +34,14 @@ pub(super) const GET_AND_SET: [(&str, Verb, Shape); 4] = [
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts three nodes of each keyval binary.
-pub(super) fn meshes(stage: &Stage, folder: &Folder, cores: &Cores) -> Result<Vec<Mesh>, String> {
-    let settings = [("node.workers", "1"), ("archive.mode", "behind")];
+/// Starts three nodes of each keyval binary, with these further settings.
+pub(super) fn meshes(
+    stage: &Stage,
+    folder: &Folder,
+    settings: &[(&str, &str)],
+    cores: &Cores,
+) -> Result<Vec<Mesh>, String> {
+    let settings = [&[("node.workers", "1"), ("archive.mode", "behind")], settings].concat();
     stage.programs().into_iter().map(|program| Mesh::of_program(program, folder, (3, 2), &settings, cores)).collect()
 }
 

@@ -1,7 +1,8 @@
 //! Job queues on the default URL, which is database 0: one producer and one worker of each library, in the set-up of
 //! [`headline`](super::headline).
 //!
-//! Each library gets a new mesh, which first learns its key groups from a light load. The programs share the client's cores.
+//! Each library gets a new mesh with the default placement, and first a light load from which a spread mesh learns its key
+//! groups. The programs share the client's cores.
 
 mod programs;
 
@@ -74,7 +75,8 @@ fn measure(
 }
 
 fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<Vec<Peer>, String> {
-    let meshes = setups::meshes(stage, folder, &results.cores)?;
+    let spread = std::env::var("KEYVAL__PLACEMENT__SPREAD").unwrap_or_else(|_| "auto".to_owned());
+    let meshes = setups::meshes(stage, folder, &[("placement.spread", &spread)], &results.cores)?;
     let mut peers: Vec<Peer> = meshes.into_iter().map(servers::by_client_port).collect();
     for name in stage.others(&["valkey"]) {
         match with_replica(name, folder, &results.cores)? {

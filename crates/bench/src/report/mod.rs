@@ -228,16 +228,24 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_is_one_table_with_a_row_for_each_mesh() {
+    fn the_summary_has_the_default_settings_and_the_page_a_row_for_each_other_mesh() {
+        let mut set = measured("layouts", "default: SET", 1, 1.5);
+        set.ratios.insert(WAITING.into(), Ratios { cpu: Spread::of(vec![0.75]), ..Ratios::default() });
         let cases = [
+            set,
+            measured("layouts", "default: GET", 1, 0.9),
             measured("layouts", "packed: SET", 1, 1.25),
             measured("layouts", "packed: SET", 16, 0.5),
             Case { workers: 4, ..measured("layouts", "spread: SET", 16, 2.0) },
             measured("headline", "GET", 1, 0.9),
         ];
-        let expected = "| CPU, keyval / Valkey 9.1 | SET | SET, pipeline 16 |\n|---|--:|--:|\n\
+        let runs = [run_with(&cases, &json!([]))];
+        let defaults = "| CPU, default settings | SET | GET |\n|---|--:|--:|\n\
+                        | keyval / Valkey 9.1 | 1.50 | 0.90 |\n| keyval / Valkey 9.1 with WAIT 1 | 0.75 | – |\n\n";
+        assert_eq!(summary(&runs), defaults);
+        let others = "| CPU, keyval / Valkey 9.1 | SET | SET, pipeline 16 |\n|---|--:|--:|\n\
                         | packed, 1 worker | 1.25 | 0.50 |\n| spread, 4 workers | – | 2.00 |\n\n";
-        assert_eq!(summary(&[run_with(&cases, &json!([]))]), expected);
+        assert_page_has(&runs, &[defaults, others]);
     }
 
     #[test]

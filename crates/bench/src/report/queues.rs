@@ -8,8 +8,8 @@ use crate::results::{Case, Results};
 
 const HEADING: &str = "## Job queues\n\n";
 
-const SETUP: &str = "One producer and one worker of each library, on the default URL: database 0, through one client port of the three \
-nodes above.\n\n";
+const SETUP: &str = "One producer and one worker of each library, on the default URL: database 0, through one client port of three \
+nodes with the default placement.\n\n";
 
 pub(super) fn section(runs: &[Results]) -> String {
     let Some(run) = newest_with(runs, PART) else { return format!("{HEADING}{NOT_MEASURED}") };
