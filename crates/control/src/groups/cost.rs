@@ -11,7 +11,7 @@ use keyval_messages::node::evidence::{KEY_USE_SECONDS, KeyUse};
 
 use super::{RangeFigures, show_bytes};
 
-/// A cross-range transaction takes about 300 µs more CPU than the same one in a group, and a plain
+/// A cross-range transaction takes up to 300 µs more CPU than the same one in a group, and a plain
 /// command about 15 µs (docs/performance.md).
 const COMMANDS_PER_TRANSACTION: f64 = 20.0;
 
