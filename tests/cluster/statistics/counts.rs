@@ -23,10 +23,15 @@ fn reset_stats(mesh: &Mesh) {
 
 #[test]
 fn a_command_is_counted_once_on_its_clients_node_whatever_its_route() {
-    // An atomic `MGET` reads keys again that have just changed, and each read counts as a hit.
-    let mesh = start(plan(3, 2).spread().with("KEYVAL__CLIENT__MULTI_KEY", "split"));
+    let mesh = start(plan(3, 2).spread());
     mesh.until_settled(0, PATIENCE);
     let (local, all) = (keys_headed_by(&mesh, 0), (0..120).map(|number| format!("k{number}")).collect::<Vec<_>>());
+    // Right after a handover, an `MGET` across shards may read its keys again under locks, and both reads count.
+    until("an MGET needs no locks", PATIENCE, || {
+        reset_stats(&mesh);
+        ask(&mut connect(&mesh.nodes[0].client, 0), &format!("MGET {}", all.join(" ")));
+        lookups(&mesh) == [0, all.len() as u64]
+    });
     // Local keys run directly or in bundles. A read right behind a write of its key is declined there, and runs again.
     for keys in [&local, &all] {
         reset_stats(&mesh);
