@@ -511,7 +511,8 @@ impl Batch {
         // This request timed out, so refuse the rest of its stage, or under strict order all. Each might wait as long again, and run
         // after the client has given up.
         if reply.is_for_waiting() && !needs_new_plan(&reply) && !planted::is(Bug::FailureForgotten) {
-            let (stage, is_strict) = (self.requests.stage(), self.stages.ordering == Ordering::Strict);
+            let stage = self.requests.stage();
+            let is_strict = self.stages.ordering == Ordering::Strict;
             self.requests.refuse(|unsent| unsent.stage == stage || is_strict);
         }
         self.record_reply(part, reply);

@@ -236,7 +236,8 @@ impl StoreContext {
         let level = self.mesh.dictionary().map_or(FeatureLevel::OLDEST_LIVE, |dictionary| dictionary.feature_level());
         let events = self.mesh.dictionary().map(|dictionary| dictionary.config.keyspace_events);
         let events = events.filter(|events| events.is_enabled()).unwrap_or_default();
-        let (pinned, stream_nodes) = (self.groups.pinned_database(range), self.mesh.stream_nodes());
+        let pinned = self.groups.pinned_database(range);
+        let stream_nodes = self.mesh.stream_nodes();
         Options { level, events, packed_bytes: self.limits.packed_bytes, pinned, stream_nodes, defers_writes: true }
     }
 }

@@ -77,9 +77,11 @@ impl Heads {
         while !self.queues.is_empty() {
             // The limits of a script can be raised beyond what a coordinator may receive at once.
             let reply_room = read_until.saturating_sub(self.received).min(MAX_BYTES);
-            let (work, queued) = (self.next_wave(width, reply_room), self.queued());
+            let work = self.next_wave(width, reply_room);
+            let queued = self.queued();
             let sent: Vec<(RangeId, usize)> = work.iter().map(|work| (work.range, work.steps.len())).collect();
-            let (mut replies, written) = (ranges.run(work)?.into_iter(), self.written);
+            let mut replies = ranges.run(work)?.into_iter();
+            let written = self.written;
             let mut obstacle = None;
             for &(range, count) in &sent {
                 obstacle = obstacle.or(self.enter(range, count, replies.next().ok_or_else(malformed)?)?);
