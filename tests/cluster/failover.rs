@@ -192,8 +192,7 @@ fn workers_never_have_two_leaders_while_commanders_die() {
 
 #[test]
 #[ignore = "alone: make test-long"]
-fn ranges_of_a_killed_drone_are_served_by_several_others() {
-    // With one copy, a drone with one worker has a single shard, which fails over as a whole.
+fn ranges_of_a_killed_drone_are_served_at_once_and_then_shared_by_several_others() {
     let mut mesh = Mesh::of(Plan::of(5, 2).hasty());
     let rounds = rounds(2);
     let all: Vec<usize> = (0..5).collect();
@@ -224,9 +223,12 @@ fn ranges_of_a_killed_drone_are_served_by_several_others() {
             waiting.is_empty()
         });
         times.push(start.elapsed());
-        let after = heads(&mesh, entry_node);
-        let takers: BTreeSet<usize> = lost.iter().filter_map(|(slot, _)| after.get(slot).copied()).collect();
-        assert!(takers.len() >= 3 && !takers.contains(&victim), "served by {takers:?}");
+        // A drone of a small mesh has one shard, which fails over as a whole. The repair divides it.
+        until("several drones share the ranges of the lost one", Duration::from_secs(60), || {
+            let after = heads(&mesh, entry_node);
+            let takers: BTreeSet<usize> = lost.iter().filter_map(|(slot, _)| after.get(slot).copied()).collect();
+            takers.len() >= 3 && !takers.contains(&victim)
+        });
         mesh.restart(victim);
     }
     report("ranges of a killed drone are served", times, Duration::from_secs(3), 0);

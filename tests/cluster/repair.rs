@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use keyval_types::{SLOTS, Slot};
+use keyval_types::SLOTS;
 
 use crate::backup::verify;
 use crate::client::{Client, Reply};
@@ -181,40 +181,44 @@ fn assert_catches_up(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, 
 fn repairing_a_range_of_many_values_delays_no_other_range() {
     let megabytes = number_from_environment("KEYVAL_MEGABYTES", 30) as usize;
     let value = "s".repeat(280);
-    let mesh = Mesh::of(Plan::of(NODES, 2));
-    mesh.until_well(0, NODES, Duration::from_secs(60));
     let values = megabytes * 1_000_000 / 300;
-    fill(&mesh, 0, values, |key| format!("{{large}}:{key}"), &value);
-    repair_beside_clients(mesh, &format!("{values} values, {megabytes} MB"));
+    repair_beside_clients(&format!("{values} values, {megabytes} MB"), |mesh, tag| {
+        fill(mesh, 0, values, |key| format!("{tag}:{key}"), &value);
+    });
 }
 
 #[test]
 #[ignore = "alone: make test-long"]
 fn repairing_a_range_of_one_huge_value_delays_no_other_range() {
-    let mesh = Mesh::of(Plan::of(NODES, 2));
-    mesh.until_well(0, NODES, Duration::from_secs(60));
-    let value = "h".repeat(60_000_000);
-    let mut client = Client::connect(&mesh.nodes[0].client, Duration::from_secs(60)).expect("the node accepts it");
-    assert_eq!(client.ask(&["SET", "{large}", &value]).expect("a reply"), Reply::Simple("OK".into()));
-    repair_beside_clients(mesh, "one value of 60 MB");
+    repair_beside_clients("one value of 60 MB", |mesh, tag| {
+        let value = "h".repeat(60_000_000);
+        let mut client = Client::connect(&mesh.nodes[0].client, Duration::from_secs(60)).expect("the node accepts it");
+        assert_eq!(client.ask(&["SET", tag, &value]).expect("a reply"), Reply::Simple("OK".into()));
+    });
 }
 
-/// Kills a replica of the large range, while clients use keys that the victim does not hold on all other nodes.
-fn repair_beside_clients(mesh: Mesh, what: &str) {
+/// Has `load` fill the range of a hash tag, and kills its head, while clients use keys that the victim does not hold.
+fn repair_beside_clients(what: &str, load: impl FnOnce(&Mesh, &str)) {
+    let mesh = Mesh::of(Plan::of(NODES, 2));
+    mesh.until_well(0, NODES, Duration::from_secs(60));
     mesh.until_settled(0, Duration::from_secs(60));
     let (commander, _) = mesh.commander(&[0, 1, 2, 3, 4]);
-    let holders = mesh.holders(0, "{large}");
     // Spare the commander, because an election would delay clients for another reason.
-    let victim = holders.iter().copied().find(|node| *node != commander).expect("one of two");
+    let mut tags = (0..SLOTS).map(|number| format!("{{large{number}}}"));
+    let tag = tags.find(|tag| mesh.holders(0, tag)[0] != commander).expect("other drones head ranges");
+    load(&mesh, &tag);
+    let holders = mesh.holders(0, &tag);
+    let victim = holders[0];
     let at = mesh.others(victim)[0];
-    let large = Slot::of_key(b"large");
+    let bystanders = bystanders(&mesh, at, victim);
+    assert!(bystanders.contains_key(&holders[1]), "the sender of the copy has clients: {:?}", bystanders.keys());
 
-    let watched = watch(&mesh, &bystanders(&mesh, at, victim, large), || {
+    let watched = watch(&mesh, &bystanders, || {
         thread::sleep(Duration::from_secs(1)); // deliberate delay: also measures the latency before the fault
         mesh.kill(victim);
         let killed = Instant::now();
         until("the large range has two replicas again", Duration::from_secs(120), || {
-            let states = mesh.holder_states(at, "{large}");
+            let states = mesh.holder_states(at, &tag);
             states.iter().all(|(node, state)| *node != victim && state == "serving") && states.len() == 2
         });
         killed.elapsed()
@@ -228,24 +232,18 @@ fn repair_beside_clients(mesh: Mesh, what: &str) {
     assert!(longest.saturating_sub(watched.machine) <= STALL, "{what}: a command took {longest:?}");
 }
 
-/// For each surviving node, some keys that it heads and the victim does not hold.
-fn bystanders(mesh: &Mesh, at: usize, victim: usize, large: Slot) -> BTreeMap<usize, Vec<String>> {
+/// Some keys that the victim does not hold, by their head. One drone may have none: the head of the shard that the victim replicates.
+fn bystanders(mesh: &Mesh, at: usize, victim: usize) -> BTreeMap<usize, Vec<String>> {
     let mut keys: BTreeMap<usize, Vec<String>> = BTreeMap::new();
-    let wanted = (NODES - 1) * BYSTANDERS;
-    for key in (0..usize::from(SLOTS)).map(|number| format!("bystander:{number}")) {
+    for key in (0..1_000).map(|number| format!("bystander:{number}")) {
         let holders = mesh.holders(at, &key);
-        if holders.contains(&victim) || Slot::of_key(key.as_bytes()) == large {
-            continue;
-        }
-        let share = keys.entry(holders[0]).or_default();
-        if share.len() < BYSTANDERS {
-            share.push(key);
-        }
-        if keys.values().map(Vec::len).sum::<usize>() == wanted {
-            return keys;
+        if !holders.contains(&victim) {
+            keys.entry(holders[0]).or_default().push(key);
         }
     }
-    panic!("only the nodes {:?} head ranges that the victim does not hold", keys.keys());
+    assert!(keys.len() >= NODES - 2, "only the nodes {:?} head ranges that the victim does not hold", keys.keys());
+    keys.values_mut().for_each(|share| share.truncate(BYSTANDERS));
+    keys
 }
 
 /// The result of an action, and the latency that clients saw during it.
