@@ -39,7 +39,7 @@ const MAX_LISTINGS: usize = 16;
 const FIRST_PULL_KEYS: usize = 32;
 const MAX_PULL_KEYS: usize = 1024;
 /// A pull is slow if it takes longer than this, and than twice the quickest one. Even the smallest waits for several syncs of the
-/// archives (guard K5), so on a slow disk smaller pulls would only prolong the move.
+/// archives (guard K5), so on a slow disk or a busy node smaller pulls would only prolong the move.
 const PULL_TIME: Duration = Duration::from_millis(10);
 /// The time that each key of a pull takes from the pace, counted from the pull's start. It limits a node's sweeps to 50,000 moves a second.
 const KEY_REST: Duration = Duration::from_micros(20);
@@ -114,7 +114,7 @@ struct Member {
     found: VecDeque<Bytes>,
     /// The most keys of the next pull.
     pull_keys: usize,
-    /// The shortest time of a pull that has moved keys.
+    /// The shortest time of a pull that has moved keys. A pull of the smallest size measures it again, because the load may have risen.
     quickest: Duration,
     keys_moved: u64,
     /// How many listed keys are no longer at their sources, including those that clients have moved.
@@ -372,7 +372,7 @@ impl Member {
 
     /// Adapts the size of the next pulls to the time that one of this size has taken.
     fn resize_pulls(&mut self, keys: usize, took: Duration) {
-        self.quickest = self.quickest.min(took);
+        self.quickest = if keys <= FIRST_PULL_KEYS { took } else { self.quickest.min(took) };
         if took > PULL_TIME.max(2 * self.quickest) {
             self.pull_keys = self.pull_keys.min((keys / 2).max(FIRST_PULL_KEYS));
         } else if keys >= self.pull_keys {

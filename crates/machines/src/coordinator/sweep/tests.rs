@@ -129,7 +129,7 @@ fn nothing_is_swept_during_a_pause_or_by_another_node() {
 }
 
 /// Sweeps a source with this many keys, of which one pull moves at most `fitting`. Returns the number of keys in each pull.
-fn pull_sizes(keys: usize, fitting: usize, time_of: impl Fn(u32) -> Duration) -> Vec<usize> {
+fn pull_sizes(keys: usize, fitting: usize, mut time_of: impl FnMut(u32) -> Duration) -> Vec<usize> {
     let (mut sweeps, mut now, mut sizes) = (started(1, RuleState::Joining), NOW, Vec::new());
     let mut left: BTreeSet<Bytes> = (0..keys).map(|number| format!("a{number}").into()).collect();
     while sweeps.take_changes().is_empty() {
@@ -170,6 +170,15 @@ fn pulls_stay_short_unless_a_slow_disk_makes_even_small_ones_long() {
     };
     assert_eq!(sizes(1).into_iter().max(), Some(128));
     assert_eq!(sizes(200).into_iter().max(), Some(MAX_PULL_KEYS));
+}
+
+#[test]
+fn pulls_grow_again_when_load_has_made_even_small_ones_long() {
+    let mut round_trips_ms = [1; 8].into_iter().chain([200, 260, 150, 320, 180].into_iter().cycle());
+    let sizes = pull_sizes(100_000, usize::MAX, |keys| {
+        Duration::from_millis(round_trips_ms.next().expect("it is endless")) + keys * Duration::from_micros(20)
+    });
+    assert!(sizes.len() <= 200, "{} pulls", sizes.len());
 }
 
 #[test]
