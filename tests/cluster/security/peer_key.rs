@@ -101,7 +101,7 @@ fn a_password_is_added_and_changed_node_by_node() {
 #[ignore = "weekly: make test-weekly"]
 fn an_upgrade_from_0_1_0_closes_the_peer_port() {
     let (old, new) = builds();
-    let mut mesh = Mesh::without_nodes(plan(3));
+    let mut mesh = Mesh::without_nodes(plan(3).with("KEYVAL__ARCHIVE__MODE", "behind"));
     mesh.binary = old;
     start(&mut mesh, "right");
     PLAIN.connect(&mesh, 0).unwrap().call(&["SET", "key", "value"]).unwrap();
