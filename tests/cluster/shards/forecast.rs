@@ -1,5 +1,6 @@
 //! What the commander concludes from the loads reaches every node, and operators hear of it in time.
 
+use std::thread;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -56,6 +57,7 @@ fn scripts_keep_a_fourth_drone_unused_until_memory_needs_it_and_get_their_group_
     let mut queue = [Queue { connection: Connection::open(&mesh, 0, 0), jobs: 0 }];
     (0..2_000).for_each(|_| queue[0].round().unwrap());
     crowd::run(&mut queue, |_| {
+        thread::sleep(Duration::from_secs(3)); // deliberate delay: the head reports its commands once a second
         let added = mesh.add(0);
         mesh.until_well(0, 4, PATIENCE);
         let note = until_problem(&mesh, added, "stays-packed");
