@@ -192,7 +192,7 @@ fn workers_never_have_two_leaders_while_commanders_die() {
 
 #[test]
 #[ignore = "alone: make test-long"]
-fn ranges_of_a_killed_drone_are_served_at_once_and_then_shared_by_several_others() {
+fn ranges_of_a_killed_drone_are_served_at_once_and_the_others_even_out_their_shares() {
     let mut mesh = Mesh::of(Plan::of(5, 2).hasty());
     let rounds = rounds(2);
     let all: Vec<usize> = (0..5).collect();
@@ -223,11 +223,12 @@ fn ranges_of_a_killed_drone_are_served_at_once_and_then_shared_by_several_others
             waiting.is_empty()
         });
         times.push(start.elapsed());
-        // A drone of a small mesh has one shard, which fails over as a whole. The repair divides it.
-        until("several drones share the ranges of the lost one", Duration::from_secs(60), || {
+        // A drone of a small mesh has one shard, which fails over as a whole. After a minute, the others even out their shares.
+        until("each other drone heads a quarter of the slots", Duration::from_secs(120), || {
             let after = heads(&mesh, entry_node);
-            let takers: BTreeSet<usize> = lost.iter().filter_map(|(slot, _)| after.get(slot).copied()).collect();
-            takers.len() >= 3 && !takers.contains(&victim)
+            let share = |node: usize| after.values().filter(|head| **head == node).count();
+            let quarter = usize::from(SLOTS) / 4;
+            mesh.others(victim).into_iter().all(|node| share(node).abs_diff(quarter) <= quarter / 20)
         });
         mesh.restart(victim);
     }
