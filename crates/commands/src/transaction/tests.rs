@@ -186,6 +186,19 @@ fn a_relocated_watch_fails_its_exec_and_fetches_the_keys() {
 }
 
 #[test]
+fn repeating_a_relocated_watch_does_not_hide_the_changes_in_between() {
+    let mut transaction = Transaction::default();
+    let Step::Await(_, mut continuation) = send(&mut transaction, &COORDINATED, "WATCH a") else { panic!("not sent") };
+    note_relocated(&mut continuation, 0);
+    assert_eq!(transaction.resume(continuation, Rejection::Relocated.error(), |_, _| unreachable!()), Reply::ok());
+    assert_eq!(watch(&mut transaction, &COORDINATED, "a", Reply::text("1-5")), Reply::ok());
+    assert!(matches!(send(&mut transaction, &COORDINATED, "MULTI; SET a 1; EXEC"), Step::Reply(Reply::NullArray)));
+
+    watch(&mut transaction, &COORDINATED, "a", Reply::text("1-6"));
+    assert!(matches!(send(&mut transaction, &COORDINATED, "MULTI; SET a 1; EXEC"), Step::Forward(_)));
+}
+
+#[test]
 fn flushall_goes_to_the_coordinator_from_every_database() {
     let pinned = Routing { redirects_from: None, ..PINNED };
     for routing in [COORDINATED, pinned] {

@@ -25,6 +25,8 @@ const KEY_OVERHEAD: usize = 64;
 pub(super) struct Watches {
     /// A key has no token if its `WATCH` timed out or was relocated.
     keys: BTreeMap<(RangeId, Bytes), Option<WatchToken>>,
+    /// Whether a relocated `WATCH` has replied `OK`. Its client relies on it, so repeating it does not help, as it does after an error.
+    was_relocated: bool,
     bytes: usize,
     releases: Vec<Request>,
 }
@@ -45,7 +47,7 @@ impl Watches {
 
     /// Whether a `WATCH` has timed out or was relocated. A client that has pipelined it must not commit unguarded.
     pub fn has_failed(&self) -> bool {
-        self.keys.values().any(Option::is_none)
+        self.was_relocated || self.keys.values().any(Option::is_none)
     }
 
     /// Those of the keys that have no token yet, each once, by range. They are copied, so that they do not keep an input buffer alive.
@@ -77,6 +79,7 @@ impl Watches {
     fn record(&mut self, range: RangeId, keys: Vec<Bytes>, reply: Reply, is_moving: bool) -> Reply {
         let token = if let Reply::Bulk(token) = &reply { WatchToken::parse(token) } else { None };
         // The `EXEC` fails as if a key had changed. The keys are fetched meanwhile, so that the client's next try can watch them.
+        self.was_relocated |= is_moving;
         self.releases.extend(is_moving.then(|| fetch(&keys)));
         if token.is_some() || errors::is_for_waiting(&reply) {
             for key in keys {
@@ -95,6 +98,7 @@ impl Watches {
                 ranges.entry(range).or_default().push((key, token));
             }
         }
+        self.was_relocated = false;
         self.bytes = 0;
         ranges
     }
