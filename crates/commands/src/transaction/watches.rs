@@ -25,7 +25,7 @@ const KEY_OVERHEAD: usize = 64;
 pub(super) struct Watches {
     /// A key has no token if its `WATCH` timed out or was relocated.
     keys: BTreeMap<(RangeId, Bytes), Option<WatchToken>>,
-    /// Whether a relocated `WATCH` has replied `OK`. Its client relies on it, so repeating it does not help, as it does after an error.
+    /// Whether a `WATCH` of a moving key has replied `OK` without watching it. `EXEC` must then fail, even if the key is watched again.
     was_relocated: bool,
     bytes: usize,
     releases: Vec<Request>,
