@@ -163,8 +163,9 @@ impl Client {
     /// When the connection breaks or times out, or the reply is malformed.
     pub fn receive(&mut self) -> Result<Reply, ClientError> {
         let deadline = Instant::now() + self.timeout;
+        let mut decoder = resp::Decoder::default();
         loop {
-            match resp::decode(&mut self.input) {
+            match decoder.decode(&mut self.input) {
                 Ok(Some(reply)) => return Ok(reply),
                 Ok(None) => self.read_before(deadline)?,
                 Err(error) => return Err(self.stranger(&error)),

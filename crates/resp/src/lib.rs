@@ -20,7 +20,7 @@ mod parser;
 #[cfg(test)]
 mod tests;
 
-pub use decode::decode;
+pub use decode::{Decoder, decode};
 pub use double::{DoubleText, format_double, parse_double};
 pub use encode::{
     encode, encode_aggregate_header, encode_array, encode_bytes, encode_flat, encode_length, encode_piece,

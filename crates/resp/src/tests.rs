@@ -160,6 +160,18 @@ fn a_reply_nested_too_deeply_is_an_error() {
 }
 
 #[test]
+fn a_decoder_does_not_read_the_complete_elements_of_a_partial_reply_again() {
+    let (mut decoder, complete) = (Decoder::default(), "*2\r\n*2\r\n:1\r\n");
+    let mut input = BytesMut::from(format!("{complete}$2\r\na").as_bytes());
+    assert_eq!(decoder.decode(&mut input), Ok(None));
+    input[..complete.len()].fill(b'?');
+    input.extend_from_slice(b"b\r\n:3\r\n:4\r\n");
+    let inner = Reply::Array(vec![Reply::Integer(1), Reply::bulk("ab")]);
+    assert_eq!(decoder.decode(&mut input), Ok(Some(Reply::Array(vec![inner, Reply::Integer(3)]))));
+    assert_eq!(decoder.decode(&mut input), Ok(Some(Reply::Integer(4))));
+}
+
+#[test]
 fn a_final_error_is_returned_again() {
     let mut parser = Parser::new(Limits::CLIENT);
     let mut input = BytesMut::from(&b"*x\r\n"[..]);
@@ -272,6 +284,17 @@ proptest! {
         prop_assert!(three.is_empty());
         let mut two = BytesMut::from(&encode_flat(&reply, Protocol::Resp2)[..]);
         prop_assert_eq!(decode(&mut two), Ok(Some(as_resp2(reply))));
+    }
+
+    #[test]
+    fn replies_are_decoded_alike_however_they_are_split(replies in vec(any_reply(), 1..4), size in 1..20usize) {
+        let bytes: Vec<u8> = replies.iter().flat_map(|reply| encode_flat(reply, Protocol::Resp3).to_vec()).collect();
+        let (mut decoder, mut input, mut decoded) = (Decoder::default(), BytesMut::new(), Vec::new());
+        for piece in bytes.chunks(size) {
+            input.extend_from_slice(piece);
+            decoded.extend(std::iter::from_fn(|| decoder.decode(&mut input).expect("valid RESP")));
+        }
+        prop_assert_eq!(decoded, replies);
     }
 
     #[test]

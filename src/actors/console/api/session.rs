@@ -75,11 +75,9 @@ impl Session {
     }
 
     async fn receive(&mut self) -> ApiResult<Reply> {
+        let mut decoder = resp::Decoder::default();
         loop {
-            // The decoder restarts from the beginning on each call, so call it only when the input ends in CRLF, as a whole reply does.
-            if self.input.ends_with(b"\r\n")
-                && let Some(reply) = resp::decode(&mut self.input).map_err(|error| error.reply())?
-            {
+            if let Some(reply) = decoder.decode(&mut self.input).map_err(|error| error.reply())? {
                 return Ok(reply);
             }
             self.input.reserve(READ_BYTES);
