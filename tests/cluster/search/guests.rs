@@ -103,13 +103,18 @@ fn sixty_four_clients_with_costly_queries_stay_near_the_memory_limit() {
     for (client, query) in clients.iter_mut().zip(queries.iter().cycle()) {
         client.send_lines(&[(*query).to_owned()]).expect("the node reads");
     }
-    for client in &mut clients {
+    let mut cursors = 0;
+    for (client, query) in clients.iter_mut().zip(queries.iter().cycle()) {
         let reply = show(client.reply().expect("a reply"));
         assert!(reply.starts_with('[') || reply.starts_with("-OOM"), "{reply:.200}");
+        cursors += u64::from(query.contains("WITHCURSOR") && reply.starts_with('['));
     }
     let growth = peak_resident_bytes(&mesh) - before;
     assert!(growth < 96 * MIB, "the node grew by {} MiB", growth / MIB);
-    assert!(ask(&mut clients[0], queries[0]).starts_with("[2500 a:2490 "));
+    // A query replies with its error before the heads have freed its rows.
+    until("only the cursors hold memory", PATIENCE, || client_memory(&mesh) <= cursors * MIB);
+    let reply = ask(&mut clients[0], queries[0]);
+    assert!(reply.starts_with("[2500 a:2490 "), "{reply:.200}");
 }
 
 /// A node with one worker, and a query that takes it minutes on one document.
