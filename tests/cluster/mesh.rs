@@ -43,12 +43,19 @@ pub struct Plan {
     pub environment: Vec<(String, String)>,
     /// From which seed what happens on the peer links is drawn; none: nothing stands on them.
     pub faults: Option<u64>,
+    /// Where the mesh's folder is created.
+    pub parent_folder: PathBuf,
 }
 
 impl Plan {
     /// So many nodes, with so many copies of each range.
     pub fn of(nodes: usize, copies: u8) -> Self {
-        Self { nodes, copies, environment: Vec::new(), faults: None }
+        Self { nodes, copies, environment: Vec::new(), faults: None, parent_folder: std::env::temp_dir() }
+    }
+
+    /// Keeps the files in Cargo's target directory. For archives that are too large for `TMPDIR`, which is usually in memory.
+    pub fn on_disk(self) -> Self {
+        Self { parent_folder: env!("CARGO_TARGET_TMPDIR").into(), ..self }
     }
 
     /// With a proxy on every peer link, whose chance begins with this seed.
@@ -158,7 +165,7 @@ impl Mesh {
     /// Reserves a folder and ports. Nodes are started with [`Mesh::add`].
     pub fn without_nodes(plan: Plan) -> Self {
         wait_for_room();
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir_in(&plan.parent_folder).expect("a temporary folder");
         let ports = Ports::reserve();
         let (proxy, complaint) = (plan.faults.map(Proxy::new), Mutex::default());
         Self {

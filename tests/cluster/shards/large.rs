@@ -91,7 +91,7 @@ fn restore_rate(mesh: &Mesh, mebibytes: usize) -> f64 {
 fn four_gibibytes_stay_packed_under_scripts_and_get_their_second_copy_back_at_half_the_rate_of_a_restore() {
     const COUNTERS: usize = 4;
     let mebibytes = number_from_environment("KEYVAL_MEBIBYTES", 4_096) as usize;
-    let mesh = start(Plan::of(3, 2).with_fixed_heads());
+    let mesh = start(Plan::of(3, 2).with_fixed_heads().on_disk());
     let [head, tail] = mesh.holders(0, "key")[..] else { panic!("a packed mesh has two replicas") };
     fill(&mesh, head, 0..mebibytes / 8);
     let restored = restore_rate(&mesh, mebibytes / 8);
