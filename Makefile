@@ -57,7 +57,7 @@ else
 	$(CARGO_TEST) $(TESTS)
 endif
 
-test-long: ## Run the slow tests, in about 80 minutes on two cores plus a release build; some parts: make test-long ONLY="upgrade planted"
+test-long: ## Run the slow tests, in about 100 minutes on two cores plus a release build; some parts: make test-long ONLY="upgrade planted"
 	$(RUN_STAGES) tests/long.sh $(ONLY)
 
 test-weekly: ## Run fuzzing, containers, Kubernetes, older releases and long simulations, for hours; some parts: make test-weekly ONLY=fuzz
