@@ -140,6 +140,11 @@ impl Router {
             self.divert(command, effects);
         } else if self.is_behind_diverted(command) {
             self.park(now, command, ParkReason::Order, effects);
+        } else if lacks_its_keys(self.request(command)) {
+            // It has followed a diverted command too, whose response may still be on its way. No one would plan it again.
+            let RangeRequest { range, session, .. } = *self.request(command);
+            self.park(now, command, ParkReason::Order, effects);
+            self.unblocked.push((range, session));
         } else {
             let rejection =
                 if is_for_whole_range(self.request(command)) { Rejection::Stale } else { Rejection::Relocated };
@@ -266,6 +271,15 @@ fn can_be_transaction(request: &RangeRequest) -> bool {
     request.operation == RangeOperation::Command
         && request.groups == 0
         && (has_keys() || exec_call(Args(&args)).is_some() || may_escape(&request.words))
+}
+
+/// Whether a request is a command whose keys cannot be found, such as `LMPOP -1 key LEFT`. Any range replies with its syntax error.
+fn lacks_its_keys(request: &RangeRequest) -> bool {
+    let args = arg_list(&request.words);
+    request.operation == RangeOperation::Command
+        && request.groups == 0
+        && !can_be_transaction(request)
+        && Call::new(Args(&args)).is_some_and(|call| call.command.is_keyed())
 }
 
 /// Whether a request is one range's part of a command for a whole database. Version 0 of the key groups does not tell.

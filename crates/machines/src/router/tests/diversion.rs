@@ -120,6 +120,18 @@ fn a_request_that_cannot_be_a_transaction_is_resent_between_the_runs_around_it()
 }
 
 #[test]
+fn a_malformed_command_is_resent_if_its_reply_comes_before_that_of_the_diverted_one() {
+    let mut case = case();
+    let words = vec!["LMPOP".into(), "-9".into(), "a".into(), "LEFT".into()].into();
+    case.submit(1, &[set("a"), RangeRequest { words, ..set("a") }]);
+    assert_eq!(case.step(Input::Carried { peer: TWO, id: 1, from: 1, outcomes: vec![moved()] }), []);
+    assert_eq!(case.carried(TWO, 1, vec![moved()]), []);
+    let run = only_run(&mut case);
+    assert_eq!(run.id.places, [0]);
+    assert_eq!(sent(&finish(&mut case, &run, &Reply::ok())), [(Some(TWO), 2, 1)]);
+}
+
+#[test]
 fn an_internal_request_gets_the_reply_itself() {
     let mut case = case();
     case.submit(1, &[RangeRequest { words: vec!["JOIN".into(), "x".into()].into(), ..request("a", false) }]);
