@@ -161,9 +161,11 @@ fn a_reply_nested_too_deeply_is_an_error() {
 
 #[test]
 fn a_decoder_does_not_read_the_complete_elements_of_a_partial_reply_again() {
-    let (mut decoder, complete) = (Decoder::default(), "*2\r\n*2\r\n:1\r\n");
+    let mut decoder = Decoder::default();
+    let complete = "*2\r\n*2\r\n:1\r\n";
     let mut input = BytesMut::from(format!("{complete}$2\r\na").as_bytes());
     assert_eq!(decoder.decode(&mut input), Ok(None));
+    // Reading these bytes again would now be an error.
     input[..complete.len()].fill(b'?');
     input.extend_from_slice(b"b\r\n:3\r\n:4\r\n");
     let inner = Reply::Array(vec![Reply::Integer(1), Reply::bulk("ab")]);
@@ -289,7 +291,9 @@ proptest! {
     #[test]
     fn replies_are_decoded_alike_however_they_are_split(replies in vec(any_reply(), 1..4), size in 1..20usize) {
         let bytes: Vec<u8> = replies.iter().flat_map(|reply| encode_flat(reply, Protocol::Resp3).to_vec()).collect();
-        let (mut decoder, mut input, mut decoded) = (Decoder::default(), BytesMut::new(), Vec::new());
+        let mut decoder = Decoder::default();
+        let mut input = BytesMut::new();
+        let mut decoded = Vec::new();
         for piece in bytes.chunks(size) {
             input.extend_from_slice(piece);
             decoded.extend(std::iter::from_fn(|| decoder.decode(&mut input).expect("valid RESP")));

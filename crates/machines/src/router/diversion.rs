@@ -141,7 +141,8 @@ impl Router {
         } else if self.is_behind_diverted(command) {
             self.park(now, command, ParkReason::Order, effects);
         } else if lacks_its_keys(self.request(command)) {
-            // It has followed a diverted command too, whose response may still be on its way. No one would plan it again.
+            // The head has relocated it only to keep it behind an earlier command, whose response may not have arrived yet.
+            // Its sender would pass a rejection on to the client, so it is sent again.
             let RangeRequest { range, session, .. } = *self.request(command);
             self.park(now, command, ParkReason::Order, effects);
             self.unblocked.push((range, session));
