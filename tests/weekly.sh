@@ -9,9 +9,6 @@ all_parts=(lints cluster release differential deployment units simulation fuzz c
 . tests/suites.sh
 choose_parts "$@"
 
-# Any crate may have unit tests to run.
-packages=()
-
 # Runs a command against the binary that is shipped. It is faster than the tests' own build, and aborts on a panic.
 with_release() {
   make --no-print-directory build && KEYVAL_BINARY=$(realpath "${CARGO_TARGET_DIR:-target}/release/keyval") "$@"
@@ -29,6 +26,11 @@ slow_process_tests() {
   with_release run_ignored weekly 1 --test cluster
 }
 
+# Optimising a crate's unit tests takes minutes, so only those are built that tests/repository/tidy.rs allows to be weekly.
+large_unit_tests() {
+  run_ignored weekly "$(nproc)" --package keyval-engine --package keyval-messages --lib
+}
+
 long_seeds() {
   cargo_test --no-run --test cluster && run_fresh_seeds 400 10
 }
@@ -38,7 +40,7 @@ part cluster slow_process_tests
 part release with_release cargo_test --test cluster
 part differential run_ignored weekly 1 --test differential
 part deployment run_ignored weekly 1 --test deployment
-part units run_ignored weekly "$(nproc)" --lib
+part units large_unit_tests
 part simulation long_seeds
 part fuzz make --no-print-directory fuzz
 part containers with_release env KEYVAL_BUILT=1 docker/test.sh
