@@ -10,6 +10,7 @@ case $version in
     0.2.0) commit=392de0ab ;;
     0.3.0) commit=39107e85 ;;
     0.4.0) commit=50a668ea ;;
+    0.5.0) commit=ffbe50d8 ;;
     *) echo "unknown release: $version" >&2 && exit 2 ;;
 esac
 root=$(cd "$(dirname "$0")/.." && pwd)

@@ -145,9 +145,13 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const SHARD_INTENTS: Self = Self::ACTIVE_WORKERS;
 
+    /// Lets nodes report how well work gets through to their peers, and records slow nodes in the dictionary.
+    #[doc(hidden)]
+    pub const PARTIAL_FAILURES: Self = Self(12);
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
-    pub const HIGHEST: Self = Self::ACTIVE_WORKERS;
+    pub const HIGHEST: Self = Self::PARTIAL_FAILURES;
 
     /// The peer protocol version of this level.
     pub const fn protocol_version(self) -> u16 {

@@ -25,7 +25,7 @@ use super::{Keyspace, Kind, Ledger};
 use crate::values::stream;
 
 const _: () = assert!(
-    FeatureLevel::HIGHEST.0 == 11,
+    FeatureLevel::HIGHEST.0 == 12,
     "add the new level's records to `level_of`, and rewrite them in `Downgrade` and `updates::Reader`"
 );
 
