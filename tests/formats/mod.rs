@@ -14,6 +14,7 @@ mod collections;
 mod cross_range;
 mod groups;
 mod handshake;
+mod links;
 mod operations;
 mod peer;
 mod raft;

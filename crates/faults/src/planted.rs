@@ -115,6 +115,9 @@ bugs! {
     CopyNotIndexed "copy-not-indexed" "Q1: a replica does not index the keys of a full copy",
     CutUnheld "cut-unheld" "L2: the heads go on writing during the cut of a continuous backup",
     SearchSkipsBackfill "search-skips-backfill" "Q1: a search runs before the existing keys are indexed",
+    LinksUnjudged "links-unjudged" "H1: any message from a peer counts as proof that its link works",
+    CommanderStays "commander-stays" "H3: a commander keeps its role although another voter reaches more nodes",
+    HealthByCauses "health-by-causes" "H5: a node passes its health check although its commands fail",
     SearchRepeatsMoved "search-repeats-moved" "Q4: a search visits a moving key at both of its ranges",
 }
 

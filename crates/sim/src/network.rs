@@ -11,6 +11,7 @@
 //! them.
 
 mod holds;
+mod partial;
 mod types;
 
 #[cfg(test)]
@@ -24,6 +25,7 @@ use rand::Rng;
 use super::clock::Time;
 use keyval_messages::peer::{Lane, PeerRefusal};
 use keyval_types::{Incarnation, NodeId};
+use partial::PathFaults;
 pub use types::{
     Context, DialResult, Event, FramePayload, Host, Kind, NetworkConditions, Notification, Side, TO_CALLEE, TO_CALLER,
     between,
@@ -52,6 +54,10 @@ struct Connection {
     /// The state of each direction, indexed by [`TO_CALLEE`] and [`TO_CALLER`].
     directions: [Direction; 2],
     broken: bool,
+    /// How many keepalives the caller has sent.
+    keepalives: u32,
+    /// Whether the connection drops everything until it times out.
+    is_stuck: bool,
 }
 
 #[derive(Debug, Default)]
@@ -107,6 +113,8 @@ pub struct Network {
     cuts: BTreeMap<(Host, Host), u64>,
     /// The sender, receiver and lane (control, data or bulk) of the traffic that a scenario delays until it releases it.
     holds: BTreeSet<(Host, Host, Lane)>,
+    /// What is wrong with each direction besides a partition, by sender and receiver.
+    paths: BTreeMap<(Host, Host), PathFaults>,
     /// The last id given to a connection, a partition or a connection attempt.
     count: u64,
     /// The number of connections that were closed, reset or timed out so far.
@@ -144,10 +152,11 @@ impl Network {
 
     /// Ends the partition from `from` to `to`, and delivers the frames that it held up.
     pub fn heal(&mut self, from: Host, to: Host, context: &mut Context<'_>) {
+        self.paths.remove(&(from, to));
         if self.cuts.remove(&(from, to)).is_none() {
             return;
         }
-        for (id, connection) in self.connections.iter_mut() {
+        for (id, connection) in self.connections.iter_mut().filter(|(_, it)| !it.is_stuck) {
             let Some(way) = connection.direction(from, to) else { continue };
             connection.directions[way].cut = 0;
             let delay = self.weather.draw(context.random);
@@ -157,6 +166,7 @@ impl Network {
 
     /// Ends all partitions.
     pub fn heal_all(&mut self, context: &mut Context<'_>) {
+        self.paths.clear();
         for (from, to) in self.cuts.keys().copied().collect::<Vec<_>>() {
             self.heal(from, to, context);
         }
@@ -310,10 +320,10 @@ impl Network {
     }
 
     fn on_cut_timeout(&mut self, id: u64, way: usize, cut: u64, context: &mut Context<'_>) {
-        let waits = |it: &&Connection| !it.broken && it.directions[way].cut == cut;
+        let waits = |it: &&Connection| !it.broken && (it.is_stuck || it.directions[way].cut == cut);
         let Some(connection) = self.connections.get(&id).filter(waits) else { return };
         // Like TCP, do not time out an idle connection during a partition. Check again later.
-        if connection.directions[way].in_flight.is_empty() {
+        if connection.directions[way].in_flight.is_empty() && !connection.is_stuck {
             let at = context.now + between(context.random, self.weather.patience);
             context.later.push((at, Event::Patience { connection: id, way, cut }));
             return;
@@ -383,7 +393,10 @@ impl Network {
             Direction { last_arrival: context.now, stopped, ..Direction::default() }
         };
         let directions = [way(caller, called), way(called, caller)];
-        self.connections.insert(id, Connection { lane, ends: [caller, called], directions, broken: false });
+        self.connections.insert(
+            id,
+            Connection { lane, ends: [caller, called], directions, broken: false, keepalives: 0, is_stuck: false },
+        );
         self.accepted.insert((called.host, caller.node, lane), id);
         context.news.push(Notification::Called { host: called.host, caller, lane });
         context.news.push(Notification::Up { host: caller.host, peer: called.node, lane });
@@ -433,7 +446,9 @@ impl Network {
         known.state = State::Dialling { after_break, lost: false };
         known.attempt = attempt;
         // The handshake takes two round trips.
-        let at = context.now + 4 * self.weather.draw(context.random);
+        let to = known.host;
+        let added = 2 * (self.added_delay(from, to) + self.added_delay(to, from));
+        let at = context.now + 4 * self.weather.draw(context.random) + added;
         context.later.push((at, Event::Dialled { from, link, attempt, timed_out: false }));
     }
 
@@ -442,6 +457,7 @@ impl Network {
         // A frame is lost silently if its connection is dead and the sender has not noticed yet.
         let Some(connection) = self.connections.get_mut(&id).filter(|it| !it.broken) else { return };
         let (from, to) = (connection.ends[way], connection.ends[1 - way]);
+        let delay = delay + self.paths.get(&(from.host, to.host)).map_or(Duration::ZERO, |path| path.delay);
         let on = &mut connection.directions[way];
         if on.in_flight.len() >= MAX_FRAMES {
             match frame.1 {

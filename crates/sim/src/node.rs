@@ -47,6 +47,10 @@ use worker::{Worker, WorkerInput};
 
 pub use crate::deprecated::node::*;
 
+/// The longest wait of a node that keeps failing, in failure timeouts. It is shorter than in
+/// production, so that every run need not idle for ten minutes before it is balanced.
+const MAX_PROBATION_TIMEOUTS: u32 = 90;
+
 /// An input that waits to be delivered within a process.
 #[derive(Debug)]
 enum Delivery {
@@ -136,6 +140,8 @@ pub struct Node {
     election: Option<Election>,
     /// Detects failures and manages leases.
     heartbeat: Heartbeat,
+    /// For each peer whose data connection has flowed, the checks since its last keepalive.
+    checks_without_data: BTreeMap<NodeId, u32>,
     /// The state machine that plans changes to the dictionary, such as moves of ranges.
     ownership: Ownership,
     /// One store for each worker. A range belongs to the store at its id modulo their number.
@@ -264,7 +270,8 @@ impl Node {
             mesh: None,
             joining: None,
             election: None,
-            heartbeat: Heartbeat::new(me, incarnation, setup.seed ^ 1),
+            heartbeat: Heartbeat::new(me, incarnation, setup.seed ^ 1).with_link_checks(),
+            checks_without_data: BTreeMap::new(),
             ownership: Ownership::new(setup.candidate.clone(), setup.seed ^ 2),
             stores: (0..setup.workers).map(|worker| Store::with_limits(config(worker), setup.limits)).collect(),
             routers: (0..setup.workers).map(router).map(deferring).collect(),
@@ -310,6 +317,7 @@ impl Node {
         self.mesh = Some(mesh);
         self.joining = None;
         let ownership = Ownership::new(self.setup.candidate.clone(), self.setup.seed ^ 2).with_mesh(mesh);
+        let ownership = ownership.with_max_probation(MAX_PROBATION_TIMEOUTS);
         let has_memory_limit = self.setup.limits.memory < usize::MAX;
         let ownership = if self.expects_loads { ownership.with_load_reports(has_memory_limit) } else { ownership };
         self.ownership = if self.regroups { ownership.with_regrouping(self.setup.workers) } else { ownership };
@@ -462,6 +470,7 @@ impl Node {
                 self.post_memory_message(peer, &message);
                 return self.deliver(now, out);
             }
+            NodeMessage::KeepAlive(_) => return self.on_keepalive(peer),
             NodeMessage::Broker(_) => unreachable!("simulated nodes have no broker"),
             NodeMessage::Relay(RelayMessage::Carry { id, requests }) => {
                 self.submit_to_stores(BatchSource::Peer { node: peer, connection, id }, requests, out);

@@ -1,9 +1,10 @@
-//! `/health`: 200 if this node is on the roster, knows a commander, reaches the heads, has no
+//! `/health`: 200 if this node is on the roster, knows a commander, serves its commands, has no
 //! problem of its own and is not about to close its ports. Otherwise 503, with the reasons.
 
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::web::Data;
+use keyval_control::service;
 
 use super::api::Backend;
 use crate::actors::state::node::Node;
@@ -33,15 +34,6 @@ fn problems(node: &Node) -> Vec<String> {
     if published.commander.is_none() {
         problems.push("no commander is known".into());
     }
-    // A broken connection to a peer makes this node unhealthy only if that peer is the head of a range.
-    let dictionary = &published.dictionary;
-    let heads_ranges = |name: &str| {
-        dictionary
-            .roster
-            .values()
-            .any(|peer| peer.node.name == name && dictionary.replica_counts(peer.node.id).headed > 0)
-    };
-    let own = node.health.problems.get().remove(&node.me.id).unwrap_or_default();
-    problems.extend(own.iter().filter(|it| it.unreached_peer().is_none_or(heads_ranges)).map(ToString::to_string));
+    problems.extend(service::obstacles(&published, node.me.id, &node.health.problems.get()));
     problems
 }

@@ -12,25 +12,34 @@ use keyval_control::heartbeat::{self, Effect, Input};
 use keyval_control::{election, ownership};
 use keyval_machines::{router, store};
 use keyval_messages::node::{ControlMessage, HealthProblem};
-use keyval_types::{Instant, Version};
+use keyval_types::{Instant, NodeId, Version};
 
 use super::archive_outage::ArchiveOutage;
 use crate::actors::runtime::machine_actor::{Driver, MachineActor, Start};
 use crate::actors::runtime::macros::{critical_actor, machine_accessors, step_on_input};
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::activity;
+use crate::actors::state::large_transfers::MAX_ALLOWANCE;
 use crate::actors::state::long_steps::StepWatch;
 use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
+
+/// A worker that takes this share of the failure timeout to reply to a health check is overloaded.
+const OVERLOAD_DIVISOR: u32 = 10;
 
 pub struct Heartbeat {
     node: Arc<Node>,
     driver: Driver<heartbeat::Heartbeat>,
     /// When each worker last replied to a health check.
     last_reply: Vec<Instant>,
+    /// When each worker was sent the oldest health check that it has not replied to.
+    unanswered_since: Vec<Option<Instant>>,
+    /// Whether a worker has replied late since the data connections were last checked.
+    has_replied_late: bool,
     step_watches: Vec<StepWatch>,
-    /// This node's health as last reported to the state machine: the number of problems, and whether a failed archive is among them.
-    reported: (usize, bool),
+    /// This node's health as last reported to the state machine: the number of problems, whether a failed archive is among them,
+    /// and whether commands fail.
+    reported: (usize, bool, Option<HealthProblem>),
     archive_outage: ArchiveOutage,
     /// Whether the mesh had search indexes at the last health check.
     has_indexes: bool,
@@ -38,14 +47,16 @@ pub struct Heartbeat {
 
 impl Heartbeat {
     pub fn new(node: Arc<Node>, seed: u64) -> Self {
-        let machine = heartbeat::Heartbeat::new(node.me.id, node.me.incarnation, seed);
+        let machine = heartbeat::Heartbeat::new(node.me.id, node.me.incarnation, seed).with_link_checks();
         let last_reply = vec![node.now().instant; node.workers];
         Self {
             step_watches: vec![StepWatch::default(); node.workers],
+            unanswered_since: vec![None; node.workers],
+            has_replied_late: false,
             node,
             driver: Driver::new(machine),
             last_reply,
-            reported: (0, false),
+            reported: (0, false, None),
             archive_outage: ArchiveOutage::default(),
             has_indexes: false,
         }
@@ -105,6 +116,7 @@ impl Heartbeat {
         // Give up ranges only for a failing local archive. Moving them does not help if all nodes share the same database.
         let is_disk_failing = archive_problem.is_some() && !self.node.me.shares;
         let has_failed = self.archive_outage.update(now, is_disk_failing, timing.voter_timeout());
+        let failing_commands = self.node.health.failing_commands.get();
         let problems: Vec<HealthProblem> = self
             .last_reply
             .iter()
@@ -115,19 +127,45 @@ impl Heartbeat {
             .map(HealthProblem::Other)
             .chain(has_failed.then_some(HealthProblem::ArchiveFailed))
             .chain(self.node.health.journal_error.get().map(HealthProblem::Other))
+            .chain(failing_commands.clone())
             .collect();
         self.node.health.problems.set(heartbeat::all_problems(self.driver.machine(), &problems, now));
         // The problem descriptions contain durations that change at every check, so compare only how many there are.
-        if self.reported != (problems.len(), has_failed) {
-            self.reported = (problems.len(), has_failed);
+        let summary = (problems.len(), has_failed, failing_commands);
+        if self.reported != summary {
+            self.reported = summary;
             self.step(Input::Ailing(problems), context);
         }
-        for store in &self.node.actors().health_checks {
+        for (store, since) in self.node.actors().health_checks.iter().zip(&mut self.unanswered_since) {
+            since.get_or_insert(now);
             offer(store, HealthCheck);
         }
         let streamed = self.node.stats.iter().map(|stats| stats.bytes_streamed.load(Ordering::Relaxed)).sum();
         self.step(Input::Streamed(streamed), context);
         context.run_later(interval, Self::check_health);
+    }
+
+    /// Keeps the data connections to these peers in use, and tells the state machine which of theirs are silent.
+    fn check_data(&mut self, peers: &[NodeId]) {
+        let mut heard = Vec::new();
+        let mut silent = Vec::new();
+        for peer in peers.iter().copied() {
+            let flow = self.node.data_flows.check(peer);
+            heard.extend(flow.is_any_flowing.then_some(peer));
+            silent.extend((!flow.are_all_flowing).then_some(peer));
+        }
+        self.node.connections.set_heard_peers(&heard);
+        peers.iter().for_each(|peer| self.node.connections.keep_alive(*peer));
+
+        let now = self.node.now().instant;
+        let is_behind = self.unanswered_since.iter().flatten().any(|since| self.is_overload(now.since(*since)));
+        let is_overloaded = std::mem::take(&mut self.has_replied_late) || is_behind;
+        deliver(&self.node.actors().heartbeat, Input::DataChecked { silent, is_overloaded });
+    }
+
+    /// Whether a worker that takes this long to reply is overloaded. One that takes much longer hangs, which excuses nothing.
+    fn is_overload(&self, delay: Duration) -> bool {
+        (self.node.timing().failure_timeout / OVERLOAD_DIVISOR..MAX_ALLOWANCE).contains(&delay)
     }
 
     /// While a worker is busy with one long operation, it counts as responding, and the timeouts of the commands that wait
@@ -160,7 +198,10 @@ impl Handler<Healthy> for Heartbeat {
     type Result = ();
 
     fn handle(&mut self, Healthy { worker }: Healthy, context: &mut Context<Self>) {
-        self.last_reply[worker] = self.node.now().instant;
+        let now = self.node.now().instant;
+        self.last_reply[worker] = now;
+        let delay = self.unanswered_since[worker].take().map(|since| now.since(since));
+        self.has_replied_late |= delay.is_some_and(|delay| self.is_overload(delay));
         if self.has_indexes {
             self.report_own_indexing(context);
         }
@@ -224,6 +265,8 @@ impl MachineActor for Heartbeat {
             }
             Effect::Progress(progress) => node.health.progress.set(progress),
             Effect::Forecast(forecast) => node.health.forecast.set(forecast),
+            Effect::CheckData(peers) => self.check_data(&peers),
+            Effect::Doubts(node, peers) => deliver(&actors.ownership, ownership::Input::Doubts(node, peers)),
             Effect::Note(event) => node.observe_event(event),
         }
     }

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -62,6 +63,9 @@ pub enum CloseReason {
     NoKey,
     #[error("the peer has proved only a mesh secret that this node no longer accepts")]
     SecretRemoved,
+    /// The peer answers a new connection, but nothing arrives on the old ones.
+    #[error("the network has forgotten the connection")]
+    Forgotten,
     #[error("idle")]
     Idle,
     /// The mailbox of the actor that should receive a message stayed full for too long.
@@ -76,18 +80,26 @@ pub struct Connection {
     pub input: BytesMut,
     pub outbox: Arc<Outbox>,
     pub last_received: Arc<LastReceived>,
+    /// Set whenever a data connection has read.
+    pub has_read: Arc<AtomicBool>,
 }
 
 impl Connection {
     /// Runs until either direction fails. Also returns the frames of which no byte was written. Once this future is dropped,
     /// nothing more is read or written.
     pub async fn run(self, dispatcher: &Dispatcher) -> (CloseReason, Vec<FrameKind>) {
-        let Self { remote, stream, input, outbox, last_received } = self;
+        let Self { remote, stream, input, outbox, last_received, has_read } = self;
         let (reader, writer) = stream.split();
         let (report, unsent) = oneshot::channel();
-        let mut output = Output { writer, frames: FrameBuffer::default(), written: 0, report: Some(report) };
+        let mut output = Output {
+            writer,
+            frames: FrameBuffer::default(),
+            written: 0,
+            ack_timeout: dispatcher.node().peer_ack_timeout(),
+            report: Some(report),
+        };
         let mut tasks = JoinSet::new();
-        tasks.spawn_local(read(reader, input, remote, dispatcher.clone(), outbox.clone(), last_received));
+        tasks.spawn_local(read(reader, input, remote, dispatcher.clone(), outbox.clone(), last_received, has_read));
         let dispatcher = dispatcher.clone();
         tasks.spawn_local(async move { output.write(remote.lane, dispatcher.node(), &outbox).await });
         let reason = tasks.join_next().await.expect("there are two tasks").expect("neither panics");
@@ -103,6 +115,7 @@ async fn read(
     dispatcher: Dispatcher,
     replies: Arc<Outbox>,
     last_received: Arc<LastReceived>,
+    has_read: Arc<AtomicBool>,
 ) -> CloseReason {
     let mut has_grown = false;
     let mut chain_frames = Vec::new();
@@ -127,6 +140,7 @@ async fn read(
         }
         reads += 1;
         if remote.lane == Lane::Data {
+            has_read.store(true, Ordering::Relaxed);
             dispatcher.node().record_progress(frame_bytes);
             if reads.is_multiple_of(READS_PER_DELAY_ACKS) {
                 reader.delay_acks();
@@ -175,37 +189,62 @@ struct Output {
     frames: FrameBuffer,
     /// How many bytes of `frames` have been written to the socket.
     written: usize,
+    /// How long written bytes may stay unacknowledged before the kernel breaks the connection.
+    ack_timeout: Duration,
     /// Receives the frames of which no byte was written, however the writing ends.
     report: Option<oneshot::Sender<Vec<FrameKind>>>,
 }
 
 impl Output {
     async fn write(&mut self, lane: Lane, node: &Node, outbox: &Outbox) -> CloseReason {
-        let mut ack_timeout = node.peer_ack_timeout();
         loop {
-            let taken = outbox.take(&mut self.frames).await;
+            // Heartbeats and keepalives bring the other lanes here often enough to keep their timeouts current.
+            let taken = tokio::select! {
+                biased;
+                taken = outbox.take(&mut self.frames) => taken,
+                () = outbox.peer_heard_changed.notified(), if lane == Lane::Bulk => Taken::Frames,
+            };
             self.written = 0;
             if taken == Taken::Broken {
                 return CloseReason::Overflow;
             }
+            if self.frames.bytes().is_empty() {
+                self.adjust_ack_timeout(lane, node, outbox);
+            }
             while self.written < self.frames.bytes().len() {
-                match self.writer.write(&self.frames.bytes()[self.written..]).await {
+                if lane == Lane::Data {
+                    node.record_progress(self.frames.bytes().len());
+                }
+                self.adjust_ack_timeout(lane, node, outbox);
+                let written = tokio::select! {
+                    biased;
+                    written = self.writer.write(&self.frames.bytes()[self.written..]) => written,
+                    () = outbox.peer_heard_changed.notified() => continue,
+                };
+                match written {
                     Ok(0) => return CloseReason::Closed,
                     Ok(count) => self.written += count,
                     Err(error) => return error.into(),
                 }
-                if lane == Lane::Data {
-                    node.record_progress(self.frames.bytes().len());
-                }
-                // The failure timeout may change while a connection is open, and a peer that is copying a large value reads
-                // nothing meanwhile.
-                let is_patient = lane == Lane::Data && node.has_large_transfer();
-                let wanted = node.peer_ack_timeout() + if is_patient { MAX_ALLOWANCE } else { Duration::ZERO };
-                if wanted != ack_timeout {
-                    ack_timeout = wanted;
-                    self.writer.set_ack_timeout(ack_timeout);
-                }
             }
+            // The peer begins to copy a large value only once it has the last byte.
+            if lane == Lane::Data {
+                node.record_progress(self.frames.bytes().len());
+            }
+        }
+    }
+
+    /// A connection is given up quickly only if that helps. A silent peer may be paused, and would
+    /// then get all that is queued. A peer that is copying a large value reads nothing meanwhile.
+    fn adjust_ack_timeout(&mut self, lane: Lane, node: &Node, outbox: &Outbox) {
+        let wanted = match node.has_large_transfer() {
+            true if lane == Lane::Data => node.peer_ack_timeout() + MAX_ALLOWANCE,
+            false if outbox.is_peer_heard() => node.short_ack_timeout(),
+            _ => node.peer_ack_timeout(),
+        };
+        if wanted != self.ack_timeout {
+            self.ack_timeout = wanted;
+            self.writer.set_ack_timeout(wanted);
         }
     }
 }

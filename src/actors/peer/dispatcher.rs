@@ -87,6 +87,8 @@ impl Dispatcher {
             NodeMessage::Batch(BatchMessage::Replies(replies)) => self.on_replies(from.node, replies).await,
             NodeMessage::Batch(BatchMessage::Memory(message)) => self.on_memory(from.node, message).await,
             NodeMessage::Watches(handover) => self.on_watches(from, handover).await,
+            // Its connection has noted the read.
+            NodeMessage::KeepAlive(_) => true,
             NodeMessage::Broker(message) => {
                 self.node.pubsub.on_peer(self.now(), (from.node, from.incarnation), message, replies);
                 true

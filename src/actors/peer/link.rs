@@ -5,6 +5,9 @@
 //! commands return to the routers, and the link retries with backoff. An inbound connection from the peer cuts the
 //! backoff short. It also restarts an unanswered dial, which TCP would retry only seconds after a partition heals.
 //!
+//! A firewall may forget a connection and drop its packets. The kernel notices that if other connections to the peer work
+//! (`connection`). If none does, the control link tries whether a new one would, and then has all links dial again.
+//!
 //! Stores and routers learn of every break and reconnection of the data lane, in order. The link of a single worker concerns only that
 //! worker's store and sessions.
 
@@ -46,6 +49,9 @@ const REDIAL_AFTER: Duration = Duration::from_millis(100);
 /// too.
 const HEAD_START: Duration = Duration::from_millis(50);
 
+/// A peer that probes this node and answers its probes is never silent for this many heartbeat intervals.
+const SILENT_INTERVALS: u32 = 3;
+
 /// A bulk connection, which carries snapshots and full syncs, is closed after this long without traffic.
 const BULK_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -54,11 +60,13 @@ const BULK_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct PeerAddress {
     address: Mutex<Option<String>>,
     changed: Notify,
+    /// Notified when the network has forgotten all connections to the address.
+    forgotten: Notify,
 }
 
 impl PeerAddress {
     pub fn new(address: String) -> Self {
-        Self { address: Mutex::new(Some(address)), changed: Notify::new() }
+        Self { address: Mutex::new(Some(address)), changed: Notify::new(), forgotten: Notify::new() }
     }
 
     /// Updates the peer's address. `None` means that the peer has left the roster, which stops the connections to it.
@@ -269,7 +277,8 @@ impl LinkTask {
             self.report_up();
         }
         let last_received = Arc::new(LastReceived::new(self.node.now().instant));
-        let connection = Connection { remote, stream, input, outbox: self.outbox.clone(), last_received };
+        let connection =
+            Connection { remote, stream, input, outbox: self.outbox.clone(), last_received, has_read: Arc::default() };
         let superseded = self.node.superseded(remote.node, remote.incarnation);
         let (why, mut unsent) = tokio::select! {
             biased;
@@ -278,6 +287,7 @@ impl LinkTask {
             () = superseded => (CloseReason::Superseded, Vec::new()),
             () = self.node.key_overdue(peer.shares_key) => (CloseReason::NoKey, Vec::new()),
             () = self.node.secrets.revoked(peer.node, authentication) => (CloseReason::SecretRemoved, Vec::new()),
+            () = self.forgotten() => (CloseReason::Forgotten, Vec::new()),
             () = self.idle() => (CloseReason::Idle, Vec::new()),
         };
         let idle = matches!(why, CloseReason::Idle);
@@ -289,6 +299,34 @@ impl LinkTask {
         if interrupted {
             self.has_lost_frames = true;
             self.report_loss();
+        }
+    }
+
+    /// Completes when the peer has fallen silent on all connections, and yet answers a new one.
+    async fn forgotten(&self) {
+        if self.lane != Lane::Control {
+            return self.address.forgotten.notified().await;
+        }
+        let mut was_heard = false;
+        loop {
+            let interval = self.node.timing().heartbeat_interval();
+            sleep(interval / 2).await; // polling interval
+            let is_silent = || {
+                let since = self.node.now().instant - interval * SILENT_INTERVALS;
+                !self.outbox.is_peer_heard() && !self.node.connections.active_since(since).contains_key(&self.peer)
+            };
+            was_heard |= self.outbox.is_peer_heard();
+            if !was_heard || !is_silent() {
+                continue;
+            }
+            was_heard = false;
+            if self.connect(&self.dialled).await.is_err() {
+                continue;
+            }
+            sleep(interval / 4).await; // deliberate delay: a peer that was paused sends its heartbeats now
+            if is_silent() {
+                return self.address.forgotten.notify_waiters();
+            }
         }
     }
 

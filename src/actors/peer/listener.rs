@@ -5,6 +5,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
@@ -216,7 +217,12 @@ async fn serve(
         node.connections.add_inbound(remote.node, remote.lane, entry);
         notify_stores(&dispatcher, remote, store::Input::LinkUp);
     }
-    let connection = Connection { remote, stream, input, outbox: replies.clone(), last_received };
+    let has_read = Arc::new(AtomicBool::new(false));
+    if remote.lane == Lane::Data {
+        node.data_flows.add(remote.node, role, has_read.clone());
+    }
+    let connection =
+        Connection { remote, stream, input, outbox: replies.clone(), last_received, has_read: has_read.clone() };
     let superseded = node.superseded(remote.node, remote.incarnation);
     let reason = tokio::select! {
         biased;
@@ -227,6 +233,7 @@ async fn serve(
     };
     replies.set_state(LinkState::Down);
     if remote.lane == Lane::Data {
+        node.data_flows.remove(remote.node, role, &has_read);
         node.pubsub.inbound_closed(node.now().instant, remote.node, &replies);
     }
     let peer = node.name_of(remote.node);

@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::node::{ControlMessage, NodeMessage, lane_of};
@@ -25,6 +25,12 @@ use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::{read, write};
 use crate::actors::state::outbox::{FrameKind, LinkState, Outbox, SendError};
+
+/// Makes a keepalive larger than an Ethernet frame, so that a path which drops large packets stalls an idle connection too.
+static PADDING: [u8; 1_500] = [0; 1_500];
+
+/// This many keepalives of a new connection are padded, and after them one in this many.
+const PADDED_KEEPALIVES: u64 = 20;
 
 /// The send queues of the three outbound connections (lanes) to one peer.
 #[derive(Clone, Debug)]
@@ -150,6 +156,27 @@ impl ConnectionTable {
 
     fn inbound_outbox(&self, peer: NodeId, lane: Lane) -> Option<Arc<Outbox>> {
         read(&self.inbound).get(&(peer, lane))?.last().map(|entry| entry.replies.clone())
+    }
+
+    /// Sends a keepalive on each data connection to a peer.
+    pub fn keep_alive(&self, peer: NodeId) {
+        let links = read(&self.links);
+        let Some(links) = links.get(&peer) else { return };
+        for outbox in links.of_workers.values().chain([&links.lanes.data]) {
+            let Some(count) = outbox.count_keepalive() else { continue };
+            let is_padded = count < PADDED_KEEPALIVES || count.is_multiple_of(PADDED_KEEPALIVES);
+            let padding = if is_padded { Bytes::from_static(&PADDING) } else { Bytes::new() };
+            // A queue that is full has other frames to deliver.
+            let _ = push(outbox, &NodeMessage::KeepAlive(padding));
+        }
+    }
+
+    /// Tells all outbound connections whether data from their peer arrives.
+    pub fn set_heard_peers(&self, heard: &[NodeId]) {
+        for (peer, Links { lanes, of_workers, .. }) in read(&self.links).iter() {
+            let outboxes = of_workers.values().chain([&lanes.control, &lanes.data, &lanes.bulk]);
+            outboxes.for_each(|outbox| outbox.set_peer_heard(heard.contains(peer)));
+        }
     }
 
     pub fn has_inbound(&self, peer: NodeId, lane: Lane) -> bool {
@@ -280,7 +307,7 @@ fn encode_run(run: &[(NodeId, ChainFrame)], are_acks: bool, bytes: &mut BytesMut
 
 fn kind(message: &NodeMessage) -> FrameKind {
     match message {
-        NodeMessage::Control(_) | NodeMessage::Service(_) => FrameKind::Control,
+        NodeMessage::Control(_) | NodeMessage::Service(_) | NodeMessage::KeepAlive(_) => FrameKind::Control,
         NodeMessage::Relay(RelayMessage::Carry { id, .. }) => FrameKind::Forward(*id),
         NodeMessage::Batch(BatchMessage::Commands(batch)) => FrameKind::Batch(batch.id),
         NodeMessage::Relay(RelayMessage::Carried { .. }) | NodeMessage::Batch(BatchMessage::Replies(_)) => {

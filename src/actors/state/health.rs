@@ -32,6 +32,8 @@ impl<T: Clone> Latest<T> {
 pub struct Health {
     /// The problems of each node, including this one.
     pub problems: Latest<BTreeMap<NodeId, Vec<HealthProblem>>>,
+    /// Present while this node's commands keep failing.
+    pub failing_commands: Latest<Option<HealthProblem>>,
     /// The leases that this node holds.
     pub leases: Latest<Arc<Leases>>,
     /// The progress of range moves, if any are known to be under way.

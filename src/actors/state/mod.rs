@@ -18,6 +18,7 @@ pub mod client_waits;
 pub mod clients;
 pub mod connections;
 pub mod cursors;
+pub mod data_flow;
 pub mod flushes;
 pub mod groups;
 pub mod health;

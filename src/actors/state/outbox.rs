@@ -10,12 +10,14 @@
 //! - A reply is always accepted. Check [`Outbox::has_room`] before running its command.
 
 use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Poll, Waker};
 
 use bytes::BytesMut;
 use keyval_messages::peer::Lane;
 use keyval_wire::frame::FrameError;
+use tokio::sync::Notify;
 
 use crate::actors::runtime::read_batching;
 use crate::actors::runtime::sync::lock;
@@ -119,6 +121,10 @@ pub struct Outbox {
     state: Mutex<State>,
     /// The worker whose thread writes the frames to the socket. Unset for the control thread.
     worker: OnceLock<usize>,
+    /// Whether the peer's data arrives on some connection. If this one is stuck meanwhile, a new one will do better.
+    is_peer_heard: AtomicBool,
+    /// Notified when that changes.
+    pub peer_heard_changed: Notify,
 }
 
 #[derive(Debug)]
@@ -131,6 +137,8 @@ struct State {
     wanted: bool,
     /// A frame was queued since the last `was_idle`.
     busy: bool,
+    /// The number of keepalives on this connection.
+    keepalives: u64,
     /// The task that waits for frames. One task at a time dials or writes the connection.
     waiter: Option<Waker>,
 }
@@ -205,9 +213,22 @@ impl Outbox {
     }
 
     fn new(limits: Limits, link: LinkState) -> Self {
-        let state =
-            State { link, queued: FrameBuffer::default(), broken: false, wanted: false, busy: false, waiter: None };
-        Self { limits, state: Mutex::new(state), worker: OnceLock::new() }
+        let state = State {
+            link,
+            queued: FrameBuffer::default(),
+            broken: false,
+            wanted: false,
+            busy: false,
+            keepalives: 0,
+            waiter: None,
+        };
+        Self {
+            limits,
+            state: Mutex::new(state),
+            worker: OnceLock::new(),
+            is_peer_heard: AtomicBool::new(false),
+            peer_heard_changed: Notify::new(),
+        }
     }
 
     /// Records which worker serves the connection.
@@ -218,6 +239,25 @@ impl Outbox {
     #[inline]
     pub fn worker(&self) -> Option<usize> {
         self.worker.get().copied()
+    }
+
+    #[inline]
+    pub fn is_peer_heard(&self) -> bool {
+        self.is_peer_heard.load(Ordering::Relaxed)
+    }
+
+    pub fn set_peer_heard(&self, is_heard: bool) {
+        if self.is_peer_heard.swap(is_heard, Ordering::Relaxed) != is_heard {
+            self.peer_heard_changed.notify_one();
+        }
+    }
+
+    /// Counts a keepalive, and returns how many the connection has had before. None if it is not up.
+    pub fn count_keepalive(&self) -> Option<u64> {
+        let mut state = self.lock();
+        let before = state.keepalives;
+        state.keepalives += 1;
+        (state.link == LinkState::Up).then_some(before)
     }
 
     /// Queues a frame. Without a connection, `encode` is not called. After an error, no byte of the frame will be sent.
@@ -314,6 +354,7 @@ impl Outbox {
     pub fn set_state(&self, link: LinkState) -> Vec<FrameKind> {
         let mut state = self.lock();
         state.link = link;
+        state.keepalives = 0;
         match link {
             LinkState::Up | LinkState::Idle => {
                 state.broken = false;

@@ -19,7 +19,7 @@ use self::backup_change::BackupChange;
 pub use self::forecast::Forecast;
 use self::group_change::GroupChange;
 use self::index_change::IndexChange;
-pub use self::liveness::{HealthProblem, HeartbeatBody, LivenessMessage};
+pub use self::liveness::{HealthProblem, HeartbeatBody, LinkSymptom, LivenessMessage};
 pub use self::log::{LogEntry, Proposal};
 pub use self::regroup::{Regroup, ShardMessage};
 use self::report::Report;

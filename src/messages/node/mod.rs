@@ -7,6 +7,7 @@ mod broker;
 mod control;
 mod services;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::broker::*;
@@ -35,6 +36,8 @@ pub enum NodeMessage {
     Batch(BatchMessage),
     /// The watched keys of a shard that is handed over.
     Watches(WatchHandover),
+    /// Shows that a data connection works. The bytes are padding. Needs feature level 12.
+    KeepAlive(Bytes),
 }
 
 impl NodeMessage {
@@ -44,7 +47,7 @@ impl NodeMessage {
             Self::Control(message) if message.is_bulk() => Lane::Bulk,
             Self::Control(_) | Self::Service(_) => Lane::Control,
             Self::Chain(frame) => lane_of(frame),
-            Self::Broker(_) | Self::Relay(_) | Self::Batch(_) | Self::Watches(_) => Lane::Data,
+            Self::Broker(_) | Self::Relay(_) | Self::Batch(_) | Self::Watches(_) | Self::KeepAlive(_) => Lane::Data,
         }
     }
 }

@@ -36,7 +36,8 @@ const MAX_RELAPSES: u32 = 6;
 /// A node's earlier stalls in applying the Raft log are forgotten once it has kept up for this many times its `probation` period.
 const RELAPSE_MEMORY: u32 = 4;
 
-pub(super) fn reconnect_time(timing: &Timing) -> Duration {
+/// How long a node that was absent may take to reconnect to all its peers.
+pub(crate) fn reconnect_time(timing: &Timing) -> Duration {
     (timing.failure_timeout * RECONNECT_TIME.0).max(RECONNECT_TIME.1)
 }
 
@@ -56,6 +57,8 @@ pub(super) struct Suspicion {
     exited: bool,
     /// On the commander: the incarnation and health problems in the last `Effect::Alive` for the peer.
     announced: Option<(Incarnation, Vec<HealthProblem>)>,
+    /// On the commander: the peers in the last `Effect::Doubts` for the peer.
+    pub doubts: Vec<NodeId>,
     /// The failure reports about the peer since its last message. Followers keep them too, in case they are about to become
     /// commander.
     reports: Vec<FailureReport>,
@@ -197,6 +200,7 @@ impl Heartbeat {
         }
         self.grantor.reset_commander_state();
         self.commander_since = is.map(|_| now);
+        self.announced.1.clear();
         let timing = published.dictionary.settings.timing;
         for peer in self.peers.values_mut() {
             let silent = peer.last_seen.is_some() && peer.silent_since() + timing.failure_timeout <= now;
@@ -216,12 +220,14 @@ impl Heartbeat {
         }
     }
 
-    pub(super) fn announce_self_alive(&self, effects: &mut Vec<Effect>) {
-        effects.push(Effect::Alive {
-            node: self.me,
-            incarnation: self.incarnation,
-            ailing: self.health_problems.clone(),
-        });
+    pub(super) fn announce_self_alive(&mut self, effects: &mut Vec<Effect>) {
+        self.announced.0 = self.own_problems();
+        effects.push(Effect::Alive { node: self.me, incarnation: self.incarnation, ailing: self.announced.0.clone() });
+    }
+
+    /// The commander's own problems. It has no broken links, because it suspects a silent peer instead.
+    pub(super) fn own_problems(&self) -> Vec<HealthProblem> {
+        self.health_problems.iter().cloned().chain(self.poor_link_problems()).collect()
     }
 
     pub(super) fn on_link_broken(&mut self, now: Instant, about: NodeId, effects: &mut Vec<Effect>) {
@@ -294,8 +300,8 @@ impl Heartbeat {
                 let max_lag = dictionary.settings.timing.failure_timeout * MAX_LAG_TIMEOUTS;
                 suspicion.track_lag(now, heartbeat.version, dictionary.version, max_lag);
             }
-            // A node that receives nothing can still send failure reports, so a report does not clear `deaf`.
-            LivenessMessage::Report { .. } => {}
+            // A node that receives nothing can still send these, so they do not clear `deaf`.
+            LivenessMessage::Report { .. } | LivenessMessage::Probe(_) | LivenessMessage::Overloaded => {}
             _ => suspicion.deaf = false,
         }
         suspicion.impairment()
@@ -478,7 +484,7 @@ impl Heartbeat {
         [silent].into_iter().chain(reports).chain(probe).collect()
     }
 
-    fn name(&self, node: NodeId) -> String {
+    pub(super) fn name(&self, node: NodeId) -> String {
         let member = self.published.as_ref().and_then(|known| known.dictionary.roster.get(&node));
         member.map_or_else(|| node.to_string(), |member| member.node.name.clone())
     }

@@ -1,7 +1,7 @@
 //! Spreads health problems, so that an operator sees a full disk whichever node is asked.
 //!
 //! Each node lists its own problems in its heartbeats. The commander receives heartbeats from all nodes, and relays their problems in
-//! its own. Only a failed archive or a broken link causes ranges to move (see `ownership`).
+//! its own. Only a failed archive or a bad link causes ranges to move (see `ownership`).
 
 use std::collections::BTreeMap;
 

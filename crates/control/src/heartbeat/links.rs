@@ -15,16 +15,45 @@ use super::{Effect, Heartbeat, SMALL_MESH, send};
 /// A peer is probed once it has been silent for this many heartbeat intervals, which leaves time for more probes before the timeout.
 const PROBE_AFTER_INTERVALS: u32 = 2;
 
+/// A link counts as broken once contact has been lost for this many failure timeouts. By then the commander has marked a peer
+/// that is really down as suspect.
+const BROKEN_AFTER_TIMEOUTS: u32 = 2;
+
 impl Heartbeat {
-    /// The health problems that name this node's broken links. A link counts as broken only once it has had time to reconnect. By then
-    /// the commander has also marked a peer that is really down as suspect.
+    /// The health problems that name this node's broken and poor links.
     pub(super) fn link_problems(&self, now: Instant) -> Vec<HealthProblem> {
-        let Some(published) = &self.published else { return Vec::new() };
-        let limit = reconnect_time(&published.dictionary.settings.timing);
+        let Some(timing) = self.timing() else { return Vec::new() };
+        let limit = timing.failure_timeout * BROKEN_AFTER_TIMEOUTS;
         let broken = self.peers.iter().filter(|(_, peer)| {
-            peer.contact == Contact::Lost && peer.link_down_since.is_some_and(|since| now.since(since) >= limit)
+            let is_lasting = peer.link_down_since.is_some_and(|since| now.since(since) >= limit);
+            peer.contact == Contact::Lost && is_lasting && now >= peer.reconnecting_until
         });
-        broken.map(|(node, _)| HealthProblem::BrokenLink(published.dictionary.name_of(*node))).collect()
+        broken.map(|(node, _)| HealthProblem::BrokenLink(self.name(*node))).chain(self.poor_link_problems()).collect()
+    }
+
+    /// The peers whose links are in doubt.
+    pub(super) fn doubts(&self) -> &[NodeId] {
+        self.link_checks.as_ref().map_or(&[], |checks| &checks.doubts)
+    }
+
+    /// On the commander: tells `ownership` what has changed about its own links.
+    pub(super) fn announce_own_links(&mut self, effects: &mut Vec<Effect>) {
+        if self.announced.0 != self.own_problems() {
+            self.announce_self_alive(effects);
+        }
+        if self.announced.1 != self.doubts() {
+            self.announced.1 = self.doubts().to_vec();
+            effects.push(Effect::Doubts(self.me, self.announced.1.clone()));
+        }
+    }
+
+    /// On the commander: tells `ownership` if the doubts in a peer's heartbeat have changed.
+    pub(super) fn on_peer_doubts(&mut self, from: NodeId, doubts: &[NodeId], effects: &mut Vec<Effect>) {
+        let suspicion = &mut self.peers.get_mut(&from).expect("the sender is a known peer").suspicion;
+        if self.commander_since.is_some() && suspicion.doubts != doubts {
+            suspicion.doubts = doubts.to_vec();
+            effects.push(Effect::Doubts(from, doubts.to_vec()));
+        }
     }
 
     /// Whether this node watches the link to `node` with probes, because no heartbeats cross it.
@@ -41,8 +70,13 @@ impl Heartbeat {
         let nodes: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in nodes {
             let (is_down, is_probed) = (self.is_lost(node) && self.is_known_to_run(node), self.probes_link_to(node));
+            let is_either_absent = !self.is_listed_as_up(node) || self.connected.len() <= 1;
             let peer = self.peers.get_mut(&node).expect("the peer was just listed");
+            if is_either_absent {
+                peer.reconnecting_until = now + reconnect_time(timing);
+            }
             peer.link_down_since = is_down.then(|| peer.link_down_since.unwrap_or(now));
+            // From feature level 12, the probes of `link_quality` keep a sound link from falling silent.
             if is_probed && now.since(peer.silent_since()) >= timing.heartbeat_interval() * PROBE_AFTER_INTERVALS {
                 effects.push(send(node, LivenessMessage::Probe(0)));
             }
@@ -63,7 +97,7 @@ impl Heartbeat {
         self.peers.get(&node).is_some_and(|peer| peer.contact == Contact::Lost)
     }
 
-    fn is_listed_as_up(&self, node: NodeId) -> bool {
+    pub(super) fn is_listed_as_up(&self, node: NodeId) -> bool {
         let member = self.published.as_ref().and_then(|published| published.dictionary.member(node));
         member.is_some_and(|member| {
             !member.is_dead() && matches!(member.standing, MemberState::Up | MemberState::Draining)

@@ -7,7 +7,8 @@
 //!
 //! A node that stops receiving a neighbour's heartbeats reports that to the commander. The commander probes the node, and declares it
 //! suspect if the probe goes unanswered (`failure_detector`). `ownership` decides what happens to its ranges, and `election`
-//! decides who the commander is. Nodes that share no chain only probe each other, to detect a broken link (`links`).
+//! decides who the commander is. All nodes also probe each other, to detect a link that is broken (`links`) or that carries no work
+//! (`link_quality`).
 //!
 //! - Every committed dictionary is *adopted* here before the stores see it, together with the promises that this node has made. So no
 //!   grant contradicts a dictionary that was adopted before it.
@@ -23,6 +24,7 @@ use rand_chacha::ChaCha8Rng;
 
 use self::grantor::{Grantor, LeaseRequest, promise_length};
 use self::lease_holder::LeaseHolder;
+use self::link_quality::LinkChecks;
 use self::memory::MemoryState;
 use self::peers::{CommanderHint, Peer};
 use self::progress::Rebalancing;
@@ -44,6 +46,7 @@ mod grantor;
 mod health;
 mod indexing;
 mod lease_holder;
+mod link_quality;
 mod links;
 mod memory;
 mod peers;
@@ -53,11 +56,12 @@ mod tests;
 mod topology;
 
 pub use clocks::{Clocks, describe_skew};
+pub(crate) use failure_detector::reconnect_time;
 pub use health::all_problems;
 
 /// In a mesh of up to this many nodes, all nodes send heartbeats to each other while no commander is known, and each node announces
 /// a new commander to all others once per term.
-const SMALL_MESH: usize = 50;
+pub(crate) const SMALL_MESH: usize = 50;
 
 /// A lease that this node holds. It is valid for a range if the range's chain has not changed after dictionary version `version`,
 /// and this node has adopted at least that version.
@@ -156,6 +160,13 @@ pub enum Input {
     },
     /// From the `ownership` state machine on the commander: its new forecast.
     Forecast(Option<Arc<Forecast>>),
+    /// The answer to [`Effect::CheckData`].
+    DataChecked {
+        /// The peers with a data connection to this node that is missing, or has delivered nothing for two checks.
+        silent: Vec<NodeId>,
+        /// Whether a worker of this node is behind with its work.
+        is_overloaded: bool,
+    },
 }
 
 /// What the `Heartbeat` state machine asks its actor to do.
@@ -233,6 +244,10 @@ pub enum Effect {
     Forecast(Option<Arc<Forecast>>),
     /// To all stores: the nodes known to be at their memory limit, including this one. Sent when that changes.
     Full(Arc<FullNodes>),
+    /// Send a keepalive on each data connection to these peers, and answer with [`Input::DataChecked`].
+    CheckData(Vec<NodeId>),
+    /// Tell the `ownership` state machine which links of a node are in doubt. Sent by the commander when that changes.
+    Doubts(NodeId, Vec<NodeId>),
     /// Record an event for operators.
     Note(Event),
 }
@@ -263,6 +278,10 @@ pub struct Heartbeat {
     commander_hint: Option<CommanderHint>,
     /// What is wrong with this process. Empty if it is healthy.
     health_problems: Vec<HealthProblem>,
+    /// Present if this node measures its links.
+    link_checks: Option<LinkChecks>,
+    /// On the commander: its own problems and doubts, as `ownership` has last been told them.
+    announced: (Vec<HealthProblem>, Vec<NodeId>),
     /// Bytes that this node has streamed to joining replicas.
     streamed: u64,
     /// The last [`Input::Indexed`].
@@ -316,6 +335,7 @@ impl Machine for Heartbeat {
             Input::Filled { worker, workers, level } => self.on_memory_level(now, (worker, workers), level, effects),
             Input::Moves { done, left } => self.on_moves(now, done, left, effects),
             Input::Forecast(forecast) => self.on_forecast(self.me, forecast, effects),
+            Input::DataChecked { silent, is_overloaded } => self.on_data_checked(now, &silent, is_overloaded),
         }
     }
 
@@ -357,6 +377,8 @@ impl Heartbeat {
             grantor: Grantor::default(),
             commander_hint: None,
             health_problems: Vec::new(),
+            link_checks: None,
+            announced: (Vec::new(), Vec::new()),
             streamed: 0,
             indexed: None,
             mesh_streamed: 0,
@@ -398,11 +420,13 @@ impl Heartbeat {
         self.update_progress(now, effects);
         self.review_contact(now, timing);
         self.watch_links(now, &pace, effects);
+        self.check_links(now, timing, effects);
         if !sites::fires(Site::NoBeacon) {
             let targets = self.targets.clone();
             self.send_heartbeats(now, &targets, effects);
         }
         if self.commander_since.is_some() {
+            self.announce_own_links(effects);
             self.request_own_lease(now, timing);
             self.grantor.start_round(now, effects);
         }
@@ -435,6 +459,7 @@ impl Heartbeat {
             forecast: self.forecast.clone().filter(|_| self.commander_since.is_some()),
             indexed: self.own_indexed_version(),
             all_indexed: self.commander_since.and_then(|_| self.lowest_indexed_version(now)),
+            doubts: self.doubts().to_vec(),
         };
         effects.extend(to.iter().map(|to| send(*to, LivenessMessage::Beacon(heartbeat.clone()))));
     }
@@ -454,10 +479,12 @@ impl Heartbeat {
             return;
         }
         let impairment = self.detect_impairment(now, from, &message);
+        self.measure_link(now, from.0, &message);
         match message {
             LivenessMessage::Beacon(heartbeat) => self.on_heartbeat(now, from, heartbeat, effects),
             LivenessMessage::Grant(grant) => self.on_grant(now, from, &grant, effects),
-            LivenessMessage::Probe(_) | LivenessMessage::Probed(_) | LivenessMessage::Transferring { .. } => {}
+            LivenessMessage::Probe(_) | LivenessMessage::Probed(_) => {}
+            LivenessMessage::Transferring { .. } | LivenessMessage::Overloaded => {}
             LivenessMessage::Report { about, incarnation, why } => {
                 self.on_report(now, from.0, (about, incarnation), why, effects);
             }
@@ -491,6 +518,7 @@ impl Heartbeat {
         peer.all_indexed = heartbeat.all_indexed;
         peer.health_problems.clone_from(&heartbeat.ailing);
         peer.relayed_problems.clone_from(&heartbeat.others_ailing);
+        self.on_peer_doubts(from.0, &heartbeat.doubts, effects);
         self.on_peer_memory(from.0, &heartbeat, effects);
         self.on_peer_progress(from.0, heartbeat.streamed, heartbeat.progress, effects);
         self.on_forecast(from.0, heartbeat.forecast.clone(), effects);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::clocks::PeerClock;
 use super::contact::Contact;
 use super::failure_detector::Suspicion;
+use super::link_quality::LinkQuality;
 use super::topology::CountedSet;
 use super::{Effect, Heartbeat, SMALL_MESH};
 use crate::election::Published;
@@ -50,6 +51,10 @@ pub(super) struct Peer {
     pub contact: Contact,
     /// Since when contact has been lost although the peer is known to be running.
     pub link_down_since: Option<Instant>,
+    /// Until when a lost contact is put down to an absence of either node, after which they need time to reconnect.
+    pub reconnecting_until: Instant,
+    /// What this node has measured of the link.
+    pub link: LinkQuality,
     /// The peer's wall clock, compared with this node's.
     pub clock: PeerClock,
 }
@@ -73,6 +78,8 @@ impl Peer {
             suspicion: Suspicion::default(),
             contact: Contact::NotExpected,
             link_down_since: None,
+            reconnecting_until: now,
+            link: LinkQuality::default(),
             clock: PeerClock::default(),
         }
     }
@@ -86,6 +93,7 @@ impl Peer {
     fn restart_timeouts(&mut self, now: Instant) {
         self.grace_from = now;
         self.suspicion.forget_probe();
+        self.link.forget_samples();
     }
 
     fn on_new_incarnation(&mut self, incarnation: Incarnation) {
@@ -94,6 +102,7 @@ impl Peer {
         self.health_problems.clear();
         self.streamed = None;
         self.clock = PeerClock::default();
+        self.link = LinkQuality::default();
         self.suspicion.on_new_incarnation();
     }
 }

@@ -12,11 +12,12 @@ use keyval_types::NodeId;
 use super::detector::{Reading, UPDATE_INTERVAL_MS};
 use super::report::{IncidentStatus, State};
 
-/// These problems leave the mesh well, but its backups or its mirror incomplete.
-const ALARMING_NOTES: [&str; 4] = ["backup-failed", "backup-log-behind", "backup-log-gap", "mirror-behind"];
+/// These problems leave the mesh well, but its backups or its mirror incomplete, or a node slow.
+const ALARMING_NOTES: [&str; 5] =
+    ["backup-failed", "backup-log-behind", "backup-log-gap", "mirror-behind", "link-slow"];
 
 /// These problems follow from the failure or the restart of a node, which has an incident of its own.
-const NODE_PROBLEMS: [&str; 11] = [
+const NODE_PROBLEMS: [&str; 13] = [
     "no-mesh",
     "started-again",
     "no-commander",
@@ -25,6 +26,8 @@ const NODE_PROBLEMS: [&str; 11] = [
     "node-suspect",
     "node-ailing",
     "link-broken",
+    "not-serving",
+    "commands-failing",
     "ranges-unserved",
     "too-few-copies",
     "few-copies",

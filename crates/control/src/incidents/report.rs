@@ -277,7 +277,7 @@ impl<'a> Reporter<'a> {
         problems.any(|problem| match problem {
             HealthProblem::BrokenLink(_) => subject.trigger == Trigger::Link,
             HealthProblem::ArchiveFailed => subject.trigger == Trigger::Archive,
-            HealthProblem::Other(_) => false,
+            HealthProblem::Other(_) | HealthProblem::PoorLink(..) | HealthProblem::FailingCommands { .. } => false,
         }) && !self.recorded().any(|later| later.id > incident.id && later.is_failure() && later.names(node))
     }
 }

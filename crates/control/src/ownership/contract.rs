@@ -188,6 +188,8 @@ pub enum Input {
     Load(NodeId, Box<NodeLoad>),
     /// From the `heartbeat` state machine: for the nodes that report it, the newest dictionary version whose replicas each has indexed.
     Indexed(BTreeMap<NodeId, Version>),
+    /// From the failure detector on the commander: the peers whose links to this node are in doubt.
+    Doubts(NodeId, Vec<NodeId>),
 }
 
 /// What the `Ownership` state machine asks its actor to do.

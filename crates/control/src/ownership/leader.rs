@@ -14,19 +14,21 @@ use crate::groups::GroupChange;
 use crate::placement::Drone;
 use crate::spread::has_drones_to_spread_over;
 use keyval_messages::node::Proposal;
-use keyval_messages::ownership::{Chain, Command, OwnershipMessage, SetChain};
+use keyval_messages::ownership::{Chain, Command, MemberState, OwnershipMessage, SetChain};
 use keyval_types::{Incarnation, Instant, NodeId, RangeId, Term};
 
 use super::Effect;
 use super::allowed_regroups::AllowedRegroups;
 use super::forecast::Forecaster;
 use super::layout::{is_at, next_merge, next_worker_change};
+use super::leadership::Leadership;
 use super::lease_terms::Adoptions;
 use super::liveness::Liveness;
 use super::node_changes::NodeChange;
 use super::pacing::{HandOverRounds, Pacer};
 use super::pending_steps::{Join, PendingSteps, QueryKind, promotes};
 use super::plan::Plan;
+use super::probation::Probations;
 use super::progress::{MoveProgress, Waits};
 use super::proposals::ProposalSlot;
 use super::regrouping::{Regrouper, SealState};
@@ -64,6 +66,10 @@ pub(super) struct LeaderState {
     pub term: Term,
     /// Which nodes are reachable and healthy.
     pub liveness: Liveness,
+    /// Which nodes have failed lately.
+    pub probations: Probations,
+    /// Whether another voter should command.
+    leadership: Leadership,
     /// What replicas have reported about their ranges.
     pub reports: ReplicaReports,
     /// The join requests and operator requests that are not answered yet.
@@ -142,6 +148,8 @@ impl LeaderState {
             me: me.node,
             term,
             liveness: Liveness::new(me),
+            probations: Probations::default(),
+            leadership: Leadership::default(),
             reports: ReplicaReports::default(),
             requests: PendingRequests::default(),
             restarting: PlannedRestarts::default(),
@@ -221,6 +229,10 @@ impl LeaderState {
             slot.time_out(now, timing.voter_timeout(), beat);
         }
         self.liveness.on_roster(now, dictionary);
+        self.liveness.review_links(dictionary);
+        self.review_probations(now, dictionary);
+        let successor = self.leadership.successor(now, self.me, published, &self.liveness);
+        effects.extend(successor.map(|to| Effect::StepDown { to: Some(to) }));
         let is_idle = self.nodes.is_idle() && dictionary.version >= self.nodes.wait_for;
         self.requests.answer(now, dictionary, &self.liveness, is_idle, effects);
         for (requester, result) in self.restarting.settle(now, dictionary, &self.liveness) {
@@ -238,6 +250,20 @@ impl LeaderState {
             self.review_ranges(now, dictionary, last_id, effects);
         }
         self.forecaster.publish(dictionary, self.waits.full_drones(), effects);
+    }
+
+    /// Counts each node's failures. A planned restart is none, and neither is a slow first start.
+    fn review_probations(&mut self, now: Instant, dictionary: &Dictionary) {
+        self.probations.retain(|node| dictionary.roster.contains_key(&node));
+        for member in dictionary.roster.values().filter(|member| member.standing != MemberState::Joining) {
+            let node = &member.node;
+            let is_down = self.liveness.suspicion(node.id, node.incarnation).is_some();
+            let is_planned = self.restarting.contains(node.id) || dictionary.is_stopping(node.id);
+            let is_failing = (is_down || self.liveness.links().is_isolated(node.id)) && !is_planned;
+            if self.probations.update(now, (node.id, node.incarnation), is_failing, &dictionary.settings.timing) {
+                self.settled = false;
+            }
+        }
     }
 
     fn review_roster(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
@@ -608,7 +634,7 @@ impl LeaderState {
         for (range, epoch, head, to) in steps.park.iter().copied() {
             let told = self.reports.next_head(range, epoch).is_some();
             // Some clients cannot reach a head behind a broken link, so its hand-over is not rate-limited.
-            let may = self.target.broken_links.touches(head)
+            let may = self.target.avoidance.is_cut_off(head)
                 || if dictionary.is_draining(head) {
                     may_begin_leaving
                 } else {

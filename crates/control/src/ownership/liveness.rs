@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::dictionary::Dictionary;
+use crate::log_entry::evidence::ISOLATED;
+use crate::poor_links::PoorLinks;
 use keyval_messages::node::HealthProblem;
 use keyval_messages::ownership::{Chain, Member, MemberState, Replica, Role};
 use keyval_types::{Incarnation, Instant, NodeId, Timing, Version};
 
-use super::broken_links::BrokenLinks;
 use super::reports::NodeIncarnation;
 
 /// For how many failure timeouts two nodes that were partitioned are kept out of a common chain. Each failed attempt blocks the
@@ -30,8 +31,12 @@ pub(super) struct Liveness {
     partitions: BTreeMap<(NodeId, NodeId), Partition>,
     /// The nodes that report problems of their own.
     unhealthy: BTreeMap<NodeId, Unhealthy>,
-    /// For each node, the names of the peers to which it reports a broken link.
-    unreached: BTreeMap<NodeId, Vec<String>>,
+    /// The problems in each node's last heartbeat.
+    problems: BTreeMap<NodeId, Vec<HealthProblem>>,
+    /// What those mean for the links, as of the last [`Liveness::review_links`].
+    links: PoorLinks,
+    /// For each node, the peers whose links to it were in doubt at its last heartbeat.
+    doubts: BTreeMap<NodeId, Vec<NodeId>>,
     /// For the nodes that report it, the newest dictionary version whose replicas each has indexed.
     indexed: BTreeMap<NodeId, Version>,
 }
@@ -82,7 +87,9 @@ impl Liveness {
             expired: BTreeMap::new(),
             partitions: BTreeMap::new(),
             unhealthy: BTreeMap::new(),
-            unreached: BTreeMap::new(),
+            problems: BTreeMap::new(),
+            links: PoorLinks::default(),
+            doubts: BTreeMap::new(),
             indexed: BTreeMap::new(),
         }
     }
@@ -99,13 +106,10 @@ impl Liveness {
         self.record(now, node, incarnation, None);
     }
 
-    /// Records the problems that a node reports in its heartbeats. A broken link is no fault of the node itself.
+    /// Records the problems that a node reports in its heartbeats.
     pub fn on_problems(&mut self, node: NodeId, incarnation: Incarnation, problems: &[HealthProblem]) {
-        let unreached: Vec<String> =
-            problems.iter().filter_map(HealthProblem::unreached_peer).map(str::to_owned).collect();
-        let has_own_fault = problems.len() > unreached.len();
-        self.unreached.insert(node, unreached);
-        if !has_own_fault {
+        self.problems.insert(node, problems.to_vec());
+        if !problems.iter().any(HealthProblem::is_own_fault) {
             self.unhealthy.remove(&node);
         } else {
             let archive_failed = problems.contains(&HealthProblem::ArchiveFailed);
@@ -161,22 +165,46 @@ impl Liveness {
         }
     }
 
-    /// The links that either end reports as broken, between nodes that are both reachable. A report about the link to this
-    /// commander is outdated, because it has just arrived over that link.
-    pub fn broken_links(&self, dictionary: &Dictionary) -> BrokenLinks {
-        let reachable = || {
-            let nodes = dictionary.roster.values().map(|member| &member.node);
-            nodes.filter(|node| self.is_reachable(dictionary, node.id, node.incarnation))
+    /// Derives the bad links between reachable nodes from their reports.
+    pub fn review_links(&mut self, dictionary: &Dictionary) {
+        let nodes = dictionary.roster.values().map(|member| &member.node);
+        let running = nodes.filter(|node| self.is_reachable(dictionary, node.id, node.incarnation));
+        self.links = PoorLinks::new(dictionary, &self.problems, running.map(|node| node.id).collect());
+    }
+
+    pub fn links(&self) -> &PoorLinks {
+        &self.links
+    }
+
+    /// Why an isolated node can hold no ranges. None for any other node.
+    pub fn isolation(&self, node: NodeId) -> Option<String> {
+        self.links.is_isolated(node).then(|| match self.links.symptom_of(node) {
+            Some(symptom) => format!("{ISOLATED}: {symptom}"),
+            None => ISOLATED.to_owned(),
+        })
+    }
+
+    pub fn on_doubts(&mut self, node: NodeId, peers: Vec<NodeId>) {
+        self.doubts.insert(node, peers);
+    }
+
+    /// Whether a link is in doubt at either end. The last report of a silent node is outdated, so
+    /// nothing speaks for a link between two of those.
+    pub fn is_doubted(&self, one: NodeId, other: NodeId) -> bool {
+        let doubts = |by: NodeId, about: NodeId| {
+            let status = self.statuses.get(&by)?;
+            let is_heard = status.failure.as_ref().is_none_or(|failure| failure.reachable);
+            is_heard.then(|| self.doubts.get(&by).is_some_and(|peers| peers.contains(&about)))
         };
-        let mut links = BrokenLinks::default();
-        for node in reachable() {
-            for name in self.unreached.get(&node.id).into_iter().flatten() {
-                let peers =
-                    reachable().filter(|peer| peer.name == *name && ![node.id, self.me.node].contains(&peer.id));
-                links.0.extend(peers.map(|peer| (node.id.min(peer.id), node.id.max(peer.id))));
-            }
+        match (doubts(one, other), doubts(other, one)) {
+            (None, None) => true,
+            (first, second) => first == Some(true) || second == Some(true),
         }
-        links
+    }
+
+    /// How many links of a node are in doubt.
+    pub fn doubted_links(&self, dictionary: &Dictionary, node: NodeId) -> usize {
+        dictionary.roster.keys().filter(|other| **other != node && self.is_doubted(node, **other)).count()
     }
 
     /// Forgets all partitions, because an operator has asked for a rebalance.
@@ -187,7 +215,7 @@ impl Liveness {
     /// Whether two nodes are currently partitioned from each other.
     pub fn are_partitioned(&self, now: Instant, one: NodeId, other: NodeId, timing: &Timing) -> bool {
         let fresh = |partition: &Partition| partition.proven && now.since(partition.last) < timing.failure_timeout * 3;
-        self.partitions.get(&(one.min(other), one.max(other))).is_some_and(fresh)
+        self.links.is_unusable(one, other) || self.partitions.get(&(one.min(other), one.max(other))).is_some_and(fresh)
     }
 
     /// Whether two nodes are partitioned, or were within the last `PARTITION_MEMORY_TIMEOUTS` failure timeouts.
@@ -267,10 +295,9 @@ impl Liveness {
     pub fn healthy(&self, dictionary: &Dictionary) -> Vec<(NodeId, Incarnation)> {
         let incarnations = dictionary.roster.values().map(|member| (member.node.id, member.node.incarnation));
         let incarnations = incarnations.filter(|(node, incarnation)| !self.has_failed_archive(*node, *incarnation));
+        let are_links_sound = self.partitions.is_empty() && self.links.iter().next().is_none();
         incarnations
-            .filter(|(node, incarnation)| {
-                self.partitions.is_empty() && self.is_reachable(dictionary, *node, *incarnation)
-            })
+            .filter(|(node, incarnation)| are_links_sound && self.is_reachable(dictionary, *node, *incarnation))
             .collect()
     }
 
@@ -287,7 +314,8 @@ impl Liveness {
             MemberState::Joining | MemberState::Suspect => self.is_confirmed_alive(node.id, node.incarnation),
         };
         let can_archive = !self.has_failed_archive(node.id, node.incarnation);
-        node.role == Role::Drone && stands && can_archive && self.is_reachable(dictionary, node.id, node.incarnation)
+        let is_reachable = self.is_reachable(dictionary, node.id, node.incarnation) && !self.links.is_isolated(node.id);
+        node.role == Role::Drone && stands && can_archive && is_reachable
     }
 
     /// Whether an incarnation was silent for long enough to be declared dead (G24), regardless of later incarnations.
@@ -296,15 +324,22 @@ impl Liveness {
     }
 
     /// The status that a member should have on the roster, and why. None without a report about its current incarnation.
-    pub fn standing(&self, member: &Member) -> Option<(MemberState, &str)> {
+    pub fn standing(&self, dictionary: &Dictionary, member: &Member) -> Option<(MemberState, String)> {
         let node = &member.node;
         if let Some((_, evidence)) = self.suspicion(node.id, node.incarnation) {
+            return Some((MemberState::Suspect, evidence.into()));
+        }
+        // Sentinel and cluster clients leave a suspect node. So one that keeps a last copy stays up.
+        if let Some(evidence) = self.isolation(node.id)
+            && !dictionary.is_in_any_chain(node.id, node.incarnation)
+            && node.id != self.me.node
+        {
             return Some((MemberState::Suspect, evidence));
         }
         let alive = if member.drains {
-            (MemberState::Draining, "a drain was requested")
+            (MemberState::Draining, "a drain was requested".into())
         } else {
-            (MemberState::Up, "heartbeat received")
+            (MemberState::Up, "heartbeat received".into())
         };
         self.is_confirmed_alive(node.id, node.incarnation).then_some(alive)
     }
@@ -354,7 +389,8 @@ impl Liveness {
         self.statuses.retain(|node, _| dictionary.roster.contains_key(node));
         self.expired.retain(|node, _| dictionary.roster.contains_key(node));
         self.unhealthy.retain(|node, _| dictionary.roster.contains_key(node));
-        self.unreached.retain(|node, _| dictionary.roster.contains_key(node));
+        self.problems.retain(|node, _| dictionary.roster.contains_key(node));
+        self.doubts.retain(|node, _| dictionary.roster.contains_key(node));
         let known = |node: &NodeId| dictionary.roster.contains_key(node);
         self.partitions.retain(|(one, other), _| known(one) && known(other));
     }
@@ -399,7 +435,10 @@ mod tests {
         );
         assert!(!liveness.is_reachable(&dictionary, node, listed));
         assert_eq!(liveness.suspicion(node, listed), Some((Instant(2), "no heartbeat")));
-        assert_eq!(liveness.standing(&dictionary.roster[&node]), Some((MemberState::Suspect, "no heartbeat")));
+        assert_eq!(
+            liveness.standing(&dictionary, &dictionary.roster[&node]),
+            Some((MemberState::Suspect, "no heartbeat".into()))
+        );
         // A suspicion does not cover later incarnations.
         assert_eq!(liveness.suspicion(node, Incarnation(5)), None);
         // Only the incarnation on the roster expires. The later one may return.

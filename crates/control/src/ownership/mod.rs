@@ -19,7 +19,8 @@
 //! | modules | job |
 //! |---|---|
 //! | `leader`, `proposals`, `pacing` | the commander's loop, its proposals in flight, and the rate limit on moves |
-//! | `plan`, `homes`, `broken_links` | the target replicas of each range |
+//! | `plan`, `homes`, `avoidance` | the target replicas of each range |
+//! | `probation`, `leadership` | how long a node that has failed waits, and when another voter should command |
 //! | `layout`, `allowed_regroups` | the target of each shard, and which split or merge when |
 //! | `forecast`, `room` | what follows from the nodes' loads: when to spread, and which repairs fit |
 //! | `steps`, `settled` | the next step for one shard, and a cache of the shards that need none |
@@ -35,7 +36,7 @@
 //! replication in `chain`.
 
 mod allowed_regroups;
-mod broken_links;
+mod avoidance;
 mod config;
 mod contract;
 mod databases;
@@ -45,6 +46,7 @@ mod forwarding;
 mod homes;
 mod layout;
 mod leader;
+mod leadership;
 mod lease_terms;
 mod liveness;
 mod node_changes;
@@ -52,6 +54,7 @@ mod orders;
 mod pacing;
 mod pending_steps;
 mod plan;
+mod probation;
 mod progress;
 mod proposals;
 mod regrouping;
@@ -99,6 +102,7 @@ use liveness::FailureReport;
 pub(crate) use orders::may_step_down;
 use pacing::Pacer;
 pub(crate) use plan::{current_replicas, place};
+use probation::Probations;
 use reports::NodeIncarnation;
 #[doc(hidden)]
 pub use settings::CHANGEABLE;
@@ -132,6 +136,8 @@ pub struct Ownership {
     peer_key: Option<PeerKey>,
     /// `node.linger`, which applies to drained nodes while this node is the commander.
     linger: Duration,
+    /// The longest probation that this node imposes as commander, in failure timeouts.
+    max_probation: u32,
     /// The operator requests submitted at this node that the commander has not answered yet.
     forwarder: OrderForwarder,
     /// Replica comparisons requested at this node.
@@ -166,6 +172,7 @@ impl Ownership {
             pacer: Pacer::default(),
             peer_key: None,
             linger: Duration::ZERO,
+            max_probation: probation::MAX_WAIT_TIMEOUTS,
             forwarder: OrderForwarder::default(),
             verifications: Verifications::default(),
             relayed_queries: BTreeMap::new(),
@@ -225,6 +232,14 @@ impl Ownership {
         self
     }
 
+    /// Limits how long a node that keeps failing waits for its ranges, in failure timeouts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_max_probation(mut self, timeouts: u32) -> Self {
+        self.max_probation = timeouts;
+        self
+    }
+
     /// Supplies a random key for authenticating peers, which this node proposes as commander if the mesh has none.
     #[must_use]
     pub fn with_peer_key(mut self, key: PeerKey) -> Self {
@@ -257,6 +272,7 @@ impl Ownership {
                 let leader = self.leader.insert(LeaderState::new(me, published.term, self.pacer, now));
                 leader.requests.peer_key = self.peer_key;
                 leader.requests.linger = self.linger;
+                leader.probations = Probations::new(self.max_probation);
                 leader.forecaster = Forecaster::new(now, self.load_reports);
                 leader.regroups = self.shards.workers.is_some();
                 self.announce_at = now;
@@ -658,6 +674,7 @@ impl Machine for Ownership {
                     leader.liveness.on_problems(node, incarnation, &ailing);
                 });
             }
+            Input::Doubts(node, peers) => self.update_and_review(now, |leader| leader.liveness.on_doubts(node, peers)),
             Input::Apart { by, about, lasting } => {
                 let timing = self.published.as_ref().map(|known| known.dictionary.settings.timing).unwrap_or_default();
                 self.update_and_review(now, |leader| leader.liveness.on_partition(now, by, about, lasting, &timing));

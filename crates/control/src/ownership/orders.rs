@@ -99,6 +99,7 @@ impl Ownership {
                 if leader.requests.is_new_order(requester) {
                     leader.reports.forget_park_timeouts();
                     leader.liveness.forget_partitions();
+                    leader.probations.retain(|_| false);
                 }
                 let result = leader.preview(now, &published.dictionary, None);
                 leader.requests.reply(requester, result);

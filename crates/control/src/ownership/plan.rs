@@ -10,7 +10,7 @@ use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
 use keyval_messages::ownership::{Chain, FormerReplica, Member, Replica, ReplicaState};
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
-use super::broken_links::BrokenLinks;
+use super::avoidance::{Avoidance, remove_unwanted};
 use super::drain::{describe_moves, may_drain};
 use super::homes::HomeRanges;
 use super::layout::ShardTargets;
@@ -37,8 +37,8 @@ pub(super) struct Plan {
     pub shards: ShardTargets,
     /// The ranges that absent drones should get back.
     homes: HomeRanges,
-    /// The broken links that the plan avoids.
-    pub broken_links: BrokenLinks,
+    /// The links and the heads that the plan avoids.
+    pub avoidance: Avoidance,
 }
 
 impl Plan {
@@ -107,14 +107,14 @@ impl Plan {
 }
 
 impl LeaderState {
-    /// Recomputes the plan if the eligible drones, the footprints, the affinities or the broken links have changed, or the chains have
+    /// Recomputes the plan if the eligible drones, the footprints, the affinities or what it avoids have changed, or the chains have
     /// deviated from it. Keeping it otherwise makes a drain match its preview, and spares parked heads the time that planning takes.
     pub(super) fn plan(&mut self, now: Instant, dictionary: &Dictionary) {
         let inputs = (self.eligible(now, dictionary, None), dictionary.settings.factor, self.restarting.nodes());
-        let broken_links = self.liveness.broken_links(dictionary);
+        let avoidance = self.avoidance(now, dictionary);
         let is_same = self.target.inputs.as_ref() == Some(&inputs)
             && self.target.is_packed == dictionary.is_packed()
-            && self.target.broken_links == broken_links
+            && self.target.avoidance == avoidance
             && self.target.footprints == *dictionary.footprints()
             && self.target.affinities == *dictionary.affinities();
         if is_same && (self.target.version == dictionary.version || self.target.is_on_track(dictionary)) {
@@ -125,7 +125,7 @@ impl LeaderState {
         let followed = self.target.followed(dictionary);
         self.target.homes.record_absences(dictionary, &followed, |node| available.contains(&node));
         let mut plan = self.targets(dictionary, &inputs.0);
-        broken_links.avoid(&mut plan, dictionary, &available);
+        avoidance.apply(&mut plan, dictionary, &available);
         if dictionary.is_packed() {
             let first = plan[0].clone();
             plan.fill(first);
@@ -145,13 +145,23 @@ impl LeaderState {
             shards: ShardTargets::new(dictionary, &plan),
             plan,
             homes,
-            broken_links,
+            avoidance,
         };
         self.settled_ranges.forget();
     }
 
+    fn avoidance(&self, now: Instant, dictionary: &Dictionary) -> Avoidance {
+        let links = self.liveness.links();
+        // A node that heads follow is close to their clients, however far it is from the other nodes.
+        let is_followed = |node: NodeId| dictionary.affinities().values().any(|affinity| affinity.node == node);
+        let is_unreliable =
+            |node: &NodeId| self.probations.is_waiting(now, *node) || links.is_slow(*node) && !is_followed(*node);
+        Avoidance::new(links, dictionary.roster.keys().copied().filter(is_unreliable).collect())
+    }
+
     /// The drones eligible to hold ranges: the reachable ones, and absent ones that may return soon. Draining drones and `leaver` are
     /// excluded unless no other is left. A drone whose archive has failed keeps its share only if no healthy drone can take it.
+    /// One that is slow or keeps failing does so only if the ranges need it for their copies or zones.
     pub(super) fn eligible(&self, now: Instant, dictionary: &Dictionary, leaver: Option<NodeId>) -> Vec<Drone> {
         let has_healthy_drone = dictionary.drones().any(|member| {
             !member.drains
@@ -163,6 +173,9 @@ impl LeaderState {
             if self.liveness.has_failed_archive(node, incarnation) {
                 return !has_healthy_drone && self.liveness.is_reachable(dictionary, node, incarnation);
             }
+            if self.liveness.links().is_isolated(node) {
+                return !has_healthy_drone;
+            }
             self.liveness.can_take_ranges(dictionary, member)
                 || self.liveness.may_return(now, dictionary, member.node.id)
                 || self.liveness.may_return_with_archive(now, dictionary, member)
@@ -173,7 +186,13 @@ impl LeaderState {
             dictionary.drones().filter(is_available).partition(leaves);
         let eligible = if staying.is_empty() { leaving } else { staying };
         let drone = |it: &Member| Drone { node: it.node.id, weight: it.weight(), zone: it.zone().to_owned() };
-        eligible.into_iter().map(drone).collect()
+        let mut drones: Vec<Drone> = eligible.into_iter().map(drone).collect();
+        let is_unwanted = |node: NodeId| self.liveness.links().is_slow(node) || self.probations.has_relapsed(node);
+        let is_present = |node: NodeId| {
+            self.liveness.can_take_ranges(dictionary, &dictionary.roster[&node]) && !self.restarting.contains(node)
+        };
+        remove_unwanted(&mut drones, dictionary, is_unwanted, is_present);
+        drones
     }
 
     /// The given drones without those that are restarting.
@@ -197,8 +216,13 @@ impl LeaderState {
             present.holders.extend(chain.former.iter().filter(keeps).map(|copy| copy.node).take(missing));
             let shard = dictionary.shard_id(range);
             // A shard that was on its way to another head continues. Otherwise a new plan might
-            // pick other ranges, and split it.
-            if dictionary.shard(shard).ranges().len() > 1 && usize::from(shard.0) < self.target.plan.len() {
+            // pick other ranges, and split it. A move away from a poor link is decided afresh, because
+            // later reports may show that the link's other end is at fault.
+            let was_avoided = chain.head().is_some_and(|head| self.target.avoidance.has_poor_link(head.node));
+            if dictionary.shard(shard).ranges().len() > 1
+                && usize::from(shard.0) < self.target.plan.len()
+                && !was_avoided
+            {
                 let head = self.target.of_shard(shard).first();
                 present.holders.sort_by_key(|node| Some(node) != head);
             }

@@ -450,12 +450,12 @@ pub(super) fn is_needed_by_ranges(dictionary: &Dictionary, node: NodeId, incarna
 /// The command that sets a node's status to `to`, if the failure detector calls for that and the roster differs.
 fn next_status_change(dictionary: &Dictionary, liveness: &Liveness, to: MemberState) -> Option<Command> {
     dictionary.roster.values().filter(|member| !member.is_dead()).find_map(|member| {
-        let (standing, evidence) = liveness.standing(member)?;
+        let (standing, evidence) = liveness.standing(dictionary, member)?;
         (standing == to && member.standing != standing).then(|| Command::Stand {
             node: member.node.id,
             incarnation: member.node.incarnation,
             standing,
-            evidence: evidence.into(),
+            evidence,
         })
     })
 }

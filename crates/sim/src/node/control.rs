@@ -1,15 +1,19 @@
 //! Routes each effect of the control plane to a state machine in the process, to a peer, or to the simulator. The production `actors`
 //! route them the same way.
 
+use bytes::Bytes;
 use keyval_control::{election, heartbeat, joining, ownership};
 use keyval_machines::{router, store};
 use keyval_messages::events::Event;
-use keyval_messages::node::ControlMessage;
+use keyval_messages::node::{ControlMessage, NodeMessage};
 use keyval_types::{Incarnation, NodeId};
 
 use super::{Node, NodeInput, Output};
 
 pub(crate) use keyval_messages::node::Proposal;
+
+/// A data connection is silent once it has missed this many checks.
+const SILENT_CHECKS: u32 = 2;
 
 /// The input that delivers a message from a node.
 pub(super) fn input_of((from, incarnation): (NodeId, Incarnation), message: ControlMessage) -> NodeInput {
@@ -101,8 +105,23 @@ impl Node {
             // The simulator ignores the progress of replica transfers. The end of a long one is also reported as an event.
             heartbeat::Effect::Progress(_) => {}
             heartbeat::Effect::Forecast(forecast) => self.forecast = forecast,
+            heartbeat::Effect::CheckData(peers) => self.check_data(peers, out),
+            heartbeat::Effect::Doubts(node, peers) => {
+                self.post(NodeInput::Ownership(ownership::Input::Doubts(node, peers)));
+            }
             heartbeat::Effect::Note(event) => self.observe(event, out),
         }
+    }
+
+    pub(crate) fn on_keepalive(&mut self, from: NodeId) {
+        self.checks_without_data.insert(from, 0);
+    }
+
+    fn check_data(&mut self, mut peers: Vec<NodeId>, out: &mut Vec<Output>) {
+        out.extend(peers.iter().map(|peer| Output::Send(*peer, NodeMessage::KeepAlive(Bytes::new()))));
+        self.checks_without_data.values_mut().for_each(|checks| *checks += 1);
+        peers.retain(|peer| self.checks_without_data.get(peer).is_none_or(|checks| *checks > SILENT_CHECKS));
+        self.post(NodeInput::Heartbeat(heartbeat::Input::DataChecked { silent: peers, is_overloaded: false }));
     }
 
     pub(super) fn route_ownership(&mut self, effect: ownership::Effect, out: &mut Vec<Output>) {

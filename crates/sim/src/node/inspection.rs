@@ -2,11 +2,13 @@
 
 use std::collections::VecDeque;
 
+use keyval_control::{heartbeat, service};
 use keyval_engine::keyspace::Keyspace;
 use keyval_machines::direct::MAX_REPLY_LOG_BYTES;
 use keyval_machines::store::{Handoff, Input, Limits, Progress, Store};
 use keyval_messages::chain::Change;
-use keyval_types::RangeId;
+use keyval_messages::node::HealthProblem;
+use keyval_types::{Instant, RangeId};
 
 use super::{Delivery, MachineId, Node, NodeInput};
 use crate::network::MAX_FRAMES;
@@ -24,6 +26,15 @@ const MAX_STORE_BYTES: usize = 4 << 20;
 const EVICTION_SLACK_DIVISOR: usize = 32;
 
 impl Node {
+    /// Why `/health` would fail, if the node's own reads have shown `problem`.
+    pub(crate) fn health_obstacles(&self, now: Instant, problem: Option<HealthProblem>) -> Vec<String> {
+        let Some(published) = self.known().filter(|published| published.commander.is_some()) else {
+            return vec!["no commander is known".into()];
+        };
+        let problems = heartbeat::all_problems(&self.heartbeat, problem.as_slice(), now);
+        service::obstacles(published, self.me().0, &problems)
+    }
+
     /// Describes the dictionary changes that this node is working on, and its stalled state machines, for failure reports.
     pub fn describe_activity(&self) -> String {
         let stalled: Vec<&MachineId> = self.stalled.keys().collect();

@@ -231,7 +231,7 @@ pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> C
         "resume" => for_each_host(world, arguments, |world, host| world.resume(host))?,
         "restart" => restart(world, arguments)?,
         "cut" | "isolate" | "partition" | "heal" => network(world, name, arguments)?,
-        "hold" | "release" | "reset" => between_two(world, name, arguments)?,
+        "hold" | "release" | "reset" | "slow" | "mtu" | "forget" => between_two(world, name, arguments)?,
         "weather" => weather(world, arguments)?,
         "disk" => disk(world, arguments)?,
         "clock" => clock(world, arguments)?,
@@ -414,6 +414,7 @@ fn between_two(world: &mut World, name: &str, arguments: &mut Arguments) -> Resu
         Some("bulk") => Lane::Bulk,
         Some(other) => return Err(format!("lane={other}: expected control, data or bulk").into()),
     };
+    let delay = if name == "slow" { arguments.key_duration("by")?.ok_or("expected by=")? } else { Duration::ZERO };
     let (from, to) =
         (arguments.word().ok_or("expected the sending node")?, arguments.word().ok_or("expected the receiving node")?);
     let (from, to) = (one_or_all(world, &from)?, one_or_all(world, &to)?);
@@ -422,6 +423,9 @@ fn between_two(world: &mut World, name: &str, arguments: &mut Arguments) -> Resu
         match name {
             "hold" => world.hold(from, to, lane),
             "release" => world.release(from, to),
+            "slow" => world.slow_down(from, to, delay),
+            "mtu" => world.drop_large_packets(from, to),
+            "forget" => world.forget_connection(from, to, lane),
             _ => world.reset(from, to),
         }
     }

@@ -25,6 +25,10 @@ pub const COMMANDS: &[(&str, &str)] = &[
         "delays messages from n1 to n2 without breaking the link (data: client commands, writes, acknowledgements; bulk; control); delivers them (as does `heal`); breaks all their connections now",
     ),
     (
+        "slow n1 n2 by=250ms, mtu n1 n2, forget n1 n2 [lane=data]; all for any of them",
+        "until `heal`, delays everything from n1 to n2, or drops the large packets; drops everything on one connection that n1 has dialled, until that times out",
+    ),
+    (
         "weather [delay=1ms] [late=100] [late_by=50ms] [breaks=10]",
         "the maximum delay, late messages per 10,000, and broken connections per million",
     ),
@@ -174,7 +178,7 @@ mod tests {
 
     /// One example of every command and every `show` topic, in an order in which each can run.
     const EXAMPLES: &str = "mesh\nnew n4\nkill n4\nstart n4\npause n4\nresume n4\nrestart n4\ncut n1 n2\nisolate n1\n\
-        partition n1 n2\nheal\nhold n1 n2\nrelease n1 n2\nreset n1 n2\nweather\ndisk n1 ok\nclock n1\ntimeout n4\n\
+        partition n1 n2\nheal\nhold n1 n2\nrelease n1 n2\nreset n1 n2\nslow n1 n2 by=1ms\nmtu n1 n2\nforget n1 n2\nheal\nweather\ndisk n1 ok\nclock n1\ntimeout n4\n\
         stall n1 store 1ms\nuntil commander\nadvance 1ms\nexpect commander\nremember\nanswers\nclients 4\nadvance 2s\n\
         rest\nfill n1\nhello n1\nrumour n3 n2\nlines\ncast color\nhelp cut\nhead color\nshow commander\nshow roster\n\
         show heads\nshow seats\nshow terms\nshow memory\nshow forecast\nshow level\nshow votes\nshow holders color\nshow elements color\nshow transfers\nshow chain color\n\

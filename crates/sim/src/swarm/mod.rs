@@ -8,6 +8,8 @@
 //!   agreement on the dictionary, a full set of voters, and all ranges served and balanced.
 //! - *Quiet*: the mesh is left alone, and then the replicas and the client histories are checked.
 //!
+//! Many runs begin with an episode in which one node is sick, and the others must keep serving (`sickness`).
+//!
 //! Runs are deterministic: [`run_seed`] returns the same digest for the same seed and options.
 
 mod exposure;
@@ -22,6 +24,7 @@ mod recovery;
 mod regroups;
 mod searches;
 mod settings;
+mod sickness;
 mod targeted;
 mod transactions;
 
@@ -177,6 +180,13 @@ fn run(seed: u64, plan: &Plan, world: &mut World, nemesis: &mut Nemesis, options
         }
         world.start(host);
         world.places[host.0].feature_level = FeatureLevel::HIGHEST;
+    }
+    let only = options.faults.as_deref();
+    if plan.has_sick_nodes && only.is_none_or(|only| only.contains(&Fault::OneWay)) {
+        sickness::run_episode(world, nemesis);
+    }
+    if plan.has_partial_faults {
+        nemesis.add_partial_faults(only);
     }
     let spans = plan.spans_ranges && world.database == Database::ZERO;
     start_workloads(seed, plan, spans, world, nemesis, options);

@@ -18,6 +18,7 @@ use super::moves::{ARCHIVE_FAULTS, MOVE_FAULTS};
 use super::plan::{Focus, Race};
 use super::regroups::REGROUP_FAULTS;
 use super::searches::{BACKFILL_FAULT, MOVE_FAULT};
+use super::sickness::PARTIAL_FAULTS;
 use crate::clock::Time;
 use crate::disk::{Disk, Health};
 use crate::network::{Host, between};
@@ -47,6 +48,9 @@ const REGROUP_PERIOD: u32 = 3;
 
 /// In a run with searches, one fault in this many is preceded by one that is aimed at them.
 const SEARCH_PERIOD: u32 = 4;
+
+/// In a run with partial faults, one fault in this many is preceded by one of those.
+const PARTIAL_PERIOD: u32 = 4;
 
 /// A round of pipelines starts just before a fault, but on average no more often than this.
 const MIN_ROUND_PAUSE: Duration = Duration::from_secs(5);
@@ -212,6 +216,7 @@ impl FromStr for Fault {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Undo {
     Start(Host),
+    Pause(Host),
     Resume(Host),
     Heal(Host, Host),
     Disk(Host),
@@ -234,6 +239,8 @@ pub(super) struct Nemesis {
     regroup_faults: Vec<AimedFault>,
     /// The faults that are aimed at searches. Empty if the run has none.
     search_faults: Vec<AimedFault>,
+    /// The faults that leave a node or a link half working. Empty if the run has none.
+    partial_faults: Vec<AimedFault>,
     /// The race at which some faults are aimed.
     pub(super) race: Option<Race>,
     /// The mean pause between two faults.
@@ -273,6 +280,7 @@ impl Nemesis {
             move_faults: Vec::new(),
             regroup_faults: Vec::new(),
             search_faults: Vec::new(),
+            partial_faults: Vec::new(),
             race: None,
             pause,
             max_fault_delay,
@@ -324,6 +332,12 @@ impl Nemesis {
         self.search_faults = all.filter(|(kind, ..)| only.is_none_or(|it| it.contains(kind))).collect();
     }
 
+    /// Adds the faults that leave a node or a link half working, as far as `only` allows their kinds.
+    pub(super) fn add_partial_faults(&mut self, only: Option<&[Fault]>) {
+        let is_allowed = |(kind, ..): &AimedFault| only.is_none_or(|it| it.contains(kind));
+        self.partial_faults = PARTIAL_FAULTS.into_iter().filter(is_allowed).collect();
+    }
+
     /// Aims some faults at splits and merges, as far as `only` allows their kinds. Call it last.
     pub(super) fn aim_at_regroups(&mut self, only: Option<&[Fault]>) {
         // Only a run with pipelines can tell that a lost reply has made a write run twice.
@@ -351,10 +365,14 @@ impl Nemesis {
     /// Injects one fault and lets some time pass.
     pub(super) fn act(&mut self, world: &mut World) {
         self.drop_lost_nodes(world);
-        if !self.search_faults.is_empty() && self.random.gen_ratio(1, SEARCH_PERIOD) {
-            let (_, name, inject) = *self.search_faults.choose(&mut self.random).expect("the list is not empty");
-            if inject(self, world).is_some() {
-                self.count(name);
+        for (faults, period) in
+            [(self.search_faults.clone(), SEARCH_PERIOD), (self.partial_faults.clone(), PARTIAL_PERIOD)]
+        {
+            if !faults.is_empty() && self.random.gen_ratio(1, period) {
+                let (_, name, inject) = *faults.choose(&mut self.random).expect("the list is not empty");
+                if inject(self, world).is_some() {
+                    self.count(name);
+                }
             }
         }
         let fault = *self.faults.choose(&mut self.random).expect("the list always contains `Peace`");
@@ -406,6 +424,7 @@ impl Nemesis {
     fn undo(&mut self, world: &mut World, undo: Undo) {
         match undo {
             Undo::Start(host) => self.start(world, host),
+            Undo::Pause(host) => world.pause(host),
             Undo::Resume(host) => world.resume(host),
             Undo::Heal(from, to) => world.heal(from, to),
             Undo::Disk(host) => world.places[host.0].disk.health = Health::Well,

@@ -142,6 +142,10 @@ pub(super) struct Plan {
     /// Whether the nodes first run the oldest release that can share a mesh with this one. Each is
     /// upgraded when it restarts, so the mesh rises to the highest feature level once all have.
     pub(super) upgrades: bool,
+    /// Whether some faults leave a node or a link half working.
+    pub(super) has_partial_faults: bool,
+    /// Whether the run begins with an episode that checks progress during such faults.
+    pub(super) has_sick_nodes: bool,
 }
 
 impl Plan {
@@ -165,12 +169,16 @@ impl Plan {
         let has_groups = database == Database::ZERO && has_room && has_clients && one_in(2, seed ^ 0x6209);
         let is_pinned = database != Database::ZERO && is_long && !has_pressure;
         let spread = spread(seed, !has_room).filter(|_| is_long);
+        let upgrades = is_long && one_in(4, seed ^ 0x01D);
         Self {
             spread,
             changes_spread: has_room && changes_spread(seed, spread),
-            upgrades: is_long && one_in(4, seed ^ 0x01D),
+            upgrades,
+            has_partial_faults: is_long && one_in(2, seed ^ 0x4A1F),
+            // The older release lacks the guards, and a full node refuses writes. Half of the runs
+            // still meet their first faults while the mesh forms.
+            has_sick_nodes: has_clients && !upgrades && has_room && !one_in(4, seed ^ 0x51C),
             focus: None,
-
             race: None,
             database,
             archiving,

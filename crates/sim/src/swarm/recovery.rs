@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::nemesis::Nemesis;
+use super::nemesis::{Nemesis, Undo};
 use super::{BALANCED_WITHIN_TIMEOUTS, HEALED_WITHIN, QUIET_TIME, READ_ONLY_TIME, World};
 use crate::checker::{QueueEvent, find_avoidable_imbalance, find_divergence};
 use crate::disk::Health;
@@ -21,6 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Heals all faults, waits for the mesh to recover, and stops the clients.
 pub(super) fn heal(world: &mut World, nemesis: &mut Nemesis) {
+    nemesis.undo.retain(|(_, undo)| !matches!(undo, Undo::Pause(_)));
     world.heal_all();
     world.disable_sites();
     world.network.weather = NetworkConditions::default();
@@ -32,8 +33,8 @@ pub(super) fn heal(world: &mut World, nemesis: &mut Nemesis) {
     await_recovery(world, nemesis);
 }
 
-/// Waits for the mesh to recover and rebalance, and records a violation if it misses a deadline.
-fn await_recovery(world: &mut World, nemesis: &mut Nemesis) {
+/// Waits for the mesh to recover and rebalance. Returns false, and records a violation, if it misses a deadline.
+pub(super) fn await_settled(world: &mut World, nemesis: &mut Nemesis) -> bool {
     let healed = world.until_each(POLL_INTERVAL, HEALED_WITHIN, |world| {
         // A node that learns only now of its removal exits, and is restarted as a new node.
         for host in world.hosts().collect::<Vec<_>>() {
@@ -46,11 +47,17 @@ fn await_recovery(world: &mut World, nemesis: &mut Nemesis) {
     let now = world.now();
     if let (false, Some(problem)) = (healed, find_problem(world)) {
         world.checkers.violate(now, "healed_in_time", problem);
+        return false;
+    }
+    await_balance(world, nemesis) && world.checkers.violation().is_none()
+}
+
+/// Waits until the mesh has settled, and stops the clients.
+fn await_recovery(world: &mut World, nemesis: &mut Nemesis) {
+    if !await_settled(world, nemesis) {
         return;
     }
-    if !await_balance(world, nemesis) {
-        return;
-    }
+    let now = world.now();
     world.stop_pipelines();
     read_all(world);
     world.stop_clients();

@@ -14,6 +14,7 @@ mod hosts;
 mod inspect;
 mod job_queue;
 mod loads;
+mod partial;
 mod peers;
 mod pipelines;
 mod pressure;

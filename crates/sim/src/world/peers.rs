@@ -21,7 +21,7 @@ use keyval_control::{heartbeat, ownership};
 use keyval_messages::batch::BatchMessage;
 use keyval_messages::election::ElectionMessage;
 use keyval_messages::joining::JoinAnswer;
-use keyval_messages::node::{ControlMessage, LivenessMessage, NodeMessage};
+use keyval_messages::node::{ControlMessage, HealthProblem, HeartbeatBody, LivenessMessage, NodeMessage};
 use keyval_messages::peer::{Lane, PROTOCOL, PeerRefusal};
 use keyval_messages::request::RelayMessage;
 use keyval_types::{Incarnation, NodeId, Version};
@@ -37,13 +37,19 @@ const ENCODE_PERIOD: u64 = 61;
 
 impl World {
     pub(super) fn send(&mut self, from: Host, to: NodeId, message: NodeMessage) {
+        if let NodeMessage::KeepAlive(_) = message {
+            return self.keep_alive(from, to);
+        }
         if let NodeMessage::Control(ControlMessage::Election(message)) = &message {
             self.on_election_message(from, message);
         }
         self.watch_message(WatchAction::Says, (from, to), &message);
         let lane = message.lane();
+        if self.network.has_path_faults() {
+            self.check_size(self.network.link_connection(from, to, lane), network::TO_CALLEE, &message);
+        }
         let kind = match &message {
-            NodeMessage::Control(_) | NodeMessage::Service(_) => Kind::Word,
+            NodeMessage::Control(_) | NodeMessage::Service(_) | NodeMessage::KeepAlive(_) => Kind::Word,
             NodeMessage::Relay(RelayMessage::Carry { id, .. }) => Kind::Carry(*id),
             NodeMessage::Batch(BatchMessage::Commands(batch)) => Kind::Carry(batch.id),
             NodeMessage::Relay(RelayMessage::Carried { .. })
@@ -76,7 +82,7 @@ impl World {
     fn parcel(&mut self, message: NodeMessage) -> FramePayload {
         self.messages_sent += 1;
         let is_unchanged = match &message {
-            NodeMessage::Control(ControlMessage::Heartbeat(LivenessMessage::Beacon(body))) => body.forecast.is_none(),
+            NodeMessage::Control(ControlMessage::Heartbeat(LivenessMessage::Beacon(body))) => has_legacy_form(body),
             NodeMessage::Control(ControlMessage::Election(_) | ControlMessage::Heartbeat(_)) => true,
             other => matches!(other, NodeMessage::Chain(_)),
         };
@@ -89,6 +95,7 @@ impl World {
     }
 
     pub(super) fn send_back(&mut self, connection: u64, message: NodeMessage) {
+        self.check_size(Some(connection), network::TO_CALLER, &message);
         let parcel = self.parcel(message);
         self.on_network_change(|network, context| network.send_back(connection, parcel, context));
     }
@@ -492,10 +499,16 @@ impl World {
         self.on_network_change(|network, context| network.reset(one, other, context));
     }
 
-    fn log_link(&mut self, from: Host, to: Host, text: &str) {
+    pub(super) fn log_link(&mut self, from: Host, to: Host, text: &str) {
         let (from, to) = (&self.places[from.0].name, &self.places[to.0].name);
         self.trace.log(self.queue.now(), Some(from), || format!("{text} {to}"));
     }
+}
+
+/// Whether the released type of a heartbeat can carry all of this one.
+fn has_legacy_form(body: &HeartbeatBody) -> bool {
+    let mut problems = body.ailing.iter().chain(body.others_ailing.iter().flat_map(|(_, problems)| problems));
+    body.forecast.is_none() && body.doubts.is_empty() && !problems.any(|it| matches!(it, HealthProblem::PoorLink(..)))
 }
 
 /// Takes the message out of a frame's payload. If it has both forms, asserts that they are equal.

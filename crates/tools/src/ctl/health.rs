@@ -9,7 +9,7 @@ use super::{Session, render, to_json};
 pub(super) fn run(asked: &mut Session<'_>) -> Result<bool, ClientError> {
     let status: Status = asked.client.json(&["MESH", "STATUS"])?;
     say_to(asked.output, if asked.json { to_json(&status) } else { render::health(&status) });
-    if status.commander.is_none() {
+    if status.commander.is_none() || status.problems.iter().any(|problem| problem.code == "not-serving") {
         return Ok(false);
     }
     if status.state != "draining" {

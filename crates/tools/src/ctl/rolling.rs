@@ -20,7 +20,7 @@ fn advice(code: &str, is_grave: bool) -> Option<Advice> {
             Advice::Wait
         }
         "node-suspect" | "node-ailing" | "node-joining" | "node-draining" | "node-stopping" => Advice::Wait,
-        "link-broken" => Advice::Wait,
+        "link-broken" | "link-unusable" | "not-serving" | "commands-failing" => Advice::Wait,
         "ranges-unserved" | "too-few-copies" | "few-copies" | "settings-changing" => Advice::Wait,
         "ranges-moving" | "ranges-loading" | "ranges-indexing" | "ranges-leaving" | "address-shared" => Advice::Wait,
         // The node would not start again, or its peers would not accept its new connections.
@@ -35,7 +35,7 @@ fn advice(code: &str, is_grave: bool) -> Option<Advice> {
         "wrong-mesh" | "archive-other-mesh" | "address-differs" | "clock-skew" => Advice::Proceed,
         "peer-port-open" | "password-unused" | "tls-optional" | "tls-expiring" => Advice::Proceed,
         "secret-rotation-waiting" | "secret-next-accepted" | "secret-previous-unused" => Advice::Proceed,
-        "mirror-behind" | "read-only" => Advice::Proceed,
+        "mirror-behind" | "read-only" | "link-slow" => Advice::Proceed,
         "spread-near" | "stays-packed" | "no-room-for-repair" => Advice::Proceed,
         _ if code.starts_with("backup-") => Advice::Proceed,
         _ => return None,

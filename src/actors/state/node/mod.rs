@@ -41,6 +41,7 @@ use crate::actors::state::client_signals::Signal;
 use crate::actors::state::clients::Clients;
 use crate::actors::state::connections::ConnectionTable;
 use crate::actors::state::cursors::Cursors;
+use crate::actors::state::data_flow::DataFlows;
 use crate::actors::state::flushes::NodeFlushes;
 use crate::actors::state::groups::NodeGroups;
 use crate::actors::state::health::Health;
@@ -81,6 +82,7 @@ pub struct Node {
     pub started: Instant,
     pub connections: ConnectionTable,
     pub lost_peers: LostPeers,
+    pub data_flows: DataFlows,
     pub transfers: TransferTracker,
     /// One counter per worker, through which the control thread notices a long-running store operation.
     pub steps: Vec<StepCounter>,
@@ -152,6 +154,7 @@ impl Node {
             workers,
             connections: ConnectionTable::default(),
             lost_peers: LostPeers::default(),
+            data_flows: DataFlows::default(),
             clients: Clients::new(settings.client.memory_limit),
             users: NodeUsers::default(),
             stats: (0..workers).map(|_| WorkerStats::default()).collect(),

@@ -27,6 +27,12 @@ impl Node {
         (self.timing().failure_timeout * 4).max(Duration::from_secs(1))
     }
 
+    /// The same while the peer's data arrives on another connection. The kernel counts from its first retransmission, so it gives
+    /// up within a failure timeout.
+    pub fn short_ack_timeout(&self) -> Duration {
+        (self.timing().failure_timeout / 2).max(Duration::from_millis(200))
+    }
+
     /// This node's identity, secrets and roster, against which a peer handshake is checked.
     pub fn known(&self) -> LocalState {
         self.known_under(&self.secrets.current())

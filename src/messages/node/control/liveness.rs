@@ -34,6 +34,9 @@ pub enum LivenessMessage {
         /// For how many milliseconds the receiver should keep waiting, unless the sender repeats this message.
         for_ms: u32,
     },
+    /// The sender's workers are behind with their work, so its data connections may pause although
+    /// the network is sound. Repeated while that lasts. Needs feature level 12.
+    Overloaded,
 }
 
 /// A heartbeat, which also requests leases and carries the sender's health.
@@ -83,6 +86,10 @@ pub struct HeartbeatBody {
     /// From the commander: the lowest `indexed` of all nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub all_indexed: Option<Version>,
+    /// The peers whose links to the sender do not work at this moment. Unlike a problem in `ailing`,
+    /// a doubt may last for one heartbeat. Sent from feature level 12.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub doubts: Vec<NodeId>,
 }
 
 /// A problem that a node reports about itself.
@@ -94,12 +101,56 @@ pub enum HealthProblem {
     ArchiveFailed,
     /// Any other fault, described for operators.
     Other(String),
+    /// Messages arrive from the peer with this name, but work does not get through well. Needs
+    /// feature level 12.
+    PoorLink(String, LinkSymptom),
+    /// Commands on this node keep failing, whatever the cause. Needs feature level 12.
+    FailingCommands {
+        /// Whether none succeeds.
+        is_total: bool,
+    },
+}
+
+/// What is wrong with a link over which messages still arrive. Round trips are in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkSymptom {
+    /// The peer answers no probe.
+    Unanswered,
+    /// The peer answers so late that a lease would expire on its way.
+    Late(u32),
+    /// Heartbeats arrive, but the data connection carries nothing.
+    NoData,
+    /// The link works, but is far slower than the node's other links.
+    Slow(u32),
+}
+
+impl LinkSymptom {
+    /// Whether a chain can replicate over the link at all.
+    pub fn is_usable(self) -> bool {
+        matches!(self, Self::Slow(_))
+    }
+}
+
+impl fmt::Display for LinkSymptom {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unanswered => formatter.write_str("messages pass in one direction only"),
+            Self::Late(ms) => write!(formatter, "a round trip takes {ms} ms, which is too long for a lease"),
+            Self::NoData => formatter.write_str("heartbeats pass, but data does not, as with a wrong MTU"),
+            Self::Slow(ms) => write!(formatter, "a round trip takes {ms} ms, far longer than between other nodes"),
+        }
+    }
 }
 
 impl HealthProblem {
     /// The name of the peer, if the problem is a broken link.
     pub fn unreached_peer(&self) -> Option<&str> {
         if let Self::BrokenLink(peer) = self { Some(peer) } else { None }
+    }
+
+    /// Whether the node itself is at fault, rather than a link or another node.
+    pub fn is_own_fault(&self) -> bool {
+        matches!(self, Self::ArchiveFailed | Self::Other(_))
     }
 
     /// Describes several problems in one line.
@@ -118,6 +169,9 @@ impl fmt::Display for HealthProblem {
                 "{ARCHIVE_FAILED}: healthy drones take over this node's ranges until its archive works reliably"
             ),
             Self::Other(text) => formatter.write_str(text),
+            Self::PoorLink(peer, symptom) => write!(formatter, "on the link to {peer}, {symptom}"),
+            Self::FailingCommands { is_total: true } => formatter.write_str("no command succeeds"),
+            Self::FailingCommands { is_total: false } => formatter.write_str("many commands fail"),
         }
     }
 }

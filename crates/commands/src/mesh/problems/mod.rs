@@ -1,6 +1,7 @@
 //! The problems in `MESH STATUS`: what is wrong and what the mesh is doing about it, worded so that an operator can act.
 
 mod forecast;
+mod links;
 mod outages;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,8 +51,9 @@ pub fn problems(view: &View<'_>) -> Vec<Problem> {
         }
     }
     full(view, &mut found);
-    found.extend(outages::broken_links(view));
+    found.extend(links::problems(view));
     unhealthy_nodes(view, &mut found);
+    failing_commands(view, &mut found);
     found.extend(view.idle_meshes.iter().map(idle_mesh));
     found.extend(super::backup_status(view).iter().flat_map(|backup| backup.problems()));
     found.extend(view.published.iter().flat_map(|it| it.dictionary.operations().problems(view.now.wall_ms)));
@@ -135,7 +137,7 @@ fn nodes(view: &View<'_>, published: &Published, found: &mut Vec<Problem>) {
     for member in dictionary.roster.values() {
         let name = &member.node.name;
         match member.standing {
-            MemberState::Suspect if outages::has_broken_link_to(view, name) => {}
+            MemberState::Suspect if links::has_broken_link_to(view, name) || links::is_isolated(view, member) => {}
             MemberState::Suspect => found.push(problem(
                 true,
                 "node-suspect",
@@ -390,7 +392,7 @@ fn full(view: &View<'_>, found: &mut Vec<Problem>) {
 
 fn unhealthy_nodes(view: &View<'_>, found: &mut Vec<Problem>) {
     for (node, faults) in view.ailing {
-        let faults = HealthProblem::join(faults.iter().filter(|it| it.unreached_peer().is_none()));
+        let faults = HealthProblem::join(faults.iter().filter(|it| it.is_own_fault()));
         if faults.is_empty() {
             continue;
         }
@@ -399,6 +401,26 @@ fn unhealthy_nodes(view: &View<'_>, found: &mut Vec<Problem>) {
             None => node.to_string(),
         };
         found.push(problem(true, "node-ailing", format!("{name}: {faults}"), "see its log for details"));
+    }
+}
+
+/// Names the nodes whose commands keep failing. `keyval ctl health` looks for `not-serving`.
+fn failing_commands(view: &View<'_>, found: &mut Vec<Problem>) {
+    let Some(published) = view.published else { return };
+    let doing = "clients should use another node; the other problems and `keyval ctl incidents` tell why";
+    let is_total = |it: &HealthProblem| *it == HealthProblem::FailingCommands { is_total: true };
+    let is_isolated = published.dictionary.member(view.me.id).is_some_and(|me| links::is_isolated(view, me));
+    let serves_nothing = view.ailing.get(&view.me.id).is_some_and(|problems| problems.iter().any(is_total));
+    if serves_nothing || is_isolated {
+        found.push(problem(true, "not-serving", "this node cannot serve its clients".into(), doing));
+    }
+    let is_failing = |it: &HealthProblem| matches!(it, HealthProblem::FailingCommands { .. });
+    let failing = view.ailing.iter().filter(|(_, problems)| problems.iter().any(is_failing));
+    let others = failing.filter(|(node, _)| **node != view.me.id || !serves_nothing);
+    let names: Vec<String> = others.map(|(node, _)| published.dictionary.name_of(*node)).collect();
+    if !names.is_empty() {
+        let what = format!("commands keep failing with TRYAGAIN, UNCERTAIN or CLUSTERDOWN on {}", names.join(", "));
+        found.push(problem(true, "commands-failing", what, "the other problems and `keyval ctl incidents` tell why"));
     }
 }
 

@@ -1,15 +1,15 @@
 //! The problems that make keys unavailable, or leave them without a second copy.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use keyval_control::availability::Availability;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::election::Published;
-use keyval_messages::node::HealthProblem;
 use keyval_messages::ownership::{Chain, MemberState, OnTotalLoss};
 use keyval_messages::status::Problem;
 use keyval_types::{NodeId, RangeId};
 
+use super::links::has_broken_link_to;
 use super::{count, problem, span};
 use crate::mesh::View;
 
@@ -102,32 +102,4 @@ pub(super) fn too_few_drones(dictionary: &Dictionary) -> Option<Problem> {
         _ => ("few-drones", format!("every range has {drones} replicas, and {factor} are configured")),
     };
     Some(problem(false, code, what, "replicas are created as soon as another drone joins"))
-}
-
-/// Whether this node reports that its link to the named peer is broken.
-pub(super) fn has_broken_link_to(view: &View<'_>, peer: &str) -> bool {
-    view.ailing.get(&view.me.id).into_iter().flatten().any(|problem| problem.unreached_peer() == Some(peer))
-}
-
-/// One problem for each link that either of its ends reports as broken.
-pub(super) fn broken_links(view: &View<'_>) -> Vec<Problem> {
-    let Some(published) = view.published else { return Vec::new() };
-    let mut pairs = BTreeSet::new();
-    for (node, problems) in view.ailing {
-        for peer in problems.iter().filter_map(HealthProblem::unreached_peer) {
-            let mut ends = [published.dictionary.name_of(*node), peer.to_owned()];
-            ends.sort();
-            pairs.insert(ends);
-        }
-    }
-    let describe = |[one, other]: [String; 2]| {
-        let what = format!("the link between {one} and {other} is broken, although both are up");
-        problem(
-            true,
-            "link-broken",
-            what,
-            "heads move to replicas that every node reaches; check the network between the two",
-        )
-    };
-    pairs.into_iter().map(describe).collect()
 }

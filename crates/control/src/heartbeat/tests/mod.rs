@@ -156,6 +156,7 @@ fn heartbeat_of(life: Incarnation, number: u64) -> LivenessMessage {
         forecast: None,
         indexed: None,
         all_indexed: None,
+        doubts: Vec::new(),
         progress: None,
     })
 }

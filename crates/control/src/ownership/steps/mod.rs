@@ -19,6 +19,9 @@ use super::regrouping::{Regrouper, SealState};
 use super::reports::ReplicaReports;
 use super::room::{Fit, Room};
 
+/// For how many failure timeouts a suspected replica is kept if it has better links than the others.
+const MAX_REPRIEVE_TIMEOUTS: u32 = 8;
+
 /// The inputs from which a range's next step is computed.
 pub(super) struct StepContext<'a> {
     pub now: Instant,
@@ -186,12 +189,17 @@ impl StepContext<'_> {
     /// writes does not wait, and neither does a drone that takes its own ranges back.
     ///
     /// During a planned stop, moves wait too: the plan counts on a node that takes no ranges.
-    /// Stopping replicas serve for as long as they wait.
+    /// Stopping replicas serve for as long as they wait, and so do slow ones.
     pub fn needs_room(&self, shard: RangeId, chain: &Chain, joiner: NodeId) -> bool {
         if self.target.is_own(shard, chain, joiner) {
             return false;
         }
-        if self.has_only_stopping_replicas(chain) {
+        let is_avoided = |replica: &Replica| {
+            let is_slow =
+                self.liveness.links().is_slow(replica.node) || self.target.avoidance.has_poor_link(replica.node);
+            is_slow && !self.wants(shard, replica.node)
+        };
+        if self.has_only_stopping_replicas(chain) || chain.serving().any(is_avoided) {
             return true;
         }
         let stays = |replica: &&Replica| self.eligible.iter().any(|drone| drone.node == replica.node);
@@ -227,19 +235,28 @@ impl StepContext<'_> {
             let step = self.recover_without_silent_replicas(range, chain);
             return Some(step.unwrap_or(NextStep::Wait(WaitReason::Silent(silent.node))));
         }
-        self.drop_partitioned(range, chain).or_else(|| self.drop_failed(range, chain))
+        let step = self.drop_failed(range, chain).or_else(|| self.drop_partitioned(range, chain));
+        let reprieved = chain.serving().find(|replica| self.is_reprieved(chain, replica));
+        step.or(reprieved.map(|replica| NextStep::Wait(WaitReason::Silent(replica.node))))
     }
 
-    /// Drops a replica whose archive has failed, since it blocks writes. A serving one goes only if a healthy replica remains: when
-    /// all disks fill up together, dropping replicas would gain nothing. A head is dropped without a hand-over, because it may
-    /// never finish the pending writes that it cannot archive.
+    /// Drops a replica that is isolated or whose archive has failed, since it blocks writes. A serving one goes only if a healthy
+    /// replica remains: when all disks fill up together, dropping replicas would gain nothing. A head is dropped without a
+    /// hand-over, because it may never finish its pending writes.
     fn drop_failed(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
         let is_healthy = |replica: &Replica| {
-            self.is_reachable(replica) && self.liveness.is_healthy(replica.node, replica.incarnation)
+            self.is_reachable(replica)
+                && self.liveness.is_healthy(replica.node, replica.incarnation)
+                && !self.liveness.links().is_isolated(replica.node)
+        };
+        let fault = |node: NodeId| match self.has_failed_archive(node) {
+            true => Some("its archive has failed".to_owned()),
+            false => self.liveness.isolation(node),
         };
         let can_go = |replica: &&Replica| !replica.state.serves() || chain.serving().any(is_healthy);
-        let failed = chain.holders.iter().filter(|replica| self.has_failed_archive(replica.node)).rfind(can_go)?;
-        let cause = Cause::Lost { node: failed.node, evidence: "its archive has failed".into() };
+        let (failed, evidence) =
+            chain.holders.iter().rev().filter(can_go).find_map(|replica| Some((replica, fault(replica.node)?)))?;
+        let cause = Cause::Lost { node: failed.node, evidence: truncated(&evidence) };
         let step = NextStep::Change(Urgency::Lost, self.change(range, chain, without(chain, failed), cause));
         Some(if failed.state.serves() { self.once_vouched(range, chain, failed, None, step) } else { step })
     }
@@ -272,7 +289,19 @@ impl StepContext<'_> {
     /// Whether a replica can be dropped: it is dead or suspected by this commander itself, and another serving replica is reachable.
     fn may_drop(&self, chain: &Chain, lost: &Replica) -> bool {
         let certain = self.is_dead(lost) || self.liveness.suspicion(lost.node, lost.incarnation).is_some();
-        certain && self.vouchers(chain, lost).next().is_some()
+        certain && self.vouchers(chain, lost).next().is_some() && !self.is_reprieved(chain, lost)
+    }
+
+    /// Whether a suspected replica has better links than all that would remain (guard H2). This commander's own links are then at
+    /// fault, and it is about to hand over. Dropping the replica could leave the last copy on a node that nobody can copy it from.
+    fn is_reprieved(&self, chain: &Chain, lost: &Replica) -> bool {
+        let Some((since, _)) = self.liveness.suspicion(lost.node, lost.incarnation) else { return false };
+        let doubted = |replica: &Replica| self.liveness.doubted_links(self.dictionary, replica.node);
+        self.now.since(since) < self.dictionary.settings.timing.failure_timeout * MAX_REPRIEVE_TIMEOUTS
+            && lost.state.serves()
+            && !self.is_dead(lost)
+            && !self.liveness.has_exited(lost.node, lost.incarnation)
+            && self.vouchers(chain, lost).all(|other| doubted(other) > doubted(lost))
     }
 
     /// Returns `step` if a replica other than `lost` has confirmed that it serves the range in this epoch, after `since` and within
@@ -302,17 +331,20 @@ impl StepContext<'_> {
     }
 
     /// Drops one of two replicas that cannot reach each other. They block the chain, because the head needs a lease from every
-    /// replica (guard G12). The one further from the head goes, so a loading replica goes first.
+    /// replica (guard G12). A loading replica goes first, then the one with more links in doubt, then the one further from the head.
     fn drop_partitioned(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
         let timing = &self.dictionary.settings.timing;
         let partitioned = |a: &Replica, b: &Replica| self.liveness.are_partitioned(self.now, a.node, b.node, timing);
-        let (index, out) = chain.holders.iter().enumerate().skip(1).rev().find(|(index, replica)| {
+        let (index, later) = chain.holders.iter().enumerate().skip(1).rev().find(|(index, replica)| {
             self.is_reachable(replica)
                 && chain.holders[..*index].iter().any(|other| self.is_reachable(other) && partitioned(other, replica))
         })?;
-        let other = chain.holders[..index].iter().find(|other| self.is_reachable(other) && partitioned(other, out))?;
+        let earlier =
+            chain.holders[..index].iter().find(|other| self.is_reachable(other) && partitioned(other, later))?;
+        let doubted = |replica: &Replica| self.liveness.doubted_links(self.dictionary, replica.node);
+        let out = if later.state.serves() && doubted(earlier) > doubted(later) { earlier } else { later };
         let name = |replica: &Replica| self.dictionary.name_of(replica.node);
-        let evidence = truncated(&format!("{} and {} cannot reach each other", name(other), name(out)));
+        let evidence = truncated(&format!("{} and {} cannot reach each other", name(earlier), name(later)));
         let cause = Cause::Lost { node: out.node, evidence };
         let change = self.change(range, chain, without(chain, out), cause);
         let step = NextStep::Change(Urgency::Lost, change);

@@ -8,12 +8,15 @@ use keyval_messages::node::Trigger;
 
 use super::health::LINK_BROKEN;
 
+/// How the evidence against a node that runs, but is cut off from most others, begins.
+pub const ISOLATED: &str = "it has no usable link to most nodes";
+
 /// The cause in the evidence with which the commander suspects a node.
 pub fn of_suspicion(evidence: &str) -> Trigger {
     let reports = |reason: FailureReason| evidence.contains(reason.description());
     if reports(FailureReason::Stuck) {
         Trigger::Disk
-    } else if reports(FailureReason::Deaf) {
+    } else if reports(FailureReason::Deaf) || evidence.starts_with(ISOLATED) {
         Trigger::Link
     } else if reports(FailureReason::LinkBroken) || evidence.contains("peer port is now closed") {
         Trigger::Exited
@@ -34,7 +37,7 @@ pub fn silence_ms(evidence: &str) -> u64 {
 pub fn of_problem(text: &str) -> Option<Trigger> {
     if text.contains(ARCHIVE_FAILED) || text == "its archive has failed" {
         Some(Trigger::Archive)
-    } else if text.contains(LINK_BROKEN) || text.ends_with("cannot reach each other") {
+    } else if text.contains(LINK_BROKEN) || text.starts_with(ISOLATED) || text.ends_with("cannot reach each other") {
         Some(Trigger::Link)
     } else {
         text.starts_with("the disk has not finished a write").then_some(Trigger::Disk)

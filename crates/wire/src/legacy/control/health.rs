@@ -47,6 +47,7 @@ pub fn encode_liveness(message: LivenessMessage) -> HeartbeatMessage {
         LivenessMessage::Probed(id) => HeartbeatMessage::Probed(id),
         LivenessMessage::Report { about, incarnation, why } => HeartbeatMessage::Report { about, incarnation, why },
         LivenessMessage::Transferring { for_ms } => HeartbeatMessage::Transferring { for_ms },
+        LivenessMessage::Overloaded => unreachable!("no released input reports an overload"),
     }
 }
 
@@ -74,6 +75,7 @@ pub fn decode_liveness(message: HeartbeatMessage) -> LivenessMessage {
             forecast: None,
             indexed: None,
             all_indexed: None,
+            doubts: Vec::new(),
         }),
         HeartbeatMessage::Grant(grant) => LivenessMessage::Grant(grant),
         HeartbeatMessage::Probe(id) => LivenessMessage::Probe(id),

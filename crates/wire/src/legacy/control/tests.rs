@@ -86,6 +86,7 @@ fn health_problems_keep_both_forms() {
         forecast: None,
         indexed: None,
         all_indexed: None,
+        doubts: Vec::new(),
     }));
     assert_bytes(
         &message,

@@ -1,0 +1,167 @@
+//! Keeps the placement plan away from bad links and from unreliable nodes.
+//!
+//! The replicas of a range must reach each other. Every node forwards its clients' commands to the
+//! heads, so a head must be reachable from all nodes. What merely makes a range slow, or puts it at
+//! risk, is avoided only if that costs the range neither a copy nor a zone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyval_types::NodeId;
+
+use crate::dictionary::Dictionary;
+use crate::placement::Drone;
+use crate::poor_links::{Link, PoorLinks, is_usable, link};
+
+/// What a plan avoids, besides the drones that are not eligible.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Avoidance {
+    unusable: BTreeSet<Link>,
+    /// The unusable links and the slow ones.
+    poor: BTreeSet<Link>,
+    /// The nodes that should head no range.
+    unreliable: BTreeSet<NodeId>,
+}
+
+impl Avoidance {
+    /// The links of a node that is at fault are left out, so that it does not push the heads off the
+    /// nodes at their other ends.
+    pub fn new(links: &PoorLinks, unreliable: BTreeSet<NodeId>) -> Self {
+        let mut avoidance = Self { unreliable, ..Self::default() };
+        for ((one, other), symptom) in links.iter().filter(|_| links.has_sound_majority()) {
+            let is_excused = |node| if is_usable(symptom) { links.is_slow(node) } else { links.is_isolated(node) };
+            if is_excused(one) || is_excused(other) {
+                continue;
+            }
+            avoidance.poor.insert((one, other));
+            avoidance.unusable.extend((!is_usable(symptom)).then_some((one, other)));
+        }
+        avoidance
+    }
+
+    /// Whether some nodes cannot reach this one.
+    pub fn is_cut_off(&self, node: NodeId) -> bool {
+        degree(&self.unusable, node) > 0
+    }
+
+    /// Whether the plan may move ranges off this node because of one of its links.
+    pub fn has_poor_link(&self, node: NodeId) -> bool {
+        degree(&self.poor, node) > 0
+    }
+
+    /// Changes each range's planned replicas so that they reach each other, and puts the best head first.
+    pub fn apply(&self, plan: &mut [Vec<NodeId>], dictionary: &Dictionary, drones: &BTreeSet<NodeId>) {
+        if *self == Self::default() {
+            return;
+        }
+        let mut load: BTreeMap<NodeId, usize> = drones.iter().map(|node| (*node, 0)).collect();
+        plan.iter().flatten().for_each(|node| *load.entry(*node).or_default() += 1);
+        // The ranges of a shard stay together, so that no move waits for a split.
+        let mut choices = BTreeMap::new();
+        for ((range, chain), planned) in dictionary.ranges().zip(plan) {
+            let current: Vec<NodeId> = chain.holders.iter().map(|replica| replica.node).collect();
+            let chosen = choices.entry((dictionary.shard_id(range), planned.clone())).or_insert_with(|| {
+                // Replicas that have the range already come first, so that as little as possible is copied.
+                let position = |node: &NodeId| current.iter().position(|it| it == node).unwrap_or(usize::MAX);
+                let mut candidates: Vec<NodeId> = drones.iter().chain(&*planned).copied().collect();
+                candidates.sort_by_key(|node| (position(node), !planned.contains(node), load[node]));
+                let mut chosen = self.choose(planned, &candidates, dictionary);
+                self.put_head_first(&mut chosen, current.first().copied());
+                chosen
+            });
+            let added = chosen.iter().filter(|node| !planned.contains(node));
+            added.for_each(|node| *load.entry(*node).or_default() += 1);
+            planned.clone_from(chosen);
+        }
+    }
+
+    fn choose(&self, planned: &[NodeId], candidates: &[NodeId], dictionary: &Dictionary) -> Vec<NodeId> {
+        // If every drone has a slow link, as in a mesh of two sites, no placement is faster.
+        if self.poor != self.unusable && candidates.iter().any(|node| !self.has_poor_link(*node)) {
+            let fast = connected_replicas(&self.poor, planned, candidates, dictionary);
+            if fast.len() == planned.len() && zones_of(&fast, dictionary) >= zones_of(planned, dictionary) {
+                return fast;
+            }
+        }
+        connected_replicas(&self.unusable, planned, candidates, dictionary)
+    }
+
+    fn put_head_first(&self, replicas: &mut [NodeId], current_head: Option<NodeId>) {
+        let drawbacks =
+            |node: NodeId| (degree(&self.unusable, node), self.unreliable.contains(&node), degree(&self.poor, node));
+        let Some(planned_head) = replicas.first().copied() else { return };
+        // Of equal replicas, the planned head is preferred, unless it has drawbacks and would have to take over.
+        let preferred = if drawbacks(planned_head) == (0, false, 0) { Some(planned_head) } else { current_head };
+        let best = (0..replicas.len()).min_by_key(|at| (drawbacks(replicas[*at]), Some(replicas[*at]) != preferred));
+        replicas[..=best.expect("there is a replica")].rotate_right(1);
+    }
+}
+
+/// Removes the unwanted drones, as far as the present ones can hold as many copies in as many zones.
+pub(super) fn remove_unwanted(
+    drones: &mut Vec<Drone>,
+    dictionary: &Dictionary,
+    is_unwanted: impl Fn(NodeId) -> bool,
+    is_present: impl Fn(NodeId) -> bool,
+) {
+    let nodes = drones.iter().map(|drone| drone.node);
+    let (unwanted, mut kept): (Vec<NodeId>, Vec<NodeId>) = nodes.partition(|node| is_unwanted(*node));
+    // If most drones have trouble, the cause is a common one, and moves would only add to it.
+    if unwanted.len() > kept.len() {
+        return;
+    }
+    kept.retain(|node| is_present(*node));
+    let factor = usize::from(dictionary.settings.factor);
+    let capacity = |nodes: &[NodeId]| (nodes.len().min(factor), zones_of(nodes, dictionary).min(factor));
+    for node in unwanted {
+        let with_node = [&kept[..], &[node]].concat();
+        if capacity(&with_node) == capacity(&kept) {
+            drones.retain(|drone| drone.node != node);
+        } else {
+            kept = with_node;
+        }
+    }
+}
+
+/// The planned replicas if they avoid these links, and otherwise as many candidates as do. One of
+/// them has as few such links as any candidate, to be the head. A sole replica stays where it is.
+fn connected_replicas(
+    links: &BTreeSet<Link>,
+    planned: &[NodeId],
+    candidates: &[NodeId],
+    dictionary: &Dictionary,
+) -> Vec<NodeId> {
+    let reaches = |node: NodeId, others: &[NodeId]| others.iter().all(|other| !links.contains(&link(node, *other)));
+    let Some(head) = candidates.iter().copied().min_by_key(|node| degree(links, *node)) else { return Vec::new() };
+    let has_head = planned.iter().any(|node| degree(links, *node) == degree(links, head));
+    if planned.len() <= 1 || has_head && planned.iter().all(|node| reaches(*node, planned)) {
+        return planned.to_vec();
+    }
+    let mut chosen = vec![head];
+    for needs_new_zone in [true, false] {
+        for node in candidates.iter().copied() {
+            if chosen.len() == planned.len() || chosen.contains(&node) || !reaches(node, &chosen) {
+                continue;
+            }
+            let zones = zones_of(&chosen, dictionary);
+            chosen.push(node);
+            if needs_new_zone && zones_of(&chosen, dictionary) == zones {
+                chosen.pop();
+            }
+        }
+    }
+    chosen
+}
+
+/// How many of these links end at a node.
+fn degree(links: &BTreeSet<Link>, node: NodeId) -> usize {
+    links.iter().filter(|(one, other)| [*one, *other].contains(&node)).count()
+}
+
+/// The number of zones that these nodes are in. A node without a zone counts as one of its own.
+fn zones_of(nodes: &[NodeId], dictionary: &Dictionary) -> usize {
+    let zone = |node: &NodeId| match dictionary.member(*node).map(|member| member.zone()) {
+        Some(zone) if !zone.is_empty() => (zone, None),
+        _ => ("", Some(*node)),
+    };
+    nodes.iter().map(zone).collect::<BTreeSet<_>>().len()
+}

@@ -1,0 +1,87 @@
+//! Hands the leadership to a voter that reaches more nodes (guard H3 in docs/internals/protocol.md).
+//!
+//! Only the commander sends the Raft log. A node that reaches every node but the commander would
+//! keep routing by an old dictionary, and a commander with bad links would repair nothing in time.
+
+use std::collections::BTreeMap;
+
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::ownership::Role;
+use keyval_types::{Instant, NodeId};
+
+use super::liveness::Liveness;
+use crate::dictionary::Dictionary;
+use crate::election::Published;
+use crate::heartbeat::{SMALL_MESH, reconnect_time};
+
+/// For how many failure timeouts another voter must have been better connected. A node that has
+/// just failed does not do so for all others at the same moment.
+const PATIENCE_TIMEOUTS: u32 = 2;
+
+/// Watches whether another voter would be the better commander.
+#[derive(Debug, Default)]
+pub(super) struct Leadership {
+    /// Since when one has been, or since the last attempt to hand over.
+    outdone_since: Option<Instant>,
+    /// The nodes that nobody has reached lately, and until when they may be reconnecting. The links
+    /// to them speak against no voter.
+    absent: BTreeMap<NodeId, Instant>,
+}
+
+impl Leadership {
+    /// The voter to hand over to now, if any.
+    pub fn successor(
+        &mut self,
+        now: Instant,
+        me: NodeId,
+        published: &Published,
+        liveness: &Liveness,
+    ) -> Option<NodeId> {
+        let dictionary = &published.dictionary;
+        // In a large mesh the nodes watch different links, so their doubts cannot be compared.
+        if dictionary.roster.len() > SMALL_MESH || planted::is(Bug::CommanderStays) {
+            return None;
+        }
+        self.note_absent_nodes(now, me, dictionary, liveness);
+        let Some(better) = self.better_voter(me, published, liveness) else {
+            self.outdone_since = None;
+            return None;
+        };
+        let patience = dictionary.settings.timing.failure_timeout * PATIENCE_TIMEOUTS;
+        if now.since(*self.outdone_since.get_or_insert(now)) < patience {
+            return None;
+        }
+        self.outdone_since = Some(now);
+        Some(better)
+    }
+
+    fn note_absent_nodes(&mut self, now: Instant, me: NodeId, dictionary: &Dictionary, liveness: &Liveness) {
+        self.absent.retain(|_, until| now < *until);
+        let nodes = || dictionary.roster.keys().copied();
+        let is_absent = |node: &NodeId| nodes().all(|other| other == *node || liveness.is_doubted(other, *node));
+        let until = now + reconnect_time(&dictionary.settings.timing);
+        self.absent.extend(nodes().filter(|node| *node != me).filter(is_absent).map(|node| (node, until)));
+    }
+
+    fn better_voter(&self, me: NodeId, published: &Published, liveness: &Liveness) -> Option<NodeId> {
+        let dictionary = &published.dictionary;
+        let drawbacks = |node: NodeId| {
+            let others = dictionary.roster.keys().filter(|other| **other != node && !self.absent.contains_key(other));
+            (others.filter(|other| liveness.is_doubted(node, **other)).count(), liveness.links().is_slow(node))
+        };
+        let own = drawbacks(me);
+        if own == (0, false) {
+            return None;
+        }
+        let voters = published.seats.voters.iter().filter_map(|voter| dictionary.member(*voter));
+        let candidates = voters.filter(|member| {
+            let node = &member.node;
+            let stays = !member.drains && !dictionary.is_stopping(node.id);
+            let is_present =
+                liveness.is_confirmed_alive(node.id, node.incarnation) && !self.absent.contains_key(&node.id);
+            node.role == Role::Drone && stays && is_present
+        });
+        let best = candidates.map(|member| member.node.id).min_by_key(|node| drawbacks(*node))?;
+        (drawbacks(best) < own).then_some(best)
+    }
+}

@@ -1,0 +1,163 @@
+//! Makes a node that has failed wait before it heads ranges again, longer after each failure (guard
+//! H4 in docs/internals/protocol.md).
+//!
+//! The node becomes a replica again at once, because a missing copy is the greater risk. But a
+//! replica that stalls blocks writes too. So a node that fails again during its wait is replaced by
+//! other drones, if there are enough. Nothing here is replicated: a new commander counts afresh.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use keyval_types::{Incarnation, Instant, NodeId, Timing};
+
+/// The wait after a first failure in failure timeouts, and its growth with each further one.
+const FIRST_WAIT_TIMEOUTS: u32 = 10;
+const GROWTH: u32 = 3;
+
+/// The longest wait, in failure timeouts. A node's failures are forgotten once it has been well for
+/// this long after its wait.
+pub(super) const MAX_WAIT_TIMEOUTS: u32 = 1_200;
+
+/// The nodes that have failed lately.
+#[derive(Debug)]
+pub(super) struct Probations {
+    max_wait_timeouts: u32,
+    records: BTreeMap<NodeId, Record>,
+}
+
+#[derive(Debug)]
+struct Record {
+    failures: u32,
+    /// Whether the last failure began during the wait after the one before.
+    is_relapse: bool,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Failing(Incarnation),
+    WaitingUntil(Instant),
+    WellSince(Instant),
+}
+
+impl Default for Probations {
+    fn default() -> Self {
+        Self::new(MAX_WAIT_TIMEOUTS)
+    }
+}
+
+impl Probations {
+    pub fn new(max_wait_timeouts: u32) -> Self {
+        Self { max_wait_timeouts, records: BTreeMap::new() }
+    }
+
+    /// Takes a node's current condition. Returns whether its wait has begun or ended.
+    pub fn update(
+        &mut self,
+        now: Instant,
+        (node, incarnation): (NodeId, Incarnation),
+        is_failing: bool,
+        timing: &Timing,
+    ) -> bool {
+        let longest = timing.failure_timeout * self.max_wait_timeouts;
+        let Some(record) = self.records.get_mut(&node) else {
+            let first = Record { failures: 1, is_relapse: false, state: State::Failing(incarnation) };
+            self.records.extend(is_failing.then_some((node, first)));
+            return false;
+        };
+        let before = record.state;
+        match before {
+            State::Failing(_) if is_failing => {}
+            State::Failing(failed) => {
+                // A new process has left the cause behind, unless it fails too.
+                let failures = record.failures - u32::from(failed != incarnation);
+                record.state = State::WaitingUntil(now + wait_after(failures, timing).min(longest));
+            }
+            State::WaitingUntil(_) | State::WellSince(_) if is_failing => {
+                record.failures += 1;
+                record.is_relapse = matches!(before, State::WaitingUntil(until) if now < until);
+                record.state = State::Failing(incarnation);
+            }
+            State::WaitingUntil(until) if now >= until => {
+                record.is_relapse = false;
+                record.state = State::WellSince(now);
+            }
+            State::WellSince(since) if now.since(since) >= longest => {
+                self.records.remove(&node);
+                return false;
+            }
+            State::WaitingUntil(_) | State::WellSince(_) => {}
+        }
+        record.state != before
+    }
+
+    /// Whether a node is back, but should head no range yet.
+    pub fn is_waiting(&self, now: Instant, node: NodeId) -> bool {
+        let record = self.records.get(&node);
+        record.is_some_and(|record| matches!(record.state, State::WaitingUntil(until) if now < until))
+    }
+
+    /// Whether a node keeps failing, so that it should hold no range either.
+    pub fn has_relapsed(&self, node: NodeId) -> bool {
+        self.records.get(&node).is_some_and(|record| record.is_relapse)
+    }
+
+    /// Forgets the failures of the nodes for which `is_kept` is false.
+    pub fn retain(&mut self, is_kept: impl Fn(NodeId) -> bool) {
+        self.records.retain(|node, _| is_kept(*node));
+    }
+}
+
+fn wait_after(failures: u32, timing: &Timing) -> Duration {
+    let Some(earlier) = failures.checked_sub(1) else { return Duration::ZERO };
+    timing.failure_timeout.saturating_mul(FIRST_WAIT_TIMEOUTS.saturating_mul(GROWTH.saturating_pow(earlier)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NODE: NodeId = NodeId(1);
+
+    /// Fails the node at `second` as one incarnation, and returns it as another a second later.
+    /// Returns its wait in seconds, and whether it has relapsed.
+    fn fail(probations: &mut Probations, second: u64, failed: u64, returned: u64) -> (usize, bool) {
+        let at = |second| Instant(0) + Duration::from_secs(second);
+        let timing = Timing::default();
+        probations.update(at(second), (NODE, Incarnation(failed)), true, &timing);
+        probations.update(at(second + 1), (NODE, Incarnation(returned)), false, &timing);
+        let wait = (second + 1..).take_while(|second| probations.is_waiting(at(*second), NODE)).count();
+        (wait, probations.has_relapsed(NODE))
+    }
+
+    #[test]
+    fn the_wait_grows_with_each_failure_up_to_a_limit() {
+        let mut probations = Probations::default();
+        let waits: Vec<usize> = (0..7).map(|count| fail(&mut probations, count * 3, 1, 1).0).collect();
+        assert_eq!(waits, [5, 15, 45, 135, 405, 600, 600]);
+    }
+
+    #[test]
+    fn only_a_failure_during_the_wait_is_a_relapse() {
+        let mut probations = Probations::default();
+        assert_eq!([0, 10, 20].map(|second| fail(&mut probations, second, 1, 1).1), [false, false, true]);
+    }
+
+    #[test]
+    fn a_first_restart_costs_no_wait() {
+        let mut probations = Probations::default();
+        assert_eq!(fail(&mut probations, 0, 1, 2), (0, false));
+        assert_eq!(fail(&mut probations, 3, 2, 3), (5, false));
+    }
+
+    #[test]
+    fn old_failures_are_forgotten() {
+        let mut probations = Probations::default();
+        fail(&mut probations, 0, 1, 1);
+        for second in [10, 700] {
+            let now = Instant(0) + Duration::from_secs(second);
+            probations.update(now, (NODE, Incarnation(1)), false, &Timing::default());
+        }
+        assert_eq!(fail(&mut probations, 701, 1, 1), (5, false));
+    }
+}
