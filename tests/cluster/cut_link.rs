@@ -1,4 +1,5 @@
-//! One link is cut, and everybody still reaches everybody over a third one: that is no reason for an election.
+//! One link is cut, and everybody still reaches everybody over a third one: that is no reason for an election. If the
+//! commander is one end of the link, it hands over once, to a node that reaches both ends.
 //!
 //! A machine or a disk that stands still is one. Where that was seen, a cut says nothing, and is made again.
 
@@ -27,7 +28,7 @@ const CUTS: [&[(usize, usize)]; 3] = [&[(0, 1), (1, 0)], &[(1, 0)], &[(1, 2), (2
 
 #[test]
 #[ignore = "alone: make test-long"]
-fn one_cut_link_never_changes_the_term() {
+fn one_cut_link_causes_no_election() {
     let mesh = Mesh::of(Plan::of(NODES, 2).with_faults(3));
     let ruler = Ruler::lay().with_disk(mesh.folder());
     let siege = Siege::lay(&mesh, KEYS);
@@ -35,8 +36,13 @@ fn one_cut_link_never_changes_the_term() {
     for directions in CUTS {
         loop {
             let start = Instant::now();
-            let after = cut_and_mend(&mesh, rule, directions);
-            if after == rule {
+            let (ends, after) = cut_and_mend(&mesh, rule, directions);
+            let is_expected = match ends.contains(&rule.0) {
+                true => !ends.contains(&after.0) && after.1 == rule.1 + 1,
+                false => after == rule,
+            };
+            if is_expected {
+                rule = after;
                 break;
             }
             // Who takes over does so within two seconds.
@@ -52,21 +58,22 @@ fn one_cut_link_never_changes_the_term() {
     account.check();
 }
 
-/// Gives the first commander and term other than these that a node named, or these.
-fn cut_and_mend(mesh: &Mesh, rule: (usize, u64), directions: &[(usize, usize)]) -> (usize, u64) {
+/// Gives the ends of the link, and the commander of the highest term that a node named, with that term.
+fn cut_and_mend(mesh: &Mesh, rule: (usize, u64), directions: &[(usize, usize)]) -> ([usize; 2], (usize, u64)) {
     let (commander, _) = rule;
     let places: Vec<usize> = [commander].into_iter().chain(mesh.others(commander)).collect();
     let proxy = mesh.proxy.as_ref().expect("this mesh has one");
     for (from, to) in directions {
         proxy.set(places[*from], places[*to], Weather { cut: true, ..Weather::default() });
     }
-    let (start, mut other) = (Instant::now(), None);
-    while start.elapsed() < LAST && other.is_none() {
-        // Who has lost the commander may name nobody, but never another.
-        other = ALL.into_iter().filter_map(|node| mesh.commander_seen_by(node)).find(|seen| *seen != rule);
+    let (start, mut seen) = (Instant::now(), vec![rule]);
+    while start.elapsed() < LAST {
+        seen.extend(ALL.into_iter().filter_map(|node| mesh.commander_seen_by(node)));
         std::thread::sleep(Duration::from_millis(10)); // polling interval
     }
     proxy.heal();
     mesh.until_well(commander, NODES, Duration::from_secs(60));
-    other.unwrap_or_else(|| mesh.commander(&ALL))
+    seen.push(mesh.commander(&ALL));
+    let newest = seen.into_iter().max_by_key(|(_, term)| *term).expect("the first commander is in the list");
+    ([places[directions[0].0], places[directions[0].1]], newest)
 }
