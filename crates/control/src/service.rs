@@ -38,9 +38,9 @@ pub struct Outcomes {
 /// Watches the outcomes of one node's commands.
 #[derive(Debug)]
 pub struct ServiceMonitor {
-    /// When a read of the monitor last succeeded.
+    /// When a read of the monitor or a client's command last succeeded.
     last_success: Instant,
-    /// Whether one has failed since.
+    /// Whether the monitor's latest read has failed.
     has_failed: bool,
     /// The range of that success, until it is read again.
     served_range: Option<RangeId>,
@@ -90,6 +90,10 @@ impl ServiceMonitor {
     pub fn on_outcomes(&mut self, now: Instant, totals: Outcomes, timing: &Timing) {
         if totals.failed > self.totals.failed {
             self.failures.push_back((now, totals));
+        }
+        // On an overloaded node the monitor's reads may time out while clients are served.
+        if totals.served > self.totals.served {
+            self.last_success = now;
         }
         self.totals = totals;
         self.failures.retain(|(at, _)| now.since(*at) < timing.failure_timeout * WINDOW_TIMEOUTS);
@@ -186,6 +190,15 @@ mod tests {
         assert_eq!(monitor.problem(at(30_000), &timing), None);
         monitor.on_read(at(30_000), RangeId(1), false);
         assert_eq!(monitor.problem(at(30_000), &timing), failing(true));
+    }
+
+    #[test]
+    fn a_node_that_serves_clients_is_not_failing() {
+        let timing = Timing::default();
+        let mut monitor = ServiceMonitor::new(at(0));
+        monitor.on_outcomes(at(9_000), Outcomes { served: 5, failed: 0 }, &timing);
+        monitor.on_read(at(9_100), RangeId(1), false);
+        assert_eq!(monitor.problem(at(9_500), &timing), None);
     }
 
     #[test]

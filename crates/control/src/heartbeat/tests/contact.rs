@@ -48,12 +48,12 @@ fn a_node_that_only_replies_to_probes_is_not_suspected() {
 }
 
 #[test]
-fn a_link_to_a_running_node_is_broken_once_it_has_had_time_to_reconnect() {
-    let node = run_without_shared_chain(30, false);
+fn a_link_to_a_running_node_is_broken_after_three_failure_timeouts() {
+    let node = run_without_shared_chain(14, false);
     assert_eq!(observed(&node, THREE).standing, MemberState::Suspect);
     assert!(node.machine.link_problems(node.now).is_empty());
 
-    let mut node = run_without_shared_chain(40, false);
+    let mut node = run_without_shared_chain(18, false);
     assert_eq!(
         node.machine.link_problems(node.now),
         [HealthProblem::BrokenLink(observed(&node, THREE).node.name.clone())]

@@ -44,6 +44,9 @@ pub fn candidate(id: u64, incarnation: u64) -> NodeDescriptor {
     }
 }
 
+/// Short enough for [`TestMesh::settle`] to wait out.
+const MAX_PROBATION_TIMEOUTS: u32 = 30;
+
 /// One node: its `Ownership` state machine and the state of its fake stores.
 pub struct FakeNode {
     machine: Ownership,
@@ -237,7 +240,8 @@ impl TestMesh {
 
     pub fn start_as(&mut self, candidate: NodeDescriptor) {
         let (id, incarnation) = (candidate.id, candidate.incarnation);
-        let mut machine = Ownership::new(candidate, id.0).with_mesh(MeshId(7));
+        let mut machine =
+            Ownership::new(candidate, id.0).with_mesh(MeshId(7)).with_max_probation(MAX_PROBATION_TIMEOUTS);
         if let Some(workers) = self.workers {
             machine = machine.with_regrouping(workers);
         }
@@ -359,12 +363,18 @@ impl TestMesh {
             let since = |fake: &FakeNode| self.now.since(fake.silent_since.max(self.elected_at));
             let waits =
                 self.nodes.values().any(|it| !it.up && it.has_memory() && since(it) < repair_after + SUSPECT_AFTER);
-            quiet = if self.applied == before && !waits { quiet + 1 } else { 0 };
+            quiet = if self.applied == before && !waits && !self.has_waiting_node() { quiet + 1 } else { 0 };
             if quiet >= 30 {
                 return;
             }
         }
         panic!("the mesh does not settle: {:?}", self.events.iter().rev().take(5).collect::<Vec<_>>());
+    }
+
+    /// Whether a node that has failed still waits to head ranges.
+    pub fn has_waiting_node(&self) -> bool {
+        let leader = self.nodes[&self.commander].machine.leader.as_ref();
+        leader.is_some_and(|leader| self.nodes.keys().any(|node| leader.probations.is_waiting(self.now, *node)))
     }
 
     pub fn run(&mut self, span: Duration) {
@@ -713,6 +723,16 @@ impl TestMesh {
 
     /// Asserts that every range is fully replicated and served, that no move is in progress, and that each node has its share.
     pub fn assert_balanced(&self, ids: &[u64]) {
+        self.assert_replicas_balanced(ids);
+        let share = usize::from(RANGES) / ids.len();
+        for id in ids {
+            let headed = self.headed(*id);
+            assert!(headed.abs_diff(share) <= 1, "n{id} heads {headed} of {share}");
+        }
+    }
+
+    /// The same, whichever replicas are the heads.
+    pub fn assert_replicas_balanced(&self, ids: &[u64]) {
         let factor = usize::from(self.dictionary.settings.factor).min(ids.len());
         for (range, chain) in self.dictionary.ranges() {
             assert_eq!(chain.holders.len(), factor, "range {range}: {chain:?}");
@@ -721,8 +741,7 @@ impl TestMesh {
         assert_eq!(self.dictionary.unserved_count(), 0);
         let share = usize::from(RANGES) / ids.len();
         for id in ids {
-            let (headed, held) = (self.headed(*id), self.held(*id));
-            assert!(headed.abs_diff(share) <= 1, "n{id} heads {headed} of {share}");
+            let held = self.held(*id);
             assert!(held.abs_diff(share * factor) <= factor, "n{id} holds {held} of {}", share * factor);
         }
     }

@@ -33,8 +33,12 @@ fn assert_urgent_until_balanced(mesh: &mut TestMesh, ids: &[u64]) {
         assert!(mesh.now < deadline, "the urgency does not end");
         mesh.beat();
     }
-    mesh.assert_balanced(ids);
+    mesh.assert_replicas_balanced(ids);
     assert_eq!(prospect(mesh), None);
+    if mesh.has_waiting_node() {
+        mesh.settle();
+    }
+    mesh.assert_balanced(ids);
 }
 
 #[test]
