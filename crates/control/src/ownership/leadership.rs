@@ -23,8 +23,8 @@ const PATIENCE_TIMEOUTS: u32 = 2;
 pub(super) struct Leadership {
     /// Since when one has been, or since the last attempt to hand over.
     outdone_since: Option<Instant>,
-    /// The nodes that nobody has reached lately, and until when they may be reconnecting. The links
-    /// to them speak against no voter.
+    /// The nodes that this one has not reached since nobody did, and until when they may be
+    /// reconnecting. The links to them speak against no voter.
     absent: BTreeMap<NodeId, Instant>,
 }
 
@@ -56,7 +56,7 @@ impl Leadership {
     }
 
     fn note_absent_nodes(&mut self, now: Instant, me: NodeId, dictionary: &Dictionary, liveness: &Liveness) {
-        self.absent.retain(|_, until| now < *until);
+        self.absent.retain(|node, until| now < *until && liveness.is_doubted(me, *node));
         let nodes = || dictionary.roster.keys().copied();
         let is_absent = |node: &NodeId| nodes().all(|other| other == *node || liveness.is_doubted(other, *node));
         let until = now + reconnect_time(&dictionary.settings.timing);

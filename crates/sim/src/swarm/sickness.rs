@@ -29,6 +29,10 @@ use crate::world::{RequestOutcome, Requester, World};
 const SERVED_WITHIN_TIMEOUTS: u32 = 10;
 const EPISODE_TIMEOUTS: u32 = 30;
 
+/// A node that has recovered may pass its health check for this many failure timeouts before a
+/// client succeeds, because the commands under way must end first.
+const RECOVERY_TIMEOUTS: u32 = 5;
+
 /// Each node has this many clients during an episode, which write one key each.
 const CLIENTS: usize = 6;
 
@@ -173,6 +177,8 @@ struct Observer {
     next_reads: Instant,
     /// The ids and ranges of the monitor's unanswered reads.
     reads: Vec<(u64, RangeId)>,
+    /// When the node last failed its health check, or did not run.
+    last_unhealthy: Time,
 }
 
 /// A client that writes one key again and again.
@@ -193,7 +199,14 @@ impl Observer {
             last_outcome: None,
         };
         let clients = (0..CLIENTS).map(writer).collect();
-        Self { host, clients, monitor: ServiceMonitor::new(now), next_reads: now, reads: Vec::new() }
+        Self {
+            host,
+            clients,
+            monitor: ServiceMonitor::new(now),
+            next_reads: now,
+            reads: Vec::new(),
+            last_unhealthy: world.now(),
+        }
     }
 
     /// Collects the outcomes that have arrived. Returns whether no write is left.
@@ -234,21 +247,26 @@ impl Observer {
         }
     }
 
-    fn check(&self, world: &mut World, timeout: Duration, must_be_served: bool) {
-        let now = world.now();
-        let is_starved = |client: &&Writer| now.since(client.last_success) > timeout * SERVED_WITHIN_TIMEOUTS;
-        let Some(starved) = self.clients.iter().find(is_starved) else { return };
+    fn passes_health_check(&self, world: &World) -> bool {
         let place = &world.places[self.host.0];
-        let what =
-            format!("no write of {} on {} succeeds; the last got {:?}", starved.key, place.name, starved.last_outcome);
-        let serves_nobody = self.clients.iter().all(|client| is_starved(&client)) && recovery::can_write(world);
         let clock = world.clock(self.host).instant;
         let problem = self.monitor.problem(clock, &world.current_settings().timing);
-        let passes =
-            place.runs() && place.node.as_ref().is_some_and(|it| it.health_obstacles(clock, problem).is_empty());
+        place.runs() && place.node.as_ref().is_some_and(|node| node.health_obstacles(clock, problem).is_empty())
+    }
+
+    fn check(&mut self, world: &mut World, timeout: Duration, must_be_served: bool) {
+        let now = world.now();
+        if !self.passes_health_check(world) {
+            self.last_unhealthy = now;
+        }
+        let is_starved = |client: &&Writer| now.since(client.last_success) > timeout * SERVED_WITHIN_TIMEOUTS;
+        let Some(starved) = self.clients.iter().find(is_starved) else { return };
+        let name = &world.places[self.host.0].name;
+        let what = format!("no write of {} on {name} succeeds; the last got {:?}", starved.key, starved.last_outcome);
+        let serves_nobody = self.clients.iter().all(|client| is_starved(&client)) && recovery::can_write(world);
         if must_be_served {
             world.checkers.violate(now, "served_meanwhile", what);
-        } else if serves_nobody && passes {
+        } else if serves_nobody && now.since(self.last_unhealthy) > timeout * RECOVERY_TIMEOUTS {
             world.checkers.violate(now, "honest_health", format!("{what}, and yet the node passes its health check"));
         }
     }
