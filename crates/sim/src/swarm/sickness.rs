@@ -2,7 +2,7 @@
 //!
 //! - `served_meanwhile`: if the other nodes can hold the copies, their clients succeed within ten
 //!   failure timeouts, whatever one node and its links do.
-//! - `honest_health`: a node on which no command has succeeded for that long fails its health check.
+//! - `honest_health`: a node on which all commands have failed for that long fails its health check.
 //!
 //! The rules are checked in an episode at the start of a run, from a balanced mesh, because a
 //! second fault may take the last sound copy. Later the same faults mix with all others.
@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::service::ServiceMonitor;
+use keyval_control::service::{Outcomes, ServiceMonitor};
 use keyval_messages::client::Reply;
 use keyval_messages::peer::Lane;
 use keyval_types::{Instant, RangeId};
@@ -173,6 +173,7 @@ pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis) {
 struct Observer {
     host: Host,
     clients: Vec<Writer>,
+    totals: Outcomes,
     monitor: ServiceMonitor,
     next_reads: Instant,
     /// The ids and ranges of the monitor's unanswered reads.
@@ -186,6 +187,7 @@ struct Writer {
     key: String,
     request: Option<u64>,
     last_success: Time,
+    failures_in_a_row: u32,
     last_outcome: Option<RequestOutcome>,
 }
 
@@ -196,12 +198,14 @@ impl Observer {
             key: format!("sick:{}", random.r#gen::<u16>()),
             request: None,
             last_success: world.now(),
+            failures_in_a_row: 0,
             last_outcome: None,
         };
         let clients = (0..CLIENTS).map(writer).collect();
         Self {
             host,
             clients,
+            totals: Outcomes::default(),
             monitor: ServiceMonitor::new(now),
             next_reads: now,
             reads: Vec::new(),
@@ -215,6 +219,11 @@ impl Observer {
             let Some((at, outcome)) = client.request.and_then(|id| world.take_outcome(id)) else { continue };
             if matches!(outcome, RequestOutcome::Reply(Reply::Simple(_))) {
                 client.last_success = at;
+                client.failures_in_a_row = 0;
+                self.totals.served += 1;
+            } else {
+                client.failures_in_a_row += 1;
+                self.totals.failed += 1;
             }
             client.request = None;
             client.last_outcome = Some(outcome);
@@ -241,6 +250,7 @@ impl Observer {
             place.node.as_ref().and_then(|node| node.known()).filter(|_| place.runs() && now >= self.next_reads);
         let Some(published) = known.cloned() else { return };
         self.next_reads = now + timeout;
+        self.monitor.on_outcomes(now, self.totals, &published.dictionary.settings.timing);
         for request in self.monitor.next_reads(&published.dictionary) {
             let range = request.range;
             self.reads.push((world.send_request(self.host, request, PATIENCE), range));
@@ -263,7 +273,9 @@ impl Observer {
         let Some(starved) = self.clients.iter().find(is_starved) else { return };
         let name = &world.places[self.host.0].name;
         let what = format!("no write of {} on {name} succeeds; the last got {:?}", starved.key, starved.last_outcome);
-        let serves_nobody = self.clients.iter().all(|client| is_starved(&client)) && recovery::can_write(world);
+        // A command that only waits has not failed yet, and one failure may be that of a failover.
+        let keeps_failing = |client: &Writer| is_starved(&client) && client.failures_in_a_row >= 2;
+        let serves_nobody = self.clients.iter().all(keeps_failing) && recovery::can_write(world);
         if must_be_served {
             world.checkers.violate(now, "served_meanwhile", what);
         } else if serves_nobody && now.since(self.last_unhealthy) > timeout * RECOVERY_TIMEOUTS {
