@@ -31,6 +31,7 @@ pub mod pubsub;
 pub mod replies;
 pub mod request;
 pub mod response;
+pub mod rewind;
 pub mod scripts;
 pub mod shard_log;
 mod shared_causes;

@@ -73,6 +73,7 @@ mod rejoin;
 mod releases;
 mod repair;
 mod reports;
+mod returning_head;
 mod roster;
 mod ruler;
 mod s3;

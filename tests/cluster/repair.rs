@@ -297,7 +297,7 @@ fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce()
 }
 
 /// Writes `keys` keys through the first node.
-fn fill(mesh: &Mesh, node: usize, keys: usize, name: impl Fn(usize) -> String, value: &str) {
+pub fn fill(mesh: &Mesh, node: usize, keys: usize, name: impl Fn(usize) -> String, value: &str) {
     let mut client = Client::connect(&mesh.nodes[node].client, Duration::from_secs(30)).expect("the node accepts it");
     for first in (0..keys).step_by(PIPELINE) {
         let some = first..keys.min(first + PIPELINE);

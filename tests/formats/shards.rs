@@ -1,10 +1,11 @@
-//! What feature level 10 sends and stores for shards.
+//! What nodes send and store for shards.
 
 use keyval_control::dictionary::Dictionary;
 use keyval_control::spread::Spread;
-use keyval_messages::chain::{ChainFrame, ChainMessage, Write};
+use keyval_messages::chain::{ChainFrame, ChainMessage, Change, Write};
 use keyval_messages::node::{ControlMessage, NodeMessage, Proposal, Regroup, ShardMessage};
 use keyval_messages::request::{RangeRequest, RelayMessage};
+use keyval_messages::rewind::{ChangedRecords, Divergence, Patch, RewindFrame, RewindMessage};
 use keyval_messages::watches::{WatchHandover, WatchedKey, WatchedKeys};
 use keyval_messages::writes::{Ending, Target};
 use keyval_types::{FeatureLevel, RangeId};
@@ -22,6 +23,19 @@ fn forward() -> ChainFrame {
     let writes =
         pack(&[write.clone(), write, Write { changes: Vec::new(), recipe: None }]).with_targets(targets.into());
     chain(ChainMessage::Forward { previous: STAMP, writes })
+}
+
+#[test]
+fn rewinds_keep_their_bytes() {
+    let listed = ChangedRecords::Listed { keys: vec![KEY], elements: vec![DATA] };
+    let changed = vec![(RANGE, listed), (RangeId(301), ChangedRecords::All)];
+    let divergence = Divergence { applied: STAMP, common: STAMP, ranges: changed };
+    let ranges = vec![(RANGE, vec![Change::Delete(KEY)])];
+    let patch = Patch { streaming: 2, applied: STAMP, common: STAMP, until: STAMP, stamps: vec![STAMP], ranges };
+    let messages =
+        variants!(RewindMessage: History(vec![STAMP]), Divergence(Some(Box::new(divergence))), Patch(Box::new(patch)));
+    let frames = wrap(messages, |message| NodeMessage::Rewind(RewindFrame { shard: RANGE, epoch: EPOCH, message }));
+    Golden::open("rewinds.txt").check(frames, frame, read).finish();
 }
 
 #[test]

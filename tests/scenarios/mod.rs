@@ -7,6 +7,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use keyval_faults::planted::{Bug, plant_in_thread};
+use keyval_sim::script::InteractiveScenario;
+
 test_each_file::test_each_path! { for ["txt"] in "./tests/scenarios" => story }
 
 fn story([path]: [&Path; 1]) {
@@ -54,4 +57,21 @@ fn a_power_cut_takes_what_the_mode_says_and_no_more() {
         assert!(outlives_a_power_cut("behind", seed, 200), "behind, seed {seed}");
     }
     assert!(!outlives_a_power_cut("behind", 1, 0), "a loss would not be noticed");
+}
+
+#[test]
+fn the_checkers_find_the_planted_bugs_of_returning_replicas() {
+    let rewind = include_str!("chain/deposed_head_is_rewound.txt");
+    let full_copy = include_str!("chain/old_copy_outlives_a_full_copy.txt");
+    for (bug, scenario, checker) in [
+        (Bug::NeverRewound, rewind, "rewinds"),
+        (Bug::PatchIgnored, rewind, "rewinds"),
+        (Bug::OldCopyDropped, full_copy, "old_copies"),
+    ] {
+        plant_in_thread(Some(bug));
+        let (commands, _) = scenario.split_once("\n---\n").expect("a scenario has its output");
+        let error = InteractiveScenario::default().run_script(commands).err();
+        plant_in_thread(None);
+        assert!(error.as_ref().is_some_and(|error| error.contains(checker)), "{bug:?}: {error:?}");
+    }
 }

@@ -1,8 +1,9 @@
-//! What a node reads from a store for its operators: the flushed keys, and the recent delays.
+//! What a node reads from a store for its operators: the flushed keys, and the recent delays. Also what
+//! the simulator checks about full copies.
 
 use std::time::Duration;
 
-use keyval_types::Instant;
+use keyval_types::{Instant, RangeId, Stamp};
 
 pub use crate::chain::context::delays::{Delay, MIN_DELAY};
 pub use crate::chain::context::flushed::Flushed;
@@ -24,4 +25,19 @@ pub fn flushed(store: &Store) -> &Flushed {
 /// What the commands of the store's shards have recently waited for.
 pub fn delays(store: &Store) -> impl Iterator<Item = Delay> {
     store.shared.delays.recent.iter().copied()
+}
+
+/// Whether the store has a complete copy of each range of this range's shard, old or new.
+pub fn keeps_shard(store: &Store, range: RangeId) -> bool {
+    store.replica(range).is_some_and(|it| it.replication.ranges().iter().all(|range| it.replication.keeps(*range)))
+}
+
+/// Whether a memory limit may make the store give up an old copy.
+pub fn has_memory_limit(store: &Store) -> bool {
+    !store.shared.memory.policies().limits().is_empty()
+}
+
+/// Whether a copy that ends with `applied` has recently parted from the store's log of the range.
+pub fn is_divergent(store: &Store, range: RangeId, applied: Stamp) -> bool {
+    store.replica(range).is_some_and(|replica| replica.replication.is_divergent(applied))
 }

@@ -123,6 +123,9 @@ impl Machine for Store {
                 let shard = handover.shard;
                 self.with(now, shard, effects, |replica, ctx| replica.on_watches((from, incarnation), handover, ctx));
             }
+            Input::Rewind { from, incarnation, frame } => self.with(now, frame.shard, effects, |replica, ctx| {
+                replica.replication.on_rewind_frame(&mut replica.executor, (from, incarnation), frame, ctx);
+            }),
             Input::LinkUp(node) => self.at_neighbours(now, node, effects, ShardReplica::link_up),
             Input::LinkDown(node) => {
                 self.at_neighbours(now, node, effects, ShardReplica::link_down);
@@ -360,7 +363,8 @@ impl Store {
     pub fn dataset(&self) -> usize {
         let keyspaces = self.replicas.ranges().map(RangeRef::keyspace);
         let held = keyspaces.map(|keyspace| keyspace.bytes() + keyspace.orphan_bytes()).sum::<usize>();
-        held + self.shared.garbage.bytes() + self.shared.indexes.memory()
+        let old = self.replicas.ranges().map(|range| range.replication.old_bytes(range.id())).sum::<usize>();
+        held + old + self.shared.garbage.bytes() + self.shared.indexes.memory()
     }
 
     /// The approximate memory of all ranges, including the backlogs and what is still to be freed.
@@ -379,7 +383,7 @@ impl Store {
     }
 
     #[inline]
-    fn replica(&self, range: RangeId) -> Option<RangeRef<'_>> {
+    pub(crate) fn replica(&self, range: RangeId) -> Option<RangeRef<'_>> {
         self.replicas.range(range)
     }
 

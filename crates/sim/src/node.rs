@@ -450,6 +450,10 @@ impl Node {
                 let worker = self.worker(handover.shard);
                 NodeInput::Store(worker, store::Input::Watches { from: peer, incarnation, handover })
             }
+            NodeMessage::Rewind(frame) => {
+                let worker = self.worker(frame.shard);
+                NodeInput::Store(worker, store::Input::Rewind { from: peer, incarnation, frame })
+            }
             NodeMessage::Service(_) => unreachable!("simulated nodes have no services"),
             NodeMessage::Batch(BatchMessage::Commands(batch)) => {
                 self.on_commands(peer, connection, batch);

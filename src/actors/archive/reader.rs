@@ -125,6 +125,11 @@ pub fn recover(node: &Arc<Node>, worker: usize, lookups: Vec<store::Lookup>) {
 /// A shared archive is retried forever, because exiting would lose the writes since startup. If a local archive stays
 /// unavailable, the node exits, so that its data is not mistaken for lost.
 pub fn load(node: &Arc<Node>, worker: usize, ranges: Vec<RangeId>) {
+    // A recovery asks again for ranges that were cancelled.
+    if let Some(handle) = node.archive() {
+        let mut cancelled = handle.cancelled_loads.lock().unwrap_or_else(PoisonError::into_inner);
+        ranges.iter().for_each(|range| _ = cancelled.remove(range));
+    }
     let work = move |node: &Node, archive: &dyn Archive| {
         let start = node.now().instant;
         let mut count = ranges.len();

@@ -16,9 +16,8 @@ use keyval_messages::chain::ChainFrame;
 use keyval_messages::forwarding::{BatchReplies, MemoryMessage};
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{NotApplied, Outcome, RelayMessage};
-use keyval_messages::watches::WatchHandover;
 use keyval_pipeline::Bundle;
-use keyval_types::{Instant, NodeId};
+use keyval_types::{Instant, NodeId, RangeId};
 
 use crate::actors::peer::connection::Remote;
 use crate::actors::runtime::mailbox::{Mailbox, deliver};
@@ -86,7 +85,14 @@ impl Dispatcher {
             NodeMessage::Batch(BatchMessage::Commands(batch)) => self.on_commands(from.node, batch, replies).await,
             NodeMessage::Batch(BatchMessage::Replies(replies)) => self.on_replies(from.node, replies).await,
             NodeMessage::Batch(BatchMessage::Memory(message)) => self.on_memory(from.node, message).await,
-            NodeMessage::Watches(handover) => self.on_watches(from, handover).await,
+            NodeMessage::Watches(handover) => {
+                let Remote { node: from, incarnation, .. } = from;
+                self.deliver_to_shard(handover.shard, store::Input::Watches { from, incarnation, handover }).await
+            }
+            NodeMessage::Rewind(frame) => {
+                let Remote { node: from, incarnation, .. } = from;
+                self.deliver_to_shard(frame.shard, store::Input::Rewind { from, incarnation, frame }).await
+            }
             NodeMessage::Broker(message) => {
                 self.node.pubsub.on_peer(self.now(), (from.node, from.incarnation), message, replies);
                 true
@@ -160,9 +166,8 @@ impl Dispatcher {
         true
     }
 
-    async fn on_watches(&self, from: Remote, handover: WatchHandover) -> bool {
-        let store = self.node.range_workers()(handover.shard);
-        let input = store::Input::Watches { from: from.node, incarnation: from.incarnation, handover };
+    async fn deliver_to_shard(&self, shard: RangeId, input: store::Input) -> bool {
+        let store = self.node.range_workers()(shard);
         if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
             worker.process([input]);
             return true;

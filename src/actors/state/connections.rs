@@ -289,7 +289,7 @@ fn kind(message: &NodeMessage) -> FrameKind {
         // Like a reply, these are dropped without closing the connection.
         NodeMessage::Batch(BatchMessage::Memory(_)) | NodeMessage::Watches(_) => FrameKind::Reply,
         // Pub/sub messages are queued like replication frames: they are valid on one connection only, and must not be lost unnoticed.
-        NodeMessage::Chain(_) | NodeMessage::Broker(_) => FrameKind::Chain,
+        NodeMessage::Chain(_) | NodeMessage::Rewind(_) | NodeMessage::Broker(_) => FrameKind::Chain,
     }
 }
 

@@ -409,6 +409,10 @@ impl Worker {
                     let _ = connections::push(&outbox, &NodeMessage::Watches(handover));
                 }
             }
+            Effect::SendRewind { to, frame } => {
+                // If the link is down, the replicas start again once it is up.
+                let _ = self.node.connections.send(to, NodeMessage::Rewind(frame));
+            }
             Effect::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
                 let input = ownership::Input::CaughtUp { range, epoch, joiner, incarnation, bytes };
                 deliver(&self.node.actors().ownership, input);

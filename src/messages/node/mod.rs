@@ -16,6 +16,7 @@ use crate::batch::BatchMessage;
 use crate::chain::ChainFrame;
 use crate::peer::Lane;
 use crate::request::RelayMessage;
+use crate::rewind::RewindFrame;
 use crate::watches::WatchHandover;
 
 /// A message between two nodes. The connection identifies the sender and its incarnation.
@@ -35,6 +36,8 @@ pub enum NodeMessage {
     Batch(BatchMessage),
     /// The watched keys of a shard that is handed over.
     Watches(WatchHandover),
+    /// The rewind of a joining replica. Feature level 12.
+    Rewind(RewindFrame),
 }
 
 impl NodeMessage {
@@ -44,6 +47,7 @@ impl NodeMessage {
             Self::Control(message) if message.is_bulk() => Lane::Bulk,
             Self::Control(_) | Self::Service(_) => Lane::Control,
             Self::Chain(frame) => lane_of(frame),
+            Self::Rewind(frame) => frame.lane(),
             Self::Broker(_) | Self::Relay(_) | Self::Batch(_) | Self::Watches(_) => Lane::Data,
         }
     }

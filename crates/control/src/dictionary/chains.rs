@@ -219,7 +219,13 @@ impl Dictionary {
     fn next_chain(&self, change: &SetChain, step: Step, changed: Version) -> Chain {
         let old = self.chain(change.range);
         let mut former = old.former.clone();
+        // A former replica keeps its copy until it serves again, or the range restarts empty (guard G36).
+        let keeps_copies = self.feature_level() >= FeatureLevel::PARTIAL_FAILURES;
+        let is_reset = matches!(change.cause, Cause::BegunAnew { from: None, .. });
         match step {
+            Step::Join(_) | Step::Promote | Step::Recreate if keeps_copies && !is_reset => {
+                former.retain(|copy| !change.holders.iter().any(|it| it.node == copy.node && it.state.serves()));
+            }
             Step::Join(joiner) => former.retain(|copy| copy.node != joiner.node),
             Step::Drop(lost) if lost.state.serves() => {
                 former.retain(|copy| copy.node != lost.node);

@@ -95,6 +95,11 @@ impl Shard {
         Stamp { epoch: chain.begun.max(Epoch(1)), sequence: Sequence(0) }
     }
 
+    /// Whether this is the [`Shard::incomplete_stamp`] of any chain, which no write has.
+    pub fn is_incomplete_stamp(stamp: Stamp) -> bool {
+        stamp.sequence == Sequence(0) && stamp != Stamp::default()
+    }
+
     /// Whether a copy with this stamp has all ranges, as they were at one instant.
     pub(crate) fn is_exact(&self, offered: Stamp, chain: &Chain) -> bool {
         let has_restarted = chain.begun > self.base().epoch;

@@ -194,7 +194,7 @@ impl LeaderState {
                 has_copy && drones.iter().any(|drone| drone.node == copy.node)
             };
             let missing = factor.saturating_sub(present.holders.len());
-            present.holders.extend(chain.former.iter().filter(keeps).map(|copy| copy.node).take(missing));
+            present.holders.extend(former_replicas(chain).filter(keeps).map(|copy| copy.node).take(missing));
             let shard = dictionary.shard_id(range);
             // A shard that was on its way to another head continues. Otherwise a new plan might
             // pick other ranges, and split it.
@@ -302,12 +302,17 @@ fn most_common(ranges: &[CurrentReplicas]) -> CurrentReplicas {
     first_of_most.cloned().unwrap_or_default()
 }
 
+/// The former replicas of a range that are not joining it again.
+fn former_replicas(chain: &Chain) -> impl Iterator<Item = &FormerReplica> {
+    chain.former.iter().filter(|copy| chain.replica(copy.node, copy.incarnation).is_none())
+}
+
 /// A range's current replicas, as input to placement. Leaving and former replicas count only as preferred candidates.
 pub(crate) fn current_replicas(dictionary: &Dictionary, chain: &Chain) -> CurrentReplicas {
     let alive = chain.holders.iter().filter(|replica| !dictionary.is_dead(replica.node, replica.incarnation));
     let (leaving, staying): (Vec<&Replica>, Vec<&Replica>) =
         alive.partition(|replica| replica.state == ReplicaState::Leaving);
-    let former = chain.former.iter().filter(|copy| !dictionary.is_dead(copy.node, copy.incarnation));
+    let former = former_replicas(chain).filter(|copy| !dictionary.is_dead(copy.node, copy.incarnation));
     let traces = leaving.iter().map(|replica| replica.node).chain(former.map(|copy| copy.node));
     CurrentReplicas { holders: staying.iter().map(|replica| replica.node).collect(), traces: traces.collect() }
 }

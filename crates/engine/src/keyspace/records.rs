@@ -74,6 +74,21 @@ impl Keyspace {
         Records { changes, is_last: true }
     }
 
+    /// The change that gives a key's record its current state: a put, or else a deletion.
+    #[doc(hidden)]
+    pub fn key_record<'a>(&'a self, key: &'a [u8]) -> ChangeRef<'a> {
+        self.peek(key).map_or(ChangeRef::Delete(key), |entry| entry.as_change())
+    }
+
+    /// Like [`Keyspace::key_record`], for an element key.
+    #[doc(hidden)]
+    pub fn element_record<'a>(&'a self, key: &'a [u8]) -> ChangeRef<'a> {
+        match self.element(key) {
+            Some(element) => ChangeRef::PutElement(key, element.value, element.expires_ms),
+            None => ChangeRef::DeleteElement(key),
+        }
+    }
+
     /// Calls `visit` with a change for each key and each collection element. Applied to an empty keyspace, they rebuild this one.
     pub fn for_each_record(&self, mut visit: impl FnMut(ChangeRef<'_>)) {
         self.as_changes().for_each(&mut visit);

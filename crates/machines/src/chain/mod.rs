@@ -26,7 +26,7 @@ use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::ownership::Chain;
 use keyval_messages::watches::WatchHandover;
-use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
+use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId, Stamp};
 
 pub(super) use context::{Context, StoreContext};
 pub use context::{Limits, TransferCounters};
@@ -71,8 +71,8 @@ impl ShardReplica {
     }
 
     /// Builds a shard's replica from all that this node has of its ranges, which may be nothing.
-    /// The caller adopts the shard's chain next.
-    pub fn assemble(shard: &Shard, fragments: Vec<Self>, ctx: &mut Context) -> Self {
+    /// `unloaded` has the ranges that are only in its archive. The caller adopts the shard's chain next.
+    pub fn assemble(shard: &Shard, fragments: Vec<Self>, unloaded: Vec<(RangeId, Stamp)>, ctx: &mut Context) -> Self {
         let mut logs = Vec::new();
         let mut copies = BTreeMap::new();
         for Self { replication, executor, .. } in fragments {
@@ -85,7 +85,7 @@ impl ShardReplica {
             }
             logs.push(replication);
         }
-        let (replication, keeps_role) = Replication::assemble(shard, logs, ctx);
+        let (replication, keeps_role) = Replication::assemble(shard, logs, unloaded, ctx);
         if !keeps_role {
             copies.keys().for_each(|range| ctx.shared.watches.forget(*range));
         }

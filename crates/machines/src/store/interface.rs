@@ -17,6 +17,7 @@ use keyval_messages::cross_range::Overdue;
 use keyval_messages::heartbeat::FullNodes;
 use keyval_messages::pubsub::Announcement;
 use keyval_messages::request::{Outcome, RangeRequest};
+use keyval_messages::rewind::RewindFrame;
 use keyval_messages::watches::WatchHandover;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp};
 
@@ -73,6 +74,15 @@ pub enum Input {
         incarnation: Incarnation,
         /// The keys, with their shard and epoch.
         handover: WatchHandover,
+    },
+    /// A message of a rewind, from another replica.
+    Rewind {
+        /// The node that sent the message.
+        from: NodeId,
+        /// The sender's incarnation.
+        incarnation: Incarnation,
+        /// The message, with its shard and epoch.
+        frame: RewindFrame,
     },
     /// The data or bulk connection to a peer was established. The ranges in which that peer is a neighbour resynchronise.
     LinkUp(NodeId),
@@ -178,6 +188,13 @@ pub enum Effect {
         to: NodeId,
         /// The keys, with their shard and epoch.
         handover: WatchHandover,
+    },
+    /// Sends a message of a rewind to another replica. It is lost only if the link breaks.
+    SendRewind {
+        /// The node to send the message to.
+        to: NodeId,
+        /// The message, with its shard and epoch.
+        frame: RewindFrame,
     },
     /// Tells the commander that a joining replica has caught up, and that writes now wait for its acknowledgements (guard G15).
     CaughtUp {

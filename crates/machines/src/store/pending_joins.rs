@@ -3,8 +3,9 @@
 //! A store adopts a shard only once its ranges are loaded, which can take minutes. If the chain
 //! lists the node as a joiner meanwhile, the store sends the source a `Hello` with the stamp that
 //! the archive's metadata promises. A source whose backlog reaches that far answers with a probe,
-//! and the loading goes on. Any other source begins a full copy. The store then cancels the loading,
-//! and keeps the copy's first messages until the shard is adopted. Flow control bounds their number.
+//! or offers a rewind, and the loading goes on. Any other source begins a full copy. The store then
+//! cancels the loading, and keeps the copy's first messages until the shard is adopted. Flow control
+//! bounds their number.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,7 @@ pub(super) struct PendingJoins {
 struct PendingJoin {
     epoch: Epoch,
     source: (NodeId, Incarnation),
-    /// The stamp of the archived copy. None if a range is missing or partial.
+    /// The stamp of the archived copy. None if the copy is inexact.
     stamp: Option<Stamp>,
     /// Whether the source has sent writes or a copy. Asking again would make it repeat them.
     is_answered: bool,
@@ -54,7 +55,8 @@ impl PendingJoins {
         let mut highest = Stamp::default();
         let mut is_at_base = true;
         for range in shard.ranges() {
-            let copy = self.archived.get(range).filter(|copy| copy.whole)?;
+            let copy =
+                self.archived.get(range).filter(|copy| copy.whole && !Shard::is_incomplete_stamp(copy.applied))?;
             highest = highest.max(copy.applied);
             is_at_base &= Some(copy.applied) == shard.seal_of(*range);
         }
@@ -142,6 +144,22 @@ impl Store {
             // A source of release 0.4.0 sends the missed writes at once.
             join.is_answered |= !writes.is_empty();
         }
+    }
+
+    /// The ranges of a shard that this node joins without having loaded them, with their stamps in
+    /// the archive. They are its old copy.
+    pub(super) fn unloaded_ranges(&self, shard: &Shard, chain: &Chain) -> Vec<(RangeId, Stamp)> {
+        let joins = &self.pending_joins;
+        let is_joiner = chain.replica(self.config.me, self.config.incarnation).is_some_and(|it| !it.state.serves());
+        if !is_joiner || !joins.by_shard.contains_key(&shard.id()) || !self.shared.keeps_old_copies() {
+            return Vec::new();
+        }
+        let unloaded = shard.ranges().iter().filter(|range| self.replicas.shard(**range).is_none());
+        let archived =
+            unloaded.filter_map(|range| Some((*range, joins.archived.get(range).filter(|it| it.whole)?.applied)));
+        archived
+            .filter(|(range, stamp)| *stamp == Stamp::default() || stamp.epoch >= shard.begun_of(*range, chain))
+            .collect()
     }
 
     /// Hands a shard that was just adopted the messages that have waited for it.

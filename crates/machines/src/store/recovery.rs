@@ -85,7 +85,9 @@ impl Store {
         effects: &mut Vec<Effect>,
     ) {
         if !self.pending_loads.ranges.remove(&range) {
-            return;
+            return self.with(now, range, effects, |replica, ctx| {
+                replica.replication.on_old_range(&mut replica.executor, range, copy, ctx);
+            });
         }
         match copy.filter(|(archived, _)| archived.whole) {
             Some((archived, keyspace)) => self.install_archived(range, archived, keyspace),
@@ -96,14 +98,17 @@ impl Store {
         self.adopt_ranges(now, &[range], effects);
     }
 
-    /// Deletes those of these ranges from the archive that this store has yet to load.
+    /// Stops loading those of these ranges that this store has yet to load. The archive keeps them
+    /// until a full copy replaces them (guard G36).
     pub(super) fn cancel_loads(&mut self, now: Now, ranges: &[RangeId], effects: &mut Vec<Effect>) {
         let cancelled: Vec<RangeId> =
             ranges.iter().copied().filter(|range| self.pending_loads.ranges.remove(range)).collect();
         if cancelled.is_empty() {
             return;
         }
-        cancelled.iter().for_each(|range| self.shared.archive.forget(*range, now.instant, &self.limits));
+        if !self.shared.keeps_old_copies() {
+            cancelled.iter().for_each(|range| self.shared.archive.forget(*range, now.instant, &self.limits));
+        }
         effects.push(Effect::CancelRecall(cancelled.clone()));
         self.adopt_ranges(now, &cancelled, effects);
     }
@@ -148,10 +153,14 @@ impl Store {
         }
         let mut copies = Vec::new();
         let mut lookups = Vec::new();
+        let mut loads = Vec::new();
         for (range, epoch) in shards.iter().copied() {
             let shard = adoption.published.dictionary.shard(range);
             let is_known = chain_of(&adoption, range).is_some_and(|chain| chain.epoch == epoch);
             if !is_known || !self.has_adopted(&shard) {
+                continue;
+            }
+            if self.replicas.shard_mut(range).is_some_and(|replica| replica.replication.load_old_ranges(&mut loads)) {
                 continue;
             }
             let until = self.replicas.shard_mut(range).and_then(|replica| replica.replication.offer_copy());
@@ -161,6 +170,9 @@ impl Store {
             } else if known.is_none() {
                 lookups.extend(self.start_lookup(&shard, epoch, until.is_some()));
             }
+        }
+        if !loads.is_empty() {
+            effects.push(Effect::Recall(loads));
         }
         if !lookups.is_empty() {
             effects.push(Effect::Salvage(lookups));

@@ -147,6 +147,7 @@ impl Store {
         if self.replicas.shard(id).is_none_or(|replica| replica.replication.is_log_of(&dictionary.shard(id))) {
             return;
         }
+        self.with(now, id, effects, |replica, ctx| replica.replication.restore_old_copy(&mut replica.executor, ctx));
         self.flush_archive_now(now, effects);
         let Some(replica) = self.replicas.remove(id) else { return };
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
@@ -196,9 +197,10 @@ impl Store {
                 Some(epoch) if epoch >= chain.epoch => return,
                 Some(_) => self.flush_archive_now(now, effects),
             }
+            let unloaded = self.unloaded_ranges(shard, chain);
             let fragments = shard.ranges().iter().filter_map(|range| self.replicas.remove(*range)).collect();
             let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
-            self.replicas.insert(ShardReplica::assemble(shard, fragments, &mut ctx));
+            self.replicas.insert(ShardReplica::assemble(shard, fragments, unloaded, &mut ctx));
         }
         let Some(replica) = self.replicas.shard_mut(id) else { return };
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };

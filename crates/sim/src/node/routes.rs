@@ -39,6 +39,7 @@ impl Node {
             }
             store::Effect::Send { to, frame } => out.push(Output::Send(to, NodeMessage::Chain(frame))),
             store::Effect::SendWatches { to, handover } => out.push(Output::Send(to, NodeMessage::Watches(handover))),
+            store::Effect::SendRewind { to, frame } => out.push(Output::Send(to, NodeMessage::Rewind(frame))),
             store::Effect::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
                 let input = ownership::Input::CaughtUp { range, epoch, joiner, incarnation, bytes };
                 self.post(NodeInput::Ownership(input));

@@ -109,7 +109,7 @@ pub const CONDITIONS: &[(&str, &str)] = &[
     ("n4 follows n2, n4 ended, n4 runs", "which commander it follows; whether its process is running"),
     (
         "n1 says WORD [to n2] [of KEY], n1 hears WORD [from n2] [of KEY], n1 proposes WORD [of KEY]",
-        "only for `until`: the simulation stops at that event. `of KEY` means the key's shard, or its range for the parts of a copy and the requests of a transaction. WORD is the name of a message (append, requestvote, timeoutnow, beacon, probe, vouch, caughtup, park, parked, released, hello, forward, ack, piece, chunk, streamed, carry, commands, replies), of a request in a cross-range transaction (run, renew, validate, prepare, commit, status, apply, abort, forget) or of a change (admit, stand, bury, remove; of chains placement, lost, restarted, dropped, caughtup, handedover, calledoff, left, begunanew)",
+        "only for `until`: the simulation stops at that event. `of KEY` means the key's shard, or its range for the parts of a copy and the requests of a transaction. WORD is the name of a message (append, requestvote, timeoutnow, beacon, probe, vouch, caughtup, park, parked, released, hello, forward, ack, piece, chunk, streamed, history, divergence, patch, carry, commands, replies), of a request in a cross-range transaction (run, renew, validate, prepare, commit, status, apply, abort, forget) or of a change (admit, stand, bury, remove; of chains placement, lost, restarted, dropped, caughtup, handedover, calledoff, left, begunanew)",
     ),
     (
         "chain KEY \"n1 - n2 loading\", n3 knows KEY \"n1 - n2\"",

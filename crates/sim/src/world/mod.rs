@@ -6,6 +6,7 @@
 //! reads the global state, and `watch` stops the run at a chosen event.
 
 mod announcements;
+mod copies;
 mod effects;
 mod events;
 mod following;
@@ -134,6 +135,7 @@ pub struct World {
     /// restarts.
     seamless: BTreeMap<RangeId, u64>,
     pub(crate) shards: shards::ShardHistory,
+    joins: copies::Joins,
     /// The parts of the shared archive that were written by nodes that have since lost their data directory.
     orphaned_archives: Vec<Archive>,
     /// How often each fault injection point triggered in processes that have exited.
@@ -189,6 +191,7 @@ impl World {
             newest: None,
             seamless: BTreeMap::new(),
             shards: shards::ShardHistory::default(),
+            joins: copies::Joins::default(),
             orphaned_archives: Vec::new(),
             fired: BTreeMap::new(),
             watched: None,

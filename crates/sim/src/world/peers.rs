@@ -41,6 +41,7 @@ impl World {
             self.on_election_message(from, message);
         }
         self.watch_message(WatchAction::Says, (from, to), &message);
+        self.check_transfers(from, to, &message);
         let lane = message.lane();
         let kind = match &message {
             NodeMessage::Control(_) | NodeMessage::Service(_) => Kind::Word,
@@ -50,6 +51,7 @@ impl World {
             | NodeMessage::Batch(BatchMessage::Replies(_) | BatchMessage::Memory(_))
             | NodeMessage::Chain(_)
             | NodeMessage::Watches(_)
+            | NodeMessage::Rewind(_)
             | NodeMessage::Broker(_) => Kind::InOrder,
         };
         let frame = (self.parcel(message), kind);
@@ -173,7 +175,7 @@ impl World {
                         NodeMessage::Control(ControlMessage::Shards(message)) => {
                             self.trace.log(at, Some(receiver), || format!("receives from {sender}: {message:?}"));
                         }
-                        NodeMessage::Watches(message) => {
+                        NodeMessage::Watches(_) | NodeMessage::Rewind(_) => {
                             self.trace.log(at, Some(receiver), || format!("receives from {sender}: {message:?}"));
                         }
                         _ => self.trace.log_message(at, sender, receiver, &legacy::encode(message.clone())),

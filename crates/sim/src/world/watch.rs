@@ -190,6 +190,7 @@ fn name_and_subject(message: &NodeMessage) -> (String, Option<Subject>) {
         NodeMessage::Service(message) => (variant_name(message), None),
         NodeMessage::Batch(message) => (variant_name(message), None),
         NodeMessage::Broker(message) => (variant_name(message), None),
+        NodeMessage::Rewind(frame) => (variant_name(&frame.message), Some(Subject::Shard(frame.shard))),
         NodeMessage::Watches(handover) => (variant_name(message), Some(Subject::Shard(handover.shard))),
     }
 }

@@ -21,7 +21,9 @@ pub fn encode(message: NodeMessage) -> PeerMessage {
         NodeMessage::Chain(frame) => PeerMessage::Chain(frame),
         NodeMessage::Relay(message) => PeerMessage::Relay(requests::encode(message)),
         NodeMessage::Batch(message) => PeerMessage::Batch(batches::encode(message)),
-        NodeMessage::Service(_) | NodeMessage::Broker(_) | NodeMessage::Watches(_) => without_effect(),
+        NodeMessage::Service(_) | NodeMessage::Broker(_) | NodeMessage::Watches(_) | NodeMessage::Rewind(_) => {
+            without_effect()
+        }
     }
 }
 

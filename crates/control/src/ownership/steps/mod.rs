@@ -410,7 +410,7 @@ impl StepContext<'_> {
         let mut holders = self.marked(range, &chain.holders);
         holders.push(joiner);
         let join = NextStep::Join(self.change(range, chain, holders, Cause::Placement));
-        // A former replica that rejoins discards its old copy, which recovery needs if the serving replicas are lost (guard G22).
+        // A former replica that rejoins may give up its old copy, which recovery needs if the serving replicas are lost (guard G22).
         // So one of them must first confirm that it serves the range: the head may have died unnoticed, leaving that copy as the
         // only one with its acknowledged writes.
         let has_copy = chain.former.iter().any(|copy| (copy.node, copy.incarnation) == (node, incarnation));

@@ -1,7 +1,7 @@
 //! Finds the copy from which a range continues after its serving replicas have lost their memory (G22, G23, G27).
 
 use keyval_messages::ownership::{Cause, Chain, Member, OnTotalLoss, Replica, ReplicaState, SetChain};
-use keyval_types::{Epoch, NodeId, RangeId};
+use keyval_types::{Epoch, FeatureLevel, NodeId, RangeId, Stamp};
 
 use super::{NextStep, StepContext, Urgency, WaitReason};
 use crate::ownership::reports::NodeIncarnation;
@@ -71,10 +71,15 @@ impl StepContext<'_> {
             Err(step) => return step,
         }
         let copy = self.dictionary.newest_copy(chain);
+        if let Some(copy) = copy.filter(|it| !self.liveness.is_reachable(self.dictionary, it.node, it.incarnation)) {
+            return NextStep::Wait(WaitReason::Copy(copy.node));
+        }
+        match self.newer_joiner(range, chain, copy.map(|copy| copy.node)) {
+            Ok(Some(from)) => return self.recover_from(range, chain, from),
+            Ok(None) => {}
+            Err(step) => return step,
+        }
         let node = match copy {
-            Some(copy) if !self.liveness.is_reachable(self.dictionary, copy.node, copy.incarnation) => {
-                return NextStep::Wait(WaitReason::Copy(copy.node));
-            }
             Some(copy) => copy.node,
             None => match self.first_replica(range, chain) {
                 Some(node) => node,
@@ -87,6 +92,24 @@ impl StepContext<'_> {
         let cause = Cause::BegunAnew { from: copy.map(|copy| copy.node), lost };
         let change = SetChain { range, expected: chain.epoch, holders: vec![replica], anew: true, cause };
         NextStep::Change(Urgency::Unserved, change)
+    }
+
+    /// The joiner of a lost range, if it has a complete copy that is newer than that of the newest
+    /// former replica (guard G36). The error is the step to take first.
+    fn newer_joiner(&self, range: RangeId, chain: &Chain, former: Option<NodeId>) -> Result<Option<NodeId>, NextStep> {
+        let is_candidate = |it: &&Replica| !it.state.serves() && self.is_reachable(it) && Some(it.node) != former;
+        let Some(&Replica { node, incarnation, .. }) = chain.holders.last().filter(is_candidate) else {
+            return Ok(None);
+        };
+        // Below this level, a joiner may drop the copy that it has offered.
+        if self.dictionary.feature_level() < FeatureLevel::PARTIAL_FAILURES {
+            return Ok(None);
+        }
+        let candidates: Vec<_> = former.into_iter().chain([node]).map(|node| (node, CopyExtent::Unknown)).collect();
+        let newest = self.search_copies(range, chain, &candidates)?.newest;
+        let offered = self.reports.reported_copy(range, chain.epoch, NodeIncarnation { node, incarnation });
+        let has_writes = offered.flatten().is_some_and(|stamp| stamp != Stamp::default());
+        Ok(newest.filter(|newest| *newest == node && has_writes))
     }
 
     /// Finds the node with the newest write of a lost range. A replica of the last chain has archived every acknowledged write except
@@ -181,7 +204,7 @@ impl StepContext<'_> {
         })
     }
 
-    /// The step that recovers the range from a node's archive.
+    /// The step that recovers the range from the copy that a node has offered.
     fn recover_from(&self, range: RangeId, chain: &Chain, from: NodeId) -> NextStep {
         let incarnation = self.dictionary.roster[&from].node.incarnation;
         let replica = Replica { node: from, incarnation, state: ReplicaState::Serving };

@@ -535,8 +535,12 @@ impl TestMesh {
             }
             Effect::Vouch { id, ranges } => self.vouch(node, id, &ranges),
             Effect::Note(event) => self.notes.push(event.text),
-            // These tests neither compare replicas nor read archives.
-            Effect::Count { .. } | Effect::Verified { .. } | Effect::Recollect { .. } => {}
+            // These tests compare no replicas, and no node offers a copy.
+            Effect::Count { .. } | Effect::Verified { .. } => {}
+            Effect::Recollect { id, ranges } => {
+                let copies = ranges.into_iter().map(|(range, _)| (range, None)).collect();
+                self.queue.push_back((node, Input::Recollected { id, copies }));
+            }
             Effect::Moves { done, left } => self.moves.push((done, left)),
             Effect::Forecast(forecast) => self.forecast = forecast.as_deref().cloned().unwrap_or_default(),
             Effect::BeginAgain(_) => self.nodes.get_mut(&node).expect("the node exists").must_restart = true,

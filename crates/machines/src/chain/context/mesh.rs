@@ -7,7 +7,7 @@ use keyval_control::compatibility::effective_config;
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::values::stream::NodeLimits;
 use keyval_messages::ownership::{Chain, Pause, ReplicationMode};
-use keyval_types::{NodeId, Timing, Version};
+use keyval_types::{FeatureLevel, NodeId, Timing, Version};
 
 /// What a store knows about the mesh. All of it comes from one dictionary, and has defaults until the first is adopted.
 #[derive(Clone, Debug)]
@@ -111,6 +111,11 @@ impl MeshView {
     #[inline]
     pub fn backup_log_ms(&self) -> Option<u64> {
         self.backup_log_ms
+    }
+
+    /// Whether the mesh has committed this feature level.
+    pub fn has_level(&self, level: FeatureLevel) -> bool {
+        self.dictionary.as_ref().is_some_and(|dictionary| dictionary.feature_level() >= level)
     }
 
     pub fn is_under_replicated(&self, chain: &Chain) -> bool {

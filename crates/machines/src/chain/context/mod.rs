@@ -45,9 +45,9 @@ const PINNED_BACKLOG_FACTOR: usize = 16;
 /// Monotonic counters of what was sent to other replicas, for tests and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TransferCounters {
-    /// Keys sent in full copies.
+    /// Keys sent in full copies and rewinds.
     pub entries_streamed: u64,
-    /// Bytes of keys and values sent in full copies.
+    /// Bytes of keys and values sent in full copies and rewinds.
     pub bytes_streamed: u64,
     /// Writes sent from the backlog to replicas that had missed them.
     pub writes_repaired: u64,

@@ -7,7 +7,7 @@ use crate::chain::context::{Context, StoreContext};
 use crate::chain::replication::handover::{Handover, Releases};
 use crate::chain::replication::reconcile::{Predecessor, Successor};
 use crate::chain::replication::transfer::CatchUpGate;
-use crate::chain::replication::{Dataset, Replication};
+use crate::chain::replication::{Archiving, Dataset, Replication};
 use keyval_control::dictionary::spans_take_over;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, ReplicaState};
@@ -89,9 +89,15 @@ impl Replication {
 
     /// Whether this node must keep its copy under the chain that it has just adopted.
     pub fn is_needed(&self, ctx: &Context) -> bool {
-        let StoreContext { me, incarnation, .. } = *ctx.shared;
-        let is_former = self.chain.former.iter().any(|former| former.node == me && former.incarnation == incarnation);
-        self.role.is_some() || is_former && self.whole || self.may_be_needed(ctx)
+        let shared = &*ctx.shared;
+        // A recovery searches all archives, so it also finds a joiner that has never served (guard G36).
+        let may_be_found = shared.keeps_old_copies() && shared.limits.archiving != Archiving::Off;
+        let is_fallback = self.is_former(shared) || may_be_found && shared.mesh.is_under_replicated(&self.chain);
+        self.role.is_some() || is_fallback && (self.whole || self.old_copy.is_some()) || self.may_be_needed(ctx)
+    }
+
+    fn is_former(&self, shared: &StoreContext) -> bool {
+        self.chain.former.iter().any(|former| (former.node, former.incarnation) == (shared.me, shared.incarnation))
     }
 
     fn tenure_since(&self, before: &Before) -> Tenure {
@@ -108,19 +114,22 @@ impl Replication {
         }
     }
 
-    /// Handles a new generation, which means that the range was restarted after losing all replicas. Older copies are discarded,
-    /// except the one that it restarted from (guard G23).
+    /// Handles a new generation, which means that the range was restarted after losing all replicas. Only the copy
+    /// that it restarted from goes on (guard G23).
     fn begin_generation(&mut self, dataset: &mut impl Dataset, before: &Before, ctx: &mut Context) {
         let has_leapt = spans_take_over(before.chain.epoch, self.epoch);
         assert!(has_leapt || self.chain.generation >= before.chain.generation, "{}: {}", self.id, self.describe());
         if self.chain.generation == before.chain.generation || planted::is(Bug::OldCopyKept) && self.whole {
             return;
         }
+        let revived = self.chain.revived == Some(ctx.shared.me) && self.serves();
+        if revived {
+            self.restore_old_copy(dataset, ctx);
+        }
         self.schedule_flush(ctx);
         self.clear_replies(&mut ctx.shared.replies);
         // After `MESH TAKEOVER`, the new commander knows no later generation than this copy's and relies on the copy, so it is kept.
         let counts = has_leapt && self.serves() && self.whole;
-        let revived = self.chain.revived == Some(ctx.shared.me) && self.serves();
         // The commander chose this node's copy to restart the range from, so starting empty would lose data. Crashing is safe: the
         // commander then searches for a copy again.
         assert!(self.whole || !revived, "{}: restarts from a copy that is not here; {}", self.id, self.describe());
@@ -128,6 +137,10 @@ impl Replication {
         // (guard G6).
         if revived || counts || self.is_from_archive && !self.serves() && self.has_valid_writes() {
             self.mark_all_dirty();
+        } else if !self.serves()
+            && (self.is_former(ctx.shared) || !self.chain.predates_reset(self.last_complete_write()))
+        {
+            self.retire_copy(dataset, ctx);
         } else {
             // After `MESH TAKEOVER`, the chain may list this replica as serving although it has dropped its copy. It must not serve
             // an empty range. Crashing is safe: the commander then asks other nodes for their copies.

@@ -168,6 +168,16 @@ impl Backlog {
         found == Some(stamp) || planted::is(Bug::StampBySequence) && found.is_some()
     }
 
+    /// The last stamp of each epoch that the backlog knows, in ascending order.
+    pub fn epoch_ends(&self) -> Vec<Stamp> {
+        let mut ends = vec![self.base];
+        for segment in &self.segments {
+            ends.pop_if(|end| end.epoch == segment.epoch);
+            ends.push(segment.stamp(segment.entries.len()));
+        }
+        ends
+    }
+
     /// The writes after `previous`, until their size reaches `limit`. Returns at least one write
     /// if there is any. A write after `commands_after` is sent as its command, if it has one to
     /// replay. All others are sent as values.

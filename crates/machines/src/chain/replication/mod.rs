@@ -2,7 +2,7 @@
 //!
 //! This module knows no command. It sees a write as a list of changed records, and reaches the data only through [`Dataset`]. The design
 //! follows van Renesse and Schneider (OSDI 2004) and PacificA (Microsoft, 2008). The leases between replicas, the catch-up gate and the
-//! comparison of stamps are our own. Comments cite the guards (safety rules) G1 to G34 of docs/internals/protocol.md.
+//! comparison of stamps are our own. Comments cite the guards (safety rules) G1 to G36 of docs/internals/protocol.md.
 //!
 //! # Chains and epochs
 //!
@@ -37,8 +37,10 @@
 //! # Catching up
 //!
 //! After a new epoch or a broken link, two neighbours compare their last stamps. The predecessor resends what the successor has missed, from
-//! its backlog (`reconcile`). If the backlog does not reach back that far, it streams a full copy while writes go on (`transfer`). A new
-//! replica, the *joiner*, stands at the end of the chain, and at first no write waits for it. Once it is nearly caught up, its predecessor,
+//! its backlog (`reconcile`). If the backlog does not reach back that far, it streams a full copy while writes go on (`transfer`).
+//! The receiver keeps its old copy meanwhile (`old_copy`). A receiver that only has a few writes too many is rewound instead.
+//!
+//! A new replica, the *joiner*, stands at the end of the chain, and at first no write waits for it. Once it is nearly caught up, its predecessor,
 //! the *source*, closes the *catch-up gate*: it acknowledges only what the joiner has. Only then does it tell the commander, which lets the
 //! joiner serve in the next epoch.
 //!
@@ -77,6 +79,7 @@ mod frames;
 mod handover;
 mod lease;
 mod moves;
+mod old_copy;
 mod range_log;
 pub(super) mod range_map;
 mod reconcile;
@@ -110,6 +113,7 @@ use handover::{Handover, Releases};
 pub(super) use lease::HeldLeases;
 use lease::LeaseState;
 use moves::MoveIntents;
+use old_copy::OldCopy;
 use range_log::RangeLog;
 use reconcile::{Predecessor, Successor};
 use regroup::Inexact;
@@ -141,6 +145,8 @@ pub(crate) struct Replication {
     sole: bool,
     /// Whether the keyspaces reflect all writes up to `applied`. False while a full copy is being received.
     whole: bool,
+    /// Present while a full copy replaces a complete one.
+    old_copy: Option<Box<OldCopy>>,
     /// The first range, which is the id of the shard.
     id: RangeId,
     /// The commit point stands still until this instant, because a removed replica may serve reads until then (guard G26).
@@ -273,6 +279,7 @@ impl Replication {
             serving: 0,
             sole: false,
             whole: false,
+            old_copy: None,
             id,
             clean_frozen_until: Instant(0),
             epoch: empty_chain.epoch,
@@ -425,6 +432,7 @@ impl Replication {
     pub fn finish_step(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
         self.repeat_hello(dataset, ctx);
         self.trim_backlog(dataset, ctx);
+        self.limit_old_copy(dataset, ctx);
         self.check();
     }
 
@@ -450,6 +458,7 @@ impl Replication {
         debug_assert_eq!(self.epoch, self.chain.epoch, "{}", self.id);
         assert!(self.clean <= self.applied.sequence, "{}: clean is ahead of applied: {}", self.id, self.describe());
         assert!(!self.serves() || self.whole, "{}: serves without a complete copy: {}", self.id, self.describe());
+        assert!(!self.whole || self.old_copy.is_none(), "{}: has two complete copies: {}", self.id, self.describe());
         assert!(
             !self.whole || self.backlog.last() == self.applied,
             "{}: backlog has a gap: {}",
@@ -486,7 +495,13 @@ impl Replication {
 
     /// Discards this replica's data.
     fn drop_copy(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
+        self.drop_old_copy(ctx);
         self.drop_ranges_from(dataset, 0, ctx);
+        self.reset_log(ctx);
+    }
+
+    /// Forgets the writes of a copy that is being replaced.
+    fn reset_log(&mut self, ctx: &mut Context) {
         self.inexact = None;
         // Acknowledgements of the old copy do not apply to the next one, even in the same epoch (guard G7).
         if let Some(predecessor) = &mut self.predecessor {
@@ -506,9 +521,13 @@ impl Replication {
         self.clear_replies(&mut ctx.shared.replies);
     }
 
-    /// Discards the keys of the ranges from the index `position` on, in memory and in the archive.
+    /// Discards the keys of the ranges from the index `position` on, in memory and in the archive,
+    /// unless the old copy needs them.
     fn drop_ranges_from(&mut self, dataset: &mut impl Dataset, position: usize, ctx: &mut Context) {
         for range in &self.ranges.ranges()[position..] {
+            if let Some(old) = &mut self.old_copy {
+                old.set_aside(*range, dataset.keyspace_mut(*range));
+            }
             discard(dataset.keyspace_mut(*range), ctx);
             ctx.shared.indexes.reset(*range);
         }
@@ -519,7 +538,7 @@ impl Replication {
     /// Discards a partly transferred copy (guards G6 and G18).
     fn drop_partial_copy(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
         if self.whole || !planted::is(Bug::HalfCopyKept) {
-            self.drop_copy(dataset, ctx);
+            self.retire_copy(dataset, ctx);
         }
     }
 
@@ -527,6 +546,7 @@ impl Replication {
     pub fn free(mut self, ctx: &mut Context) {
         assert!(self.role.is_none(), "{}: freed while in use: {}", self.id, self.describe());
         self.clear_replies(&mut ctx.shared.replies);
+        self.drop_old_copy(ctx);
         if ctx.shared.limits.archiving != Archiving::Off {
             for range in self.ranges() {
                 ctx.shared.archive.forget(*range, ctx.now.instant, &ctx.shared.limits);
@@ -547,7 +567,7 @@ impl Replication {
         #[rustfmt::skip]
         let Self {
             leases, clean_frozen_until, role, handover, applied, clean, whole, dirty, backlog, successor, predecessor, epoch, gate,
-            releases, is_from_archive, retained_in, followers, replies, head_since,
+            releases, is_from_archive, retained_in, followers, replies, head_since, old_copy,
             // These fields are derived or serve the archive, and the model has no key groups and no reads across ranges.
             serving: _, sole: _, id: _, chain: _, archive: _, head_groups_version: _, move_intents: _, stale_reads_until: _,
             // The model has one range, which is never regrouped.
@@ -557,7 +577,7 @@ impl Replication {
         let reply_log = has_reply_log.then_some((replies, head_since));
         format!(
             "{waits:?}{role:?}{handover:?}{applied:?}{clean:?}{whole}{dirty:?}{backlog:?}{successor:?}{predecessor:?}{epoch:?}\
-             {gate:?}{releases:?}{is_from_archive}{retained_in:?}{followers:?}{reply_log:?}"
+             {gate:?}{releases:?}{is_from_archive}{retained_in:?}{followers:?}{reply_log:?}{old_copy:?}"
         )
     }
 }

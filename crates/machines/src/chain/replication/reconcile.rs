@@ -1,12 +1,13 @@
 //! Synchronises neighbours after a new epoch or a reconnect, by comparing the stamps (epoch and sequence number) of their last writes.
 //!
 //! A replica sends `Hello` with its last stamp to its predecessor. The predecessor looks that stamp up in its backlog and sends the writes
-//! after it. A joiner whose stamp is not found gets a full copy. In the other direction, a predecessor *probes* with an empty `Forward`
+//! after it. A joiner whose stamp is not found is rewound, or gets a full copy. In the other direction, a predecessor *probes* with an empty `Forward`
 //! whether its own last stamp is also the successor's. So it does not matter which of the two adopts the epoch first, or notices a broken link.
 
 use crate::chain::context::Context;
-use crate::chain::replication::transfer::{CatchUpGate, TransferReceiver, TransferSender};
+use crate::chain::replication::transfer::{CatchUpGate, DivergenceRequest, TransferReceiver, TransferSender};
 use crate::chain::replication::{Dataset, Replication};
+use keyval_control::dictionary::Shard;
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::chain::ChainMessage;
@@ -46,6 +47,8 @@ pub(super) struct Successor {
     pub probed: Option<Stamp>,
     /// The write after which missed writes were last resent, and when.
     pub repaired: Option<(Stamp, Instant)>,
+    /// Present once a joining successor has been asked where its log parts from this one.
+    pub divergence_request: Option<DivergenceRequest>,
     /// The bytes of missed writes sent so far, while a joining replica catches up under the bandwidth limit. None otherwise.
     pub throttled_bytes: Option<usize>,
     /// The last write sent to the successor.
@@ -115,6 +118,7 @@ impl Successor {
             is_synced: false,
             probed: None,
             repaired: None,
+            divergence_request: None,
             throttled_bytes: None,
             sent: Stamp::default(),
             partial_batch_end: Sequence(0),
@@ -143,7 +147,10 @@ impl Replication {
         predecessor.hello_sent_at = Some(ctx.instant());
         predecessor.transfer.note_hello_sent();
         let (to, refused) = (predecessor.node, predecessor.transfer.number());
-        self.send(to, ChainMessage::Hello { applied: self.applied, refused }, ctx);
+        // Writes from the start of the log would replace all ranges of an old copy at once, so it
+        // is reported by a stamp that no log has.
+        let applied = if self.old_copy.is_some() { Shard::incomplete_stamp(&self.chain) } else { self.applied };
+        self.send(to, ChainMessage::Hello { applied, refused }, ctx);
     }
 
     /// Reports this replica's last write (`Hello`) again if the predecessor has not answered in time, or a full copy has stalled.
@@ -204,12 +211,14 @@ impl Replication {
         if self.gate.reported_at().is_some() {
             return;
         }
-        self.start_transfer(refused, ctx);
+        if !self.ask_for_divergence(applied, refused, ctx) {
+            self.start_transfer(refused, ctx);
+        }
     }
 
     /// Whether a joining replica that lacks more than one batch of writes should get a full copy although the backlog would do.
     /// That is so if it has no data, or if the shard is smaller than the writes that it missed.
-    fn prefers_full_copy(&self, dataset: &impl Dataset, applied: Stamp, ctx: &Context) -> bool {
+    pub(super) fn prefers_full_copy(&self, dataset: &impl Dataset, applied: Stamp, ctx: &Context) -> bool {
         let Some(successor) = self.successor.as_ref().filter(|it| !it.serves && !self.gate.is_closed()) else {
             return false;
         };
@@ -264,7 +273,7 @@ impl Replication {
             () if planted::is(Bug::StampBySequence) => previous.sequence == self.applied.sequence,
             () => previous == self.applied,
         };
-        if predecessor.transfer.blocks_forwards() || !same {
+        if predecessor.transfer.blocks_forwards() || !same || self.old_copy.is_some() {
             // An empty `Forward` asks for this replica's position, and is answered at once. A gap is reported only if no `Hello` is
             // in flight.
             if !predecessor.transfer.is_incomplete() && (writes.is_empty() || predecessor.is_synced) {
@@ -340,7 +349,10 @@ impl Replication {
                 self.gate = CatchUpGate::default();
             }
             self.cancel_transfer(ctx);
-            self.successor.iter_mut().for_each(|successor| successor.is_synced = false);
+            if let Some(successor) = &mut self.successor {
+                successor.is_synced = false;
+                successor.divergence_request = None;
+            }
         }
         if self.predecessor.as_ref().is_some_and(|predecessor| predecessor.node == node) {
             self.abandon_partial_copy(dataset, ctx);
@@ -352,7 +364,8 @@ impl Replication {
         let Some(predecessor) = &mut self.predecessor else { return };
         predecessor.is_synced = false;
         predecessor.hello_sent_at = Some(ctx.instant());
-        if predecessor.transfer.abandon() {
+        // An unfinished rewind has changed nothing.
+        if predecessor.transfer.abandon() && !self.whole {
             self.suspend_partial_copy(dataset, ctx);
         }
     }

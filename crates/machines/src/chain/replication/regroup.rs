@@ -13,9 +13,10 @@
 //! |---|---|
 //! | Each is the range's seal. | It is at the base. |
 //! | Any is of the shard's first epoch or later. | It is at the highest of them. |
-//! | Otherwise, or if a range is missing | It is *inexact*: it matches no stamp of the log. |
+//! | Otherwise, or if a range is missing or is from an unfinished full copy | It is *inexact*: it matches no stamp of the log. |
 //!
-//! An inexact copy never catches up from a backlog, and ranks below every exact one in a recovery.
+//! An inexact copy never catches up from a backlog. In a recovery it ranks below every exact one,
+//! unless an unfinished full copy has only made some of its ranges newer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use keyval_messages::chain::ChangeRef;
 use keyval_messages::ownership::Chain;
 use keyval_types::{RangeId, Stamp};
 
+use super::old_copy::OldCopy;
 use super::range_log::RangeLog;
 use super::replies::ReplyLog;
 use super::{Dataset, Replication};
@@ -91,11 +93,16 @@ impl Replication {
 
     /// Builds a shard's log from all that this node has of its ranges. The caller adopts the
     /// shard's chain next. Also returns whether the node keeps its role in the parents.
-    pub fn assemble(shard: &Shard, mut fragments: Vec<Self>, ctx: &mut Context) -> (Self, bool) {
+    pub fn assemble(
+        shard: &Shard,
+        mut fragments: Vec<Self>,
+        unloaded: Vec<(RangeId, Stamp)>,
+        ctx: &mut Context,
+    ) -> (Self, bool) {
         let replies: Vec<_> =
             fragments.iter_mut().map(|it| (it.take_replies(&mut ctx.shared.replies), it.applied)).collect();
         fragments.retain(|fragment| fragment.whole);
-        let mut log = Self::new(shard.clone());
+        let mut log = Self { old_copy: OldCopy::of_archive(unloaded), ..Self::new(shard.clone()) };
         let Some(newest) = fragments.iter().max_by_key(|fragment| fragment.epoch) else {
             log.start_archiving(ctx);
             return (log, false);
@@ -151,6 +158,7 @@ impl Replication {
         let is_at_base = logs().all(|(range, log)| Some(log.stamp) == seal_of(range));
         self.inexact = match () {
             () if logs().any(|(_, log)| log.is_missing) => Some(Inexact::Incomplete),
+            () if logs().any(|(_, log)| Shard::is_incomplete_stamp(log.stamp)) => Some(Inexact::PartlyReplaced),
             // Without any stamp the copy is empty, as after a restart from nothing.
             () if is_at_base || highest.epoch >= self.base.epoch || highest == Stamp::default() => None,
             () => Some(Inexact::BeforeSeals),
@@ -166,20 +174,18 @@ impl Replication {
 
     /// The stamp by which the commander ranks this copy in a recovery (guard S6).
     pub(super) fn rank(&self) -> Stamp {
-        match self.inexact {
-            None | Some(Inexact::BeforeSeals) => self.applied,
-            Some(Inexact::Incomplete) => Shard::incomplete_stamp(&self.chain),
-        }
+        let has_all = self.ranges().iter().all(|range| self.keeps(*range));
+        if has_all { self.last_complete_write() } else { Shard::incomplete_stamp(&self.chain) }
     }
 
-    /// Discards an inexact copy once its node joins the chain (guard S5). If the shard restarts
+    /// Retires an inexact copy once its node joins the chain (guard S5). If the shard restarts
     /// from that copy instead, it gets a stamp that no other copy has.
     pub(super) fn resolve_inexact_copy(&mut self, dataset: &mut impl Dataset, ctx: &mut Context) {
         if self.inexact.is_none() || self.role.is_none() {
             return;
         }
         if !self.serves() {
-            return self.drop_copy(dataset, ctx);
+            return self.retire_copy(dataset, ctx);
         }
         let stamp = Stamp { epoch: self.epoch, sequence: self.applied.sequence.max(self.base.sequence).next() };
         for range in self.ranges().to_vec() {
@@ -200,4 +206,6 @@ pub(super) enum Inexact {
     BeforeSeals,
     /// Some ranges are missing.
     Incomplete,
+    /// Some ranges are from a full copy that has not finished, and are newer than the others.
+    PartlyReplaced,
 }

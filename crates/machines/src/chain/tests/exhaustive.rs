@@ -44,6 +44,7 @@ struct Features {
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Deliver(NodeId, NodeId, bool),
+    DeliverRewind,
     Write(NodeId),
     /// The first node forwards a write to the second, and expects the reply from its own replica.
     Forward(NodeId, NodeId),
@@ -115,6 +116,7 @@ impl State {
             .filter(|(_, queue)| !queue.is_empty())
             .map(|((from, to, bulk), _)| Event::Deliver(*from, *to, *bulk))
             .collect();
+        events.extend(mesh.rewinds.front().map(|_| Event::DeliverRewind));
         for (id, node) in &mesh.nodes {
             let adopted = node.dictionary.as_ref().map(|dictionary| dictionary.version);
             if adopted != Some(mesh.dictionary.version) {
@@ -211,6 +213,7 @@ impl State {
         let mesh = &mut self.mesh;
         match event {
             Event::Deliver(from, to, bulk) => drop(mesh.deliver_one(from, to, bulk)),
+            Event::DeliverRewind => drop(mesh.deliver_rewind()),
             Event::Adopt(id) => mesh.adopt(id),
             Event::Write(id) => {
                 let write = self.begin_write();
@@ -354,7 +357,7 @@ impl State {
     fn fingerprint(&self) -> u64 {
         let Self { mesh, budget, operations, lost, dictionaries, .. } = self;
         let mut print = Fingerprint::default();
-        let _ = write!(print, "{budget:?}{lost}{:?}", dictionaries[&mesh.dictionary.version]);
+        let _ = write!(print, "{budget:?}{lost}{:?}{:?}", dictionaries[&mesh.dictionary.version], mesh.rewinds);
         for link in mesh.links.iter().filter(|(_, queue)| !queue.is_empty()) {
             let _ = write!(print, "{link:?}");
         }

@@ -106,7 +106,7 @@ fn acknowledged_before_the_first_part(then: impl FnOnce(&mut TestMesh, Epoch)) -
     mesh.commit_join(B);
     mesh.adopt(A);
     let epoch = mesh.chain().epoch;
-    let unknown = stamp(epoch.0, 99);
+    let unknown = stamp(epoch.0, 0);
     forge(&mut mesh, B, A, epoch, ChainMessage::Hello { applied: unknown, refused: 0 });
     assert_eq!(mesh.nodes[&A].store.transfers().streamings, 1);
     then(&mut mesh, epoch);
@@ -135,10 +135,10 @@ fn g7_a_joiners_acknowledgement_counts_only_once_it_has_seen_the_newest_transfer
 }
 
 /// A joining replica has acknowledged everything. Another full copy starts and fails, and the replica is resent all writes from the
-/// first. It must then acknowledge only what it has now, which `acknowledge` asserts.
+/// first. It must then acknowledge only what it has now, which `acknowledge` asserts. From level 12 on it would get a full copy.
 #[test]
 fn g7_a_joiner_that_drops_its_copy_acknowledges_from_the_start() {
-    let mut mesh = TestMesh::chain_of(&[A], 2, 1);
+    let mut mesh = TestMesh::at_level(FeatureLevel(11), (2, 1), unthrottled(), 1).chained(&[A]);
     for n in 0..9 {
         mesh.execute(A, &format!("SET k{n} v"));
     }
@@ -176,7 +176,7 @@ fn g6_stamps_are_compared_by_epoch_too() {
     mesh.adopt_all();
     assert_eq!(mesh.outcome(lost), Some(&Outcome::Uncertain));
     mesh.assert_equal(&[A, B]);
-    assert_eq!(mesh.nodes[&B].store.transfers().streamings, 1);
+    assert_eq!(mesh.nodes[&B].store.transfers().entries_streamed, 1);
     mesh.promote(A);
     mesh.assert_equal(&[A, B]);
 }

@@ -49,6 +49,7 @@ use keyval_messages::ownership::{
     Addresses, Applied, Cause, Chain, Command, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role, SetChain,
 };
 use keyval_messages::request::{NotApplied, Outcome, RangeRequest};
+use keyval_messages::rewind::RewindFrame;
 use keyval_messages::writes::{WriteRef, Writes, put_write};
 use keyval_types::{
     Epoch, FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Sequence, Stamp, Term, Timing, Version,
@@ -92,6 +93,8 @@ pub(super) struct TestMesh {
     pub nodes: BTreeMap<NodeId, Node>,
     /// The frames in flight, by sender, receiver, and whether they use the bulk connection rather than the data connection.
     pub links: BTreeMap<(NodeId, NodeId, bool), VecDeque<(Incarnation, ChainFrame)>>,
+    /// The messages of rewinds in flight, each with its sender, its receiver and the sender's incarnation.
+    pub rewinds: VecDeque<(NodeId, NodeId, Incarnation, RewindFrame)>,
     /// The pairs of nodes whose link is down, so that all frames between them are lost.
     pub cut: BTreeSet<(NodeId, NodeId)>,
     pub outcomes: BTreeMap<u64, Outcome>,
@@ -138,6 +141,7 @@ impl TestMesh {
             dictionary: Arc::new(dictionary),
             nodes: BTreeMap::new(),
             links: BTreeMap::new(),
+            rewinds: VecDeque::new(),
             cut: BTreeSet::new(),
             outcomes: BTreeMap::new(),
             announced: Vec::new(),
@@ -233,6 +237,11 @@ impl TestMesh {
                 Effect::SendWatches { to, handover } => {
                     self.sent_watches.push((to, Input::Watches { from: id, incarnation, handover }));
                 }
+                Effect::SendRewind { to, frame } => {
+                    if !self.cut.contains(&(id, to)) {
+                        self.rewinds.push_back((id, to, incarnation, frame));
+                    }
+                }
                 Effect::CaughtUp { range, epoch, joiner, incarnation, .. } if range == R => {
                     self.nodes.get_mut(&id).expect("a node").caught_up.push((epoch, joiner, incarnation));
                 }
@@ -282,9 +291,18 @@ impl TestMesh {
         true
     }
 
+    /// Delivers the next message of a rewind. Returns whether there was one.
+    pub fn deliver_rewind(&mut self) -> bool {
+        let Some((from, to, incarnation, frame)) = self.rewinds.pop_front() else { return false };
+        let frame = keyval_wire::codec::decode(&keyval_wire::codec::encode(&frame)).expect("what was encoded");
+        self.step(to, Input::Rewind { from, incarnation, frame });
+        true
+    }
+
     /// Delivers frames until none is in flight.
     pub fn deliver(&mut self) {
         for _ in 0..100_000 {
+            while self.deliver_rewind() {}
             let lanes: Vec<_> =
                 self.links.iter().filter(|(_, queue)| !queue.is_empty()).map(|(lane, _)| *lane).collect();
             if lanes.is_empty() {
@@ -316,6 +334,7 @@ impl TestMesh {
 
     pub fn break_link(&mut self, one: NodeId, other: NodeId) {
         self.links.retain(|(from, to, _), _| (*from, *to) != (one, other) && (*from, *to) != (other, one));
+        self.rewinds.retain(|(from, to, ..)| (*from, *to) != (one, other) && (*from, *to) != (other, one));
         self.cut.extend([(one, other), (other, one)]);
         self.step(one, Input::LinkDown(other));
         self.step(other, Input::LinkDown(one));

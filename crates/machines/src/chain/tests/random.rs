@@ -136,6 +136,10 @@ impl Run {
                 self.mesh.deliver_one(from, to, bulk);
                 self.collect_outputs();
             }
+            if self.mesh.rewinds.front().is_some_and(|(_, to, ..)| self.is_awake(*to)) && self.random.gen_ratio(1, 2) {
+                self.mesh.deliver_rewind();
+                self.collect_outputs();
+            }
             let lane = self.beats.iter().filter(|(_, queue)| !queue.is_empty()).map(|(lane, _)| *lane);
             let lane = lane.filter(|(_, to)| !self.paused.contains(to)).choose(&mut self.random);
             if let Some((from, to)) = lane {

@@ -2,8 +2,10 @@
 
 pub(super) mod commands;
 mod intents;
+mod old_copies;
 mod pending_joins;
 mod resuming;
+mod rewinds;
 
 use keyval_control::log_entry;
 use keyval_messages::follow::{FollowPosition, FollowReply, follow_command};

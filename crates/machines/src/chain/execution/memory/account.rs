@@ -86,6 +86,12 @@ impl Account {
         u16::try_from(held / self.limit.bytes as u64).unwrap_or(u16::MAX)
     }
 
+    /// By how many bytes [`Account::total`] exceeds this many thousandths of the limit.
+    pub fn above(&self, level: u16) -> usize {
+        let allowed = self.limit.bytes as u128 * u128::from(level) / u128::from(super::FULL_LEVEL);
+        self.total().saturating_sub(allowed as usize)
+    }
+
     /// Whenever this is `Wait` and the allowance says otherwise, a report is due, and so a new allowance follows.
     #[inline]
     pub fn pressure(&self) -> Pressure {

@@ -196,8 +196,13 @@ impl Memory {
     }
 
     /// Whether this node or another is at a limit, or just below it.
-    pub(super) fn is_scarce(&self) -> bool {
+    pub fn is_scarce(&self) -> bool {
         self.is_restricted || !self.full.is_empty() || self.accounts.iter().any(|it| it.level() > ROOM_LEVEL)
+    }
+
+    /// The bytes that must be freed to leave some room in every limit that covers a range.
+    pub fn excess(&self, range: RangeId) -> usize {
+        self.policies.limits_of(range).map(|index| self.accounts[index].above(ROOM_LEVEL)).max().unwrap_or(0)
     }
 
     /// This node's memory use in thousandths of its limit, if it has changed enough to be reported. A full node keeps reporting
@@ -287,7 +292,8 @@ impl RangeData {
         if self.is_lent {
             return;
         }
-        let bytes = if replication.is_spare_copy() { 0 } else { self.keyspace.bytes() };
+        let bytes =
+            if replication.is_spare_copy() { 0 } else { self.keyspace.bytes() + replication.old_bytes(self.id) };
         let before = self.memory;
         self.memory.bytes = bytes;
         shared.memory.held = shared.memory.held + bytes - before.bytes;

@@ -35,8 +35,12 @@ impl Replication {
         mut copies: Vec<(RangeId, ArchivedCopy, Keyspace)>,
         ctx: &mut Context,
     ) {
+        if self.serves() {
+            return;
+        }
+        self.restore_old_copy(dataset, ctx);
         copies.retain(|(range, archived, _)| !self.has_copy_of(*range) || archived.applied > self.stamp_of(*range));
-        if self.serves() || copies.is_empty() {
+        if copies.is_empty() {
             return;
         }
         if !self.whole {
@@ -62,9 +66,10 @@ impl Replication {
         self.retain_in(self.epoch);
     }
 
-    /// The last write of this copy, if it is complete and valid. Also keeps the copy, since the commander may restart the range from it.
+    /// The last write of this copy or the old one, if it is valid. Also keeps the copy, since the commander may restart the range from it.
     pub fn offer_copy(&mut self) -> Option<Stamp> {
-        let counts = self.whole && !self.chain.predates_reset(self.applied);
+        let is_complete = self.whole || self.old_copy.is_some();
+        let counts = is_complete && !self.chain.predates_reset(self.last_complete_write());
         if counts {
             self.retain_in(self.epoch);
         }

@@ -50,7 +50,7 @@ impl Replication {
 
     /// Queues a change that is no write of the log, such as a record of a full copy.
     pub(super) fn archive_change(&mut self, range: RangeId, change: ChangeRef<'_>, ctx: &mut Context) {
-        if ctx.shared.limits.archiving != Archiving::Off {
+        if ctx.shared.limits.archiving != Archiving::Off && !self.is_archive_held(range) {
             self.ranges[range].archive.push(change, &mut ctx.shared.archive);
             self.list_range(range, ctx);
         }
@@ -95,8 +95,13 @@ impl Replication {
 
     /// Lists all ranges for the next flush, because the metadata of the copy has changed.
     pub(super) fn schedule_flush(&mut self, ctx: &mut Context) {
-        if ctx.shared.limits.archiving != Archiving::Off {
-            (0..self.ranges.len()).for_each(|position| self.list_range(self.ranges()[position], ctx));
+        (0..self.ranges.len()).for_each(|position| self.schedule_record(self.ranges()[position], ctx));
+    }
+
+    /// Lists one range for the next flush, unless the archive has its old keys.
+    pub(super) fn schedule_record(&mut self, range: RangeId, ctx: &mut Context) {
+        if ctx.shared.limits.archiving != Archiving::Off && !self.is_archive_held(range) {
+            self.list_range(range, ctx);
         }
     }
 
@@ -114,11 +119,12 @@ impl Replication {
         }
     }
 
-    /// Archives a whole range again, because the archive has lost it.
+    /// Archives a whole range again, because the archive has lost it or has its old keys.
     pub fn rearchive(&mut self, dataset: &impl Dataset, range: RangeId, ctx: &mut Context) {
         if self.ranges[range].is_missing {
             return;
         }
+        self.old_copy.iter_mut().for_each(|old| old.release_archive(range));
         self.archive.begin_copy(&mut ctx.shared.archive);
         let mut all = Changes::default();
         write_snapshot(dataset.keyspace(range), &mut all);
@@ -142,15 +148,21 @@ impl Replication {
         for range in self.archive.listed.drain(..) {
             let log = &mut self.ranges[range];
             let keyspace = dataset.keyspace(range);
-            let snapshot =
-                if dataset.is_lent(range) { None } else { log.archive.start_snapshot(range, keyspace, limits) };
+            // The changes of a kept range need not be those of its keyspace.
+            let kept = self.old_copy.as_ref().and_then(|old| old.archived_stamp(range));
+            let snapshot = if dataset.is_lent(range) || kept.is_some() {
+                None
+            } else {
+                log.archive.start_snapshot(range, keyspace, limits)
+            };
             let queued = log.archive.take(pool);
             let changes = match snapshot {
                 Some(_) => Changes::build_in(pool, |all| write_snapshot(keyspace, all)),
                 None => queued,
             };
-            let whole = self.whole && !log.is_missing;
-            let copy = ArchivedCopy { epoch: self.epoch, generation: self.chain.generation, applied: log.stamp, whole };
+            let whole = self.whole && !log.is_missing || kept.is_some();
+            let applied = kept.unwrap_or(log.stamp);
+            let copy = ArchivedCopy { epoch: self.epoch, generation: self.chain.generation, applied, whole };
             records.push(Record { range, copy: Some(copy), changes });
             snapshot_bytes += snapshot.unwrap_or(0);
         }

@@ -12,13 +12,14 @@
 //! joiner receives, their writes are delayed at times: a head does not execute them, and another source does not acknowledge them.
 //!
 //! `sender` and `receiver` hold the state of the two ends, `gate` that of the gate, `budget` limits the bandwidth, and `large` splits values.
-//! `resume` continues a copy that was interrupted.
+//! `resume` continues a copy that was interrupted. `rewind` is a transfer of only the records that differ.
 
 mod budget;
 mod gate;
 mod large;
 mod receiver;
 mod resume;
+mod rewind;
 mod sender;
 mod window;
 
@@ -27,7 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::chain::context::{Context, Limits, StoreContext};
-use crate::chain::replication::{Dataset, Replication, apply_changes};
+use crate::chain::replication::{Dataset, Replication};
 use crate::store::Effect;
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
@@ -40,6 +41,7 @@ pub(crate) use budget::Budget;
 pub(super) use gate::CatchUpGate;
 pub(super) use large::Piece;
 pub(super) use receiver::TransferReceiver;
+pub(super) use rewind::DivergenceRequest;
 use sender::NextStep;
 pub(super) use sender::TransferSender;
 use window::Share;
@@ -100,16 +102,23 @@ impl Replication {
     }
 
     pub(super) fn restart_transfer(&mut self, ctx: &mut Context) {
+        let Some(share) = self.prepare_transfer(ctx) else { return };
+        let Some(successor) = &mut self.successor else { return };
+        successor.transfer.start(share, &self.backlog, self.ranges.len(), ctx);
+    }
+
+    /// Forgets what is known of the joining replica's copy. Returns the window for the next transfer.
+    fn prepare_transfer(&mut self, ctx: &mut Context) -> Option<Share> {
         self.cancel_transfer(ctx);
         let share = if ctx.shared.mesh.is_under_replicated(&self.chain) { Share::Repairs } else { Share::Moves };
-        let Some(successor) = &mut self.successor else { return };
+        let successor = self.successor.as_mut()?;
         successor.is_synced = false;
         // The joining replica's acknowledgements were for the data that it is about to drop.
         if !planted::is(Bug::DroppedCopyCounts) {
             (successor.probed, successor.has_acked) = (None, false);
             (successor.acked, successor.durable) = (Sequence(0), Sequence(0));
         }
-        successor.transfer.start(share(successor.node), &self.backlog, self.ranges.len(), ctx);
+        Some(share(successor.node))
     }
 
     pub(super) fn cancel_transfer(&mut self, ctx: &mut Context) {
@@ -273,6 +282,12 @@ impl Replication {
         if !self.is_next_part(dataset, streaming, part, ctx) {
             return;
         }
+        if let Some(rewind) = self.predecessor.as_mut().and_then(|predecessor| predecessor.transfer.rewind.take()) {
+            return match contents {
+                PartContents::Writes(previous, writes) => self.collect_writes(dataset, rewind, (previous, writes), ctx),
+                _ => self.abandon_partial_copy(dataset, ctx),
+            };
+        }
         match contents {
             PartContents::Strings(entries, complete) => {
                 self.begin_records(dataset, range, ctx);
@@ -280,12 +295,12 @@ impl Replication {
                     self.archive_change(range, ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms), ctx);
                 }
                 dataset.keyspace_mut(range).put_all(entries);
-                self.finish_records(range, complete, ctx);
+                self.finish_records(dataset, range, complete, ctx);
             }
             PartContents::Records(records, complete) => {
                 self.begin_records(dataset, range, ctx);
                 records.iter().for_each(|record| self.load_record(dataset, range, record.into(), ctx));
-                self.finish_records(range, complete, ctx);
+                self.finish_records(dataset, range, complete, ctx);
             }
             PartContents::Piece(piece) => self.load_piece(dataset, range, piece, ctx),
             PartContents::Writes(previous, writes) => self.load_writes(dataset, previous, &writes, ctx),
@@ -306,13 +321,16 @@ impl Replication {
     }
 
     /// `complete` is the range's stamp, if the chunk was its last.
-    fn finish_records(&mut self, range: RangeId, complete: Option<Stamp>, ctx: &mut Context) {
+    fn finish_records(&mut self, dataset: &impl Dataset, range: RangeId, complete: Option<Stamp>, ctx: &mut Context) {
         if let Some(stamp) = complete {
             self.ranges[range].begin_at(stamp);
             // The range is indexed while the later ones arrive.
             if !planted::is(Bug::CopyNotIndexed) {
                 ctx.shared.indexes.reset(range);
             }
+            self.replace_old_range(dataset, range, ctx);
+        } else {
+            self.archive_large_range(dataset, range, ctx);
         }
         let count = self.ranges().partition_point(|other| *other <= range);
         let is_last = complete.is_some() && count == self.ranges.len();
@@ -322,6 +340,7 @@ impl Replication {
             _ => {}
         }
         if is_last {
+            self.drop_old_copy(ctx);
             self.resume_from_ranges();
             self.schedule_flush(ctx);
         }
@@ -340,6 +359,7 @@ impl Replication {
             dataset.keyspace_mut(range).tick(ctx.instant().seconds());
             let kind = if piece.is_element { RecordKind::Element } else { RecordKind::String };
             self.load_record(dataset, range, ChangeRef::put(kind, &key, DataRef::Alone(&data), expires_ms), ctx);
+            self.archive_large_range(dataset, range, ctx);
         }
         self.finish_part(false, ctx);
     }
@@ -368,14 +388,12 @@ impl Replication {
             if self.predecessor.as_mut().is_some_and(|it| !it.transfer.note_streamed(stamp.sequence)) {
                 continue;
             }
-            apply_changes(target.range, dataset.keyspace_mut(target.range), write, ctx);
-            ctx.shared.indexes.note_write(target.range, write);
-            write.changes().for_each(|change| self.archive_change(target.range, change, ctx));
+            self.load_write(dataset, target.range, write, ctx);
             self.note_entry(before, stamp, target, ctx);
         }
     }
 
-    /// Whether this is the next expected message of a full copy. Message 0 of a newer copy starts that copy and drops the existing
+    /// Whether this is the next expected message of a full copy. Message 0 of a newer copy starts that copy and retires the existing
     /// data (guard G6).
     fn is_next_part(&mut self, dataset: &mut impl Dataset, streaming: u32, part: u32, ctx: &mut Context) -> bool {
         let Some(predecessor) = &mut self.predecessor else { return false };

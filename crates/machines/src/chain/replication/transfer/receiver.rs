@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::large::Piece;
 use super::resume::KeptRanges;
+use super::rewind::PendingRewind;
 use super::stall_timeout;
 use keyval_types::{Instant, Sequence, Timing};
 
@@ -27,6 +28,8 @@ pub(in crate::chain::replication) struct TransferReceiver {
     unconfirmed: Option<(u32, u32)>,
     /// What a later copy from the same predecessor need not send again. Empty unless the replica's copy is partial.
     kept: KeptRanges,
+    /// Present while the current transfer is a rewind that lacks some writes.
+    pub(super) rewind: Option<Box<PendingRewind>>,
 }
 
 /// A large value that a joining replica is reassembling from its pieces.
@@ -101,6 +104,7 @@ impl TransferReceiver {
     pub fn abandon(&mut self) -> bool {
         self.is_abandoned |= self.next_part.take().is_some();
         self.partial_value = None;
+        self.rewind = None;
         self.waiting_since.take().is_some()
     }
 
@@ -124,6 +128,7 @@ impl TransferReceiver {
         self.next_part = Some(0);
         self.is_abandoned = false;
         self.partial_value = None;
+        self.rewind = None;
     }
 
     pub(super) fn expects(&self, number: u32, part: u32) -> bool {

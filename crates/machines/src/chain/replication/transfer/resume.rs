@@ -18,7 +18,7 @@ use crate::chain::replication::{Dataset, Replication};
 /// How far a copy has got.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Checkpoint {
-    /// The number of complete ranges. It is neither zero nor that of all ranges.
+    /// The number of complete ranges. It is not zero, and only in a rewind that of all ranges.
     pub ranges: usize,
     /// The last write that those ranges reflect.
     pub sent: Stamp,

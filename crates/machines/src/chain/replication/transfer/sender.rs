@@ -103,7 +103,8 @@ impl TransferSender {
         let Some(transfer) = &self.current else { return false };
         let timing = ctx.shared.mesh.timing();
         // The first message of a resumed copy is short, and an older release never confirms it.
-        let timeout = if transfer.awaits_consent() { timing.failure_timeout * 2 } else { stall_timeout(timing) };
+        let is_resuming = transfer.awaits_consent() && !transfer.is_read();
+        let timeout = if is_resuming { timing.failure_timeout * 2 } else { stall_timeout(timing) };
         refused < transfer.number && ctx.instant() < transfer.confirmed_at + timeout
     }
 
@@ -119,8 +120,40 @@ impl TransferSender {
     pub(super) fn start(&mut self, share: Share, backlog: &Backlog, ranges: usize, ctx: &mut Context) {
         let most = ctx.shared.limits.streaming_bytes;
         self.checkpoint.take_if(|it| !backlog.knows(it.sent) || backlog.bytes_after(it.sent.sequence) > most);
+        self.start_at(self.checkpoint, share, backlog, ranges, ctx);
+        ctx.shared.transfers.streamings += 1;
+    }
+
+    /// Starts a rewind, and returns its number. That is a copy which resumes behind the last range,
+    /// at the write `common`. The caller sends its first message.
+    pub(super) fn start_rewind(
+        &mut self,
+        share: Share,
+        common: Stamp,
+        backlog: &Backlog,
+        ranges: usize,
+        ctx: &mut Context,
+    ) -> u32 {
+        assert!(!self.may_drop_copy(), "a rewind begins while a full copy may arrive");
+        self.checkpoint = None;
+        // A late patch does no harm: it fits only a copy whose acknowledgements cannot count.
+        self.newest_seen += 1;
+        let transfer = self.start_at(Some(Checkpoint { ranges, sent: common }), share, backlog, ranges, ctx);
+        transfer.begin_part(ctx);
+        transfer.end_part();
+        transfer.number
+    }
+
+    fn start_at(
+        &mut self,
+        checkpoint: Option<Checkpoint>,
+        share: Share,
+        backlog: &Backlog,
+        ranges: usize,
+        ctx: &Context,
+    ) -> &mut OutgoingTransfer {
         self.started += 1;
-        self.current = Some(Box::new(OutgoingTransfer {
+        self.current.insert(Box::new(OutgoingTransfer {
             number: self.started,
             share,
             next_part: 0,
@@ -128,14 +161,13 @@ impl TransferSender {
             after: None,
             large: None,
             ranges,
-            position: self.checkpoint.map_or(0, |checkpoint| checkpoint.ranges),
+            position: checkpoint.map_or(0, |checkpoint| checkpoint.ranges),
             writes: 0,
-            sent: self.checkpoint.map_or(backlog.last(), |checkpoint| checkpoint.sent),
+            sent: checkpoint.map_or(backlog.last(), |checkpoint| checkpoint.sent),
             confirmed_at: ctx.instant(),
             checkpoints: VecDeque::new(),
-            resumed_at: self.checkpoint.map(|_| backlog.last().sequence),
-        }));
-        ctx.shared.transfers.streamings += 1;
+            resumed_at: checkpoint.map(|_| backlog.last().sequence),
+        }))
     }
 
     /// Ends the copy in progress, and frees the flow-control room of its unconfirmed messages.
@@ -182,11 +214,12 @@ impl TransferSender {
         if transfer.awaits_consent() {
             return (in_flight == 0).then_some(NextStep::Resume { position: transfer.position });
         }
-        if transfer.is_read() && in_flight == 0 {
+        // The joining replica applies a rewind only once it has all writes that the patch reflects.
+        let is_complete = transfer.is_read() && transfer.resumed_at.is_none_or(|at| at <= transfer.sent.sequence);
+        if is_complete && in_flight == 0 {
             return Some(NextStep::Finish);
         }
-        let writes =
-            behind > if transfer.is_read() { limits.dirty_bytes } else { 0 } && !planted::is(Bug::ChunksMissWrites);
+        let writes = behind > if is_complete { limits.dirty_bytes } else { 0 } && !planted::is(Bug::ChunksMissWrites);
         let most = limits
             .parts_a_range
             .saturating_mul(transfer.ranges as u32)
