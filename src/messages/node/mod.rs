@@ -17,6 +17,7 @@ use crate::batch::BatchMessage;
 use crate::chain::ChainFrame;
 use crate::peer::Lane;
 use crate::request::RelayMessage;
+use crate::rewind::RewindFrame;
 use crate::watches::WatchHandover;
 
 /// A message between two nodes. The connection identifies the sender and its incarnation.
@@ -36,6 +37,8 @@ pub enum NodeMessage {
     Batch(BatchMessage),
     /// The watched keys of a shard that is handed over.
     Watches(WatchHandover),
+    /// The rewind of a joining replica. Feature level 12.
+    Rewind(RewindFrame),
     /// Shows that a data connection works. The bytes are padding. Needs feature level 12.
     KeepAlive(Bytes),
 }
@@ -47,6 +50,7 @@ impl NodeMessage {
             Self::Control(message) if message.is_bulk() => Lane::Bulk,
             Self::Control(_) | Self::Service(_) => Lane::Control,
             Self::Chain(frame) => lane_of(frame),
+            Self::Rewind(frame) => frame.lane(),
             Self::Broker(_) | Self::Relay(_) | Self::Batch(_) | Self::Watches(_) | Self::KeepAlive(_) => Lane::Data,
         }
     }

@@ -44,6 +44,7 @@ impl World {
             self.on_election_message(from, message);
         }
         self.watch_message(WatchAction::Says, (from, to), &message);
+        self.check_transfers(from, to, &message);
         let lane = message.lane();
         if self.network.has_path_faults() {
             self.check_size(self.network.link_connection(from, to, lane), network::TO_CALLEE, &message);
@@ -56,6 +57,7 @@ impl World {
             | NodeMessage::Batch(BatchMessage::Replies(_) | BatchMessage::Memory(_))
             | NodeMessage::Chain(_)
             | NodeMessage::Watches(_)
+            | NodeMessage::Rewind(_)
             | NodeMessage::Broker(_) => Kind::InOrder,
         };
         let frame = (self.parcel(message), kind);
@@ -180,7 +182,7 @@ impl World {
                         NodeMessage::Control(ControlMessage::Shards(message)) => {
                             self.trace.log(at, Some(receiver), || format!("receives from {sender}: {message:?}"));
                         }
-                        NodeMessage::Watches(message) => {
+                        NodeMessage::Watches(_) | NodeMessage::Rewind(_) => {
                             self.trace.log(at, Some(receiver), || format!("receives from {sender}: {message:?}"));
                         }
                         _ => self.trace.log_message(at, sender, receiver, &legacy::encode(message.clone())),
