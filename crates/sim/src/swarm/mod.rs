@@ -171,9 +171,11 @@ fn run_and_report(seed: u64, plan: &Plan, options: &Options) -> Outcome {
 }
 
 fn run(seed: u64, plan: &Plan, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
+    let older_levels = u64::from(FeatureLevel::HIGHEST.0 - FeatureLevel::OLDEST_LIVE.0).max(1);
+    let older = FeatureLevel(FeatureLevel::OLDEST_LIVE.0 + (seed % older_levels) as u16);
     for host in world.hosts().collect::<Vec<_>>() {
         if plan.upgrades {
-            world.places[host.0].feature_level = FeatureLevel::OLDEST_LIVE;
+            world.places[host.0].feature_level = older;
         }
         world.start(host);
         world.places[host.0].feature_level = FeatureLevel::HIGHEST;
