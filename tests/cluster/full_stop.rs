@@ -12,7 +12,7 @@ use crate::backup::verify;
 use crate::client::Reply;
 use crate::fixture::{assert_serves_fixture, start_fixture};
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
-use crate::releases::{Release, V0_1, V0_2, V0_3, V0_4};
+use crate::releases::{Release, V0_1, V0_2, V0_3, V0_4, V0_5};
 use crate::upgrade::{assert_exits_with, replace};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,9 +48,9 @@ fn assert_transfers_are_whole(mesh: &Mesh) {
     }
 }
 
-/// Drops the third node, which has held the mesh at the level of the previous release.
-fn drop_the_absent_node(mesh: &Mesh) {
-    until_level(mesh, FeatureLevel::OLDEST_LIVE);
+/// Drops the third node, which has held the mesh at its release's level, or at the lowest that serves.
+fn drop_the_absent_node(mesh: &Mesh, release: Release) {
+    until_level(mesh, release.level.max(FeatureLevel::OLDEST_LIVE));
     until_every(POLL, "the absent node is dropped", TIMEOUT, || {
         let _ = mesh.ask(0, &["MESH", "DROP", "node-3"]);
         mesh.roster_size(0) == Some(2)
@@ -59,7 +59,8 @@ fn drop_the_absent_node(mesh: &Mesh) {
     until_level(mesh, FeatureLevel::HIGHEST);
 }
 
-fn assert_crashed_mesh_opens(fixture: &str) {
+fn assert_crashed_mesh_opens(release: Release) {
+    let fixture = &format!("{}-crash", release.version);
     let mesh = start_fixture(binary().as_ref(), fixture, 3);
     assert_transfers_are_whole(&mesh);
     mesh.until_well(0, 3, TIMEOUT);
@@ -72,31 +73,36 @@ fn assert_crashed_mesh_opens(fixture: &str) {
         reply.is_ok_and(|reply| !matches!(reply, Reply::Error(_)))
     });
     assert_transfers_are_whole(&mesh);
-    drop_the_absent_node(&mesh);
+    drop_the_absent_node(&mesh, release);
     assert_transfers_are_whole(&mesh);
     assert_eq!(verify(&mesh)["keys"], 2 * CLIENTS);
 }
 
 #[test]
 fn the_prepared_transactions_of_0_2_0_end_whole_with_all_nodes_and_with_one_gone() {
-    assert_crashed_mesh_opens("0.2.0-crash");
+    assert_crashed_mesh_opens(V0_2);
 }
 
 #[test]
 fn the_prepared_transactions_of_0_3_0_end_whole_with_all_nodes_and_with_one_gone() {
-    assert_crashed_mesh_opens("0.3.0-crash");
+    assert_crashed_mesh_opens(V0_3);
 }
 
 #[test]
 fn the_prepared_transactions_of_0_4_0_end_whole_with_all_nodes_and_with_one_gone() {
-    assert_crashed_mesh_opens("0.4.0-crash");
+    assert_crashed_mesh_opens(V0_4);
+}
+
+#[test]
+fn the_prepared_transactions_of_0_5_0_end_whole_with_all_nodes_and_with_one_gone() {
+    assert_crashed_mesh_opens(V0_5);
 }
 
 #[test]
 fn two_of_three_data_directories_of_0_1_0_serve_every_key() {
     let mesh = start_fixture(binary().as_ref(), "0.1.0", 2);
     assert_eq!(counter(&mesh, "counter"), 42);
-    drop_the_absent_node(&mesh);
+    drop_the_absent_node(&mesh, V0_1);
     assert_serves_fixture(&mesh, mesh.folder());
 }
 
@@ -139,7 +145,7 @@ fn a_mesh_of_0_2_0_needs_a_full_stop() {
 }
 
 #[test]
-#[ignore = "upgrade: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn a_mesh_of_0_3_0_needs_a_full_stop() {
     assert_needs_a_full_stop(V0_3);
 }
@@ -154,7 +160,7 @@ fn a_node_exits_beside_0_4_0_while_an_absent_node_holds_the_mesh_at_level_9() {
 }
 
 #[test]
-#[ignore = "upgrade: make test-long"]
+#[ignore = "weekly: make test-weekly"]
 fn the_sole_voter_of_a_running_mesh_of_0_3_0_exits_before_it_raises_the_level() {
     let mut mesh = Mesh::without_nodes(Plan::of(2, 2).with("KEYVAL__ELECTION__VOTERS", "1"));
     mesh.binary = V0_3.binary();

@@ -23,6 +23,7 @@ pub const V0_1: Release = Release { version: "0.1.0", level: FeatureLevel::BASE 
 pub const V0_2: Release = Release { version: "0.2.0", level: FeatureLevel(8) };
 pub const V0_3: Release = Release { version: "0.3.0", level: FeatureLevel(9) };
 pub const V0_4: Release = Release { version: "0.4.0", level: FeatureLevel(10) };
+pub const V0_5: Release = Release { version: "0.5.0", level: FeatureLevel(11) };
 
 impl Release {
     pub fn binary(self) -> PathBuf {
@@ -36,5 +37,5 @@ impl Release {
 }
 
 pub fn is_released_binary(path: &Path) -> bool {
-    [V0_1, V0_2, V0_3, V0_4].into_iter().any(|release| release.find_binary().is_some_and(|binary| binary == path))
+    [V0_1, V0_2, V0_3, V0_4, V0_5].into_iter().any(|release| release.find_binary().is_some_and(|binary| binary == path))
 }

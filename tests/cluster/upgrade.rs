@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::backup::verify;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, binary, until, until_every};
-use crate::releases::{Release, V0_1, V0_4};
+use crate::releases::{Release, V0_1, V0_4, V0_5};
 use crate::shift::{Bell, Shift};
 
 const NODES: usize = 3;
@@ -177,7 +177,8 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
         }
     }
     assert_eq!(verify(&mesh)["well"], true);
-    assert_eq!(mesh.ctl(0, &["compatibility"]).expect("a report")["compatibility"], "0.4");
+    let kept = release.version.strip_suffix(".0").expect("the first release of its series");
+    assert_eq!(mesh.ctl(0, &["compatibility"]).expect("a report")["compatibility"], kept);
 
     mesh.binary = old;
     let joiner = mesh.add(0);
@@ -191,6 +192,12 @@ fn assert_upgrades_without_losing_a_write(release: Release) {
 
 #[test]
 #[ignore = "upgrade: make test-long"]
+fn a_mesh_of_0_5_0_is_upgraded_node_by_node_without_losing_a_write() {
+    assert_upgrades_without_losing_a_write(V0_5);
+}
+
+#[test]
+#[ignore = "weekly: make test-weekly"]
 fn a_mesh_of_0_4_0_is_upgraded_node_by_node_without_losing_a_write() {
     assert_upgrades_without_losing_a_write(V0_4);
 }

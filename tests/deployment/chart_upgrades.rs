@@ -14,7 +14,7 @@ use crate::helm::{Helm, Manifest, NAMESPACE};
 use crate::support::{in_checkout, items, parse_yaml, run, text};
 
 const CHART: &str = "docker/kubernetes/chart";
-const RELEASES: [&str; 3] = ["0.2.0", "0.3.0", "0.4.0"];
+const RELEASES: [&str; 4] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0"];
 
 /// The variables that an upgrade may add. Their settings are as new as they are, so no `extraEnv` has them already.
 const NEW_VARIABLES: [&str; 5] = [
@@ -84,10 +84,14 @@ impl<'a> Release<'a> {
     /// the way in which pods stop.
     #[track_caller]
     fn assert_unchanged_by_upgrades(&self) {
+        let expected = match self.version {
+            "0.2.0" | "0.3.0" | "0.4.0" => lasting_parts(&with_planned_stops(&self.manifest)),
+            _ => lasting_parts(&self.manifest),
+        };
         for (upgraded, way) in self.upgrades().iter().zip(["--reuse-values", "--values"]) {
             let context = format!("from {} with {way} {}", self.version, self.values);
             assert!(text(&upgraded.container()["image"]).ends_with(env!("CARGO_PKG_VERSION")), "{context}");
-            assert_eq!(lasting_parts(upgraded), lasting_parts(&with_planned_stops(&self.manifest)), "{context}");
+            assert_eq!(lasting_parts(upgraded), expected, "{context}");
         }
     }
 }

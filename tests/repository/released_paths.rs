@@ -197,7 +197,7 @@ released! {
     wire::handshake { key_of_password }
 }
 
-// Added by 0.3.0. Release 0.4.0 added none.
+// Added by 0.3.0. Releases 0.4.0 and 0.5.0 added none.
 released! {
     commands { ClientTotals Planner errors info_with_totals }
     commands::client_list { ClientUsage describe info list }

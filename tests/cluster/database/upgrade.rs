@@ -58,6 +58,11 @@ fn a_database_of_0_4_0_opens_whole() {
 }
 
 #[test]
+fn a_database_of_0_5_0_opens_whole() {
+    assert_fixture_opens("0.5.0-postgres", 3);
+}
+
+#[test]
 #[ignore = "weekly: make test-weekly"]
 fn a_released_mesh_keeps_working_beside_an_upgraded_one() {
     let Some(server) = Server::start() else { return };

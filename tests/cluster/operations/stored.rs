@@ -15,7 +15,7 @@ use crate::mesh::{Mesh, until};
 use crate::migrate::tool::Tool;
 use crate::pinned::{self, ask, connect, expect};
 
-pub const FIXTURES: [&str; 3] = ["operations-9", "0.3.0-operations", "0.4.0-operations"];
+pub const FIXTURES: [&str; 4] = ["operations-9", "0.3.0-operations", "0.4.0-operations", "0.5.0-operations"];
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A mesh with the fixture in its folder, and no node yet. Its own failure timeout differs from the stored one.
@@ -111,14 +111,14 @@ fn stored_scheduled_backups_are_listed_and_restore_users_settings_and_groups() {
         for rule in ["db3:policy=noeviction,limit=67108864", "group_mail:policy=volatile-ttl,limit=0"] {
             assert!(info.contains(&format!("memory_rule_{rule}")), "{info}");
         }
-        let compatibility = if fixture.starts_with("0.4.0") { "[compatibility 0.4]" } else { "[compatibility 0.3]" };
+        let compatibility = format!("[compatibility {}]", fixture.strip_suffix(".0-operations").unwrap_or("0.3"));
         let exchanges = [
             ("GET name", "db3"),
             ("SELECT 0", "OK"),
             ("GET mail:1", "hello"),
             ("CONFIG GET maxmemory-policy", "[maxmemory-policy allkeys-lru]"),
             ("CONFIG GET hz", "[hz 20]"),
-            ("CONFIG GET compatibility", compatibility),
+            ("CONFIG GET compatibility", compatibility.as_str()),
             ("AUTH reader fixture", "OK"),
             ("GET name", "db0"),
             ("DBSIZE", "-NOPERM User reader has no permissions to run the 'dbsize' command"),
