@@ -4,6 +4,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::thread;
 use std::time::Duration;
 
 use crate::client::Reply;
@@ -45,6 +46,11 @@ fn log(mesh: &Mesh, node: usize) -> String {
 
 fn spread_plan(nodes: usize) -> Plan {
     Plan::of(nodes, 2).spread().with("KEYVAL__MESH__RANGES", "16")
+}
+
+fn until_settled_with_three_voters(mesh: &Mesh) {
+    mesh.until_settled(0, PATIENCE);
+    until("all three vote", PATIENCE, || mesh.ctl(0, &["status"]).is_some_and(|status| status["nodes"]["voters"] == 3));
 }
 
 /// Neither of the two can connect to the other first, so they must ask a third node.
@@ -92,8 +98,7 @@ fn a_drained_or_stopping_node_fails_its_health_check_while_it_still_serves() {
 fn a_majority_that_stops_for_good_hands_over_its_keys_and_votes_and_may_return_as_new_nodes() {
     let plan = spread_plan(3).with("KEYVAL__ARCHIVE__MODE", "behind").with("KEYVAL__NODE__GRACE", "2m");
     let mut mesh = Mesh::of(plan.with("KEYVAL__NODE__RETURN_WITHIN", "2s"));
-    mesh.until_settled(0, PATIENCE);
-    until("all three vote", PATIENCE, || mesh.ctl(0, &["status"]).is_some_and(|status| status["nodes"]["voters"] == 3));
+    until_settled_with_three_voters(&mesh);
     write_keys(&mesh, 0);
     mesh.terminate(0);
     mesh.terminate(1);
@@ -105,4 +110,56 @@ fn a_majority_that_stops_for_good_hands_over_its_keys_and_votes_and_may_return_a
     mesh.restart(1);
     mesh.until_well(2, 3, PATIENCE);
     assert_has_keys(&mesh, 0);
+}
+
+#[test]
+fn a_node_hands_over_its_vote_and_exits_while_another_is_dead() {
+    let plan = spread_plan(3).with("KEYVAL__ARCHIVE__MODE", "behind").with("KEYVAL__NODE__GRACE", "1h");
+    let mut mesh = Mesh::of(plan.with("KEYVAL__NODE__RETURN_WITHIN", "1m"));
+    until_settled_with_three_voters(&mesh);
+    write_keys(&mesh, 0);
+    mesh.kill(0);
+    write_keys(&mesh, 1);
+    mesh.terminate(1);
+    until("the second node has exited", PATIENCE, || mesh.is_gone(1));
+    write_keys(&mesh, 2);
+
+    mesh.restart(0);
+    mesh.restart(1);
+    until_settled_with_three_voters(&mesh);
+    assert_has_keys(&mesh, 0);
+}
+
+/// All nodes get SIGTERM in turn, and the last of them never returns. It has a replica, and is not the
+/// commander, whose successor would plan anew.
+fn assert_serves_after_a_full_stop_without_one_node(plan: Plan) {
+    let plan = plan.with("KEYVAL__ARCHIVE__MODE", "behind").with("KEYVAL__ARCHIVE__WAIT_FOR_MEMBERS", "2s");
+    let mut mesh = Mesh::of(plan);
+    until_settled_with_three_voters(&mesh);
+    write_keys(&mesh, 0);
+    let (commander, _) = mesh.commander(&[0, 1, 2]);
+    let absent = mesh.holders(0, "key:0").into_iter().find(|node| *node != commander).expect("two replicas");
+    let others = mesh.others(absent);
+    for node in others.iter().chain([&absent]) {
+        mesh.terminate(*node);
+        thread::sleep(Duration::from_millis(100)); // deliberate delay: signals to several hosts are not simultaneous
+    }
+    until("all nodes have exited", PATIENCE, || (0..3).all(|node| mesh.is_gone(node)));
+    others.iter().for_each(|node| mesh.restart(*node));
+    assert_has_keys(&mesh, others[0]);
+}
+
+#[test]
+fn a_packed_mesh_that_was_stopped_as_a_whole_serves_without_one_node() {
+    assert_serves_after_a_full_stop_without_one_node(Plan::of(3, 2).with_spread("never"));
+}
+
+#[test]
+fn a_spread_mesh_that_was_stopped_as_a_whole_serves_without_one_node() {
+    assert_serves_after_a_full_stop_without_one_node(spread_plan(3));
+}
+
+#[test]
+fn a_mesh_whose_nodes_all_announced_a_planned_stop_serves_without_one_of_them() {
+    assert_serves_after_a_full_stop_without_one_node(spread_plan(3).with("KEYVAL__NODE__RETURN_WITHIN", "1m"));
 }

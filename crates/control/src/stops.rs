@@ -5,8 +5,8 @@
 //!
 //! 1. The node leaves every chain that has another replica. A range whose replicas are all stopping
 //!    is first copied to a drone that stays and has the room (`ownership/steps/stopping.rs`).
-//! 2. If the voters that stay are no majority, the stopping ones become learners
-//!    (`election/membership.rs`).
+//! 2. If the voters that stay are no majority, the stopping ones and the dead ones become
+//!    learners (`election/membership.rs`).
 //! 3. The node exits. Nothing else is copied, and its share is reserved (`ownership/restarts.rs`).
 //! 4. If it returns in time, it catches up from its archive. Otherwise the mesh restores the
 //!    replicas, and then removes it from the roster (`ownership/roster.rs`).
@@ -41,7 +41,7 @@ pub fn describe_wait(published: &Published, forecast: Option<&Forecast>, node: N
         ),
         _ if held > 0 => format!("it exits once it has handed over {held} ranges"),
         _ if is_vote_needed(published, node) => {
-            "the other voters that are up are no majority without it; bring the missing ones back, or add a node".into()
+            "it exits once it has handed over its vote, which the majority needs".into()
         }
         _ => "it is about to exit".into(),
     }

@@ -202,6 +202,8 @@ impl MachineActor for Ownership {
             Effect::SendShards { to, message } => {
                 let _ = self.node.send(to, ControlMessage::Shards(message));
             }
+            // A node that is about to exit must not be left as a range's last replica (G19).
+            Effect::Vouch { .. } if self.node.is_closing() => {}
             Effect::Vouch { id, ranges } => {
                 self.pending_vouches.insert(id, (0, Vec::new()));
                 for store in &actors.stores {

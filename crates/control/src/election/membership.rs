@@ -16,7 +16,8 @@
 //! least two nodes.
 //!
 //! **Stopping voters** (`stops`) keep their votes, because they may be back in seconds. Only if the
-//! others are no majority are they all demoted, in one change, while they still run.
+//! others are no majority are they all demoted, in one change, while they still run. Dead voters go
+//! with them, because the others might otherwise still be no majority.
 //!
 //! The plan is a pure function of the commander's view, so a new commander continues where the last one stopped.
 
@@ -185,8 +186,8 @@ impl View<'_> {
         self.has_reachable_majority(&self.voters_after(&change)).then_some(change)
     }
 
-    /// Demotes the stopping voters if the others are no majority, and promotes learners in their
-    /// place.
+    /// Demotes the stopping and the dead voters if the others are no majority, and promotes learners
+    /// in their place.
     fn demote_stopping_voters(&self) -> Option<MembershipChange> {
         if !self.have_stops_settled || self.status(self.me).stopping {
             return None;
@@ -196,9 +197,11 @@ impl View<'_> {
         if stopping.is_empty() || staying >= majority(self.seats.voters.len()) {
             return None;
         }
+        let learners: Vec<NodeId> =
+            self.voters().filter(|node| stopping.contains(node) || self.status(*node).dead).collect();
         let change = MembershipChange {
-            voters: self.promotable().into_iter().take(stopping.len()).collect(),
-            learners: stopping,
+            voters: self.promotable().into_iter().take(learners.len()).collect(),
+            learners,
             why: "too many voters are stopping".into(),
             ..Default::default()
         };
@@ -486,6 +489,9 @@ mod tests {
         assert_eq!(changed(next(&[1, 2, 3], &[], "lte", 5)), change(&[], &[2, 3], &[]));
         assert_eq!(changed(next(&[1, 2, 3], &[4], "lttl", 3)), change(&[4], &[2, 3], &[]));
         assert_eq!(next(&[1, 2, 3], &[], "lts", 5), None, "the remaining two would have no majority");
+        assert_eq!(changed(next(&[1, 2, 3], &[], "ltd", 5)), change(&[], &[2, 3], &[]));
+        assert_eq!(changed(next(&[1, 2, 3, 4, 5], &[], "lltdd", 5)), change(&[], &[3, 4, 5], &[]));
+        assert_eq!(next(&[1, 2, 3, 4, 5], &[], "llltd", 5), None);
         assert_eq!(next(&[1, 2, 3], &[], "ttl", 5), Some(Step::HandOver));
         assert_eq!(next(&[1, 2, 3], &[], "ttt", 5), None, "the whole mesh is stopping");
     }

@@ -415,8 +415,8 @@ impl LeaderState {
         eligible: &'a [Drone],
         healthy: &'a [(NodeId, Incarnation)],
     ) -> StepContext<'a> {
-        let Self { liveness, reports, regrouper, target, room, .. } = self;
-        StepContext { now, dictionary, liveness, reports, regrouper, target, room, eligible, healthy }
+        let Self { liveness, reports, regrouper, target, room, restarting, .. } = self;
+        StepContext { now, dictionary, liveness, reports, regrouper, target, room, restarting, eligible, healthy }
     }
 
     fn gather(&mut self, now: Instant, dictionary: &Dictionary, allowed: AllowedRegroups) -> PendingSteps {

@@ -67,6 +67,7 @@ impl Waits {
                     | WaitReason::Busy
                     | WaitReason::Indexing
                     | WaitReason::Regrouping
+                    | WaitReason::Stops
                     | WaitReason::Operator
                     | WaitReason::Drones => None,
                 };
@@ -100,6 +101,7 @@ impl Waits {
                 WaitReason::Busy => "the head was too busy to hand over; retrying soon".into(),
                 WaitReason::Indexing => "the next head is indexing its keys for search".into(),
                 WaitReason::Regrouping => "their shard is being split or merged".into(),
+                WaitReason::Stops => "a replica is about to stop".into(),
                 WaitReason::Loads => "the drones have yet to report their memory".into(),
                 _ => "a joiner is receiving its copy".into(),
             });
@@ -112,7 +114,12 @@ impl Waits {
 /// Describes why ranges wait. None for waits that end without outside help.
 fn describe_wait(dictionary: &Dictionary, why: WaitReason) -> Option<String> {
     Some(match why {
-        WaitReason::Loading | WaitReason::Busy | WaitReason::Indexing | WaitReason::Regrouping | WaitReason::Loads => {
+        WaitReason::Loading
+        | WaitReason::Busy
+        | WaitReason::Indexing
+        | WaitReason::Regrouping
+        | WaitReason::Stops
+        | WaitReason::Loads => {
             return None;
         }
         WaitReason::Memory(node) => format!(

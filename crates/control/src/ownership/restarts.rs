@@ -4,11 +4,16 @@
 //! that need its lease. Ranges that only it holds are copied first, if another drone can take them. Its share of ranges is reserved
 //! for a few seconds. None of this is replicated: a new commander treats the exit like any other failure.
 //!
+//! Nothing is handed over until no further node has announced a restart for a moment. If by then no
+//! drone stays, the whole mesh is stopping, and every chain keeps its replicas. Any one of them is
+//! then enough to start again (G27).
+//!
 //! A planned stop (`stops`) is replicated, so every commander reserves that node's share, for as
 //! long as the node has asked.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::dictionary::Dictionary;
 use keyval_messages::ownership::{Chain, Member};
@@ -18,10 +23,16 @@ use super::liveness::Liveness;
 use super::reports::NodeIncarnation;
 use super::roster::{Reply, Requester};
 
+/// Nodes that announce restarts at most this far apart are stopping together. It counts toward
+/// `node.grace`, so it does not grow with the failure timeout.
+const GATHERING_TIME: Duration = Duration::from_millis(500);
+
 /// The nodes that have announced a restart.
 #[derive(Debug, Default)]
 pub(super) struct PlannedRestarts {
     restarts: BTreeMap<NodeId, Restart>,
+    /// When the newest restart was announced.
+    last_announced: Instant,
 }
 
 #[derive(Debug)]
@@ -29,6 +40,8 @@ struct Restart {
     incarnation: Incarnation,
     since: Instant,
     requesters: Vec<Requester>,
+    /// Whether the commander still waits to see which other nodes stop with this one.
+    is_gathering: bool,
 }
 
 impl PlannedRestarts {
@@ -53,14 +66,27 @@ impl PlannedRestarts {
         if dictionary.member(node).is_none_or(|member| member.node.incarnation != incarnation) {
             return Some((requester, Ok(vec!["no range depends on this node".into()])));
         }
-        let restart = self.restarts.entry(node).or_insert(Restart { incarnation, since: now, requesters: Vec::new() });
-        if restart.incarnation < incarnation {
-            *restart = Restart { incarnation, since: now, requesters: Vec::new() };
-        }
+        let restart = self.register(now, process, dictionary);
         if !restart.requesters.contains(&requester) {
             restart.requesters.push(requester);
         }
         None
+    }
+
+    fn register(&mut self, now: Instant, process: NodeIncarnation, dictionary: &Dictionary) -> &mut Restart {
+        let NodeIncarnation { node, incarnation } = process;
+        if self.restarts.get(&node).is_none_or(|restart| restart.incarnation < incarnation) {
+            let is_gathering = hands_over(dictionary, node);
+            self.restarts.insert(node, Restart { incarnation, since: now, requesters: Vec::new(), is_gathering });
+            self.last_announced = now;
+        }
+        self.restarts.get_mut(&node).expect("it is registered")
+    }
+
+    /// Whether a replica of the chain has announced a restart so recently that all other drones may
+    /// yet do the same.
+    pub fn is_gathering(&self, chain: &Chain) -> bool {
+        chain.holders.iter().any(|replica| self.restarts.get(&replica.node).is_some_and(|it| it.is_gathering))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -85,14 +111,18 @@ impl PlannedRestarts {
     /// Replies to the nodes that may now exit, and forgets those that are back or have been away for too long.
     pub fn settle(&mut self, now: Instant, dictionary: &Dictionary, liveness: &Liveness) -> Vec<Reply> {
         self.add_planned_stops(now, dictionary, liveness);
+        if now.since(self.last_announced) >= GATHERING_TIME.min(dictionary.settings.timing.failure_timeout) {
+            self.restarts.values_mut().for_each(|restart| restart.is_gathering = false);
+        }
         let restarting: Vec<NodeId> = self.nodes();
         let has_staying_drone =
             dictionary.drones().any(|member| self.can_take_over_ranges(member, dictionary, liveness));
         let mut answers: Vec<Reply> = Vec::new();
-        for (node, restart) in self.restarts.iter_mut().filter(|(_, restart)| !restart.requesters.is_empty()) {
+        // Even a node without ranges waits for the others, so that a new commander hears from it too.
+        for (node, restart) in self.restarts.iter_mut().filter(|(_, it)| !it.requesters.is_empty() && !it.is_gathering)
+        {
             let may_be_final = dictionary.is_stopping(*node);
-            // With a replication factor of 1, no copy is made for a mere restart.
-            let has_substitute = has_staying_drone && (dictionary.settings.factor > 1 || may_be_final);
+            let has_substitute = has_staying_drone && hands_over(dictionary, *node);
             let (held, alone) = held_by(
                 NodeIncarnation { node: *node, incarnation: restart.incarnation },
                 dictionary,
@@ -112,12 +142,11 @@ impl PlannedRestarts {
                 answers.extend(restart.requesters.drain(..).map(|requester| (requester, Ok(vec![line.clone()]))));
             }
         }
-        // A restart takes a second or two. A node that is away for longer is treated as failed.
-        let span = dictionary.settings.repair_after.min(dictionary.settings.timing.voter_timeout());
+        let span = restart_time(dictionary);
         let is_over = |node: &NodeId, restart: &mut Restart| match dictionary.member(*node) {
             Some(member) if member.node.incarnation != restart.incarnation => true,
             Some(member) if dictionary.is_stopping(*node) => liveness.has_left_for_good(now, dictionary, member),
-            Some(_) => now.since(restart.since) >= span,
+            Some(_) => !restart.is_gathering && now.since(restart.since) >= span,
             None => true,
         };
         let over: Vec<Requester> =
@@ -133,11 +162,20 @@ impl PlannedRestarts {
         for node in dictionary.stopping_nodes() {
             let member = &dictionary.roster[&node];
             if !liveness.has_left_for_good(now, dictionary, member) {
-                let incarnation = member.node.incarnation;
-                self.restarts.entry(node).or_insert(Restart { incarnation, since: now, requesters: Vec::new() });
+                self.register(now, NodeIncarnation { node, incarnation: member.node.incarnation }, dictionary);
             }
         }
     }
+}
+
+/// A restart takes a second or two. A node that is away for longer than this is treated as failed.
+pub(super) fn restart_time(dictionary: &Dictionary) -> Duration {
+    dictionary.settings.repair_after.min(dictionary.settings.timing.voter_timeout())
+}
+
+/// With a replication factor of 1, no copy is made for a mere restart.
+fn hands_over(dictionary: &Dictionary, node: NodeId) -> bool {
+    dictionary.settings.factor > 1 || dictionary.is_stopping(node)
 }
 
 /// How many chains list an incarnation, and how many of those have no reachable replica, serving or loading, that is not restarting.

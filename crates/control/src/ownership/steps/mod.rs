@@ -17,6 +17,7 @@ use super::liveness::Liveness;
 use super::plan::Plan;
 use super::regrouping::{Regrouper, SealState};
 use super::reports::ReplicaReports;
+use super::restarts::PlannedRestarts;
 use super::room::{Fit, Room};
 
 /// The inputs from which a range's next step is computed.
@@ -28,6 +29,7 @@ pub(super) struct StepContext<'a> {
     pub regrouper: &'a Regrouper,
     pub target: &'a Plan,
     pub room: &'a Room,
+    pub restarting: &'a PlannedRestarts,
     /// The drones eligible for ranges, including absent ones that may return soon.
     pub eligible: &'a [Drone],
     /// The healthy incarnations, sorted. Chains that list only these skip the failure checks. Empty if any network partition was
@@ -67,6 +69,8 @@ pub(super) enum WaitReason {
     Indexing,
     /// The shard is being split or merged, or is next in line for a split.
     Regrouping,
+    /// A replica has just announced a restart, and the whole mesh may be stopping.
+    Stops,
     /// These nodes are both up but cannot reach each other, so one cannot copy the range from the other.
     Partitioned(NodeId, NodeId),
     /// No serving replica is reachable, but this one is not known to be dead.
@@ -117,6 +121,7 @@ impl NextStep {
                         | WaitReason::Busy
                         | WaitReason::Indexing
                         | WaitReason::Regrouping
+                        | WaitReason::Stops
                         | WaitReason::Loads
                 )
             }
@@ -150,7 +155,11 @@ impl StepContext<'_> {
         }
         let step = match chain.holders.last() {
             Some(joiner) if joiner.state == ReplicaState::Loading => self.step_for_joiner(range, chain, *joiner),
-            _ => self.follow_plan(range, chain),
+            _ => match self.follow_plan(range, chain) {
+                NextStep::Nothing => NextStep::Nothing,
+                _ if self.restarting.is_gathering(chain) => NextStep::Wait(WaitReason::Stops),
+                step => step,
+            },
         };
         match step {
             // The head has paused for a hand-over that must now wait for a slow step. Cancel the hand-over instead of blocking its

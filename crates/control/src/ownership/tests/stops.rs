@@ -253,3 +253,27 @@ fn a_snapshot_has_the_planned_stops() {
     let decoded: Dictionary = codec::decode(&codec::encode(&*case.mesh.dictionary)).expect("a snapshot");
     assert_eq!(decoded.return_within(NodeId(3)), Some(Duration::from_secs(RETURN_WITHIN_SECONDS)));
 }
+
+#[test]
+fn a_mesh_that_stops_as_a_whole_gives_up_no_replica() {
+    for (spread, is_planned) in [(Spread::Never, false), (Spread::Always, false), (Spread::Always, true)] {
+        for order in [[1, 2, 3], [2, 3, 1], [3, 1, 2]] {
+            let mut case = Case::new(spread, 3, 2);
+            let chains = case.mesh.dictionary.chains.clone();
+            let mut requests = Vec::new();
+            for id in order {
+                if is_planned {
+                    case.stop(id);
+                }
+                requests.push(case.ask_to_exit(id));
+                case.mesh.run(Duration::from_millis(300));
+                if id == 1 {
+                    case.mesh.elect(2);
+                }
+            }
+            case.mesh.run(Duration::from_secs(1));
+            assert!(requests.iter().all(|request| case.mesh.ordered[request].is_ok()));
+            assert_eq!(case.mesh.dictionary.chains, chains, "{spread}, in the order {order:?}");
+        }
+    }
+}
