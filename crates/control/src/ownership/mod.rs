@@ -19,7 +19,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `leader`, `proposals`, `pacing` | the commander's loop, its proposals in flight, and the rate limit on moves |
-//! | `plan`, `homes`, `broken_links` | the target replicas of each range |
+//! | `plan`, `homes`, `head_sharing`, `broken_links` | the target replicas of each range |
 //! | `layout`, `allowed_regroups` | the target of each shard, and which split or merge when |
 //! | `forecast`, `room` | what follows from the nodes' loads: when to spread, and which repairs fit |
 //! | `steps`, `settled` | the next step for one shard, and a cache of the shards that need none |
@@ -42,6 +42,7 @@ mod databases;
 mod drain;
 mod forecast;
 mod forwarding;
+mod head_sharing;
 mod homes;
 mod layout;
 mod leader;

@@ -12,6 +12,7 @@ use keyval_types::{Instant, NodeId, RangeId, Version};
 
 use super::broken_links::BrokenLinks;
 use super::drain::{describe_moves, may_drain};
+use super::head_sharing::HeadSharing;
 use super::homes::HomeRanges;
 use super::layout::ShardTargets;
 use super::leader::LeaderState;
@@ -37,6 +38,8 @@ pub(super) struct Plan {
     pub shards: ShardTargets,
     /// The ranges that absent drones should get back.
     homes: HomeRanges,
+    /// The heads that have moved to share the load of absent drones.
+    pub sharing: HeadSharing,
     /// The broken links that the plan avoids.
     pub broken_links: BrokenLinks,
 }
@@ -112,7 +115,9 @@ impl LeaderState {
     pub(super) fn plan(&mut self, now: Instant, dictionary: &Dictionary) {
         let inputs = (self.eligible(now, dictionary, None), dictionary.settings.factor, self.restarting.nodes());
         let broken_links = self.liveness.broken_links(dictionary);
+        let have_absences_changed = self.regroups && self.target.sharing.update(now, dictionary, &self.liveness);
         let is_same = self.target.inputs.as_ref() == Some(&inputs)
+            && !have_absences_changed
             && self.target.is_packed == dictionary.is_packed()
             && self.target.broken_links == broken_links
             && self.target.footprints == *dictionary.footprints()
@@ -135,6 +140,7 @@ impl LeaderState {
         let holders = |(_, chain): (RangeId, &Arc<Chain>)| chain.holders.iter().map(|replica| replica.node).collect();
         let from = dictionary.ranges().map(holders).collect();
         let footprints = Arc::clone(dictionary.footprints());
+        let mut sharing = std::mem::take(&mut self.target.sharing);
         self.target = Plan {
             inputs: Some(inputs),
             footprints,
@@ -145,8 +151,14 @@ impl LeaderState {
             shards: ShardTargets::new(dictionary, &plan),
             plan,
             homes,
+            sharing: HeadSharing::default(),
             broken_links,
         };
+        if let Some(shared) = sharing.share(dictionary, &self.target) {
+            self.target.shards = ShardTargets::new(dictionary, &shared);
+            self.target.plan = shared;
+        }
+        self.target.sharing = sharing;
         self.settled_ranges.forget();
     }
 
@@ -201,6 +213,9 @@ impl LeaderState {
             if dictionary.shard(shard).ranges().len() > 1 && usize::from(shard.0) < self.target.plan.len() {
                 let head = self.target.of_shard(shard).first();
                 present.holders.sort_by_key(|node| Some(node) != head);
+            }
+            if let Some(lender) = self.target.sharing.returns_to(range) {
+                present.holders.sort_by_key(|node| *node != lender);
             }
             // A packed mesh has no balance to restore, so a returning drone only fills a vacancy.
             let is_packed = dictionary.is_packed();

@@ -19,7 +19,7 @@ impl Draft {
     }
 
     /// Balances heads as far as possible with hand-overs alone, which move no data.
-    fn hand_over_surplus(&mut self) {
+    pub(super) fn hand_over_surplus(&mut self) {
         if self.factor == 1 {
             return;
         }

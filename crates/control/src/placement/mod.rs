@@ -71,6 +71,16 @@ pub fn plan(input: &PlacementInput) -> Vec<Vec<NodeId>> {
     Draft::new(input, drones, &weights).complete()
 }
 
+/// Returns each range's head, as balanced as hand-overs between the current replicas allow. None for
+/// a range without an eligible replica.
+pub(crate) fn plan_hand_overs(input: &PlacementInput) -> Vec<Option<NodeId>> {
+    let drones = sorted(&input.drones);
+    let weights = Weights::of(&drones);
+    let mut draft = Draft::new(input, drones, &weights);
+    draft.hand_over_surplus();
+    draft.ranges.iter().map(|range| Some(draft.drones[range.head?].node)).collect()
+}
+
 fn sorted(drones: &[Drone]) -> Vec<Drone> {
     let mut drones = drones.to_vec();
     drones.sort_by_key(|drone| drone.node);

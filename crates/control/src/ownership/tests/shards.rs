@@ -148,32 +148,102 @@ fn joins_drains_and_weights_split_move_and_merge() {
     assert_eq!(mesh.headed(3), usize::from(RANGES) / 2);
 }
 
+type Fault = fn(&mut TestMesh, u64);
+
+/// Ways to fail, each with the way back.
+const FAULTS: [(Fault, Fault); 2] = [(TestMesh::kill, TestMesh::restart), (TestMesh::pause, TestMesh::resume)];
+
+/// A mesh with one chain for each drone.
+fn spread_after_packing(nodes: u64, factor: u8) -> TestMesh {
+    let mut mesh = TestMesh::with_shards(Spread::Never, nodes, factor, 1);
+    set_spread(&mut mesh, Spread::Always);
+    mesh.settle();
+    mesh
+}
+
+/// Asserts that no drone but the `absent` one heads much more than its share.
+fn assert_heads_are_shared(mesh: &TestMesh, nodes: u64, absent: u64, context: &str) {
+    let heads: Vec<usize> = (1..=nodes).filter(|id| *id != absent).map(|id| mesh.headed(id)).collect();
+    let share = f64::from(RANGES) / heads.len() as f64;
+    assert!(heads.iter().all(|count| *count as f64 <= share * 1.25), "{context}: {heads:?}");
+}
+
 #[test]
-fn a_failure_and_the_return_of_the_node_regroup_nothing() {
-    type Fault = fn(&mut TestMesh, u64);
-    let faults: [(Fault, Fault); 2] = [(TestMesh::kill, TestMesh::restart), (TestMesh::pause, TestMesh::resume)];
-    for (nodes, factor) in [(3, 2), (4, 2), (5, 3)] {
-        for (fail, come_back) in faults {
-            for (node, seconds) in [(1, 3), (2, 3), (3, 25)] {
-                let mut mesh = TestMesh::with_shards(Spread::Always, nodes, factor, 1);
-                let before = mesh.regroups.len();
+fn the_load_of_a_failed_drone_is_shared_without_regrouping_its_shards_and_its_return_undoes_that() {
+    for nodes in [3, 4, 5, 8] {
+        for (kind, (fail, come_back)) in FAULTS.into_iter().enumerate() {
+            for (node, seconds) in [(1, 0), (2, 0), (3, 25)] {
+                let context = format!("{nodes} nodes, fault {kind} of n{node} for {seconds} s more");
+                let mut mesh = spread_after_packing(nodes, 2);
+                let before = placement(&mesh);
+                let shards_before = shards(&mesh);
+                let regroups = mesh.regroups.len();
                 fail(&mut mesh, node);
                 if node == 1 {
                     mesh.elect(2);
                 }
                 mesh.run(Duration::from_secs(1));
                 assert_eq!(mesh.dictionary.unserved_count(), 0);
+                assert_eq!(mesh.regroups.len(), regroups, "{context}: a blip regroups nothing");
+                mesh.run(Duration::from_secs(4));
+                assert_heads_are_shared(&mesh, nodes, node, &context);
                 mesh.run(Duration::from_secs(seconds));
+                assert_heads_are_shared(&mesh, nodes, node, &context);
+                let mut regrouped = mesh.regroups[regroups..].iter().flat_map(|it| it.children.concat());
+                assert!(regrouped.all(|range| !before[usize::from(range.0)].contains(&node)), "{context}");
+
                 come_back(&mut mesh, node);
                 mesh.settle();
                 mesh.assert_balanced(&Vec::from_iter(1..=nodes));
-                let splits = mesh.regroups[before..].iter().filter(|it| it.children.len() > 1).count();
-                assert_eq!(splits, 0, "{nodes} nodes, factor {factor}, n{node} away for {seconds} s");
-                // With three replicas, a return may leave two chains in the same order.
-                assert!(factor > 2 || mesh.regroups.len() == before);
+                assert_eq!((placement(&mesh), shards(&mesh)), (before, shards_before), "{context}");
             }
         }
     }
+}
+
+#[test]
+fn with_three_replicas_the_load_is_shared_at_the_latest_when_the_drone_is_no_longer_expected() {
+    for nodes in [4, 5] {
+        for ((fail, come_back), seconds) in FAULTS.into_iter().zip([8, 18]) {
+            for node in [2, 3] {
+                let mut mesh = spread_after_packing(nodes, 3);
+                fail(&mut mesh, node);
+                mesh.run(Duration::from_secs(seconds));
+                assert_heads_are_shared(&mesh, nodes, node, &format!("n{node} of {nodes} after {seconds} s"));
+                come_back(&mut mesh, node);
+                mesh.settle();
+                mesh.assert_balanced(&Vec::from_iter(1..=nodes));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_failed_drone_with_a_copy_of_every_shard_has_its_load_shared_once_it_is_no_longer_expected() {
+    for ((fail, come_back), seconds) in FAULTS.into_iter().zip([5, 15]) {
+        let mut mesh = TestMesh::with_shards(Spread::Always, 3, 3, 1);
+        let regroups = mesh.regroups.len();
+        fail(&mut mesh, 3);
+        mesh.run(Duration::from_secs(seconds));
+        assert_eq!(mesh.regroups.len(), regroups);
+        mesh.run(Duration::from_secs(3));
+        assert_heads_are_shared(&mesh, 3, 3, "three replicas");
+        come_back(&mut mesh, 3);
+        mesh.settle();
+        mesh.assert_balanced(&[1, 2, 3]);
+    }
+}
+
+#[test]
+fn a_mesh_that_has_shared_the_load_of_a_drone_evens_out_if_it_stays_away() {
+    let mut mesh = TestMesh::with_shards(Spread::Always, 5, 2, 2);
+    mesh.kill(3);
+    mesh.run(Duration::from_secs(10));
+    mesh.elect(2);
+    mesh.run(Duration::from_secs(10));
+    assert_heads_are_shared(&mesh, 5, 3, "a new commander");
+    mesh.run(Duration::from_secs(70));
+    assert_regrouped(&mesh, &[1, 2, 4, 5]);
 }
 
 #[test]
