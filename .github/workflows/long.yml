@@ -40,7 +40,7 @@ jobs:
           init-shell: none
       - run: rustup component add clippy
       - run: git config --global --add safe.directory "$PWD"
-      - run: .ci/install ruby-sidekiq php-cli php-predis lintian valgrind
+      - run: .ci/install ruby-sidekiq php-cli php-predis php-redis lintian valgrind
       - run: . .ci/environment && make "$TARGET_NAME" ONLY="$PARTS"
         shell: bash
         env:

@@ -5,7 +5,7 @@
 #
 # A set that is up to date is left alone. Sidekiq, Predis and Chromium come from the system:
 #
-#   apt-get install ruby-sidekiq php-cli php-predis chromium
+#   apt-get install ruby-sidekiq php-cli php-predis php-redis chromium
 set -euo pipefail
 
 sources=$(cd "$(dirname "$0")" && pwd)

@@ -53,6 +53,10 @@ case $program in
     command -v sidekiq >/dev/null || missing "install Sidekiq (apt-get install ruby-sidekiq)"
     $launch ruby "$program" "$@"
     ;;
+  */phpredis_*.php)
+    php --ri redis >/dev/null 2>&1 || missing "install phpredis (apt-get install php-cli php-redis)"
+    $launch php "$program" "$@"
+    ;;
   *.php)
     php -r 'require "Predis/autoload.php";' >/dev/null 2>&1 || missing "install Predis (apt-get install php-cli php-predis)"
     $launch php "$program" "$@"

@@ -33,9 +33,12 @@ pub enum Compatibility {
     #[serde(rename = "0.4")]
     V0_4,
     /// Release 0.5.0.
-    #[default]
     #[serde(rename = "0.5")]
     V0_5,
+    /// Release 0.6.0.
+    #[default]
+    #[serde(rename = "0.6")]
+    V0_6,
 }
 
 impl Compatibility {
@@ -43,10 +46,10 @@ impl Compatibility {
     pub const KEY: &str = "compatibility";
 
     /// All values, oldest first.
-    pub const ALL: [Self; 4] = [Self::V0_2, Self::V0_3, Self::V0_4, Self::V0_5];
+    pub const ALL: [Self; 5] = [Self::V0_2, Self::V0_3, Self::V0_4, Self::V0_5, Self::V0_6];
 
     /// The value of a new mesh.
-    pub const NEWEST: Self = Self::V0_5;
+    pub const NEWEST: Self = Self::V0_6;
 
     /// The value in effect in a mesh.
     pub fn of(dictionary: &Dictionary) -> Self {
@@ -55,7 +58,9 @@ impl Compatibility {
 
     /// The value of a mesh that is founded at this feature level.
     pub(crate) fn of_level(level: FeatureLevel) -> Self {
-        if level >= FeatureLevel::REDIS_VERSION {
+        if level >= FeatureLevel::PARTIAL_FAILURES {
+            Self::V0_6
+        } else if level >= FeatureLevel::REDIS_VERSION {
             Self::V0_5
         } else if level >= FeatureLevel::COMPATIBILITY {
             Self::V0_4
@@ -71,6 +76,7 @@ impl Compatibility {
         match self {
             Self::V0_2 | Self::V0_3 | Self::V0_4 => FeatureLevel::COMPATIBILITY,
             Self::V0_5 => FeatureLevel::REDIS_VERSION,
+            Self::V0_6 => FeatureLevel::PARTIAL_FAILURES,
         }
     }
 
@@ -81,6 +87,7 @@ impl Compatibility {
             Self::V0_3 => "0.3",
             Self::V0_4 => "0.4",
             Self::V0_5 => "0.5",
+            Self::V0_6 => "0.6",
         }
     }
 
@@ -319,6 +326,15 @@ pub const CHANGED_DEFAULTS: &[ChangedDefault] = &[
         effect: "@read and @write no longer cover FT.INFO, FT.CREATE, FT.ALTER and the alias commands, whether a rule allows or \
                  denies them. FT._LIST and FT.CONFIG are in @admin.",
     },
+    ChangedDefault {
+        release: Compatibility::V0_6,
+        subject: Subject::Behaviour,
+        name: "a packed mesh with cluster clients",
+        before: "stays packed",
+        after: "spreads",
+        effect: "With placement.spread = auto, the mesh spreads once most commands come through the cluster port. Work on \
+                 several slots then costs more on the client port.",
+    },
 ];
 
 /// The parameters of `CONFIG SET`, with the mesh's old defaults for those that are not set.
@@ -339,9 +355,9 @@ mod tests {
         for text in ["0.3", "0.3.0", "v0.3.12", " 0.3\n"] {
             assert_eq!(text.parse(), Ok(Compatibility::V0_3), "{text:?}");
         }
-        for text in ["", "0.30", "0.3.", "0.6", "3", "0.3.x"] {
+        for text in ["", "0.30", "0.3.", "0.7", "3", "0.3.x"] {
             let error = text.parse::<Compatibility>().unwrap_err();
-            assert!(error.contains("one of 0.2, 0.3, 0.4, 0.5"), "{error}");
+            assert!(error.contains("one of 0.2, 0.3, 0.4, 0.5, 0.6"), "{error}");
         }
     }
 
@@ -352,7 +368,7 @@ mod tests {
             releases.dedup();
             releases
         };
-        let [second, third, fourth, fifth] = Compatibility::ALL;
+        let [second, third, fourth, fifth, ..] = Compatibility::ALL;
         assert_eq!(releases(second, third), [third]);
         assert_eq!(releases(fourth, second), [third, fourth]);
         assert_eq!(releases(fourth, fifth), [fifth]);

@@ -178,7 +178,7 @@ fn the_tools_follow_the_defaults_of_the_mesh_and_a_restore_brings_them_along() {
 
     keyval(&["ctl", "--at", at, "backup", &path("backup")]);
     keyval(&["restore", &path("backup"), "--at", &new.nodes[0].client]);
-    assert_eq!(setting(&new, 0, "compatibility"), "0.5");
+    assert_eq!(setting(&new, 0, "compatibility"), "0.6");
     keyval(&["restore", &path("backup"), "--over", "--settings", "--at", &new.nodes[0].client]);
     assert_eq!(setting(&new, 0, "compatibility"), "0.2");
 }

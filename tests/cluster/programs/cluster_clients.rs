@@ -1,8 +1,10 @@
-//! redis-py's `RedisCluster` on a packed mesh, whose head fails or moves.
+//! The `RedisCluster` of redis-py and of phpredis on a packed mesh, whose head fails or moves.
+
+use std::time::Duration;
 
 use super::process::{Process, Program};
 use super::{PATIENCE, url};
-use crate::mesh::{Mesh, until};
+use crate::mesh::{Mesh, until, until_every};
 use crate::pinned::{ask, connect, plan, start};
 use crate::shards::until_packed;
 
@@ -85,4 +87,32 @@ fn redis_py_finds_all_keys_at_a_former_head() {
     }
     assert_eq!(ask(&mut connect(&mesh.nodes[other].client, 0), "DBSIZE"), "0");
     assert_ne!(mesh.holders(other, "key")[0], head, "the head has not returned");
+}
+
+/// phpredis asks only the other primaries for a new slot map.
+#[test]
+#[ignore = "slow: make test-long"]
+fn phpredis_makes_the_mesh_spread_and_then_outlives_the_head_that_it_knew() {
+    let Some(program) = Program::find("php/phpredis_cluster.php") else { return };
+    let mesh = packed_mesh();
+    let head = mesh.holders(0, "key")[0];
+    let other = mesh.others(head)[0];
+    let seeds: Vec<&str> = mesh.nodes.iter().map(|node| node.cluster.as_str()).collect();
+    let client = program.start(&[], &[("SEEDS", &seeds.join(","))], mesh.folder());
+    let until_every_key_is_written = || {
+        let before = client.output().len();
+        until("each key is written twice without an error", PATIENCE, || {
+            client.output()[before..].iter().rev().take_while(|line| *line == "written").count() >= 40
+        });
+    };
+    until_every(Duration::from_secs(1), "the mesh spreads", PATIENCE, || {
+        let status = mesh.ctl(other, &["status"]).unwrap_or_default();
+        status["shards"]["summary"].as_str().is_some_and(|summary| summary.contains("through the cluster port"))
+    });
+    mesh.until_settled(other, PATIENCE);
+    until_every_key_is_written();
+    assert_eq!(client.output().iter().find(|line| *line != "written"), None, "spreading causes no error");
+
+    mesh.kill(head);
+    until_every_key_is_written();
 }

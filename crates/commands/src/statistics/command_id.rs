@@ -2,15 +2,14 @@
 
 use std::sync::LazyLock;
 
-use crate::spec::Flags;
+use crate::spec::{Flags, Route, Spec, Work};
 use crate::table::TABLE;
 
-/// The names of all commands and subcommands, sorted.
-static NAMES: LazyLock<Vec<&'static str>> = LazyLock::new(|| {
-    let specs = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
-    let mut names: Vec<_> = specs.map(|spec| spec.name).collect();
-    names.sort_unstable();
-    names
+/// All commands and subcommands, sorted by name.
+static SPECS: LazyLock<Vec<&'static Spec>> = LazyLock::new(|| {
+    let mut specs: Vec<_> = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands)).collect();
+    specs.sort_unstable_by_key(|spec| spec.name);
+    specs
 });
 
 /// A command or subcommand of the table. The number differs between versions.
@@ -20,12 +19,12 @@ pub struct CommandId(u16);
 impl CommandId {
     /// All ids, in the order of their names and indexes.
     pub fn all() -> impl Iterator<Item = Self> {
-        (0..NAMES.len() as u16).map(Self)
+        (0..SPECS.len() as u16).map(Self)
     }
 
     /// The command with exactly this name.
     pub fn named(name: &str) -> Option<Self> {
-        NAMES.binary_search(&name).ok().map(|index| Self(index as u16))
+        SPECS.binary_search_by_key(&name, |spec| spec.name).ok().map(|index| Self(index as u16))
     }
 
     /// Its position in [`CommandId::all`].
@@ -36,7 +35,13 @@ impl CommandId {
 
     /// Its name in the table.
     pub fn name(self) -> &'static str {
-        NAMES[self.index()]
+        SPECS[self.index()].name
+    }
+
+    /// Whether it is a data command or a script that goes to the ranges of its keys.
+    #[inline]
+    pub fn names_keys(self) -> bool {
+        matches!(SPECS[self.index()].work, Work::Data(Route::Keys | Route::Split(_), _))
     }
 }
 

@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn an_upgraded_mesh_keeps_the_value_of_its_last_release_also_in_a_snapshot() {
-        let histories: [(&[u16], &str); 9] = [
+        let histories: [(&[u16], &str); 11] = [
             (&[1], "0.2"),
             (&[1, 8, 10], "0.2"),
             (&[8, 10], "0.2"),
@@ -64,6 +64,8 @@ mod tests {
             (&[10], "0.4"),
             (&[10, 11], "0.4"),
             (&[11], "0.5"),
+            (&[11, 12], "0.5"),
+            (&[12], "0.6"),
         ];
         for (levels, expected) in histories {
             let dictionary = mesh(levels);

@@ -3,9 +3,10 @@
 //! The dictionary stores the setting, and placement follows it. Work on several keys costs many times
 //! more across shards, so with `auto` the commander spreads a packed mesh as late as is safe, and
 //! never packs it again by itself. The `spreader` decides that from the dictionary and the nodes'
-//! reports, for one of three reasons: `memory`, further drones, or a busy worker. The last two count
-//! only if the `command_mix` has little work on several keys.
+//! reports, for one of four reasons: `memory`, further drones, a busy worker, or `cluster_clients`.
+//! All but the first count only if the `command_mix` has little work on several keys.
 
+mod cluster_clients;
 mod command_mix;
 mod memory;
 mod prospect;

@@ -6,6 +6,7 @@ use keyval_types::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{HOW_TO_UNDO, Spread, max_packed_drones};
+use crate::compatibility::Compatibility;
 use crate::dictionary::Dictionary;
 use crate::ownership::needs_regroup;
 
@@ -69,8 +70,9 @@ fn describe(dictionary: &Dictionary, total: usize) -> String {
     match (dictionary.spread(), dictionary.spread_reason()) {
         (Spread::Never, _) => format!("{packed} because {key} is never"),
         (Spread::Auto, None) => format!(
-            "{packed}; spreads with {} drones or a busy worker, unless commands use several keys, and before memory.max",
-            max_packed_drones(dictionary) + 1
+            "{packed}; spreads with {} drones{} or a busy worker, unless commands use several keys, and before memory.max",
+            max_packed_drones(dictionary) + 1,
+            if Compatibility::of(dictionary) >= Compatibility::V0_6 { ", cluster clients" } else { "" }
         ),
         (Spread::Auto, Some(reason)) => format!("{total}, spread because {reason}; {HOW_TO_UNDO}"),
         (Spread::Always, _) => format!("{total}, spread because {key} is always"),

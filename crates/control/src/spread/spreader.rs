@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use keyval_types::{Instant, NodeId};
 
+use super::cluster_clients::ClusterClients;
 use super::command_mix::CommandMix;
 use super::memory::MemoryWatch;
 use super::{gains_memory_by_spreading, max_packed_drones, usable_drones};
+use crate::compatibility::Compatibility;
 use crate::dictionary::Dictionary;
 use crate::groups::Loads;
 
@@ -18,6 +20,9 @@ const BUSY: f64 = 0.8;
 
 /// How long the worker must be busy without a break. The spread is announced half way.
 const BUSY_TIME: Duration = Duration::from_secs(30);
+
+/// How long most commands must come through the cluster port. The spread is announced half way.
+const CLUSTER_CLIENTS_TIME: Duration = Duration::from_secs(30);
 
 /// Across shards, a transaction, script or multi-key command costs about ten simple ones. So from
 /// this share of the commands on, spreading would double the work.
@@ -57,6 +62,7 @@ pub struct Spreader {
     /// had a reason to keep it packed. None before the first review.
     has_inherited_drones: Option<bool>,
     mix: CommandMix,
+    cluster_clients: ClusterClients,
     memory: MemoryWatch,
     /// The last reason for which memory was near, and when that held.
     memory_was_near: Option<(Instant, String)>,
@@ -73,7 +79,10 @@ impl Spreader {
 
     /// Notes that `loads` has a new report from this node.
     pub fn record(&mut self, now: Instant, dictionary: &Dictionary, loads: &Loads, node: NodeId) {
-        if let Some(packed) = loads.node(node).and_then(|load| load.packed) {
+        if let Some(load) = loads.node(node)
+            && let Some(packed) = load.packed
+        {
+            self.cluster_clients.record(node, load);
             self.mix.record(now, node, packed.total);
             self.memory.record(now, dictionary, loads);
         }
@@ -91,6 +100,7 @@ impl Spreader {
             self.review_memory(now, dictionary, loads),
             self.review_drones(dictionary),
             self.review_load(now, dictionary, loads),
+            self.review_cluster_clients(dictionary),
         ];
         let decision = found.into_iter().flatten().min_by_key(|decision| match decision {
             Decision::SpreadUrgently(_) => 0,
@@ -165,6 +175,24 @@ impl Spreader {
         let reason = format!("its worker was busy for {seconds} s, with {commands:.0} commands a second");
         let reason = self.mix.with_cost(&reason);
         Some(if busy_for < BUSY_TIME { Decision::Announce(reason) } else { Decision::Spread(reason) })
+    }
+
+    fn review_cluster_clients(&self, dictionary: &Dictionary) -> Option<Decision> {
+        if Compatibility::of(dictionary) < Compatibility::V0_6 || usable_drones(dictionary) < 2 {
+            return None;
+        }
+        let streak = self.cluster_clients.streak().filter(|streak| streak.duration >= CLUSTER_CLIENTS_TIME / 2)?;
+        let is_due = streak.duration >= CLUSTER_CLIENTS_TIME;
+        let mut obstacle = multi_key_obstacle(streak.multi_key_share.max(self.mix.established_share()));
+        if obstacle.is_none() && streak.unsharded_share > 0.5 {
+            obstacle = Some("most of its commands are for pinned databases or key groups".into());
+        }
+        if let Some(obstacle) = obstacle {
+            return is_due
+                .then(|| Decision::StayPacked(format!("although it has cluster clients, because {obstacle}")));
+        }
+        let reason = self.mix.with_cost("most of its commands came through the cluster port");
+        Some(if is_due { Decision::Spread(reason) } else { Decision::Announce(reason) })
     }
 
     /// Why spreading would not help with this many commands a second, if so.

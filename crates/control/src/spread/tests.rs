@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use keyval_messages::ownership::Command;
 use keyval_types::{Database, Instant, NodeId, RangeId};
 
 use super::{Decision, Spread, Spreader};
+use crate::compatibility::Compatibility;
 use crate::dictionary::Dictionary;
 use crate::groups::{Loads, NodeLoad, PackedLoad, RangeLoad};
 use crate::memory_rules::{MemoryRule, Scope, ScopeUsage};
-use crate::ownership::tests::test_mesh::TestMesh;
+use crate::ownership::tests::test_mesh::{RANGES, TestMesh};
 
 const MIB: u64 = 1 << 20;
 
@@ -20,6 +22,8 @@ struct Second {
     commands: u64,
     multi_key: u64,
     cpu_ms: u64,
+    cluster_port: u64,
+    pinned: u64,
 }
 
 fn holding(mebibytes: u64) -> Second {
@@ -46,6 +50,8 @@ struct Commander {
     memory_limit: u64,
     seconds: u64,
     head: PackedLoad,
+    cluster_port_commands: u64,
+    pinned: RangeLoad,
 }
 
 impl Commander {
@@ -58,6 +64,8 @@ impl Commander {
             memory_limit: limit_mebibytes * MIB,
             seconds: 0,
             head: PackedLoad { total, cpu_us: 0 },
+            cluster_port_commands: 0,
+            pinned: RangeLoad { range: RangeId(RANGES), ..total },
         }
     }
 
@@ -68,8 +76,12 @@ impl Commander {
         self.head.total.commands += second.commands;
         self.head.total.multi_key += second.multi_key;
         self.head.cpu_us += second.cpu_ms * 1_000;
+        self.cluster_port_commands += second.cluster_port;
+        self.pinned.commands += second.pinned;
         let load = NodeLoad {
             at: now,
+            cluster_port_commands: self.cluster_port_commands,
+            ranges: vec![self.pinned],
             memory_limit: self.memory_limit,
             memory_used: second.bytes + second.index_bytes,
             packed: Some(self.head),
@@ -214,4 +226,39 @@ fn a_new_commander_that_finds_unused_drones_waits_for_commands_unless_the_mesh_i
     let mut commander = Commander::new(Spread::Auto, 4, 0);
     commander.head.total.keys = 0;
     assert_eq!(commander.run(9, |_| running(0, 0)), [(1, "spread")]);
+}
+
+/// A second with this many commands on the cluster port, and on the client port.
+fn on_ports(cluster_port: u64, client_port: u64) -> Second {
+    Second { cluster_port, ..running(cluster_port + client_port, 0) }
+}
+
+#[test]
+fn only_lasting_traffic_that_is_mostly_on_the_cluster_port_spreads_the_mesh() {
+    let run = |drones, second: &dyn Fn(u64) -> Second| Commander::new(Spread::Auto, drones, 0).run(200, second);
+    for drones in [2, 3] {
+        assert_eq!(run(drones, &|_| on_ports(5, 4)), [(16, "announce"), (31, "spread")]);
+    }
+    assert_eq!(run(1, &|_| on_ports(1_000, 0)), [], "there would be no second primary");
+    assert_eq!(run(3, &|_| on_ports(2, 0)), [], "a health check on an idle mesh");
+    assert_eq!(run(3, &|_| on_ports(400, 500)), []);
+    assert_eq!(run(3, &|number| on_ports(if number % 20 == 0 { 100_000 } else { 0 }, 0)), [], "bursts");
+    let after_a_bulk_load = |number| if number <= 11 { on_ports(0, 100_000) } else { on_ports(10, 0) };
+    assert_eq!(run(3, &after_a_bulk_load), [(26, "announce"), (41, "spread")]);
+}
+
+#[test]
+fn cluster_clients_do_not_spread_work_across_slots_or_in_pinned_databases() {
+    let run = |second: &dyn Fn(u64) -> Second| Commander::new(Spread::Auto, 3, 0).run(200, second);
+    assert_eq!(run(&|_| Second { multi_key: 2, ..on_ports(8, 2) }), [(31, "stay packed")]);
+    assert_eq!(run(&|_| Second { pinned: 90, ..on_ports(100, 0) }), [(31, "stay packed")]);
+    let day_and_night = |number| if number <= 51 { running(1_000, 300) } else { on_ports(10, 0) };
+    assert_eq!(run(&day_and_night), [(81, "stay packed")]);
+}
+
+#[test]
+fn cluster_clients_leave_a_mesh_with_the_defaults_of_0_5_packed() {
+    let mut commander = Commander::new(Spread::Auto, 3, 0);
+    commander.dictionary.apply(&Command::Configure { key: Compatibility::KEY.into(), value: "0.5".into() });
+    assert_eq!(commander.run(200, |_| on_ports(1_000, 0)), []);
 }

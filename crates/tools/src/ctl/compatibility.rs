@@ -13,7 +13,7 @@ use super::{Session, config, confirm, to_json};
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
-    /// The release whose defaults the mesh is to use: 0.2, 0.3, 0.4 or 0.5. Without it, only lists what the newest would change.
+    /// The release whose defaults the mesh is to use: 0.2, 0.3, 0.4, 0.5 or 0.6. Without it, only lists what the newest would change.
     #[arg(value_name = "RELEASE")]
     pub release: Option<Compatibility>,
     /// Do not ask for confirmation on a terminal.

@@ -220,7 +220,7 @@ impl Session {
     ) -> Self {
         let Place { node, worker, router, gateway, reply_cache, session_loop } = place;
         let (reader, writer) = stream.map(Stream::split).unzip();
-        let statistics = Statistics::new(node.clone(), worker.clone(), client.from, state.statistics);
+        let statistics = Statistics::new(node.clone(), worker.clone(), &client, state.statistics);
         Self {
             node,
             client,

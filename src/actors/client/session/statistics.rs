@@ -17,7 +17,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval_commands::statistics::{LatencyEvent, LogEntry, Outcome, ReplyKind};
+use keyval_commands::statistics::{CommandId, LatencyEvent, LogEntry, Outcome, ReplyKind};
+use keyval_commands::view::PortKind;
 use keyval_commands::{keys, lookup, resolve};
 use keyval_control::incidents::Sample;
 use keyval_messages::activity::escape;
@@ -25,6 +26,7 @@ use keyval_pipeline::Summary;
 use keyval_types::{Database, Instant};
 
 use crate::actors::state::activity::{SLOW_NS, Untraced};
+use crate::actors::state::clients::Client;
 use crate::actors::state::node::Node;
 use crate::actors::store::meter::Metered;
 use crate::actors::store::worker::Worker;
@@ -43,6 +45,7 @@ pub(super) struct Statistics {
     /// The client's address and name, for the slow log.
     client: SocketAddr,
     client_name: String,
+    is_on_cluster_port: bool,
     /// The client's database, for the traces of slow commands.
     database: Database,
     /// Timing data of the commands that have no reply yet. `None` if there are no such commands.
@@ -74,9 +77,10 @@ fn nanos_between(start: Instant, end: Instant) -> u64 {
 }
 
 impl Statistics {
-    pub fn new(node: Arc<Node>, worker: Rc<Worker>, client: SocketAddr, so_far: ClientStatistics) -> Self {
+    pub fn new(node: Arc<Node>, worker: Rc<Worker>, client: &Client, so_far: ClientStatistics) -> Self {
         let ClientStatistics { client_name, database, in_flight } = so_far;
-        Self { node, worker, client, client_name, database, in_flight }
+        let is_on_cluster_port = client.port == PortKind::Cluster;
+        Self { node, worker, client: client.from, client_name, is_on_cluster_port, database, in_flight }
     }
 
     pub fn take_client(&mut self) -> ClientStatistics {
@@ -94,7 +98,7 @@ impl Statistics {
     fn record(&self, measurement: Measurement, arguments: impl Fn() -> Vec<Bytes>) {
         let Measurement { command, request_bytes, reply, latency_ns, blame_ns } = measurement;
         let outcome = reply.kind.outcome(command.id, latency_ns);
-        self.worker.activity().count(command.id, outcome, 1, latency_ns);
+        self.count(command.id, outcome, 1, latency_ns);
         if outcome != Outcome::Succeeded {
             self.sample_failure(reply.kind, &arguments);
         }
@@ -103,6 +107,15 @@ impl Statistics {
             blame_ns.is_some_and(|nanos| logs.is_slow(nanos)) || logs.is_large(request_bytes.max(reply.bytes));
         if is_notable && outcome != Outcome::Rejected {
             self.log_command(measurement, arguments());
+        }
+    }
+
+    #[inline(always)]
+    fn count(&self, id: CommandId, outcome: Outcome, calls: u64, nanos: u64) {
+        let activity = self.worker.activity();
+        activity.count(id, outcome, calls, nanos);
+        if self.is_on_cluster_port && outcome != Outcome::Rejected {
+            activity.count_on_cluster_port(id, calls);
         }
     }
 

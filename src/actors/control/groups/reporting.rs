@@ -38,6 +38,7 @@ pub async fn measure(node: &Node, dictionary: &Dictionary, takes_evidence: bool)
         memory_limit: if node.me.role == Role::Drone { limit } else { 0 },
         memory_used: node.sum(|stats| &stats.held),
         workers: node.workers,
+        cluster_port_commands: node.activity.workers.iter().map(|worker| worker.cluster_port_commands()).sum(),
         ..NodeLoad::default()
     };
     let (mut evidence, mut samples) = (Evidence::default(), Vec::new());

@@ -42,6 +42,8 @@ pub struct WorkerActivity {
     commands: Box<[OnceLock<Box<CommandCounters>>]>,
     hits: Counter,
     misses: Counter,
+    /// The commands on keys that have run for clients of the cluster port.
+    cluster_port_commands: Counter,
     pub hot_keys: Mutex<HotKeys>,
     /// The keys of the plain commands in database 0, which a key group would gather.
     pub recent_keys: Mutex<RecentKeys>,
@@ -56,6 +58,7 @@ impl Default for WorkerActivity {
             commands: CommandId::all().map(|_| OnceLock::new()).collect(),
             hits: Counter::default(),
             misses: Counter::default(),
+            cluster_port_commands: Counter::default(),
             hot_keys: Mutex::default(),
             recent_keys: Mutex::default(),
             commands_by_range: Mutex::default(),
@@ -75,6 +78,17 @@ impl WorkerActivity {
         }
         counters.total_ns.add(calls * nanos);
         counters.buckets[Histogram::bucket(nanos)].add(calls);
+    }
+
+    /// Notes that calls which have run came through the cluster port.
+    pub fn count_on_cluster_port(&self, id: CommandId, calls: u64) {
+        if id.names_keys() {
+            self.cluster_port_commands.add(calls);
+        }
+    }
+
+    pub fn cluster_port_commands(&self) -> u64 {
+        self.cluster_port_commands.get()
     }
 
     /// Counts the calls of a command from inside scripts. They are not timed, because their time counts toward the script.

@@ -67,6 +67,14 @@ pub struct NodeLoad {
     /// `sharded`. Release 0.4.0 neither sends nor reads them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub large_ranges: Vec<(RangeId, u64)>,
+    /// The running total of the commands on keys that it has served on its cluster port. Release
+    /// 0.5.0 neither sends nor reads it.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub cluster_port_commands: u64,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// The load of a packed mesh's one shard.

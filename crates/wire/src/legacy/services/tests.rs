@@ -51,6 +51,7 @@ fn load() -> NodeLoad {
         moves: vec![(range, MoveProgress { permille: 16, keys_moved: 17 })],
         packed: None,
         large_ranges: Vec::new(),
+        cluster_port_commands: 0,
     }
 }
 

@@ -87,7 +87,7 @@ impl Statistics {
         let nanos = nanos_between(run.since, now) / (run.calls.len() as u64 + run.others);
         self.worker.activity().executions.note(run.since, now);
         for calls in run.calls.chunk_by(|one, next| one.0 == next.0) {
-            self.worker.activity().count(calls[0].0, Outcome::Succeeded, calls.len() as u64, nanos);
+            self.count(calls[0].0, Outcome::Succeeded, calls.len() as u64, nanos);
         }
         if self.node.activity.logs.is_slow(nanos) {
             for (id, arguments) in &run.calls {
