@@ -133,7 +133,7 @@ impl HeadSharing {
     fn possible_heads(&self, dictionary: &Dictionary, plan: &Plan, shares: &Counts) -> Vec<CurrentReplicas> {
         let mut room = shares.clone();
         let sharded = dictionary.sharded_ranges();
-        let mut possible = vec![CurrentReplicas::default(); sharded];
+        let mut possible = vec![CurrentReplicas::default(); dictionary.chains.len()];
         for (id, chain) in dictionary.shards().filter(|(id, _)| usize::from(id.0) < sharded) {
             let shard = dictionary.shard(id);
             let ranges = shard.ranges();
@@ -150,6 +150,8 @@ impl HeadSharing {
             }
             ranges.iter().for_each(|range| possible[usize::from(range.0)].holders.clone_from(&nodes));
         }
+        // A shard of a mesh that has begun to spread still has pinned databases and key groups.
+        possible.truncate(sharded);
         possible
     }
 
