@@ -130,21 +130,26 @@ fn a_node_hands_over_its_vote_and_exits_while_another_is_dead() {
     assert_has_keys(&mesh, 0);
 }
 
-/// All nodes get SIGTERM in turn, and the last of them never returns. It has a replica, and is not the
-/// commander, whose successor would plan anew.
+/// All nodes get SIGTERM in turn, and the last of them, which has a replica, never returns.
 fn assert_serves_after_a_full_stop_without_one_node(plan: Plan) {
     let plan = plan.with("KEYVAL__ARCHIVE__MODE", "behind").with("KEYVAL__ARCHIVE__WAIT_FOR_MEMBERS", "2s");
     let mut mesh = Mesh::of(plan);
     until_settled_with_three_voters(&mesh);
     write_keys(&mesh, 0);
-    let (commander, _) = mesh.commander(&[0, 1, 2]);
-    let absent = mesh.holders(0, "key:0").into_iter().find(|node| *node != commander).expect("two replicas");
+    let absent = mesh.holders(0, "key:0")[1];
+    let logged = [0, 1, 2].map(|node| log(&mesh, node).len());
     let others = mesh.others(absent);
     for node in others.iter().chain([&absent]) {
         mesh.terminate(*node);
         thread::sleep(Duration::from_millis(100)); // deliberate delay: signals to several hosts are not simultaneous
     }
     until("all nodes have exited", PATIENCE, || (0..3).all(|node| mesh.is_gone(node)));
+    for (node, start) in logged.into_iter().enumerate() {
+        let log = log(&mesh, node).split_off(start);
+        let mut changes = log.lines().filter(|line| line.contains(" ranges: "));
+        let removals = ["has left the chain", "handed over", "was lost"];
+        assert_eq!(changes.find(|line| removals.iter().any(|removal| line.contains(removal))), None);
+    }
     others.iter().for_each(|node| mesh.restart(*node));
     assert_has_keys(&mesh, others[0]);
 }
