@@ -19,7 +19,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `leader`, `proposals`, `pacing` | the commander's loop, its proposals in flight, and the rate limit on moves |
-//! | `plan`, `homes`, `avoidance` | the target replicas of each range |
+//! | `plan`, `homes`, `head_sharing`, `avoidance` | the target replicas of each range |
 //! | `probation`, `leadership` | how long a node that has failed waits, and when another voter should command |
 //! | `layout`, `allowed_regroups` | the target of each shard, and which split or merge when |
 //! | `forecast`, `room` | what follows from the nodes' loads: when to spread, and which repairs fit |
@@ -43,6 +43,7 @@ mod databases;
 mod drain;
 mod forecast;
 mod forwarding;
+mod head_sharing;
 mod homes;
 mod layout;
 mod leader;

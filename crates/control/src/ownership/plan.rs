@@ -12,6 +12,7 @@ use keyval_types::{Instant, NodeId, RangeId, Version};
 
 use super::avoidance::{Avoidance, remove_unwanted};
 use super::drain::{describe_moves, may_drain};
+use super::head_sharing::HeadSharing;
 use super::homes::HomeRanges;
 use super::layout::ShardTargets;
 use super::leader::LeaderState;
@@ -37,6 +38,8 @@ pub(super) struct Plan {
     pub shards: ShardTargets,
     /// The ranges that absent drones should get back.
     homes: HomeRanges,
+    /// The heads that have moved to share the load of absent drones.
+    pub sharing: HeadSharing,
     /// The links and the heads that the plan avoids.
     pub avoidance: Avoidance,
 }
@@ -111,8 +114,10 @@ impl LeaderState {
     /// deviated from it. Keeping it otherwise makes a drain match its preview, and spares parked heads the time that planning takes.
     pub(super) fn plan(&mut self, now: Instant, dictionary: &Dictionary) {
         let inputs = (self.eligible(now, dictionary, None), dictionary.settings.factor, self.restarting.nodes());
+        let have_absences_changed = self.regroups && self.target.sharing.update(now, dictionary, &self.liveness);
         let avoidance = self.avoidance(now, dictionary);
         let is_same = self.target.inputs.as_ref() == Some(&inputs)
+            && !have_absences_changed
             && self.target.is_packed == dictionary.is_packed()
             && self.target.avoidance == avoidance
             && self.target.footprints == *dictionary.footprints()
@@ -135,6 +140,7 @@ impl LeaderState {
         let holders = |(_, chain): (RangeId, &Arc<Chain>)| chain.holders.iter().map(|replica| replica.node).collect();
         let from = dictionary.ranges().map(holders).collect();
         let footprints = Arc::clone(dictionary.footprints());
+        let mut sharing = std::mem::take(&mut self.target.sharing);
         self.target = Plan {
             inputs: Some(inputs),
             footprints,
@@ -145,8 +151,14 @@ impl LeaderState {
             shards: ShardTargets::new(dictionary, &plan),
             plan,
             homes,
+            sharing: HeadSharing::default(),
             avoidance,
         };
+        if let Some(shared) = sharing.share(dictionary, &self.target) {
+            self.target.shards = ShardTargets::new(dictionary, &shared);
+            self.target.plan = shared;
+        }
+        self.target.sharing = sharing;
         self.settled_ranges.forget();
     }
 
@@ -225,6 +237,9 @@ impl LeaderState {
             {
                 let head = self.target.of_shard(shard).first();
                 present.holders.sort_by_key(|node| Some(node) != head);
+            }
+            if let Some(lender) = self.target.sharing.returns_to(range) {
+                present.holders.sort_by_key(|node| *node != lender);
             }
             // A packed mesh has no balance to restore, so a returning drone only fills a vacancy.
             let is_packed = dictionary.is_packed();
