@@ -71,18 +71,16 @@ impl Executor<'_> {
         };
         let (large_of_first, large_of_second) = (self.take_large_values(first)?, self.take_large_values(second)?);
         let [of_first, of_second] = records(self.round(vec![(first, Step::ExportAll), (second, Step::ExportAll)])?)?;
-        // A flush would also delete the values that are staged afterwards.
-        let clear = |old: &[Change], incoming: &Scratch| match incoming.keyspace.is_empty() {
-            true => vec![Change::Clear],
-            false => {
-                let keys = old.iter().map(ChangeRef::from).filter(|it| !it.is_element()).filter_map(ChangeRef::key);
-                keys.map(|key| Change::Delete(Bytes::copy_from_slice(key))).collect()
-            }
+        // The nodes would keep the keys of a `Change::Clear` as flushed, and a restore would bring them back.
+        let deletions = |old: &[Change]| -> Vec<Change> {
+            let keys = old.iter().map(ChangeRef::from).filter(|it| !it.is_element()).filter_map(ChangeRef::key);
+            keys.map(|key| Change::Delete(Bytes::copy_from_slice(key))).collect()
         };
-        let (clear_first, clear_second) = (clear(&of_first, &large_of_second), clear(&of_second, &large_of_first));
-        let (to_first, to_second) =
-            (clear_first.into_iter().chain(of_second), clear_second.into_iter().chain(of_first));
-        self.round(vec![(first, write(to_first.collect())), (second, write(to_second.collect()))])?;
+        let mut to_first = deletions(&of_first);
+        let mut to_second = deletions(&of_second);
+        to_first.extend(of_second);
+        to_second.extend(of_first);
+        self.round(vec![(first, write(to_first)), (second, write(to_second))])?;
         self.store_all(command, first, large_of_second)?;
         self.store_all(command, second, large_of_first).map(|()| Reply::ok())
     }
