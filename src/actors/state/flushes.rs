@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_control::dictionary::Dictionary;
-use keyval_messages::flushes::FlushedIndex;
+use keyval_messages::flushes::{FlushEvent, FlushedIndex, RECORD_LIFETIME};
 use keyval_messages::ownership::NodeDescriptor;
 
 use crate::actors::runtime::sync::lock;
@@ -17,6 +17,9 @@ const MAX_INDEX_BYTES: usize = 16 << 20;
 
 /// Room for four million marks.
 const MAX_MARK_BYTES: usize = 32 << 20;
+
+/// How many of the last flush commands are remembered.
+const MAX_COMMANDS: usize = 1_000;
 
 /// What an index or a batch of marks takes besides its byte strings.
 const OVERHEAD_BYTES: usize = 64;
@@ -32,6 +35,8 @@ struct State {
     /// The arguments of `MESH FLUSHED MARK` with their Unix times, the oldest first.
     marks: VecDeque<(u64, Bytes)>,
     mark_bytes: usize,
+    /// The flush commands that this node has received, the oldest first. Unlike events, none is left out.
+    commands: VecDeque<FlushEvent>,
 }
 
 impl NodeFlushes {
@@ -59,6 +64,18 @@ impl NodeFlushes {
 
     pub fn indexes(&self) -> Vec<FlushedIndex> {
         lock(&self.0).indexes.iter().cloned().collect()
+    }
+
+    pub fn add_command(&self, command: FlushEvent) {
+        let commands = &mut lock(&self.0).commands;
+        if commands.len() == MAX_COMMANDS {
+            commands.pop_front();
+        }
+        commands.push_back(command);
+    }
+
+    pub fn commands(&self) -> Vec<FlushEvent> {
+        lock(&self.0).commands.iter().copied().collect()
     }
 
     /// Returns false if there is no room for the marks.
@@ -93,7 +110,12 @@ impl NodeFlushes {
         while state.indexes.front().is_some_and(|index| has_expired(index.wall_ms)) {
             state.indexes.pop_front();
         }
-        while state.marks.front().is_some_and(|(since_ms, _)| has_expired(*since_ms)) {
+        // The restores of backups leave marks too, which stay for longer while there is room.
+        while let Some((since_ms, _)) = state.marks.front()
+            && has_expired(*since_ms)
+            && (state.mark_bytes > MAX_MARK_BYTES / 2
+                || wall_ms.saturating_sub(*since_ms) >= RECORD_LIFETIME.as_millis() as u64)
+        {
             let (_, marks) = state.marks.pop_front().expect("it has a front");
             state.mark_bytes -= marks.len() + OVERHEAD_BYTES;
         }

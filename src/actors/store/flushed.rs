@@ -112,6 +112,9 @@ pub fn summary(node: &Node) -> FlushedKeys {
 pub async fn run(node: Arc<Node>, arguments: Vec<Bytes>) -> Reply {
     match (&arguments[0].to_ascii_uppercase()[..], &arguments[1..]) {
         (b"LIST", []) => Reply::text(serde_json::to_string(&list(&node).await).expect("plain data has an encoding")),
+        (b"COMMANDS", []) => {
+            Reply::text(serde_json::to_string(&node.flushes.commands()).expect("plain data has an encoding"))
+        }
         (b"MARK", [marks]) if marks.len().is_multiple_of(MARK_BYTES) => {
             match node.flushes.mark(node.now().wall_ms, marks) {
                 true => Reply::ok(),

@@ -1,8 +1,10 @@
 //! Undoing a mistake: `keyval restore --flushed`, and the restore of a part of a backup.
 
+mod choosing;
 mod conflicts;
 mod losses;
 mod model;
+mod repeating;
 
 use std::fs;
 use std::process::Command;

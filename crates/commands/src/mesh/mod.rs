@@ -185,7 +185,7 @@ const HELP: &[&str] = &[
     "    Return the last write of each range, and whether its writes are paused.",
     "LOG <READ <cursors>|CUT>",
     "    Return the writes of all shards after these cursors, or their last writes at one instant, as CBOR.",
-    "FLUSHED <LIST|ERASE|READ <worker> <range> <id> [KEY|ELEMENT <key>]|MARK <marks>|MARKS>",
+    "FLUSHED <LIST|ERASE|READ <worker> <range> <id> [KEY|ELEMENT <key>]|MARK <marks>|MARKS|COMMANDS>",
     "    List the flushes that this node remembers, erase or read their keys, or note which are restored.",
     "MIRROR <REPORT <name> <lag in milliseconds|none>|FORGET <name>|WRITE>",
     "    Record or remove the progress of a mirror, or let this connection write although read_only is set.",

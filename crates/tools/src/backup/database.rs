@@ -120,17 +120,29 @@ impl LostMesh {
         Ok(Keyspace::new())
     }
 
-    /// Returns the Unix time of the mesh's last write in milliseconds, or fails if a range was incomplete.
-    pub fn finish(self, restored: &Sum) -> Result<u64, Failure> {
+    /// Reads a range that is not restored, and so cannot be among the losses.
+    pub fn peek(&mut self, range: RangeId) -> Result<Keyspace, Failure> {
+        let known_losses = self.losses.len();
+        let keyspace = self.read_records(range);
+        self.losses.truncate(known_losses);
+        keyspace
+    }
+
+    pub fn last_write_ms(&self) -> u64 {
+        self.mesh.last_write.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+    }
+
+    /// Names the ranges that were incomplete, if any.
+    pub fn shortfall(&self, restored: &Sum) -> Option<String> {
         if self.losses.is_empty() {
-            return Ok(self.mesh.last_write.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64);
+            return None;
         }
         let (count, ranges) = (self.losses.len(), self.ranges());
         let listed: String = self.losses.iter().take(MAX_LISTED).map(|loss| format!("\n  {loss}")).collect();
         let rest = if count > MAX_LISTED { format!("\n  and {} more", count - MAX_LISTED) } else { String::new() };
-        Err(Failure::Input(format!(
+        Some(format!(
             "RestoreIncomplete: restored {restored}, but {count} of {ranges} ranges are incomplete:{listed}{rest}"
-        )))
+        ))
     }
 }
 

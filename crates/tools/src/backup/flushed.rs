@@ -2,19 +2,19 @@
 //!
 //! Every replica keeps its own (`keepers`), and their records together tell which flushes there have
 //! been (`history`). All are downloaded before the first key is written, because the nodes give
-//! flushed keys up when other keys need the memory (`displacement`). The nodes also note which lists
-//! and streams have been restored (`marks`).
+//! flushed keys up when other keys need the memory (`displacement`). `listing` tells the commands apart.
 
 pub(super) mod displacement;
 mod history;
-mod keepers;
-pub(super) mod marks;
+pub(super) mod keepers;
+pub(super) mod listing;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use clap::Args;
 use keyval_messages::flushes::{FlushList, FlushedIndex, KeptFlush};
 use keyval_messages::follow::{FollowPosition, FollowReply};
 use keyval_os::output::{complain, escape_field, say_to, table};
@@ -23,30 +23,41 @@ use serde_json::json;
 
 use self::history::{History, RangeFlush};
 use self::keepers::Keeper;
+use self::listing::ListedFlush;
 use super::connection::Connection;
 use super::folder::{Data, FolderError};
 use super::libraries::Libraries;
 use super::ranges::database_of;
 use super::reading::unnamed_data;
+use super::restore::marks::{self, Origin};
 use super::scalars::Blob;
 use super::state::MeshState;
-use super::{Failure, ProgressLine, describe_mesh, time};
+use super::{Failure, ProgressLine, describe_mesh, moment, time};
 use crate::transfer::indexes::IndexDefinition;
 
 /// How long before its keys a flush may have dropped the search indexes.
 const INDEX_LEAD_MS: u64 = 2_000;
 
+/// Which flushes are undone. The default is all.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub struct FlushChoice {
+    /// With --flushed, undo only the last command that has deleted keys of the chosen databases.
+    #[arg(long, conflicts_with = "target")]
+    newest: bool,
+    /// With --flushed, leave out the flushes from before this time.
+    #[arg(long, value_name = "TIME", value_parser = moment::parse, allow_hyphen_values = true, conflicts_with = "target")]
+    since: Option<u64>,
+}
+
 /// The downloaded keys of one flush of one range.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Piece {
     pub layer: usize,
     pub range: RangeId,
-    /// The position of the node that they came from among the keepers.
-    keeper: usize,
-    /// By the clock of that node.
-    wall_ms: u64,
+    /// One for each node that keeps the keys.
+    pub origins: Vec<Origin>,
     keys: usize,
-    /// The memory that they take on that node.
+    /// The memory that they take on a node.
     bytes: usize,
 }
 
@@ -61,20 +72,22 @@ pub struct Flushed {
     /// What is known to be missing.
     pub shortfall: Option<String>,
     indexes: Vec<IndexDefinition>,
-    keepers: Vec<Keeper>,
+    /// All flushes, chosen or not.
+    pub listed: Vec<ListedFlush>,
+    pub keepers: Vec<Keeper>,
     /// How many keys the nodes keep, wanted or not.
     kept_keys: usize,
 }
 
 impl Flushed {
-    /// Downloads what was flushed since a time, from the databases that are wanted.
+    /// Downloads the chosen flushes of the databases that are wanted.
     pub fn fetch(
         connection: &mut Connection,
-        since_ms: u64,
+        choice: FlushChoice,
         is_wanted: impl Fn(Database) -> bool,
     ) -> Result<Self, Failure> {
         let (mesh, ranges) = describe_mesh(connection)?;
-        Self::download(connection, ranges.sharded, since_ms, &is_wanted, &|_| unnamed_data(mesh, ranges))
+        Self::download(connection, ranges.sharded, choice, &is_wanted, &|_| unnamed_data(mesh, ranges))
     }
 
     /// Writes all that the nodes keep into `folder`, as one backup for each layer. Returns their paths.
@@ -82,7 +95,7 @@ impl Flushed {
         let (mesh, ranges) = describe_mesh(connection)?;
         let path_of = |layer: usize| folder.join((layer + 1).to_string());
         let begin = |layer| Data::begin(&path_of(layer), mesh, ranges.sharded);
-        let mut flushed = Self::download(connection, ranges.sharded, 0, &|_| true, &begin)?;
+        let mut flushed = Self::download(connection, ranges.sharded, FlushChoice::default(), &|_| true, &begin)?;
         let state = flushed.state();
         for (layer, data) in flushed.layers.iter_mut().enumerate() {
             let pieces = flushed.pieces.iter().filter(|piece| piece.layer == layer);
@@ -101,15 +114,15 @@ impl Flushed {
     fn download(
         connection: &mut Connection,
         sharded_ranges: usize,
-        since_ms: u64,
+        choice: FlushChoice,
         is_wanted: &dyn Fn(Database) -> bool,
         begin_layer: &dyn Fn(usize) -> Result<Data, FolderError>,
     ) -> Result<Self, Failure> {
-        let (keepers, warnings) = keepers::ask_all(connection)?;
+        let (mut keepers, warnings) = keepers::ask_all(connection)?;
+        let mut history = history_of(&mut keepers, sharded_ranges);
         let lists: Vec<&FlushList> = keepers.iter().map(|keeper| &keeper.list).collect();
-        let mut history = History::new(&lists, sharded_ranges);
         let kept_keys = history.flushes.iter().filter(|it| it.kept().next().is_some()).map(|it| it.keys).sum();
-        history.select(since_ms, is_wanted);
+        let (listed, since_ms) = history.select(choice, is_wanted);
         let indexes = newest_indexes(&lists, since_ms, is_wanted);
         let unexpired_ms = history.flushes.iter().filter(|flush| !flush.has_expired).map(|flush| flush.wall_ms).max();
         let Some(newest_ms) = unexpired_ms.or(indexes.iter().map(|index| index.wall_ms).max()) else {
@@ -125,6 +138,7 @@ impl Flushed {
             warnings,
             shortfall: None,
             indexes,
+            listed,
             keepers,
             kept_keys,
         };
@@ -153,11 +167,14 @@ impl Flushed {
             let data = &mut self.layers[layer];
             data.include(usize::from(flush.range.0) + 1);
             if self.keepers[keeper].download(kept, data)? {
+                let origin = |(keeper, KeptFlush { worker, flush }): (usize, KeptFlush)| Origin {
+                    keeper,
+                    id: marks::digest(&[worker as u64, flush.id, flush.wall_ms]),
+                };
                 self.pieces.push(Piece {
                     layer,
                     range: flush.range,
-                    keeper,
-                    wall_ms: kept.flush.wall_ms,
+                    origins: flush.kept().map(origin).collect(),
                     keys: flush.keys,
                     bytes: kept.flush.bytes,
                 });
@@ -171,6 +188,15 @@ impl Flushed {
     pub fn state(&self) -> MeshState {
         MeshState { indexes: self.indexes.clone(), ..MeshState::default() }
     }
+}
+
+fn history_of(keepers: &mut [Keeper], sharded_ranges: usize) -> History {
+    let commands = keepers.iter_mut().flat_map(Keeper::commands).collect();
+    let lists: Vec<&FlushList> = keepers.iter().map(|keeper| &keeper.list).collect();
+    let mut history = History::new(&lists, sharded_ranges);
+    let commands = listing::all_commands(commands, &history.events);
+    listing::assign_numbers(&mut history.flushes, &commands, sharded_ranges);
+    history
 }
 
 /// The last definition of each name, the newest first.
@@ -207,6 +233,8 @@ pub fn list(
     let mut connection = Connection::new(at, password);
     let (_, ranges) = describe_mesh(&mut connection)?;
     let (mut keepers, missing) = keepers::ask_all(&mut connection)?;
+    let mut flushes = listing::list(&history_of(&mut keepers, ranges.sharded).flushes, |_| false, ranges.sharded);
+    flushes.retain(|flush| flush.kept > 0 && !erases);
     let mut rows = vec![["node", "database", "last flush", "deleted keys", "kept"].map(String::from).to_vec()];
     let mut entries = Vec::new();
     for keeper in &mut keepers {
@@ -228,9 +256,10 @@ pub fn list(
     }
     missing.iter().for_each(complain);
     match (as_json, entries.is_empty()) {
-        (true, _) => say_to(output, json!({ "flushed": entries, "missing": missing })),
+        (true, _) => say_to(output, json!({ "flushes": flushes, "flushed": entries, "missing": missing })),
         (false, true) => say_to(output, "no node keeps flushed keys"),
-        (false, false) => say_to(output, table(&rows)),
+        (false, false) if flushes.is_empty() => say_to(output, table(&rows)),
+        (false, false) => say_to(output, format_args!("{}\n\n{}", listing::table(&flushes), table(&rows))),
     }
     Ok(missing.is_empty())
 }

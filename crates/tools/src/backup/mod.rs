@@ -198,16 +198,17 @@ impl Done {
         if json {
             return say_to(output, serde_json::to_string(self).expect("plain data always has an encoding"));
         }
-        let paused = self.paused_ms.map(|ms| format!("; client writes were paused for {ms} ms"));
-        let over = self.over.filter(|over| *over > 0).map(|over| format!("; {over} more had already expired"));
-        let (paused, over) = (paused.unwrap_or_default(), over.unwrap_or_default());
-        let includes =
-            if self.includes.is_empty() { String::new() } else { format!("; with {}", self.includes.join(", ")) };
-        let existing = self
-            .existing
-            .map(|count| format!("; {count} of them existed, and were left as they are"))
-            .unwrap_or_default();
-        say_to(output, format_args!("{}, as of {}{includes}{paused}{existing}{over}", self.sum, time(self.cut_ms)));
+        say_to(output, self);
+    }
+}
+
+impl std::fmt::Display for Done {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}, as of {}", self.sum, time(self.cut_ms))?;
+        if !self.includes.is_empty() {
+            write!(f, "; with {}", self.includes.join(", "))?;
+        }
+        self.paused_ms.map_or(Ok(()), |ms| write!(f, "; client writes were paused for {ms} ms"))
     }
 }
 

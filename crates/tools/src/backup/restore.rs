@@ -1,12 +1,16 @@
 //! `keyval restore`: writes the keys of a backup, a log, an archive or a recent flush into a mesh.
 //!
-//! `selection` chooses the keys, and `placing` writes them. If the mesh has one already, `present`
-//! compares the values, `merging` may join them, and `report` tells the operator.
+//! `selection` chooses the keys, and `placing` writes them under a `policy`. If the mesh has one
+//! already, `present` compares the values and `merging` may join them. `marks` tell what earlier runs
+//! have done. Every key ends in the `account`, which decides the summary and the exit code.
 
+mod account;
+pub(super) mod marks;
+mod members;
 mod merging;
 mod placing;
+mod policy;
 mod present;
-mod report;
 mod search_indexes;
 mod selection;
 
@@ -18,26 +22,24 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use keyval_client::{Endpoint, TlsArguments};
 use keyval_messages::client::Reply;
 use keyval_messages::status::Map;
-use keyval_os::clock::wall_ms;
 use keyval_os::output::{complain, say_to};
 use keyval_types::RangeId;
-use serde::Serialize;
 
-use self::placing::{Placer, Policy};
-use self::report::{Conflicts, Report};
+use self::account::{Account, Verdict};
+use self::marks::Marks;
+use self::placing::Placer;
+use self::policy::Policy;
 use self::selection::{Selection, Unmatched};
 use super::connection::Connection;
 use super::copying::Progress;
 use super::flushed::displacement::Precautions;
-use super::flushed::marks::Marks;
-use super::flushed::{Flushed, Piece};
-use super::folder::Sum;
+use super::flushed::{FlushChoice, Flushed, Piece, keepers};
 use super::restore_point::RestorePoint;
 use super::restore_state::{Parts, StateRestore};
 use super::source::{Location, Source};
 use super::state::MeshState;
 use super::writing::Writer;
-use super::{CacheFlag, Done, Failure, ProgressLine, database_of, extract, json, libraries, moment};
+use super::{CacheFlag, Failure, ProgressLine, database_of, json, libraries};
 
 /// Arguments of `keyval restore`.
 #[derive(Clone, Debug, Args)]
@@ -49,9 +51,8 @@ pub struct Arguments {
     /// with another value, unless a flag says what to do with it.
     #[arg(long, conflicts_with_all = ["target", "before", "to", "mesh", "users", "settings", "groups", "all"])]
     flushed: bool,
-    /// With --flushed, leave out the flushes from before this time.
-    #[arg(long, value_name = "TIME", value_parser = moment::parse, allow_hyphen_values = true, conflicts_with = "target")]
-    since: Option<u64>,
+    #[command(flatten)]
+    flushes: FlushChoice,
     #[command(flatten)]
     precautions: Precautions,
     #[command(flatten)]
@@ -83,225 +84,188 @@ pub struct Arguments {
     json: bool,
 }
 
-impl Arguments {
-    fn keeps_existing(&self) -> bool {
-        self.policy.keeps_present_values() || self.flushed && !self.policy.over
-    }
-
-    fn open_source(&self, connection: &mut Connection) -> Result<Source, Failure> {
-        match &self.target {
-            None => {
-                Flushed::fetch(connection, self.since.unwrap_or(0), |database| self.selection.has_database(database))
-                    .map(Source::Flushed)
-            }
-            Some(location) => self.point.open(location, self.mesh.as_deref(), connection),
-        }
-    }
-}
-
-/// The summary of a restore.
-#[derive(Serialize)]
-struct Restored {
-    #[serde(flatten)]
-    done: Done,
-    /// None if keys were overwritten.
-    #[serde(flatten)]
-    conflicts: Option<Conflicts>,
-}
-
-impl Restored {
-    fn print(&self, json: bool) {
-        if json {
-            self.warn();
-            return say_to(&mut io::stdout(), serde_json::to_string(self).expect("plain data always has an encoding"));
-        }
-        self.done.print(false, &mut io::stdout());
-        if let Some(summary) = self.conflicts.as_ref().and_then(Conflicts::summary) {
-            say_to(&mut io::stdout(), summary);
-        }
-    }
-
-    fn warn(&self) {
-        self.done.warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
-    }
-}
-
 /// `keyval restore`.
 pub fn run(arguments: &Arguments) -> ExitCode {
     keyval_client::log_in_as(arguments.user.as_deref(), &arguments.at);
+    let mut arguments = arguments.clone();
+    arguments.policy.undoes_flush = arguments.flushed;
     let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input);
-    let resolved =
-        endpoint.map(|Endpoint { address, password, .. }| Arguments { at: address, password, ..arguments.clone() });
-    match resolved.and_then(|arguments| restore(&arguments)) {
-        Ok(restored) => {
-            restored.print(arguments.json);
-            ExitCode::SUCCESS
-        }
-        Err(failure) => {
-            if arguments.json {
-                say_to(&mut io::stdout(), failure.to_json());
-            }
-            complain(failure);
-            ExitCode::FAILURE
-        }
+    let result = endpoint.and_then(|Endpoint { address, password, .. }| {
+        restore(&arguments, Connection::new(&address, password.as_deref()))
+    });
+    let Verdict { text, mut json, warnings, problems } = result.unwrap_or_else(|failure| Verdict {
+        text: String::new(),
+        json: failure.to_json(),
+        warnings: Vec::new(),
+        problems: vec![failure.to_string()],
+    });
+    warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
+    if !problems.is_empty() {
+        json["error"] = problems.join("\n").into();
     }
+    if arguments.json {
+        say_to(&mut io::stdout(), json);
+    } else if !text.is_empty() {
+        say_to(&mut io::stdout(), text);
+    }
+    if problems.is_empty() {
+        return ExitCode::SUCCESS;
+    }
+    complain(problems.join("\n"));
+    ExitCode::FAILURE
 }
 
-fn restore(arguments: &Arguments) -> Result<Restored, Failure> {
-    let mut connection = Connection::new(&arguments.at, arguments.password.as_deref());
-    match count_keys(&mut connection)? {
-        keys if keys > 0 && !arguments.policy.over && !arguments.keeps_existing() => {
-            let at = &arguments.at;
-            return Err(Failure::Input(format!(
-                "the mesh at {at} already has {keys} keys; use --over to overwrite keys of the same name, --keep-existing \
-                 to leave them, or --merge and --rename-prefix to keep both"
-            )));
-        }
-        _ => {}
+fn restore(arguments: &Arguments, mut connection: Connection) -> Result<Verdict, Failure> {
+    let Arguments { policy, selection, .. } = arguments;
+    let map: Map = json(&mut connection, "MAP")?;
+    let present_keys = count_keys(&map, &mut connection)?;
+    if present_keys > 0 && policy.overwrites() && !policy.over {
+        return Err(Failure::Input(format!(
+            "the mesh at {} already has {present_keys} keys; use --over to overwrite keys of the same name, \
+             --keep-existing to leave them, or --merge and --rename-prefix to keep both",
+            connection.address()
+        )));
     }
-    let report = Report::new(arguments.policy.conflicts.as_deref())?;
-    let mut data = arguments.open_source(&mut connection)?;
-    let Source::Flushed(flushed) = &mut data else {
-        return restore_from(data, Marks::default(), report, arguments, connection);
+    let mut account = Account::new(policy)?;
+    account.wanted_ms = arguments.point.wanted_ms();
+    if present_keys > 0 && policy.over && selection.is_whole() && account.wanted_ms.is_some() {
+        account.warnings.push("keys that were created later stay; docs/backups.md shows how to roll back".to_owned());
+    }
+    let mut copy = None;
+    let (source, keepers) = match &arguments.target {
+        Some(location) => {
+            let (source, warnings) = arguments.point.open(location, arguments.mesh.as_deref(), &mut connection)?;
+            account.warnings.extend(warnings);
+            let keepers = keepers::ask_all(&mut connection).map(|(keepers, _)| keepers).unwrap_or_else(|failure| {
+                let warning = format!("the mesh cannot tell what an earlier run has restored: {failure}");
+                account.warnings.extend((!policy.overwrites()).then_some(warning));
+                Vec::new()
+            });
+            (source, keepers)
+        }
+        None => {
+            let mut flushed = Flushed::fetch(&mut connection, arguments.flushes, |it| selection.has_database(it))?;
+            let has_key: &dyn Fn(&[u8]) -> bool = &|key| selection.has_key(key);
+            let is_chosen = selection.has_patterns().then_some(has_key);
+            copy = arguments.precautions.take(&flushed, is_chosen, policy.dry_run, &mut connection)?;
+            account.flushes = std::mem::take(&mut flushed.listed);
+            account.add_unselected(account.flushes.iter().filter(|it| !it.chosen).map(|it| it.kept).sum());
+            let keepers = std::mem::take(&mut flushed.keepers);
+            (Source::Flushed(flushed), keepers)
+        }
     };
-    let has_key: &dyn Fn(&[u8]) -> bool = &|key| arguments.selection.has_key(key);
-    let is_chosen = arguments.selection.has_patterns().then_some(has_key);
-    let copy = arguments.precautions.take(flushed, is_chosen, &mut connection)?;
-    let marks = Marks::fetch(flushed);
-    let restored = restore_from(data, marks, report, arguments, connection);
+    let marks = Marks::fetch(keepers, map.ranges, policy.dry_run);
+    let written = restore_from(source, marks, &mut account, arguments, &mut connection);
+    let verdict = written.map(|()| account.verdict(policy, arguments.cache));
     if let Some(copy) = copy {
-        copy.finish(restored.is_ok());
+        copy.finish(verdict.as_ref().is_ok_and(|verdict| verdict.problems.is_empty()));
     }
-    restored
+    verdict
 }
 
+/// Writes all that is chosen, and enters the results in the account.
 fn restore_from(
-    mut data: Source,
+    mut source: Source,
     marks: Marks,
-    report: Report,
+    account: &mut Account,
     arguments: &Arguments,
-    mut connection: Connection,
-) -> Result<Restored, Failure> {
-    let includes = arguments.parts.names();
-    let state = match data.state() {
-        Err(damage) if includes.is_empty() => {
-            complain(format_args!("warning: {damage}; no search index is restored"));
+    connection: &mut Connection,
+) -> Result<(), Failure> {
+    let Arguments { policy, selection, .. } = arguments;
+    account.data_ms = source.time_ms();
+    account.includes = arguments.parts.names();
+    let state = match source.state() {
+        Err(damage) if account.includes.is_empty() => {
+            account.warnings.push(format!("{damage}; no search index is restored"));
             MeshState::default()
         }
         state => state?,
     };
-    let mut rest = StateRestore::plan(arguments.parts, &state, &mut connection)?;
+    let mut rest = StateRestore::plan(arguments.parts, &state, connection)?;
     // A limit can evict the keys that the mesh already has, so the watch begins before it is set.
-    let watch = connection.watch();
-    rest.begin(&mut connection)?;
-    restore_libraries(&data, arguments, &mut connection)?;
-    let policy = arguments.keeps_existing().then_some(&arguments.policy);
-    let mut placer = Placer::new(Writer::recording(&mut connection), policy, marks, report);
-    let (sum, unmatched) = write_ranges(&mut data, &arguments.selection, &mut placer).map_err(|failure| {
-        watch.warn();
+    let watch = (!policy.dry_run).then(|| connection.watch());
+    if !policy.dry_run {
+        rest.begin(connection)?;
+        restore_libraries(&source, arguments, connection)?;
+    }
+    let mut placer = Placer::new(Writer::recording(connection), policy, marks, account);
+    let written = write_ranges(&mut source, arguments, &mut placer);
+    let unmatched = written.and_then(|unmatched| placer.finish(watch.as_ref()).map(|()| unmatched));
+    let unmatched = unmatched.map_err(|failure| {
+        if let Some(watch) = &watch {
+            watch.warn();
+        }
         rest.explain(failure)
     })?;
-    let (writer, conflicts, mark_warnings) = placer.finish()?;
-    let over = Some(writer.expired);
-    let existing = arguments.keeps_existing().then_some(conflicts.existing());
-    let (mut warnings, shortfall) = data.take_findings();
-    warnings.extend(mark_warnings.into_iter().chain(conflicts.warnings()).chain(unmatched.warnings()));
-    // The last of the remaining steps may end this user's login.
-    let losses = writer.losses(&watch);
-    let cut_ms = data.finish(&sum)?;
-    let keeps_existing = arguments.keeps_existing();
-    warnings.extend(search_indexes::restore(&state.indexes, &arguments.selection, keeps_existing, &mut connection)?);
-
-    let mut problems = Vec::new();
-    if !losses.are_accepted(arguments.cache) {
-        problems.push(losses.explain("restore again with --over"));
-    }
-    problems.extend(shortfall.map(|lack| format!("restored {} keys, but {lack}; a backup may have them", sum.keys)));
-    problems.extend(unmatched.error());
-    match conflicts.describe_left() {
-        Some(left) if arguments.policy.keep_existing => warnings.push(left),
-        Some(left) => problems.push(format!("{left}\n{}", arguments.policy.advice())),
-        None => {}
-    }
-    match rest.finish(&mut connection) {
-        Ok(more) => warnings.extend(more),
-        Err(failure) => problems.push(failure.to_string()),
+    let (warnings, shortfall) = source.take_findings(&account.chosen);
+    account.warnings.extend(warnings.into_iter().chain(unmatched.warnings()));
+    account.shortfalls.extend(shortfall.into_iter().chain(unmatched.error()));
+    account.warnings.extend(search_indexes::restore(&state.indexes, selection, policy, connection)?);
+    if !policy.dry_run {
+        // The last of these steps may end this user's login.
+        match rest.finish(connection) {
+            Ok(warnings) => account.warnings.extend(warnings),
+            Err(failure) => account.shortfalls.push(failure.to_string()),
+        }
     }
     let has_users = state.users.is_some_and(|users| users.len() > 1);
-    if arguments.selection.is_whole() && has_users && !includes.contains(&"users") {
-        warnings.push("the backup's users were not restored; --users restores them".to_owned());
+    if selection.is_whole() && has_users && !account.includes.contains(&"users") {
+        account.warnings.push("the backup's users were not restored; --users restores them".to_owned());
     }
-    let done = Done { cut_ms, sum, paused_ms: None, over, existing, includes, warnings, losses };
-    let restored = Restored { done, conflicts: arguments.keeps_existing().then_some(conflicts) };
-    if problems.is_empty() {
-        return Ok(restored);
-    }
-    restored.warn();
-    Err(Failure::Incomplete { why: problems.join("\n"), summary: serde_json::json!(restored) })
+    Ok(())
 }
 
 /// Libraries belong to no key or database, so the restore of a part has none.
-fn restore_libraries(data: &Source, arguments: &Arguments, connection: &mut Connection) -> Result<(), Failure> {
+fn restore_libraries(source: &Source, arguments: &Arguments, connection: &mut Connection) -> Result<(), Failure> {
     if !arguments.selection.is_whole() {
         return Ok(());
     }
-    let mut sources = data.libraries().to_vec();
-    if arguments.keeps_existing() && !sources.is_empty() {
+    let mut sources = source.libraries().to_vec();
+    if !arguments.policy.overwrites() && !sources.is_empty() {
         let existing: Vec<_> = libraries::fetch(connection)?.iter().map(libraries::name).collect();
         sources.retain(|source| !existing.contains(&libraries::name(source)));
     }
     libraries::load(connection, &sources)
 }
 
-/// Writes the chosen keys, and returns their sum.
-fn write_ranges(
-    data: &mut Source,
-    selection: &Selection,
-    placer: &mut Placer<'_>,
-) -> Result<(Sum, Unmatched), Failure> {
-    let mut ranges: Vec<(RangeId, Option<Piece>)> = match data {
-        Source::Flushed(flushed) => flushed.pieces.iter().map(|piece| (piece.range, Some(*piece))).collect(),
-        _ => (0..data.ranges()).map(|range| (RangeId(range as u16), None)).collect(),
+fn write_ranges(source: &mut Source, arguments: &Arguments, placer: &mut Placer<'_>) -> Result<Unmatched, Failure> {
+    let selection = &arguments.selection;
+    let mut ranges: Vec<(RangeId, Option<Piece>)> = match source {
+        Source::Flushed(flushed) => flushed.pieces.iter().map(|piece| (piece.range, Some(piece.clone()))).collect(),
+        _ => (0..source.ranges()).map(|range| (RangeId(range as u16), None)).collect(),
     };
     // The value of the newest flush must prevail.
-    if placer.overwrites() && matches!(data, Source::Flushed(_)) {
+    if arguments.flushed && arguments.policy.overwrites() {
         ranges.reverse();
     }
-    let line = ProgressLine::new(ranges.len(), "restoring");
-    let mut sum = Sum::default();
+    let line = ProgressLine::new(ranges.len(), if arguments.policy.dry_run { "comparing" } else { "restoring" });
     let mut unmatched = Unmatched::new(selection);
     for (position, (range, piece)) in ranges.into_iter().enumerate() {
-        let database = database_of(range, data.sharded_ranges());
+        let database = database_of(range, source.sharded_ranges());
         if !selection.has_database(database) {
+            placer.account.add_unselected(source.count_keys(range));
             continue;
         }
-        let keyspace = data.read(piece.map_or(0, |piece| piece.layer), range)?;
-        let wall_ms = wall_ms();
-        placer.select(database)?;
-        for entry in keyspace.keys().filter(|entry| selection.has_key(entry.key())) {
-            // A key that has expired is neither written nor counted in `sum`.
-            let Some(key) = extract::key(&keyspace, entry).without_expired(wall_ms) else {
-                placer.writer.expired += 1;
-                continue;
-            };
-            sum.add(&key);
-            unmatched.note(database, &key.name);
-            placer.put(key, piece.as_ref())?;
-        }
-        line.copied(position + 1, sum.bytes);
+        let keyspace = source.read(piece.as_ref().map_or(0, |piece| piece.layer), range)?;
+        let origins = match piece {
+            Some(piece) => piece.origins,
+            None => placer.marks.origins_of_snapshot(source.time_ms(), database, range, keyspace.len()),
+        };
+        let on_chosen = |key: &[u8]| unmatched.note(database, key);
+        placer.put_range(database, &keyspace, &origins, |key| selection.has_key(key), on_chosen)?;
+        line.copied(position + 1, placer.account.chosen.bytes);
     }
-    placer.flush()?;
-    Ok((sum, unmatched))
+    Ok(unmatched)
 }
 
 /// The number of keys in all databases.
-fn count_keys(connection: &mut Connection) -> Result<i64, Failure> {
+fn count_keys(map: &Map, connection: &mut Connection) -> Result<i64, Failure> {
     let size = |connection: &mut Connection| match connection.call_with_retry(&["DBSIZE"])? {
         Reply::Integer(keys) => Ok(keys),
         other => Err(Failure::BadReply(format!("{other:?}"))),
     };
     let mut keys = size(connection)?;
-    for pinned in json::<Map>(connection, "MAP")?.databases.iter().filter(|pinned| pinned.database != 0) {
+    for pinned in map.databases.iter().filter(|pinned| pinned.database != 0) {
         let mut connection = Connection::new(connection.address(), connection.connect_options().password.as_deref());
         connection.call(&["SELECT", &pinned.database.to_string()])?;
         keys += size(&mut connection)?;

@@ -44,12 +44,16 @@ pub enum Source {
 }
 
 impl Source {
-    /// The warnings, and what is known to be missing.
-    pub fn take_findings(&mut self) -> (Vec<String>, Option<String>) {
+    /// The warnings, and what is known to be missing. The latter cites what was `restored`.
+    pub fn take_findings(&mut self, restored: &Sum) -> (Vec<String>, Option<String>) {
         match self {
-            Self::Backup(..) | Self::Database(_) => (Vec::new(), None),
+            Self::Backup(..) => (Vec::new(), None),
+            Self::Database(mesh) => (Vec::new(), mesh.shortfall(restored)),
             Self::Log(replay) => (std::mem::take(&mut replay.warnings), None),
-            Self::Flushed(flushed) => (std::mem::take(&mut flushed.warnings), flushed.shortfall.take()),
+            Self::Flushed(flushed) => {
+                let explain = |lack| format!("restored {} keys, but {lack}; a backup may have them", restored.keys);
+                (std::mem::take(&mut flushed.warnings), flushed.shortfall.take().map(explain))
+            }
         }
     }
 
@@ -114,14 +118,22 @@ impl Source {
         }
     }
 
-    /// Returns the Unix time of the data in milliseconds. Fails if a PostgreSQL archive lacked some data; the error then cites
-    /// `restored`.
-    pub fn finish(self, restored: &Sum) -> Result<u64, Failure> {
+    /// The number of keys in a range that is not restored. Damage there does not matter.
+    pub fn count_keys(&mut self, range: RangeId) -> u64 {
+        let keyspace = match self {
+            Self::Database(mesh) => mesh.peek(range),
+            _ => self.read(0, range),
+        };
+        keyspace.map_or(0, |keyspace| keyspace.len() as u64)
+    }
+
+    /// The Unix time of the data in milliseconds.
+    pub fn time_ms(&self) -> u64 {
         match self {
-            Self::Backup(_, manifest) => Ok(manifest.cut_ms),
-            Self::Database(mesh) => mesh.finish(restored),
-            Self::Log(replay) => Ok(replay.cut_ms),
-            Self::Flushed(flushed) => Ok(flushed.newest_ms),
+            Self::Backup(_, manifest) => manifest.cut_ms,
+            Self::Database(mesh) => mesh.last_write_ms(),
+            Self::Log(replay) => replay.cut_ms,
+            Self::Flushed(flushed) => flushed.newest_ms,
         }
     }
 }

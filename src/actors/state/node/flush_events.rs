@@ -18,6 +18,8 @@ impl Node {
     /// Makes an event of a `FLUSHDB` in a database, or with None of a `FLUSHALL`. `action` precedes
     /// the command in its text. Repeated flushes of one `sender` make few events.
     pub fn observe_flush(&self, action: &str, sender: &str, database: Option<Database>) {
+        let number = database.map(|database| database.number() as u64);
+        self.flushes.add_command(FlushEvent { wall_ms: self.now().wall_ms, database: number });
         let Some(published) = self.published() else { return };
         let command = match database {
             Some(database) => format!("{FLUSHDB}{database}"),

@@ -38,9 +38,9 @@ fn keys_that_exist_again_are_named_and_can_be_merged_or_renamed() {
     // The application works on the lists that the first run has restored.
     run(client, "LPOP done 2\nLPOP busy\nRPUSH busy z");
     let merged = restore(&mesh, "--flushed --merge").failed_with("`invoice` in database 0: a value of type string");
-    assert_eq!([&merged.json["merged"], &merged.json["left"], &merged.json["restored_earlier"]], [5, 3, 2]);
-    for _ in 0..2 {
-        assert_eq!(restore(&mesh, "--flushed --merge --rename-prefix old:").succeeded().json["renamed"], 3);
+    assert_eq!([&merged.json["merged"], &merged.json["left"], &merged.json["restored_earlier"]], [3, 5, 2]);
+    for renamed in [5, 0] {
+        assert_eq!(restore(&mesh, "--flushed --merge --rename-prefix old:").succeeded().json["renamed"], renamed);
         assert_eq!(ask(client, "LRANGE jobs 0 -1"), repeat("job#", 5_000) + "new");
         assert_ne!(ask(client, "TTL jobs"), "-1");
         assert_eq!(ask(client, "LRANGE mail:queue 0 -1"), "a b c");
@@ -52,8 +52,28 @@ fn keys_that_exist_again_are_named_and_can_be_merged_or_renamed() {
         assert_ne!(ask(client, "HTTL user FIELDS 1 code"), "-1");
         assert_eq!(ask(client, "ZRANGE ranks 0 -1 WITHSCORES"), "b 2 a 9");
         assert_eq!(ask(client, "SMEMBERS old:retyped"), "a");
-        assert_eq!(ask(client, "DBSIZE"), "12");
+        assert_eq!(ask(client, "DBSIZE"), "14");
     }
+}
+
+#[test]
+fn a_merge_drops_no_old_counter() {
+    let mesh = start(small(1));
+    let client = &mut connect(&mesh.nodes[0].client);
+    run(
+        client,
+        "HSET balances acct1 7000 acct2 5\nZADD scores 7000 ann 0.1 bob\nHSET same a 1 b 2\nZADD ranks 0.1 a inf b",
+    );
+    run(client, "FLUSHALL\nHINCRBY balances acct1 1\nZINCRBY scores 1 ann\nHSET same a 1\nZADD ranks 0.1 a");
+    let first = restore(&mesh, "--flushed --merge").failed_with("`balances` in database 0: it was merged, but");
+    assert_eq!([&first.json["merged"], &first.json["left"]], [2, 2]);
+    assert_eq!(ask(client, "HMGET balances acct1 acct2"), "1 5");
+
+    run(client, "HDEL balances acct2\nDEL scores");
+    let second = restore(&mesh, "--flushed --merge --rename-prefix old:").succeeded();
+    assert!(second.json["renamed_keys"].to_string().contains("old:balances"), "{second:?}");
+    assert_eq!([ask(client, "HGET old:balances acct1"), ask(client, "ZSCORE old:scores ann")], ["7000", "7000"]);
+    assert_eq!([ask(client, "HGETALL balances"), ask(client, "EXISTS scores")], ["acct1 1", "0"]);
 }
 
 #[test]
@@ -125,8 +145,8 @@ fn a_large_hash_is_merged_in_groups_of_fields_and_keeps_its_present_values() {
     let client = &mut connect(&mesh.nodes[0].client);
     let old = format!("HSET h {}\nHEXPIRE h 9000 FIELDS 1 f9", repeat("f# old", 3_000));
     run(client, &format!("{old}\nFLUSHALL\nHSET h f7 new"));
-    assert_eq!(restore(&mesh, "--flushed --merge").succeeded().json["merged"], 1);
-    assert_eq!(ask(client, "HLEN h"), "3000");
+    assert_eq!(restore(&mesh, "--flushed --merge --rename-prefix old:").succeeded().json["renamed"], 1);
+    assert_eq!([ask(client, "HLEN h"), ask(client, "HGET old:h f7")], ["3000", "old"]);
     assert_eq!(ask(client, "HMGET h f6 f7 f8 f9 f2000"), "old new old old old");
     assert_ne!(ask(client, "HTTL h FIELDS 1 f9"), "-1");
     let statistics = ask(client, "INFO commandstats");

@@ -32,6 +32,11 @@ enum Value {
 }
 
 impl Value {
+    fn is_hidden_by(&self, new: &Self) -> bool {
+        let (Self::Members(_, old), Self::Members(_, new)) = (self, new) else { return false };
+        old.iter().any(|(member, value)| new.get(member).is_some_and(|other| other != value))
+    }
+
     fn merged_with(&self, new: &Self) -> Option<Self> {
         match (self, new) {
             (Self::List(old), Self::List(new)) if !old.iter().any(|element| new.contains(element)) => {
@@ -104,8 +109,9 @@ impl Options {
 struct Model {
     /// A time just before each flush, and what it deleted.
     flushes: Vec<(u64, Data)>,
-    /// Each list that has been restored, and how many flushes there had been by then.
-    restored_lists: Vec<(Name, Value, usize)>,
+    /// The keys that have been restored, and those that were merged in part, by flush.
+    restored: BTreeSet<(usize, Name)>,
+    partly_merged: BTreeSet<(usize, Name)>,
 }
 
 impl Model {
@@ -119,33 +125,36 @@ impl Model {
             keys.reverse();
         }
         let mut is_complete = !keys.is_empty();
-        let mut lists = Vec::new();
         for (number, (name, old)) in keys {
-            let is_this =
-                |(other, value, flushes): &(Name, Value, usize)| other == name && value == old && number < *flushes;
-            if !options.over && self.restored_lists.iter().any(is_this) {
+            let id = (number, name.clone());
+            if !options.over && self.restored.contains(&id) {
                 continue;
             }
             let restored = match data.get(name) {
-                Some(new) if new != old && !options.over => old.merged_with(new).filter(|_| options.merge),
+                _ if options.over => Some(old.clone()),
+                _ if self.partly_merged.contains(&id) => None,
+                Some(new) if new != old => old.merged_with(new).filter(|_| options.merge),
                 _ => Some(old.clone()),
             };
-            match (restored, &options.prefix) {
-                (Some(value), _) => {
-                    data.insert(name.clone(), value);
-                    if matches!(old, Value::List(_)) {
-                        lists.push((name.clone(), old.clone(), self.flushes.len()));
-                    }
-                }
-                (None, Some(prefix)) => {
+            let is_whole = restored.as_ref().is_some_and(|value| !old.is_hidden_by(value));
+            if let Some(value) = restored {
+                data.insert(name.clone(), value);
+                self.partly_merged.extend((!is_whole).then(|| id.clone()));
+            }
+            match &options.prefix {
+                _ if is_whole => {}
+                Some(prefix) => {
                     let mut names = (1..).map(|count| (name.0, prefix.repeat(count) + &name.1));
                     let free = names.find(|other| data.get(other).is_none_or(|value| value == old));
                     data.insert(free.expect("there is no last name"), old.clone());
                 }
-                (None, None) => is_complete &= options.keep_existing,
+                None => {
+                    is_complete &= options.keep_existing;
+                    continue;
+                }
             }
+            self.restored.insert(id);
         }
-        self.restored_lists.extend(lists);
         is_complete
     }
 }

@@ -55,6 +55,7 @@ impl Precautions {
         &self,
         flushed: &Flushed,
         is_chosen: Option<KeyFilter<'_>>,
+        is_dry_run: bool,
         connection: &mut Connection,
     ) -> Result<Option<SafetyCopy>, Failure> {
         if let Some(folder) = &self.save {
@@ -85,6 +86,9 @@ impl Precautions {
                  was restored. Restore all, or raise maxmemory, or pass --save DIRECTORY to save them first, or \
                  --displace to lose them"
             )));
+        }
+        if is_dry_run {
+            return Ok(None);
         }
         let copy = save_temporarily(connection).map_err(|failure| {
             Failure::Input(format!(

@@ -11,11 +11,13 @@ use std::ops::RangeInclusive;
 use keyval_messages::flushes::{FlushEvent, FlushList, KeptFlush};
 use keyval_types::{Database, RangeId};
 
+use super::FlushChoice;
+use super::listing::{self, ListedFlush};
 use crate::backup::ranges::database_of;
 use crate::backup::time;
 
 /// How far apart the times of one `FLUSHALL` may be in different ranges and on different nodes.
-const FLUSH_DURATION_MS: u64 = 5_000;
+pub const FLUSH_DURATION_MS: u64 = 5_000;
 
 /// One flush that deleted keys of one range.
 #[derive(Debug)]
@@ -26,6 +28,8 @@ pub struct RangeFlush {
     pub keys: usize,
     /// Whether it has expired on all nodes.
     pub has_expired: bool,
+    /// That of its command. See [`super::listing::ListedFlush`].
+    pub number: usize,
     /// Each with the position of its node.
     records: Vec<(usize, KeptFlush)>,
 }
@@ -34,6 +38,15 @@ impl RangeFlush {
     /// The records of the nodes that still have the keys.
     pub fn kept(&self) -> impl Iterator<Item = (usize, KeptFlush)> {
         self.records.iter().copied().filter(|(_, record)| record.flush.is_kept)
+    }
+
+    /// Whether some worker has applied both flushes, and this one later.
+    pub fn was_applied_after(&self, other: &Self) -> bool {
+        self.records.iter().any(|(node, own)| {
+            let is_earlier =
+                |(at, it): &(usize, KeptFlush)| at == node && it.worker == own.worker && it.flush.id < own.flush.id;
+            other.records.iter().any(is_earlier)
+        })
     }
 }
 
@@ -86,7 +99,7 @@ pub struct History {
     pub flushes: Vec<RangeFlush>,
     /// The records of replicas that were still loading, and so have only a part of the keys.
     partial: Vec<KeptFlush>,
-    events: Vec<FlushEvent>,
+    pub events: Vec<FlushEvent>,
     /// By node.
     coverage: Vec<Coverage>,
     ranges: usize,
@@ -126,13 +139,28 @@ impl History {
         }
     }
 
-    /// Forgets the flushes from before a time, and those of other databases.
-    pub fn select(&mut self, since_ms: u64, is_wanted: &dyn Fn(Database) -> bool) {
+    /// Forgets the flushes that are not chosen, and returns a list of all. The second result is the
+    /// time from which they are chosen.
+    pub fn select(&mut self, choice: FlushChoice, is_wanted: &dyn Fn(Database) -> bool) -> (Vec<ListedFlush>, u64) {
         let sharded_ranges = self.sharded_ranges;
-        let is_selected = |range, wall_ms: u64| wall_ms >= since_ms && is_wanted(database_of(range, sharded_ranges));
-        self.flushes.retain(|flush| flush.records.iter().any(|(_, it)| is_selected(flush.range, it.flush.wall_ms)));
-        self.partial.retain(|record| is_selected(record.flush.range, record.flush.wall_ms));
+        let is_in_database = |range| is_wanted(database_of(range, sharded_ranges));
+        let mut since_ms = choice.since.unwrap_or(0);
+        let is_candidate = |flush: &RangeFlush| {
+            is_in_database(flush.range)
+                && flush.records.iter().any(|(_, it)| it.flush.wall_ms >= choice.since.unwrap_or(0))
+        };
+        let newest = self.flushes.iter().filter(|flush| is_candidate(flush)).map(|flush| flush.number).min();
+        let is_chosen = |flush: &RangeFlush| is_candidate(flush) && (!choice.newest || Some(flush.number) == newest);
+        let listed = listing::list(&self.flushes, is_chosen, sharded_ranges);
+        self.flushes.retain(is_chosen);
+        // The layers of a range follow this order.
+        self.flushes.sort_by_key(|flush| flush.number);
+        if choice.newest {
+            since_ms = self.flushes.iter().map(|flush| flush.wall_ms).min().unwrap_or(since_ms);
+        }
+        self.partial.retain(|record| record.flush.wall_ms >= since_ms && is_in_database(record.flush.range));
         self.events.retain(|event| event.wall_ms >= since_ms);
+        (listed, since_ms)
     }
 
     /// What a restore lacks, if it could not get the keys of the flushes that are `lost`.
@@ -160,7 +188,8 @@ impl History {
                 time(last_ms)
             ));
         }
-        (!lacks.is_empty()).then(|| format!("{}; --since TIME leaves out earlier flushes", lacks.join(", and ")))
+        (!lacks.is_empty())
+            .then(|| format!("{}; --newest or --since TIME leaves out earlier flushes", lacks.join(", and ")))
     }
 
     /// For each range that may have lost keys which no node knows of: its database, and the last such
@@ -206,6 +235,7 @@ fn add_record(flushes: &mut Vec<RangeFlush>, coverage: &[Coverage], record: (usi
             wall_ms: own.wall_ms,
             keys: own.keys,
             has_expired,
+            number: 0,
             records: vec![record],
         }),
     }

@@ -1,11 +1,13 @@
 //! Asks the nodes what they keep of recent flushes, and downloads it.
 
+use std::thread;
+
 use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_messages::flushes::{FlushList, KeptFlush};
+use keyval_messages::flushes::{FlushEvent, FlushList, KeptFlush};
 use keyval_messages::follow::FollowReply;
 use keyval_messages::ownership::MemberState;
-use keyval_messages::status::{Nodes, Status};
+use keyval_messages::status::{NodeStatus, Nodes, Status};
 use keyval_wire::codec;
 
 use crate::backup::connection::Connection;
@@ -23,13 +25,24 @@ pub struct Keeper {
 pub fn ask_all(connection: &mut Connection) -> Result<(Vec<Keeper>, Vec<String>), Failure> {
     let roster: Nodes = json(connection, "NODES")?;
     let own = json::<Status>(connection, "STATUS")?.me.id;
+    let at = connection.address().to_owned();
+    let password = connection.connect_options().password.clone();
+    let ask = |node: &NodeStatus| {
+        // The announced address of the given node may not be reachable from here.
+        let address = if node.id == own { at.as_str() } else { &node.client };
+        let mut connection = Connection::new(address, password.as_deref());
+        let reply = connection.call(&["MESH", "FLUSHED", "LIST"]);
+        (connection, reply)
+    };
+    // Each node that cannot be reached takes a timeout.
+    let answers: Vec<_> = thread::scope(|scope| {
+        let threads: Vec<_> = roster.nodes.iter().map(|node| scope.spawn(|| ask(node))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
+    });
     let mut keepers = Vec::new();
     let mut missing = Vec::new();
-    for node in roster.nodes {
-        // The announced address of the given node may not be reachable from here.
-        let address = if node.id == own { connection.address() } else { &node.client };
-        let mut connection = Connection::new(address, connection.connect_options().password.as_deref());
-        match connection.call(&["MESH", "FLUSHED", "LIST"]) {
+    for (node, (connection, reply)) in roster.nodes.into_iter().zip(answers) {
+        match reply {
             Ok(Reply::Bulk(text)) => {
                 let mut list: FlushList =
                     serde_json::from_slice(&text).map_err(|error| Failure::BadReply(error.to_string()))?;
@@ -49,6 +62,14 @@ pub fn ask_all(connection: &mut Connection) -> Result<(Vec<Keeper>, Vec<String>)
 }
 
 impl Keeper {
+    /// The flush commands that the node has received. A node up to release 0.5.0 tells none.
+    pub fn commands(&mut self) -> Vec<FlushEvent> {
+        match self.connection.call(&["MESH", "FLUSHED", "COMMANDS"]) {
+            Ok(Reply::Bulk(text)) => serde_json::from_slice(&text).unwrap_or_default(),
+            _ => Vec::new(),
+        }
+    }
+
     /// Replaces the flush's range in `data`. Returns false if the node has not sent all of it.
     pub fn download(&mut self, KeptFlush { worker, flush }: KeptFlush, data: &mut Data) -> Result<bool, Failure> {
         let command = format!("MESH FLUSHED READ {worker} {} {}", flush.range, flush.id);

@@ -1,102 +1,319 @@
-//! Which flushed lists and streams have been restored.
+//! What earlier runs have restored from the same source.
 //!
-//! Clients consume their elements, so the mesh's keys cannot tell a second run that it would bring
-//! finished jobs back. A run therefore leaves a mark on every node for each that it has restored.
+//! Clients consume and delete restored data, so the mesh's keys cannot tell a second run that it
+//! would bring finished work back. A run therefore leaves marks on the nodes, which keep them as
+//! opaque numbers (`MESH FLUSHED MARK`).
+//!
+//! Every run divides a range's keys into the same parts. It marks a part as begun before it writes
+//! any of its keys. Afterwards it marks which keys are restored, and the part as ended.
+//!
+//! - A part that was begun more often than ended has had an interrupted run. Any of its keys that
+//!   is not marked as restored may have been written or not.
+//! - A part lists either the restored keys or the exceptions, whichever are fewer. So the usual
+//!   restore takes three marks for a thousand keys.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
-use keyval_engine::values::Kind;
+use keyval_client::ClientError;
+use keyval_engine::keyspace::{Entry, Keyspace};
 use keyval_messages::client::Reply;
 use keyval_messages::flushes::MARK_BYTES;
-use keyval_types::Database;
+use keyval_types::{Database, RangeId};
+use twox_hash::XxHash3_64;
 
-use super::keepers::Keeper;
-use super::{Flushed, Piece};
-use crate::backup::value::Key;
+use crate::backup::database_of;
+use crate::backup::flushed::keepers::Keeper;
+
+/// The average number of keys in a part.
+const PART_KEYS: usize = 1_024;
 
 /// The most marks in one command.
 const MAX_SENT_MARKS: usize = 100_000;
 
-/// The default has no marks, and makes none.
-#[derive(Default)]
+/// What earlier runs have done with a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Earlier {
+    Nothing,
+    Restored,
+    /// The mesh's value has got the old members that it lacked, but some old values are nowhere yet.
+    PartlyMerged,
+    Unknown,
+}
+
+/// What a mark says. Its subject is a part's number, the digest of a key's name, or zero.
+#[derive(Clone, Copy)]
+enum Kind {
+    PartBegun,
+    PartEnded,
+    /// All keys of the part are restored, but for the exceptions.
+    PartRestored,
+    KeyExcepted,
+    KeyRestored,
+    KeyPartlyMerged,
+    /// The mesh has lost keys during a run, so a restored one may be missing through no client's doing.
+    RangeLost,
+}
+
+/// Identifies a range of a source to one node.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin {
+    /// The position of the node among the keepers.
+    pub keeper: usize,
+    pub id: u64,
+}
+
+impl Origin {
+    fn mark(self, kind: Kind, subject: u64) -> u64 {
+        digest(&[self.id, kind as u64, subject])
+    }
+}
+
+pub fn digest(numbers: &[u64]) -> u64 {
+    numbers.iter().fold(0, |seed, number| XxHash3_64::oneshot_with_seed(seed, &number.to_le_bytes()))
+}
+
+/// Divides the keys of a range into its parts.
+pub fn divide(keyspace: &Keyspace) -> Vec<Vec<Entry<'_>>> {
+    let mut parts = vec![Vec::new(); keyspace.len().div_ceil(PART_KEYS).max(1)];
+    let count = parts.len() as u64;
+    for entry in keyspace.keys() {
+        parts[(XxHash3_64::oneshot(entry.key()) % count) as usize].push(entry);
+    }
+    parts
+}
+
+struct Node {
+    keeper: Keeper,
+    /// How often the node has got each mark. None if it should know, but has not told.
+    earlier: Option<HashMap<u64, u32>>,
+    takes_marks: bool,
+    unsent: Vec<u8>,
+}
+
+impl Node {
+    fn count(&self, origin: Origin, kind: Kind, subject: u64) -> u32 {
+        match &self.earlier {
+            Some(earlier) if !earlier.is_empty() => earlier.get(&origin.mark(kind, subject)).copied().unwrap_or(0),
+            _ => 0,
+        }
+    }
+
+    fn has(&self, origin: Origin, kind: Kind, subject: u64) -> bool {
+        self.count(origin, kind, subject) > 0
+    }
+
+    fn has_restored(&self, origin: Origin, part: u64, name: u64) -> bool {
+        self.has(origin, Kind::KeyRestored, name)
+            || self.has(origin, Kind::PartRestored, part) && !self.has(origin, Kind::KeyExcepted, name)
+    }
+
+    fn add(&mut self, origin: Origin, kind: Kind, subject: u64) {
+        self.unsent.extend(origin.mark(kind, subject).to_le_bytes());
+    }
+}
+
+/// A part that this run is working on. Names are digests.
+struct Part {
+    origins: Vec<Origin>,
+    number: u64,
+    /// The keys that are not known to be restored.
+    open: HashSet<u64>,
+    restored: Vec<u64>,
+    partly_merged: Vec<u64>,
+    /// Whether any key is to be written.
+    is_needed: bool,
+    is_begun: bool,
+}
+
+/// A key in one of the parts that have not ended.
+#[derive(Clone, Copy)]
+pub struct Ticket {
+    part: usize,
+    name: u64,
+}
+
 pub struct Marks {
-    /// By keeper: when it last got each mark.
-    earlier: HashMap<usize, HashMap<u64, u64>>,
-    /// The nodes that have accepted all marks so far.
-    keepers: Vec<Keeper>,
-    unsent: Vec<u64>,
+    nodes: Vec<Node>,
+    /// For each database that has been flushed, a digest of the nodes' records of that.
+    flushes: BTreeMap<Database, u64>,
+    /// By the order in which they were opened.
+    parts: BTreeMap<usize, Part>,
+    last_part: usize,
+    /// The origins of all parts that were begun, by keeper and id.
+    begun: HashSet<(usize, u64)>,
     pub warnings: Vec<String>,
 }
 
 impl Marks {
-    /// Fetches the marks of earlier runs, and takes over the connections to the nodes.
-    pub fn fetch(flushed: &mut Flushed) -> Self {
-        let mut marks = Self { keepers: std::mem::take(&mut flushed.keepers), ..Self::default() };
-        for piece in &flushed.pieces {
-            marks.earlier.entry(piece.keeper).or_insert_with(|| {
-                let keeper = &mut marks.keepers[piece.keeper];
-                let reply = keeper.connection.call(&["MESH", "FLUSHED", "MARKS"]).unwrap_or_else(|error| {
-                    marks
-                        .warnings
-                        .push(format!("{} cannot tell what an earlier run has restored: {error}", keeper.name));
-                    Reply::Null
-                });
-                decode(reply)
-            });
+    /// Fetches the marks of earlier runs. A dry run leaves none.
+    pub fn fetch(keepers: Vec<Keeper>, sharded_ranges: usize, is_dry_run: bool) -> Self {
+        let mut flushes: BTreeMap<Database, u64> = BTreeMap::new();
+        for record in keepers.iter().flat_map(|keeper| keeper.list.flushes.iter().chain(&keeper.list.expired)) {
+            let sum = flushes.entry(database_of(record.flush.range, sharded_ranges)).or_default();
+            *sum = sum.wrapping_add(digest(&[record.flush.id, record.flush.wall_ms]));
         }
-        marks
-    }
-
-    /// Whether an earlier run would have left marks.
-    pub fn are_in_use(&self) -> bool {
-        !self.earlier.is_empty()
-    }
-
-    /// Whether the key has been restored since the flush that it comes from.
-    pub fn has(&self, piece: &Piece, database: Database, key: &Key) -> bool {
-        let Some(earlier) = self.earlier.get(&piece.keeper).filter(|earlier| !earlier.is_empty()) else { return false };
-        let marked_ms = mark_of(database, key).and_then(|mark| earlier.get(&mark));
-        marked_ms.is_some_and(|marked_ms| *marked_ms > piece.wall_ms)
-    }
-
-    /// Marks a key with the next [`Self::send`].
-    pub fn add(&mut self, database: Database, key: &Key) {
-        if !self.keepers.is_empty() {
-            self.unsent.extend(mark_of(database, key));
+        let mut warnings = Vec::new();
+        let mut nodes = Vec::new();
+        for mut keeper in keepers {
+            let reply = keeper.connection.call(&["MESH", "FLUSHED", "MARKS"]);
+            if let Err(error) = &reply {
+                warnings.push(format!("{} cannot tell what an earlier run has restored: {error}", keeper.name));
+            }
+            let takes_marks = reply.is_ok() && !is_dry_run;
+            let earlier = match reply {
+                Ok(reply) => Some(decode(reply)),
+                // A node of release 0.4.0 has never taken a mark.
+                Err(ClientError::Refused(_)) => Some(HashMap::new()),
+                Err(_) => None,
+            };
+            nodes.push(Node { keeper, earlier, takes_marks, unsent: Vec::new() });
         }
+        Self { nodes, flushes, parts: BTreeMap::new(), last_part: 0, begun: HashSet::new(), warnings }
     }
 
-    pub fn send(&mut self) {
-        for marks in std::mem::take(&mut self.unsent).chunks(MAX_SENT_MARKS) {
-            let packed: Vec<u8> = marks.iter().flat_map(|mark| mark.to_le_bytes()).collect();
-            self.keepers.retain_mut(|keeper| {
-                let Err(error) = keeper.connection.call(&[&b"MESH"[..], b"FLUSHED", b"MARK", &packed[..]]) else {
-                    return true;
-                };
-                let name = &keeper.name;
-                self.warnings.push(format!("a second run may write lists again, because {name} took no note: {error}"));
-                false
-            });
+    /// Identifies a range with this many keys in a backup, a cut or an archive. A flush of its
+    /// database makes the work of earlier runs void, and so changes the id.
+    pub fn origins_of_snapshot(&self, data_ms: u64, database: Database, range: RangeId, keys: usize) -> Vec<Origin> {
+        let flushes = self.flushes.get(&database).copied().unwrap_or(0);
+        let id = digest(&[data_ms, range.0.into(), keys as u64, flushes]);
+        (0..self.nodes.len()).map(|keeper| Origin { keeper, id }).collect()
+    }
+
+    /// Makes this the part of the following keys.
+    pub fn open_part(&mut self, origins: &[Origin], number: usize, entries: &[Entry<'_>]) {
+        if self.parts.get(&self.last_part).is_some_and(|part| !part.is_needed) {
+            self.parts.remove(&self.last_part);
+        }
+        self.last_part += 1;
+        let part = Part {
+            origins: origins.to_vec(),
+            number: number as u64,
+            open: entries.iter().map(|entry| XxHash3_64::oneshot(entry.key())).collect(),
+            restored: Vec::new(),
+            partly_merged: Vec::new(),
+            is_needed: false,
+            is_begun: false,
+        };
+        self.parts.insert(self.last_part, part);
+    }
+
+    pub fn ticket(&self, name: &[u8]) -> Ticket {
+        Ticket { part: self.last_part, name: XxHash3_64::oneshot(name) }
+    }
+
+    fn part(&mut self, ticket: Ticket) -> &mut Part {
+        self.parts.get_mut(&ticket.part).expect("a part ends after its last key")
+    }
+
+    pub fn earlier(&self, ticket: Ticket) -> Earlier {
+        let part = &self.parts[&ticket.part];
+        let any =
+            |test: &dyn Fn(&Node, Origin) -> bool| part.origins.iter().any(|it| test(&self.nodes[it.keeper], *it));
+        let is_interrupted = |node: &Node, origin| {
+            node.count(origin, Kind::PartBegun, part.number) > node.count(origin, Kind::PartEnded, part.number)
+        };
+        let known = if any(&|node, origin| node.has_restored(origin, part.number, ticket.name)) {
+            Earlier::Restored
+        } else if any(&|node, origin| node.has(origin, Kind::KeyPartlyMerged, ticket.name)) {
+            Earlier::PartlyMerged
+        } else {
+            let is_untold = !part.origins.is_empty() && !any(&|node, _| node.earlier.is_some());
+            return if is_untold || any(&is_interrupted) { Earlier::Unknown } else { Earlier::Nothing };
+        };
+        if any(&|node, origin| node.has(origin, Kind::RangeLost, 0)) { Earlier::Unknown } else { known }
+    }
+
+    /// Notes that the key will be written after the next [`Self::begin`].
+    pub fn announce(&mut self, ticket: Ticket) {
+        self.part(ticket).is_needed = true;
+    }
+
+    pub fn add_restored(&mut self, ticket: Ticket) {
+        let part = self.part(ticket);
+        part.open.remove(&ticket.name);
+        part.restored.push(ticket.name);
+    }
+
+    pub fn add_partly_merged(&mut self, ticket: Ticket) {
+        self.part(ticket).partly_merged.push(ticket.name);
+    }
+
+    /// Marks the parts of the announced keys as begun.
+    pub fn begin(&mut self) {
+        for part in self.parts.values_mut().filter(|part| part.is_needed && !part.is_begun) {
+            part.is_begun = true;
+            for origin in &part.origins {
+                self.nodes[origin.keeper].add(*origin, Kind::PartBegun, part.number);
+                self.begun.insert((origin.keeper, origin.id));
+            }
+        }
+        self.send();
+    }
+
+    /// Ends the parts, whose announced keys must have their outcomes. The last stays open if it has more keys.
+    pub fn end(&mut self, has_more_keys: bool) {
+        let open = self.parts.split_off(&(self.last_part + usize::from(!has_more_keys)));
+        for part in std::mem::replace(&mut self.parts, open).values().filter(|part| part.is_begun) {
+            part.origins.iter().for_each(|origin| end_part(part, *origin, &mut self.nodes[origin.keeper]));
+        }
+        self.send();
+    }
+
+    /// Withdraws the claim that the keys of this run and earlier ones have reached the clients.
+    pub fn add_loss(&mut self) {
+        for (keeper, id) in std::mem::take(&mut self.begun) {
+            self.nodes[keeper].add(Origin { keeper, id }, Kind::RangeLost, 0);
+        }
+        self.send();
+    }
+
+    fn send(&mut self) {
+        for node in &mut self.nodes {
+            for marks in std::mem::take(&mut node.unsent).chunks(MAX_SENT_MARKS * MARK_BYTES) {
+                if node.takes_marks
+                    && let Err(error) = node.keeper.connection.call(&[&b"MESH"[..], b"FLUSHED", b"MARK", marks])
+                {
+                    let name = &node.keeper.name;
+                    self.warnings
+                        .push(format!("a second run may write keys again, because {name} took no note: {error}"));
+                    node.takes_marks = false;
+                }
+            }
         }
     }
 }
 
-fn mark_of(database: Database, key: &Key) -> Option<u64> {
-    let is_consumed = matches!(key.value.kind(), Kind::List | Kind::Stream);
-    is_consumed.then(|| key.value.digest(&key.name, None).wrapping_add(database.number() as u64))
+/// The order matters, because the node may get only the first of these marks.
+fn end_part(part: &Part, origin: Origin, node: &mut Node) {
+    let lists_exceptions = part.open.len() < part.restored.len() && !node.has(origin, Kind::PartRestored, part.number);
+    if lists_exceptions {
+        part.open.iter().for_each(|name| node.add(origin, Kind::KeyExcepted, *name));
+        node.add(origin, Kind::PartRestored, part.number);
+    }
+    for name in part.restored.iter().copied() {
+        let is_covered = lists_exceptions && !node.has(origin, Kind::KeyExcepted, name);
+        if !is_covered && !node.has_restored(origin, part.number, name) {
+            node.add(origin, Kind::KeyRestored, name);
+        }
+    }
+    for name in part.partly_merged.iter().filter(|name| part.open.contains(name)) {
+        node.add(origin, Kind::KeyPartlyMerged, *name);
+    }
+    node.add(origin, Kind::PartEnded, part.number);
 }
 
-/// The time of each mark in a reply to `MESH FLUSHED MARKS`, which lists the oldest first.
-fn decode(reply: Reply) -> HashMap<u64, u64> {
-    let mut times = HashMap::new();
-    let Reply::Array(batches) = reply else { return times };
+/// Counts the marks in a reply to `MESH FLUSHED MARKS`.
+fn decode(reply: Reply) -> HashMap<u64, u32> {
+    let mut counts = HashMap::new();
+    let Reply::Array(batches) = reply else { return counts };
     for batch in batches {
         if let Reply::Array(fields) = batch
-            && let [Reply::Integer(wall_ms), Reply::Bulk(packed)] = &fields[..]
+            && let [_, Reply::Bulk(packed)] = &fields[..]
         {
-            let (marks, _) = packed.as_chunks::<MARK_BYTES>();
-            times.extend(marks.iter().map(|mark| (u64::from_le_bytes(*mark), *wall_ms as u64)));
+            for mark in packed.as_chunks::<MARK_BYTES>().0 {
+                *counts.entry(u64::from_le_bytes(*mark)).or_default() += 1;
+            }
         }
     }
-    times
+    counts
 }

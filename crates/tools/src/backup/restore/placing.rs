@@ -1,27 +1,27 @@
-//! Writes restored keys into a mesh that may have others of the same names.
+//! Writes restored keys into a mesh that may have others of the same names, and gives each its outcome.
 //!
 //! Unless the operator wants those overwritten, a key is first written only if it is absent. One that
-//! exists with another value is then merged, or else written under another name, or else left.
+//! exists with another value is then merged, or else written under another name, or else left. A key
+//! that an earlier run may have written is only compared, like every key in a dry run.
 
 use std::collections::HashSet;
-use std::ffi::OsString;
-use std::path::PathBuf;
 
 use bytes::Bytes;
-use clap::Args;
-use clap::builder::{OsStringValueParser, TypedValueParser};
+use keyval_engine::keyspace::Keyspace;
 use keyval_engine::values::Kind;
+use keyval_os::clock::wall_ms;
 use keyval_types::{Database, Slot};
 
-use super::merging;
+use super::account::{Account, Outcome};
+use super::marks::{self, Earlier, Marks, Origin, Ticket};
+use super::merging::{self, Merge};
+use super::policy::Policy;
 use super::present::{self, Presence};
-use super::report::{Conflicts, Report, Resolution};
-use crate::backup::Failure;
-use crate::backup::flushed::Piece;
-use crate::backup::flushed::marks::Marks;
 use crate::backup::scalars::Blob;
 use crate::backup::value::Key;
 use crate::backup::writing::{QueueSize, Writer};
+use crate::backup::{Failure, extract};
+use crate::transfer::watch::TargetWatch;
 
 /// How often a key is written that exists at each attempt, and is gone when it is compared.
 const MAX_ATTEMPTS: usize = 5;
@@ -29,175 +29,222 @@ const MAX_ATTEMPTS: usize = 5;
 /// How often the prefix is put before a name that is taken.
 const MAX_PREFIXES: usize = 8;
 
-/// What becomes of a key that the mesh has already.
-#[derive(Clone, Debug, Args)]
-pub struct Policy {
-    /// Restore even if the mesh is not empty, overwriting keys of the same name.
-    #[arg(long, conflicts_with_all = ["keep_existing", "merge", "rename_prefix", "conflicts"])]
-    pub over: bool,
-    /// Restore even if the mesh is not empty, leaving keys of the same name as they are.
-    #[arg(long)]
-    pub keep_existing: bool,
-    /// Merge lists, sets, hashes, sorted sets and streams with those of the same name. The restored elements come first, and a
-    /// present field or score stays.
-    #[arg(long)]
-    merge: bool,
-    /// If a key exists with another value and is not merged, restore it with this prefix before its name.
-    #[arg(long, value_name = "PREFIX", value_parser = OsStringValueParser::new().try_map(parse_prefix))]
-    rename_prefix: Option<Bytes>,
-    /// Write a line of JSON to this file for each key that was left, merged or renamed.
-    #[arg(long, value_name = "FILE")]
-    pub conflicts: Option<PathBuf>,
+const PARTLY_MERGED: &str = "it was merged, but some of the old fields or members have other values now";
+
+struct Queued {
+    key: Key,
+    ticket: Ticket,
+    earlier: Earlier,
 }
 
-fn parse_prefix(prefix: OsString) -> Result<Bytes, &'static str> {
-    if prefix.is_empty() { Err("the prefix is empty") } else { Ok(prefix.into_encoded_bytes().into()) }
+/// A key whose old value has no place under its name.
+struct Conflict<'a> {
+    queued: &'a Queued,
+    why: Option<String>,
+    is_partly_merged: bool,
 }
 
-impl Policy {
-    /// Whether the operator has asked to keep the values that the mesh has.
-    pub fn keeps_present_values(&self) -> bool {
-        self.keep_existing || self.merge || self.rename_prefix.is_some()
+impl<'a> Conflict<'a> {
+    fn new(queued: &'a Queued, why: Option<String>) -> Self {
+        Self { queued, why, is_partly_merged: false }
     }
 
-    /// What the operator can do about the keys that were left.
-    pub fn advice(&self) -> &'static str {
-        match (self.merge, &self.rename_prefix) {
-            (false, None) => {
-                "To keep both values, run it again with --merge, --rename-prefix PREFIX or both. To keep one, pass \
-                 --keep-existing or --over"
-            }
-            _ => "To keep both values, run it again with a new --rename-prefix PREFIX",
-        }
+    fn partly_merged(queued: &'a Queued) -> Self {
+        Self { queued, why: Some(PARTLY_MERGED.into()), is_partly_merged: true }
     }
 }
 
 pub struct Placer<'a> {
-    pub writer: Writer<'a>,
-    /// None if keys are overwritten.
-    policy: Option<&'a Policy>,
-    marks: Marks,
-    report: Report,
-    queue: Vec<Key>,
+    writer: Writer<'a>,
+    policy: &'a Policy,
+    pub marks: Marks,
+    pub account: &'a mut Account,
+    queue: Vec<Queued>,
     queued_names: HashSet<Bytes>,
     queue_size: QueueSize,
 }
 
 impl<'a> Placer<'a> {
-    pub fn new(writer: Writer<'a>, policy: Option<&'a Policy>, marks: Marks, report: Report) -> Self {
+    pub fn new(writer: Writer<'a>, policy: &'a Policy, marks: Marks, account: &'a mut Account) -> Self {
         Self {
             writer,
             policy,
             marks,
-            report,
+            account,
             queue: Vec::new(),
             queued_names: HashSet::new(),
             queue_size: QueueSize::default(),
         }
     }
 
-    /// Whether the last value that is put under a name prevails. Otherwise the first one does.
-    pub fn overwrites(&self) -> bool {
-        self.policy.is_none()
-    }
-
     fn database(&mut self) -> Database {
         self.writer.heads().database()
     }
 
-    /// Sets the database of the following keys.
-    pub fn select(&mut self, database: Database) -> Result<(), Failure> {
+    /// Restores the keys of a range, at the latest in [`Self::finish`]. `on_chosen` is told each that
+    /// is selected and has not expired.
+    pub fn put_range(
+        &mut self,
+        database: Database,
+        keyspace: &Keyspace,
+        origins: &[Origin],
+        is_selected: impl Fn(&[u8]) -> bool,
+        mut on_chosen: impl FnMut(&[u8]),
+    ) -> Result<(), Failure> {
         if database != self.database() {
-            self.flush()?;
+            self.flush(false)?;
+            self.writer.select(database)?;
         }
-        self.writer.select(database)
-    }
-
-    /// Restores a key, at the latest in the next [`Self::flush`]. `piece` is the flush that it comes from.
-    pub fn put(&mut self, key: Key, piece: Option<&Piece>) -> Result<(), Failure> {
-        let database = self.database();
-        if self.overwrites() {
-            self.marks.add(database, &key);
-            return self.writer.put(key);
-        }
-        if piece.is_some_and(|piece| self.marks.has(piece, database, &key)) {
-            return Ok(self.report.add(database, &key.name, Resolution::RestoredEarlier)?);
-        }
-        if self.queued_names.contains(&key.name) {
-            self.flush()?;
-        }
-        self.queued_names.insert(key.name.clone());
-        let is_full = self.queue_size.add(key.value.len(), key.bytes());
-        self.queue.push(key);
-        if is_full { self.flush() } else { Ok(()) }
-    }
-
-    pub fn flush(&mut self) -> Result<(), Failure> {
-        self.writer.flush()?;
-        let mut keys = std::mem::take(&mut self.queue);
-        self.queued_names.clear();
-        self.queue_size = QueueSize::default();
-        // A range replicates and acknowledges consecutive writes together.
-        keys.sort_by_cached_key(|key| Slot::of_key(&key.name));
-        let placed = self.place(&keys);
-        self.marks.send();
-        placed
-    }
-
-    /// Returns the writer, what became of the existing keys, and the warnings. Call it after [`Self::flush`].
-    pub fn finish(self) -> Result<(Writer<'a>, Conflicts, Vec<String>), Failure> {
-        Ok((self.writer, self.report.finish()?, self.marks.warnings))
-    }
-
-    fn place(&mut self, keys: &[Key]) -> Result<(), Failure> {
-        let Some(policy) = self.policy else { return Ok(()) };
-        let database = self.database();
-        let mut mergeable = Vec::new();
-        let mut left = Vec::new();
-        for (key, presence) in keys.iter().zip(self.write_absent(keys)?) {
-            match presence {
-                Presence::Absent => self.marks.add(database, key),
-                Presence::Identical => self.settle(key, Resolution::Identical)?,
-                Presence::SameType if policy.merge => mergeable.push(key),
-                Presence::Other if policy.merge => left.push((key, merging::left(merging::OTHER_TYPE))),
-                Presence::SameType | Presence::Other => left.push((key, Resolution::Left { why: None })),
-            }
-        }
-        let merged = merging::merge(self.writer.heads(), &mergeable)?;
-        for (key, resolution) in mergeable.into_iter().zip(merged) {
-            match resolution {
-                Resolution::Left { .. } => left.push((key, resolution)),
-                // The list has no mark, so a client may have pushed the same elements again.
-                Resolution::RestoredEarlier if self.marks.are_in_use() && key.value.kind() == Kind::List => {
-                    left.push((key, merging::left(merging::SHARED_ELEMENTS)));
+        self.account.source_keys += keyspace.len() as u64;
+        for (number, entries) in marks::divide(keyspace).into_iter().enumerate() {
+            self.marks.open_part(origins, number, &entries);
+            let now_ms = wall_ms();
+            for entry in entries {
+                let ticket = self.marks.ticket(entry.key());
+                if !is_selected(entry.key()) {
+                    self.record(entry.key(), ticket, Outcome::NotSelected)?;
+                } else if let Some(key) = extract::key(keyspace, entry).without_expired(now_ms) {
+                    self.account.chosen.add(&key);
+                    on_chosen(&key.name);
+                    self.put(key, ticket)?;
+                } else {
+                    self.record(entry.key(), ticket, Outcome::Expired)?;
                 }
-                _ => self.settle(key, resolution)?,
             }
-        }
-        if let Some(prefix) = &policy.rename_prefix {
-            return self.rename(left.into_iter().map(|(key, _)| key).collect(), prefix);
-        }
-        for (key, resolution) in left {
-            self.report.add(database, &key.name, resolution)?;
         }
         Ok(())
     }
 
-    /// Records that the mesh has the key's value under its name.
-    fn settle(&mut self, key: &Key, resolution: Resolution) -> Result<(), Failure> {
-        let database = self.database();
-        self.marks.add(database, key);
-        Ok(self.report.add(database, &key.name, resolution)?)
+    fn put(&mut self, key: Key, ticket: Ticket) -> Result<(), Failure> {
+        let earlier = self.policy.weigh(self.marks.earlier(ticket));
+        if earlier == Earlier::Restored {
+            return self.record(&key.name, ticket, Outcome::RestoredEarlier);
+        }
+        if self.queued_names.contains(&key.name) {
+            self.flush(true)?;
+        }
+        self.marks.announce(ticket);
+        self.queued_names.insert(key.name.clone());
+        let is_full = self.queue_size.add(key.value.len(), key.bytes());
+        self.queue.push(Queued { key, ticket, earlier });
+        if is_full { self.flush(true) } else { Ok(()) }
     }
 
-    /// Writes the keys that the mesh lacks. Returns what it had under each name.
-    fn write_absent(&mut self, keys: &[Key]) -> Result<Vec<Presence>, Failure> {
+    /// `has_more_keys` is that of [`Marks::end`].
+    fn flush(&mut self, has_more_keys: bool) -> Result<(), Failure> {
+        let mut queue = std::mem::take(&mut self.queue);
+        self.queued_names.clear();
+        self.queue_size = QueueSize::default();
+        self.marks.begin();
+        if self.policy.overwrites() {
+            self.overwrite(queue)?;
+        } else {
+            // A range replicates and acknowledges consecutive writes together.
+            queue.sort_by_cached_key(|queued| Slot::of_key(&queued.key.name));
+            self.place(&queue)?;
+        }
+        self.marks.end(has_more_keys);
+        Ok(())
+    }
+
+    /// Writes the last keys, and checks that the mesh has kept all. `watch` is None in a dry run.
+    pub fn finish(mut self, watch: Option<&TargetWatch>) -> Result<(), Failure> {
+        self.flush(false)?;
+        if let Some(watch) = watch {
+            self.account.losses = self.writer.losses(watch);
+        }
+        if !self.account.losses.is_empty() {
+            self.marks.add_loss();
+        }
+        self.account.warnings.append(&mut self.marks.warnings);
+        Ok(())
+    }
+
+    fn record(&mut self, name: &[u8], ticket: Ticket, outcome: Outcome) -> Result<(), Failure> {
+        if outcome.is_final() {
+            self.marks.add_restored(ticket);
+        }
+        let database = self.database();
+        Ok(self.account.add(database, name, outcome)?)
+    }
+
+    fn settle(&mut self, queued: &Queued, outcome: Outcome) -> Result<(), Failure> {
+        self.record(&queued.key.name, queued.ticket, outcome)
+    }
+
+    fn overwrite(&mut self, queue: Vec<Queued>) -> Result<(), Failure> {
+        let mut written = Vec::new();
+        for Queued { key, ticket, .. } in queue {
+            written.push((key.name.clone(), ticket));
+            if !self.policy.dry_run {
+                self.writer.put(key)?;
+            }
+        }
+        self.writer.flush()?;
+        written.into_iter().try_for_each(|(name, ticket)| self.record(&name, ticket, Outcome::Restored))
+    }
+
+    fn place(&mut self, queue: &[Queued]) -> Result<(), Failure> {
+        let with = |earlier: Earlier| queue.iter().filter(move |queued| queued.earlier == earlier);
+        let mut conflicts: Vec<Conflict<'_>> = with(Earlier::PartlyMerged).map(Conflict::partly_merged).collect();
+        conflicts.extend(self.place_under_own_names(with(Earlier::Nothing).collect(), true)?);
+        conflicts.extend(self.place_under_own_names(with(Earlier::Unknown).collect(), false)?);
+        if let Some(prefix) = &self.policy.rename_prefix {
+            conflicts = self.rename(conflicts, prefix)?;
+        }
+        conflicts.into_iter().try_for_each(|Conflict { queued, why, .. }| self.settle(queued, Outcome::Left { why }))
+    }
+
+    /// Unless the keys are `new` to the mesh, one that would take a write is uncertain instead.
+    fn place_under_own_names<'q>(&mut self, queue: Vec<&'q Queued>, new: bool) -> Result<Vec<Conflict<'q>>, Failure> {
+        let writes = new && !self.policy.dry_run;
+        let keys: Vec<&Key> = queue.iter().map(|queued| &queued.key).collect();
+        let mut mergeable = Vec::new();
+        let mut conflicts = Vec::new();
+        for (queued, presence) in queue.iter().copied().zip(self.write_absent(&keys, writes)?) {
+            match presence {
+                Presence::Absent => self.settle(queued, if new { Outcome::Restored } else { Outcome::Uncertain })?,
+                Presence::Identical => self.settle(queued, Outcome::Identical)?,
+                Presence::SameType if self.policy.merge => mergeable.push(queued),
+                Presence::Other if self.policy.merge => {
+                    conflicts.push(Conflict::new(queued, Some(merging::OTHER_TYPE.into())));
+                }
+                Presence::SameType | Presence::Other => conflicts.push(Conflict::new(queued, None)),
+            }
+        }
+        let keys: Vec<&Key> = mergeable.iter().map(|queued| &queued.key).collect();
+        for (queued, merge) in mergeable.into_iter().zip(merging::merge(self.writer.heads(), &keys, writes)?) {
+            let is_list = queued.key.value.kind() == Kind::List;
+            match merge {
+                Merge::Refused(why) => conflicts.push(Conflict::new(queued, Some(why))),
+                // No run has restored this flushed list, so a client has pushed the same elements again.
+                Merge::Needless if new && is_list && self.policy.undoes_flush => {
+                    conflicts.push(Conflict::new(queued, Some(merging::SHARED_ELEMENTS.into())));
+                }
+                Merge::Needless if !new || is_list => self.settle(queued, Outcome::RestoredEarlier)?,
+                _ if !new => self.settle(queued, Outcome::Uncertain)?,
+                Merge::Needless => self.settle(queued, Outcome::Merged { redelivers: false })?,
+                Merge::Whole { redelivers } => self.settle(queued, Outcome::Merged { redelivers })?,
+                Merge::Partial => {
+                    self.marks.add_partly_merged(queued.ticket);
+                    conflicts.push(Conflict::partly_merged(queued));
+                }
+            }
+        }
+        Ok(conflicts)
+    }
+
+    /// Returns what the mesh had under each name. If this run `writes`, it now has the keys that it lacked.
+    fn write_absent(&mut self, keys: &[&Key], writes: bool) -> Result<Vec<Presence>, Failure> {
+        if !writes {
+            return present::compare(self.writer.heads(), keys);
+        }
         let mut presences = vec![Presence::Absent; keys.len()];
         let mut unwritten: Vec<usize> = (0..keys.len()).collect();
         for _ in 0..MAX_ATTEMPTS {
             let attempted = std::mem::take(&mut unwritten);
-            let existing = self.writer.put_absent(&attempted.iter().map(|index| &keys[*index]).collect::<Vec<_>>())?;
-            let existing_keys: Vec<&Key> = existing.iter().map(|found| &keys[attempted[found.index]]).collect();
+            let existing = self.writer.put_absent(&attempted.iter().map(|index| keys[*index]).collect::<Vec<_>>())?;
+            let existing_keys: Vec<&Key> = existing.iter().map(|found| keys[attempted[found.index]]).collect();
             for (found, presence) in existing.iter().zip(present::compare(self.writer.heads(), &existing_keys)?) {
                 match presence {
                     Presence::Absent => unwritten.push(attempted[found.index]),
@@ -211,26 +258,24 @@ impl<'a> Placer<'a> {
         Ok(presences)
     }
 
-    fn rename(&mut self, mut keys: Vec<&Key>, prefix: &[u8]) -> Result<(), Failure> {
-        let database = self.database();
+    /// Returns the keys for which no name is free.
+    fn rename<'q>(&mut self, mut conflicts: Vec<Conflict<'q>>, prefix: &[u8]) -> Result<Vec<Conflict<'q>>, Failure> {
         for count in 1..=MAX_PREFIXES {
             let prefix = prefix.repeat(count);
-            let with_prefix =
-                |key: &&Key| Key { name: [&prefix[..], &key.name[..]].concat().into(), ..Key::clone(key) };
-            let copies: Vec<Key> = keys.iter().map(with_prefix).collect();
-            let presences = self.write_absent(&copies)?;
-            for ((key, copy), presence) in std::mem::take(&mut keys).into_iter().zip(copies).zip(presences) {
+            let with_prefix = |key: &Key| Key { name: [&prefix[..], &key.name[..]].concat().into(), ..key.clone() };
+            let copies: Vec<Key> = conflicts.iter().map(|conflict| with_prefix(&conflict.queued.key)).collect();
+            let presences = self.write_absent(&copies.iter().collect::<Vec<_>>(), !self.policy.dry_run)?;
+            for ((conflict, copy), presence) in std::mem::take(&mut conflicts).into_iter().zip(copies).zip(presences) {
                 match presence {
                     Presence::Absent | Presence::Identical => {
-                        self.report.add(database, &key.name, Resolution::Renamed { name: Blob(copy.name) })?;
+                        let outcome = Outcome::Renamed { name: Blob(copy.name), merged: conflict.is_partly_merged };
+                        self.settle(conflict.queued, outcome)?;
                     }
-                    Presence::SameType | Presence::Other => keys.push(key),
+                    Presence::SameType | Presence::Other => conflicts.push(conflict),
                 }
             }
         }
-        for key in keys {
-            self.report.add(database, &key.name, merging::left("the names with the prefix are taken too"))?;
-        }
-        Ok(())
+        conflicts.iter_mut().for_each(|conflict| conflict.why = Some("the names with the prefix are taken too".into()));
+        Ok(conflicts)
     }
 }

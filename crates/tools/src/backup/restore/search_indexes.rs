@@ -2,6 +2,7 @@
 
 use keyval_types::Database;
 
+use super::policy::Policy;
 use super::selection::Selection;
 use crate::backup::connection::Connection;
 use crate::backup::scalars::Blob;
@@ -12,7 +13,7 @@ use crate::transfer::indexes::IndexDefinition;
 pub fn restore(
     saved: &[IndexDefinition],
     selection: &Selection,
-    keeps_existing: bool,
+    policy: &Policy,
     connection: &mut Connection,
 ) -> Result<Vec<String>, Failure> {
     let is_wanted = |number: u64| Database::new(number as i64).is_some_and(|it| selection.has_database(it));
@@ -29,9 +30,9 @@ pub fn restore(
         warnings.extend((count > 0).then(|| format!("{count} search indexes were not restored, because of --match")));
         return Ok(warnings);
     }
-    let mut taken = match keeps_existing {
-        true => indexes::fetch(connection)?.map_err(Failure::Input)?,
-        false => Vec::new(),
+    let mut taken = match policy.overwrites() {
+        true => Vec::new(),
+        false => indexes::fetch(connection)?.map_err(Failure::Input)?,
     };
     definitions.retain_mut(|index| {
         let Some(kept) = yield_to(index, &taken) else {
@@ -42,7 +43,9 @@ pub fn restore(
         taken.push(index.clone());
         true
     });
-    indexes::load(connection, &definitions)?;
+    if !policy.dry_run {
+        indexes::load(connection, &definitions)?;
+    }
     Ok(warnings)
 }
 

@@ -241,14 +241,8 @@ impl<'a> Search<'a> {
     /// What is worth a warning, but no refusal.
     fn remarks(&self, data_ms: u64, survey: &Survey) -> Vec<String> {
         let mut remarks = Vec::new();
-        match self.wanted {
-            Wanted::At(time_ms) if data_ms < time_ms => {
-                remarks.push(format!("the data is from {} before the wanted time", distance(data_ms, time_ms)));
-            }
-            Wanted::Before(_) => {
-                remarks.extend(incomplete_after(survey, data_ms).map(|point| describe_incomplete(point, data_ms)));
-            }
-            Wanted::At(_) | Wanted::Latest => {}
+        if matches!(self.wanted, Wanted::Before(_)) {
+            remarks.extend(incomplete_after(survey, data_ms).map(|point| describe_incomplete(point, data_ms)));
         }
         let last = self.backups.iter().rfind(|backup| backup.manifest.cut_ms <= data_ms);
         remarks.extend(last.and_then(|backup| backup.manifest.holds.as_ref()?.shortfall()));

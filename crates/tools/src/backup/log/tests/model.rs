@@ -309,8 +309,9 @@ impl World {
             let keyspace = source.read(0, RangeId(range as u16))?;
             keys.extend(keyspace.keys().map(|entry| (entry.key().to_vec(), entry.data().to_vec())));
         }
-        let is_mixed = source.take_findings().0.iter().any(|warning| warning.contains("older than the others"));
-        Ok((source.finish(&Default::default())?, keys, is_mixed))
+        let (warnings, _) = source.take_findings(&Default::default());
+        let is_mixed = warnings.iter().any(|warning| warning.contains("older than the others"));
+        Ok((source.time_ms(), keys, is_mixed))
     }
 
     /// Checks one restore, and returns whether it has succeeded.
