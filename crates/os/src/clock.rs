@@ -3,6 +3,9 @@
 //! Leases must not stand still while the machine is suspended, so the monotonic time is CLOCK_BOOTTIME, not the
 //! standard library's `Instant`. The wall clock may jump, and serves the expiry times of keys alone.
 
+use std::fs::File;
+use std::sync::LazyLock;
+
 use rustix::time::{ClockId, clock_gettime};
 
 use keyval_types::{Instant, Now};
@@ -33,7 +36,20 @@ pub fn wall_ms() -> u64 {
 /// Like [`wall_ms`], in microseconds.
 pub fn wall_us() -> u64 {
     let wall = clock_gettime(ClockId::Realtime);
-    u64::try_from(wall.tv_sec).map_or(0, |seconds| seconds * 1_000_000 + wall.tv_nsec as u64 / 1_000)
+    let wall_us = u64::try_from(wall.tv_sec).map_or(0, |seconds| seconds * 1_000_000 + wall.tv_nsec as u64 / 1_000);
+    if CAN_RUN_FAST { wall_us + lead_us() } else { wall_us }
+}
+
+/// Whether this build lets a test set the wall clock ahead. A release build does not.
+pub const CAN_RUN_FAST: bool = cfg!(debug_assertions);
+
+/// Names a file whose length is the number of seconds by which the wall clock is ahead.
+pub const LEAD_VARIABLE: &str = "KEYVAL_TEST_CLOCK_LEAD";
+
+fn lead_us() -> u64 {
+    static FILE: LazyLock<Option<File>> = LazyLock::new(|| File::open(std::env::var_os(LEAD_VARIABLE)?).ok());
+    let Some(file) = &*FILE else { return 0 };
+    file.metadata().map_or(0, |metadata| metadata.len() * 1_000_000)
 }
 
 #[cfg(test)]

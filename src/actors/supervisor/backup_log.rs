@@ -138,8 +138,9 @@ async fn report(node: &Node, as_of_ms: Option<u64>) {
     // A node that has just taken over has stored nothing yet, but its predecessor has.
     let followers = node.published().map(|it| it.dictionary.operations().followers(now_ms)).unwrap_or_default();
     let earlier_ms = followers.iter().find(|follower| follower.mirror.is_none()).map_or(0, |log| log.as_of_ms);
-    let progress =
-        as_of_ms.map(|as_of_ms| FollowerProgress { as_of_ms: as_of_ms.max(earlier_ms), reported_ms: now_ms });
+    // A time in the future is from before a clock was set back.
+    let latest = |own_ms: u64| if own_ms > 0 && earlier_ms > now_ms { own_ms } else { own_ms.max(earlier_ms) };
+    let progress = as_of_ms.map(|own_ms| FollowerProgress { as_of_ms: latest(own_ms), reported_ms: now_ms });
     let report = Box::new(Report::Progress(Follower::BackupLog, progress));
     let _ = timeout(REPORT_INTERVAL, order(node, MeshOrder::Report(report))).await;
 }

@@ -12,8 +12,8 @@ use crate::dictionary::Dictionary;
 /// After this many failures in a row another node tries, in case the cause is the runner's own disk, network or credentials.
 const FAILURES_PER_RUNNER: u32 = 3;
 
-/// A stored time that is further ahead than this comes from a wrong clock. Waiting for it could stop the backups for years.
-const MAX_CLOCK_LEAD_MS: u64 = 2 * 3_600_000;
+/// A stored time that is further ahead than this comes from a wrong clock. No backup waits for it.
+const MAX_CLOCK_LEAD_MS: u64 = 30_000;
 
 /// The part of the dictionary about scheduled backups. Fields are numbered in snapshots, so new ones go last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +68,7 @@ impl Backups {
     /// When the next attempt starts.
     pub(super) fn next_attempt_ms(&self, schedule: &Schedule, now_ms: u64) -> u64 {
         match &self.failure {
-            Some(failure) if is_plausible(failure.retry_ms, now_ms) => failure.retry_ms,
+            Some(failure) if is_plausible(failure.failed_ms, now_ms) => failure.retry_ms,
             Some(_) => now_ms,
             None => self.due_ms(schedule, now_ms),
         }

@@ -24,6 +24,8 @@ pub struct Entry {
 pub struct Backup<'a> {
     pub entry: &'a Entry,
     pub manifest: &'a Manifest,
+    /// See [`time_ms`].
+    pub time_ms: u64,
 }
 
 /// Something that cannot be read, and the times of which it may have had the data.
@@ -42,6 +44,8 @@ pub enum Condition {
     Truncated(Manifest),
     /// The manifest cannot be read, for this reason.
     Unreadable(String),
+    /// A later release has written the backup. This is the error of a restore.
+    TooNew(String),
     /// There is no manifest.
     Unfinished,
 }
@@ -52,6 +56,7 @@ impl Condition {
         match Manifest::read(text, path) {
             Ok(manifest) if length_of_data(&manifest) == Some(manifest.length()) => Self::Complete(manifest),
             Ok(manifest) => Self::Truncated(manifest),
+            Err(error @ FolderError::TooNew { .. }) => Self::TooNew(error.to_string()),
             Err(error) => Self::Unreadable(error.to_string()),
         }
     }
@@ -59,7 +64,7 @@ impl Condition {
     pub fn manifest(&self) -> Option<&Manifest> {
         match self {
             Self::Complete(manifest) | Self::Truncated(manifest) => Some(manifest),
-            Self::Unreadable(_) | Self::Unfinished => None,
+            Self::Unreadable(_) | Self::TooNew(_) | Self::Unfinished => None,
         }
     }
 
@@ -71,7 +76,7 @@ impl Condition {
     pub fn damage(&self) -> Option<String> {
         match self {
             Self::Truncated(_) => Some("the data file is missing or has the wrong length".into()),
-            Self::Unreadable(why) => Some(why.clone()),
+            Self::Unreadable(why) | Self::TooNew(why) => Some(why.clone()),
             Self::Complete(_) | Self::Unfinished => None,
         }
     }
@@ -79,7 +84,7 @@ impl Condition {
 
 /// The backup at a target, if it is one, and the backups directly under it. The oldest is first.
 pub fn list(target: &Target) -> Result<Vec<Entry>, Failure> {
-    let mut entries: Vec<Entry> = match target {
+    let entries: Vec<Entry> = match target {
         Target::Folder(folder) => {
             let own =
                 examine(folder).map(|condition| Entry { name: String::new(), location: target.clone(), condition });
@@ -87,8 +92,22 @@ pub fn list(target: &Target) -> Result<Vec<Entry>, Failure> {
         }
         Target::Objects(place) => Objects::new(place)?.entries()?,
     };
-    entries.sort_by_key(|entry| (entry.condition.manifest().map(|manifest| manifest.cut_ms), entry.name.clone()));
-    Ok(entries)
+    let order: Vec<_> = entries.iter().map(|entry| order_of(entry, &entries)).collect();
+    let mut ordered: Vec<_> = order.into_iter().zip(entries).collect();
+    ordered.sort_by(|(one, _), (other, _)| one.cmp(other));
+    Ok(ordered.into_iter().map(|(_, entry)| entry).collect())
+}
+
+/// The latest time of which a backup can be. That is its own, unless a backup that follows it has an earlier one.
+pub fn time_ms(manifest: &Manifest, entries: &[Entry]) -> u64 {
+    let others = entries.iter().filter_map(|entry| entry.condition.manifest());
+    let later = others.filter(|other| other.follows_ms.contains(&manifest.cut_ms) && other.mesh() == manifest.mesh());
+    later.map(|other| other.cut_ms.saturating_sub(1)).fold(manifest.cut_ms, u64::min)
+}
+
+/// Sorts backups in the order in which they were taken.
+pub fn order_of(entry: &Entry, entries: &[Entry]) -> (Option<(u64, u64)>, String) {
+    (entry.condition.manifest().map(|manifest| (time_ms(manifest, entries), manifest.cut_ms)), entry.name.clone())
 }
 
 /// The backups directly under a directory. Hidden folders, such as attempts in progress, are left out.
@@ -127,8 +146,13 @@ pub fn examine(folder: &Path) -> Option<Condition> {
     }
 }
 
-/// The complete backups of the wanted meshes, in the order of the entries.
-pub fn complete(entries: &[Entry], is_wanted: impl Fn(MeshId) -> bool) -> Vec<Backup<'_>> {
-    let backups = entries.iter().filter_map(|entry| Some(Backup { entry, manifest: entry.condition.complete()? }));
-    backups.filter(|backup| is_wanted(backup.manifest.mesh())).collect()
+/// The complete backups of the wanted meshes, the oldest first.
+pub fn complete<'a>(entries: &'a [Entry], is_wanted: impl Fn(MeshId) -> bool) -> Vec<Backup<'a>> {
+    let backup = |entry: &'a Entry| {
+        let manifest = entry.condition.complete().filter(|manifest| is_wanted(manifest.mesh()))?;
+        Some(Backup { entry, manifest, time_ms: time_ms(manifest, entries) })
+    };
+    let mut backups: Vec<Backup<'_>> = entries.iter().filter_map(backup).collect();
+    backups.sort_by_key(|backup| (backup.time_ms, backup.manifest.cut_ms));
+    backups
 }

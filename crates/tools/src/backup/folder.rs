@@ -121,6 +121,10 @@ pub struct Manifest {
     /// For a scheduled backup, the earlier ones that retention must keep. A reader may ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holds: Option<Box<Holds>>,
+    /// The times of the backups that were complete before this one began, and yet are dated later,
+    /// because a clock has been set back since. A reader may ignore it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub follows_ms: Vec<u64>,
     /// Covers the fields whose damage opening the data file would not show. Releases up to 0.4.0
     /// omit and ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -526,6 +530,7 @@ impl Data {
             libraries,
             state,
             holds: None,
+            follows_ms: Vec::new(),
             checksum: None,
         };
         manifest.checksum = Some(manifest.expected_checksum());

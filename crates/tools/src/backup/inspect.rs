@@ -37,7 +37,7 @@ pub enum Inspection {
 struct Row {
     name: String,
     location: String,
-    /// `complete`, `verified`, `unfinished` or `damaged`.
+    /// `complete`, `verified`, `unfinished`, `too-new` or `damaged`.
     state: &'static str,
     #[serde(flatten)]
     contents: Option<Contents>,
@@ -72,6 +72,7 @@ impl Row {
         let state = match entry.condition {
             Condition::Complete(_) => "complete",
             Condition::Unfinished => "unfinished",
+            Condition::TooNew(_) => "too-new",
             Condition::Truncated(_) | Condition::Unreadable(_) => "damaged",
         };
         let name = if entry.name.is_empty() { ".".to_owned() } else { entry.name.clone() };
@@ -129,7 +130,8 @@ impl Inspection {
         }
         let has = |state: &str| rows.iter().any(|row| row.state == state);
         let has_verified = has("verified") || logs.iter().any(|log| log.keys.is_some());
-        Ok(!verifies || (has_verified && !has("damaged") && logs.iter().all(|log| log.error.is_none())))
+        Ok(!verifies
+            || (has_verified && !has("damaged") && !has("too-new") && logs.iter().all(|log| log.error.is_none())))
     }
 }
 
@@ -163,7 +165,8 @@ impl std::fmt::Display for LogRow {
         write!(f, "log of mesh {}:", self.mesh)?;
         for (index, span) in self.spans.iter().enumerate() {
             if let Some(earlier) = self.spans[..index].last() {
-                write!(f, "\n  gap         {} to {}", time(earlier.to_ms), time(span.from_ms))?;
+                let what = if span.from_ms < earlier.to_ms { "clock reset" } else { "gap" };
+                write!(f, "\n  {what:11} {} to {}", time(earlier.to_ms), time(span.from_ms))?;
             }
             write!(f, "\n  restorable  {} to {}", time(span.from_ms), time(span.to_ms))?;
         }

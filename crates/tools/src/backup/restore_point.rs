@@ -2,12 +2,14 @@
 
 pub(super) mod choice;
 mod damaged_backups;
+mod live_mesh;
 
 use clap::{ArgGroup, Args};
 use keyval_os::clock::wall_ms;
 use keyval_os::output::complain;
 
 use self::choice::{Choice, Wanted};
+use self::live_mesh::LiveMesh;
 use super::connection::Connection;
 use super::source::{Location, Source};
 use super::{Failure, moment};
@@ -58,7 +60,9 @@ impl RestorePoint {
         let Location::Backup(target) = location else {
             return Err(Failure::Input(format!("{flag} does not apply to an archive, which has only the latest data")));
         };
-        let Choice { source, description, warnings } = choice::open(target, mesh, wanted, self.accept_gaps)?;
+        let live = LiveMesh::fetch(connection);
+        let Choice { source, description, warnings } =
+            choice::open(target, mesh, wanted, self.accept_gaps, live.as_ref())?;
         complain(format_args!("restoring {description}"));
         Ok((source, warnings))
     }

@@ -197,6 +197,7 @@ impl Follower<'_> {
         self.output.append(&Record::Cut { wall_ms: began_ms, is_complete, duration_ms })?;
         if let [.., before, after] = &self.output.state.spans[..]
             && after.from_ms == began_ms
+            && before.to_ms < began_ms
         {
             (self.job.on_gap)(before.to_ms, after.from_ms);
         }

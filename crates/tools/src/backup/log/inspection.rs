@@ -14,11 +14,13 @@ use crate::backup::source::open_backup;
 
 /// The first backup that a log with this oldest segment continues. Retention always leaves one.
 fn first_base<'a>(backups: &[Backup<'a>], oldest: Name) -> Option<Backup<'a>> {
-    backups.iter().copied().find(|backup| backup.manifest.cut_ms >= oldest.start_ms)
+    // Once the clock has been set back, a backup is dated before the names of older segments.
+    let follows = |backup: &Backup<'_>| backup.manifest.follows_ms.iter().any(|ms| *ms >= oldest.start_ms);
+    backups.iter().copied().find(|backup| backup.manifest.cut_ms >= oldest.start_ms || follows(backup))
 }
 
 pub(super) fn first_base_ms(backups: &[Backup<'_>], oldest: Name) -> Option<u64> {
-    first_base(backups, oldest).map(|backup| backup.manifest.cut_ms)
+    first_base(backups, oldest).map(|backup| backup.time_ms)
 }
 
 /// Whether retention explains that the cut of this time cannot be replayed.
@@ -49,7 +51,7 @@ pub fn verify(store: &Store, backups: &[Backup<'_>]) -> Result<u64, Failure> {
         return Err(Failure::Input("the log has no complete cut yet".into()));
     };
     let has_origin = store.header(oldest)?.is_some_and(|header| header.previous.is_none());
-    let base = first_base(backups, oldest).filter(|backup| !has_origin && backup.manifest.cut_ms <= point.wall_ms);
+    let base = first_base(backups, oldest).filter(|backup| !has_origin && backup.time_ms <= point.wall_ms);
     let base = base.map(|backup| open_backup(&backup.entry.location)).transpose()?;
     let replay = Replay::build(store, point, base)?;
     // A branch may have the same start as the oldest segment.
@@ -58,7 +60,7 @@ pub fn verify(store: &Store, backups: &[Backup<'_>]) -> Result<u64, Failure> {
     }
     if replay.inexact_ranges() > 0 {
         let what = format!("the log lacks writes to {} ranges", replay.inexact_ranges());
-        return Err(store.damaged(point.segment, &what));
+        return Err(store.unreadable(point.segment, what));
     }
     (0..replay.ranges()).map(|range| Ok(replay.read(RangeId(range as u16))?.len() as u64)).sum()
 }

@@ -12,7 +12,7 @@ use keyval_messages::follow::FollowReply;
 use keyval_messages::shard_log::LoggedWrites;
 use keyval_types::{RangeId, Stamp};
 
-use super::segment::{Name, RangeWrites, Reader, Record};
+use super::segment::{Fault, MAX_HEADER_BYTES, Name, RangeWrites, Reader, Record};
 use super::spool::{History, Spool};
 use super::store::Store;
 use super::survey::Point;
@@ -143,7 +143,7 @@ impl Replay {
         point: Point,
         accepts_gaps: bool,
     ) -> Result<Result<Self, Unreplayable>, Failure> {
-        let mut bases = backups.iter().rev().filter(|backup| backup.manifest.cut_ms <= point.wall_ms);
+        let mut bases = backups.iter().rev().filter(|backup| backup.time_ms <= point.wall_ms);
         let mut usable = None;
         let mut message = None;
         let mut since_ms = 0;
@@ -218,9 +218,10 @@ impl Replay {
         let mut replay = Self::start(point, base, broken)?;
         let mut is_first = true;
         for (index, (name, length)) in chain.iter().copied().enumerate() {
+            store.read_ahead(chain[index..].iter().copied());
             let added = store.read(name, Some(length)).and_then(|bytes| {
                 let added = replay.add_segment(&bytes.unwrap_or_default(), length, is_first);
-                added.map_err(|what| store.damaged(name, &what))
+                added.map_err(|what| store.unreadable(name, what))
             });
             is_first = added.is_err();
             if let Err(failure) = added {
@@ -265,7 +266,7 @@ impl Replay {
         self.broken.as_ref().filter(|broken| base_ms.is_none_or(|base_ms| base_ms < broken.next.start_ms))
     }
 
-    fn add_segment(&mut self, bytes: &[u8], length: u64, is_first: bool) -> Result<(), String> {
+    fn add_segment(&mut self, bytes: &[u8], length: u64, is_first: bool) -> Result<(), Fault> {
         let (header, mut reader) = Reader::open(bytes)?.ok_or("it has no header")?;
         self.sharded = header.sharded;
         self.skipped = header.skipped;
@@ -295,7 +296,11 @@ impl Replay {
                 Record::Cut { wall_ms, is_complete, .. } => self.pass_cut(wall_ms, is_complete),
             }
         }
-        if reader.offset() == length { Ok(()) } else { Err(format!("it ends at byte {} of {length}", reader.offset())) }
+        if reader.offset() == length {
+            Ok(())
+        } else {
+            Err(format!("it ends at byte {} of {length}", reader.offset()).into())
+        }
     }
 
     fn pass_cut(&mut self, wall_ms: u64, is_complete: bool) {
@@ -370,15 +375,18 @@ fn chain_to(store: &Store, point: Point, base: Option<&Manifest>) -> Result<(Cha
     let stamps = base.map(Manifest::stamps).unwrap_or_default();
     let is_in_base =
         |(index, place): (usize, &Option<Stamp>)| place.zip(stamps.get(index)).is_some_and(|(place, at)| place <= *at);
-    let header_of = |name| store.header(name)?.ok_or_else(|| store.damaged(name, "it is missing, or has no header"));
+    let header_of = |name| store.header(name)?.ok_or_else(|| store.unreadable(name, "it is missing, or has no header"));
+    let names = store.names()?;
     let mut chain = vec![(point.segment, point.length)];
     let mut name = point.segment;
     let mut header = header_of(name)?;
     let broken = loop {
-        let has_reached_base =
-            base.is_some_and(|it| name.start_ms <= it.cut_ms) && header.places.iter().enumerate().all(is_in_base);
+        let has_reached_base = base.is_some_and(|it| header.began_ms(name) <= it.cut_ms)
+            && header.places.iter().enumerate().all(is_in_base);
         let previous = header.previous.filter(|(previous, _)| !has_reached_base && *previous < name);
         let Some((previous, length)) = previous else { break None };
+        let earlier = &names[..names.partition_point(|name| *name <= previous)];
+        store.read_ahead(earlier.iter().rev().map(|name| (*name, MAX_HEADER_BYTES as u64)));
         match header_of(previous) {
             Ok(earlier) => header = earlier,
             Err(failure) => break Some(Break { next: name, message: failure.to_string() }),

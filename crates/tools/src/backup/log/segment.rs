@@ -18,6 +18,8 @@ use crate::backup::state::StoredState;
 /// The first bytes of a segment. The last is the number of the format.
 const MAGIC: &[u8; 8] = b"KVLOG\0\0\x01";
 
+const FORMAT_INDEX: usize = 7;
+
 /// Format 2 has the same layout. It keeps older releases from restoring intents that they would misread.
 const MAGIC_WITH_SHARD_INTENTS: &[u8; 8] = b"KVLOG\0\0\x02";
 
@@ -32,10 +34,10 @@ const MAX_SPANS: usize = 1_000;
 /// A header with the most ranges and spans is shorter.
 pub const MAX_HEADER_BYTES: usize = 1 << 20;
 
-/// The name of a segment. Names sort by time.
+/// The name of a segment. Names sort in the order of the log, even if the clock is set back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Name {
-    /// No cut of the segment is earlier.
+    /// When the segment began, but later than its predecessor's.
     pub start_ms: u64,
     pub nonce: u32,
 }
@@ -54,7 +56,8 @@ impl std::fmt::Display for Name {
     }
 }
 
-/// The times of the first and the last of some complete cuts that have no gap between them.
+/// The times of the first and the last of some complete cuts that have no gap between them. A new
+/// span also begins where the clock was set back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
     pub from_ms: u64,
@@ -131,7 +134,7 @@ pub struct End {
     pub length: u64,
     /// The time of the last complete cut.
     pub as_of_ms: u64,
-    /// In an object store, the bytes of a segment that has not ended, and so is no object yet.
+    /// The bytes of a segment that is no object yet. Only release 0.5.0 stores them.
     pub unfinished: Option<Bytes>,
 }
 
@@ -143,7 +146,7 @@ impl End {
     }
 
     /// Ignores what follows the record, because the file is overwritten in place.
-    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, Fault> {
         Reader { bytes, offset: 0 }.read()?.ok_or_else(|| "it is truncated".into())
     }
 }
@@ -157,13 +160,24 @@ impl Header {
                 self.set_place(*range, page.place.after.is_none().then_some(page.place.applied))
             }
             Record::Cut { wall_ms, is_complete: true, .. } => match self.spans.last_mut() {
-                Some(span) if *wall_ms <= span.to_ms + MAX_CUT_INTERVAL_MS => span.to_ms = span.to_ms.max(*wall_ms),
+                Some(span) if (span.to_ms..=span.to_ms + MAX_CUT_INTERVAL_MS).contains(wall_ms) => {
+                    span.to_ms = *wall_ms
+                }
                 _ => {
                     self.spans.drain(..self.spans.len().saturating_sub(MAX_SPANS - 1));
                     self.spans.push(Span { from_ms: *wall_ms, to_ms: *wall_ms });
                 }
             },
             Record::Cut { .. } | Record::Definitions(..) => {}
+        }
+    }
+
+    /// When the segment with this header began, or a little earlier.
+    pub fn began_ms(&self, name: Name) -> u64 {
+        let is_ahead_of_clock = self.previous.is_some_and(|(previous, _)| previous.start_ms + 1 == name.start_ms);
+        match self.spans.last() {
+            Some(span) if is_ahead_of_clock => span.to_ms.min(name.start_ms),
+            _ => name.start_ms,
         }
     }
 
@@ -189,6 +203,20 @@ pub fn append(buffer: &mut Vec<u8>, offset: u64, record: &impl Serialize) {
     buffer.extend_from_slice(&payload);
 }
 
+/// Why a file of the log cannot be read.
+#[derive(Debug)]
+pub enum Fault {
+    Damaged(String),
+    /// A later release has written it.
+    TooNew(String),
+}
+
+impl<T: Into<String>> From<T> for Fault {
+    fn from(what: T) -> Self {
+        Self::Damaged(what.into())
+    }
+}
+
 /// Reads the records of a segment.
 pub struct Reader<'a> {
     bytes: &'a [u8],
@@ -197,14 +225,19 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// None if the segment ends within its header, because its writer died.
-    pub fn open(bytes: &'a [u8]) -> Result<Option<(Header, Self)>, String> {
+    pub fn open(bytes: &'a [u8]) -> Result<Option<(Header, Self)>, Fault> {
         if bytes.len() < MAGIC.len() || bytes.iter().all(|byte| *byte == 0) {
             return Ok(None);
         }
-        let has_shard_intents = bytes.starts_with(MAGIC_WITH_SHARD_INTENTS);
-        if !has_shard_intents && !bytes.starts_with(MAGIC) {
-            return Err("it is no segment of a log, or needs a newer keyval".into());
+        let format = bytes[FORMAT_INDEX];
+        let newest = MAGIC_WITH_SHARD_INTENTS[FORMAT_INDEX];
+        if !bytes.starts_with(&MAGIC[..FORMAT_INDEX]) || format == 0 {
+            return Err("it is no segment of a log".into());
         }
+        if format > newest {
+            return Err(Fault::TooNew(format!("has format {format}, and this keyval reads formats up to {newest}")));
+        }
+        let has_shard_intents = format == newest;
         let mut reader = Self { bytes, offset: MAGIC.len() };
         Ok(reader.read()?.map(|header| (Header { has_shard_intents, ..header }, reader)))
     }
@@ -215,11 +248,15 @@ impl<'a> Reader<'a> {
     }
 
     /// None at the end, or at a record that was not written whole.
-    pub fn next_record(&mut self) -> Result<Option<Record>, String> {
+    pub fn next_record(&mut self) -> Result<Option<Record>, Fault> {
         self.read()
     }
 
-    fn read<T: DeserializeOwned>(&mut self) -> Result<Option<T>, String> {
+    fn damaged(&self, what: &str) -> Fault {
+        format!("at byte {}: {what}", self.offset).into()
+    }
+
+    fn read<T: DeserializeOwned>(&mut self) -> Result<Option<T>, Fault> {
         let rest = &self.bytes[self.offset..];
         let Some((length, after)) = rest.split_first_chunk::<4>() else { return Ok(None) };
         let Some((checksum, after)) = after.split_first_chunk::<8>() else { return Ok(None) };
@@ -228,16 +265,18 @@ impl<'a> Reader<'a> {
         let Some(payload) = after.get(..u32::from_le_bytes(*length) as usize) else {
             // CBOR shows where it ends, so a whole record after a damaged length is recognized.
             let is_whole = codec::decode_first::<T>(after).is_ok_and(|(_, length)| is_intact(&after[..length]));
-            return if is_whole { Err(format!("at byte {}: the length is damaged", self.offset)) } else { Ok(None) };
+            return if is_whole { Err(self.damaged("the length is damaged")) } else { Ok(None) };
         };
         if !is_intact(payload) {
             // After a crash, a file may have zeros from its earlier end on, or from a sector on.
             let written = self.bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
             let end = self.offset + FRAME_BYTES + payload.len();
             let is_torn = written <= self.offset || written.next_multiple_of(SECTOR_BYTES) < end;
-            return if is_torn { Ok(None) } else { Err(format!("at byte {}: checksum mismatch", self.offset)) };
+            return if is_torn { Ok(None) } else { Err(self.damaged("checksum mismatch")) };
         }
-        let record = codec::decode(payload).map_err(|error| format!("at byte {}: {error}", self.offset))?;
+        let record = codec::decode(payload).map_err(|error| {
+            Fault::TooNew(format!("has an intact record of an unknown kind at byte {} ({error})", self.offset))
+        })?;
         self.offset += FRAME_BYTES + payload.len();
         Ok(Some(record))
     }

@@ -1,22 +1,24 @@
 //! The segments of one mesh's log, in a directory or an object store, and the thread that writes them.
 //!
-//! After each complete cut, the writer also stores the log's [`End`]. An object cannot be appended
-//! to, so there the end has the unfinished segment too, which a crash would otherwise lose.
+//! In a directory, the writer appends to a segment, and stores the log's [`End`] after each complete
+//! cut. An object store gets only new objects, each a whole segment. Those are short and many, so
+//! they are read and deleted several at a time.
 
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
 use keyval_types::MeshId;
 
-use super::segment::{End, Header, MAX_HEADER_BYTES, Name, Reader};
+use super::segment::{End, Fault, Header, MAX_HEADER_BYTES, Name, Reader};
 use crate::backup::cancellation::Cancellation;
 use crate::backup::catalog::subfolders;
 use crate::backup::folder::{self, FolderError, space};
@@ -30,8 +32,9 @@ pub const LOG_PREFIX: &str = "keyval-log-";
 /// a growing log in order copies at least what it describes.
 const END_FILE: &str = "0-end";
 
-/// The longest unfinished segment that is uploaded with the end.
-pub const MAX_UNFINISHED_BYTES: usize = 2 << 20;
+/// The limits of the requests that an object store gets at once.
+const MAX_PARALLEL_REQUESTS: usize = 32;
+const MAX_READ_AHEAD_BYTES: u64 = 64 << 20;
 
 /// How many chunks may wait for the writing thread. The follower waits beyond that, and may then have to copy ranges again.
 const MAX_WAITING_CHUNKS: usize = 16;
@@ -44,6 +47,10 @@ pub struct Store {
     backend: Backend,
     /// Read once, before the first listing, so that it describes nothing newer than any listing.
     end: OnceCell<Result<Option<End>, String>>,
+    /// Listed once, because a week's log in an object store takes hundreds of requests.
+    names: OnceCell<Vec<Name>>,
+    /// The starts of segments, by name and length.
+    read_ahead: RefCell<BTreeMap<(Name, u64), Bytes>>,
 }
 
 enum Backend {
@@ -78,7 +85,7 @@ impl Store {
             Target::Folder(folder) => Backend::Folder(folder.clone()),
             Target::Objects(place) => Backend::Objects(Box::new(Objects::for_job(place, cancellation)?)),
         };
-        Ok(Self { location, backend, end: OnceCell::new() })
+        Ok(Self { location, backend, end: OnceCell::new(), names: OnceCell::new(), read_ahead: RefCell::default() })
     }
 
     /// Whether a segment is stored only once it has ended.
@@ -86,12 +93,12 @@ impl Store {
         matches!(self.backend, Backend::Objects(_))
     }
 
-    /// None if the log has no such file, because release 0.4.0 wrote it. Else the error's message.
+    /// None if the log has no such file, as in an object store, unless release 0.5.0 wrote there. Else the error's message.
     pub fn end(&self) -> &Result<Option<End>, String> {
         self.end.get_or_init(|| {
             let bytes = self.read_file(END_FILE, None).map_err(|failure| failure.to_string())?;
             let end = bytes.map(|bytes| End::decode(&bytes)).transpose();
-            end.map_err(|what| self.damaged(END_FILE, &what).to_string())
+            end.map_err(|what| self.unreadable(END_FILE, what).to_string())
         })
     }
 
@@ -102,7 +109,15 @@ impl Store {
     }
 
     /// The segments, the oldest first.
-    pub fn names(&self) -> Result<Vec<Name>, Failure> {
+    pub fn names(&self) -> Result<&[Name], Failure> {
+        if let Some(names) = self.names.get() {
+            return Ok(names);
+        }
+        let names = self.list()?;
+        Ok(self.names.get_or_init(|| names))
+    }
+
+    fn list(&self) -> Result<Vec<Name>, Failure> {
         let unfinished = self.unfinished();
         let files: Vec<String> = match &self.backend {
             Backend::Folder(folder) if !folder.exists() => Vec::new(),
@@ -115,7 +130,7 @@ impl Store {
         };
         let mut names: Vec<Name> = files.iter().filter_map(|file| Name::parse(file)).collect();
         if let Some((name, _)) = unfinished {
-            // A writer of release 0.4.0 leaves the end as it is, while retention goes on.
+            // A writer of another release leaves the end as it is, while retention goes on.
             let has_expired = !names.is_empty() && names.iter().all(|other| other.start_ms > name.start_ms);
             names.extend((!has_expired).then_some(name));
         }
@@ -124,8 +139,29 @@ impl Store {
         Ok(names)
     }
 
+    /// Announces the next reads in their order, each with its limit.
+    pub fn read_ahead(&self, next: impl Iterator<Item = (Name, u64)>) {
+        let Backend::Objects(objects) = &self.backend else { return };
+        let mut next = next.peekable();
+        if next.peek().is_none_or(|first| self.read_ahead.borrow().contains_key(first)) {
+            return;
+        }
+        let mut bytes = 0;
+        let fits = |(_, limit): &(Name, u64)| {
+            bytes += limit;
+            bytes <= MAX_READ_AHEAD_BYTES
+        };
+        let wanted: Vec<(Name, u64)> = next.take(MAX_PARALLEL_REQUESTS).take_while(fits).collect();
+        let files: Vec<(String, u64)> = wanted.iter().map(|(name, limit)| (name.to_string(), *limit)).collect();
+        let found = wanted.into_iter().zip(objects.read_files(&files));
+        self.read_ahead.replace(found.filter_map(|(request, bytes)| Some((request, bytes?))).collect());
+    }
+
     /// The first `limit` bytes of a segment. None if it does not exist.
     pub fn read(&self, name: Name, limit: Option<u64>) -> Result<Option<Bytes>, Failure> {
+        if let Some(bytes) = limit.and_then(|limit| self.read_ahead.borrow_mut().remove(&(name, limit))) {
+            return Ok(Some(bytes));
+        }
         if let Some(bytes) = self.read_file(&name.to_string(), limit)? {
             return Ok(Some(bytes));
         }
@@ -148,12 +184,12 @@ impl Store {
 
     pub fn header(&self, name: Name) -> Result<Option<Header>, Failure> {
         let bytes = self.read(name, Some(MAX_HEADER_BYTES as u64))?.unwrap_or_default();
-        Ok(Reader::open(&bytes).map_err(|what| self.damaged(name, &what))?.map(|(header, _)| header))
+        Ok(Reader::open(&bytes).map_err(|what| self.unreadable(name, what))?.map(|(header, _)| header))
     }
 
     /// The state at the end of the newest segment that has a header, as the header of its successor.
     pub fn tip(&self) -> Result<Option<Header>, Failure> {
-        for name in self.names()?.into_iter().rev() {
+        for name in self.names()?.iter().copied().rev() {
             let bytes = self.read(name, None)?.unwrap_or_default();
             let Ok(Some((mut state, mut reader))) = Reader::open(&bytes) else { continue };
             // The log goes on from before any damage.
@@ -188,21 +224,27 @@ impl Store {
         Ok(Some(tip))
     }
 
-    pub fn damaged(&self, file: impl std::fmt::Display, what: &str) -> Failure {
-        Failure::Input(format!("BackupDamaged: {}: {what}", self.location.child(&file.to_string())))
+    pub fn unreadable(&self, file: impl std::fmt::Display, fault: impl Into<Fault>) -> Failure {
+        let path = self.location.child(&file.to_string());
+        Failure::Input(match fault.into() {
+            Fault::Damaged(what) => format!("BackupDamaged: {path}: {what}"),
+            Fault::TooNew(what) => format!("BackupTooNew: {path} {what}; use a newer keyval"),
+        })
     }
 
     /// Deletes the segments that no replay from the backup of this time needs.
     pub fn prune(&self, base_ms: u64) -> Result<(), Failure> {
         let names = self.names()?;
         let earlier = names.partition_point(|name| name.start_ms + RETENTION_MARGIN_MS <= base_ms);
-        for name in &names[..earlier.saturating_sub(1)] {
+        for some in names[..earlier.saturating_sub(1)].chunks(MAX_PARALLEL_REQUESTS) {
+            let files: Vec<String> = some.iter().map(Name::to_string).collect();
             match &self.backend {
                 Backend::Folder(folder) => {
-                    let path = folder.join(name.to_string());
-                    fs::remove_file(&path).map_err(|error| FolderError::Io { path, error })?;
+                    for path in files.iter().map(|file| folder.join(file)) {
+                        fs::remove_file(&path).map_err(|error| FolderError::Io { path, error })?;
+                    }
                 }
-                Backend::Objects(objects) => objects.discard("", &name.to_string())?,
+                Backend::Objects(objects) => objects.delete_files(&files)?,
             }
         }
         Ok(())
@@ -211,75 +253,45 @@ impl Store {
     /// Stores chunks on another thread, so that a slow disk or upload does not make the follower miss writes.
     pub fn into_writer(self, as_of_ms: Arc<AtomicU64>) -> Result<Writer, Failure> {
         let (chunks, waiting) = mpsc::sync_channel(MAX_WAITING_CHUNKS);
-        let thread =
-            thread::Builder::new().name("backup-store".into()).spawn(move || self.write_all(&waiting, &as_of_ms));
+        let unstored = Arc::new(AtomicUsize::new(0));
+        let counter = unstored.clone();
+        let write = move || self.write_all(&waiting, &counter, &as_of_ms);
+        let thread = thread::Builder::new().name("backup-store".into()).spawn(write);
         let thread = thread.map_err(|error| Failure::Input(format!("cannot start a thread: {error}")))?;
-        Ok(Writer { chunks: Some(chunks), thread: Some(thread) })
+        Ok(Writer { chunks: Some(chunks), unstored, thread: Some(thread) })
     }
 
-    fn write_all(&self, chunks: &Receiver<Chunk>, as_of_ms: &AtomicU64) -> Result<(), Failure> {
+    fn write_all(&self, chunks: &Receiver<Chunk>, unstored: &AtomicUsize, as_of_ms: &AtomicU64) -> Result<(), Failure> {
         let mut unfinished = Vec::new();
-        // The time in the stored end, and the last segment whose end could not be stored.
-        let mut end_ms = 0;
-        let mut refused = None;
-        while let Ok(mut chunk) = chunks.recv() {
-            loop {
-                if self.write_chunk(&chunk, &mut unfinished)? {
-                    as_of_ms.fetch_max(chunk.as_of_ms, Ordering::Relaxed);
+        for chunk in chunks {
+            match &self.backend {
+                Backend::Folder(folder) => {
+                    let path = folder.join(chunk.name.to_string());
+                    append_to_file(&path, &chunk).map_err(|error| FolderError::Io { path, error })?;
+                    if as_of_ms.swap(chunk.as_of_ms, Ordering::Relaxed) != chunk.as_of_ms {
+                        // The log works without its end, so a directory may forbid overwriting.
+                        let _ = write_end(folder, &chunk);
+                    }
                 }
-                // A target that is slow gets its segments first.
-                let Ok(next) = chunks.try_recv() else { break };
-                chunk = next;
+                Backend::Objects(objects) => {
+                    unfinished.extend_from_slice(&chunk.bytes);
+                    if chunk.is_last {
+                        objects.write_file(&chunk.name.to_string(), std::mem::take(&mut unfinished).into())?;
+                        as_of_ms.store(chunk.as_of_ms, Ordering::Relaxed);
+                    }
+                }
             }
-            if chunk.as_of_ms == end_ms || unfinished.len() > MAX_UNFINISHED_BYTES || refused == Some(chunk.name) {
-                continue;
-            }
-            let end = End {
-                segment: chunk.name,
-                length: chunk.offset + chunk.bytes.len() as u64,
-                as_of_ms: chunk.as_of_ms,
-                unfinished: (!unfinished.is_empty()).then(|| Bytes::copy_from_slice(&unfinished)),
-            };
-            // The log works without its end, so a target may forbid overwriting.
-            if self.write_end(&end).is_ok() {
-                end_ms = end.as_of_ms;
-                as_of_ms.fetch_max(end_ms, Ordering::Relaxed);
-            } else {
-                refused = Some(chunk.name);
-            }
+            unstored.fetch_sub(1, Ordering::Relaxed);
         }
         Ok(())
     }
+}
 
-    /// Returns whether the chunk is stored. If not, it is added to `unfinished`.
-    fn write_chunk(&self, chunk: &Chunk, unfinished: &mut Vec<u8>) -> Result<bool, Failure> {
-        match &self.backend {
-            Backend::Folder(folder) => {
-                let path = folder.join(chunk.name.to_string());
-                append_to_file(&path, chunk).map_err(|error| FolderError::Io { path, error })?;
-            }
-            Backend::Objects(objects) => {
-                unfinished.extend_from_slice(&chunk.bytes);
-                if !chunk.is_last {
-                    return Ok(false);
-                }
-                objects.write_file(&chunk.name.to_string(), std::mem::take(unfinished).into())?;
-            }
-        }
-        Ok(true)
-    }
-
-    fn write_end(&self, end: &End) -> Result<(), Failure> {
-        match &self.backend {
-            Backend::Folder(folder) => {
-                // The segment is synced, so after a crash this file can only claim too little.
-                let path = folder.join(END_FILE);
-                let written = folder::private().open(&path).and_then(|file| file.write_all_at(&end.encode(), 0));
-                written.map_err(|error| FolderError::Io { path, error }.into())
-            }
-            Backend::Objects(objects) => objects.write_file(END_FILE, end.encode().into()),
-        }
-    }
+/// The segment is synced, so after a crash this file can only claim too little.
+fn write_end(folder: &std::path::Path, chunk: &Chunk) -> io::Result<()> {
+    let length = chunk.offset + chunk.bytes.len() as u64;
+    let end = End { segment: chunk.name, length, as_of_ms: chunk.as_of_ms, unfinished: None };
+    folder::private().open(folder.join(END_FILE))?.write_all_at(&end.encode(), 0)
 }
 
 fn append_to_file(path: &std::path::Path, chunk: &Chunk) -> io::Result<()> {
@@ -298,12 +310,19 @@ fn append_to_file(path: &std::path::Path, chunk: &Chunk) -> io::Result<()> {
 /// The follower's end of the writing thread. Dropping it waits until the chunks are stored.
 pub struct Writer {
     chunks: Option<SyncSender<Chunk>>,
+    /// The number of chunks that the thread has not finished with.
+    unstored: Arc<AtomicUsize>,
     thread: Option<JoinHandle<Result<(), Failure>>>,
 }
 
 impl Writer {
+    pub fn is_busy(&self) -> bool {
+        self.unstored.load(Ordering::Relaxed) > 0
+    }
+
     /// Fails if an earlier chunk could not be stored.
     pub fn send(&mut self, chunk: Chunk) -> Result<(), Failure> {
+        self.unstored.fetch_add(1, Ordering::Relaxed);
         if self.chunks.as_ref().is_some_and(|chunks| chunks.send(chunk).is_ok()) {
             return Ok(());
         }

@@ -110,7 +110,7 @@ fn keys_at(folder: &Path, second: Option<u64>) -> Result<String, String> {
 }
 
 fn restore(folder: &Path, wanted: Wanted, accepts_gaps: bool) -> Result<String, String> {
-    let choice = choice::open(&Target::Folder(folder.into()), None, wanted, accepts_gaps);
+    let choice = choice::open(&Target::Folder(folder.into()), None, wanted, accepts_gaps, None);
     let keyspace = choice.map_err(|failure| failure.to_string())?.source.read(0, RANGE).unwrap();
     Ok(keyspace.keys().map(|entry| String::from_utf8_lossy(entry.key()).into_owned()).collect())
 }
@@ -125,6 +125,12 @@ fn a_time_gets_no_later_write_and_a_gap_is_refused() {
     assert_eq!(restore(log.folder.path(), Wanted::At(199_000), true).as_deref(), Ok("7"));
     let refusal = log.keys_at(Some(150)).unwrap_err();
     assert!(refusal.contains("earlier time is 1970-01-01T00:01:45Z") && refusal.contains("later time"), "{refusal}");
+    for second in [150, 300] {
+        assert!(
+            restore(log.folder.path(), Wanted::Before(second * 1000), false).unwrap_err().contains("--accept-gaps")
+        );
+    }
+    assert_eq!(restore(log.folder.path(), Wanted::Before(u64::MAX), false).as_deref(), Ok("21"));
     assert_eq!(log.inspect(), (vec![(101_000, 105_000), (201_000, 202_000)], Ok(1)));
 }
 
@@ -185,10 +191,28 @@ fn any_changed_byte_of_the_newest_segment_refuses_the_newest_data() {
         fs::write(log.path(200), damaged).unwrap();
         for wanted in [Wanted::Latest, Wanted::Before(300_000)] {
             let refusal = restore(log.folder.path(), wanted, false).unwrap_err();
-            assert!(refusal.contains("BackupDamaged") && refusal.contains("0200000-"), "byte {index}: {refusal}");
+            let error = if index == 7 { "BackupTooNew" } else { "BackupDamaged" };
+            assert!(refusal.contains(error) && refusal.contains("0200000-"), "byte {index}: {refusal}");
         }
     }
     assert_eq!(restore(log.folder.path(), Wanted::Latest, true).as_deref(), Ok("20"));
+}
+
+#[test]
+fn the_log_or_backup_of_a_later_release_is_not_called_damaged() {
+    let log = Log::new();
+    let is_too_new = |error: String| error.contains("use a newer keyval") && !error.to_lowercase().contains("damaged");
+    let intact = fs::read(log.path(200)).unwrap();
+    let mut with_new_record = intact.clone();
+    segment::append(&mut with_new_record, intact.len() as u64, &"a new kind of record");
+    for bytes in [[b"KVLOG\0\0\x03", &intact[8..]].concat(), with_new_record] {
+        fs::write(log.path(200), bytes).unwrap();
+        assert!(is_too_new(log.keys_at(None).unwrap_err()) && is_too_new(log.inspect().1.unwrap_err()));
+    }
+    fs::write(log.path(200), intact).unwrap();
+    log.back_up(21, 203_000);
+    fs::write(log.folder.path().join("backup-203000/manifest.json"), r#"{"format":99}"#).unwrap();
+    assert!(is_too_new(log.keys_at(None).unwrap_err()));
 }
 
 #[test]
@@ -204,7 +228,7 @@ fn the_mesh_is_not_guessed() {
     fs::remove_file(log.path(200)).unwrap();
     assert!(log.keys_at(None).unwrap_err().contains("--mesh"));
     log.back_up(5, 103_500);
-    assert!(restore(log.folder.path(), Wanted::Before(300_000), false).unwrap_err().contains("--mesh"));
+    assert!(restore(log.folder.path(), Wanted::Before(u64::MAX), false).unwrap_err().contains("--mesh"));
     assert_eq!(restore(log.folder.path(), Wanted::Before(103_501), false).as_deref(), Ok("5"));
     assert!(restore(log.folder.path(), Wanted::Before(1_000), false).unwrap_err().contains("the oldest is from"));
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use crate::backup::log::LOG_PREFIX;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use keyval_types::MeshId;
 use object_store::path::Path as Name;
 use object_store::{ListResult, ObjectStore, ObjectStoreExt};
@@ -65,6 +66,13 @@ impl Objects {
             Some(limit) => self.request(self.store.get_range(&name, 0..limit)),
             None => self.request(self.get(&name)),
         }
+    }
+
+    /// Like [`Self::read_file`] for several objects at once. None stands for any failure.
+    pub fn read_files(&self, files: &[(String, u64)]) -> Vec<Option<Bytes>> {
+        let read =
+            async |(file, limit): &(String, u64)| self.store.get_range(&self.place.object(file), 0..*limit).await.ok();
+        self.run(join_all(files.iter().map(read))).unwrap_or_default()
     }
 
     /// The backup of this name under this place, or the place itself if the name is empty. None if it has no file of a backup.

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use object_store::multipart::MultipartStore;
 use object_store::path::Path as Name;
 use object_store::{Error, ObjectStoreExt, PutMode};
@@ -72,6 +73,14 @@ impl Objects {
     pub fn write_file(&self, file: &str, content: Bytes) -> Result<(), Failure> {
         let written = self.run(self.put(&self.place.object(file), content, PutMode::Overwrite))?;
         written.map_err(|error| failure(&self.place, &error))
+    }
+
+    /// Deletes several objects directly under this place at once.
+    pub fn delete_files(&self, files: &[String]) -> Result<(), Failure> {
+        let delete = async |file: &String| self.store.delete(&self.place.object(file)).await;
+        let results = self.run(join_all(files.iter().map(delete)))?;
+        let error = results.into_iter().filter_map(Result::err).find(|error| !matches!(error, Error::NotFound { .. }));
+        error.map_or(Ok(()), |error| Err(failure(&self.place, &error)))
     }
 
     fn clean_up(&self, request: impl Future<Output = Result<(), Error>>) {

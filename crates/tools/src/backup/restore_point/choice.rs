@@ -2,20 +2,22 @@
 //!
 //! - The data has no write from clearly after the wanted time.
 //! - Nothing under the target is closer to that time, whether it is a backup or a cut.
-//! - If damage may hide something closer, or the time is in a gap, the restore is refused. With
-//!   `--accept-gaps`, each such refusal is a warning, and the next older data is tried.
+//! - If damage may hide something closer, the running mesh knows of something closer, or the time is
+//!   in a gap or in doubt, the restore is refused. With `--accept-gaps`, each such refusal is a warning, and the next older data is tried.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use keyval_control::backups::describe_span;
 use keyval_os::clock::wall_ms;
-use keyval_types::MeshId;
+use keyval_types::{MeshId, Stamp};
 
 use super::damaged_backups;
+use super::live_mesh::LiveMesh;
 use crate::backup::cancellation::Cancellation;
 use crate::backup::catalog::{self, Backup, Damage};
 use crate::backup::log::{self, MAX_CUT_INTERVAL_MS, Point, Replay, Store, Survey};
-use crate::backup::scheduled::MAX_CLOCK_SKEW_MS;
+use crate::backup::scheduled::{MAX_CLOCK_SKEW_MS, name};
 use crate::backup::source::{Source, open_backup};
 use crate::backup::{Failure, Target, time};
 
@@ -30,6 +32,7 @@ const RESOLUTION_MS: u64 = 1_000;
 pub enum Wanted {
     Latest,
     At(u64),
+    /// The highest time stands for the newest data.
     Before(u64),
 }
 
@@ -41,6 +44,10 @@ impl Wanted {
             Self::At(time_ms) => time_ms.saturating_add(MAX_LATENESS_MS),
             Self::Before(time_ms) => time_ms.saturating_sub(1),
         }
+    }
+
+    fn is_newest(self) -> bool {
+        matches!(self, Self::Latest | Self::Before(u64::MAX))
     }
 
     /// Whether data of this time has every write that is asked for.
@@ -57,16 +64,22 @@ pub struct Choice {
 }
 
 /// Opens the wanted data. `mesh` is the start of a mesh's id.
-pub fn open(target: &Target, mesh: Option<&str>, wanted: Wanted, accepts_gaps: bool) -> Result<Choice, Failure> {
+pub fn open(
+    target: &Target,
+    mesh: Option<&str>,
+    wanted: Wanted,
+    accepts_gaps: bool,
+    live: Option<&LiveMesh>,
+) -> Result<Choice, Failure> {
     let is_named = |id: MeshId| id.to_string().starts_with(mesh.unwrap_or(""));
     let entries = catalog::list(target)?;
     let backups = catalog::complete(&entries, is_named);
     let logs: BTreeSet<MeshId> = Store::meshes(target)?.into_iter().filter(|id| is_named(*id)).collect();
     let (damage, warnings) = damaged_backups::find(&entries, is_named)?;
-    let mut search = Search { target, wanted, accepts_gaps, log: None, backups, damage, warnings };
+    let mut search = Search { target, wanted, accepts_gaps, log: None, is_logging: false, backups, damage, warnings };
 
     let earlier: Vec<Backup<'_>> =
-        search.backups.iter().copied().filter(|backup| backup.manifest.cut_ms <= wanted.limit_ms()).collect();
+        search.backups.iter().copied().filter(|backup| backup.time_ms <= wanted.limit_ms()).collect();
     let backed_up: BTreeSet<MeshId> = earlier.iter().map(|backup| backup.manifest.mesh()).collect();
     // The backups identify the mesh for --before, and the log for --to, unless there are none.
     let is_by_backups = if matches!(wanted, Wanted::Before(_)) { !backed_up.is_empty() } else { logs.is_empty() };
@@ -77,13 +90,20 @@ pub fn open(target: &Target, mesh: Option<&str>, wanted: Wanted, accepts_gaps: b
         [one, other, ..] => return Err(several_meshes(target, one, other)),
     };
     search.backups.retain(|backup| backup.manifest.mesh() == id);
+    // A directory with only an operator's own backups is not expected to have the newest data.
+    let is_scheduled = logs.contains(&id) || search.backups.iter().any(|it| name::parse(&it.entry.name).is_some());
+    if let Some(live) = live.filter(|live| live.is(id) && is_scheduled) {
+        search.is_logging = live.has_log();
+        search.damage.extend(live.missing_log(target, id, wanted.limit_ms())?);
+        search.damage.extend(live.missing_backup(&search.backups));
+    }
     let open_log = |id| Store::open(target, id, &Cancellation::default());
     search.log = logs.contains(&id).then(|| open_log(id)).transpose()?;
     let Some((choice, data_ms)) = search.run()? else { return Err(search.nothing_found(mesh)) };
 
     // Another mesh with newer data may be the real one, or a new and empty one with the same target.
     if !wanted.is_reached_by(data_ms) {
-        if let Some(newer) = earlier.iter().find(|it| it.manifest.mesh() != id && it.manifest.cut_ms > data_ms) {
+        if let Some(newer) = earlier.iter().find(|it| it.manifest.mesh() != id && it.time_ms > data_ms) {
             return Err(several_meshes(target, id, newer.manifest.mesh()));
         }
         for other in logs.into_iter().filter(|other| *other != id) {
@@ -108,6 +128,8 @@ struct Search<'a> {
     wanted: Wanted,
     accepts_gaps: bool,
     log: Option<Store>,
+    /// Whether the mesh is known to have a continuous backup now.
+    is_logging: bool,
     /// The oldest is first.
     backups: Vec<Backup<'a>>,
     damage: Vec<Damage>,
@@ -123,7 +145,7 @@ enum Candidate<'a> {
 impl Candidate<'_> {
     fn time_ms(self) -> u64 {
         match self {
-            Self::Backup(backup) => backup.manifest.cut_ms,
+            Self::Backup(backup) => backup.time_ms,
             Self::Cut(point) => point.wall_ms,
         }
     }
@@ -137,7 +159,8 @@ impl<'a> Search<'a> {
         let next_ms = survey.next_ms;
         loop {
             let Some(candidate) = self.best(&survey, backups.last().copied()) else { return Ok(None) };
-            let objections = self.objections(candidate.time_ms(), &survey, next_ms);
+            let mut objections = self.objections(candidate.time_ms(), &survey, next_ms);
+            objections.extend(self.clock_objection(candidate, &survey, &backups));
             if let Some(objection) = objections.first().filter(|_| !self.accepts_gaps) {
                 let advice = match incomplete_after(&survey, candidate.time_ms()) {
                     Some(_) if self.takes_incomplete() => {
@@ -165,10 +188,10 @@ impl<'a> Search<'a> {
 
     fn eligible_backups(&mut self) -> Vec<Backup<'a>> {
         let mut eligible = self.backups.clone();
-        eligible.retain(|backup| backup.manifest.cut_ms <= self.wanted.limit_ms());
+        eligible.retain(|backup| backup.time_ms <= self.wanted.limit_ms());
         // Either clock may be the wrong one, so it is unknown whether such a backup is the newest.
-        let plausible_ms = if self.wanted == Wanted::Latest { wall_ms() + MAX_CLOCK_SKEW_MS } else { u64::MAX };
-        while let Some(backup) = eligible.pop_if(|backup| backup.manifest.cut_ms > plausible_ms) {
+        let plausible_ms = if self.wanted.is_newest() { wall_ms() + MAX_CLOCK_SKEW_MS } else { u64::MAX };
+        while let Some(backup) = eligible.pop_if(|backup| backup.time_ms > plausible_ms) {
             let message = format!("{} is dated in the future, {}", backup.entry.location, time(backup.manifest.cut_ms));
             self.damage.push(Damage { message, from_ms: 0, to_ms: u64::MAX });
         }
@@ -187,8 +210,10 @@ impl<'a> Search<'a> {
         if let Some(point) = exact {
             return Some(Candidate::Cut(*point));
         }
-        let candidates = [survey.last_complete().map(Candidate::Cut), backup.map(Candidate::Backup)];
-        let newest = candidates.into_iter().flatten().max_by_key(|candidate| candidate.time_ms());
+        let newest = match (survey.last_complete(), backup) {
+            (Some(point), Some(backup)) if follows(point, &survey.stamps, backup) => Some(Candidate::Cut(point)),
+            (point, backup) => backup.map(Candidate::Backup).or(point.map(Candidate::Cut)),
+        };
         match incomplete_after(survey, newest.map_or(0, Candidate::time_ms)) {
             Some(point) if self.accepts_gaps && self.takes_incomplete() => Some(Candidate::Cut(point)),
             _ => newest,
@@ -207,15 +232,19 @@ impl<'a> Search<'a> {
         }
         let mut objections = Vec::new();
         for damage in self.damage.iter().filter(|damage| self.may_hide_newer(damage, data_ms)) {
-            let objection = format!("{}; newer data may be lost there", damage.message);
+            let objection = format!("{}; it may have newer data", damage.message);
             if !objections.contains(&objection) {
                 objections.push(objection);
             }
         }
+        // A backup from after the log's end is what --before can expect, if the log was turned off.
+        let is_of_log = survey.last_complete().is_some_and(|point| point.wall_ms == data_ms || self.is_logging);
         match self.wanted {
-            Wanted::At(time_ms) => {
+            Wanted::Before(time_ms) if time_ms == u64::MAX || !is_of_log => {}
+            Wanted::At(time_ms) | Wanted::Before(time_ms) => {
                 let is_in_span = next_ms.is_some_and(|next_ms| next_ms <= data_ms + MAX_CUT_INTERVAL_MS);
-                if time_ms - data_ms > RESOLUTION_MS && !is_in_span {
+                let tolerance_ms = if self.wanted == Wanted::At(time_ms) { RESOLUTION_MS } else { MAX_CUT_INTERVAL_MS };
+                if time_ms - data_ms > tolerance_ms && !is_in_span {
                     objections.push(format!(
                         "the log cannot restore {}; the nearest earlier time is {}, {} earlier{}",
                         time(time_ms),
@@ -229,9 +258,30 @@ impl<'a> Search<'a> {
                 let time = time(data_ms);
                 format!("{}; --to {time} restores all ranges as of one instant", describe_incomplete(point, data_ms))
             })),
-            Wanted::Before(_) => {}
         }
         objections
+    }
+
+    /// Why the time of the data may be wrong. `backups` are the eligible ones.
+    fn clock_objection(&self, candidate: Candidate<'_>, survey: &Survey, backups: &[Backup<'_>]) -> Option<String> {
+        let data = time(candidate.time_ms());
+        if survey.set_back_ms > MAX_CUT_INTERVAL_MS {
+            let step = describe_span(survey.set_back_ms);
+            return Some(format!(
+                "the clock was later set back by {step}, so the data of {data} may be that much older"
+            ));
+        }
+        let stamps = match candidate {
+            Candidate::Backup(backup) => backup.manifest.stamps(),
+            Candidate::Cut(_) if self.wanted.is_newest() => survey.stamps.clone(),
+            Candidate::Cut(_) => return None,
+        };
+        // A later backup that has fewer writes is also the result of older data directories.
+        let newer = backups.iter().rfind(|backup| has_more_writes(&backup.manifest.stamps(), &stamps))?;
+        Some(format!(
+            "{} has later writes than the data of {data}, so a clock may have been wrong",
+            newer.entry.location
+        ))
     }
 
     fn may_hide_newer(&self, damage: &Damage, data_ms: u64) -> bool {
@@ -244,7 +294,7 @@ impl<'a> Search<'a> {
         if matches!(self.wanted, Wanted::Before(_)) {
             remarks.extend(incomplete_after(survey, data_ms).map(|point| describe_incomplete(point, data_ms)));
         }
-        let last = self.backups.iter().rfind(|backup| backup.manifest.cut_ms <= data_ms);
+        let last = self.backups.iter().rfind(|backup| backup.time_ms <= data_ms);
         remarks.extend(last.and_then(|backup| backup.manifest.holds.as_ref()?.shortfall()));
         remarks
     }
@@ -327,6 +377,24 @@ impl<'a> Search<'a> {
         let damage = self.damage.iter().filter(|damage| self.may_hide_newer(damage, 0)).map(|damage| &damage.message);
         let notes: String = damage.chain(&self.warnings).map(|note| format!("\n{note}")).collect();
         Failure::Input(format!("{}: {why}{notes}", self.target))
+    }
+}
+
+/// Whether data with these last writes of its ranges has all writes of the other, and more.
+fn has_more_writes(stamps: &[Stamp], other: &[Stamp]) -> bool {
+    !other.is_empty()
+        && stamps.len() >= other.len()
+        && stamps.iter().zip(other).all(|(own, other)| own >= other)
+        && stamps != other
+}
+
+/// Whether a cut is newer than a backup. Their writes decide if the later of the two times is in doubt.
+fn follows(point: Point, stamps: &[Stamp], backup: Backup<'_>) -> bool {
+    let backup_stamps = backup.manifest.stamps();
+    if point.wall_ms > backup.time_ms {
+        point.wall_ms <= wall_ms() || !has_more_writes(&backup_stamps, stamps)
+    } else {
+        has_more_writes(stamps, &backup_stamps)
     }
 }
 

@@ -35,7 +35,11 @@ pub fn find(entries: &[Entry], is_wanted: impl Fn(MeshId) -> bool) -> Result<(Ve
         let why = why.trim_start_matches("BackupDamaged: ");
         match estimate(entry, entries)? {
             Some(Estimate { mesh, from_ms, to_ms }) if mesh.is_none_or(&is_wanted) => {
-                damage.push(Damage { message: format!("BackupDamaged: {}: {why}", entry.location), from_ms, to_ms });
+                let message = match &entry.condition {
+                    Condition::TooNew(message) => message.clone(),
+                    _ => format!("BackupDamaged: {}: {why}", entry.location),
+                };
+                damage.push(Damage { message, from_ms, to_ms });
             }
             Some(_) => {}
             None => warnings.push(format!("skipping {}: {why}", entry.location)),

@@ -82,10 +82,12 @@ pub struct Pruned {
 /// When the mesh or the target is unavailable, the target is full, or the job is cancelled.
 pub fn take(job: &Job, scheduled_ms: u64) -> Result<Outcome, Failure> {
     job.cancellation.check()?;
-    let name = name::of(job.mesh, scheduled_ms);
+    // A target that cannot be listed is no reason to go without a backup. Retention reports it.
+    let earlier = list(job).ok();
+    let name = name::choose(job.mesh, scheduled_ms, earlier.as_deref().unwrap_or_default());
     let taken = match &job.target {
-        Target::Folder(parent) => take_into_folder(job, parent, &name),
-        Target::Objects(place) => take_into_objects(job, place, &name),
+        Target::Folder(parent) => take_into_folder(job, parent, &name, earlier.as_deref()),
+        Target::Objects(place) => take_into_objects(job, place, &name, earlier.as_deref()),
     };
     // A cancellation can surface as any error.
     let (condition, paused) = taken.or_else(|failure| job.cancellation.check().and(Err(failure)))?;
@@ -122,7 +124,18 @@ pub fn prune(job: &Job, keep: impl Into<Retention>) -> Result<Pruned, Failure> {
 /// What the target has under the backup's name, and for how long this node paused writes if the backup is its own.
 type Taken = (Condition, Option<Duration>);
 
-fn take_into_folder(job: &Job, parent: &Path, name: &str) -> Result<Taken, Failure> {
+fn list(job: &Job) -> Result<Vec<Entry>, Failure> {
+    match &job.target {
+        Target::Folder(parent) if !parent.exists() => Ok(Vec::new()),
+        Target::Folder(parent) => Ok(catalog::in_folder(parent)?),
+        Target::Objects(place) => {
+            let listings = retention::list_objects(&Objects::for_job(place, &job.cancellation)?, job.mesh)?;
+            Ok(listings.into_iter().map(|listing| listing.entry).collect())
+        }
+    }
+}
+
+fn take_into_folder(job: &Job, parent: &Path, name: &str, earlier: Option<&[Entry]>) -> Result<Taken, Failure> {
     let destination = parent.join(name);
     let existing = || catalog::examine(&destination).filter(|condition| condition.manifest().is_some());
     if let Some(condition) = existing() {
@@ -130,8 +143,8 @@ fn take_into_folder(job: &Job, parent: &Path, name: &str) -> Result<Taken, Failu
     }
     let attempt = Attempt::begin(parent, name, job.mesh)?;
     let published = copy(job, attempt.folder()).and_then(|(_locked, mut manifest, paused)| {
-        if let Ok(earlier) = catalog::in_folder(parent) {
-            add_holds(&mut manifest, name, &earlier, attempt.folder())?;
+        if let Some(earlier) = earlier {
+            add_history(&mut manifest, name, earlier, attempt.folder())?;
         }
         attempt.publish(&destination)?;
         Ok((Condition::Complete(manifest), Some(paused)))
@@ -140,7 +153,7 @@ fn take_into_folder(job: &Job, parent: &Path, name: &str) -> Result<Taken, Failu
     published.or_else(|failure| existing().map(|condition| (condition, None)).ok_or(failure))
 }
 
-fn take_into_objects(job: &Job, place: &Place, name: &str) -> Result<Taken, Failure> {
+fn take_into_objects(job: &Job, place: &Place, name: &str, earlier: Option<&[Entry]>) -> Result<Taken, Failure> {
     let objects = Objects::for_job(place, &job.cancellation)?;
     let stored = || objects.listing(name).map(|found| found.map_or(Condition::Unfinished, |it| it.entry.condition));
     match stored()? {
@@ -148,13 +161,13 @@ fn take_into_objects(job: &Job, place: &Place, name: &str) -> Result<Taken, Fail
         condition => return Ok((condition, None)),
     }
     // Remains that cannot be removed are no reason to go without a backup. Retention reports them.
-    let earlier = retention::sweep_objects(&objects, job.mesh);
+    let _ = retention::sweep_objects(&objects, job.mesh);
     // Clients' writes are not paused for a store that refuses uploads.
     objects.check_uploads()?;
     let attempt = Attempt::begin(&job.staging, name, job.mesh)?;
     let (_locked, mut manifest, paused) = copy(job, attempt.folder())?;
-    if let Ok(earlier) = earlier {
-        add_holds(&mut manifest, name, &earlier, attempt.folder())?;
+    if let Some(earlier) = earlier {
+        add_history(&mut manifest, name, earlier, attempt.folder())?;
     }
     match (objects.publish(name, attempt.folder(), &manifest), stored()) {
         (Ok(is_first), stored) => Ok((stored?, is_first.then_some(paused))),
@@ -163,9 +176,11 @@ fn take_into_objects(job: &Job, place: &Place, name: &str) -> Result<Taken, Fail
     }
 }
 
-/// Stores the holds in a new backup's manifest. If the earlier backups cannot be listed, the caller
-/// skips this, and retention derives the holds from those.
-fn add_holds(manifest: &mut Manifest, name: &str, earlier: &[Entry], folder: &Path) -> Result<(), Failure> {
+/// Stores in a new backup's manifest the holds, and which backups it follows despite their times. If
+/// the earlier backups cannot be listed, the caller skips this, and retention derives the holds from those.
+fn add_history(manifest: &mut Manifest, name: &str, earlier: &[Entry], folder: &Path) -> Result<(), Failure> {
+    let own = earlier.iter().filter_map(|entry| entry.condition.manifest()).filter(|it| it.mesh() == manifest.mesh());
+    manifest.follows_ms = own.map(|other| other.cut_ms).filter(|cut_ms| *cut_ms > manifest.cut_ms).collect();
     let mut holds = retention::holds(earlier, manifest.mesh());
     holds.record(name, manifest.cut_ms, manifest.sum);
     manifest.holds = Some(Box::new(holds));

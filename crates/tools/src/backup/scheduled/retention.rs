@@ -26,11 +26,13 @@ const MAX_UPLOAD_AGE_MS: u64 = 3_600_000;
 fn own(entries: &[Entry], mesh: MeshId) -> Vec<&Entry> {
     let latest_ms = wall_ms() + MAX_CLOCK_SKEW_MS;
     let is_own = |entry: &&Entry| {
-        entry.condition.manifest().is_some_and(|manifest| manifest.mesh() == mesh)
-            && name::scheduled_ms(&entry.name, mesh).is_some_and(|scheduled_ms| scheduled_ms <= latest_ms)
+        let Some(manifest) = entry.condition.manifest().filter(|manifest| manifest.mesh() == mesh) else {
+            return false;
+        };
+        name::scheduled_ms(&entry.name, mesh).is_some() && catalog::time_ms(manifest, entries) <= latest_ms
     };
     let mut own: Vec<&Entry> = entries.iter().filter(is_own).collect();
-    own.sort_by_key(|entry| Reverse(name::scheduled_ms(&entry.name, mesh)));
+    own.sort_by_cached_key(|entry| Reverse(catalog::order_of(entry, entries)));
     own
 }
 
@@ -107,7 +109,10 @@ fn expired(
     let of_periods = keep.of_periods(&complete.iter().map(|at| time_ms(own[*at])).collect::<Vec<_>>());
     let mut expired = own.split_off(last_kept.max(intact) + 1);
     expired.retain(|entry| !of_periods.contains(&time_ms(entry)));
-    (expired, own.last().and_then(|entry| entry.condition.complete()).map(|manifest| manifest.cut_ms))
+    (
+        expired,
+        own.last().and_then(|entry| entry.condition.complete()).map(|manifest| catalog::time_ms(manifest, entries)),
+    )
 }
 
 /// Passes each expired backup that is not held to `delete`.
@@ -171,9 +176,13 @@ pub fn prune_objects(job: &Job, objects: &Objects, keep: Retention) -> Result<Pr
     prune(&entries, job, keep, |_| true, delete)
 }
 
+pub fn list_objects(objects: &Objects, mesh: MeshId) -> Result<Vec<Listing>, Failure> {
+    objects.listings(|found| name::scheduled_ms(found, mesh).is_some())
+}
+
 /// Removes the uploads of this mesh that no manifest names or will name. Returns the mesh's scheduled backups.
 pub fn sweep_objects(objects: &Objects, mesh: MeshId) -> Result<Vec<Entry>, Failure> {
-    let listings = objects.listings(|found| name::scheduled_ms(found, mesh).is_some())?;
+    let listings = list_objects(objects, mesh)?;
     let complete = listings.iter().filter(|listing| listing.entry.condition.complete().is_some());
     let newest = complete.map(|listing| &listing.entry.name).max();
     for Listing { entry, files } in &listings {

@@ -81,7 +81,7 @@ fn sized(parent: &Path, second: u64, keys: u64) -> (String, Manifest) {
 fn take_and_prune(parent: &Path, second: u64, keys: u64) -> Vec<String> {
     let earlier = catalog::in_folder(parent).unwrap();
     let (name, mut manifest) = sized(parent, second, keys);
-    add_holds(&mut manifest, &name, &earlier, &parent.join(&name)).unwrap();
+    add_history(&mut manifest, &name, &earlier, &parent.join(&name)).unwrap();
     prune(&job(parent), 1).unwrap().warnings
 }
 

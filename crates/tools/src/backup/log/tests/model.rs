@@ -295,7 +295,7 @@ impl World {
         }
         match self.random.below(6) {
             0 => Wanted::Latest,
-            1 => Wanted::Before(self.now_ms + 60_000),
+            1 => Wanted::Before(u64::MAX),
             2 => Wanted::Before(time_ms),
             _ => Wanted::At(time_ms),
         }
@@ -303,7 +303,7 @@ impl World {
 
     /// The time and the keys of a restore, and whether it says that ranges are of different ages.
     fn restore(&self, wanted: Wanted, accepts_gaps: bool) -> Result<(u64, Keys, bool), Failure> {
-        let mut source = choice::open(&self.target(), None, wanted, accepts_gaps)?.source;
+        let mut source = choice::open(&self.target(), None, wanted, accepts_gaps, None)?.source;
         let mut keys = Keys::default();
         for (range, keys) in keys.iter_mut().enumerate().take(source.ranges()) {
             let keyspace = source.read(0, RangeId(range as u16))?;
@@ -336,7 +336,8 @@ impl World {
                         time_ms > best_ms + 1_000
                             && next_cut.is_none_or(|it| it.time_ms > best_ms + MAX_CUT_INTERVAL_MS)
                     }
-                    Wanted::Before(_) => false,
+                    Wanted::Before(u64::MAX) => false,
+                    Wanted::Before(time_ms) => time_ms > best_ms + MAX_CUT_INTERVAL_MS,
                 };
                 let has_reason = best_ms.is_none_or(|best_ms| !accepts_gaps && is_in_gap(best_ms));
                 let has_backup = self.snapshots.iter().any(|it| it.until_ms <= limit_ms && it.is_intact_backup());
@@ -366,7 +367,8 @@ impl World {
         if !accepts_gaps || self.damage.is_empty() {
             assert!(Some(time_ms) >= best_ms.min(Some(wanted_ms)), "{context}: restored {time_ms}, not {best_ms:?}");
         }
-        if !accepts_gaps && matches!(wanted, Wanted::At(_)) {
+        let is_cut_before = snapshot.folder.is_none() && matches!(wanted, Wanted::Before(..u64::MAX));
+        if !accepts_gaps && (is_cut_before || matches!(wanted, Wanted::At(_))) {
             assert!(time_ms + MAX_CUT_INTERVAL_MS >= wanted_ms, "{context}: restored {time_ms}");
         }
         true
