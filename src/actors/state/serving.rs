@@ -13,6 +13,8 @@ use crate::actors::runtime::sync::lock;
 /// The most spans that are remembered after their end.
 const MAX_ENDED_SPANS: usize = 16_384;
 
+const MIN_CLOCK_STEP_MS: u64 = 1_000;
+
 #[derive(Default)]
 pub struct ServingSince(Mutex<Times>);
 
@@ -23,6 +25,28 @@ struct Times {
     by_range: Vec<Role>,
     /// In the order of their ends.
     ended: VecDeque<Span>,
+    /// The earliest Unix time that the wall clock has implied for the host's start.
+    boot_ms: Option<u64>,
+}
+
+impl Times {
+    /// If the wall clock has been set back, so are the starts of the spans. Otherwise they would not
+    /// cover the flushes that follow.
+    fn follow_clock(&mut self) -> &mut Self {
+        let now = keyval_os::clock::now();
+        let boot_ms = now.wall_ms.saturating_sub(now.instant.0 / 1_000_000);
+        let step_ms = self.boot_ms.get_or_insert(boot_ms).saturating_sub(boot_ms);
+        if step_ms >= MIN_CLOCK_STEP_MS {
+            self.boot_ms = Some(boot_ms);
+            self.admitted_ms = self.admitted_ms.map(|admitted_ms| admitted_ms.saturating_sub(step_ms));
+            for role in &mut self.by_range {
+                if let Role::Serving { since_ms, .. } = role {
+                    *since_ms = since_ms.saturating_sub(step_ms);
+                }
+            }
+        }
+        self
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -43,7 +67,8 @@ pub fn is_member(dictionary: &Dictionary, me: &NodeDescriptor) -> bool {
 
 impl ServingSince {
     pub fn update(&self, dictionary: &Dictionary, me: &NodeDescriptor, now_ms: u64) {
-        let Times { admitted_ms, by_range, ended } = &mut *lock(&self.0);
+        let mut times = lock(&self.0);
+        let Times { admitted_ms, by_range, ended, .. } = times.follow_clock();
         if admitted_ms.is_none() && !is_member(dictionary, me) {
             return;
         }
@@ -79,7 +104,8 @@ impl ServingSince {
 
     /// The times in which this process has served each range, or no node has.
     pub fn spans(&self) -> Vec<Span> {
-        let times = lock(&self.0);
+        let mut times = lock(&self.0);
+        let times = &*times.follow_clock();
         let current = times.by_range.iter().enumerate().filter_map(|(range, role)| {
             Some(Span { range: RangeId(range as u16), from_ms: role.since_ms()?, to_ms: None, is_cut_off: false })
         });

@@ -1,5 +1,9 @@
 //! `backup.continuous` and `keyval restore --to`, and the backup settings that change online.
 
+mod host;
+mod model;
+mod recency;
+mod recipes;
 mod restore_points;
 
 use std::process::Command;
@@ -17,7 +21,7 @@ use serde_json::Value;
 use super::{PATIENCE, small, start, tool, wall_ms};
 use crate::backup::json;
 use crate::events::ask_json;
-use crate::mesh::{Mesh, Plan, binary, until};
+use crate::mesh::{Mesh, Plan, binary, until, until_every};
 use crate::objects::Store;
 use crate::rdb::connect;
 use crate::rdb::data::run;
@@ -203,9 +207,8 @@ fn a_log_in_a_bucket_keeps_the_cuts_of_a_node_that_crashes_or_stops() {
     for (index, crashes) in [true, false].into_iter().enumerate() {
         run(&mut connect(&mesh.nodes[0].client), &format!("SET key{index} 1"));
         let written_ms = wall_ms();
-        // A segment lasts ten seconds, so a smaller step is a part of one.
         let mut seen_ms = 0;
-        until("the bucket has a part of a segment", PATIENCE, || {
+        until("the bucket gets the cuts every few seconds", PATIENCE, || {
             let before_ms = std::mem::replace(&mut seen_ms, end_ms());
             before_ms > written_ms && (1..8_000).contains(&seen_ms.saturating_sub(before_ms))
         });

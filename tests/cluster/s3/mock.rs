@@ -20,6 +20,9 @@ pub struct State {
     /// How many requests it has refused for their checksums.
     pub refused: usize,
     pub metadata_requests: usize,
+    /// The sum of the objects that were uploaded in one request, and how many replaced another.
+    pub uploaded_bytes: usize,
+    pub overwrites: usize,
     /// The Authorization header of the last S3 request.
     pub authorization: String,
     /// The only part of the current multipart upload.
@@ -160,7 +163,8 @@ impl State {
             }
             ("PUT", Some(_)) if headers.contains_key("if-none-match") => (412, Vec::new()),
             ("PUT", _) => {
-                self.objects.insert(path.clone(), body.clone());
+                self.uploaded_bytes += body.len();
+                self.overwrites += usize::from(self.objects.insert(path.clone(), body.clone()).is_some());
                 (200, Vec::new())
             }
             ("DELETE", _) if query.is_empty() => {

@@ -186,3 +186,27 @@ fn scheduled_and_continuous_backups_go_without_checksums_where_a_store_refuses_t
         assert!(setup.mock.state().refused > 0, "a checksum is tried first");
     }
 }
+
+#[test]
+fn a_continuous_backup_uploads_each_byte_once_and_overwrites_nothing() {
+    let mock = Mock::start();
+    let backup = [("SCHEDULE", "@yearly"), ("TARGET", "s3://bucket"), ("CONTINUOUS", "true")];
+    let mut plan = Plan::of(1, 1).with("KEYVAL__MESH__RANGES", "16");
+    plan = backup.iter().fold(plan, |plan, (key, value)| plan.with(&format!("KEYVAL__BACKUP__{key}"), value));
+    plan = ENDPOINTS.iter().fold(plan, |plan, name| plan.with(name, &mock.url));
+    plan = KEYS.iter().fold(plan, |plan, (name, value)| plan.with(name, value));
+    let setup = Setup { mesh: Mesh::of(plan), mock };
+    for key in ["first", "second", "third"] {
+        setup.mesh.ask(0, &["SET", key, "1"]).expect("a reply");
+        let has_key = |object: &Vec<u8>| object.windows(key.len()).any(|bytes| bytes == key.as_bytes());
+        until("the bucket has the key", Duration::from_secs(60), || setup.mock.state().objects.values().any(has_key));
+    }
+    {
+        let state = setup.mock.state();
+        assert_eq!((state.overwrites, state.uploaded_bytes), (0, state.objects.values().map(Vec::len).sum()));
+    }
+    assert_eq!(
+        setup.keyval(&["restore", "--over", "--to", "latest", "--match", "third", "s3://bucket"], &KEYS),
+        Ok(())
+    );
+}

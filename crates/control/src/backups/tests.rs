@@ -269,6 +269,16 @@ fn a_backup_from_a_clock_that_was_far_ahead_does_not_stop_the_schedule() {
 }
 
 #[test]
+fn a_backup_follows_at_once_when_a_fast_clock_is_corrected() {
+    let mut mesh = TestMesh::with("1h");
+    mesh.pass(2 * HOUR);
+    mesh.finish(Ok(()));
+    mesh.now.wall_ms -= 10 * MINUTE;
+    mesh.pass(MINUTE);
+    assert_eq!(mesh.times().len(), 2);
+}
+
+#[test]
 fn a_retry_under_a_sparser_schedule_is_named_after_the_last_backup() {
     let mut mesh = TestMesh::at_level(FeatureLevel::HIGHEST, [None, None, plan("1h")]);
     for result in [Ok(()), Err("the disk is full")] {

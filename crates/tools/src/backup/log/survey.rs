@@ -89,6 +89,8 @@ pub struct Survey {
     pub damage: Vec<Damage>,
     /// By how much the clock was set back at the end of the span that has the time.
     pub set_back_ms: u64,
+    /// Whether an earlier span has the time too.
+    pub is_repeated: bool,
     /// The last write of each range at [`Self::last_complete`].
     pub stamps: Vec<Stamp>,
 }
@@ -119,6 +121,7 @@ impl Survey {
             points: cuts_in_order(&segments, limit_ms),
             next_ms: later.map(|point| point.wall_ms).min(),
             damage: find_damage(store, backups, names, &segments),
+            is_repeated: spans.iter().filter(|span| (span.from_ms..=span.to_ms).contains(&limit_ms)).count() > 1,
             ..Self::default()
         };
         if let Some([span, next, ..]) = wanted_span.map(|index| &spans[index..]) {

@@ -216,6 +216,24 @@ fn the_log_or_backup_of_a_later_release_is_not_called_damaged() {
 }
 
 #[test]
+fn cuts_keep_their_order_when_the_clock_is_set_back() {
+    let mut log = Log::new();
+    log.add(800, &[writes(21, 22), cut(801), writes(22, 23), cut(802), writes(23, 24), cut(204)]);
+    log.add(803, &[writes(24, 25), cut(205), writes(25, 26), cut(206)]);
+    log.back_up(23, 802_500);
+    for (second, keys) in [(None, "26"), (Some(205), "25"), (Some(204), "24"), (Some(102), "3")] {
+        assert_eq!(log.keys_at(second).as_deref(), Ok(keys), "{second:?}");
+    }
+    assert_eq!(log.inspect().0[2..], [(801_000, 802_000), (204_000, 206_000)]);
+
+    let mut log = Log::new();
+    log.add(203, &[writes(21, 22), cut(150)]);
+    assert!(log.keys_at(Some(120)).is_err());
+    log.add(204, &[writes(22, 23), cut(90)]);
+    assert!(log.keys_at(Some(150)).is_err() && log.keys_at(None).as_deref() == Ok("23"));
+}
+
+#[test]
 fn the_mesh_is_not_guessed() {
     let log = Log::new();
     let other = log.folder.path().join("other");

@@ -294,6 +294,9 @@ impl<'a> Search<'a> {
         if matches!(self.wanted, Wanted::Before(_)) {
             remarks.extend(incomplete_after(survey, data_ms).map(|point| describe_incomplete(point, data_ms)));
         }
+        if survey.is_repeated {
+            remarks.push("the clock was set back, and showed this time twice; the data is of the second time".into());
+        }
         let last = self.backups.iter().rfind(|backup| backup.time_ms <= data_ms);
         remarks.extend(last.and_then(|backup| backup.manifest.holds.as_ref()?.shortfall()));
         remarks

@@ -172,3 +172,21 @@ fn the_last_backup_of_each_hour_day_and_week_is_kept_in_the_time_zone() {
     // A day ends at 15:00 UTC there.
     assert_eq!(minutes_ago, [0, 30, 21 * 60 + 30, 45 * 60 + 30, (6 * 24 + 21) * 60 + 30]);
 }
+
+#[test]
+fn backups_keep_their_order_and_get_new_names_when_the_clock_is_set_back() {
+    let folder = tempfile::tempdir().unwrap();
+    let parent = folder.path();
+    for (second, keys) in [(10, 100), (700, 101), (701, 102)] {
+        sized(parent, second, keys);
+    }
+    let entries = catalog::in_folder(parent).unwrap();
+    assert_eq!(name::choose(MESH, 700_000, &entries), name::of(MESH, 701_000));
+    assert_eq!(name::choose(MESH, 10_000, &entries), name::of(MESH, 11_000));
+    let (name, mut manifest) = sized(parent, 100, 103);
+    add_history(&mut manifest, &name, &entries, &parent.join(&name)).unwrap();
+    assert_eq!(stored_keys(parent), [100, 101, 102, 103]);
+    assert_eq!(name::choose(MESH, 701_000, &catalog::in_folder(parent).unwrap()), name::of(MESH, 702_000));
+    take_and_prune(parent, 101, 104);
+    assert_eq!(stored_keys(parent), [104]);
+}
