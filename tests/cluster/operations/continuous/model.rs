@@ -113,7 +113,11 @@ impl Application {
         let read = TYPES[key.type_index].read;
         let lines = [&format!("SELECT {}", key.database), "MULTI", read, &line, read, "EXEC"];
         let lines = lines.map(|line| line.replacen(" K", &format!(" {}", key.name()), 1));
-        let replies = send(&mut self.client, &lines);
+        let mut replies = Vec::new();
+        until("the transaction is applied", PATIENCE, || {
+            replies = send(&mut self.client, &lines);
+            !matches!(replies.last(), Some(Reply::Error(why)) if why.starts_with("TRYAGAIN"))
+        });
         let Some(Reply::Array(replies)) = replies.last() else { panic!("{lines:?}: {replies:?}") };
         let before = key.items(&replies[0]);
         let after = key.items(&replies[2]);
@@ -262,7 +266,7 @@ impl Episode {
 fn run_episode(seed: u64) -> Vec<Option<i32>> {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let is_fast = random.gen_bool(0.5);
-    let plan = small(if random.gen_bool(0.2) { 3 } else { 1 }).with("KEYVAL__FAILURE_TIMEOUT", "10s");
+    let plan = small(if random.gen_bool(0.2) { 3 } else { 1 });
     let host = Host::start(plan, if random.gen_bool(0.5) { "3s" } else { "@yearly" }, if is_fast { 600 } else { 0 });
     let mut application = Application {
         client: connect(host.at()),

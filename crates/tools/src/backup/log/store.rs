@@ -263,11 +263,11 @@ impl Store {
 
     fn write_all(&self, chunks: &Receiver<Chunk>, unstored: &AtomicUsize, as_of_ms: &AtomicU64) -> Result<(), Failure> {
         let mut unfinished = Vec::new();
-        for chunk in chunks {
+        for (index, chunk) in chunks.iter().enumerate() {
             match &self.backend {
                 Backend::Folder(folder) => {
                     let path = folder.join(chunk.name.to_string());
-                    append_to_file(&path, &chunk).map_err(|error| FolderError::Io { path, error })?;
+                    append_to_file(&path, &chunk, index == 0).map_err(|error| FolderError::Io { path, error })?;
                     if as_of_ms.swap(chunk.as_of_ms, Ordering::Relaxed) != chunk.as_of_ms {
                         // The log works without its end, so a directory may forbid overwriting.
                         let _ = write_end(folder, &chunk);
@@ -294,10 +294,12 @@ fn write_end(folder: &std::path::Path, chunk: &Chunk) -> io::Result<()> {
     folder::private().open(folder.join(END_FILE))?.write_all_at(&end.encode(), 0)
 }
 
-fn append_to_file(path: &std::path::Path, chunk: &Chunk) -> io::Result<()> {
+/// Only the first chunk creates the directory. If that has gone later, so have the earlier segments,
+/// and the log must begin again.
+fn append_to_file(path: &std::path::Path, chunk: &Chunk, is_first: bool) -> io::Result<()> {
     let parent = path.parent().expect("a segment is in a folder");
     let is_new = chunk.offset == 0;
-    if is_new {
+    if is_first {
         DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
     }
     let file = folder::private().create(is_new).open(path)?;

@@ -227,10 +227,9 @@ fn cuts_keep_their_order_when_the_clock_is_set_back() {
     assert_eq!(log.inspect().0[2..], [(801_000, 802_000), (204_000, 206_000)]);
 
     let mut log = Log::new();
-    log.add(203, &[writes(21, 22), cut(150)]);
-    assert!(log.keys_at(Some(120)).is_err());
-    log.add(204, &[writes(22, 23), cut(90)]);
-    assert!(log.keys_at(Some(150)).is_err() && log.keys_at(None).as_deref() == Ok("23"));
+    log.add(203, &[cut(205), cut(209), cut(213), writes(21, 22), cut(206)]);
+    assert!(log.keys_at(Some(202)).unwrap_err().contains("set back by 7s"));
+    assert_eq!(log.keys_at(None).as_deref(), Ok("22"));
 }
 
 #[test]

@@ -367,8 +367,11 @@ impl World {
         if !accepts_gaps || self.damage.is_empty() {
             assert!(Some(time_ms) >= best_ms.min(Some(wanted_ms)), "{context}: restored {time_ms}, not {best_ms:?}");
         }
-        let is_cut_before = snapshot.folder.is_none() && matches!(wanted, Wanted::Before(..u64::MAX));
-        if !accepts_gaps && (is_cut_before || matches!(wanted, Wanted::At(_))) {
+        if !accepts_gaps && snapshot.folder.is_none() && matches!(wanted, Wanted::Before(..u64::MAX)) {
+            // The next cut may have begun before the time, and ended after it.
+            assert!(time_ms + MAX_CUT_INTERVAL_MS + 400 >= wanted_ms, "{context}: restored {time_ms}");
+        }
+        if !accepts_gaps && matches!(wanted, Wanted::At(_)) {
             assert!(time_ms + MAX_CUT_INTERVAL_MS >= wanted_ms, "{context}: restored {time_ms}");
         }
         true
