@@ -23,6 +23,7 @@ fn the_manifest_keeps_its_released_bytes() {
         libraries: Libraries::default(),
         state: None,
         holds: None,
+        follows_ms: Vec::new(),
         checksum: None,
         length: 90,
         sum: Sum { keys: 2, bytes: 30, digest: 255 },
