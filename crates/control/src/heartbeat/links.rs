@@ -2,7 +2,7 @@
 //!
 //! Any node forwards commands to any head, so every link matters, also one between nodes that share no chain and exchange no heartbeats.
 //! Such nodes probe each other. A node lists each broken link among the health problems in its heartbeats. From those, the commander
-//! moves heads away from the link (`ownership::broken_links`), and the status of every node names it.
+//! moves heads away from the link (`ownership::avoidance`), and the status of every node names it.
 
 use keyval_messages::node::{HealthProblem, LivenessMessage};
 use keyval_messages::ownership::MemberState;

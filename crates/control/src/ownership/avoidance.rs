@@ -48,6 +48,15 @@ impl Avoidance {
         degree(&self.poor, node) > 0
     }
 
+    pub fn has_poor_links(&self) -> bool {
+        !self.poor.is_empty()
+    }
+
+    /// Whether the node should head no range.
+    pub fn is_unreliable(&self, node: NodeId) -> bool {
+        self.unreliable.contains(&node)
+    }
+
     /// Changes each range's planned replicas so that they reach each other, and puts the best head first.
     pub fn apply(&self, plan: &mut [Vec<NodeId>], dictionary: &Dictionary, drones: &BTreeSet<NodeId>) {
         if *self == Self::default() {

@@ -94,7 +94,7 @@ impl HeadSharing {
         // Each of these cases has its own moves, which must not wait.
         let has_newcomer = plan.has_underused_drone(dictionary, |node| !self.is_absent(node));
         let has_restart = plan.eligible().iter().any(|drone| plan.is_restarting(drone.node));
-        if has_newcomer || has_restart || dictionary.is_spreading_urgently() || !plan.broken_links.0.is_empty() {
+        if has_newcomer || has_restart || dictionary.is_spreading_urgently() || plan.avoidance.has_poor_links() {
             return None;
         }
         let sharded = dictionary.sharded_ranges();
@@ -140,6 +140,7 @@ impl HeadSharing {
             let head = chain.holders[0].node;
             let target = plan.of_shard(id);
             let mut nodes = if self.names_absent(target) { vec![head] } else { target.to_vec() };
+            nodes.retain(|node| *node == head || !plan.avoidance.is_unreliable(*node));
             nodes.sort_by_key(|node| *node != head);
             if self.must_stay_whole(plan, id, chain) {
                 nodes.sort_by_key(|node| room.get(node).is_none_or(|room| *room < ranges.len()));
