@@ -61,23 +61,23 @@ fn one_selector_must_allow_both_the_command_and_the_keys_of_its_index() {
 }
 
 #[test]
-fn skipping_the_initial_scan_is_refused_if_there_are_keys_to_skip() {
+fn keys_that_the_initial_scan_was_to_skip_are_never_deleted() {
     let mesh = single_node();
     let mut client = connect(&mesh, 0);
     let create = "FT.CREATE n PREFIX 1 n: SKIPINITIALSCAN SCHEMA t TEXT";
-    expect(&mut client, &[("HSET n:old t x", "1")]);
-    let refusal = ask(&mut client, create);
-    assert!(refusal.starts_with("-ERR SKIPINITIALSCAN cannot skip"), "{refusal}");
     expect(
         &mut client,
         &[
-            ("FT._LIST", "[]"),
-            ("FT.CREATE n PREFIX 1 n: ASYNC SCHEMA t TEXT", "OK"),
-            ("FT.ALTER n SKIPINITIALSCAN SCHEMA ADD u TEXT", &refusal),
-            ("FT.DROPINDEX n", "OK"),
-            ("UNLINK n:old", "1"),
+            ("HSET n:old t x", "1"),
+            (create, "OK"),
+            ("HSET n:new t y", "1"),
+            ("FT.ALTER n SKIPINITIALSCAN SCHEMA ADD u TEXT", "OK"),
+            ("FT.SEARCH n y NOCONTENT", "[1 n:new]"),
         ],
     );
+    let refusal = ask(&mut client, "FT.DROPINDEX n DD");
+    assert!(refusal.starts_with("-ERR DD would also delete"), "{refusal}");
+    expect(&mut client, &[("FT.DROPINDEX n", "OK"), ("UNLINK n:old n:new", "2")]);
 
     // With nothing to skip, the option takes nothing away.
     expect(&mut client, &[(create, "OK"), ("HSET n:new t x", "1"), ("FT.DROPINDEX n DD", "OK"), ("DBSIZE", "0")]);

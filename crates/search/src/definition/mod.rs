@@ -103,11 +103,6 @@ impl Definition {
         altered.checked()
     }
 
-    /// Whether these arguments of [`Definition::alter`] have `SKIPINITIALSCAN`.
-    pub fn alteration_skips_scan(arguments: &[Bytes]) -> bool {
-        Arguments(arguments).eat(SKIP_INITIAL_SCAN)
-    }
-
     /// Refuses a definition whose canonical form is too long, or means something else, as it can
     /// if fields are named like keywords.
     fn checked(self) -> Result<Self> {

@@ -102,9 +102,6 @@ impl Searcher {
             Command::Alter { index, arguments } => {
                 let index = self.open(index, KeyAccess::READ, Error::UnknownIndex).await?;
                 let altered = index.definition.alter(arguments, &is_valid_path).map_err(|error| refusal(&error))?;
-                if Definition::alteration_skips_scan(arguments) {
-                    self.check_nothing_to_skip(&index).await?;
-                }
                 IndexEdit::Alter(index.stored.id, altered.to_arguments())
             }
             Command::Drop { index, delete_documents } => {
@@ -167,35 +164,22 @@ impl Searcher {
         definitions::commit(&self.node, self.database, IndexEdit::Create(canonical.clone())).await?;
         // The tools send canonical arguments, to copy an index whose keys may arrive later.
         if definition.skips_initial_scan() && arguments != canonical {
-            self.resolve_skip(&definition).await?;
+            // The index is usable whatever happens here. If it keeps the option, it only refuses `DD`.
+            let _ = self.drop_needless_skip(&definition).await;
         }
         Ok(Reply::ok())
     }
 
-    /// Drops a new index with `SKIPINITIALSCAN` again if it has documents to skip. Otherwise takes the option away, so that
+    /// Takes `SKIPINITIALSCAN` away from a new index that has no documents to skip, so that
     /// `FT.DROPINDEX DD` can delete the later ones.
-    async fn resolve_skip(&self, created: &Definition) -> Result<(), Reply> {
+    async fn drop_needless_skip(&self, created: &Definition) -> Result<(), Reply> {
         let index = self.find(created.name(), KeyAccess::READ)?;
         let Some(index) = index.filter(|index| *index.definition == *created) else { return Ok(()) };
-        if let Err(error) = self.check_nothing_to_skip(&index).await {
-            definitions::commit(&self.node, self.database, IndexEdit::Drop(index.stored.id)).await?;
-            return Err(error);
+        if self.first_keys(&index, 1).await?.is_empty() {
+            let edit = IndexEdit::Alter(index.stored.id, created.with_initial_scan().to_arguments());
+            definitions::commit(&self.node, self.database, edit).await?;
         }
-        let edit = IndexEdit::Alter(index.stored.id, created.with_initial_scan().to_arguments());
-        // The index is usable whatever happens here. If it keeps the option, it only refuses `DD`.
-        let _ = definitions::commit(&self.node, self.database, edit).await;
         Ok(())
-    }
-
-    /// An index is a function of the keys, and nothing tells those that were written before it from later ones.
-    async fn check_nothing_to_skip(&self, index: &OpenIndex) -> Result<(), Reply> {
-        if self.first_keys(index, 1).await?.is_empty() {
-            return Ok(());
-        }
-        Err(Reply::error(
-            "ERR SKIPINITIALSCAN cannot skip the keys that the index would cover; \
-            leave it out to index them, or choose a prefix that has no keys",
-        ))
     }
 
     async fn list(&self) -> Result<Reply, Reply> {
