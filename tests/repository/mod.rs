@@ -2,5 +2,6 @@
 
 mod actor_layers;
 mod docs;
+mod exports;
 mod released_paths;
 mod tidy;

@@ -96,11 +96,12 @@ pub mod chronicle {
 pub mod dictionary {
     use std::sync::Arc;
 
+    use keyval_keymap::KeyMap;
     use keyval_messages::events::Event;
     use keyval_messages::ownership::{
         Applied, Cause, Chain, Command, Member, MeshSettings, NodeDescriptor, PlacementOverrides,
     };
-    use keyval_types::{Epoch, FeatureLevel, Incarnation, MeshId, NodeId, RangeId};
+    use keyval_types::{Database, Epoch, FeatureLevel, Incarnation, MeshId, NodeId, RangeId};
     use keyval_wire::legacy;
 
     use crate::dictionary::{
@@ -162,6 +163,19 @@ pub mod dictionary {
         #[deprecated(note = "use `jump_for_take_over`")]
         pub fn leap(&mut self) {
             self.jump_for_take_over()
+        }
+
+        /// The ranges that database 0 would use with the other value of `databases.pin_zero`.
+        #[deprecated(note = "use `key_map`")]
+        pub fn unused_by_zero(&self) -> KeyMap {
+            KeyMap::of_database(Database::ZERO, self.sharded_ranges(), !self.settings.pin_zero)
+        }
+
+        /// Whether a drone that is full may get room by spreading.
+        #[deprecated(note = "the stores decide that themselves")]
+        #[doc(hidden)]
+        pub fn will_make_room(&self) -> bool {
+            crate::spread::Prospect::of(self).is_some()
         }
 
         #[deprecated(note = "use `draining_nodes`")]

@@ -17,6 +17,7 @@ use crate::values::stream::NodeLimits;
 
 mod collections;
 mod databases;
+mod deprecated;
 mod editor;
 mod lookups;
 mod messages;
