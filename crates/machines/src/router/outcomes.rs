@@ -154,7 +154,7 @@ impl Router {
         let lost = self.sent.iter().filter_map(|(id, sent)| {
             let Destination::There(node, incarnation) = sent.to else { return None };
             let is_lost = is_head_lost(dictionary, (node, incarnation), self.ranges_of(sent))
-                || sent.raw.as_ref().is_some_and(|message| self.is_outdated(message));
+                || sent.raw.as_ref().is_some_and(|message| self.is_outdated(message, node));
             is_lost.then_some((*id, node))
         });
         for (id, node) in lost.collect::<Vec<_>>() {

@@ -270,10 +270,14 @@ impl Router {
 
     /// Whether a message to another node is not worth waiting for under the current dictionary. If the
     /// shard's chain has changed, reads should follow it at once, and no tail will reply (guard G33).
-    pub(super) fn is_outdated(&self, message: &RawMessage) -> bool {
+    /// Numbered writes follow a new head, because the link to the old one may be the reason for it.
+    pub(super) fn is_outdated(&self, message: &RawMessage, to: NodeId) -> bool {
         let list = &message.lists[0];
-        let has_changed = self.chain(list.shard).is_none_or(|chain| chain.changed > list.dictionary.version);
-        has_changed && (!list.writes || message.numbering.is_some_and(|numbering| numbering.is_from_tail))
+        let chain = self.chain(list.shard);
+        let has_changed = chain.is_none_or(|chain| chain.changed > list.dictionary.version);
+        let has_new_head = chain.and_then(|chain| chain.head()).is_some_and(|head| head.node != to);
+        let is_resent = message.numbering.is_some_and(|numbering| numbering.is_from_tail || has_new_head);
+        has_changed && (!list.writes || is_resent)
     }
 
     /// Handles a message whose replies will never come. Its writes get `error`, unless they can be resent.

@@ -367,7 +367,7 @@ impl World {
         if !accepts_gaps || self.damage.is_empty() {
             assert!(Some(time_ms) >= best_ms.min(Some(wanted_ms)), "{context}: restored {time_ms}, not {best_ms:?}");
         }
-        if !accepts_gaps && snapshot.folder.is_none() && matches!(wanted, Wanted::Before(..u64::MAX)) {
+        if !accepts_gaps && snapshot.folder.is_none() && matches!(wanted, Wanted::Before(ms) if ms < u64::MAX) {
             // The next cut may have begun before the time, and ended after it.
             assert!(time_ms + MAX_CUT_INTERVAL_MS + 400 >= wanted_ms, "{context}: restored {time_ms}");
         }
