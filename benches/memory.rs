@@ -9,7 +9,7 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::{Change, Value};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const RANGES: usize = 1_024;
 const KEY: usize = 16;

@@ -12,6 +12,7 @@ use keyval_storage::journal::{self, Journal};
 
 use crate::actors::archive::directory;
 use crate::actors::drained::{self, Wakeup};
+use crate::actors::memory_guard;
 use crate::actors::preflight;
 use crate::actors::rejoin;
 use crate::actors::runtime::environment::Environment;
@@ -44,10 +45,13 @@ pub(crate) fn run_with_all(mut settings: AllSettings) -> ExitCode {
     };
     abort_on_panic();
     allocator::disable_huge_pages();
-    allocator::spawn_memory_releaser().expect("a thread can be spawned at startup");
+    if let Err(error) = allocator::spawn_memory_releaser() {
+        tracing::warn!("an idle node will keep its free memory: {error}");
+    }
     let system = System::new();
     let socket_file = resources.listeners.socket.as_ref().map(|socket| socket.file.clone());
     let node = system.block_on(async { Supervisor::launch(resources) });
+    memory_guard::spawn(node.clone()).expect("a thread can be spawned at startup");
     let exit = system.run_with_code().map(Exit::from_code);
     // The process may end before the worker that listens has dropped anything.
     drop(socket_file);

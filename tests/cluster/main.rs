@@ -73,6 +73,7 @@ mod rejoin;
 mod releases;
 mod repair;
 mod reports;
+mod resident;
 mod returning_head;
 mod roster;
 mod ruler;

@@ -78,6 +78,8 @@ pub enum ServerAction {
     Compact(Vec<NodeId>),
     /// Stops this node as SIGTERM does. There is no reply.
     ShutDown,
+    /// Defragments this node's memory and releases its free pages, in the background.
+    PurgeMemory,
 }
 
 impl ServerAction {

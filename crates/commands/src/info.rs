@@ -202,7 +202,12 @@ fn memory(&Input { view, facts, database, .. }: &Input<'_>, text: &mut String) {
         "mem_clients_normal": facts.client_bytes,
         "mem_fragmentation_ratio": format_args!("{:.2}", facts.rss_bytes as f64 / facts.used_bytes.max(1) as f64),
         "mem_fragmentation_bytes": facts.rss_bytes.saturating_sub(facts.used_bytes),
-        "mem_allocator": "mimalloc",
+        "mem_allocator": "jemalloc",
+        "allocator_allocated": facts.allocated_bytes,
+        "allocator_active": facts.allocated_bytes + facts.fragmented_bytes,
+        "allocator_frag_ratio": format_args!("{:.2}", 1.0 + facts.fragmented_bytes as f64 / facts.allocated_bytes.max(1) as f64),
+        "allocator_frag_bytes": facts.fragmented_bytes,
+        "active_defrag_running": u8::from(facts.is_defragmenting),
     );
     memory_rules(view, text);
 }

@@ -44,8 +44,8 @@ fn host(facts: &NodeStats) -> Option<String> {
 fn overhead(facts: &NodeStats) -> Option<String> {
     let unexplained = facts.rss_bytes.saturating_sub(facts.used_bytes + facts.client_bytes);
     let cause = match facts.peak_bytes > facts.used_bytes + facts.used_bytes / 2 {
-        true => format!("The data took {} at its peak, and new keys will reuse that memory.", human(facts.peak_bytes)),
-        false => "It may be the archive's cache, scripts, or fragmentation, which a restart removes.".into(),
+        true => format!("The data took {} at its peak. MEMORY PURGE gives the rest back.", human(facts.peak_bytes)),
+        false => "It may be the archive's cache, scripts, or fragmentation, which MEMORY PURGE removes.".into(),
     };
     (unexplained > (2 * NOTABLE_BYTES).max(facts.used_bytes / 2))
         .then(|| format!("High resident memory: {} is neither data nor client buffers. {cause}", human(unexplained)))

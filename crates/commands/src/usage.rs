@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 
-use super::action::CommandOutcome;
+use super::action::{CommandOutcome, ServerAction};
 use super::help::{HELP, help};
 use super::memory_doctor::doctor;
 use super::spec::{DEFAULTS, Flags, Spec, Work, data_subcommand};
@@ -68,11 +68,10 @@ const MEMORY: &[Spec] = &[
         }),
         ..REPORT
     },
-    // Valkey gives these two replies unless its allocator is jemalloc.
     Spec {
         name: "memory|malloc-stats",
         flags: Flags::LOADING,
-        summary: "Replies that the allocator has no statistics. Use MEMORY STATS.",
+        summary: "Replies that it is not supported. Use INFO memory.",
         work: Work::Connection(|_, _, _| Reply::text("Stats not supported for the current allocator").into()),
         ..REPORT
     },
@@ -80,8 +79,8 @@ const MEMORY: &[Spec] = &[
         name: "memory|purge",
         flags: Flags::LOADING,
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-        summary: "Has no effect: the allocator returns unused memory by itself.",
-        work: Work::Connection(|_, _, _| Reply::ok().into()),
+        summary: "Starts to defragment this node's memory, and returns its free pages to the system.",
+        work: Work::Connection(|_, _, _| ServerAction::PurgeMemory.then(Reply::ok())),
         ..REPORT
     },
     Spec { name: "memory|help", since: "4.0.0", work: Work::Connection(|_, _, _| help(MEMORY)), ..HELP },

@@ -154,6 +154,14 @@ pub struct NodeStats {
     pub uptime_s: u64,
     /// The resident memory of the process.
     pub rss_bytes: u64,
+    /// All live allocations of the process, up to a second ago.
+    pub allocated_bytes: u64,
+    /// The free space in the pages that hold them.
+    pub fragmented_bytes: u64,
+    /// Whether the workers are moving the data to release that space.
+    pub is_defragmenting: bool,
+    /// How often a worker has moved all its data.
+    pub defragmentation_passes: u64,
     /// The approximate memory of keys, values and recent writes.
     pub used_bytes: u64,
     /// The approximate memory of keys and values.

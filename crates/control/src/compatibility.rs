@@ -335,6 +335,14 @@ pub const CHANGED_DEFAULTS: &[ChangedDefault] = &[
         effect: "With placement.spread = auto, the mesh spreads once most commands come through the cluster port. Work on \
                  several slots then costs more on the client port.",
     },
+    ChangedDefault {
+        release: Compatibility::V0_6,
+        subject: Subject::Parameter,
+        name: "activedefrag",
+        before: "no",
+        after: "yes",
+        effect: "Workers spend up to a tenth of their time on moving data, while a tenth of the memory is fragmented.",
+    },
 ];
 
 /// The parameters of `CONFIG SET`, with the mesh's old defaults for those that are not set.

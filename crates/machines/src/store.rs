@@ -27,6 +27,7 @@ pub(crate) mod search;
 mod shards;
 mod statistics;
 mod tail_replies;
+pub mod upkeep;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,6 +82,8 @@ pub struct Store {
     pub(crate) shared: StoreContext,
     /// An equal share of the node's own limits for each worker, without overrides by `CONFIG SET`.
     limits: Limits,
+    /// The memory limit of the node's container, in bytes.
+    container_limit: Option<usize>,
     /// This store's part in keeping nodes within their memory limits.
     evictor: Evictor,
     /// The ranges that the current input has affected. Their shards are settled at the end of the step.
@@ -216,6 +219,7 @@ impl Store {
             adoption: None,
             shared: StoreContext::new(&config, limits),
             limits,
+            container_limit: None,
             evictor: Evictor::new(&config),
             touched: Vec::new(),
             pending_loads: PendingLoads::default(),

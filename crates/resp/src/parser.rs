@@ -17,6 +17,9 @@ const BATCH_ARGUMENTS: usize = 1024;
 /// A batch is copied out only if it spans at most this many bytes. From the first larger one on, arguments stay in the input.
 const MAX_BATCH_BYTES: usize = 128 * BATCH_ARGUMENTS;
 
+/// A longer command fills most of its input buffer, so its arguments share that.
+const MAX_COPIED_COMMAND_BYTES: usize = 64 << 10;
+
 /// Reads the commands of one connection. It keeps its position in an incomplete command, so that no byte is parsed twice.
 #[derive(Clone, Debug)]
 pub struct Parser {
@@ -270,7 +273,14 @@ impl Parser {
     }
 
     fn take(&mut self, input: &mut BytesMut) -> CommandArgsVec {
-        let whole = input.split_to(self.offset).freeze();
+        // An argument that waits somewhere must keep no more alive than its own command.
+        let whole = if self.offset <= MAX_COPIED_COMMAND_BYTES {
+            let copy = Bytes::copy_from_slice(&input[..self.offset]);
+            input.advance(self.offset);
+            copy
+        } else {
+            input.split_to(self.offset).freeze()
+        };
         let mut arguments = CommandArgsVec::from(std::mem::take(&mut self.copied));
         arguments.extend(self.arguments.drain(..).map(|argument| whole.slice(argument)));
         self.reset();

@@ -108,6 +108,11 @@ pub struct MemoryWarning {
 }
 
 impl AllSettings {
+    /// The bytes of its container's memory limit that this node may take. None without such a limit.
+    pub fn container_share(&self) -> Option<usize> {
+        self.container.as_ref().map(Container::share)
+    }
+
     /// A line for the log with the values that were derived from the container's limit, if any were.
     pub fn derived_limits(&self) -> Option<String> {
         let container = self.container.as_ref().filter(|container| !container.derived.is_empty())?;

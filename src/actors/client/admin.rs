@@ -114,6 +114,22 @@ fn answer(node: &Arc<Node>, arguments: &[Bytes]) -> Answer {
     }
 }
 
+fn resident_memory_problem(node: &Node) -> Option<keyval_messages::status::Problem> {
+    let verdict = node.resident.verdict();
+    let limit = node.settings.container_share().filter(|_| verdict.is_tight)?;
+    let [resident, limit, fragmented] = [verdict.resident, limit, verdict.usage.fragmented].map(|bytes| bytes >> 20);
+    Some(keyval_messages::status::Problem {
+        code: "memory-overcommitted".into(),
+        grave: false,
+        what: format!(
+            "{} takes {resident} MiB of its container's {limit} MiB, of which {fragmented} MiB are fragmented",
+            node.me.name
+        ),
+        doing: "It frees what it can, and evicts keys or refuses writes rather than grow. Give it more memory, or add a drone."
+            .into(),
+    })
+}
+
 /// Calls `read` with this node's view of the mesh.
 pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
     let published = node.observed();
@@ -134,6 +150,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
         what: warning.what,
         doing: warning.advice,
     }));
+    node_problems.extend(resident_memory_problem(node));
     read(&mesh::View {
         now: node.now(),
         me: &node.me,

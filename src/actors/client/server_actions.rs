@@ -41,6 +41,7 @@ pub fn start(node: &Arc<Node>, action: ServerAction) -> Option<Pending> {
             }
         }
         ServerAction::Compact(targets) => compact(node, targets),
+        ServerAction::PurgeMemory => node.resident.request_purge(),
         ServerAction::ShutDown => {
             node.server.shutdown_requested.notify_one();
             // `SHUTDOWN` never replies. The connection closes when the process exits.

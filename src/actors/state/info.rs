@@ -21,9 +21,14 @@ pub fn facts(node: &Node) -> NodeStats {
     let (hits, misses) = node.activity.lookups();
     let (process, server) = (process_usage(), &node.server);
     let sum = |counter: fn(&WorkerStats) -> &AtomicU64| node.sum(counter);
+    let allocator = node.resident.verdict().usage;
     NodeStats {
         uptime_s: node.now().instant.since(node.started).as_secs(),
         rss_bytes: process.rss_bytes,
+        allocated_bytes: allocator.allocated as u64,
+        fragmented_bytes: allocator.fragmented as u64,
+        is_defragmenting: node.resident.is_defragmenting(),
+        defragmentation_passes: node.resident.completed_passes.load(Relaxed),
         cpu_user_s: process.user_s,
         cpu_system_s: process.system_s,
         clients: node.clients.count() as u64,
@@ -53,7 +58,7 @@ pub fn facts(node: &Node) -> NodeStats {
         keys: sum(|stats| &stats.keys),
         expiring: sum(|stats| &stats.expiring),
         by_database: std::array::from_fn(|number| keys_of_database(node, number)),
-        used_bytes: sum(|stats| &stats.bytes),
+        used_bytes: used_bytes(node, allocator.allocated as u64),
         dataset_bytes: sum(|stats| &stats.dataset),
         held_bytes: sum(|stats| &stats.held),
         held_keys: sum(|stats| &stats.held_keys),
@@ -113,6 +118,12 @@ pub static SYSTEM_BYTES: LazyLock<u64> = LazyLock::new(|| {
         text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
     kib.unwrap_or(0) << 10
 });
+
+/// The memory of the data and the backlogs. They share long values, so their sum can exceed all allocations.
+fn used_bytes(node: &Node, allocated: u64) -> u64 {
+    let sum = node.sum(|stats| &stats.bytes);
+    if allocated == 0 { sum } else { sum.min(allocated.max(node.sum(|stats| &stats.dataset))) }
+}
 
 fn keys_of_database(node: &Node, number: usize) -> (u64, u64) {
     let counters = node.stats.iter().map(|stats| &stats.by_database[number]);

@@ -35,6 +35,7 @@ pub mod other_meshes;
 pub mod outbox;
 pub mod pubsub;
 pub mod pushes;
+pub mod resident;
 pub mod scripts;
 pub mod search_cache;
 pub mod secrets;

@@ -15,6 +15,9 @@ use crate::actors::runtime::sync::lock;
 /// The marker stored in `PushQueue::bytes` once the queue has exceeded its limit.
 const OVERFLOWED: usize = usize::MAX;
 
+/// A message also keeps the rest of its `PUBLISH` command alive, and a reference count.
+const COMMAND_BYTES: usize = 64;
+
 /// Tells a session that its queue is no longer empty, or has overflowed.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
@@ -100,7 +103,7 @@ impl PushQueue {
 
 fn size(push: &Push) -> usize {
     let contents = match push {
-        Push::Message(publication, _) => publication.channel.len() + publication.message.len(),
+        Push::Message(publication, _) => COMMAND_BYTES + publication.channel.len() + publication.message.len(),
         Push::Monitor(line) => line.len(),
         Push::Subscription { name, .. } => name.as_ref().map_or(0, Bytes::len),
         Push::Invalidate(keys) | Push::Redirected(keys) => {

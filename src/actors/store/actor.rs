@@ -90,6 +90,7 @@ impl Handler<HealthCheck> for Store {
     fn handle(&mut self, _: HealthCheck, _context: &mut Context<Self>) {
         self.shared.count_if_due();
         self.shared.trim_flushed();
+        self.shared.tend_memory();
         self.shared.publish_activity();
         offer(&self.node.actors().health_reports, Healthy { worker: self.worker });
     }

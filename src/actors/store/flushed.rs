@@ -46,7 +46,8 @@ impl Worker {
         let node = &self.node;
         let own = node.stats[self.number].flushed_bytes.load(Ordering::Relaxed);
         let used = node.sum(|stats| &stats.held) + node.sum(|stats| &stats.flushed_bytes) - own;
-        self.limit_flushed(node.settings.keep_flushed(), memory_limit(node).saturating_sub(used));
+        let room = if node.resident.verdict().is_tight { 0 } else { memory_limit(node).saturating_sub(used) };
+        self.limit_flushed(node.settings.keep_flushed(), room);
         self.count_flushes();
     }
 

@@ -12,5 +12,6 @@ mod lag;
 pub mod large_keys;
 pub mod meter;
 mod script_jobs;
+mod upkeep;
 pub mod waiting;
 pub mod worker;

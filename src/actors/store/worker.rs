@@ -80,6 +80,8 @@ pub struct Worker {
     pub(super) lags: RefCell<Lags>,
     /// The version of the node's list of large values in transit that was last passed to the state machine.
     transfers_version: Cell<u64>,
+    /// The number of the last pass of defragmentation that this worker has begun or skipped.
+    pub(super) defragmentation_pass: Cell<u64>,
 }
 
 /// Lets the store actor's `Driver` step the store state machine that it shares with the other actors of its thread.
@@ -123,6 +125,9 @@ impl Worker {
         keyval_machines::search::set_query_memory(&mut store, node.clients.buffers.queries.clone());
         store.set_listeners(node.pubsub.clone(), node.pubsub.has_trackers.clone());
         store.tally().enable(node.pubsub.has_monitors.clone());
+        if let Some(bytes) = node.settings.container_share() {
+            keyval_machines::store::upkeep::set_container_limit(&mut store, bytes);
+        }
         let config = store_config(node, number);
         let worker = Rc::new(Self {
             number,
@@ -142,6 +147,7 @@ impl Worker {
             command_ids: CommandIds::default(),
             lags: RefCell::default(),
             transfers_version: Cell::new(0),
+            defragmentation_pass: Cell::new(0),
         });
         WORKERS.with_borrow_mut(|workers| {
             workers.retain(|_, worker| worker.strong_count() > 0);

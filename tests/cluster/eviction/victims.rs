@@ -1,5 +1,7 @@
 //! A full node evicts the best candidates among all keys that it holds, whichever node heads them.
 
+use std::time::{Duration, Instant};
+
 use super::{
     MAX, PATIENCE, POLL, assert_replicas_agree, count_existing, empty, integer, plan, set, set_policy, start,
     until_keys_are_old, until_usage, values_in, write_until_refused, write_values,
@@ -105,4 +107,27 @@ fn no_write_is_refused_while_another_head_has_expiring_keys() {
 #[ignore = "slow: make test-long"]
 fn no_volatile_policy_refuses_a_write_while_another_head_has_expiring_keys() {
     assert_writes_are_refused_only_without_expiring_keys(&VOLATILE, 64 << 20);
+}
+
+#[test]
+fn a_new_head_spares_the_keys_that_were_read_at_the_old_one() {
+    const HOT: usize = 100;
+    let mesh = start(plan(3, 2, MAX, "allkeys-lru").with_spread("never"));
+    let [head, tail] = mesh.holders(0, "hot:0")[..] else { panic!("there are two copies") };
+    let client = &mut connect(&mesh, tail);
+    write_values(client, "hot:", 0..HOT, "");
+    until_keys_are_old(client);
+    write_values(client, "cold:", 0..values_in(80, MAX), "");
+    until_keys_are_old(client);
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(4) {
+        write_all(client, (0..HOT).map(|number| format!("STRLEN hot:{number}")));
+    }
+
+    mesh.kill(head);
+    until_every(POLL, "the tail has become the head", PATIENCE, || mesh.holders(tail, "hot:0").first() == Some(&tail));
+    write_values(client, "new:", 0..values_in(40, MAX), "");
+    until_every(POLL, "cold keys are evicted", PATIENCE, || count_existing(client, "cold:", 0..HOT) < HOT);
+    let survivors = count_existing(client, "hot:", 0..HOT);
+    assert!(survivors >= HOT * 9 / 10, "{survivors} of {HOT} hot keys are left");
 }

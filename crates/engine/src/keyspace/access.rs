@@ -2,7 +2,7 @@
 //!
 //! Three bytes hold the time of the last use in seconds, which wraps after 194 days. One byte is a logarithmic counter (Morris,
 //! 1978): the higher it is, the less likely a use increments it, and it decays by one for each minute without use. Each replica
-//! tracks only the uses that it sees. This data is not replicated and is in no digest.
+//! tracks the uses that it sees, and a sample of the others' reads. This data is in no digest.
 
 /// The LFU counter of a new key. It is above zero so that new keys are not evicted first.
 const INITIAL_COUNT: u8 = 5;

@@ -5,6 +5,7 @@
 
 use super::order::{Hash, partition_point};
 use super::page::Page;
+use super::relocation::Mover;
 use keyval_types::prefetch;
 
 /// A branch with more pages is split.
@@ -44,6 +45,12 @@ impl Branch {
     pub fn memory(&self) -> usize {
         let Self { lows, page_expiries, pages, .. } = self;
         (lows.capacity() + page_expiries.capacity()) * size_of::<u64>() + pages.capacity() * size_of::<Page>()
+    }
+
+    pub fn relocate_lists(&mut self, mover: &mut Mover) {
+        mover.vector(&mut self.lows);
+        mover.vector(&mut self.page_expiries);
+        mover.vector(&mut self.pages);
     }
 
     /// The index of the page that holds this key, or into which it would be inserted.

@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::page::capacity;
+use super::relocation::Mover;
 
 /// The estimated extra memory of each separately allocated key or value: the bookkeeping of the allocator and of a shared [`Bytes`].
 const OVERHEAD_BYTES: usize = 2 * size_of::<Bytes>();
@@ -72,6 +73,11 @@ impl External {
         own.copy_from_slice(new);
         *bytes = own.freeze();
         true
+    }
+
+    pub fn relocate(&mut self, mover: &mut Mover) {
+        mover.vector(&mut self.items);
+        self.items.iter_mut().for_each(|item| mover.bytes(item));
     }
 
     pub fn remove(&mut self, index: u16) {

@@ -33,10 +33,12 @@ mod ledger;
 mod order;
 mod page;
 mod prefetch;
+mod read_samples;
 pub mod readers;
 mod receipts;
 mod record;
 mod records;
+mod relocation;
 mod scan;
 pub mod updates;
 
@@ -53,7 +55,10 @@ pub use ledger::Ledger;
 use order::Hash;
 use page::Page;
 pub use prefetch::{Hint, KeyPrefetch};
+use read_samples::ReadSampler;
+pub use read_samples::{FULL_SAMPLING_RATE, ReadSample};
 pub use records::{RecordKey, Records};
+pub use relocation::{Mover, RelocationCursor};
 pub use scan::{KeyChunk, Sample, ScanStep};
 
 /// The width of a scan cursor within a range. Together with a range number it fits the 53 bits of a JavaScript integer.
@@ -88,6 +93,7 @@ pub struct Keyspace {
     hash: Hash,
     /// The elements of large collections.
     large: LargeTable,
+    reads: ReadSampler,
 }
 
 /// Where an entry is, or would be inserted.
@@ -131,6 +137,7 @@ impl Keyspace {
             uses: 0,
             hash,
             large,
+            reads: ReadSampler::default(),
         }
     }
 
@@ -231,14 +238,16 @@ impl Keyspace {
     #[inline(always)]
     fn put(&mut self, hint: Hint, entry: Entry<'_>) {
         let (key, data, expiry) = (entry.key(), entry.value, entry.expires_ms);
-        let (clock, used) = (self.clock, self.record_use());
+        let clock = self.clock;
+        let random = self.draw_for_use();
+        let used = |access: Access| access.used(clock, random);
         let found = self.find_hinted(hint, key);
         if entry.is_collection || !self.large.is_empty() {
             let old = found.ok().and_then(|location| self.page(location).entry(location.slot).collection_id());
             self.large.change_owner(key, old, entry.collection_id());
         }
         if let Ok(Location { branch, page, slot }) = found
-            && self.branches[branch].pages[page].overwrite(slot, entry, &used)
+            && self.branches[branch].pages[page].overwrite(slot, entry, used)
         {
             return;
         }
@@ -298,8 +307,7 @@ impl Keyspace {
     pub fn read(&mut self, hint: Hint, key: &[u8], seconds: u32, counts: bool) -> Option<Entry<'_>> {
         let location = self.find_hinted(hint, key).ok()?;
         if counts {
-            self.clock = seconds;
-            self.touch_at(location);
+            self.count_read(hint.hash, location, seconds);
         }
         let page = &mut self.branches[location.branch].pages[location.page];
         Some(page.read(location.slot, seconds))
@@ -316,8 +324,7 @@ impl Keyspace {
     ) -> Option<(Entry<'_>, Option<Collection<'_>>)> {
         let location = self.find_hinted(hint, key).ok()?;
         if counts {
-            self.clock = seconds;
-            self.touch_at(location);
+            self.count_read(hint.hash, location, seconds);
         }
         let entry = self.branches[location.branch].pages[location.page].read(location.slot, seconds);
         Some((entry, entry.stored().map(|stored| Collection::new(stored, &self.large))))
@@ -342,17 +349,18 @@ impl Keyspace {
         }
     }
 
-    fn touch_at(&mut self, location: Location) {
-        let used = self.record_use();
-        self.branches[location.branch].pages[location.page].touch(location.slot, used);
+    /// Updates a key's LRU time and LFU counter. Returns the random number of which that took the lower half.
+    fn touch_at(&mut self, location: Location) -> u64 {
+        let clock = self.clock;
+        let random = self.draw_for_use();
+        self.branches[location.branch].pages[location.page].touch(location.slot, |access| access.used(clock, random));
+        random
     }
 
-    /// Returns a closure that updates a key's LRU time and LFU counter for one use at the current time.
-    fn record_use(&mut self) -> impl Fn(Access) -> Access + use<> {
+    /// The random number for one use of a key.
+    fn draw_for_use(&mut self) -> u64 {
         self.uses += 1;
-        let random = XxHash3_64::oneshot_with_seed(self.uses, &[]);
-        let clock = self.clock;
-        move |access| access.used(clock, random)
+        XxHash3_64::oneshot_with_seed(self.uses, &[])
     }
 
     /// Like [`Keyspace::set`], for a [`ChangeRef::Delete`].

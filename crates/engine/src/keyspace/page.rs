@@ -15,6 +15,7 @@ use super::entry::Entry;
 use super::external::External;
 use super::order::{Hash, partition_point};
 use super::record::{self, Field, MAX_INLINE_BYTES, Record};
+use super::relocation::Mover;
 use keyval_messages::chain::{DataRef, Value};
 use keyval_types::prefetch;
 
@@ -86,6 +87,14 @@ impl Page {
     /// The bytes allocated, including external keys and values.
     pub fn memory(&self) -> usize {
         self.buffer.len() + self.external.as_deref().map_or(0, External::memory)
+    }
+
+    pub fn relocate(&mut self, mover: &mut Mover) {
+        mover.slice(&mut self.buffer);
+        if let Some(external) = &mut self.external {
+            mover.boxed(external);
+            external.relocate(mover);
+        }
     }
 
     pub fn is_overfull(&self) -> bool {

@@ -13,6 +13,9 @@ pub fn encode(out: &mut Output<'_>, node: &Node, facts: &NodeStats) -> fmt::Resu
     out.info("node_info", "The node's name and version.", &[("name", &node.me.name), ("version", KEYVAL_VERSION)])?;
     out.gauge("uptime_seconds", "Time since the process started.", facts.uptime_s)?;
     out.gauge("memory_resident_bytes", "Resident set size.", facts.rss_bytes)?;
+    out.gauge("memory_allocated_bytes", "All live allocations.", facts.allocated_bytes)?;
+    out.gauge("memory_fragmented_bytes", "Free space in the pages of live allocations.", facts.fragmented_bytes)?;
+    out.counter("defragmentation_passes", "Times that a worker has moved all its data.", facts.defragmentation_passes)?;
     out.counter("cpu_seconds", "User and system CPU time.", facts.cpu_user_s + facts.cpu_system_s)?;
     workers(out, node)?;
     clients(out, facts)?;

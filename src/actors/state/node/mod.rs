@@ -51,6 +51,7 @@ use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::lost_peers::LostPeers;
 use crate::actors::state::messages::{Shutdown, WorkersChanged};
 use crate::actors::state::pubsub::PubSub;
+use crate::actors::state::resident::ResidentMemory;
 use crate::actors::state::scripts::NodeScripts;
 use crate::actors::state::search_cache::SearchCache;
 use crate::actors::state::secrets::MeshSecrets;
@@ -86,6 +87,7 @@ pub struct Node {
     pub transfers: TransferTracker,
     /// One counter per worker, through which the control thread notices a long-running store operation.
     pub steps: Vec<StepCounter>,
+    pub resident: ResidentMemory,
     pub clients: Clients,
     pub users: NodeUsers,
     pub scripts: NodeScripts,
@@ -143,6 +145,7 @@ impl Node {
             started: environment.now().instant,
             transfers: TransferTracker::new(me.id),
             steps: (0..workers).map(|_| StepCounter::default()).collect(),
+            resident: ResidentMemory::default(),
             peer_keys: PeerKeys::new(&settings),
             secrets: MeshSecrets::open(&settings),
             activity: NodeActivity::new(workers, keyval_settings::statistics(&settings)),

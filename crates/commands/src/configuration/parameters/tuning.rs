@@ -1,11 +1,11 @@
 //! The parameters that tune a mechanism of Valkey which keyval lacks. Deployment scripts and test suites set them, so they are validated
-//! and remembered. They have no effect.
+//! and remembered. Only `activedefrag` has an effect.
 
 use super::{INT_MAX, Parameter, count, remembered, size, values, yes_or_no};
 
 pub(super) static PARAMETERS: &[Parameter] = &[
     // Memory management and background work
-    remembered("activedefrag", "no", flag),
+    remembered("activedefrag", "yes", flag),
     remembered("active-defrag-cycle-max", "25", between::<1, 99>),
     remembered("active-defrag-cycle-min", "1", between::<1, 99>),
     remembered("active-defrag-cycle-us", "500", between::<0, 100_000>),

@@ -15,6 +15,7 @@ use super::tree::{
     Chunk, ChunkRecord, ElementPrefetch, NewRecord, Position, Record, Tombstone, Tombstones, Tree, prefix,
 };
 use super::{Element, Elements, KeyedElement, Kind, Order, Source};
+use crate::keyspace::Mover;
 
 /// A scan cursor is the upper 48 bits of a subkey's hash, so that it fits a JavaScript number.
 const CURSOR_SHIFT: u32 = 16;
@@ -109,6 +110,9 @@ impl<'a> From<ChunkRecord<'a>> for KeyedElement<'a> {
 }
 
 impl Large {
+    /// No collection has more trees.
+    pub const MAX_TREES: usize = 2;
+
     pub fn new(kind: Kind) -> Self {
         let storage = match kind.descriptor().order {
             Order::Position => Storage::List(Box::default()),
@@ -443,6 +447,25 @@ impl Large {
         match &self.storage {
             Storage::SortedSet(members) => members.by_hash.len() + members.by_score.len(),
             _ => self.stored_len() + self.by_expiry().map_or(0, Tree::len),
+        }
+    }
+
+    /// [`Tree::relocate_leaf`] for the tree with this index. None if there is no such tree.
+    pub fn relocate_leaf(&mut self, tree: usize, rank: usize, mover: &mut Mover) -> Option<usize> {
+        if (tree, rank) == (0, 0) {
+            match &mut self.storage {
+                Storage::Records { by_expiry, .. } => by_expiry.iter_mut().for_each(|index| mover.boxed(index)),
+                Storage::List(list) => mover.boxed(list),
+                Storage::SortedSet(members) => mover.boxed(members),
+            }
+        }
+        match (&mut self.storage, tree) {
+            (Storage::Records { elements, .. }, 0) => elements.relocate_leaf(rank, mover),
+            (Storage::Records { by_expiry: Some(index), .. }, 1) => index.relocate_leaf(rank, mover),
+            (Storage::List(list), 0) => list.relocate_leaf(rank, mover),
+            (Storage::SortedSet(members), 0) => members.by_hash.relocate_leaf(rank, mover),
+            (Storage::SortedSet(members), 1) => members.by_score.relocate_leaf(rank, mover),
+            _ => None,
         }
     }
 

@@ -36,7 +36,7 @@ use large::Large;
 use members::Members;
 use packed::PackedElements;
 pub use rank_runs::RankRuns;
-pub(super) use table::LargeTable;
+pub(super) use table::{ElementCursor, LargeTable};
 pub use tree::ElementPrefetch;
 use tree::{Chunk, Record, Records};
 

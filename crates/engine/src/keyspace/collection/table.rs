@@ -16,7 +16,7 @@ use super::hiding::deletion;
 use super::large::Large;
 use super::tree::Tombstone;
 use super::{CollectionId, Element, KeyedElement, Kind};
-use crate::keyspace::Amount;
+use crate::keyspace::{Amount, Mover};
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::keyspace) struct LargeTable {
@@ -48,6 +48,15 @@ struct Owned {
     keys: SmallVec<[Box<[u8]>; 1]>,
     /// The write by which the collection had its key. Zero if that was before the table's first noted write.
     bound_by: u64,
+}
+
+/// The next leaf to relocate.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::keyspace) struct ElementCursor {
+    /// None before the first collection.
+    id: Option<CollectionId>,
+    tree: usize,
+    rank: usize,
 }
 
 /// The total size of a group of collections: their elements, data bytes and memory.
@@ -85,6 +94,12 @@ struct Summary {
     /// False for an orphan.
     has_tombstones: bool,
     next_expiry: Option<u64>,
+}
+
+impl Default for Owned {
+    fn default() -> Self {
+        Self { large: Large::new(Kind::Hash), keys: SmallVec::new(), bound_by: 0 }
+    }
 }
 
 impl Owned {
@@ -212,6 +227,31 @@ impl LargeTable {
     pub fn has_kept_its_key(&self, id: CollectionId, since: u64) -> bool {
         let owned = self.collections.get(&id).filter(|owned| !owned.keys.is_empty());
         owned.zip(self.writes).is_some_and(|(owned, (first, _))| owned.bound_by.max(first) <= since)
+    }
+
+    /// Moves the next leaves to new allocations. Returns whether the end is reached.
+    pub fn relocate(&mut self, cursor: &mut ElementCursor, mover: &mut Mover) -> bool {
+        while mover.has_budget() {
+            let start = cursor.id.map_or(Bound::Unbounded, Bound::Included);
+            let Some((&id, owned)) = self.collections.range_mut((start, Bound::Unbounded)).next() else { return true };
+            if cursor.id != Some(id) {
+                *cursor = ElementCursor { id: Some(id), tree: 0, rank: 0 };
+            }
+            if cursor.tree < Large::MAX_TREES {
+                match owned.large.relocate_leaf(cursor.tree, cursor.rank, mover) {
+                    Some(rank) => cursor.rank = rank,
+                    None => *cursor = ElementCursor { tree: cursor.tree + 1, rank: 0, ..*cursor },
+                }
+                continue;
+            }
+            mover.boxed(owned);
+            owned.keys.iter_mut().for_each(|key| mover.slice(key));
+            let Some((&next, _)) = self.collections.range((Bound::Excluded(id), Bound::Unbounded)).next() else {
+                return true;
+            };
+            *cursor = ElementCursor { id: Some(next), tree: 0, rank: 0 };
+        }
+        false
     }
 
     /// Changes a collection, which is created if it is missing and removed if it ends up with neither a key nor elements.

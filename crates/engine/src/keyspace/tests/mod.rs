@@ -11,6 +11,7 @@ use keyval_messages::chain::{Change, DataRef, IntervalDigest, Value};
 
 mod access;
 mod pages;
+mod relocation;
 
 type Model = BTreeMap<Bytes, Value>;
 

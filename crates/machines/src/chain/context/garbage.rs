@@ -11,15 +11,8 @@ const ROUND_PAUSE: Duration = Duration::from_millis(1);
 /// Discarded keyspaces are freed within about this many batches, however large they are.
 const MAX_ROUNDS: usize = 8_192;
 
-/// The bytes freed in one batch. It is small because the allocator soon returns freed memory to the system at once, which stalls clients.
+/// The bytes freed in one batch.
 pub(in crate::chain) const BYTES_PER_ROUND: usize = 1 << 20;
-
-/// The pause before each of the last two batches, if the garbage has reached `LARGE_BYTES`.
-///
-/// mimalloc returns a segment's empty pages to the system only when a page of that segment is freed
-/// after a quiet period. Without the pause, an idle node would keep most of those pages.
-const LAST_ROUNDS_PAUSE: Duration = Duration::from_secs(1);
-const LARGE_BYTES: usize = 32 << 20;
 
 /// The dropped keyspaces that are still to be freed.
 #[derive(Clone, Debug, Default)]
@@ -27,17 +20,12 @@ pub(crate) struct Garbage {
     remains: Vec<DiscardedKeyspace>,
     /// When the next batch is freed.
     due: Option<Instant>,
-    /// The most bytes that have waited since there were none.
-    peak_bytes: usize,
 }
 
 impl Garbage {
     pub(in crate::chain) fn add_keyspace(&mut self, keyspace: Keyspace) {
         if keyspace.record_count() > 0 {
             self.remains.push(keyspace.into());
-            if self.peak_bytes >= LARGE_BYTES {
-                self.due = None;
-            }
         }
     }
 
@@ -58,11 +46,7 @@ impl Garbage {
             most = remains.free(most);
             self.remains.pop_if(|remains| remains.remaining().keys == 0);
         }
-        self.peak_bytes = if self.remains.is_empty() { 0 } else { self.peak_bytes.max(bytes) };
-        let is_ending =
-            self.peak_bytes >= LARGE_BYTES && self.keys() <= 2 * count && self.bytes() <= 2 * BYTES_PER_ROUND;
-        let pause = if is_ending { LAST_ROUNDS_PAUSE } else { ROUND_PAUSE };
-        self.due = (!self.remains.is_empty()).then(|| now + pause);
+        self.due = (!self.remains.is_empty()).then(|| now + ROUND_PAUSE);
     }
 
     fn keys(&self) -> usize {

@@ -62,6 +62,7 @@ pub(super) fn follow_reply(
     };
     let level = readers::level_at_head(&words[2]);
     replication.keep_for_follower(ctx);
+    replication.note_follower_behind(ctx);
     let is_older = readers::is_older(level);
     let known = match &place {
         Some(place) if is_older => replication.older_followers(ctx).take(range, level, place),

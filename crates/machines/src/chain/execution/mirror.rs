@@ -51,6 +51,9 @@ pub(super) fn mirror_reply(
     if let Err(unsupported) = check_types(&response, level) {
         return Reply::error(unsupported.to_string());
     }
+    if response.starts_over || !response.updates.is_empty() {
+        replication.note_follower_behind(ctx);
+    }
     if let Some(until) = end_of_copy(&response).filter(|_| readers::is_older(level)) {
         let position = copy_position(&response.position, until);
         let follower = OlderFollower { level, position, last_seen: ctx.instant(), at_cut: None };

@@ -132,6 +132,7 @@ impl Replication {
     /// them all, which is room enough.
     pub fn keep_for_mirror(&mut self, read: Sequence, ctx: &mut Context) {
         self.keep_for_follower(ctx);
+        self.note_mirror(ctx);
         self.followers.mirrored = (self.ranges.len() == 1).then_some(read.max(self.backlog.base().sequence));
         ctx.shared.extended_backlogs.release(self.id);
     }

@@ -71,6 +71,7 @@
 mod adopt;
 mod archive;
 mod backlog;
+mod backlog_age;
 mod dataset;
 mod dirty;
 mod feed;
@@ -104,6 +105,7 @@ use archive::ArchiveState;
 pub use archive::Archiving;
 use backlog::Backlog;
 pub(super) use backlog::command_bytes;
+use backlog_age::BacklogAge;
 use dataset::discard;
 pub(crate) use dataset::{Dataset, apply_changes};
 use dirty::Dirty;
@@ -159,6 +161,8 @@ pub(crate) struct Replication {
     dirty: Dirty,
     /// The recent writes, which end with `applied`.
     backlog: Backlog,
+    /// Which of those are too old to keep.
+    age: BacklogAge,
     /// The stamp at which the shard's log began.
     base: Stamp,
     ranges: RangeMap<RangeLog>,
@@ -302,6 +306,7 @@ impl Replication {
             followers: Followers::default(),
             stale_reads_until: Instant(0),
             copy_size: (0, Sequence(0)),
+            age: BacklogAge::default(),
             shard: None,
             role_in_parent: None,
             inexact: None,
@@ -571,7 +576,7 @@ impl Replication {
             // These fields are derived or serve the archive, and the model has no key groups and no reads across ranges.
             serving: _, sole: _, id: _, chain: _, archive: _, head_groups_version: _, move_intents: _, stale_reads_until: _,
             // The model has one range, which is never regrouped.
-            base: _, ranges: _, copy_size: _, shard: _, role_in_parent: _, inexact: _,
+            base: _, ranges: _, copy_size: _, age: _, shard: _, role_in_parent: _, inexact: _,
         } = self;
         let waits = [leases.wait_until(), *clean_frozen_until].map(ahead);
         let reply_log = has_reply_log.then_some((replies, head_since));

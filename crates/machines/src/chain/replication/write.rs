@@ -346,7 +346,11 @@ impl Replication {
             return;
         }
         // Trim in batches: the oldest writes are not in the CPU cache, so trimming one per write would cost a cache miss each time.
-        let (bytes, writes) = (bytes - bytes / TRIM_DIVISOR, writes - writes / TRIM_DIVISOR);
+        self.trim_backlog_to(clean, (bytes - bytes / TRIM_DIVISOR, writes - writes / TRIM_DIVISOR), ctx);
+    }
+
+    /// Drops writes up to `clean` until the backlog is within both limits, except those still to be sent.
+    pub(super) fn trim_backlog_to(&mut self, clean: Sequence, (bytes, writes): (usize, usize), ctx: &mut Context) {
         let floor = self.transfer_floor().map_or(clean, |sent| sent.min(clean));
         let is_synced = self.successor.as_ref().filter(|successor| successor.is_synced);
         let floor = is_synced.map_or(floor, |successor| floor.min(successor.sent.sequence));

@@ -38,6 +38,9 @@ const NEAR_DIVISOR: usize = 20;
 /// How often a wait for a spread is reviewed. A suspension of timeouts lasts several times as long.
 const SPREAD_WAIT_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The part of `memory.max` that does not fit into the container counts as the usage of this worker.
+const UNAVAILABLE: usize = usize::MAX;
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Arbiter {
     budgets: Vec<Budget>,
@@ -113,6 +116,13 @@ impl Arbiter {
             self.usage.entry(quota).or_default().insert(worker, usage);
         }
         self.reporters.insert(worker);
+    }
+
+    /// Treats the node as full at this many bytes, if `memory.max` is more. Returns whether that changes anything.
+    pub fn limit_data(&mut self, bytes: usize) -> bool {
+        let Some(budget) = self.budgets.iter().find(|budget| budget.limit.quota == Quota::Node) else { return false };
+        let unavailable = Usage { bytes: budget.limit.bytes.saturating_sub(bytes), has_candidates: false };
+        self.usage.entry(Quota::Node).or_default().insert(UNAVAILABLE, unavailable).unwrap_or_default() != unavailable
     }
 
     pub fn campaign(&mut self, quota: Quota) -> Option<&mut Campaign> {

@@ -3,7 +3,7 @@
 //! Only heads see reads, and only heads may delete, but most of a node's memory is headed elsewhere. So the node's `arbiter`, which
 //! lives in the store of its first worker, runs a `campaign` for each limit that is reached. That surveys all heads of the node's
 //! ranges, makes a `plan` with a common cutoff, and orders evictions. Every store serves such `orders` from a `population` of its
-//! keys. `protocol` has the messages.
+//! keys. `protocol` has the messages, and `reads` prepares the other replicas for a failover.
 //! In a mesh that may spread, `spread_wait` decides whether all this waits for that.
 
 mod arbiter;
@@ -13,6 +13,7 @@ mod plan;
 mod population;
 mod protocol;
 mod random;
+mod reads;
 mod spread_wait;
 
 use std::collections::BTreeMap;
@@ -33,6 +34,7 @@ use orders::Orders;
 use population::Heads;
 use protocol::{ARBITER, Mail, Message};
 use random::Random;
+use reads::{ReadSharing, note_reads};
 
 /// The most keys that one step looks at in order to evict, which is enough for about 512 evictions.
 const EFFORT_PER_STEP: usize = 8_192;
@@ -51,6 +53,7 @@ pub(super) struct Evictor {
     /// How many more keys may be looked at in this step.
     effort: usize,
     due: Option<Instant>,
+    reads: ReadSharing,
 }
 
 #[derive(Clone, Debug)]
@@ -70,11 +73,20 @@ impl Evictor {
         };
         // The ids of surveys and orders are random numbers, so an answer to an earlier incarnation matches none.
         let seed = config.me.0 ^ config.incarnation.0.rotate_left(24) ^ ((config.worker as u64) << 48);
-        Self { duties, random: Random::new(seed), effort: 0, due: None }
+        Self { duties, random: Random::new(seed), effort: 0, due: None, reads: ReadSharing::default() }
     }
 
     pub fn deadline(&self) -> Option<Instant> {
         self.due
+    }
+
+    /// See [`upkeep::limit_data`](super::upkeep::limit_data).
+    pub fn limit_data(&mut self, now: Instant, bytes: usize) -> bool {
+        let has_changed = self.duties.arbiter.as_mut().is_some_and(|arbiter| arbiter.limit_data(bytes));
+        if has_changed {
+            self.wake_by(now);
+        }
+        has_changed
     }
 
     fn wake_by(&mut self, at: Instant) {
@@ -126,6 +138,7 @@ impl Duties {
                 self.mail.send((from, ARBITER), Message::Offers { quota, id, worker, workers, offers });
             }
             Message::Order(order) => self.orders.accept(from, order, expires),
+            Message::Reads(reads) => note_reads(heads.replicas, &reads, heads.ctx.instant()),
             message => self.on_arbiter_message(from, message),
         }
     }
@@ -186,7 +199,8 @@ impl Store {
     /// Adopts the limits and policies of a dictionary, after its `CONFIG SET` parameters.
     pub(super) fn adopt_memory_rules(&mut self, now: Now, dictionary: &Dictionary) {
         let workers = self.config.workers;
-        let policies = Policies::new(dictionary, self.node_memory(dictionary), self.shared.limits.eviction);
+        let limit = self.node_memory(dictionary).or(self.container_limit);
+        let policies = Policies::new(dictionary, limit, self.shared.limits.eviction);
         if let Some(arbiter) = &mut self.evictor.duties.arbiter {
             arbiter.adopt(now.instant, policies.limits(), dictionary, self.config.me);
             if !policies.limits().is_empty() {
@@ -234,7 +248,7 @@ impl Store {
 
     #[inline(never)]
     fn manage_memory(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        let Evictor { duties, random, effort, due } = &mut self.evictor;
+        let Evictor { duties, random, effort, due, .. } = &mut self.evictor;
         let ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
         let mut heads = Heads { replicas: &mut self.replicas, touched: &mut self.touched, ctx, random, effort };
         *due = duties.run(&mut heads).map(|due| due.max(now.instant + STEP_PAUSE));

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use keyval_messages::forwarding::MemoryMessage;
-use keyval_types::{Eviction, NodeId};
+use keyval_types::{Eviction, NodeId, RangeId};
 use keyval_wire::codec;
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +50,8 @@ pub(super) enum Message {
         evicted: usize,
         is_exhausted: bool,
     },
+    /// From a replica to the others, from feature level 12 on: the encoded samples of its reads.
+    Reads(Vec<(RangeId, Bytes)>),
 }
 
 /// An estimate of the keys with one policy that a worker could evict.
@@ -136,7 +138,7 @@ impl Mail {
 
 #[cfg(test)]
 mod tests {
-    use keyval_types::{Database, RangeId};
+    use keyval_types::Database;
 
     use super::*;
     use keyval_control::memory_rules::Scope;
@@ -160,6 +162,7 @@ mod tests {
             &Message::Status(closed),
             b"\xa1\x66Status\x83\x82\x00\x00\x82\xa1\x65Scope\xa1\x68Database\x00\x01\x82\xa1\x65Scope\xa1\x65Group\x18\x20\x02",
         );
+        assert_form(&Message::Reads(vec![(RangeId(3), "sample".into())]), b"\xa1\x65Reads\x81\x82\x03\x46sample");
         assert_form(&Message::Survey { quota, id, is_forced: true }, b"\xa1\x03\xa3\x00\x00\x01\x07\x02\xf5");
         let offer = Offer { policy: Eviction::Idlest, bytes: 20, buckets: vec![Bucket { rank: 3, keys: 4, bytes: 5 }] };
         assert_form(

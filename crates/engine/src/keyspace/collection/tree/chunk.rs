@@ -11,6 +11,7 @@ use keyval_messages::chain::{DataRef, MAX_COPIED_BYTES};
 use super::deque::Deque;
 use super::runs::{KeyHead, Runs};
 use super::{LeafNode, NewRecord, Position};
+use crate::keyspace::Mover;
 use crate::keyspace::collection::keyed::Subkey;
 use crate::keyspace::order::partition_point;
 
@@ -111,6 +112,13 @@ impl LeafNode for Chunk {
     }
 
     #[inline]
+    fn relocate(&mut self, mover: &mut Mover) {
+        self.bytes.relocate(mover);
+        self.ends.relocate(mover);
+        mover.vector(&mut self.external);
+        self.external.iter_mut().for_each(|record| mover.bytes(&mut record.value));
+    }
+
     fn can_merge(&self, next: &Self) -> bool {
         self.len() + next.len() <= MAX_RECORDS * 3 / 4
             && self.bytes.len() + next.bytes.len() <= MAX_BYTES * 3 / 4

@@ -2,6 +2,7 @@
 
 use std::ops::{Deref, DerefMut, Range};
 
+use crate::keyspace::Mover;
 use crate::keyspace::page::capacity;
 
 /// Unused room up to this size is never returned to the allocator.
@@ -31,6 +32,10 @@ impl<T: Copy + Default, const LIMIT: usize> Deque<T, LIMIT> {
     #[inline]
     pub fn memory(&self) -> usize {
         size_of_val(&*self.buffer)
+    }
+
+    pub fn relocate(&mut self, mover: &mut Mover) {
+        mover.slice(&mut self.buffer);
     }
 
     #[inline]

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{LeafNode, Position};
+use crate::keyspace::Mover;
 use crate::keyspace::order::partition_point;
 
 const MAX_CHILDREN: usize = 64;
@@ -26,6 +27,16 @@ pub(super) struct Inner<L> {
 }
 
 type Separator = (u64, Bytes);
+
+impl<L> Inner<L> {
+    pub fn relocate(&mut self, mover: &mut Mover) {
+        mover.vector(&mut self.orders);
+        mover.vector(&mut self.keys);
+        mover.vector(&mut self.counts);
+        mover.vector(&mut self.children);
+        self.keys.iter_mut().for_each(|key| mover.bytes(key));
+    }
+}
 
 impl<L: LeafNode> Default for Node<L> {
     fn default() -> Self {

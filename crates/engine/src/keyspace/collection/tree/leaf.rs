@@ -7,6 +7,7 @@ use keyval_messages::chain::{DataRef, MAX_COPIED_BYTES};
 use keyval_types::prefetch;
 
 use super::{LeafNode, NewRecord, Position, Record};
+use crate::keyspace::Mover;
 use crate::keyspace::collection::varint;
 use crate::keyspace::order::partition_point;
 use crate::keyspace::page::capacity;
@@ -96,6 +97,18 @@ impl LeafNode for Leaf {
     #[inline]
     fn is_underfull(&self) -> bool {
         self.len() < MAX_RECORDS / 6 && self.bytes.len() < MAX_BYTES / 4
+    }
+
+    fn relocate(&mut self, mover: &mut Mover) {
+        mover.vector(&mut self.slots);
+        mover.vector(&mut self.bytes);
+        let Some(external) = &mut self.external else { return };
+        mover.boxed(external);
+        mover.vector(&mut external.records);
+        for record in &mut external.records {
+            mover.bytes(&mut record.key);
+            mover.bytes(&mut record.value);
+        }
     }
 
     fn can_merge(&self, next: &Self) -> bool {
@@ -282,7 +295,7 @@ impl Leaf {
         &mut self.bytes[start..start + length]
     }
 
-    /// Copies the buffers, because mimalloc keeps the whole block when an allocation shrinks in place by up to half.
+    /// Copies the buffers, because an allocator may keep the whole block when an allocation shrinks in place.
     fn shrink(&mut self) {
         self.slots = self.slots.to_vec();
         let mut bytes = Vec::with_capacity(capacity(self.bytes.len()));

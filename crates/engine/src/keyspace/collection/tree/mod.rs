@@ -13,6 +13,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use keyval_messages::chain::{DataRef, MAX_COPIED_BYTES};
 
+use crate::keyspace::Mover;
+
 mod chunk;
 mod deque;
 mod inner;
@@ -114,6 +116,9 @@ pub(super) trait LeafNode: Default + 'static {
     fn split(&mut self) -> Self;
 
     fn append(&mut self, right: Self);
+
+    /// Moves the buffers to new allocations of the same sizes.
+    fn relocate(&mut self, mover: &mut Mover);
 
     /// The order and key of the first record, for the parent node to keep.
     fn separator(&self) -> (u64, Bytes);
@@ -251,6 +256,33 @@ impl<L: LeafNode> Tree<L> {
             false => tombstones.remove(&self.root, subkey),
         }
         self.tombstones.take_if(|tombstones| tombstones.subkeys().is_empty());
+    }
+
+    /// Moves the leaf that has this rank to new allocations, and the inner nodes that begin there.
+    /// Returns the rank after the leaf, unless that is the end.
+    pub fn relocate_leaf(&mut self, rank: usize, mover: &mut Mover) -> Option<usize> {
+        let mut node = &mut self.root;
+        let mut start = 0;
+        loop {
+            match node {
+                Node::Inner(inner) => {
+                    if rank == start {
+                        mover.boxed(inner);
+                        inner.relocate(mover);
+                    }
+                    let mut child = 0;
+                    while child + 1 < inner.counts.len() && start + inner.counts[child] <= rank {
+                        start += inner.counts[child];
+                        child += 1;
+                    }
+                    node = &mut inner.children[child];
+                }
+                Node::Leaf(leaf) => {
+                    leaf.relocate(mover);
+                    return Some(start + leaf.len()).filter(|next| rank < *next && *next < self.len);
+                }
+            }
+        }
     }
 
     /// Frees the last leaf, and returns its record count and memory. None if the tree is empty. Only for a tree that is being

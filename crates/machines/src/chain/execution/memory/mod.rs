@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyval_engine::commands::errors;
+use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::FullNodes;
 use keyval_types::{Instant, NodeId, RangeId};
@@ -319,6 +320,11 @@ impl RangeData {
         let before = std::mem::take(&mut self.memory);
         shared.memory.held -= before.bytes;
         shared.memory.charge(self.id, before, Usage::default());
+    }
+
+    /// The keys, for changes that no other replica sees. None while a script has them.
+    pub fn local_keyspace(&mut self) -> Option<(RangeId, &mut Keyspace)> {
+        (!self.is_lent).then_some((self.id, &mut self.keyspace))
     }
 
     /// The bytes of this replica that count toward the limits.

@@ -1,0 +1,184 @@
+//! Keeps the process's resident memory close to its data, and below its container's limit.
+//!
+//! - When enough memory is fragmented, the workers move all data to new allocations.
+//! - Near the limit, free pages are released at once, the workers drop flushed keys and old writes,
+//!   and less fragmentation is tolerated.
+//! - The data may grow only by what is left below the limit. If nothing is left, it must shrink, and
+//!   the node evicts or refuses writes by its policy.
+//!
+//! The guard has a thread of its own, because releasing gigabytes takes long.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use std::{io, thread};
+
+use keyval_os::allocator::{self, Usage};
+
+use crate::actors::state::node::Node;
+use crate::actors::state::resident::Verdict;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL_IN_CONTAINER: Duration = Duration::from_millis(200);
+
+/// Memory becomes tight at this percentage of the container's limit, and stays so down to the next.
+const TIGHT_PERCENT: usize = 85;
+const RELAXED_PERCENT: usize = 80;
+/// The data stops growing here. The rest is for bursts, sockets and the program's code.
+const FULL_PERCENT: usize = 90;
+/// From here on, the data shrinks without waiting for a defragmentation.
+const CRITICAL_PERCENT: usize = 94;
+
+/// The data shrinks by at most one part in this many at a time, because evicted keys release their
+/// pages only later.
+const SHRINK_DIVISOR: usize = 50;
+
+/// A pass begins when this much more is fragmented than the last one has left, and at least one part
+/// in so many of all allocations.
+const MIN_FRAGMENTED_BYTES: usize = 4 << 20;
+const FRAGMENTED_DIVISOR: usize = 10;
+const TIGHT_FRAGMENTED_DIVISOR: usize = 30;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Measurement {
+    usage: Usage,
+    resident: usize,
+    /// The bytes that count toward `memory.max`.
+    data: usize,
+    is_defragmenting: bool,
+    is_purge_requested: bool,
+}
+
+#[derive(Debug, Default)]
+struct Guard {
+    container_limit: Option<usize>,
+    verdict: Verdict,
+    /// The least fragmentation since the last pass ended. None until that is measured.
+    unavoidable: Option<usize>,
+    is_pass_owed: bool,
+}
+
+pub fn spawn(node: Arc<Node>) -> io::Result<()> {
+    thread::Builder::new().name("memory-guard".into()).spawn(move || run(&node)).map(drop)
+}
+
+fn run(node: &Node) -> ! {
+    let state = &node.resident;
+    state.guard.get_or_init(thread::current);
+    let mut guard = Guard { container_limit: node.settings.container_share(), ..Guard::default() };
+    let interval = if guard.container_limit.is_some() { INTERVAL_IN_CONTAINER } else { INTERVAL };
+    loop {
+        let is_purge_requested = state.take_purge_request();
+        let is_defragmenting = state.is_defragmenting();
+        let has_pass_ended = guard.unavoidable.is_none() && !is_defragmenting;
+        if is_purge_requested || has_pass_ended || guard.is_tight(allocator::anonymous_resident_bytes()) {
+            allocator::release_free_pages();
+        }
+        let usage = allocator::usage();
+        let resident = allocator::anonymous_resident_bytes();
+        let data = node.sum(|stats| &stats.held) as usize;
+        let last_pass = guard.verdict.pass;
+        guard.review(Measurement { usage, resident, data, is_defragmenting, is_purge_requested });
+        if guard.verdict.pass != last_pass {
+            state.defragmenting.store(node.workers, Ordering::Release);
+        }
+        state.publish(guard.verdict);
+        thread::park_timeout(interval);
+    }
+}
+
+impl Guard {
+    fn level(&self, percent: usize) -> Option<usize> {
+        self.container_limit.map(|limit| limit / 100 * percent)
+    }
+
+    fn is_tight(&self, resident: usize) -> bool {
+        let percent = if self.verdict.is_tight { RELAXED_PERCENT } else { TIGHT_PERCENT };
+        self.level(percent).is_some_and(|level| resident >= level)
+    }
+
+    fn review(&mut self, measured: Measurement) {
+        let is_tight = self.is_tight(measured.resident);
+        // The last pass may have been skipped, with `activedefrag no`.
+        self.is_pass_owed |= measured.is_purge_requested || is_tight && !self.verdict.is_tight;
+        self.verdict = Verdict { usage: measured.usage, resident: measured.resident, is_tight, ..self.verdict };
+        let has_begun = !measured.is_defragmenting && self.begin_pass(measured.usage);
+        self.verdict.data_limit = self.data_limit(measured, measured.is_defragmenting || has_begun);
+    }
+
+    /// Returns whether a pass has begun.
+    fn begin_pass(&mut self, usage: Usage) -> bool {
+        let unavoidable = self.unavoidable.unwrap_or(usize::MAX).min(usage.fragmented);
+        let divisor = if self.verdict.is_tight { TIGHT_FRAGMENTED_DIVISOR } else { FRAGMENTED_DIVISOR };
+        let is_worthwhile = usage.fragmented - unavoidable >= MIN_FRAGMENTED_BYTES.max(usage.allocated / divisor);
+        let is_owed = std::mem::take(&mut self.is_pass_owed);
+        if !is_worthwhile && !is_owed {
+            self.unavoidable = Some(unavoidable);
+            return false;
+        }
+        self.unavoidable = None;
+        self.verdict.pass += 1;
+        self.verdict.is_pass_forced = is_owed || self.verdict.is_tight;
+        true
+    }
+
+    fn data_limit(&self, Measurement { resident, data, .. }: Measurement, is_defragmenting: bool) -> Option<usize> {
+        let full = self.level(FULL_PERCENT)?;
+        Some(if resident <= full {
+            data + (full - resident)
+        } else if is_defragmenting && resident < self.level(CRITICAL_PERCENT)? {
+            data
+        } else {
+            data - (resident - full).min(data / SHRINK_DIVISOR)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: usize = 1_000_000;
+
+    fn fragmented(megabytes: usize) -> Measurement {
+        Measurement { usage: Usage { allocated: 200 * MB, fragmented: megabytes * MB }, ..Measurement::default() }
+    }
+
+    #[test]
+    fn a_pass_begins_only_for_fragmentation_that_the_last_one_did_not_leave() {
+        let mut guard = Guard::default();
+        let passes = [1, 20, 21, 15, 34, 35, 35, 5, 25].map(|megabytes| {
+            guard.review(fragmented(megabytes));
+            guard.verdict.pass
+        });
+        assert_eq!(passes, [0, 0, 1, 1, 1, 2, 2, 2, 3]);
+        assert_eq!((guard.verdict.is_pass_forced, guard.verdict.data_limit), (false, None));
+    }
+
+    #[test]
+    fn a_purge_during_a_pass_forces_the_next_one() {
+        let mut guard = Guard::default();
+        guard.review(Measurement { is_defragmenting: true, is_purge_requested: true, ..fragmented(1) });
+        assert_eq!(guard.verdict.pass, 0);
+        guard.review(fragmented(1));
+        assert_eq!((guard.verdict.pass, guard.verdict.is_pass_forced), (1, true));
+    }
+
+    #[test]
+    fn the_data_shrinks_only_if_defragmenting_is_over_or_too_slow() {
+        let mut guard = Guard { container_limit: Some(1_000 * MB), ..Guard::default() };
+        for (resident, is_defragmenting, is_tight, data_limit) in [
+            (700, false, false, 700),
+            (920, false, true, 500),
+            (920, true, true, 500),
+            (950, true, true, 490),
+            (904, false, true, 496),
+            (820, false, true, 580),
+            (790, false, false, 610),
+        ] {
+            guard.review(Measurement { resident: resident * MB, data: 500 * MB, is_defragmenting, ..fragmented(1) });
+            let verdict = (guard.verdict.is_tight, guard.verdict.data_limit);
+            assert_eq!(verdict, (is_tight, Some(data_limit * MB)), "{resident} MB resident");
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! A worker's part in what the memory guard decides: dropping old writes, limiting the data, and
+//! defragmenting in paced steps.
+
+use std::rc::{Rc, Weak};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix_rt::time::sleep;
+use keyval_control::compatibility::effective_config;
+use keyval_machines::store::upkeep::{self, Defragmentation};
+use keyval_os::allocator::with_compact_allocations;
+
+use crate::actors::store::worker::Worker;
+
+/// A step moves this much, which takes about a quarter of a millisecond.
+const STEP_BYTES: usize = 512 << 10;
+const STEP_PAUSE: Duration = Duration::from_millis(3);
+const TIGHT_STEP_PAUSE: Duration = Duration::from_millis(1);
+
+impl Worker {
+    /// Called at each health check.
+    pub fn tend_memory(self: &Rc<Self>) {
+        let verdict = self.node.resident.verdict();
+        let now = self.now();
+        upkeep::tend(&mut self.store(), now, verdict.is_tight);
+        self.perform([]);
+        if verdict.data_limit.is_some_and(|bytes| upkeep::limit_data(&mut self.store(), now, bytes)) {
+            self.settle_soon();
+        }
+        if self.defragmentation_pass.replace(verdict.pass) == verdict.pass {
+            return;
+        }
+        if verdict.is_pass_forced || self.is_active_defrag_on() {
+            actix_rt::spawn(defragment(Rc::downgrade(self)));
+        } else {
+            self.node.resident.defragmenting.fetch_sub(1, Ordering::AcqRel);
+        }
+    }
+
+    fn is_active_defrag_on(&self) -> bool {
+        self.node.published().is_some_and(|published| {
+            effective_config(&published.dictionary).remembered.get("activedefrag").is_none_or(|value| value == "yes")
+        })
+    }
+}
+
+async fn defragment(worker: Weak<Worker>) {
+    let mut pass = Defragmentation::default();
+    while let Some(worker) = worker.upgrade() {
+        let resident = &worker.node.resident;
+        if with_compact_allocations(|| pass.step(&mut worker.store(), STEP_BYTES)) {
+            resident.completed_passes.fetch_add(1, Ordering::Relaxed);
+            resident.defragmenting.fetch_sub(1, Ordering::AcqRel);
+            return;
+        }
+        let pause = if resident.verdict().is_tight { TIGHT_STEP_PAUSE } else { STEP_PAUSE };
+        drop(worker);
+        sleep(pause).await; // deliberate delay: clients come first
+    }
+}
