@@ -18,6 +18,23 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} has no commander, so it cannot fail over."
+      # Each incident is an alert of its own, so that a small flush does not hide a large one. Only the commander's series count.
+      - alert: KeyvalDataLost
+        expr: keyval_lost_ranges and ignoring (incident) keyval_commanding == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} ranges of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} lost data. Run keyval ctl incidents {{ $labels.incident }}."
+      - alert: KeyvalKeysFlushed
+        expr: keyval_flushed_keys and ignoring (incident, database) keyval_commanding == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "A flush deleted {{ $value }} keys of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }}. Run keyval ctl incidents {{ $labels.incident }}."
+      - alert: KeyvalWebhookFailing
+        expr: min by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (keyval_webhook_failing) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ with $labels.namespace }}{{ . }}/{{ end }}{{ $labels.job }} cannot post to alerts.webhook. keyval ctl status shows why."
       - alert: KeyvalNodeUnreachable
         expr: max by (cluster, namespace, job, service, app_kubernetes_io_instance, mesh) (keyval_nodes_unreachable) > 0
         for: 5m

@@ -120,7 +120,7 @@ fn every_command_is_in_a_script_or_a_differential_template() {
             || spec.group == "search"
             || spec.name == "mesh|indexes"
             // tests/cluster/operations sends these.
-            || matches!(spec.name, "mesh|log" | "mesh|flushed" | "mesh|mirror")
+            || matches!(spec.name, "mesh|log" | "mesh|flushed" | "mesh|mirror" | "mesh|webhook")
             // tests/differential/acl.rs and tests/cluster/users.rs send these.
             || spec.name.starts_with("acl|")
             || scripted.contains(spec.name)

@@ -2,7 +2,8 @@
 
 use keyval_control::dictionary::Dictionary;
 use keyval_messages::node::report::{
-    Disturbance, Follower, FollowerProgress, Offender, PlannedStop, Report, Symptom, Worst,
+    Deliveries, Disturbance, FlushCommand, FlushDeletion, FlushReport, Follower, FollowerProgress, KeptFlushes,
+    Offender, PlannedStop, Receipt, Report, Symptom, Worst,
 };
 use keyval_messages::node::traces::{GetSlowest, Phase, TraceCommand, TraceRequest};
 use keyval_messages::node::{LogEntry, MeshOrder, Proposal, ServiceRequest, ServiceResponse};
@@ -89,5 +90,45 @@ fn reports_logs_and_traces_keep_their_bytes() {
         .cbor(case("Cut", Cut { wall_ms: 1, stamps: vec![(range, POSITION)], range_count: 8 }))
         .cbor(wrap(traces, ServiceRequest::Trace))
         .cbor(wrap(phases, |phase| ServiceResponse::Phases(vec![(phase, 9)])))
+        .finish();
+}
+
+#[test]
+fn reports_of_flushes_and_deliveries_keep_their_bytes() {
+    let flushes = Report::Flushes(FlushReport {
+        node: NodeId(1),
+        number: 2,
+        commands: vec![FlushCommand {
+            database: Some(3),
+            client: Some("cron".into()),
+            first_ms: 4,
+            last_ms: 5,
+            count: 6,
+        }],
+        deletions: vec![FlushDeletion { database: 3, wall_ms: 7, keys: 8 }],
+        kept: KeptFlushes { reported_ms: 9, times_ms: vec![10], keep_ms: 11 },
+    });
+    let deliveries = Report::Deliveries(Some(Deliveries {
+        process: (NodeId(1), Incarnation(2)),
+        receipts: [(3, Receipt { is_end: true, wall_ms: 4, harm: 5 })].into(),
+        failure: Some("why".into()),
+        retry_after_ms: Some(6),
+    }));
+    let proposals = [flushes, deliveries].map(|report| Proposal::Report(Box::new(report)));
+    let dictionary_at = |level| {
+        let mut dictionary = Dictionary::bootstrap_at(level, MESH, settings(), candidate(A));
+        for proposal in &proposals {
+            let entry = LogEntry { wall_ms: Some(1), observations: Vec::new(), proposal: Some(proposal.clone()) };
+            log_entry::replay(&log_entry::encode(entry, level), &mut dictionary).unwrap();
+        }
+        dictionary
+    };
+    assert_eq!(*dictionary_at(FeatureLevel::PROBLEM_INCIDENTS).operations(), Default::default());
+    let dictionary = dictionary_at(FeatureLevel::ALERTS);
+    let [flushes, deliveries] = proposals;
+    Golden::open("alerts.txt")
+        .cbor(case("Proposal::Report/Flushes", flushes))
+        .cbor(case("Proposal::Report/Deliveries", deliveries))
+        .cbor(case("Dictionary/alerts", dictionary))
         .finish();
 }

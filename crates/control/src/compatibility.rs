@@ -337,6 +337,14 @@ pub const CHANGED_DEFAULTS: &[ChangedDefault] = &[
     },
     ChangedDefault {
         release: Compatibility::V0_6,
+        subject: Subject::Behaviour,
+        name: "the names of alerts",
+        before: "KeyvalIncident",
+        after: "by their kind",
+        effect: "With alerts.format = alertmanager, routes and silences for the alertname KeyvalIncident no longer match.",
+    },
+    ChangedDefault {
+        release: Compatibility::V0_6,
         subject: Subject::Parameter,
         name: "activedefrag",
         before: "no",

@@ -20,7 +20,7 @@ use crate::incidents::Incidents;
 use keyval_messages::events::{Event, EventKind, Observations};
 use keyval_messages::node::Proposal;
 use keyval_messages::node::backup_change::BackupChange;
-use keyval_messages::node::report::Disturbance;
+use keyval_messages::node::report::{Disturbance, FlushReport};
 use keyval_messages::ownership::{Cause, Chain, Command, Replica};
 use keyval_types::{FeatureLevel, Incarnation, NodeId, Term};
 
@@ -223,6 +223,15 @@ impl History {
             let event =
                 Event { kind: EventKind::Noticed, term, version: dictionary.version, node, ranges: Vec::new(), text };
             self.push(report.began_ms, Topic::Notice, event);
+        }
+    }
+
+    /// Adds a node's report of flushes. Each incident that it opens also makes an event.
+    pub(crate) fn track_flushes(&mut self, term: Term, report: &FlushReport, dictionary: &Dictionary) {
+        for (wall_ms, text) in self.incidents.on_flushes(self.last + 1, report) {
+            let version = dictionary.version;
+            let event = Event { kind: EventKind::Noticed, term, version, node: None, ranges: Vec::new(), text };
+            self.push(wall_ms, Topic::Notice, event);
         }
     }
 

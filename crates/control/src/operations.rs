@@ -1,9 +1,9 @@
-//! The part of the dictionary that serves operators: overrides of node settings, and the progress
-//! of the mirrors and of the continuous backup. It needs feature level 10.
+//! The part of the dictionary that serves operators: overrides of node settings, the progress of
+//! the mirrors and of the continuous backup, and the posts to the webhook. It needs feature level 10.
 
 use std::collections::BTreeMap;
 
-use keyval_messages::node::report::{Follower, FollowerProgress, PlannedStop, Report};
+use keyval_messages::node::report::{Deliveries, Follower, FollowerProgress, PlannedStop, Report};
 use keyval_messages::status::Problem;
 use keyval_types::{Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
@@ -56,6 +56,11 @@ pub struct Operations {
     /// The last planned stop of each node. It counts while the roster has that incarnation.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     stops: BTreeMap<NodeId, PlannedStop>,
+    /// The number of each node's last report of flushes. The history has their contents.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    flush_reports: BTreeMap<NodeId, u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    deliveries: Option<Deliveries>,
 }
 
 /// A follower in `MESH STATUS`.
@@ -129,6 +134,8 @@ impl Operations {
             Report::Stop(node, stop) => {
                 Ok(incarnation_of(*node) == Some(stop.incarnation) && self.stops.get(node) != Some(stop))
             }
+            Report::Flushes(report) => Ok(self.flush_reports.get(&report.node) != Some(&report.number)),
+            Report::Deliveries(deliveries) => Ok(self.deliveries != *deliveries),
         }
     }
 
@@ -155,7 +162,17 @@ impl Operations {
                 self.stops.retain(|node, stop| incarnation_of(*node) == Some(stop.incarnation));
                 self.stops.insert(*node, *stop);
             }
+            Report::Flushes(report) => {
+                self.flush_reports.retain(|node, _| is_member(*node));
+                self.flush_reports.insert(report.node, report.number);
+            }
+            Report::Deliveries(deliveries) => self.deliveries.clone_from(deliveries),
         }
+    }
+
+    /// What has been posted to `alerts.webhook`. None if the commander has no webhook.
+    pub fn deliveries(&self) -> Option<&Deliveries> {
+        self.deliveries.as_ref()
     }
 
     pub(crate) fn stops(&self) -> &BTreeMap<NodeId, PlannedStop> {

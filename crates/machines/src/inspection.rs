@@ -1,6 +1,7 @@
 //! What a node reads from a store for its operators: the flushed keys, and the recent delays. Also what
 //! the simulator checks about full copies.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyval_types::{Instant, RangeId, Stamp};
@@ -20,6 +21,12 @@ pub fn trim_flushed(store: &mut Store, now: Instant, keep: Duration, room: usize
 /// The flushes that the store remembers, with the keys that it keeps of them.
 pub fn flushed(store: &Store) -> &Flushed {
     &store.shared.flushed
+}
+
+/// For each range from which flushes have deleted keys since the last call: the Unix time of the
+/// latest in milliseconds, and the number of keys.
+pub fn take_flush_counts(store: &mut Store) -> BTreeMap<RangeId, (u64, usize)> {
+    store.shared.flushed.take_counts()
 }
 
 /// What the commands of the store's shards have recently waited for.

@@ -149,6 +149,10 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const PARTIAL_FAILURES: Self = Self(12);
 
+    /// Makes an incident of each flush, and records what the webhook has posted. It arrived together with the level above.
+    #[doc(hidden)]
+    pub const ALERTS: Self = Self::PARTIAL_FAILURES;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::PARTIAL_FAILURES;

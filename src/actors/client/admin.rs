@@ -50,6 +50,13 @@ pub fn mesh(node: &Arc<Node>, user: &User, arguments: &[Bytes]) -> Answer {
             Some(report) => Answer::Later(Box::pin(send_order(node.clone(), MeshOrder::Report(Box::new(report))))),
             None => Answer::Now(errors::syntax()),
         },
+        b"WEBHOOK" => match &arguments[2..] {
+            [action] if action.eq_ignore_ascii_case(b"test") => {
+                let node = node.clone();
+                Answer::Later(Box::pin(async move { mesh::order_reply(test_webhook(&node).await) }))
+            }
+            _ => Answer::Now(errors::syntax()),
+        },
         b"SLOWLOG" if arguments[arguments.len() - 1].eq_ignore_ascii_case(b"slowest") => {
             match with_view(node, |view| mesh::answer(view, &arguments[..arguments.len() - 1])) {
                 mesh::Answer::Collect(ReportRequest::SlowCommands { count }) => {
@@ -197,6 +204,22 @@ pub async fn send_order(node: Arc<Node>, order: MeshOrder) -> Reply {
         Err(_) => Reply::error(format!(
             "UNCERTAIN the commander did not reply within {ORDER_TIMEOUT:?}; check before retrying"
         )),
+    }
+}
+
+/// Sends a test post. Needs no timeout, because each post has its own.
+async fn test_webhook(node: &Node) -> Result<Vec<String>, String> {
+    let name = &node.me.name;
+    if !node.settings.alerts_webhook.is_set() {
+        return Err(format!("alerts.webhook is not set on {name}"));
+    }
+    let not_ready = || format!("{name} belongs to no mesh yet, or is shutting down");
+    let (answer, result) = oneshot::channel();
+    let tests = node.webhook_tests.get().ok_or_else(not_ready)?;
+    tests.try_send(answer).map_err(|_| "too many tests are waiting; try again")?;
+    match result.await.map_err(|_| not_ready())? {
+        Ok(()) => Ok(vec![format!("alerts.webhook has accepted a test post from {name}")]),
+        Err(why) => Err(format!("{name} cannot post to alerts.webhook: {why}")),
     }
 }
 

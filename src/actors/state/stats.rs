@@ -1,5 +1,7 @@
 //! The counters that each worker publishes for `INFO` and metrics.
 
+use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
 use keyval_types::Database;
@@ -21,12 +23,8 @@ pub struct WorkerStats {
     pub held: AtomicU64,
     /// The memory of the flushed keys that are kept. It is no part of `bytes` or `held`.
     pub flushed_bytes: AtomicU64,
-    /// The keys that flushes have deleted from ranges that this node headed.
-    pub flushed_keys: AtomicU64,
-    /// The id of the last flush that `flushed_keys` includes.
-    pub counted_flush: AtomicU64,
-    /// The Unix time of the oldest flush whose keys are kept, in milliseconds. Zero if there is none.
-    pub oldest_kept_flush_ms: AtomicU64,
+    /// The Unix times of the flushes whose keys are kept, in milliseconds.
+    pub kept_flushes_ms: Mutex<BTreeSet<u64>>,
     /// Keys in all replicas on this worker.
     pub held_keys: AtomicU64,
     pub expired: AtomicU64,

@@ -1,25 +1,31 @@
 //! The keys that flushes have deleted, as far as this node keeps them: their limits, and `MESH FLUSHED`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_control::incidents::FlushedKeys;
 use keyval_engine::commands::errors;
 use keyval_engine::keyspace::RecordKey;
-use keyval_machines::inspection::{flushed, trim_flushed};
+use keyval_machines::inspection::{flushed, take_flush_counts, trim_flushed};
 use keyval_messages::client::Reply;
 use keyval_messages::flushes::{FlushList, KeptFlush, MARK_BYTES};
 use keyval_messages::follow::{FollowPosition, FollowReply};
+use keyval_messages::node::report::KeptFlushes;
 use keyval_types::{RangeId, Stamp};
 use keyval_wire::codec;
 
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::flush_news::{RangeDeletion, head_of};
 use crate::actors::state::info::SYSTEM_BYTES;
 use crate::actors::state::node::Node;
 use crate::actors::store::worker::Worker;
 
 const PAGE_BYTES: usize = 256 << 10;
+
+/// A node tells the commander of this many of the flushes whose keys it keeps.
+const MAX_REPORTED_FLUSHES: usize = 128;
 
 #[derive(Default)]
 struct WorkerFlushes {
@@ -52,19 +58,18 @@ impl Worker {
     }
 
     fn count_flushes(&self) {
-        let stats = &self.node.stats[self.number];
-        let store = self.store();
-        let counted = stats.counted_flush.swap(flushed(&store).last_id(), Ordering::Relaxed);
-        if let Some(dictionary) = store.dictionary().filter(|_| counted != flushed(&store).last_id()) {
-            let is_head = |range: RangeId| {
-                let head = dictionary.chains.get(usize::from(range.0)).and_then(|chain| chain.head());
-                head.is_some_and(|head| head.node == self.node.me.id)
-            };
-            let all = flushed(&store).list().into_iter().chain(flushed(&store).expired());
-            let keys = all.filter(|flush| flush.id > counted && is_head(flush.range)).map(|flush| flush.keys as u64);
-            stats.flushed_keys.fetch_add(keys.sum(), Ordering::Relaxed);
+        let mut store = self.store();
+        let counts = take_flush_counts(&mut store);
+        if let Some(dictionary) = store.dictionary().filter(|_| !counts.is_empty()) {
+            let deletions = counts.into_iter().map(|(range, (wall_ms, keys))| RangeDeletion {
+                range,
+                head: head_of(dictionary, range),
+                wall_ms,
+                keys: keys as u64,
+            });
+            self.node.flush_news.add_deletions(self.node.now().instant, deletions.collect());
         }
-        stats.oldest_kept_flush_ms.store(flushed(&store).oldest_kept_ms().unwrap_or(0), Ordering::Relaxed);
+        *lock(&self.node.stats[self.number].kept_flushes_ms) = flushed(&store).kept_times_ms();
     }
 
     fn limit_flushed(&self, keep: Duration, room: u64) {
@@ -98,14 +103,14 @@ impl Worker {
     }
 }
 
-/// What flushes have done to this node's replicas, as of the workers' last health checks.
-pub fn summary(node: &Node) -> FlushedKeys {
-    let times = node.stats.iter().map(|stats| stats.oldest_kept_flush_ms.load(Ordering::Relaxed));
-    let oldest_ms = times.filter(|wall_ms| *wall_ms > 0).min();
-    let keep_ms = node.settings.keep_flushed().as_millis() as u64;
-    FlushedKeys {
-        total: node.sum(|stats| &stats.flushed_keys),
-        undoable_until_ms: oldest_ms.map(|wall_ms| wall_ms.saturating_add(keep_ms)),
+/// The flushes whose keys this node keeps, as of the workers' last health checks.
+pub fn kept(node: &Node) -> KeptFlushes {
+    let times: BTreeSet<u64> = node.stats.iter().flat_map(|stats| lock(&stats.kept_flushes_ms).clone()).collect();
+    let surplus = times.len().saturating_sub(MAX_REPORTED_FLUSHES);
+    KeptFlushes {
+        reported_ms: node.now().wall_ms,
+        times_ms: times.into_iter().skip(surplus).collect(),
+        keep_ms: node.settings.keep_flushed().as_millis() as u64,
     }
 }
 

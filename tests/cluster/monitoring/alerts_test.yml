@@ -15,6 +15,37 @@ tests:
           - exp_labels: { severity: critical, job: mesh }
             exp_annotations: { summary: 12 ranges of mesh are not served. Run keyval ctl status. }
 
+  - name: each loss and flush is reported once per mesh, and so is a failing webhook
+    interval: 1m
+    input_series:
+      - { series: 'keyval_commanding{job="mesh", instance="a"}', values: "1x10" }
+      - { series: 'keyval_commanding{job="mesh", instance="b"}', values: "0x10" }
+      - { series: 'keyval_lost_ranges{job="mesh", instance="a", incident="3"}', values: "16x10" }
+      - { series: 'keyval_lost_ranges{job="mesh", instance="b", incident="3"}', values: "16x10" }
+      - { series: 'keyval_flushed_keys{job="mesh", instance="a", incident="7", database="1"}', values: "20x10" }
+      - { series: 'keyval_flushed_keys{job="mesh", instance="a", incident="9"}', values: "5000x10" }
+      - { series: 'keyval_flushed_keys{job="mesh", instance="b", incident="9"}', values: "5000x10" }
+      - { series: 'keyval_webhook_failing{job="mesh", instance="a"}', values: "1x10" }
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: KeyvalDataLost
+        exp_alerts:
+          - exp_labels: { severity: critical, job: mesh, instance: a, incident: "3" }
+            exp_annotations: { summary: 16 ranges of mesh lost data. Run keyval ctl incidents 3. }
+      - eval_time: 1m
+        alertname: KeyvalKeysFlushed
+        exp_alerts:
+          - exp_labels: { severity: critical, job: mesh, instance: a, incident: "7", database: "1" }
+            exp_annotations: { summary: A flush deleted 20 keys of mesh. Run keyval ctl incidents 7. }
+          - exp_labels: { severity: critical, job: mesh, instance: a, incident: "9" }
+            exp_annotations: { summary: A flush deleted 5000 keys of mesh. Run keyval ctl incidents 9. }
+      - { eval_time: 4m, alertname: KeyvalWebhookFailing }
+      - eval_time: 6m
+        alertname: KeyvalWebhookFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: mesh }
+            exp_annotations: { summary: mesh cannot post to alerts.webhook. keyval ctl status shows why. }
+
   - name: a failing backup is reported once per mesh, and a node that is cut off does not make one overdue
     interval: 1m
     input_series:

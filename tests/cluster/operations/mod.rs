@@ -1,5 +1,6 @@
 //! Running a mesh for a long time: backups, a mirror, incidents, and changes of its settings and its secret.
 
+mod alertmanager;
 mod alerts;
 mod backups;
 mod bad_night;

@@ -47,7 +47,7 @@ pub use explain::explain;
 #[doc(hidden)]
 pub use groups::{groups_reply, lists_groups};
 #[doc(hidden)]
-pub use incidents::without_worst;
+pub use incidents::{recent_losses, without_worst};
 #[doc(hidden)]
 pub use memory::{lists_memory, memory_reply};
 #[doc(hidden)]
@@ -193,6 +193,8 @@ const HELP: &[&str] = &[
     "    Return the events after this event number. Waits up to a second for one.",
     "INCIDENTS [<id>]",
     "    Return each failure or planned change with its cause, duration and repair, or one of them with its events.",
+    "WEBHOOK TEST",
+    "    Send a test post from this node to alerts.webhook.",
     "TOP",
     "    Return every node's counters: commands, errors, hits, latency, clients, memory, CPU and traffic.",
     "SLOWLOG [<count>] [SLOWEST]",
@@ -234,7 +236,14 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
             let search_indexes = index_count.filter(|count| *count > 0);
             let followers = view.published.map(|it| it.dictionary.operations().followers(view.now.wall_ms));
             let followers = followers.unwrap_or_default();
-            json(&FullStatus { status: status(view), backup: backup_status(view), shards, search_indexes, followers })
+            json(&FullStatus {
+                status: status(view),
+                backup: backup_status(view),
+                shards,
+                search_indexes,
+                followers,
+                notices: incidents::notices(view),
+            })
         }
         (b"NODES", []) => json(&describe::nodes_with_shards(view)),
         (b"MAP", []) => or_refusal(describe::map_with_groups(view)),

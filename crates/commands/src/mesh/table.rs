@@ -151,6 +151,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
             summary: "Records the progress of a mirror, or lets its connection write to a read-only mesh.",
             ..ORDER
         },
+        Spec { name: "mesh|webhook", arity: 3, since: "0.6.0", summary: "Sends a test post to the webhook.", ..ORDER },
         Spec { name: "mesh|pause", arity: -2, summary: "Pauses client writes. Reads continue.", ..ORDER },
         Spec { name: "mesh|resume", arity: -2, summary: "Resumes client writes.", ..ORDER },
         Spec { name: "mesh|help", arity: 2, summary: "Lists the subcommands.", ..QUERY },

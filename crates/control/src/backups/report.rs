@@ -39,6 +39,10 @@ pub struct FullStatus {
     /// The continuous backup and the mirrors.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub followers: Vec<FollowerStatus>,
+    /// Recent losses and flushes, and a failing webhook. They are not among the problems, because
+    /// released tools hold a rolling restart for any problem that they do not know.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notices: Vec<Problem>,
 }
 
 /// The state of the scheduled backups. Times are Unix milliseconds.

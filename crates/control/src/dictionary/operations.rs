@@ -56,6 +56,7 @@ impl Dictionary {
         let level = match report {
             Report::Disturbance(report) => report.symptom.feature_level(),
             Report::Stop(..) => FeatureLevel::PLANNED_STOPS,
+            Report::Flushes(_) | Report::Deliveries(_) => FeatureLevel::ALERTS,
             Report::Progress(..) | Report::Shutdown(_) => FeatureLevel::OPERATIONS,
         };
         self.require_feature_level(level).map_err(|why| format!("a report {why}"))?;
@@ -77,7 +78,7 @@ impl Dictionary {
                 let span = describe_span(stop.return_within_ms);
                 notice(*node, &format!("is stopping; it leaves the mesh unless it returns within {span}"))
             }
-            Report::Disturbance(_) | Report::Progress(..) => Vec::new(),
+            Report::Disturbance(_) | Report::Progress(..) | Report::Flushes(_) | Report::Deliveries(_) => Vec::new(),
         })
     }
 }

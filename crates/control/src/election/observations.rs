@@ -192,8 +192,13 @@ impl Election {
     }
 
     pub(super) fn record_report(&mut self, term: Term, report: &Report) {
-        if let (Report::Disturbance(report), Some(dictionary)) = (report, self.dictionary().cloned()) {
-            self.node.mut_store().history_mut().track_disturbance(term, report, &dictionary);
+        let Some(dictionary) = self.dictionary().cloned() else { return };
+        match report {
+            Report::Disturbance(report) => {
+                self.node.mut_store().history_mut().track_disturbance(term, report, &dictionary)
+            }
+            Report::Flushes(report) => self.node.mut_store().history_mut().track_flushes(term, report, &dictionary),
+            Report::Progress(..) | Report::Shutdown(_) | Report::Stop(..) | Report::Deliveries(_) => {}
         }
     }
 

@@ -38,7 +38,7 @@ const NODE_PROBLEMS: [&str; 13] = [
 const PROBLEM_DELAY_MS: u64 = 5_000;
 
 /// Flushes that follow each other within this time are one episode.
-const FLUSH_QUIET_MS: u64 = 60_000;
+pub(super) const FLUSH_QUIET_MS: u64 = 60_000;
 
 /// Changed figures of flushes are reported at most this often.
 const FLUSH_UPDATE_MS: u64 = 5_000;
@@ -61,7 +61,7 @@ pub fn is_explained(problem: &Problem, incidents: &[IncidentStatus]) -> bool {
     incidents.iter().any(|incident| incident.state != State::Closed && explains(incident))
 }
 
-/// What flushes have done to a node's replicas.
+/// What flushes have done to a node's replicas below feature level 12.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FlushedKeys {
     /// The keys that they have deleted from ranges that the node headed, since it started.

@@ -8,8 +8,9 @@ use keyval_messages::status::Problem;
 use serde::{Deserialize, Serialize};
 
 use super::detector::{UPDATE_INTERVAL_MS, rank};
-use super::report::{Data, FlushStatus, IncidentStatus, RangeTime, State};
-use super::{Kind, Losses, span};
+use super::report::{FlushStatus, IncidentStatus};
+use super::wording::{counted, undo_advice};
+use super::{Kind, span};
 
 const JOINS_WITHIN_MS: u64 = 60_000;
 
@@ -120,19 +121,14 @@ impl Record {
         let lasts = |part: &Disturbance| !part.is_over && now_ms.saturating_sub(part.last_ms) < 3 * UPDATE_INTERVAL_MS;
         let ended_ms = (!self.parts.iter().any(|(_, part)| lasts(part))).then_some(self.last_ms);
         let duration_ms = ended_ms.unwrap_or(now_ms).saturating_sub(self.began_ms);
-        let count = self.other_count + self.parts.iter().map(|(_, part)| part.count).sum::<u64>();
+        let total = self.other_count + self.parts.iter().map(|(_, part)| part.count).sum::<u64>();
         let noun = if self.symptom == Symptom::Flush { "key" } else { "command" };
-        let count = if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") };
+        let count = counted(total, noun);
         let deadlines =
             self.parts.iter().filter(|(_, part)| lasts(part)).filter_map(|(_, part)| part.undoable_until_ms);
         let undoable_until_ms = deadlines.filter(|until_ms| *until_ms > now_ms).min();
         let (what, doing) = self.problem().map(|it| (sentence(&it.what), sentence(&it.doing))).unwrap_or_default();
-        let undo = match undoable_until_ms {
-            Some(until_ms) => {
-                format!("`keyval restore --flushed` brings them back for another {}.", span(until_ms - now_ms))
-            }
-            None => "Only a backup can bring them back.".into(),
-        };
+        let undo = undo_advice(undoable_until_ms, now_ms);
         let worst = self.worst();
         let commands = worst.commands.iter().map(|it| it.name.to_uppercase()).collect::<Vec<_>>().join(", ");
         let above_all = if commands.is_empty() { String::new() } else { format!(", above all {commands}") };
@@ -141,7 +137,7 @@ impl Record {
                 ("The problem has lasted, and no other incident explains it.".into(), what, doing.as_str())
             }
             Symptom::Flush => (
-                "FLUSHALL, FLUSHDB or SWAPDB was sent. `keyval ctl watch --once` names the client.".into(),
+                "FLUSHALL or FLUSHDB was sent. `keyval ctl watch --once` names the client.".into(),
                 format!("{count} left their database."),
                 undo.as_str(),
             ),
@@ -169,31 +165,22 @@ impl Record {
         };
         // Released tools refuse a symptom that they do not know.
         let is_released = !matches!(self.symptom, Symptom::Problem | Symptom::Flush);
-        let no_ranges = RangeTime { ranges: 0, ms: 0 };
         IncidentStatus {
-            id: self.id,
             kind: if self.symptom == Symptom::Flush { Kind::Change } else { Kind::Failure },
-            state: if ended_ms.is_some() { State::Closed } else { State::Open },
             title: self.title(),
             cause,
             impact: format!("{impact} Seen on {}.", self.nodes()),
             repair: if ended_ms.is_some() { "It has ended." } else { advice }.into(),
-            data: Data::Intact,
             data_text: if self.symptom == Symptom::Flush { undo.clone() } else { "No data was lost.".into() },
-            began_ms: self.began_ms,
-            ended_ms,
-            duration_ms,
-            unserved: no_ranges,
-            under_replicated: no_ranges,
-            leaderless_ms: 0,
-            losses: Losses::default(),
-            whole_mesh: false,
-            nodes: Vec::new(),
-            event_count: 1,
             symptom: is_released.then_some(self.symptom),
             worst: is_released.then_some(worst),
             problem: self.problem().map(|problem| problem.code.clone()),
-            flush: (self.symptom == Symptom::Flush).then_some(FlushStatus { undoable_until_ms }),
+            flush: (self.symptom == Symptom::Flush).then_some(FlushStatus {
+                undoable_until_ms,
+                keys: total,
+                database: None,
+            }),
+            ..IncidentStatus::without_nodes(self.id, self.began_ms, ended_ms, now_ms)
         }
     }
 }

@@ -11,6 +11,7 @@
 //! - From feature level 10, what clients suffer without a failure is a `disturbance`, which each node's `detector` reports.
 //! - A spread that the mesh has decided on is an incident of its own, and so is its announcement.
 //! - From feature level 11, flushes and the problems in status are reported in the same way (`alarms`).
+//! - From feature level 12, `flushes` tells one flush from another.
 //! - Failures and changes each have their own size limit, and events displace neither.
 //!
 //! These rules are part of the state machine: builds that differ in them show different incidents.
@@ -19,6 +20,7 @@ mod alarms;
 mod coverage;
 mod detector;
 mod disturbance;
+mod flushes;
 mod incident;
 mod report;
 #[cfg(test)]
@@ -37,10 +39,11 @@ use crate::log_entry::evidence;
 use crate::spread::ANNOUNCEMENT;
 use coverage::Coverage;
 use disturbance::Disturbances;
+use flushes::Flushes;
 use incident::{Incident, MAX_EVIDENCE_CHARS, SIMULTANEOUS_MS, SpreadNotice, Subject};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::Proposal;
-use keyval_messages::node::report::{Disturbance, Report, Symptom};
+use keyval_messages::node::report::{Disturbance, FlushReport, Report, Symptom};
 use keyval_messages::ownership::{Cause, Command, MemberState, SetChain};
 use keyval_types::{FeatureLevel, NodeId, Term};
 
@@ -49,7 +52,8 @@ pub use detector::{Detector, Reading, Sample};
 pub use incident::{Kind, Losses, Outcome};
 pub use keyval_messages::node::Trigger;
 pub use report::{
-    Data, FlushStatus, IncidentDetails, IncidentList, IncidentStatus, NodePart, RangeTime, Reporter, State,
+    Data, FlushStatus, IncidentDetails, IncidentList, IncidentStatus, NodePart, RangeTime, Reporter, SpreadStatus,
+    State,
 };
 pub use wording::span;
 
@@ -75,6 +79,8 @@ pub struct Incidents {
     restarted: BTreeSet<NodeId>,
     #[serde(default, skip_serializing_if = "Disturbances::is_empty")]
     disturbances: Disturbances,
+    #[serde(default, skip_serializing_if = "Flushes::is_empty")]
+    flushes: Flushes,
 }
 
 /// An event of a committed entry, with what is known when it is recorded.
@@ -93,7 +99,12 @@ struct Step<'a> {
 
 impl Incidents {
     pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty() && self.disturbances.is_empty()
+        self.all.is_empty() && self.disturbances.is_empty() && self.flushes.is_empty()
+    }
+
+    /// Returns the time and title of each incident that the report opens. Their ids begin with `number`.
+    pub(crate) fn on_flushes(&mut self, number: u64, report: &FlushReport) -> Vec<(u64, String)> {
+        self.flushes.add(number, report)
     }
 
     /// Takes the report of the node `name`. If it opens an incident, that gets the id `number`, and its title is returned.

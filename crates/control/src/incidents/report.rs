@@ -15,6 +15,9 @@ use keyval_messages::node::{Forecast, HealthProblem};
 use keyval_messages::status::EventStatus;
 use keyval_types::{FeatureLevel, NodeId, Now};
 
+/// For how long after its end an incident that lost keys shows in status and in the metrics.
+const RECENT_MS: u64 = 10 * 60_000;
+
 /// `MESH INCIDENTS`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncidentList {
@@ -79,7 +82,7 @@ pub struct IncidentStatus {
     /// Present if no node has failed, but clients have suffered in this way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub symptom: Option<Symptom>,
-    /// With a symptom, the commands, keys and clients involved. Only users who may read the slow log get them.
+    /// With a symptom or a flush, the commands, keys and clients involved. Only users who may read the slow log get them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worst: Option<Worst>,
     /// Present if it is about a problem in status: the problem's code.
@@ -88,6 +91,49 @@ pub struct IncidentStatus {
     /// Present if it is about flushes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flush: Option<FlushStatus>,
+    /// Present if it is about a spread that `placement.spread = auto` has decided on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spread: Option<SpreadStatus>,
+}
+
+impl IncidentStatus {
+    /// An incident that concerns no node and no range, still without its texts.
+    pub(super) fn without_nodes(id: u64, began_ms: u64, ended_ms: Option<u64>, now_ms: u64) -> Self {
+        let no_ranges = RangeTime { ranges: 0, ms: 0 };
+        Self {
+            id,
+            kind: Kind::Failure,
+            state: if ended_ms.is_some() { State::Closed } else { State::Open },
+            title: String::new(),
+            cause: String::new(),
+            impact: String::new(),
+            repair: String::new(),
+            data: Data::Intact,
+            data_text: String::new(),
+            began_ms,
+            ended_ms,
+            duration_ms: ended_ms.unwrap_or(now_ms).saturating_sub(began_ms),
+            unserved: no_ranges,
+            under_replicated: no_ranges,
+            leaderless_ms: 0,
+            losses: Losses::default(),
+            whole_mesh: false,
+            nodes: Vec::new(),
+            event_count: 1,
+            symptom: None,
+            worst: None,
+            problem: None,
+            flush: None,
+            spread: None,
+        }
+    }
+}
+
+/// What an incident knows of its spread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpreadStatus {
+    /// False for the announcement.
+    pub has_begun: bool,
 }
 
 /// What an incident knows of its flushes.
@@ -95,6 +141,12 @@ pub struct IncidentStatus {
 pub struct FlushStatus {
     /// When the first of the kept keys are given up. None if none are kept.
     pub undoable_until_ms: Option<u64>,
+    /// The keys that were deleted, not counting harmless repeats.
+    #[serde(default)]
+    pub keys: u64,
+    /// The database of a `FLUSHDB`.
+    #[serde(default)]
+    pub database: Option<u8>,
 }
 
 /// How far an incident is.
@@ -174,6 +226,15 @@ impl<'a> Reporter<'a> {
         IncidentList { recording: self.published.dictionary.feature_level() >= FeatureLevel::KEY_GROUPS, incidents }
     }
 
+    /// The flushes and the failures that have lost data, if they are open or have ended recently.
+    pub fn recent_losses(&self) -> Vec<IncidentStatus> {
+        let failures = self.recorded().filter(|incident| data(incident) == Data::Lost);
+        let flushes = self.disturbances().filter(|incident| incident.flush.is_some());
+        let mut losses: Vec<_> = failures.map(|incident| self.status(incident)).chain(flushes).collect();
+        losses.retain(|it| it.ended_ms.is_none_or(|ended_ms| self.now.wall_ms.abs_diff(ended_ms) < RECENT_MS));
+        losses
+    }
+
     /// One incident with its events, which `describe` formats. None if there is no such incident.
     pub fn details(&self, id: u64, describe: impl Fn(&RecordedEvent) -> EventStatus) -> Option<IncidentDetails> {
         if id == 0 {
@@ -196,7 +257,11 @@ impl<'a> Reporter<'a> {
     }
 
     fn disturbances(&self) -> impl Iterator<Item = IncidentStatus> {
-        self.log.incidents().into_iter().flat_map(|incidents| incidents.disturbances.statuses(self.now.wall_ms))
+        let now_ms = self.now.wall_ms;
+        self.log
+            .incidents()
+            .into_iter()
+            .flat_map(move |it| it.disturbances.statuses(now_ms).chain(it.flushes.statuses(now_ms)))
     }
 
     /// The loss of the commander, while there is no other that could record it.
@@ -245,7 +310,7 @@ impl<'a> Reporter<'a> {
                 false => wording::repair(incident, &unhealthy),
             },
             data,
-            data_text: wording::data(data, incident.losses),
+            data_text: wording::data(data, incident, self.published.dictionary.ranges().count()),
             began_ms: incident.began_ms,
             ended_ms,
             duration_ms: ended_ms.unwrap_or(now_ms).saturating_sub(incident.began_ms),
@@ -260,6 +325,7 @@ impl<'a> Reporter<'a> {
             worst: None,
             problem: None,
             flush: None,
+            spread: incident.spread.as_ref().map(|spread| SpreadStatus { has_begun: spread.has_begun }),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Trigger;
-use super::incident::{Exposure, Incident, Losses, MAX_SUBJECTS, Outcome, Subject};
+use super::incident::{Exposure, Incident, MAX_SUBJECTS, Outcome, Subject};
 use super::report::Data;
 use crate::spread::{HOW_TO_PREVENT, HOW_TO_UNDO};
 
@@ -183,7 +183,21 @@ fn ending(subject: &Subject) -> Option<&'static str> {
     })
 }
 
-pub(super) fn data(data: Data, losses: Losses) -> String {
+pub(super) fn undo_advice(undoable_until_ms: Option<u64>, now_ms: u64) -> String {
+    match undoable_until_ms {
+        Some(until_ms) => {
+            format!("`keyval restore --flushed` brings them back for another {}.", span(until_ms - now_ms))
+        }
+        None => "Only a backup can bring them back.".into(),
+    }
+}
+
+pub(super) fn data(data: Data, incident: &Incident, range_count: usize) -> String {
+    let losses = incident.losses;
+    let is_all_empty = losses.emptied >= range_count && losses.from_older_copy + losses.from_archive == 0;
+    if incident.is_whole_mesh && is_all_empty {
+        return "Every key is lost: all ranges were recreated empty. Only a backup can bring them back.".into();
+    }
     let parts = [
         (losses.emptied, "recreated empty: their keys are lost."),
         (losses.from_older_copy, "continued from an older copy: later writes are lost."),
@@ -223,8 +237,12 @@ fn sentences(parts: Vec<String>, otherwise: &str) -> String {
     if parts.is_empty() { otherwise.into() } else { parts.join(" ") }
 }
 
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}
+
 fn ranges(count: usize) -> String {
-    if count == 1 { "1 range".into() } else { format!("{count} ranges") }
+    counted(count as u64, "range")
 }
 
 fn copies(count: usize) -> String {

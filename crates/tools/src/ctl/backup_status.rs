@@ -7,8 +7,10 @@ use super::render;
 use keyval_os::output::escape_field;
 
 /// The status, with the backups after its other facts and before its problems.
-pub(super) fn render(FullStatus { status, backup, shards, followers, .. }: &FullStatus) -> String {
-    let text = render::status(status, shards.as_ref());
+pub(super) fn render(FullStatus { status, backup, shards, followers, notices, .. }: &FullStatus) -> String {
+    let mut status = status.clone();
+    status.problems.extend_from_slice(notices);
+    let text = render::status(&status, shards.as_ref());
     let following: String =
         followers.iter().map(|it| format!("\nfollower   {}", escape_field(&it.describe()))).collect();
     let text = text.replacen("\n\n", &format!("{following}\n\n"), 1);

@@ -1,4 +1,4 @@
-//! `keyval ctl incidents`: each failure with its cause, duration and repair, and each planned change as one line.
+//! `keyval ctl incidents`: each failure and flush with its cause, duration and repair, and each planned change as one line.
 
 use std::time::{Duration, SystemTime};
 
@@ -27,7 +27,7 @@ fn list(list: &IncidentList) -> String {
     let mut lines = Vec::new();
     for incident in &list.incidents {
         lines.push(heading(incident));
-        if incident.kind == Kind::Failure {
+        if incident.kind == Kind::Failure || incident.flush.is_some() {
             lines.extend(facts(incident));
         }
     }

@@ -51,6 +51,9 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A change of a memory rule takes as long if a node is slow to adopt it.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The timeout for a test post, which waits for the posts that are under way.
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The pause between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -276,6 +279,8 @@ enum Verb {
         /// Show only this incident, with its events.
         id: Option<u64>,
     },
+    /// Make the node send a test post to its alerts.webhook. Exits with 1 unless the receiver accepts it.
+    TestWebhook,
     /// Print the mesh's event history, then follow new events.
     Watch {
         /// Start after this event number.
@@ -318,6 +323,7 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
     let patience = match &arguments.verb {
         Verb::Verify { .. } => VERIFY_TIMEOUT,
         Verb::Group(_) | Verb::Memory(_) => MOVE_TIMEOUT,
+        Verb::TestWebhook => WEBHOOK_TIMEOUT,
         Verb::Config(Config::Set { key, .. }) if key == groups::PIN_ZERO => MOVE_TIMEOUT,
         _ => ORDER_TIMEOUT,
     };
@@ -398,6 +404,7 @@ fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failur
         Verb::Flushed { erase } => return backup::flushed::list(at, password, *erase, json, asked.output),
         Verb::Ready => asked.query(&["MESH", "STATUS"], ready::render, |status| ready::obstacles(status).is_empty()),
         Verb::Incidents { id } => incidents::run(&mut asked, *id),
+        Verb::TestWebhook => asked.order(&["WEBHOOK", "TEST"], false),
         Verb::Watch { after, once } => asked.watch(*after, *once),
         Verb::Backup { target, .. } => {
             let target = target.as_ref().expect("the parser requires a target without a subcommand");

@@ -23,11 +23,11 @@ impl Session {
         let verb = if self.transaction.is_open() { "queued" } else { "sent" };
         let name = Some(&self.connection.state.name).filter(|name| !name.is_empty());
         let name = name.map(|name| format!(" named {}", escape(name.as_bytes()))).unwrap_or_default();
-        let action = format!("{name}, as user {}, {verb}", escape(self.connection.state.user_name()));
+        let identity = format!("{name}, as user {}", escape(self.connection.state.user_name()));
         let address = self.client.from;
         self.node.observe_flush(
-            &format!("the client {address}{action}"),
-            &format!("{}{action}", address.ip()),
+            &format!("the client {address}{identity}, {verb}"),
+            &format!("{}{identity}", address.ip()),
             (spec.name == "flushdb").then_some(database),
         );
     }

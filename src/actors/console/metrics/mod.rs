@@ -5,6 +5,7 @@
 mod backups;
 mod commands;
 mod groups;
+mod incidents;
 mod mesh;
 mod output;
 mod process;
@@ -43,6 +44,7 @@ impl Collector for NodeCollector {
         scopes::encode(out, node)?;
         search::encode(out, node)?;
         backups::encode(out, node)?;
+        incidents::encode(out, node)?;
         mesh::encode(out, node, &facts)
     }
 }

@@ -16,10 +16,12 @@ const OBSERVER: &str = " (reported by ";
 
 impl Node {
     /// Makes an event of a `FLUSHDB` in a database, or with None of a `FLUSHALL`. `action` precedes
-    /// the command in its text. Repeated flushes of one `sender` make few events.
+    /// the command in its text. `sender` describes the client without its port, and its repeated
+    /// flushes make few events.
     pub fn observe_flush(&self, action: &str, sender: &str, database: Option<Database>) {
         let number = database.map(|database| database.number() as u64);
         self.flushes.add_command(FlushEvent { wall_ms: self.now().wall_ms, database: number });
+        self.flush_news.add_command(self.now().wall_ms, database.map(|database| database.number() as u8), sender);
         let Some(published) = self.published() else { return };
         let command = match database {
             Some(database) => format!("{FLUSHDB}{database}"),

@@ -27,7 +27,7 @@ use keyval_control::workers::ConnectionPlan;
 use keyval_messages::ownership::NodeDescriptor;
 use keyval_settings::AllSettings;
 use keyval_types::{Instant, Now};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::actors::runtime::environment::Environment;
 #[cfg(test)]
@@ -42,6 +42,7 @@ use crate::actors::state::clients::Clients;
 use crate::actors::state::connections::ConnectionTable;
 use crate::actors::state::cursors::Cursors;
 use crate::actors::state::data_flow::DataFlows;
+use crate::actors::state::flush_news::FlushNews;
 use crate::actors::state::flushes::NodeFlushes;
 use crate::actors::state::groups::NodeGroups;
 use crate::actors::state::health::Health;
@@ -71,6 +72,9 @@ use exit::Lifecycle;
 use mesh::MeshView;
 use peer_keys::PeerKeys;
 use settings::NodeSettings;
+
+/// Receives the outcome of a test post.
+type WebhookTest = oneshot::Sender<Result<(), String>>;
 
 pub struct Node {
     pub settings: NodeSettings,
@@ -112,6 +116,9 @@ pub struct Node {
     pub groups: NodeGroups,
     pub serving_since: ServingSince,
     pub flushes: NodeFlushes,
+    pub flush_news: FlushNews,
+    /// Takes the requests for a test post, once the node belongs to a mesh and has a webhook.
+    pub webhook_tests: OnceLock<mpsc::Sender<WebhookTest>>,
     #[cfg(test)]
     pub faults: Faults,
     calls: Calls,
@@ -170,6 +177,8 @@ impl Node {
             groups: NodeGroups::default(),
             serving_since: ServingSince::default(),
             flushes: NodeFlushes::default(),
+            flush_news: FlushNews::default(),
+            webhook_tests: OnceLock::new(),
             #[cfg(test)]
             faults: Faults::default(),
             view: MeshView::default(),

@@ -114,9 +114,9 @@ impl Server for ScriptServer {
     }
 
     fn note_flush(&self, database: Option<Database>, user: Option<&[u8]>) {
-        let user = user.map(|name| format!(", as user {},", escape(name))).unwrap_or_default();
-        let action = format!("a script{user} called");
-        self.node.observe_flush(&action, &action, database);
+        let sender = user.map_or_else(|| "a script".to_owned(), |name| format!("a script, as user {}", escape(name)));
+        let comma = if user.is_some() { "," } else { "" };
+        self.node.observe_flush(&format!("{sender}{comma} called"), &sender, database);
     }
 
     fn query(&self, args: Args<'_>, database: Database, caller: Option<(&[u8], &User)>) -> Option<Reply> {

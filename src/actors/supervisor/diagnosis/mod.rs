@@ -1,7 +1,8 @@
-//! The tasks that tell an operator what went wrong: `detection` makes incidents of what clients suffer and status shows, `slow_commands`
-//! finds out where their time went with the help of each head's `phases`, `service` checks that commands succeed, and `webhook` posts the incidents.
+//! The tasks that tell an operator what went wrong: `detection` makes incidents of what clients suffer and status shows, and `flushes` of flushes.
+//! `slow_commands` finds out where their time went with the help of each head's `phases`, `service` checks that commands succeed, and `webhook` posts the incidents.
 
 mod detection;
+mod flushes;
 mod phases;
 mod service;
 mod slow_commands;
@@ -21,12 +22,11 @@ pub fn start(node: &Arc<Node>) {
         return;
     }
     actix_rt::spawn(detection::run(node.clone()));
+    actix_rt::spawn(flushes::run(node.clone()));
     actix_rt::spawn(phases::serve(node.clone()));
     actix_rt::spawn(service::run(node.clone()));
     actix_rt::spawn(slow_commands::run(node.clone()));
-    if node.settings.alerts_webhook.is_set() {
-        actix_rt::spawn(webhook::run(node.clone()));
-    }
+    actix_rt::spawn(webhook::run(node.clone()));
 }
 
 /// The incidents as this node sees them now.

@@ -1,5 +1,7 @@
 //! What nodes and mirrors report to the commander, so that every node can show it.
 
+use std::collections::BTreeMap;
+
 use keyval_types::{FeatureLevel, Incarnation, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +19,10 @@ pub enum Report {
     /// A node was told to stop, and does not know whether it will be started again. Needs feature
     /// level 11.
     Stop(NodeId, PlannedStop),
+    /// A node's part in recent flushes. Needs feature level 12.
+    Flushes(FlushReport),
+    /// What has been posted to the webhook. None if no webhook is set any more. Needs feature level 12.
+    Deliveries(Option<Deliveries>),
 }
 
 /// The announcement that a process is about to exit.
@@ -123,4 +129,80 @@ pub struct Offender {
     pub count: u64,
     /// Their total duration. Zero for commands that only failed.
     pub total_us: u64,
+}
+
+/// What a node has seen of flushes since its previous report. Times are in Unix milliseconds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FlushReport {
+    /// The reporting node.
+    pub node: NodeId,
+    /// Differs from that of the node's previous report, also across restarts.
+    pub number: u64,
+    /// The commands that it has received.
+    pub commands: Vec<FlushCommand>,
+    /// What flushes have deleted from the ranges that it heads.
+    pub deletions: Vec<FlushDeletion>,
+    /// What it can still bring back.
+    pub kept: KeptFlushes,
+}
+
+/// A flush command, which one client may have sent several times in a row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FlushCommand {
+    /// None for `FLUSHALL`.
+    pub database: Option<u8>,
+    /// The client's host, name and user, shortened and escaped. None if they are not known.
+    pub client: Option<String>,
+    /// When it was first sent.
+    pub first_ms: u64,
+    /// When it was last sent.
+    pub last_ms: u64,
+    /// How often it was sent.
+    pub count: u64,
+}
+
+/// The keys that a flush has deleted from one node's part of a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FlushDeletion {
+    /// The database's number.
+    pub database: u8,
+    /// When they were deleted.
+    pub wall_ms: u64,
+    /// How many they were.
+    pub keys: u64,
+}
+
+/// The flushes whose keys a node keeps.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptFlushes {
+    /// When the node said so.
+    pub reported_ms: u64,
+    /// When it applied them, rounded down to seconds, the oldest first.
+    pub times_ms: Vec<u64>,
+    /// For how long it keeps the keys of each.
+    pub keep_ms: u64,
+}
+
+/// What has been posted to `alerts.webhook`, so that the next commander can continue.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deliveries {
+    /// The process that has recorded this.
+    pub process: (NodeId, Incarnation),
+    /// The last post of each open or recent incident, by its id.
+    pub receipts: BTreeMap<u64, Receipt>,
+    /// Why the last post failed, if it did.
+    pub failure: Option<String>,
+    /// The Unix time in milliseconds until which the receiver has asked for no posts.
+    pub retry_after_ms: Option<u64>,
+}
+
+/// A post that the receiver has accepted, or refused for good.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receipt {
+    /// Whether it told of the incident's end.
+    pub is_end: bool,
+    /// The Unix time of that end, or else of the post.
+    pub wall_ms: u64,
+    /// A measure of the loss that it told of. A greater one is posted again.
+    pub harm: u64,
 }

@@ -4,7 +4,7 @@
 //! largest and the newest are kept. They count toward no limit, because they are given up first.
 //! The record of a flush outlasts its keys, so that a restore can tell what it lacks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use keyval_engine::keyspace::Keyspace;
@@ -32,6 +32,8 @@ pub struct Flushed {
     ranges: BTreeMap<RangeId, Vec<Entry>>,
     bytes: usize,
     last_id: u64,
+    /// For each range, the Unix time of its latest flush, and the keys deleted since the counts were last taken.
+    counts: BTreeMap<RangeId, (u64, usize)>,
 }
 
 fn size(keyspace: &Keyspace) -> usize {
@@ -55,15 +57,14 @@ impl Flushed {
         self.bytes
     }
 
-    /// The id of the latest flush. Zero before the first.
-    pub fn last_id(&self) -> u64 {
-        self.last_id
+    pub(crate) fn take_counts(&mut self) -> BTreeMap<RangeId, (u64, usize)> {
+        std::mem::take(&mut self.counts)
     }
 
-    /// The Unix time of the oldest flush whose keys are kept.
-    pub fn oldest_kept_ms(&self) -> Option<u64> {
+    /// The Unix times in milliseconds of the flushes whose keys are kept, rounded down to seconds.
+    pub fn kept_times_ms(&self) -> BTreeSet<u64> {
         let kept = self.ranges.values().flatten().filter(|entry| entry.keyspace.is_some());
-        kept.map(|entry| entry.flush.wall_ms).min()
+        kept.map(|entry| entry.flush.wall_ms / 1000 * 1000).collect()
     }
 
     #[cold]
@@ -73,6 +74,11 @@ impl Flushed {
         let bytes = size(&keyspace);
         let flush =
             Flush { id: self.last_id, range, wall_ms: now.wall_ms, keys: keyspace.len(), is_kept: !has_expired, bytes };
+        if flush.keys > 0 {
+            let (wall_ms, keys) = self.counts.entry(range).or_default();
+            *wall_ms = now.wall_ms;
+            *keys += flush.keys;
+        }
         let entries = self.ranges.entry(range).or_default();
         if keyspace.is_empty() || has_expired {
             garbage.add_keyspace(keyspace);
