@@ -31,7 +31,8 @@ pub fn serve_webhook(mut reply: impl FnMut(Value) -> &'static str + Send + 'stat
             let mut reader = BufReader::new(&stream);
             let head: Vec<String> =
                 reader.by_ref().lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
-            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            let length =
+                head.iter().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
             // The sender may be killed in the middle of a request.
             let Ok(body) = serde_json::from_reader(reader.take(length.unwrap_or(0))) else { continue };
             let _ = write!(stream, "HTTP/1.1 {}\r\ncontent-length: 0\r\n\r\n", reply(body));

@@ -185,7 +185,7 @@ impl Poster {
             mesh: self.node.mesh().map(|mesh| mesh.to_string()),
             node: &self.node.me.name,
             wall_ms: self.node.now().wall_ms,
-            names_alerts: published.dictionary.compatibility >= Compatibility::V0_6,
+            names_alerts: Compatibility::of(&published.dictionary) >= Compatibility::V0_6,
         }
     }
 
