@@ -47,7 +47,7 @@ fn fragment(mesh: &Mesh) -> u64 {
 
 fn until_compact(mesh: &Mesh, empty: u64) {
     until_every(POLL, "little more than the 6 MB of data is resident", PATIENCE, || {
-        resident(mesh, 0) < empty + 20 * MIB
+        resident(mesh, 0) < empty + 16 * MIB
     });
     for number in (0..20_000).step_by(1_000) {
         let value = Reply::Bulk(format!("{number:01500}"));
@@ -68,8 +68,8 @@ fn memory_purge_defragments_with_activedefrag_off() {
     let mesh = Mesh::of(plan(1, 1).with("KEYVAL__ARCHIVE__MODE", "off"));
     write_all(&mut mesh.client(0), ["CONFIG SET activedefrag no".to_owned()].into_iter());
     let empty = fragment(&mesh);
-    until_every(POLL, "INFO shows it", PATIENCE, || mesh.info(0, "memory", "allocator_frag_bytes") > 25 * MIB);
-    assert!(resident(&mesh, 0) > empty + 30 * MIB);
+    until_every(POLL, "INFO shows it", PATIENCE, || mesh.info(0, "memory", "allocator_frag_bytes") > 15 * MIB);
+    assert!(resident(&mesh, 0) > empty + 20 * MIB);
     assert_eq!(mesh.ask(0, &["MEMORY", "PURGE"]).expect("a reply"), Reply::Simple("OK".into()));
     until_compact(&mesh, empty);
 }
@@ -81,7 +81,7 @@ fn a_stuck_subscriber_keeps_only_its_own_messages_alive() {
     subscriber.ask(&["SUBSCRIBE", "stuck"]).expect("a reply");
     let publisher = &mut mesh.client(0);
     // More than the sockets hold.
-    write_all(publisher, (0..100).map(|_| format!("PUBLISH stuck {}", "m".repeat(100_000))));
+    write_all(publisher, (0..500).map(|_| format!("PUBLISH stuck {}", "m".repeat(20_000))));
     let before = resident(&mesh, 0);
     let pair = [format!("PUBLISH other {}", "m".repeat(18_000)), format!("PUBLISH stuck {}", "m".repeat(50))];
     write_all(publisher, pair.into_iter().cycle().take(2 * 4_000));

@@ -17,6 +17,7 @@ const LAYERS: &[&str] = &[
     "drained",
     "rejoin",
     "preflight",
+    "memory_guard",
     "process",
 ];
 

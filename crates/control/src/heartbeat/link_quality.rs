@@ -188,11 +188,18 @@ impl Heartbeat {
         for node in watched.iter().copied() {
             let is_connected = self.connected.contains(&node);
             let is_listed = self.is_listed_as_up(node);
-            let link = &mut self.peers.get_mut(&node).expect("the peer was just listed").link;
+            let peer = self.peers.get_mut(&node).expect("the peer was just listed");
+            let is_reconnecting = now < peer.reconnecting_until;
+            let link = &mut peer.link;
             let symptom = link.check(now, timing, is_overloaded);
             link.is_failing = symptom.is_some() || !is_connected;
             // Complete silence is a matter for the failure detector, or for `links`.
             if is_connected {
+                // After an absence, the connections recover one by one.
+                let lacks_connection = matches!(symptom, Some(LinkSymptom::NoData | LinkSymptom::Unanswered));
+                if is_reconnecting && lacks_connection && link.failing.verdict.is_none() {
+                    link.failing.points = link.failing.points.min(DOUBTFUL_SCORE);
+                }
                 link.failing.add(&FAILING, symptom);
             } else {
                 link.forget_samples();

@@ -310,7 +310,7 @@ impl<'a> Reporter<'a> {
                 false => wording::repair(incident, &unhealthy),
             },
             data,
-            data_text: wording::data(data, incident, self.published.dictionary.ranges().count()),
+            data_text: wording::data(data, incident, &self.published.dictionary),
             began_ms: incident.began_ms,
             ended_ms,
             duration_ms: ended_ms.unwrap_or(now_ms).saturating_sub(incident.began_ms),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::Trigger;
 use super::incident::{Exposure, Incident, MAX_SUBJECTS, Outcome, Subject};
 use super::report::Data;
+use crate::dictionary::Dictionary;
 use crate::spread::{HOW_TO_PREVENT, HOW_TO_UNDO};
 
 /// A duration such as `120ms`, `3.5s` or `2h 5m`.
@@ -192,10 +193,15 @@ pub(super) fn undo_advice(undoable_until_ms: Option<u64>, now_ms: u64) -> String
     }
 }
 
-pub(super) fn data(data: Data, incident: &Incident, range_count: usize) -> String {
+pub(super) fn data(data: Data, incident: &Incident, dictionary: &Dictionary) -> String {
     let losses = incident.losses;
-    let is_all_empty = losses.emptied >= range_count && losses.from_older_copy + losses.from_archive == 0;
-    if incident.is_whole_mesh && is_all_empty {
+    let is_all_empty =
+        losses.emptied >= dictionary.ranges().count() && losses.from_older_copy + losses.from_archive == 0;
+    // A drone that keeps failing loses the same ranges again, so the count alone does not tell.
+    let has_hit_all = incident.is_whole_mesh
+        || dictionary.is_packed()
+        || dictionary.drones().all(|drone| incident.names(drone.node.id));
+    if is_all_empty && has_hit_all {
         return "Every key is lost: all ranges were recreated empty. Only a backup can bring them back.".into();
     }
     let parts = [

@@ -218,12 +218,16 @@ impl Liveness {
         self.links.is_unusable(one, other) || self.partitions.get(&(one.min(other), one.max(other))).is_some_and(fresh)
     }
 
-    /// Whether two nodes are partitioned, or were within the last `PARTITION_MEMORY_TIMEOUTS` failure timeouts.
+    /// Whether two nodes are partitioned, or were so for long within the last `PARTITION_MEMORY_TIMEOUTS` failure timeouts.
     pub fn were_partitioned(&self, now: Instant, one: NodeId, other: NodeId, timing: &Timing) -> bool {
+        self.are_partitioned(now, one, other, timing) || self.is_partition_lasting(now, one, other, timing)
+    }
+
+    /// Whether two nodes have lately been apart for longer than their connections take to recover.
+    pub fn is_partition_lasting(&self, now: Instant, one: NodeId, other: NodeId, timing: &Timing) -> bool {
         let span = timing.failure_timeout * PARTITION_MEMORY_TIMEOUTS;
         let lately = |partition: &Partition| partition.lasting.is_some_and(|at| now.since(at) < span);
-        self.are_partitioned(now, one, other, timing)
-            || self.partitions.get(&(one.min(other), one.max(other))).is_some_and(lately)
+        self.links.is_unusable(one, other) || self.partitions.get(&(one.min(other), one.max(other))).is_some_and(lately)
     }
 
     /// Records a report, unless a later incarnation of the node has been seen.

@@ -252,8 +252,14 @@ fn repair_action(dictionary: &Dictionary) -> String {
     }
     let silent = |member: &&Member| member.node.role == Role::Drone && member.standing == MemberState::Suspect;
     let silent: Vec<&str> = dictionary.roster.values().filter(silent).map(|member| &*member.node.name).collect();
+    let is_awaited = |member: &Member| member.standing == MemberState::Suspect && member.node.archives;
     match silent.is_empty() {
         true => "new replicas are being created on other drones".into(),
+        false if dictionary.is_packed() && dictionary.drones().any(is_awaited) => format!(
+            "new replicas are created on other drones unless {} returns within {} (replication.repair_after)",
+            silent.join(", "),
+            span(dictionary.settings.repair_after)
+        ),
         false => format!(
             "new replicas are created on other drones: immediately if the process of {} has exited, otherwise after \
              {} of silence (replication.repair_after)",

@@ -423,10 +423,18 @@ impl StepContext<'_> {
                 }
                 // A repair uses another drone if the planned one is unavailable. A mere rebalance waits for the planned drone.
                 let settings = &self.dictionary.settings;
-                let is_urgent = match why {
-                    // The drone may return soon, so replace it only if writes are blocked for lack of replicas.
-                    WaitReason::Absent(_) => chain.serving().count() < usize::from(settings.min_copies),
-                    _ => self.dictionary.needs_replica(chain),
+                let may_return_soon = match why {
+                    WaitReason::Absent(_) => true,
+                    // The links of a node that was cut off recover one by one.
+                    WaitReason::Partitioned(one, other) => {
+                        !self.liveness.is_partition_lasting(self.now, one, other, &settings.timing)
+                    }
+                    _ => false,
+                };
+                let is_urgent = if may_return_soon {
+                    chain.serving().count() < usize::from(settings.min_copies)
+                } else {
+                    self.dictionary.needs_replica(chain)
                 };
                 match self.substitute(chain, |_| true).filter(|_| is_urgent) {
                     Some(node) => node,
