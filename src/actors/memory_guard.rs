@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, thread};
 
+use keyval_control::compatibility::Compatibility;
 use keyval_os::allocator::{self, Usage};
 
 use crate::actors::state::node::Node;
@@ -65,9 +66,12 @@ pub fn spawn(node: Arc<Node>) -> io::Result<()> {
 fn run(node: &Node) -> ! {
     let state = &node.resident;
     state.guard.get_or_init(thread::current);
-    let mut guard = Guard { container_limit: node.settings.container_share(), ..Guard::default() };
-    let interval = if guard.container_limit.is_some() { INTERVAL_IN_CONTAINER } else { INTERVAL };
+    let mut guard = Guard::default();
+    let share = node.settings.container_share();
+    let interval = if share.is_some() { INTERVAL_IN_CONTAINER } else { INTERVAL };
     loop {
+        let compatibility = node.published().map(|published| Compatibility::of(&published.dictionary));
+        guard.container_limit = share.filter(|_| compatibility >= Some(Compatibility::V0_6));
         let is_purge_requested = state.take_purge_request();
         let is_defragmenting = state.is_defragmenting();
         let has_pass_ended = guard.unavoidable.is_none() && !is_defragmenting;

@@ -351,6 +351,14 @@ pub const CHANGED_DEFAULTS: &[ChangedDefault] = &[
         after: "yes",
         effect: "Workers spend up to a tenth of their time on moving data, while a tenth of the memory is fragmented.",
     },
+    ChangedDefault {
+        release: Compatibility::V0_6,
+        subject: Subject::Behaviour,
+        name: "a node near its container's limit",
+        before: "may be killed",
+        after: "counts as full",
+        effect: "At 90 % of its container's memory limit, a node evicts keys or refuses writes, whatever memory.max is.",
+    },
 ];
 
 /// The parameters of `CONFIG SET`, with the mesh's old defaults for those that are not set.

@@ -24,7 +24,7 @@ impl Worker {
         let now = self.now();
         upkeep::tend(&mut self.store(), now, verdict.is_tight);
         self.perform([]);
-        if verdict.data_limit.is_some_and(|bytes| upkeep::limit_data(&mut self.store(), now, bytes)) {
+        if upkeep::limit_data(&mut self.store(), now, verdict.data_limit.unwrap_or(usize::MAX)) {
             self.settle_soon();
         }
         if self.defragmentation_pass.replace(verdict.pass) == verdict.pass {

@@ -66,6 +66,7 @@ impl Mover {
         }
     }
 
+    #[expect(clippy::replace_box, reason = "the new allocation is the purpose")]
     pub(super) fn boxed<T: Default>(&mut self, item: &mut Box<T>) {
         if self.admit(size_of::<T>()) {
             *item = Box::new(std::mem::take(&mut **item));

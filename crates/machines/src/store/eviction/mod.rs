@@ -27,6 +27,7 @@ use crate::chain::context::deadline::earliest;
 use crate::chain::{Context, Memory, Policies, ShardReplica};
 use arbiter::Arbiter;
 use campaign::patience;
+use keyval_control::compatibility::Compatibility;
 use keyval_control::dictionary::Dictionary;
 use keyval_control::memory_rules::{Scope, ScopeUsage};
 use keyval_control::spread::Prospect;
@@ -199,7 +200,8 @@ impl Store {
     /// Adopts the limits and policies of a dictionary, after its `CONFIG SET` parameters.
     pub(super) fn adopt_memory_rules(&mut self, now: Now, dictionary: &Dictionary) {
         let workers = self.config.workers;
-        let limit = self.node_memory(dictionary).or(self.container_limit);
+        let container_limit = self.container_limit.filter(|_| Compatibility::of(dictionary) >= Compatibility::V0_6);
+        let limit = self.node_memory(dictionary).or(container_limit);
         let policies = Policies::new(dictionary, limit, self.shared.limits.eviction);
         if let Some(arbiter) = &mut self.evictor.duties.arbiter {
             arbiter.adopt(now.instant, policies.limits(), dictionary, self.config.me);
