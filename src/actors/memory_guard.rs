@@ -56,6 +56,8 @@ struct Guard {
     verdict: Verdict,
     /// The least fragmentation since the last pass ended. None until that is measured.
     unavoidable: Option<usize>,
+    /// The size of the data when that pass began.
+    data_before_pass: usize,
     is_pass_owed: bool,
 }
 
@@ -106,13 +108,15 @@ impl Guard {
         // The last pass may have been skipped, with `activedefrag no`.
         self.is_pass_owed |= measured.is_purge_requested || is_tight && !self.verdict.is_tight;
         self.verdict = Verdict { usage: measured.usage, resident: measured.resident, is_tight, ..self.verdict };
-        let has_begun = !measured.is_defragmenting && self.begin_pass(measured.usage);
+        let has_begun = !measured.is_defragmenting && self.begin_pass(measured);
         self.verdict.data_limit = self.data_limit(measured, measured.is_defragmenting || has_begun);
     }
 
     /// Returns whether a pass has begun.
-    fn begin_pass(&mut self, usage: Usage) -> bool {
-        let unavoidable = self.unavoidable.unwrap_or(usize::MAX).min(usage.fragmented);
+    fn begin_pass(&mut self, Measurement { usage, data, .. }: Measurement) -> bool {
+        // Deletions during a pass leave gaps behind it, which another pass would close.
+        let has_shrunk = data < self.data_before_pass - self.data_before_pass / SHRINK_DIVISOR;
+        let unavoidable = self.unavoidable.unwrap_or(if has_shrunk { 0 } else { usize::MAX }).min(usage.fragmented);
         let divisor = if self.verdict.is_tight { TIGHT_FRAGMENTED_DIVISOR } else { FRAGMENTED_DIVISOR };
         let is_worthwhile = usage.fragmented - unavoidable >= MIN_FRAGMENTED_BYTES.max(usage.allocated / divisor);
         let is_owed = std::mem::take(&mut self.is_pass_owed);
@@ -121,6 +125,7 @@ impl Guard {
             return false;
         }
         self.unavoidable = None;
+        self.data_before_pass = data;
         self.verdict.pass += 1;
         self.verdict.is_pass_forced = is_owed || self.verdict.is_tight;
         true
@@ -157,6 +162,16 @@ mod tests {
         });
         assert_eq!(passes, [0, 0, 1, 1, 1, 2, 2, 2, 3]);
         assert_eq!((guard.verdict.is_pass_forced, guard.verdict.data_limit), (false, None));
+    }
+
+    #[test]
+    fn a_pass_is_repeated_if_data_was_deleted_meanwhile() {
+        let mut guard = Guard::default();
+        let passes = [(1, 200), (30, 150), (40, 50), (40, 50)].map(|(gaps, data)| {
+            guard.review(Measurement { data: data * MB, ..fragmented(gaps) });
+            guard.verdict.pass
+        });
+        assert_eq!(passes, [0, 1, 2, 2]);
     }
 
     #[test]

@@ -57,6 +57,7 @@ fn until_compact(mesh: &Mesh, empty: u64) {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn scattered_deletions_give_their_memory_back() {
     let mesh = Mesh::of(plan(1, 1).with("KEYVAL__ARCHIVE__MODE", "off"));
     until_compact(&mesh, fragment(&mesh));
@@ -64,6 +65,7 @@ fn scattered_deletions_give_their_memory_back() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn memory_purge_defragments_with_activedefrag_off() {
     let mesh = Mesh::of(plan(1, 1).with("KEYVAL__ARCHIVE__MODE", "off"));
     write_all(&mut mesh.client(0), ["CONFIG SET activedefrag no".to_owned()].into_iter());
@@ -92,6 +94,7 @@ fn a_stuck_subscriber_keeps_only_its_own_messages_alive() {
 
 /// The container's limit is only written in a file, so nothing kills a node that exceeds it.
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_node_evicts_or_refuses_before_it_outgrows_its_container() {
     const LIMIT: u64 = 128 * MIB;
     let root = tempfile::tempdir().expect("a folder");
@@ -101,13 +104,16 @@ fn a_node_evicts_or_refuses_before_it_outgrows_its_container() {
     let mesh = Mesh::of(plan.with("KEYVAL__ARCHIVE__MODE", "off").with("KEYVAL__FAILURE_TIMEOUT", "500ms"));
     let client = &mut mesh.client(0);
     let value = "v".repeat(20_000);
-    let refusal = (0..10_000).find_map(|number| match client.ask(&["SET", &number.to_string(), &value]) {
-        Ok(Reply::Simple(_)) => None,
-        other => Some(format!("{other:?}")),
+    let mut numbers = 0..10_000;
+    until("status names the container as the reason for refusals", PATIENCE, || {
+        let refusal = numbers.find_map(|number| match client.ask(&["SET", &number.to_string(), &value]) {
+            Ok(Reply::Simple(_)) => None,
+            other => Some(format!("{other:?}")),
+        });
+        assert!(refusal.as_ref().is_some_and(|error| error.contains("OOM")), "{refusal:?}");
+        assert!(resident(&mesh, 0) < LIMIT, "{} MiB", resident(&mesh, 0) / MIB);
+        mesh.ctl(0, &["status"]).expect("a status").to_string().contains("of its container's 128 MiB")
     });
-    assert!(refusal.as_ref().is_some_and(|error| error.contains("OOM")), "{refusal:?}");
-    assert!(resident(&mesh, 0) < LIMIT, "{} MiB", resident(&mesh, 0) / MIB);
-    assert!(mesh.ctl(0, &["status"]).expect("a status").to_string().contains("of its container's 128 MiB"));
 
     write_all(client, ["CONFIG SET maxmemory-policy allkeys-lru".to_owned()].into_iter());
     for round in 0..20 {
