@@ -68,7 +68,7 @@ fn scattered_deletions_give_their_memory_back() {
 #[ignore = "slow: make test-long"]
 fn memory_purge_defragments_with_activedefrag_off() {
     let mesh = Mesh::of(plan(1, 1).with("KEYVAL__ARCHIVE__MODE", "off"));
-    write_all(&mut mesh.client(0), ["CONFIG SET activedefrag no".to_owned()].into_iter());
+    write_all(&mut mesh.client(0), ["CONFIG SET activedefrag no".to_owned()]);
     let empty = fragment(&mesh);
     until_every(POLL, "INFO shows it", PATIENCE, || mesh.info(0, "memory", "allocator_frag_bytes") > 15 * MIB);
     assert!(resident(&mesh, 0) > empty + 20 * MIB);
@@ -115,7 +115,7 @@ fn a_node_evicts_or_refuses_before_it_outgrows_its_container() {
         mesh.ctl(0, &["status"]).expect("a status").to_string().contains("of its container's 128 MiB")
     });
 
-    write_all(client, ["CONFIG SET maxmemory-policy allkeys-lru".to_owned()].into_iter());
+    write_all(client, ["CONFIG SET maxmemory-policy allkeys-lru".to_owned()]);
     for round in 0..20 {
         write(client, &format!("{round}:"), 500, value.len());
         assert!(resident(&mesh, 0) < LIMIT, "{} MiB in round {round}", resident(&mesh, 0) / MIB);
@@ -132,7 +132,7 @@ fn the_backlog_outlasts_a_replica_s_absence_and_is_freed_once_all_are_back() {
     mesh.until_settled(0, PATIENCE);
     let [head, tail] = mesh.holders(witness, "old:0")[..] else { panic!("there are two copies") };
     write(&mut mesh.client(head), "old:", 60_000, 500);
-    write_all(&mut mesh.client(head), ["SAVE".to_owned()].into_iter());
+    write_all(&mut mesh.client(head), ["SAVE".to_owned()]);
     mesh.kill(tail);
     mesh.ended(tail);
     until("the tail is removed", PATIENCE, || mesh.holders(head, "old:0") == [head]);
