@@ -102,7 +102,8 @@ fn assert_copies_little(plan: Plan) {
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
         for node in 0..3 {
-            let (mesh, is_done) = (&mesh, &is_done);
+            let mesh = &mesh;
+            let is_done = &is_done;
             scope.spawn(move || keep_writing(mesh, node, KEYS / 100, is_done));
         }
         let failover = scope.spawn(|| {
@@ -146,7 +147,8 @@ fn assert_keeps_old_data(plan: Plan, restarts_joiner: bool) {
         mesh.kill(head);
         mesh.restart(head);
     }
-    let (third, lost) = (3 - head - tail, mesh.nodes[tail].name.clone());
+    let third = 3 - head - tail;
+    let lost = mesh.nodes[tail].name.clone();
     until("the new head is dropped", PATIENCE, || {
         mesh.ctl(third, &["drop", &lost]).is_some_and(|it| it["error"].is_null())
     });
