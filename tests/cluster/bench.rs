@@ -40,6 +40,11 @@ fn data_types_are_measured_and_a_missing_peer_gets_an_install_hint() {
 }
 
 #[test]
+fn the_resident_memory_of_a_copy_is_measured() {
+    assert_has(&measure("resident", ""), &["## Memory of one copy", "on average, 80 % deleted at random |"]);
+}
+
+#[test]
 fn searches_are_measured() {
     let text = measure("search", "A tag,last page");
     assert_has(&text, &["## Search", "| A tag with one hit |", "| The last page, sorted |"]);

@@ -170,6 +170,27 @@ fn a_tombstone_and_the_log_of_a_bloom_filter_open_from_a_data_directory_and_a_ba
     expect(&mut client, &[("LLEN list", "20000")]);
 }
 
+/// `tests/fixtures/generate-field-expiry.sh` made the fixture.
+#[test]
+fn a_packed_hash_with_expiries_opens_from_a_data_directory_a_backup_of_format_5_and_a_log_of_format_3() {
+    let mut mesh = Mesh::without_nodes(pinned::plan(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind"));
+    unpack("field-expiry-12", mesh.folder());
+    mesh.add(0);
+    mesh.until_well(0, 1, TIMEOUT);
+    let mut client = connect(&mesh.nodes[0].client, 0);
+    let check_and_flush = [
+        ("HGETALL user", "[name Ada code 42]"),
+        ("HPEXPIRETIME user FIELDS 2 name code", "[-1 4102444800000]"),
+        ("FLUSHALL", "OK"),
+    ];
+    expect(&mut client, &check_and_flush);
+    for (source, options) in [("backup", &[][..]), ("target", &["--to", "latest"])] {
+        let source = mesh.folder().join(source);
+        keyval(&[&["restore", source.to_str().expect("text"), "--at", &mesh.nodes[0].client], options].concat());
+        expect(&mut client, &check_and_flush);
+    }
+}
+
 /// Starts a node on a fixture of `tests/fixtures/generate-state.sh`, and checks the state that all of them have.
 fn open_state(fixture: &str) -> Mesh {
     let mut mesh = Mesh::without_nodes(pinned::plan(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind"));
@@ -284,6 +305,11 @@ fn a_data_directory_with_shards_keeps_all_its_state() {
 #[test]
 fn a_data_directory_of_feature_level_11_keeps_all_its_state() {
     assert_keeps_the_state_of_level_10("state-11");
+}
+
+#[test]
+fn a_data_directory_of_feature_level_12_keeps_all_its_state() {
+    assert_keeps_the_state_of_level_10("state-12");
 }
 
 #[test]

@@ -87,6 +87,21 @@ const DEFERRED_WRITES: [(&str, &[&str], &str); 4] = [
 ];
 
 #[test]
+fn a_packed_hash_with_expiries_keeps_its_record_and_digest() {
+    let mut golden = Golden::open("packed-expiries.txt");
+    let mut keyspace = Keyspace::new();
+    let mut bytes = Vec::new();
+    for command in ["HSET k a 1 b 2", "HPEXPIREAT k 4102444800000 FIELDS 1 b"] {
+        run(&mut keyspace, 960, command, &mut bytes);
+    }
+    let mut loaded = Keyspace::new();
+    read_all(Bytes::from(golden.bytes("hash", &bytes))).expect("changes").iter().for_each(|one| loaded.apply(one));
+    golden.bytes("hash/digest", &loaded.digest().to_be_bytes());
+    assert_eq!((loaded.element_count(), loaded.next_field_expiry()), (0, Some(4_102_444_800_000)));
+    golden.finish();
+}
+
+#[test]
 fn tombstones_and_the_logs_of_filters_keep_their_records_and_digests() {
     let mut golden = Golden::open("deferred-writes.txt");
     for (name, writes, read) in DEFERRED_WRITES {

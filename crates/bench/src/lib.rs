@@ -28,6 +28,7 @@ mod queues;
 mod relay;
 mod replicated;
 mod report;
+mod resident;
 mod results;
 mod search;
 mod servers;
@@ -127,6 +128,8 @@ enum RunPart {
     Archive,
     /// Memory per key and per element of a large collection, and stalls while the keyspace grows.
     Memory,
+    /// The resident memory of one copy in a mesh, 90 seconds after it was filled and after deletions, against a Valkey replica.
+    Resident,
     /// How fast a joining drone receives data, against Redis Cluster and a plain copy.
     Moves,
     /// How long writes pause after the commander or a drone is killed or frozen.
@@ -219,6 +222,7 @@ impl RunPart {
             Self::Replicated => replicated::run(stage, results),
             Self::Archive => archive::run(stage, results),
             Self::Memory => memory::run(stage, results),
+            Self::Resident => resident::run(stage, results),
             Self::Moves => moves::run(stage, results),
             Self::Failover => failover::run(stage, results),
             Self::CrossRange => cross_range::run(stage, results),
@@ -248,6 +252,7 @@ impl Results {
             idle: Vec::new(),
             memory: Vec::new(),
             collections: Vec::new(),
+            resident: Vec::new(),
             stalls: Vec::new(),
             moves: Vec::new(),
             failovers: Vec::new(),

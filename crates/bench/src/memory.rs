@@ -29,12 +29,13 @@ const ELEMENTS: u32 = 1_000_000;
 /// A description, the command that adds an element, and whether the elements are shuffled. `<n>` becomes twelve digits.
 type Shape = (&'static str, &'static str, bool);
 
-const COLLECTIONS: [Shape; 5] = [
+const COLLECTIONS: [Shape; 6] = [
     ("list, 8-byte elements", "RPUSH key job:1234", false),
     ("list, 64-byte elements", "LPUSH key job:<n>:<n>:<n>:<n>:12345678", false),
     ("sorted set, 19-byte members, ascending scores", "ZADD key <n> member:<n>", false),
     ("sorted set, 19-byte members, random scores", "ZADD key <n> member:<n>", true),
     ("sorted set, 36-byte members, random scores", "ZADD key <n> <n><n><n>", true),
+    ("hashes of three short fields that expire", "HSETEX h:<n> EX 3600 FIELDS 3 a 1 b 2 c 3", false),
 ];
 
 pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
@@ -154,7 +155,7 @@ impl Filling<'_> {
     }
 }
 
-/// Measures the growth of a server while it adds [`ELEMENTS`] elements to one key.
+/// Measures the growth of a server while it adds [`ELEMENTS`] elements to one key, or as many small collections.
 fn collection(stage: &Stage, peer: &Peer, shape: Shape, cores: &Cores) -> Result<CollectionMemory, String> {
     let (what, command, is_shuffled) = shape;
     stage.progress(format_args!("{}: filling a {what}", peer.name))?;

@@ -30,6 +30,8 @@ pub(super) struct Results {
     pub(super) memory: Vec<Memory>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) collections: Vec<CollectionMemory>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) resident: Vec<ResidentCopy>,
     pub(super) stalls: Vec<Stall>,
     pub(super) moves: Vec<Move>,
     pub(super) failovers: Vec<Failover>,
@@ -182,6 +184,17 @@ pub(super) struct CollectionMemory {
     pub(super) what: String,
     pub(super) elements: u32,
     /// Resident memory beyond that of the empty server.
+    pub(super) bytes: u64,
+}
+
+/// The resident memory of an idle process that holds one copy of the data.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct ResidentCopy {
+    pub(super) peer: String,
+    /// What was last done to the keys.
+    pub(super) moment: String,
+    /// The number of keys that were written.
+    pub(super) keys: u32,
     pub(super) bytes: u64,
 }
 

@@ -153,6 +153,11 @@ impl FeatureLevel {
     #[doc(hidden)]
     pub const ALERTS: Self = Self::PARTIAL_FAILURES;
 
+    /// Keeps a small hash packed when its fields expire, and replicates a change of a field's expiry
+    /// as its command. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const PACKED_EXPIRIES: Self = Self::PARTIAL_FAILURES;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::PARTIAL_FAILURES;

@@ -99,6 +99,8 @@ pub fn play_round(client: &mut Client, release: Release, round: usize) {
         // A member returns while the sweep may still have to delete it.
         let members: String = numbers.clone().map(|number| format!(" {number} m{}", number % (2 * RUN + 7))).collect();
         script += &format!(";RPUSH {{t}}list{};LTRIM {{t}}list {RUN} -1;LPUSH {{t}}list {round}", repeat("#", numbers));
+        let expiry = 4_102_444_800_000 + round;
+        script += &format!(";HSETEX {{t}}hash PXAT {expiry} FIELDS 1 f{round} {round};HDEL {{t}}hash f{}", round / 2);
         script += &format!(";ZADD {{t}}zset{members};ZREMRANGEBYRANK {{t}}zset 0 {}", RUN - 2);
     }
     if release.level >= V0_3.level {

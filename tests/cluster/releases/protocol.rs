@@ -6,7 +6,8 @@ use bytes::Bytes;
 use keyval_client::{Client, command};
 use keyval_engine::keyspace::updates::{self, Cursor, Request, Response, Update};
 use keyval_engine::keyspace::{Keyspace, is_deferred_write};
-use keyval_engine::values::StoredValue;
+use keyval_engine::rdb;
+use keyval_engine::values::{StoredValue, Value};
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_messages::client::Reply;
 use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition, follow_command};
@@ -29,12 +30,19 @@ fn ask(client: &mut Client, arguments: &[impl AsRef<[u8]>]) -> Result<Bytes, Str
     }
 }
 
+/// A reader gets a packed hash with expiries as a large one, whose fields have another order.
+fn with_sorted_fields(payload: Vec<u8>) -> Vec<u8> {
+    let Ok(Value::Hash(mut fields)) = rdb::decode_payload(&payload, usize::MAX) else { return payload };
+    fields.sort_by(|one, other| one.name.0.cmp(&other.name.0));
+    rdb::encode_payload(&Value::Hash(fields))
+}
+
 fn dumps(client: &mut Client) -> Dumps {
     let Reply::Array(keys) = run(client, "KEYS *") else { panic!("KEYS replies with an array") };
     let dump = |key| {
         let Reply::Bulk(key) = key else { panic!("{key:?}") };
         let payload = ask(client, &[&b"DUMP"[..], &key]).expect("a payload");
-        (key, payload.to_vec())
+        (key, with_sorted_fields(payload.to_vec()))
     };
     keys.into_iter().map(dump).collect()
 }
@@ -43,7 +51,7 @@ fn dumps(client: &mut Client) -> Dumps {
 fn assert_has(copies: &[Keyspace], expected: &Dumps) {
     let mut found = Dumps::new();
     for copy in copies {
-        found.extend(copy.keys().map(|entry| (entry.to_key(), StoredValue::of(copy, entry).dump())));
+        found.extend(copy.keys().map(|entry| (entry.to_key(), with_sorted_fields(StoredValue::of(copy, entry).dump()))));
     }
     let differing: Vec<_> = expected.keys().filter(|key| found.get(*key) != expected.get(*key)).collect();
     assert!(differing.is_empty() && found.len() == expected.len(), "{} keys, {differing:?} differ", found.len());

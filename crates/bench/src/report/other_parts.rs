@@ -2,7 +2,7 @@
 
 use super::format::{label, plain, short, spread, table};
 use super::newest;
-use crate::results::{Case, Figures, Idle, Memory, Move, Results, Spread};
+use crate::results::{Case, Figures, Idle, Memory, Move, ResidentCopy, Results, Spread};
 
 /// The parts that consist of cases, with their headings.
 const CASE_PARTS: [(&str, &str); 4] = [
@@ -17,7 +17,8 @@ pub(super) fn sections(runs: &[Results]) -> String {
     let mut text = String::new();
     let mut add = |heading: &str, table: Option<String>| text.extend(table.map(|it| format!("## {heading}\n\n{it}")));
     add("Memory", newest(runs, |run| !run.memory.is_empty()).map(memory));
-    add("Memory of a large collection", newest(runs, |run| !run.collections.is_empty()).map(collections));
+    add("Memory of one copy", newest(runs, |run| !run.resident.is_empty()).map(resident));
+    add("Memory of collections", newest(runs, |run| !run.collections.is_empty()).map(collections));
     add("Latency while the keyspace grows", newest(runs, |run| !run.stalls.is_empty()).map(stalls));
     add("Idle connections", newest(runs, |run| !run.idle.is_empty()).map(idle));
     add("A drone joins", newest(runs, |run| !run.moves.is_empty()).map(moves));
@@ -54,6 +55,7 @@ pub(super) fn hardware(runs: &[Results]) -> String {
 fn parts(run: &Results) -> String {
     let others = [
         ("memory", run.memory.is_empty() && run.collections.is_empty()),
+        ("resident", run.resident.is_empty()),
         ("growth latency", run.stalls.is_empty()),
         ("moves", run.moves.is_empty()),
         ("failover", run.failovers.is_empty()),
@@ -106,6 +108,20 @@ fn collections(run: &Results) -> String {
     let mut head = vec!["Resident bytes per element".to_owned()];
     head.extend(servers.iter().map(|server| label(server, run)));
     table(&head, distinct(run.collections.iter().map(|it| (it.what.as_str(), it.elements))).into_iter().map(row))
+}
+
+fn resident(run: &Results) -> String {
+    let row = |ours: &ResidentCopy| {
+        let valkey = run.resident.iter().find(|it| it.peer == "valkey" && it.moment == ours.moment);
+        vec![
+            format!("{} random values of 1 kB on average, {}", ours.keys, plain(&ours.moment)),
+            short(ours.bytes as f64 / 1e6),
+            valkey.map(|valkey| short(valkey.bytes as f64 / 1e6)).unwrap_or_default(),
+            valkey.map(|valkey| format!("{:.2}", ours.bytes as f64 / valkey.bytes as f64)).unwrap_or_default(),
+        ]
+    };
+    let head = ["Resident when idle", "Largest node, MB", "Valkey's replica, MB", "keyval / Valkey"];
+    table(&head, run.resident.iter().filter(|it| it.peer == "keyval").map(row))
 }
 
 fn stalls(run: &Results) -> String {

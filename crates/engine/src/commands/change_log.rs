@@ -16,12 +16,15 @@ pub use self::by_range::RangeChanges;
 use super::Keyspaces;
 use super::outbox::{Mark, Outbox};
 use super::tally::Tally;
-use crate::keyspace::collection::{CollectionId, Stored};
-use crate::keyspace::{Collection, Element, Entry, Hint, Keyspace, Ledger};
+use crate::keyspace::collection::{CollectionId, Stored, expiring};
+use crate::keyspace::{Collection, Element, Entry, Hint, Keyspace, Ledger, earliest};
 
 /// Buffers that grew beyond these sizes are freed instead of reused.
 const MAX_REUSED_BYTES: usize = 64 << 10;
 const MAX_REUSED_CHANGES: usize = 256;
+
+/// Replaying a command costs a replica more than applying changes that are longer by less than this.
+const MIN_SAVED_BYTES: usize = 256;
 
 /// The changes of one transaction, in order.
 #[derive(Clone, Debug)]
@@ -35,6 +38,7 @@ pub struct ChangeLog {
     pub(super) range: RangeId,
     /// The range and index of each change, after [`ChangeLog::sort_by_range`].
     sorted: Vec<(RangeId, usize)>,
+    replayable: Vec<Replayable>,
     /// How many expired keys the transaction found and deleted.
     pub(super) expired: u64,
     /// The buffer in which a packed collection is edited.
@@ -62,14 +66,13 @@ struct Staged {
     range: RangeId,
 }
 
-impl Staged {
-    #[inline]
-    fn expiry(&self) -> Option<u64> {
-        match self.action {
-            Action::Put(.., expiry) | Action::PutShared(.., expiry) | Action::Expire(expiry) => expiry,
-            Action::Delete | Action::DeleteElement | Action::Clear => None,
-        }
-    }
+/// A command that is much shorter than its changes, and makes the same on every replica of its range.
+#[derive(Clone, Debug)]
+struct Replayable {
+    range: RangeId,
+    /// The number of its changes.
+    changes: usize,
+    arguments: Vec<Bytes>,
 }
 
 #[derive(Clone, Debug)]
@@ -99,6 +102,7 @@ impl Default for ChangeLog {
             undo: Vec::new(),
             range: RangeId(0),
             sorted: Vec::new(),
+            replayable: Vec::new(),
             expired: 0,
             scratch: Vec::new(),
             outbox: Outbox::default(),
@@ -212,10 +216,38 @@ impl ChangeLog {
         changes.sum::<usize>() + self.outbox.bytes_since(savepoint.outbox)
     }
 
+    /// Offers a command for replication in place of the changes from index `first` on, which it has
+    /// made. They must follow from its arguments, the time and the keyspace of the present range.
+    pub(super) fn offer_command(&mut self, first: usize, arguments: &[&[u8]]) {
+        let staged = self.staged.get(first..).unwrap_or_default();
+        let change_bytes: usize = staged.iter().map(|staged| self.change(staged).data_bytes()).sum();
+        let command_bytes: usize = arguments.iter().map(|argument| argument.len()).sum();
+        if change_bytes >= command_bytes + MIN_SAVED_BYTES {
+            let arguments = arguments.iter().map(|argument| Bytes::copy_from_slice(argument)).collect();
+            let command = Replayable { range: self.range, changes: staged.len(), arguments };
+            self.replayable.retain(|earlier| earlier.range != command.range);
+            self.replayable.push(command);
+        }
+    }
+
+    /// The earliest expiry that a change sets, of its key or of a field.
+    #[inline]
+    fn expiry(&self, staged: &Staged) -> Option<u64> {
+        match &staged.action {
+            Action::Put(RecordKind::Collection, data, expiry) => {
+                earliest(*expiry, expiring::first_expiry(&self.bytes[data.clone()]))
+            }
+            Action::PutShared(RecordKind::Collection, data, expiry) => earliest(*expiry, expiring::first_expiry(data)),
+            Action::Put(.., expiry) | Action::PutShared(.., expiry) | Action::Expire(expiry) => *expiry,
+            Action::Delete | Action::DeleteElement | Action::Clear => None,
+        }
+    }
+
     /// Restores the keyspace and the log to a savepoint.
     pub(super) fn roll_back_to(&mut self, savepoint: Savepoint, keyspaces: &mut impl Keyspaces) {
         self.undo_after(savepoint.changes, keyspaces);
         self.staged.truncate(savepoint.changes);
+        self.replayable.clear();
         self.bytes.truncate(savepoint.bytes);
         if savepoint.changes == 0 {
             self.staged.shrink_to(MAX_REUSED_CHANGES);
@@ -246,6 +278,7 @@ impl ChangeLog {
             *self = Self { tally: std::mem::take(&mut self.tally), range: self.range, ..Self::default() };
         }
         self.staged.clear();
+        self.replayable.clear();
         self.bytes.clear();
         self.outbox.clear();
         self.expired = 0;

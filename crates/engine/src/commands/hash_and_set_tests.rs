@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
-use keyval_types::Now;
+use keyval_types::{FeatureLevel, Now};
 
-use super::{Executed, execute};
+use super::{Executed, Options, execute, execute_with};
 use crate::keyspace::Keyspace;
+use crate::keyspace::readers::{level_of, unpack_changes};
 
 /// Numbers of elements for a packed collection and for a large one.
 const SIZES: [usize; 2] = [10, 2_000];
@@ -296,5 +298,71 @@ fn results_of_few_integers_are_in_ascending_order() {
         ("SPOP b 3", "1 7 10"),
     ] {
         assert_eq!(store.text(line), expected, "{line}");
+    }
+}
+
+#[test]
+fn a_small_hash_stays_packed_when_its_fields_expire() {
+    const HASHES: usize = 2_000;
+    let mut store = Store { keyspace: Keyspace::new(), wall_ms: 1_800_000_000_000 };
+    for number in 0..HASHES {
+        store.run(&format!("HSET user:{number} c 3 a 1 b 2"));
+        store.run(&format!("HPEXPIRE user:{number} {} FIELDS 2 a b", 1 + number));
+    }
+    assert_eq!(store.text("OBJECT ENCODING user:7"), "listpackex");
+    assert_eq!(store.text("HGETALL user:7"), "c 3 a 1 b 2");
+    assert!(store.keyspace.bytes() < 80 * HASHES, "{} bytes for each", store.keyspace.bytes() / HASHES);
+
+    store.run("PEXPIRE user:3 5");
+    store.run("HDEL user:4 c");
+    store.wall_ms += 10;
+    assert_eq!(store.keyspace.expired(store.wall_ms, usize::MAX), ["user:3"]);
+    store.keyspace.apply(&Change::Delete("user:3".into()));
+    while store.keyspace.next_field_expiry().is_some_and(|expiry| expiry <= store.wall_ms) {
+        let changes = store.keyspace.expire_fields(store.wall_ms, 4);
+        assert!((1..=4).contains(&changes.len()));
+        changes.iter().for_each(|change| store.keyspace.apply(change));
+    }
+    // With the clock set back, only what was deleted is missing.
+    store.wall_ms -= 10;
+    assert_eq!(store.text("EXISTS user:3 user:4"), "0");
+    assert_eq!([9, 10].map(|number| store.integer(&format!("HLEN user:{number}"))), [1, 3]);
+}
+
+#[test]
+fn a_mesh_below_level_12_unpacks_a_hash_whose_field_expires() {
+    let mut keyspace = Store::with_elements(3).keyspace;
+    let options = Options { level: FeatureLevel(11), ..Options::default() };
+    let arguments = ["HEXPIRE", "h", "100", "FIELDS", "1", "e0"].map(Bytes::from);
+    let changes = execute_with(options, &mut keyspace, Now::default(), &arguments).changes;
+    assert_eq!(changes.len(), 5);
+    assert!(changes.iter().all(|change| level_of(change.into()) <= FeatureLevel(11)));
+}
+
+#[test]
+fn an_older_reader_gets_a_packed_hash_with_expiries_as_a_large_one() {
+    let mut store = Store::with_elements(3);
+    let mut copy = Keyspace::new();
+    store.keyspace.for_each_record(|record| copy.apply(record));
+    for line in ["HEXPIRE h 100 FIELDS 2 e0 e1", "HDEL h e1", "COPY h other", "HSET h e1 1", "HDEL h e1", "DEL other"] {
+        for change in unpack_changes(store.execute(line).changes, FeatureLevel(11)) {
+            assert!(level_of((&change).into()) <= FeatureLevel(11), "{line}");
+            copy.apply(&change);
+        }
+        assert_eq!(copy.digest(), store.keyspace.digest(), "{line}");
+    }
+}
+
+#[test]
+fn a_change_of_expiry_shares_a_long_value() {
+    let mut store = Store::with_elements(3);
+    let mut value_after = |line: &str| {
+        store.execute(line);
+        let hash = store.keyspace.collection(store.keyspace.peek(b"h").expect("the key")).expect("a hash");
+        hash.get(b"long").expect("the field").value.to_bytes()
+    };
+    let value = value_after(&format!("HSET h long {}", "v".repeat(100_000)));
+    for line in ["HEXPIRE h 100 FIELDS 1 long", "HGETEX h EX 200 FIELDS 1 long", "HPERSIST h FIELDS 1 long"] {
+        assert_eq!(value_after(line).as_ptr(), value.as_ptr(), "{line}");
     }
 }

@@ -46,10 +46,21 @@ fn parse_expiry(time: &[u8], unit: Unit, wall_ms: u64, name: &'static str) -> Re
 fn set_field_expiry(hash: &mut Editor<'_, '_>, field: &[u8], expires_ms: Option<u64>) {
     if has_passed(expires_ms, hash.wall_ms()) {
         hash.remove(field);
-    } else if let Some(old) = hash.view().get(field).filter(|old| old.expires_ms != expires_ms) {
-        let value = old.value.to_bytes();
-        hash.put_expiring(field, &value, expires_ms);
+    } else {
+        hash.set_field_expiry(field, expires_ms);
     }
+}
+
+/// Runs a command that only changes expiries. Its changes contain the fields' values, so replicas may get the command instead.
+fn replicated_as_command(
+    txn: &mut Txn<'_>,
+    args: Args<'_>,
+    run: impl FnOnce(&mut Txn<'_>) -> Result<(), CommandError>,
+) -> Result<(), CommandError> {
+    let first = txn.change_count();
+    run(txn)?;
+    txn.offer_command(first, args);
+    Ok(())
 }
 
 fn has_passed(expires_ms: Option<u64>, wall_ms: u64) -> bool {
@@ -285,25 +296,33 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     DataCommand {
         name: "hexpire",
         summary: "Sets the time to live of fields in seconds.",
-        work: DataWork::typed(|txn, args, reply| hexpire(txn, args, reply, Unit::EX, "hexpire")),
+        work: DataWork::typed(|txn, args, reply| {
+            replicated_as_command(txn, args, |txn| hexpire(txn, args, reply, Unit::EX, "hexpire"))
+        }),
         ..SET_EXPIRY
     },
     DataCommand {
         name: "hpexpire",
         summary: "Sets the time to live of fields in milliseconds.",
-        work: DataWork::typed(|txn, args, reply| hexpire(txn, args, reply, Unit::PX, "hpexpire")),
+        work: DataWork::typed(|txn, args, reply| {
+            replicated_as_command(txn, args, |txn| hexpire(txn, args, reply, Unit::PX, "hpexpire"))
+        }),
         ..SET_EXPIRY
     },
     DataCommand {
         name: "hexpireat",
         summary: "Sets the expiry of fields as a Unix time in seconds.",
-        work: DataWork::typed(|txn, args, reply| hexpire(txn, args, reply, Unit::EXAT, "hexpireat")),
+        work: DataWork::typed(|txn, args, reply| {
+            replicated_as_command(txn, args, |txn| hexpire(txn, args, reply, Unit::EXAT, "hexpireat"))
+        }),
         ..SET_EXPIRY
     },
     DataCommand {
         name: "hpexpireat",
         summary: "Sets the expiry of fields as a Unix time in milliseconds.",
-        work: DataWork::typed(|txn, args, reply| hexpire(txn, args, reply, Unit::PXAT, "hpexpireat")),
+        work: DataWork::typed(|txn, args, reply| {
+            replicated_as_command(txn, args, |txn| hexpire(txn, args, reply, Unit::PXAT, "hpexpireat"))
+        }),
         ..SET_EXPIRY
     },
     DataCommand {
@@ -334,14 +353,14 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         name: "hpersist",
         key_flags: &["RW", "update"],
         summary: "Removes the expiry of fields.",
-        work: DataWork::typed(hpersist),
+        work: DataWork::typed(|txn, args, reply| replicated_as_command(txn, args, |txn| hpersist(txn, args, reply))),
         ..FIELDS
     },
     DataCommand {
         name: "hgetex",
         key_flags: &["RW", "access"],
         summary: "Returns the values of fields and changes their expiry.",
-        work: DataWork::typed(hgetex),
+        work: DataWork::typed(|txn, args, reply| replicated_as_command(txn, args, |txn| hgetex(txn, args, reply))),
         ..FIELDS
     },
     DataCommand {

@@ -3,11 +3,11 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use keyval_messages::chain::{Change, ChangeRef};
+use keyval_messages::chain::{Change, ChangeRef, Value};
 use keyval_types::Sequence;
 
-use super::collection::{CollectionId, Stored, hiding};
-use super::{Amount, Collection, Element, ElementPrefetch, Entry, Hint, Keyspace, Kind};
+use super::collection::{CollectionId, Stored, expiring, hiding};
+use super::{Amount, Collection, Element, ElementPrefetch, Entry, Hint, Keyspace, Kind, earliest};
 
 impl Keyspace {
     /// The collection that an entry of this keyspace holds. None for a plain string. It includes fields that have expired.
@@ -106,15 +106,34 @@ impl Keyspace {
         self.large.sweep(limit, is_spared)
     }
 
-    /// When the first field of any hash expires, in Unix milliseconds.
+    /// No field of any hash expires before this time, in Unix milliseconds. It is exact unless a key expires first.
     #[inline]
     pub fn next_field_expiry(&self) -> Option<u64> {
-        self.large.next_expiry()
+        match self.expiring_hashes {
+            0 => self.large.next_expiry(),
+            _ => earliest(self.large.next_expiry(), self.next_due()),
+        }
     }
 
-    /// Builds changes that delete up to `limit` expired hash fields, earliest first. A hash whose fields have all expired is
-    /// deleted whole.
+    /// Builds about `limit` changes that delete expired hash fields. A hash whose fields have all expired is deleted whole.
     pub fn expire_fields(&self, wall_ms: u64, limit: usize) -> Vec<Change> {
+        let mut changes = self.expire_large_fields(wall_ms, limit);
+        if self.expiring_hashes > 0 {
+            let mut keys = self.due(wall_ms, limit.saturating_sub(changes.len()));
+            // The order of keys that are due together would otherwise depend on the pages.
+            keys.sort_unstable();
+            let hashes = keys.into_iter().filter_map(|key| self.get(key, wall_ms));
+            changes.extend(hashes.map(|hash| match expiring::without_expired(hash.data(), wall_ms) {
+                Some(rest) => {
+                    Change::PutCollection(hash.to_key(), Value { data: rest.into(), expires_ms: hash.expires_ms })
+                }
+                None => Change::Delete(hash.to_key()),
+            }));
+        }
+        changes
+    }
+
+    fn expire_large_fields(&self, wall_ms: u64, limit: usize) -> Vec<Change> {
         let mut changes = Vec::new();
         for (key, id, hash) in self.large.with_expired_fields(wall_ms) {
             let Some((room @ 1.., entry)) = limit.checked_sub(changes.len()).zip(self.peek(key)) else { break };

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::collection::{CollectionId, Kind, Stored};
+use super::collection::{CollectionId, Kind, Stored, expiring};
+use super::expiry::Expiries;
 use keyval_messages::chain::{ChangeRef, DataRef, Value};
 
 /// A key with its value and expiry.
@@ -71,6 +72,12 @@ impl<'a> Entry<'a> {
     /// The owned value, with its expiry.
     pub fn to_value(&self) -> Value {
         Value { data: self.to_data(), expires_ms: self.expires_ms }
+    }
+
+    #[inline]
+    pub(super) fn expiries(&self) -> Expiries {
+        let field = if self.is_collection { expiring::first_expiry(self.data()) } else { None };
+        Expiries { key: self.expires_ms, field }
     }
 
     /// Whether the key has expired.

@@ -48,9 +48,13 @@ mod tests;
 use access::Access;
 use branch::Branch;
 use collection::LargeTable;
-pub use collection::{Collection, Element, ElementPrefetch, Elements, Kind, RankRuns, is_deferred_write};
+pub use collection::{
+    Collection, Element, ElementPrefetch, Elements, Kind, RankRuns, is_deferred_write, is_packed_with_expiries,
+};
 pub use discarded::{Amount, DiscardedKeyspace};
 pub use entry::Entry;
+use expiry::Expiries;
+pub use expiry::earliest;
 pub use ledger::Ledger;
 use order::Hash;
 use page::Page;
@@ -79,6 +83,8 @@ pub struct Keyspace {
     count: usize,
     /// The number of keys with an expiry.
     expiring: usize,
+    /// The number of packed hashes in which a field has an expiry.
+    expiring_hashes: usize,
     /// The total length of keys and values, excluding the elements of large collections.
     data: usize,
     /// The bytes that the pages have allocated.
@@ -130,6 +136,7 @@ impl Keyspace {
             branches,
             count: 0,
             expiring: 0,
+            expiring_hashes: 0,
             data: 0,
             memory: 0,
             list_memory: 0,
@@ -237,16 +244,19 @@ impl Keyspace {
 
     #[inline(always)]
     fn put(&mut self, hint: Hint, entry: Entry<'_>) {
-        let (key, data, expiry) = (entry.key(), entry.value, entry.expires_ms);
+        let key = entry.key();
         let clock = self.clock;
         let random = self.draw_for_use();
         let used = |access: Access| access.used(clock, random);
         let found = self.find_hinted(hint, key);
+        let mut keeps_field_expiries = true;
         if entry.is_collection || !self.large.is_empty() {
-            let old = found.ok().and_then(|location| self.page(location).entry(location.slot).collection_id());
-            self.large.change_owner(key, old, entry.collection_id());
+            let old = found.ok().map(|location| self.page(location).entry(location.slot));
+            keeps_field_expiries = old.is_none_or(|old| old.expiries().field == entry.expiries().field);
+            self.large.change_owner(key, old.and_then(|old| old.collection_id()), entry.collection_id());
         }
         if let Ok(Location { branch, page, slot }) = found
+            && keeps_field_expiries
             && self.branches[branch].pages[page].overwrite(slot, entry, used)
         {
             return;
@@ -259,7 +269,7 @@ impl Keyspace {
             Ok(location) => (location, Some(self.page(location).entry(location.slot))),
             Err(location) => (location, None),
         };
-        let old = old.map(|entry| (entry.data().len(), entry.expires_ms));
+        let old = old.map(|entry| (entry.data().len(), entry.expiries()));
         let page = &mut self.branches[location.branch].pages[location.page];
         let before = page.memory();
         match old {
@@ -274,8 +284,8 @@ impl Keyspace {
             Some((length, _)) => self.data -= length,
             None => (self.data, self.count) = (self.data + key.len(), self.count + 1),
         }
-        self.data += data.slice().len();
-        self.expiry_changed(location, old.and_then(|(_, expiry)| expiry), expiry);
+        self.data += entry.data().len();
+        self.expiry_changed(location, old.map(|(_, expiries)| expiries).unwrap_or_default(), entry.expiries());
         self.rebalance(location);
     }
 
@@ -374,13 +384,14 @@ impl Keyspace {
         let page = &mut self.branches[location.branch].pages[location.page];
         let before = page.memory();
         let entry = page.entry(location.slot);
-        let (expiry, data) = (entry.expires_ms, entry.key().len() + entry.data().len());
+        let expiries = entry.expiries();
+        let data = entry.key().len() + entry.data().len();
         self.large.change_owner(entry.key(), entry.collection_id(), None);
         page.remove(location.slot);
         self.memory = self.memory + page.memory() - before;
         self.data -= data;
         self.count -= 1;
-        self.expiry_changed(location, expiry, None);
+        self.expiry_changed(location, expiries, Expiries::default());
         self.rebalance(location);
     }
 
@@ -388,17 +399,21 @@ impl Keyspace {
     pub(crate) fn expire(&mut self, hint: Hint, key: &[u8], expires_ms: Option<u64>) {
         let Ok(location) = self.find_hinted(hint, key) else { return };
         let page = &mut self.branches[location.branch].pages[location.page];
-        let (old, before) = (page.entry(location.slot).expires_ms, page.memory());
+        let old = page.entry(location.slot).expiries();
+        let before = page.memory();
         page.expire(location.slot, expires_ms);
         self.memory = self.memory + page.memory() - before;
         self.touch_at(location);
-        self.expiry_changed(location, old, expires_ms);
+        self.expiry_changed(location, old, Expiries { key: expires_ms, ..old });
         self.rebalance(location);
     }
 
-    fn expiry_changed(&mut self, location: Location, old: Option<u64>, new: Option<u64>) {
-        self.expiring = self.expiring + usize::from(new.is_some()) - usize::from(old.is_some());
-        self.branches[location.branch].expiry_changed(location.page, old, new);
+    #[inline]
+    fn expiry_changed(&mut self, location: Location, old: Expiries, new: Expiries) {
+        self.expiring = self.expiring + usize::from(new.key.is_some()) - usize::from(old.key.is_some());
+        self.expiring_hashes =
+            self.expiring_hashes + usize::from(new.field.is_some()) - usize::from(old.field.is_some());
+        self.branches[location.branch].expiry_changed(location.page, old.due_ms(), new.due_ms());
     }
 
     #[inline(always)]

@@ -219,9 +219,18 @@ impl Page {
         record::expires_ms(self.tail(slot))
     }
 
+    /// When an entry or one of its packed fields expires.
+    pub fn due_ms(&self, slot: usize) -> Option<u64> {
+        if record::is_collection(self.tail(slot)) {
+            self.entry(slot).expiries().due_ms()
+        } else {
+            self.expires_ms(slot)
+        }
+    }
+
     /// The earliest expiry in the page, or `u64::MAX` for none.
     pub fn next_expiry(&self) -> u64 {
-        (0..self.count()).filter_map(|slot| self.expires_ms(slot)).min().unwrap_or(u64::MAX)
+        (0..self.count()).filter_map(|slot| self.due_ms(slot)).min().unwrap_or(u64::MAX)
     }
 
     #[inline]

@@ -122,6 +122,11 @@ pub(super) fn expires_ms(bytes: &[u8]) -> Option<u64> {
     expiry(bytes[0], bytes, at).0
 }
 
+/// Whether the record at the start of `bytes` holds a collection.
+pub(super) fn is_collection(bytes: &[u8]) -> bool {
+    bytes[0] & COLLECTION != 0
+}
+
 /// Decodes only the LRU time and LFU counter of the record at the start of `bytes`.
 #[inline]
 pub(super) fn access(bytes: &[u8]) -> Access {

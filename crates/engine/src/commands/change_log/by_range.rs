@@ -1,11 +1,12 @@
 //! Divides the changes of a transaction by range, for its commit.
 
+use bytes::Bytes;
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::{LARGE_CHANGE_BYTES, put_change};
 use keyval_messages::writes::WriteRef;
 use keyval_types::RangeId;
 
-use super::{ChangeLog, Staged};
+use super::ChangeLog;
 use crate::keyspace::Keyspace;
 
 /// The changes of a transaction in one range, in their order.
@@ -49,7 +50,14 @@ impl<'a> RangeChanges<'a> {
     /// The earliest expiry that the changes set, in Unix milliseconds.
     #[inline]
     pub fn earliest_expiry(self) -> Option<u64> {
-        self.indexes.iter().map(|(_, index)| &self.log.staged[*index]).filter_map(Staged::expiry).min()
+        self.indexes.iter().filter_map(|(_, index)| self.log.expiry(&self.log.staged[*index])).min()
+    }
+
+    /// The arguments of a command that has made all these changes, and should be replicated in their place.
+    #[inline]
+    pub fn shorter_command(self) -> Option<&'a [Bytes]> {
+        let command = self.log.replayable.iter().find(|command| command.range == self.range())?;
+        (command.changes == self.indexes.len()).then_some(&command.arguments)
     }
 
     /// The changes as one borrowed write, which may use `buffer`. None for several changes of

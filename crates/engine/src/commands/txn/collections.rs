@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use super::{Editor, Txn, unless_expired};
 use crate::commands::cross_range::is_too_large_to_copy;
 use crate::commands::{CommandError, Keyspaces, Shard};
-use crate::keyspace::collection::Stored;
+use crate::keyspace::collection::{Stored, expiring};
 use crate::keyspace::{Collection, Entry, Kind};
 
 impl<'a> Txn<'a> {
@@ -145,15 +145,19 @@ impl<'a> Txn<'a> {
         let Some(entry) = self.ranges.current().peek_at(hint, key).filter(|entry| !entry.is_expired(wall_ms)) else {
             return;
         };
-        let Some(header @ Stored::Header { id, .. }) = entry.stored() else { return };
-        let hash = self.ranges.current().view(header);
+        let Some(stored) = entry.stored() else { return };
+        let hash = self.ranges.current().view(stored);
         let (expired, len) = (hash.expired_len(wall_ms), hash.len());
-        match expired {
-            0 => return,
+        match stored {
+            _ if expired == 0 => return,
             _ if expired == len => self.log.delete(hint, key),
-            _ => {
+            Stored::Header { id, .. } => {
                 hash.expired(wall_ms).for_each(|field| self.log.delete_element(id, field));
-                self.log.put_collection(hint, key, header, entry.expires_ms);
+                self.log.put_collection(hint, key, stored, entry.expires_ms);
+            }
+            Stored::Packed { .. } => {
+                let Some(rest) = expiring::without_expired(entry.data(), wall_ms) else { return };
+                self.log.put_collection(hint, key, Stored::decode(&rest), entry.expires_ms);
             }
         }
         self.log.outbox.notify_expired_fields(key, expired == len);

@@ -1,7 +1,7 @@
 //! Edits one collection within a transaction.
 //!
-//! A packed collection is edited in a copy, which is written whole on saving. It becomes large when it outgrows the limit or a field
-//! gets an expiry, and then stays large. The changes to a large collection's elements go straight to the transaction's log. Saving
+//! A packed collection is edited in a copy, which is written whole on saving. It becomes large when it outgrows the limit, and then
+//! stays large. The changes to a large collection's elements go straight to the transaction's log. Saving
 //! adds the header even if that is unchanged, because replicas track dirty data by key.
 //!
 //! Many elements are removed in the way that takes the fewest changes: long runs get a tombstone
@@ -10,13 +10,13 @@
 use std::ops::Range;
 
 use keyval_messages::chain::{Change, DataRef};
-use keyval_types::KeyspaceEvents;
+use keyval_types::{FeatureLevel, KeyspaceEvents};
 use smallvec::SmallVec;
 
 use super::{Txn, unless_expired};
 use crate::commands::CommandError;
 use crate::keyspace::collection::packed::{self, MAX_PACKED_ELEMENTS};
-use crate::keyspace::collection::{CollectionId, Stored};
+use crate::keyspace::collection::{CollectionId, Stored, expiring};
 use crate::keyspace::{Collection, Element, Elements, Kind, RankRuns};
 use crate::values::Order;
 
@@ -47,6 +47,8 @@ struct State {
     has_tombstones: bool,
     /// The elements, unless the collection is large.
     packed: Vec<u8>,
+    /// Whether the packed elements have the form of `expiring`.
+    has_expiries: bool,
 }
 
 impl State {
@@ -54,14 +56,29 @@ impl State {
     fn empty(txn: &mut Txn<'_>, kind: Kind) -> Self {
         let mut packed = std::mem::take(&mut txn.log.scratch);
         packed.clear();
-        Self { kind, len: 0, meta: SmallVec::new(), expires_ms: None, id: None, has_tombstones: false, packed }
+        Self {
+            kind,
+            len: 0,
+            meta: SmallVec::new(),
+            expires_ms: None,
+            id: None,
+            has_tombstones: false,
+            packed,
+            has_expiries: false,
+        }
     }
 
     #[inline]
     fn stored(&self) -> Stored<'_> {
         match self.id {
             Some(id) => Stored::Header { id, meta: &self.meta },
-            None => Stored::Packed { kind: self.kind, len: self.len as u8, meta: &self.meta, elements: &self.packed },
+            None => Stored::Packed {
+                kind: self.kind,
+                len: self.len as u8,
+                meta: &self.meta,
+                elements: &self.packed,
+                has_expiries: self.has_expiries,
+            },
         }
     }
 }
@@ -81,7 +98,8 @@ impl<'t, 'a> Editor<'t, 'a> {
             (state.len, state.expires_ms, state.id) = (collection.len(), entry.expires_ms, stored.id());
             state.has_tombstones = collection.has_tombstones();
             state.meta.extend_from_slice(collection.meta());
-            if let Stored::Packed { elements, .. } = stored {
+            if let Stored::Packed { elements, has_expiries, .. } = stored {
+                state.has_expiries = has_expiries;
                 state.packed.extend_from_slice(elements);
             }
         }
@@ -149,12 +167,24 @@ impl<'t, 'a> Editor<'t, 'a> {
         let element = Element { subkey, value: DataRef::Among(value), expires_ms };
         let (is_same, packed_at) = match self.state.id {
             Some(_) => (self.view().get(subkey).map(|old| Element { subkey, ..old } == element), None),
+            None if self.state.has_expiries => {
+                let is_same = self.view().get(subkey).map(|old| old == element);
+                (is_same, packed::find(&self.state.packed, subkey).map(|(_, bytes)| bytes))
+            }
             None => packed::find(&self.state.packed, subkey).map(|(old, bytes)| (old == element, bytes)).unzip(),
         };
         if is_same != Some(true) {
             self.write(element, is_same.is_none(), packed_at);
         }
         is_same.is_none()
+    }
+
+    /// Sets or removes the expiry of a hash field, if the field exists. A long value is shared, not copied.
+    pub fn set_field_expiry(&mut self, subkey: &[u8], expires_ms: Option<u64>) {
+        let Some(old) = self.view().get(subkey).filter(|old| old.expires_ms != expires_ms) else { return };
+        let value = old.value.to_bytes();
+        let packed_at = packed::find(&self.state.packed, subkey).map(|(_, bytes)| bytes);
+        self.write(Element { subkey, value: DataRef::of(&value), expires_ms }, false, packed_at);
     }
 
     /// Adds an element whose subkey the caller knows to be absent, which saves a lookup.
@@ -175,6 +205,12 @@ impl<'t, 'a> Editor<'t, 'a> {
         let state = &mut self.state;
         match state.id {
             Some(id) => self.txn.log.put_element(id, element),
+            None if state.has_expiries || element.expires_ms.is_some() => {
+                if !std::mem::replace(&mut state.has_expiries, true) {
+                    expiring::convert(&mut state.packed);
+                }
+                expiring::put(&mut state.packed, element);
+            }
             None => packed::put(&mut state.packed, state.kind, packed_at, element.subkey, element.value.slice()),
         }
         state.len += usize::from(is_new);
@@ -183,9 +219,14 @@ impl<'t, 'a> Editor<'t, 'a> {
 
     #[inline]
     fn fits_packed(&self, element: Element<'_>, is_new: bool, replaced_bytes: usize) -> bool {
-        let added_bytes = PACKED_OVERHEAD + element.subkey.len() + element.value.slice().len();
-        element.expires_ms.is_none()
-            && self.state.len + usize::from(is_new) <= MAX_PACKED_ELEMENTS
+        let mut added_bytes = PACKED_OVERHEAD + element.subkey.len() + element.value.slice().len();
+        if self.state.has_expiries || element.expires_ms.is_some() {
+            if self.txn.level() < FeatureLevel::PACKED_EXPIRIES {
+                return false;
+            }
+            added_bytes += expiring::added_bytes(self.state.len, self.state.has_expiries);
+        }
+        self.state.len + usize::from(is_new) <= MAX_PACKED_ELEMENTS
             && self.state.packed.len() - replaced_bytes + added_bytes <= self.txn.packed_bytes()
     }
 

@@ -162,6 +162,18 @@ impl<'a> Txn<'a> {
         self.options.level
     }
 
+    /// The number of changes so far.
+    pub(super) fn change_count(&self) -> usize {
+        self.log.len()
+    }
+
+    /// See [`ChangeLog::offer_command`].
+    pub(super) fn offer_command(&mut self, first: usize, args: super::Args<'_>) {
+        if self.level() >= FeatureLevel::PACKED_EXPIRIES {
+            self.log.offer_command(first, args.0);
+        }
+    }
+
     /// See [`Options::defers_writes`].
     #[inline]
     pub fn defers_writes(&self) -> bool {

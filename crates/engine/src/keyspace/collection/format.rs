@@ -4,6 +4,7 @@
 //! |---|---|
 //! | value of a packed collection | kind, number of elements (one byte), length of the metadata, metadata, elements |
 //! | packed element | length of the subkey, length of the value, subkey, value |
+//! | value of a packed hash with expiries | the same with the kind's second bit set. Each value begins with its field's expiry, or 0. |
 //! | value of a header | kind with the top bit set, id, metadata |
 //! | key of a large collection's element | id, subkey |
 //! | key of a tombstone | id of the tombstones, first order, last order, length of the first subkey, first subkey, last subkey |
@@ -19,6 +20,7 @@
 
 use keyval_messages::chain::{ChangeRef, DataRef};
 use keyval_types::FeatureLevel;
+use twox_hash::XxHash3_64;
 
 use super::{Element, Kind, bit_log, varint};
 
@@ -26,6 +28,8 @@ use super::{Element, Kind, bit_log, varint};
 pub(crate) const DEFERRED_WRITES: FeatureLevel = FeatureLevel(10);
 
 const HEADER_BIT: u8 = 0x80;
+
+const EXPIRIES_BIT: u8 = 0x40;
 
 /// The first of the types in an id that stand for tombstones.
 const TOMBSTONE_TYPES: u64 = 0x80;
@@ -37,6 +41,18 @@ pub fn is_deferred_write(change: ChangeRef<'_>) -> bool {
     CollectionId::split(key).is_some_and(|(id, subkey)| id.is_tombstones() || bit_log::is_record(id.kind(), subkey))
 }
 
+/// Whether a change puts a packed hash with expiries, which a release below feature level 12 would misread.
+#[inline]
+pub fn is_packed_with_expiries(change: ChangeRef<'_>) -> bool {
+    matches!(change, ChangeRef::PutCollection(_, value, _) if has_expiries(value.slice()))
+}
+
+/// Whether the stored value of a collection is a packed hash with expiries.
+#[inline]
+pub(crate) fn has_expiries(value: &[u8]) -> bool {
+    value.first().is_some_and(|first| first & EXPIRIES_BIT != 0)
+}
+
 impl Kind {
     #[inline]
     fn from_code(code: u8) -> Self {
@@ -46,7 +62,7 @@ impl Kind {
     /// Reads the data type from the first byte of a collection key's stored value.
     #[inline]
     pub(in crate::keyspace) fn of_value(value: &[u8]) -> Self {
-        Self::from_code(value.first().map_or(0, |first| first & !HEADER_BIT))
+        Self::from_code(value.first().map_or(0, |first| first & !(HEADER_BIT | EXPIRIES_BIT)))
     }
 }
 
@@ -110,6 +126,14 @@ impl CollectionId {
         Self((highest.map_or(0, |id| id.0 >> 8) + 1) << 8 | kind as u64)
     }
 
+    /// An id that follows from a hash's key and contents, above any that a range will assign.
+    pub fn of_contents(key: &[u8], value: &[u8]) -> Self {
+        const SERIAL_BITS: u32 = 53;
+        let digest = XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(key), value);
+        let serial = 1 << SERIAL_BITS | digest >> (u64::BITS - SERIAL_BITS);
+        Self(serial << 8 | Kind::Hash as u64)
+    }
+
     #[inline]
     pub fn kind(self) -> Kind {
         Kind::from_code(self.0 as u8 & 0x0f)
@@ -134,7 +158,7 @@ impl CollectionId {
 /// The value of a key that holds a collection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stored<'a> {
-    Packed { kind: Kind, len: u8, meta: &'a [u8], elements: &'a [u8] },
+    Packed { kind: Kind, len: u8, meta: &'a [u8], elements: &'a [u8], has_expiries: bool },
     Header { id: CollectionId, meta: &'a [u8] },
 }
 
@@ -146,19 +170,19 @@ impl<'a> Stored<'a> {
             [first, rest @ ..] if first & HEADER_BIT != 0 => {
                 CollectionId::split(rest).map(|(id, meta)| Self::Header { id, meta })
             }
-            [_, len, rest @ ..] => varint::read(rest)
-                .and_then(|(meta_len, rest)| rest.split_at_checked(meta_len))
-                .map(|(meta, elements)| Self::Packed { kind, len: *len, meta, elements }),
+            [_, len, rest @ ..] => varint::read(rest).and_then(|(meta_len, rest)| rest.split_at_checked(meta_len)).map(
+                |(meta, elements)| Self::Packed { kind, len: *len, meta, elements, has_expiries: has_expiries(value) },
+            ),
             _ => None,
         };
-        decoded.unwrap_or(Self::Packed { kind, len: 0, meta: &[], elements: &[] })
+        decoded.unwrap_or(Self::Packed { kind, len: 0, meta: &[], elements: &[], has_expiries: false })
     }
 
     #[inline]
     pub fn encode(self, output: &mut Vec<u8>) {
         match self {
-            Self::Packed { kind, len, meta, elements } => {
-                output.extend_from_slice(&[kind as u8, len]);
+            Self::Packed { kind, len, meta, elements, has_expiries } => {
+                output.extend_from_slice(&[kind as u8 | if has_expiries { EXPIRIES_BIT } else { 0 }, len]);
                 output.extend_from_slice(&varint::encode(meta.len()));
                 output.extend_from_slice(meta);
                 output.extend_from_slice(elements);

@@ -15,6 +15,7 @@ use keyval_messages::chain::DataRef;
 use twox_hash::XxHash3_64;
 
 pub(crate) mod bit_log;
+pub(crate) mod expiring;
 mod format;
 pub(super) mod hiding;
 mod keyed;
@@ -29,8 +30,8 @@ mod tree;
 mod varint;
 
 use bit_log::LoggedBits;
-pub use format::is_deferred_write;
-pub(crate) use format::{CollectionId, DEFERRED_WRITES, Stored};
+pub(crate) use format::{CollectionId, DEFERRED_WRITES, Stored, has_expiries};
+pub use format::{is_deferred_write, is_packed_with_expiries};
 pub(crate) use keyed::{KeyedElement, KeyedElements};
 use large::Large;
 use members::Members;
@@ -75,6 +76,7 @@ pub struct Collection<'a> {
 #[derive(Clone, Copy, Debug)]
 enum Body<'a> {
     Packed(&'a [u8]),
+    PackedWithExpiries(&'a [u8]),
     Large(&'a Large),
 }
 
@@ -82,8 +84,9 @@ impl<'a> Collection<'a> {
     #[inline]
     pub(super) fn new(stored: Stored<'a>, table: &'a LargeTable) -> Self {
         match stored {
-            Stored::Packed { kind, len, meta, elements } => {
-                Self { kind, len: len.into(), meta, body: Body::Packed(elements) }
+            Stored::Packed { kind, len, meta, elements, has_expiries } => {
+                let body = if has_expiries { Body::PackedWithExpiries(elements) } else { Body::Packed(elements) };
+                Self { kind, len: len.into(), meta, body }
             }
             Stored::Header { id, meta } => {
                 let (len, body) =
@@ -114,7 +117,12 @@ impl<'a> Collection<'a> {
     /// Whether the collection is packed: small enough that its elements are stored inside its key's value.
     #[inline]
     pub fn is_packed(self) -> bool {
-        matches!(self.body, Body::Packed(_))
+        self.large().is_none()
+    }
+
+    /// Whether this is a packed hash in which a field has or had an expiry.
+    pub(crate) fn is_packed_with_expiries(self) -> bool {
+        matches!(self.body, Body::PackedWithExpiries(_))
     }
 
     /// The collection's metadata bytes. Storage treats them as opaque, and each data type defines their meaning.
@@ -138,7 +146,7 @@ impl<'a> Collection<'a> {
     /// sweep has yet to delete.
     pub fn data_bytes(self) -> usize {
         match self.body {
-            Body::Packed(_) => self.iter().map(|element| element.data_bytes()).sum(),
+            Body::Packed(_) | Body::PackedWithExpiries(_) => self.iter().map(|element| element.data_bytes()).sum(),
             Body::Large(large) => large.data_bytes(),
         }
     }
@@ -148,6 +156,7 @@ impl<'a> Collection<'a> {
     pub fn get(self, subkey: &[u8]) -> Option<Element<'a>> {
         match self.body {
             Body::Packed(elements) => packed::find(elements, subkey).map(|(element, _)| element),
+            Body::PackedWithExpiries(elements) => packed::find(elements, subkey).map(|(it, _)| expiring::field(it)),
             Body::Large(large) => large.get(subkey),
         }
     }
@@ -161,6 +170,9 @@ impl<'a> Collection<'a> {
         let ranks = ranks.start.min(self.len)..ranks.end.min(self.len);
         match self.body {
             Body::Packed(elements) => Elements(Source::Packed(PackedElements::new(elements, ranks))),
+            Body::PackedWithExpiries(elements) => {
+                Elements(Source::PackedWithExpiries(PackedElements::new(elements, ranks)))
+            }
             Body::Large(large) => large.range(ranks),
         }
     }
@@ -185,7 +197,9 @@ impl<'a> Collection<'a> {
         let has_scores = self.kind.descriptor().order == Order::Score;
         let score = |element: &Element<'a>| if has_scores { element.value.slice() } else { &[] };
         match self.body {
-            Body::Packed(_) => self.iter().take_while(|element| is_before(element.subkey, score(element))).count(),
+            Body::Packed(_) | Body::PackedWithExpiries(_) => {
+                self.iter().take_while(|element| is_before(element.subkey, score(element))).count()
+            }
             Body::Large(large) => large.partition_point(is_before),
         }
     }
@@ -212,17 +226,23 @@ impl<'a> Collection<'a> {
     /// A cursor is valid on every replica. A packed collection is returned whole.
     pub fn scan(self, cursor: u64, count: usize) -> (u64, Vec<Element<'a>>) {
         match self.body {
-            Body::Packed(_) => (0, self.iter().collect()),
+            Body::Packed(_) | Body::PackedWithExpiries(_) => (0, self.iter().collect()),
             Body::Large(large) => large.scan(cursor, count),
         }
     }
 
     /// The number of hash fields that have expired and are not deleted yet.
     pub(crate) fn expired_len(self, wall_ms: u64) -> usize {
-        self.large().map_or(0, |large| large.expired_len(wall_ms))
+        match self.body {
+            Body::Packed(_) => 0,
+            Body::PackedWithExpiries(_) => {
+                self.iter().filter(|field| field.expires_ms.is_some_and(|expiry| expiry <= wall_ms)).count()
+            }
+            Body::Large(large) => large.expired_len(wall_ms),
+        }
     }
 
-    /// The hash fields that have expired and are not deleted yet, earliest first.
+    /// The fields of a large hash that have expired and are not deleted yet, earliest first.
     pub(crate) fn expired(self, wall_ms: u64) -> impl Iterator<Item = &'a [u8]> {
         self.large().into_iter().flat_map(move |large| large.expired(wall_ms))
     }
@@ -235,7 +255,9 @@ impl<'a> Collection<'a> {
     /// A digest of the data type, the metadata and the elements. It is the same whether the collection is stored packed or large.
     pub(super) fn digest(self) -> u64 {
         let elements = match self.body {
-            Body::Packed(_) => self.iter().fold(0, |sum: u64, element| sum.wrapping_add(element.digest())),
+            Body::Packed(_) | Body::PackedWithExpiries(_) => {
+                self.iter().fold(0, |sum: u64, element| sum.wrapping_add(element.digest()))
+            }
             Body::Large(large) => large.digest(),
         };
         XxHash3_64::oneshot_with_seed(elements.wrapping_add(self.kind as u64), self.meta)
@@ -244,7 +266,7 @@ impl<'a> Collection<'a> {
     #[inline]
     fn large(self) -> Option<&'a Large> {
         match self.body {
-            Body::Packed(_) => None,
+            Body::Packed(_) | Body::PackedWithExpiries(_) => None,
             Body::Large(large) => Some(large),
         }
     }
@@ -257,6 +279,7 @@ pub struct Elements<'a>(Source<'a>);
 #[derive(Clone, Debug)]
 enum Source<'a> {
     Packed(PackedElements<'a>),
+    PackedWithExpiries(PackedElements<'a>),
     Records(Records<'a>),
     List(Records<'a, Chunk>),
     MembersByScore(Records<'a>),
@@ -276,6 +299,7 @@ impl<'a> Iterator for Elements<'a> {
     fn next(&mut self) -> Option<Element<'a>> {
         match &mut self.0 {
             Source::Packed(elements) => elements.next(),
+            Source::PackedWithExpiries(elements) => elements.next().map(expiring::field),
             Source::Records(records) => records.next().map(Element::from),
             Source::List(records) => records.next().map(Element::from),
             Source::MembersByScore(records) => records.next().map(scored),
@@ -285,7 +309,7 @@ impl<'a> Iterator for Elements<'a> {
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         match &self.0 {
-            Source::Packed(elements) => elements.size_hint(),
+            Source::Packed(elements) | Source::PackedWithExpiries(elements) => elements.size_hint(),
             Source::Records(records) | Source::MembersByScore(records) | Source::MembersByHash(records, _) => {
                 records.size_hint()
             }
@@ -299,6 +323,7 @@ impl<'a> DoubleEndedIterator for Elements<'a> {
     fn next_back(&mut self) -> Option<Element<'a>> {
         match &mut self.0 {
             Source::Packed(elements) => elements.next_back(),
+            Source::PackedWithExpiries(elements) => elements.next_back().map(expiring::field),
             Source::Records(records) => records.next_back().map(Element::from),
             Source::List(records) => records.next_back().map(Element::from),
             Source::MembersByScore(records) => records.next_back().map(scored),

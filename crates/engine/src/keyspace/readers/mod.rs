@@ -1,7 +1,7 @@
 //! What the readers of `MESH FOLLOW` understand.
 //!
 //! A reader names a range as `level:L:N`, where `L` is the highest feature level whose records it
-//! knows. The head sends it no later form: a [`Downgrade`] rewrites or refuses those.
+//! knows. The head sends it no later form: a [`Downgrade`] and `unpacking` rewrite or refuse those.
 //!
 //! The tools up to release 0.4.0 state no level, so it follows from how they name the range:
 //!
@@ -14,13 +14,15 @@
 //! The node to which the reader is connected restates such a name with its level.
 
 mod downgrade;
+mod unpacking;
 
 use bytes::Bytes;
 use keyval_messages::chain::ChangeRef;
 use keyval_types::{FeatureLevel, RangeId};
 
 pub use self::downgrade::{Downgrade, Page};
-use super::collection::{CollectionId, DEFERRED_WRITES, Stored, bit_log};
+pub use self::unpacking::{unpack_changes, unpack_update};
+use super::collection::{CollectionId, DEFERRED_WRITES, Stored, bit_log, has_expiries};
 use super::{Keyspace, Kind, Ledger};
 use crate::values::stream;
 
@@ -73,7 +75,7 @@ fn split_level(name: &[u8]) -> Option<(FeatureLevel, &[u8])> {
     (level >= FeatureLevel::BASE).then_some((level, &rest[colon + 1..]))
 }
 
-/// Whether a reader of this level lacks some forms of records.
+/// Whether a reader of this level lacks forms of records that only the keyspace can make up for.
 pub fn is_older(level: FeatureLevel) -> bool {
     level < DEFERRED_WRITES
 }
@@ -82,6 +84,7 @@ pub fn is_older(level: FeatureLevel) -> bool {
 pub fn level_of(change: ChangeRef<'_>) -> FeatureLevel {
     match change {
         ChangeRef::Put(..) | ChangeRef::Delete(_) | ChangeRef::Expire(..) | ChangeRef::Clear => FeatureLevel::BASE,
+        ChangeRef::PutCollection(_, value, _) if has_expiries(value.slice()) => FeatureLevel::PACKED_EXPIRIES,
         ChangeRef::PutCollection(_, value, _) => level_of_collection(value.slice()),
         ChangeRef::PutElement(key, ..) | ChangeRef::DeleteElement(key) => match CollectionId::split(key) {
             Some((id, subkey)) => level_of_element(id, subkey),

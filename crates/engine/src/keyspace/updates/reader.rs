@@ -9,7 +9,7 @@ use keyval_types::Sequence;
 use super::{Cursor, ElementUpdate, Patch, Request, Run, Update};
 use crate::keyspace::collection::CollectionId;
 use crate::keyspace::collection::hiding::HiddenSince;
-use crate::keyspace::{Element, Entry, Keyspace, Kind};
+use crate::keyspace::{Element, Entry, Keyspace, Kind, is_packed_with_expiries};
 use crate::values::bloom;
 
 /// The size of a page of keys or elements. It bounds how long a copy keeps the head from its clients.
@@ -47,7 +47,7 @@ impl<'a> Changed<'a> {
 
     /// Adds the changes of the next write.
     pub fn add_write(&mut self, changes: impl Iterator<Item = ChangeRef<'a>>) {
-        // Expiry and eviction only delete. The expiry of fields also rewrites the header of their hash.
+        // Expiry and eviction only delete. The expiry of fields also rewrites their hash, or its header.
         let (mut is_of_client, mut follows_deleted_field) = (false, false);
         for change in changes {
             match change {
@@ -59,7 +59,7 @@ impl<'a> Changed<'a> {
                 }
                 ChangeRef::Put(key, ..) | ChangeRef::PutCollection(key, ..) => {
                     self.keys.insert(key, true);
-                    is_of_client |= !std::mem::take(&mut follows_deleted_field);
+                    is_of_client |= !std::mem::take(&mut follows_deleted_field) && !is_packed_with_expiries(change);
                 }
                 ChangeRef::PutElement(key, ..) => {
                     is_of_client |= self.add_element(key, false).is_some_and(|id| !id.is_reserved());

@@ -94,7 +94,11 @@ impl DataType for HashType {
     }
 
     fn encoding(stored: StoredValue<'_>) -> &'static str {
-        if stored.collection().is_packed() { "listpack" } else { "hashtable" }
+        match stored.collection() {
+            hash if hash.is_packed_with_expiries() => "listpackex",
+            hash if hash.is_packed() => "listpack",
+            _ => "hashtable",
+        }
     }
 
     fn digest(fields: &Self::Content, digest: Digest) -> Digest {

@@ -11,7 +11,7 @@ use keyval_messages::writes::{Ending, Target, WriteRef};
 use keyval_types::{KeyspaceEvents, RangeId};
 
 use super::Executor;
-use super::command_replay::{recipe, replay};
+use super::command_replay::{offered_recipe, recipe, replay};
 use super::execute::{Admission, Invocation, Operation};
 use super::request::Session;
 use crate::chain::context::{Context, StoreContext};
@@ -70,6 +70,9 @@ impl Executor {
         let mut entries = log.by_range().peekable();
         while let Some(entry) = entries.next() {
             let range = entry.range();
+            if let Some(offered) = offered_recipe(replication, entry, ctx) {
+                recipe = Some(offered);
+            }
             let borrowed = match () {
                 () if is_unread => Some(WriteRef::Packed(&[])),
                 () if recipe.is_some() => None,

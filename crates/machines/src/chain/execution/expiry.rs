@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::chain::context::{Context, garbage};
 use crate::chain::execution::{Executor, RangeData};
 use crate::chain::replication::Replication;
+use keyval_engine::keyspace::earliest;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_types::{Instant, KeyspaceEvents, RangeId};
@@ -145,10 +146,7 @@ impl RangeData {
 
     /// When the first key or hash field expires, in Unix milliseconds.
     fn first_expiry(&self) -> Option<u64> {
-        match (self.keyspace.next_expiry(), self.keyspace.next_field_expiry()) {
-            (Some(key), Some(field)) => Some(key.min(field)),
-            (key, field) => key.or(field),
-        }
+        earliest(self.keyspace.next_expiry(), self.keyspace.next_field_expiry())
     }
 
     pub(super) fn has_expired_keys(&self, ctx: &Context) -> bool {

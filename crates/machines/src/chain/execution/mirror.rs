@@ -47,10 +47,11 @@ pub(super) fn mirror_reply(
         }
         None => Filters::Merged,
     };
-    let response = mirror_response(replication, (range, keyspace), (&request, filters), known, has_intents, ctx);
+    let mut response = mirror_response(replication, (range, keyspace), (&request, filters), known, has_intents, ctx);
     if let Err(unsupported) = check_types(&response, level) {
         return Reply::error(unsupported.to_string());
     }
+    response.updates.iter_mut().for_each(|(key, update)| readers::unpack_update(key, update, level));
     if response.starts_over || !response.updates.is_empty() {
         replication.note_follower_behind(ctx);
     }

@@ -178,7 +178,7 @@ fn orphans_do_not_pile_up_while_no_time_passes() {
 #[test]
 fn the_head_deletes_expired_fields_that_nobody_reads() {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
-    mesh.succeed("HSET big lasting v brief v");
+    mesh.succeed(&format!("HSET big lasting {} brief v", "v".repeat(2_000)));
     mesh.succeed("HPEXPIRE big 5 FIELDS 1 brief");
     mesh.succeed("HSETEX gone PX 5 FIELDS 1 brief v");
     mesh.run_for(10);

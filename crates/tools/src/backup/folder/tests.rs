@@ -89,9 +89,9 @@ fn only_a_backup_with_collections_has_format_2_and_a_later_format_is_refused() {
     let released_reader = serde_json::from_slice::<Manifest>(&manifest.written());
     assert!(released_reader.unwrap_err().to_string().contains("needs a keyval newer than 0.1.0"));
 
-    manifest.origin.form = 5;
+    manifest.origin.form = 6;
     fs::write(collections.path().join(MANIFEST), manifest.written()).unwrap();
-    assert!(matches!(Data::open(collections.path()), Err(FolderError::TooNew { form: 5, .. })));
+    assert!(matches!(Data::open(collections.path()), Err(FolderError::TooNew { form: 6, .. })));
 }
 
 #[test]

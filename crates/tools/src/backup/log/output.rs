@@ -66,8 +66,9 @@ impl Output {
     }
 
     pub fn append(&mut self, record: &Record) -> Result<(), Failure> {
-        if !self.state.has_shard_intents && record.has_shard_intent() {
-            self.state.has_shard_intents = true;
+        let format = record.format();
+        if format > self.state.format {
+            self.state.format = format;
             // A cut may be under way, and the new segment must not begin after it.
             self.next_segment(self.state.spans.last().map_or(0, |span| span.to_ms + 1))?;
         }

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use keyval_engine::intents::is_shard_intent;
+use keyval_engine::keyspace::is_packed_with_expiries;
+use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes;
 use keyval_messages::follow::FollowReply;
 use keyval_messages::shard_log::LoggedWrites;
@@ -15,13 +17,31 @@ use super::MAX_CUT_INTERVAL_MS;
 use crate::backup::libraries::Libraries;
 use crate::backup::state::StoredState;
 
-/// The first bytes of a segment. The last is the number of the format.
-const MAGIC: &[u8; 8] = b"KVLOG\0\0\x01";
+/// The first bytes of a segment. The number of its format follows.
+const MAGIC: &[u8; 7] = b"KVLOG\0\0";
 
-const FORMAT_INDEX: usize = 7;
+/// All formats have the same layout. A later one keeps older releases from restoring records that they would misread.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Format {
+    #[default]
+    First = 1,
+    WithShardIntents = 2,
+    WithPackedExpiries = 3,
+}
 
-/// Format 2 has the same layout. It keeps older releases from restoring intents that they would misread.
-const MAGIC_WITH_SHARD_INTENTS: &[u8; 8] = b"KVLOG\0\0\x02";
+impl Format {
+    const ALL: [Self; 3] = [Self::First, Self::WithShardIntents, Self::WithPackedExpiries];
+
+    fn of(change: ChangeRef<'_>) -> Self {
+        if is_packed_with_expiries(change) {
+            Self::WithPackedExpiries
+        } else if is_shard_intent(change) {
+            Self::WithShardIntents
+        } else {
+            Self::First
+        }
+    }
+}
 
 /// The size of the length and the checksum before each record.
 const FRAME_BYTES: usize = 12;
@@ -77,9 +97,9 @@ pub struct Header {
     pub skipped: Vec<RangeId>,
     /// The spans of all earlier segments, so that a listing need not read those.
     pub spans: Vec<Span>,
-    /// Whether the segment has format 2, which its first bytes tell.
+    /// The segment's first bytes tell it.
     #[serde(skip)]
-    pub has_shard_intents: bool,
+    pub format: Format,
 }
 
 /// The writes that take a range from one stamp to another, as [`LoggedWrites`].
@@ -110,19 +130,22 @@ pub enum Record {
 }
 
 impl Record {
-    /// Whether the record needs a segment of format 2.
-    pub fn has_shard_intent(&self) -> bool {
-        let is_among = |changes: &[u8]| {
+    /// The oldest format of a segment that may hold the record.
+    pub fn format(&self) -> Format {
+        let newest_among = |changes: &[u8]| {
             let mut reader = changes::Reader::new(changes);
-            std::iter::from_fn(|| reader.change_ref()).any(is_shard_intent)
+            std::iter::from_fn(|| reader.change_ref()).map(Format::of).max()
         };
-        match self {
-            Self::Writes(all) => {
-                all.iter().flat_map(|it| LoggedWrites(&it.writes)).any(|(_, changes)| is_among(changes))
-            }
-            Self::Page(_, page) => page.changes.iter().any(|change| is_shard_intent(change.into())),
-            Self::Cut { .. } | Self::Definitions(..) => false,
-        }
+        let newest = match self {
+            Self::Writes(all) => all
+                .iter()
+                .flat_map(|it| LoggedWrites(&it.writes))
+                .filter_map(|(_, changes)| newest_among(changes))
+                .max(),
+            Self::Page(_, page) => page.changes.iter().map(|change| Format::of(change.into())).max(),
+            Self::Cut { .. } | Self::Definitions(..) => None,
+        };
+        newest.unwrap_or_default()
     }
 }
 
@@ -189,8 +212,8 @@ impl Header {
 
     /// The first bytes of a segment.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = if self.has_shard_intents { MAGIC_WITH_SHARD_INTENTS } else { MAGIC }.to_vec();
-        append(&mut bytes, MAGIC.len() as u64, self);
+        let mut bytes = [MAGIC.as_slice(), &[self.format as u8]].concat();
+        append(&mut bytes, MAGIC.len() as u64 + 1, self);
         bytes
     }
 }
@@ -226,20 +249,19 @@ pub struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// None if the segment ends within its header, because its writer died.
     pub fn open(bytes: &'a [u8]) -> Result<Option<(Header, Self)>, Fault> {
-        if bytes.len() < MAGIC.len() || bytes.iter().all(|byte| *byte == 0) {
+        if bytes.len() <= MAGIC.len() || bytes.iter().all(|byte| *byte == 0) {
             return Ok(None);
         }
-        let format = bytes[FORMAT_INDEX];
-        let newest = MAGIC_WITH_SHARD_INTENTS[FORMAT_INDEX];
-        if !bytes.starts_with(&MAGIC[..FORMAT_INDEX]) || format == 0 {
+        let number = bytes[MAGIC.len()];
+        if !bytes.starts_with(MAGIC) || number == 0 {
             return Err("it is no segment of a log".into());
         }
-        if format > newest {
-            return Err(Fault::TooNew(format!("has format {format}, and this keyval reads formats up to {newest}")));
-        }
-        let has_shard_intents = format == newest;
-        let mut reader = Self { bytes, offset: MAGIC.len() };
-        Ok(reader.read()?.map(|header| (Header { has_shard_intents, ..header }, reader)))
+        let Some(format) = Format::ALL.into_iter().find(|format| *format as u8 == number) else {
+            let newest = Format::ALL.len();
+            return Err(Fault::TooNew(format!("has format {number}, and this keyval reads formats up to {newest}")));
+        };
+        let mut reader = Self { bytes, offset: MAGIC.len() + 1 };
+        Ok(reader.read()?.map(|header| (Header { format, ..header }, reader)))
     }
 
     /// The length of what has been read.

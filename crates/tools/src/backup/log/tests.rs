@@ -205,7 +205,7 @@ fn the_log_or_backup_of_a_later_release_is_not_called_damaged() {
     let intact = fs::read(log.path(200)).unwrap();
     let mut with_new_record = intact.clone();
     segment::append(&mut with_new_record, intact.len() as u64, &"a new kind of record");
-    for bytes in [[b"KVLOG\0\0\x03", &intact[8..]].concat(), with_new_record] {
+    for bytes in [[b"KVLOG\0\0\x04", &intact[8..]].concat(), with_new_record] {
         fs::write(log.path(200), bytes).unwrap();
         assert!(is_too_new(log.keys_at(None).unwrap_err()) && is_too_new(log.inspect().1.unwrap_err()));
     }
@@ -295,10 +295,21 @@ fn a_log_has_format_2_from_its_first_intent_for_a_shard_on() {
     let mut segments: Vec<_> = files.filter(|path| path.extension().is_some_and(|it| it == "log")).collect();
     segments.sort();
     assert_eq!(segments.iter().map(|path| fs::read(path).unwrap()[7]).collect::<Vec<_>>(), [1, 2]);
-    assert!(open().resume().unwrap().unwrap().has_shard_intents, "a later writer keeps the format");
+    assert_eq!(
+        open().resume().unwrap().unwrap().format,
+        segment::Format::WithShardIntents,
+        "a later writer keeps the format"
+    );
     for second in [101, 102] {
         assert_eq!(keys_at(folder.path(), Some(second)).as_deref(), Ok("3"));
     }
+}
+
+#[test]
+fn a_packed_hash_with_expiries_needs_format_3() {
+    let arguments = ["HSETEX", "h", "EX", "100", "FIELDS", "1", "a", "1"].map(bytes::Bytes::from);
+    let changes = keyval_engine::commands::execute(&mut Default::default(), Default::default(), &arguments).changes;
+    assert_eq!(Record::Page(RANGE, FollowReply { changes, ..copy(1) }).format(), segment::Format::WithPackedExpiries);
 }
 
 #[test]
