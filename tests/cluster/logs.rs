@@ -34,3 +34,15 @@ fn an_error_in_the_settings_is_logged_as_json() {
         assert!(!output.status.success() && lines.last().is_some_and(|line| line["level"] == "ERROR"), "{lines:?}");
     }
 }
+
+#[test]
+fn a_dump_of_redis_in_the_data_directory_is_named_with_the_command_that_loads_it() {
+    let mut mesh = Mesh::without_nodes(Plan::of(1, 1));
+    let dump = mesh.folder().join("node-1/dump.rdb");
+    fs::create_dir(mesh.folder().join("node-1")).expect("a folder");
+    fs::write(&dump, "REDIS0011").expect("a file");
+    mesh.add(0);
+    mesh.until_well(0, 1, std::time::Duration::from_secs(60));
+    let log = fs::read_to_string(&mesh.nodes[0].log).expect("a log");
+    assert!(log.contains(&format!("keyval ctl import {}", dump.display())), "{log}");
+}

@@ -1,5 +1,6 @@
 //! Real programs, at their default settings, on a three-node mesh. The programs are in `tests/programs`, and check their own results.
 
+mod client_cache;
 mod client_errors;
 mod cluster_clients;
 mod failover;

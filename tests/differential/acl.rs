@@ -36,8 +36,9 @@ fn shared_commands() -> impl Iterator<Item = &'static Spec> {
     all.filter(move |spec| !is_ours(spec.name) && spec.name != "client|maint_notifications")
 }
 
-/// Valkey has these categories and their commands only with modules.
-const MODULE_CATEGORIES: [&str; 3] = ["json", "bloom", "search"];
+/// Valkey lacks these categories, or has them and their commands only with modules.
+const MODULE_CATEGORIES: [&str; 10] =
+    ["json", "bloom", "search", "timeseries", "cuckoo", "cms", "topk", "tdigest", "vectorset", "array"];
 
 fn shared_categories(mut names: Vec<String>) -> Vec<String> {
     names.retain(|name| !MODULE_CATEGORIES.contains(&name.as_str()));

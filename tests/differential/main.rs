@@ -8,6 +8,7 @@ mod compare;
 mod config;
 mod generator;
 mod groups;
+mod ignored;
 mod mesh;
 mod pubsub;
 mod redis_8;
@@ -70,6 +71,19 @@ fn copy_templates(name: &str, prefix: &str) -> TempDir {
         fs::write(folder.path().join(file.file_name()), text).expect("a writable folder");
     }
     folder
+}
+
+/// Splits a line at its spaces. Text in double quotes is one argument, with a byte for each character.
+fn quoted_command(line: &str) -> Command {
+    let mut arguments = Vec::new();
+    for (index, part) in line.split('"').enumerate() {
+        if index % 2 == 0 {
+            arguments.extend(part.split_whitespace().map(Vec::from));
+        } else {
+            arguments.push(part.chars().map(|letter| letter as u8).collect());
+        }
+    }
+    arguments
 }
 
 fn compare_mesh(prefix: &str, commands: usize) {

@@ -38,17 +38,23 @@ struct Node {
 }
 
 impl Mesh {
-    /// Starts a spread mesh in which every node holds every range.
+    /// Starts a spread mesh in which every node holds every range. It reports the Redis version that Valkey does.
     pub fn start(size: usize) -> Self {
-        Self::start_with(size, "always")
+        Self::start_with(size, "always").like_valkey()
     }
 
-    /// Starts a mesh that is one shard.
+    /// Likewise starts a mesh that is one shard.
     pub fn start_packed(size: usize) -> Self {
-        Self::start_with(size, "never")
+        Self::start_with(size, "never").like_valkey()
     }
 
-    fn start_with(size: usize, spread: &str) -> Self {
+    fn like_valkey(self) -> Self {
+        assert!(!self.connect(0).call("CONFIG SET redis-version 7.2.4").is_error());
+        self
+    }
+
+    /// Starts a mesh with this `placement.spread`, which reports its default version.
+    pub fn start_with(size: usize, spread: &str) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let mut mesh = Self { nodes: Vec::new(), folder, verify_timeout: Duration::ZERO };
         (0..size).for_each(|_| mesh.add_node(size, spread));

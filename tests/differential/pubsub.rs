@@ -60,3 +60,23 @@ fn dialogues_of_subscribers_and_tracking_clients_go_as_in_valkey() {
         }
     }
 }
+
+/// A worker caches `k`, and then takes a job that was queued after `k` had changed.
+#[test]
+fn an_invalidation_precedes_a_job_that_was_queued_after_its_write() {
+    for mesh in [Mesh::start_packed(NODES), Mesh::start(NODES)] {
+        for round in 0..60 {
+            let mut worker = mesh.connect(round % NODES);
+            let mut producer = mesh.connect(round / NODES % NODES);
+            worker.reset(true);
+            worker.call("CLIENT TRACKING ON");
+            worker.call(&format!("GET k{round}"));
+            let pop = command(&format!("BLPOP jobs{round} 0"));
+            worker.send(std::slice::from_ref(&pop));
+            let writes = [format!("SET k{round} new"), format!("LPUSH jobs{round} job")];
+            producer.pipeline(&writes.map(|line| command(&line)));
+            let first_words = [(); 2].map(|()| worker.receive(&pop).leaves()[0].to_vec());
+            assert_eq!(first_words, [b"invalidate".to_vec(), format!("jobs{round}").into_bytes()], "round {round}");
+        }
+    }
+}

@@ -164,6 +164,7 @@ fn a_fetch_and_checked_commands_keep_their_bytes() {
     assert_eq!(batch::fetched_keys(&golden.bytes("fetch", &item)).collect::<Vec<_>>(), [(RangeId(15), &b"a"[..])]);
 
     let layout = Layout {
+        follows_redis_8: false,
         sharded: 16,
         total: 16,
         pin_zero: false,

@@ -132,6 +132,15 @@ impl Broker {
         if !self.peers.mesh().is_enabled || !self.has_subscribers() && self.knows_peers(now) {
             return None;
         }
+        self.begin_flush(now, source, effects)
+    }
+
+    /// Begins to wait for the invalidations that other nodes have sent to this one, which their reports follow.
+    pub fn flush_invalidations(&mut self, now: Instant, effects: &mut Vec<Effect>) -> Option<Flush> {
+        self.peers.mesh().is_enabled.then(|| self.begin_flush(now, None, effects)).flatten()
+    }
+
+    fn begin_flush(&mut self, now: Instant, source: Option<NodeId>, effects: &mut Vec<Effect>) -> Option<Flush> {
         self.flushes.latest += 1;
         let flush = Flush { number: self.flushes.latest, source, deadline: now + self.peers.mesh().patience };
         if flush.covers(self.me) {

@@ -375,7 +375,7 @@ fn hello_reply(state: &ConnectionState, view: &View) -> Reply {
     });
     let is_replica = Roles::of_port(view).is_some_and(|roles| roles.is_replica());
     let standard = [
-        ("server", text("keyval")),
+        ("server", text(if view.calls_itself_redis() { "redis" } else { "keyval" })),
         ("version", Reply::text(view.redis_version().to_string())),
         ("proto", Reply::Integer(state.protocol.number())),
         ("id", count(state.id)),

@@ -326,6 +326,18 @@ impl View {
         self.published.as_ref().map(|published| RedisVersion::of(&published.dictionary)).unwrap_or_default()
     }
 
+    /// The parameter that overrides `client.extended_redis_compatibility`.
+    pub(crate) const EXTENDED_COMPATIBILITY: &'static str = "extended-redis-compatibility";
+
+    /// Whether `HELLO` gives `redis` as the server's name, which some libraries require for client-side caching.
+    pub(crate) fn calls_itself_redis(&self) -> bool {
+        match self.config().and_then(|config| config.remembered.get(Self::EXTENDED_COMPATIBILITY)).map(String::as_str) {
+            Some("yes") => true,
+            Some("no") => false,
+            _ => self.me.settings.get("client.extended_redis_compatibility").is_some_and(|value| value == "true"),
+        }
+    }
+
     /// The memory limit in effect, in bytes. Zero is no limit.
     pub fn max_memory(&self) -> u64 {
         self.config().and_then(|config| config.max_memory).unwrap_or(self.me.max_memory)

@@ -124,7 +124,7 @@ impl Subject for Engine {
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
         let (encodes_in_place, retries) = (variant & 1 != 0, variant & 2 != 0);
         let packed_bytes = PACKED_BYTES[(variant >> 2) as usize % PACKED_BYTES.len()];
-        let options = Options { packed_bytes, ..Options::default() };
+        let options = Options { packed_bytes, follows_redis_8: self.options.follows_redis_8, ..Options::default() };
         *self = Self { protocol, options, encodes_in_place, retries, ..Self::default() };
         format!("packed_bytes {packed_bytes}, encodes_in_place {encodes_in_place}, retries {retries}")
     }
@@ -161,7 +161,9 @@ fn the_engine_replies_like_valkey() {
 #[test]
 fn the_engine_replies_like_redis_to_what_valkey_lacks() {
     let Some(mut redis) = valkey::Valkey::start_redis() else { return };
-    runner::run(&mut Engine::default(), &mut redis, &templates().with_file_name("redis_8_templates"), 15_000);
+    let mut engine = Engine::default();
+    engine.options.follows_redis_8 = true;
+    runner::run(&mut engine, &mut redis, &templates().with_file_name("redis_8_templates"), 15_000);
 }
 
 #[test]

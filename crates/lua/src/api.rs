@@ -92,8 +92,8 @@ impl Exchange {
     }
 }
 
-/// Redis 7.2.4. The top level of a library always sees it, because it must register the same functions whenever a node loads it.
-pub(crate) const DEFAULT_REDIS_VERSION: u32 = 0x07_02_04;
+/// Redis 7.2.4, which the top level of a library saw in the releases up to 0.5.0.
+pub const DEFAULT_REDIS_VERSION: u32 = 0x07_02_04;
 
 pub(crate) fn set_redis_version(api: &Table, version: u32) -> Result<()> {
     let [_, major, minor, patch] = version.to_be_bytes();

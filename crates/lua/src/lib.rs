@@ -25,6 +25,7 @@ mod tests;
 
 use keyval_messages::client::Reply;
 
+pub use api::DEFAULT_REDIS_VERSION;
 pub use errors::Error;
 pub use header::{MAX_SOURCE_BYTES, script_flags};
 pub use limits::{Clock, Limits, Slice, Stop};

@@ -234,12 +234,12 @@ fn random_numbers_follow_from_the_seed() {
 fn a_library_that_one_vm_checked_runs_on_another() {
     let source = b"#!lua name=lib\nlocal function f(keys, args) return keys[1] .. string.upper(args[1]) end
         redis.register_function{function_name = 'F', callback = f, flags = {'no-writes'}}";
-    let library = vm().check_library(source, &LIMITS).expect("a valid library");
+    let library = vm().check_library(source, DEFAULT_REDIS_VERSION, &LIMITS).expect("a valid library");
     assert_eq!(library.functions["f"].flags.names().collect::<Vec<_>>(), ["no-writes"]);
     let program = Program::Function { library: &library, name: "f" };
     let invocation = Invocation { program, keys: &[b"k"], arguments: &[b"a"], seed: 0, limits: &LIMITS };
     assert_eq!(vm().run(&invocation, &mut Echo(None)), Ok(Reply::text("kA")));
-    let endless = vm().check_library(b"#!lua name=lib\nwhile true do end", &LIMITS);
+    let endless = vm().check_library(b"#!lua name=lib\nwhile true do end", DEFAULT_REDIS_VERSION, &LIMITS);
     assert_eq!(endless, Err(Error::Stopped(Stop::Time)));
 }
 
@@ -284,7 +284,7 @@ fn a_script_that_its_host_has_stopped_stays_compiled() {
 fn a_library_whose_function_was_stopped_stays_compiled_and_gets_new_variables() {
     let source = b"#!lua name=l\nlocal n = 0 redis.register_function('f', function(_, a) n = n + 1 redis.call(a[1]) return n end)";
     let (mut vm, mut host) = (vm(), Impatient::default());
-    let mut library = vm.check_library(source, &LIMITS).expect("it is valid");
+    let mut library = vm.check_library(source, DEFAULT_REDIS_VERSION, &LIMITS).expect("it is valid");
     let stopped = host.run(&mut vm, Program::Function { library: &library, name: "f" }, "stop");
     assert_eq!(stopped, Err(Error::Stopped(Stop::Host)));
     library.source = "not Lua".into();

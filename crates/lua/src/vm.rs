@@ -67,6 +67,8 @@ pub struct Vm {
     /// The table behind the read-only `redis` of running scripts, and the version in it.
     api: Table,
     redis_version: u32,
+    /// The same for the top level of a library.
+    loading_api: Table,
     run_script: Function,
     run_function: Function,
     run_library: Function,
@@ -109,7 +111,8 @@ impl Vm {
         });
         let libraries = libraries::all(&lua, &state)?;
         let api = libraries.get("server")?;
-        let parts = (base::natives(&lua, &state)?, libraries, api::for_loading(&lua, &state)?);
+        let loading_api = api::for_loading(&lua, &state)?;
+        let parts = (base::natives(&lua, &state)?, libraries, loading_api.clone());
         let sandbox = lua.load(include_str!("sandbox.lua")).set_name(format!("={}", errors::SANDBOX));
         let entry: Table = sandbox.call(parts)?;
         let hooked = state.clone();
@@ -120,6 +123,7 @@ impl Vm {
         Ok(Self {
             environment: entry.get("environment")?,
             api,
+            loading_api,
             redis_version: api::DEFAULT_REDIS_VERSION,
             run_script: entry.get("run_script")?,
             run_function: entry.get("run_function")?,
@@ -157,6 +161,8 @@ impl Vm {
         if self.redis_version != version {
             api::set_redis_version(&self.api, version)?;
             self.redis_version = version;
+            // A library may have copied the version into its variables.
+            self.libraries.values_mut().for_each(|library| library.registered = None);
         }
         Ok(())
     }
@@ -174,9 +180,9 @@ impl Vm {
     ///
     /// # Errors
     /// When it is invalid, registers no function or is stopped.
-    pub fn check_library(&mut self, source: &[u8], limits: &Limits) -> Result<Library, Error> {
+    pub fn check_library(&mut self, source: &[u8], redis_version: u32, limits: &Limits) -> Result<Library, Error> {
         let name = header::library_name(source)?;
-        let registered = self.within(limits, |vm| vm.load_library(vm.compile_library(source)?))?;
+        let registered = self.within(limits, |vm| vm.load_library(vm.compile_library(source)?, redis_version))?;
         let functions = registered.functions.into_iter().map(|(key, (function, _))| (key, function)).collect();
         Ok(Library { name, sha: Sha::of(source).as_str().into(), source: Bytes::copy_from_slice(source), functions })
     }
@@ -292,7 +298,13 @@ impl Vm {
             self.libraries.insert(library.sha.clone(), CompiledLibrary { top_level, registered: None });
         }
         if let CompiledLibrary { top_level, registered: None } = &self.libraries[&library.sha] {
-            let registered = self.load_library(self.lua.registry_value(top_level)?)?;
+            let load = |version| self.load_library(self.lua.registry_value(top_level)?, version);
+            let registered = match load(self.redis_version) {
+                Ok(registered) if registered.functions.keys().eq(library.functions.keys()) => registered,
+                Err(stopped @ Error::Stopped(_)) => return Err(stopped),
+                // The library was stored when it saw another version, and has its functions only with that one.
+                _ => load(api::DEFAULT_REDIS_VERSION)?,
+            };
             self.libraries.get_mut(&library.sha).expect("it is compiled").registered = Some(registered);
         }
         let function = self.libraries[&library.sha].registered.as_ref().and_then(|it| it.functions.get(name));
@@ -304,7 +316,8 @@ impl Vm {
         self.compile(source, "@user_function", "Error compiling function")
     }
 
-    fn load_library(&self, top_level: Function) -> Result<Registered, Error> {
+    fn load_library(&self, top_level: Function, redis_version: u32) -> Result<Registered, Error> {
+        api::set_redis_version(&self.loading_api, redis_version)?;
         self.state.registered.replace(Some(Registered::default()));
         let result = self.run_library.call(top_level);
         let mut registered = self.state.registered.take().unwrap_or_default();

@@ -28,6 +28,8 @@ pub struct AllSettings {
     pub client_socket: Option<PathBuf>,
     /// `client.socket_permissions`.
     pub client_socket_permissions: SocketPermissions,
+    /// `client.extended_redis_compatibility`.
+    pub client_extended_redis_compatibility: bool,
     /// `client.multi_key`.
     pub client_multi_key: MultiKey,
     /// `client.ordering`.

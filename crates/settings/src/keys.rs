@@ -103,6 +103,7 @@ keys! {
     Node "client.password" client.password,
     Node "client.password_file" client.password_file,
     Node "client.protected" client.protected,
+    Node "client.extended_redis_compatibility" client_extended_redis_compatibility,
     Node "client.max_clients" client.max_clients,
     Node "client.output_limit" client.output_limit as Bytes,
     Node "client.query_limit" client.query_limit as Bytes,

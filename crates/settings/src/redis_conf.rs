@@ -19,6 +19,7 @@ const DIRECTIVES: &[(&str, Option<&str>)] = &[
     ("databases", None),
     ("dbfilename", None),
     ("dir", Some("node.data_dir")),
+    ("extended-redis-compatibility", Some("client.extended_redis_compatibility")),
     ("include", None),
     ("io-threads", Some("node.workers")),
     ("latency-monitor-threshold", Some("latency.monitor_threshold")),

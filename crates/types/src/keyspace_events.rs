@@ -39,11 +39,20 @@ impl KeyspaceEvents {
     pub const KEYEVENT: Self = Self(1 << 12);
     /// `m`: reads of missing keys.
     pub const KEY_MISS: Self = Self(1 << 13);
-    /// `A`: every class except `n` and `m`.
+    /// `o`: keys whose whole value is replaced.
+    #[doc(hidden)]
+    pub const OVERWRITTEN: Self = Self(1 << 14);
+    /// `c`: keys that get a value of another type.
+    #[doc(hidden)]
+    pub const TYPE_CHANGED: Self = Self(1 << 15);
+    /// `A`: every class except `n`, `m`, `o` and `c`.
     pub const ALL: Self = Self(Self::NEW_KEY.0 - 1);
 
     /// The letter of each bit, lowest first.
-    const LETTERS: &[u8] = b"g$lshzxetdnKEm";
+    const LETTERS: &[u8] = b"g$lshzxetdnKEmoc";
+
+    /// The order in which Redis prints the letters.
+    const PRINTED: &[u8] = b"g$lshzxetdnocKEm";
 
     /// Parses letters like `KEA`. None if one is unknown.
     pub fn parse(letters: &[u8]) -> Option<Self> {
@@ -72,7 +81,8 @@ impl KeyspaceEvents {
     }
 }
 
-/// Prints as Valkey does, which omits `n` after `A`.
+/// Prints as Valkey does, which omits `n` after `A`. Redis omits `o` and `c` there too, but a
+/// program that reads the value and sets it again would then lose them.
 impl fmt::Display for KeyspaceEvents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut rest = *self;
@@ -80,8 +90,8 @@ impl fmt::Display for KeyspaceEvents {
             f.write_char('A')?;
             rest.0 &= !Self::ALL.and(Self::NEW_KEY).0;
         }
-        let mut letters = Self::LETTERS.iter().enumerate().filter(|(bit, _)| rest.has(Self(1 << bit)));
-        letters.try_for_each(|(_, letter)| f.write_char(char::from(*letter)))
+        let mut letters = Self::PRINTED.iter().filter(|letter| Self::parse(&[**letter]).is_some_and(|it| rest.has(it)));
+        letters.try_for_each(|letter| f.write_char(char::from(*letter)))
     }
 }
 
@@ -95,8 +105,14 @@ mod tests {
 
     #[test]
     fn flags_print_in_the_order_of_valkey() {
-        let cases =
-            [("", ""), ("KEA", "AKE"), ("Kx", "xK"), ("Kg$lshzxetdmn", "AKm"), ("Elshzxe$gtmn", "g$lshzxetnEm")];
+        let cases = [
+            ("", ""),
+            ("KEA", "AKE"),
+            ("Kx", "xK"),
+            ("Kocg", "gocK"),
+            ("Kg$lshzxetdmn", "AKm"),
+            ("Elshzxe$gtmn", "g$lshzxetnEm"),
+        ];
         for (given, printed) in cases {
             assert_eq!(parsed(given).to_string(), printed);
         }

@@ -81,6 +81,32 @@ impl PushQueue {
         taken
     }
 
+    /// Removes and returns the invalidations of the keys for which `is_due` holds. It gets None for an invalidation of all keys.
+    pub fn take_invalidations(&self, is_due: impl Fn(Option<&Bytes>) -> bool) -> Vec<Push> {
+        let mut pushes = lock(&self.pushes);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
+        pushes.retain_mut(|push| {
+            let size_before = size(push);
+            let is_kept = match push {
+                Push::Invalidate(None) if is_due(None) => {
+                    taken.push(Push::Invalidate(None));
+                    false
+                }
+                Push::Invalidate(Some(keys)) => {
+                    let due: Vec<Bytes> = keys.extract_if(.., |key| is_due(Some(key))).collect();
+                    taken.extend((!due.is_empty()).then_some(Push::Invalidate(Some(due))));
+                    !keys.is_empty()
+                }
+                _ => true,
+            };
+            bytes += size_before - if is_kept { size(push) } else { 0 };
+            is_kept
+        });
+        self.bytes.fetch_sub(bytes, Ordering::Release);
+        taken
+    }
+
     /// About how much memory the pushes take. Zero if there are none.
     #[inline]
     pub fn bytes(&self) -> usize {

@@ -216,7 +216,7 @@ impl Worker {
             }
             step_all(&mut *store, now, [Input::Timer], &mut effects);
             drop(store);
-            self.perform(effects.drain(..));
+            self.perform_step(&mut effects);
             self.effects.set(effects);
         }
         self.follow_up();
@@ -226,7 +226,7 @@ impl Worker {
         let mut effects = self.effects.take();
         let inputs = self.changed_transfers().into_iter().chain(inputs);
         step_all(&mut *self.store(), self.node.now(), inputs, &mut effects);
-        self.perform(effects.drain(..));
+        self.perform_step(&mut effects);
         self.effects.set(effects);
     }
 
@@ -336,6 +336,15 @@ impl Worker {
         self.send_memory_messages();
         self.hand_off_ranges();
         self.start_script_jobs();
+    }
+
+    /// Invalidations go first, so that no other thread passes on a reply of the same step before them.
+    #[inline]
+    fn perform_step(&self, effects: &mut Vec<Effect>) {
+        if self.node.pubsub.is_tracked() {
+            effects.sort_by_key(|effect| !matches!(effect, Effect::Announce(..)));
+        }
+        self.perform(effects.drain(..));
     }
 
     fn send_frames(&self) {

@@ -171,6 +171,15 @@ fn log_start(node: &Node) {
         console = %me.addresses.console, data_dir = %node.settings.node.data_dir.display(), workers = node.workers,
         "started"
     );
+    for name in ["dump.rdb", "appendonlydir", "appendonly.aof"] {
+        let path = node.settings.node.data_dir.join(name);
+        if path.exists() {
+            let path = path.display();
+            tracing::warn!(
+                "{path} is not loaded; to load its keys, run `keyval ctl import {path}` once, and then remove it"
+            );
+        }
+    }
 }
 
 impl Actor for Supervisor {

@@ -154,7 +154,10 @@ fn the_limit_on_tracked_keys_applies_to_every_node_at_once() {
     tracker.exchange("EXISTS a b c", ":0");
     assert_eq!(ask(&mut mesh.client(0), "CONFIG SET tracking-table-max-keys 1"), "OK");
     tracker.receive(&format!("{} {}", invalidation("a"), invalidation("b")));
-    tracker.exchange("EXISTS d", &format!(":0 {}", invalidation("c")));
+    tracker.send("EXISTS d");
+    // The reply does not depend on `c`, so the invalidation may precede it.
+    let lines = [(); 7].map(|()| tracker.line()).join(" ");
+    assert!([format!(":0 {}", invalidation("c")), format!("{} :0", invalidation("c"))].contains(&lines), "{lines}");
     assert_eq!(mesh.info(1, "stats", "tracking_total_keys"), 1);
 }
 

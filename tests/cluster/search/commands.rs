@@ -181,5 +181,15 @@ fn a_hybrid_query_has_one_reply_on_every_node_and_layout() {
                 "{reply}"
             );
         }
+        let client = &mut connect(&mesh, 0);
+        assert!(ask(client, "FT.INFO h").contains("algorithm SVS-VAMANA"));
+        let cursors = ask(client, "FT.HYBRID h SEARCH red VSIM @v $v LOAD 1 @t WITHCURSOR COUNT 1 PARAMS 2 v A");
+        let ["[SEARCH", text, "VSIM", vector, "warnings", "[]]"] = cursors.split(' ').collect::<Vec<_>>()[..] else {
+            panic!("{cursors}");
+        };
+        for (cursor, row) in [(text, "__key b t red]"), (vector, "__key a t blue __score 1]")] {
+            let page = ask(client, &format!("FT.CURSOR READ h {cursor}"));
+            assert!(page.ends_with(&format!("{row}] {cursor}]")), "{page}");
+        }
     }
 }

@@ -178,6 +178,16 @@ static PARAMETERS: &[Parameter] = &[
     remembered(RedisVersion::PARAMETER, RedisVersion::DEFAULT, |text| {
         Ok(String::from_utf8_lossy(text).parse::<RedisVersion>()?.to_string())
     }),
+    Parameter {
+        name: View::EXTENDED_COMPATIBILITY,
+        kind: Kind::Effective(
+            |view| yes_or_no(view.calls_itself_redis()),
+            |_, text| {
+                let value = unless_default(text, values::boolean)?.map_or_else(|| "default".into(), yes_or_no);
+                Ok(ConfigChange::Remember { name: View::EXTENDED_COMPATIBILITY.into(), value })
+            },
+        ),
+    },
     remembered("save", "", values::save_points),
     remembered("hz", "10", |text| Ok(values::integer(text, 0..=INT_MAX)?.clamp(1, 500).to_string())),
     remembered("hash-max-listpack-entries", "512", count),

@@ -7,6 +7,7 @@ use keyval_types::KeyspaceEvents;
 use super::string_parts::{inclusive_range, ordered_range};
 use super::strings::{READ, WRITE};
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn};
+use crate::keyspace::Kind;
 use crate::values::bitmap::{self, Field, Operation, Overflow};
 use crate::values::string::{self, Str, StrMut};
 use keyval_resp as resp;
@@ -130,6 +131,7 @@ pub(super) fn combine<E: From<CommandError>>(
     if len == 0 {
         txn.delete_and_notify(args[2]);
     } else {
+        txn.notify_before_overwriting(args[2], Kind::String);
         string::store(txn, args[2], len, blocks)?;
         txn.notify(KeyspaceEvents::STRING, "set", args[2]);
     }

@@ -78,9 +78,11 @@ fn restore(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
         // Unlike other writes, this one replaces the key instead of its value.
         txn.notify(KeyspaceEvents::NEW_KEY, "new", key);
     }
+    let old = txn.notified_kind(key);
     value.store(txn, key, expires_ms);
     if is_live {
         txn.notify(KeyspaceEvents::GENERIC, "restore", key);
+        txn.notify_after_overwriting(key, old);
     }
     if options.idle_seconds.is_some() || options.frequency.is_some() {
         txn.set_usage(key, options.idle_seconds.unwrap_or(0), options.frequency);

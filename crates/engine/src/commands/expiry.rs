@@ -50,4 +50,9 @@ impl Unit {
         let time = if self.absolute { expiry } else { expiry - wall_ms };
         (if self.millis { time } else { time.saturating_add(500) / 1000 }) as i64
     }
+
+    /// Like [`Unit::convert`], but a part of a second counts as a whole one.
+    pub(super) fn convert_rounding_up(self, expiry: u64, wall_ms: u64) -> i64 {
+        self.convert(if self.millis { expiry } else { expiry.saturating_add(499) }, wall_ms)
+    }
 }

@@ -118,10 +118,12 @@ fn rename(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
 }
 
 fn move_key(txn: &mut Txn<'_>, from: &[u8], to: &[u8]) {
+    let old = txn.notified_kind(to);
     txn.rename(from, to);
     txn.notify(KeyspaceEvents::NEW_KEY, "new", to);
     txn.notify(KeyspaceEvents::GENERIC, "rename_from", from);
     txn.notify(KeyspaceEvents::GENERIC, "rename_to", to);
+    txn.notify_after_overwriting(to, old);
 }
 
 /// RENAMENX key newkey
@@ -166,11 +168,13 @@ fn copy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     let database = database.unwrap_or(txn.database());
     check_destination(txn, args[1], (database, args[2]))?;
     let is_free = replaces || txn.in_database(database, |txn| txn.peek(args[2]).is_none());
+    let old = txn.in_database(database, |txn| txn.notified_kind(args[2]));
     let is_copied = is_free && txn.copy_to(args[1], (database, args[2]));
     if is_copied {
         txn.in_database(database, |txn| {
             txn.notify(KeyspaceEvents::NEW_KEY, "new", args[2]);
             txn.notify(KeyspaceEvents::GENERIC, "copy_to", args[2]);
+            txn.notify_after_overwriting(args[2], old);
         });
     }
     reply.integer(is_copied.into());

@@ -1,7 +1,8 @@
 //! Hash commands that take a `FIELDS` list: those for the expiry of fields, and `HGETDEL`.
 //!
 //! [`Txn`] hides and deletes expired fields, so every field that a handler sees is live. The order in which a handler checks its
-//! arguments and the key's type is Valkey's, because it decides which error a client gets.
+//! arguments and the key's type is Valkey's, because it decides which error a client gets. Redis 8 also takes
+//! options after the fields, so those are first moved to where Valkey has them.
 
 use super::args::integer;
 use super::expiry::Unit;
@@ -28,6 +29,17 @@ fn field_list<'a>(args: Args<'a>, at: usize, width: usize) -> Result<&'a [&'a [u
     let (count, list) = (args.integer(at + 1)?, &args.0[at + 2..]);
     let length = usize::try_from(count).ok().and_then(|count| count.checked_mul(width));
     if list.is_empty() || length != Some(list.len()) { Err(bad_field_count()) } else { Ok(list) }
+}
+
+/// The arguments with the options that follow the fields moved before `FIELDS`. None if there are
+/// none, or they are no options. `FIELDS` is looked for from `start` on, and each field takes `width` arguments.
+fn with_options_first<'a>(txn: &Txn<'_>, args: Args<'a>, start: usize, width: usize) -> Option<Vec<&'a [u8]>> {
+    let at = find_fields(args, start).ok().filter(|_| txn.follows_redis_8())?;
+    let count = usize::try_from(args.integer(at + 1).ok()?).ok()?;
+    let (fields, options) = args.0[at..].split_at_checked(count.checked_mul(width)?.checked_add(2)?)?;
+    let is_unit = |option: &[u8]| Unit::of_option(option).is_some();
+    // A unit without its time would take `FIELDS` for that.
+    (count > 0 && !is_unit(options.last()?)).then(|| [&args.0[..at], options, fields].concat())
 }
 
 fn bad_field_count() -> CommandError {
@@ -84,6 +96,8 @@ fn hexpire(
     unit: Unit,
     name: &'static str,
 ) -> Result<(), CommandError> {
+    let reordered = with_options_first(txn, args, 3, 1);
+    let args = reordered.as_deref().map_or(args, Args);
     let (at, wall_ms) = (find_fields(args, 3)?, txn.wall_ms());
     let conditions = Conditions::parse(&args[3..at])?;
     let fields = field_list(args, at, 1)?;
@@ -133,12 +147,15 @@ fn httl(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, unit: Un
     if args.integer(3)? != fields.len() as i64 {
         return Err(CommandError::Syntax);
     }
+    let rounds_up = txn.follows_redis_8();
+    let convert =
+        |expiry| if rounds_up { unit.convert_rounding_up(expiry, wall_ms) } else { unit.convert(expiry, wall_ms) };
     let hash = txn.read(args[1], Kind::Hash)?;
     reply.array(fields.len());
     for field in fields {
         reply.integer(match hash.and_then(|hash| hash.get(field)) {
             None => NO_FIELD,
-            Some(field) => field.expires_ms.map_or(NO_EXPIRY, |expiry| unit.convert(expiry, wall_ms)),
+            Some(field) => field.expires_ms.map_or(NO_EXPIRY, convert),
         });
     }
     Ok(())
@@ -200,6 +217,8 @@ impl<'a> ExpiryOption<'a> {
 
 /// HGETEX key [EX seconds | PX milliseconds | EXAT time | PXAT time | PERSIST] FIELDS numfields field [field ...]
 fn hgetex(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let reordered = with_options_first(txn, args, 2, 1);
+    let args = reordered.as_deref().map_or(args, Args);
     let at = find_fields(args, 2)?;
     let (mut expiry, mut options) = (ExpiryOption::Absent, args[2..at].iter().copied());
     while let Some(option) = options.next() {
@@ -256,6 +275,8 @@ impl<'a> SetOptions<'a> {
 /// HSETEX key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT time | PXAT time | KEEPTTL]
 /// FIELDS numfields field value [field value ...]
 fn hsetex(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let reordered = with_options_first(txn, args, 2, 2);
+    let args = reordered.as_deref().map_or(args, Args);
     let at = find_fields(args, 2)?;
     let options = SetOptions::parse(&args[2..at])?;
     let pairs = field_list(args, at, 2)?.chunks_exact(2);

@@ -5,6 +5,7 @@ use keyval_messages::pubsub::Publication;
 use keyval_types::{Database, KeyspaceEvents};
 
 use super::Options;
+use crate::keyspace::Kind;
 
 /// What a message takes besides its channel and payload.
 const OVERHEAD_BYTES: usize = 128;
@@ -39,6 +40,16 @@ impl Outbox {
     pub fn notify(&mut self, class: KeyspaceEvents, event: &'static str, key: &[u8]) {
         if self.events.has(class) {
             self.push_event(event, key);
+        }
+    }
+
+    /// Notifies that a key's whole value is replaced, if it had one.
+    pub fn notify_overwritten(&mut self, key: &[u8], old: Option<Kind>, new: Kind) {
+        if let Some(old) = old {
+            self.notify(KeyspaceEvents::OVERWRITTEN, "overwritten", key);
+            if old != new {
+                self.notify(KeyspaceEvents::TYPE_CHANGED, "type_changed", key);
+            }
         }
     }
 

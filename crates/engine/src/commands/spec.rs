@@ -269,7 +269,7 @@ pub fn category_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// ACL categories, and the flag that implies them.
-const CATEGORIES: [(&str, Option<Flags>); 24] = [
+const CATEGORIES: [(&str, Option<Flags>); 31] = [
     ("keyspace", None),
     ("read", Some(Flags::READONLY)),
     ("write", Some(Flags::WRITE)),
@@ -294,4 +294,12 @@ const CATEGORIES: [(&str, Option<Flags>); 24] = [
     ("json", None),
     ("bloom", None),
     ("search", None),
+    // Redis 8 has these too. They have no commands here.
+    ("timeseries", None),
+    ("cuckoo", None),
+    ("cms", None),
+    ("topk", None),
+    ("tdigest", None),
+    ("vectorset", None),
+    ("array", None),
 ];

@@ -7,6 +7,7 @@ use super::args::integer;
 use super::expiry::Unit;
 use super::string_conditions::Comparison;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, KeyPlaces, MovableKeys, ReplyWriter, Route, Txn};
+use crate::keyspace::Kind;
 use crate::values::string::Str;
 
 /// The bytes of values that one `MGET` may read from a range, not counting the longest. They are copied or forwarded in one step.
@@ -117,6 +118,7 @@ impl<'a> SetOptions<'a> {
         if expires_ms.is_some() && txn.notifies() {
             return set_expiring(txn, key, value, expires_ms);
         }
+        txn.notify_before_overwriting(key, Kind::String);
         txn.put(key, value, expires_ms.or(kept_ms));
         txn.notify(KeyspaceEvents::STRING, "set", key);
     }
@@ -126,6 +128,7 @@ impl<'a> SetOptions<'a> {
 #[inline(never)]
 fn set_expiring(txn: &mut Txn<'_>, key: &[u8], value: &[u8], expires_ms: Option<u64>) {
     if expires_ms.is_some_and(|expiry| expiry > txn.wall_ms()) {
+        txn.notify_before_overwriting(key, Kind::String);
         txn.put(key, value, expires_ms);
         txn.notify(KeyspaceEvents::STRING, "set", key);
         txn.notify(KeyspaceEvents::GENERIC, "expire", key);
@@ -137,6 +140,7 @@ fn set_expiring(txn: &mut Txn<'_>, key: &[u8], value: &[u8], expires_ms: Option<
 /// Sets a key without options.
 #[inline]
 fn set_plain(txn: &mut Txn<'_>, key: &[u8], value: &[u8]) {
+    txn.notify_before_overwriting(key, Kind::String);
     txn.put(key, value, None);
     txn.notify(KeyspaceEvents::STRING, "set", key);
 }

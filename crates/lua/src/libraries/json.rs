@@ -25,7 +25,12 @@ pub(crate) struct Settings {
     keep_buffer: bool,
     encode_invalid: InvalidNumbers,
     pub(super) decode_invalid: bool,
+    /// Whether decoded arrays get a metatable with [`ARRAY_MARK`], so that an empty one is encoded as an array again.
+    pub(super) marks_arrays: bool,
 }
+
+/// A table whose metatable has this field is encoded as an array.
+pub(super) const ARRAY_MARK: &str = "__is_cjson_array";
 
 /// How NaN and the infinities are encoded.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,6 +52,7 @@ impl Default for Settings {
             keep_buffer: true,
             encode_invalid: InvalidNumbers::Refuse,
             decode_invalid: true,
+            marks_arrays: false,
         }
     }
 }
@@ -63,6 +69,7 @@ pub(super) fn library(module: Module<'_>, settings: &Rc<Cell<Settings>>) -> Resu
     define(json, "encode_number_precision", |call, it| set_integer(call, 0, &mut it.precision, 1..=14))?;
     define(json, "encode_keep_buffer", |call, it| set_switch(call, &mut it.keep_buffer))?;
     define(json, "decode_invalid_numbers", |call, it| set_switch(call, &mut it.decode_invalid))?;
+    define(json, "decode_array_with_array_mt", |call, it| set_switch(call, &mut it.marks_arrays))?;
     define(json, "encode_invalid_numbers", set_invalid_numbers)?;
     define(json, "encode_sparse_array", |call, it| {
         let convert = set_switch(call, &mut it.sparse_convert)?;
@@ -191,15 +198,21 @@ impl Encoder<'_> {
         }
         self.call.meter.allow_depth(depth)?;
         let Some(length) = self.array_length(table)? else { return self.object(table, depth) };
+        self.write(b"[")?;
         for index in 1..=length {
-            self.write(if index == 1 { b"[" } else { b"," })?;
+            self.write(if index == 1 { b"" } else { b"," })?;
             self.value(&table.raw_get(index)?, depth)?;
         }
         self.write(b"]")
     }
 
-    /// None for a table that is encoded as an object, which includes the empty one.
+    /// None for a table that is encoded as an object, which includes an empty one without the mark of arrays.
     fn array_length(&self, table: &Table) -> Result<Option<usize>> {
+        if let Some(metatable) = table.metatable()
+            && metatable.raw_get::<bool>(ARRAY_MARK)?
+        {
+            return Ok(Some(table.raw_len()));
+        }
         let Some((count @ 1.., highest)) = array_shape(table, self.call.meter)? else { return Ok(None) };
         let Settings { sparse_convert, sparse_ratio, sparse_safe, .. } = *self.settings;
         match sparse_ratio > 0 && highest as i64 > sparse_safe.max(sparse_ratio * count as i64) {

@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
-use mlua::{Result, Value};
+use mlua::{Result, Table, Value};
 
-use super::json::Settings;
+use super::json::{ARRAY_MARK, Settings};
 use crate::native::Call;
 
 pub(super) fn decode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
@@ -16,7 +16,9 @@ pub(super) fn decode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
         return Err(call.error("JSON parser does not support UTF-16 or UTF-32"));
     }
     call.meter.charge_bytes(input.len())?;
-    let mut decoder = Decoder { call, settings, input: &input, at: 0, token_start: 0 };
+    let array_metatable =
+        settings.marks_arrays.then(|| call.lua.create_table_from([(ARRAY_MARK, true)])).transpose()?;
+    let mut decoder = Decoder { call, settings, array_metatable, input: &input, at: 0, token_start: 0 };
     let first = decoder.token()?;
     let value = decoder.value(first, 0)?;
     match decoder.token()? {
@@ -57,6 +59,7 @@ impl Token {
 struct Decoder<'a> {
     call: &'a Call<'a>,
     settings: &'a Settings,
+    array_metatable: Option<Table>,
     input: &'a [u8],
     at: usize,
     /// Where the last token begins, or where it is malformed.
@@ -88,6 +91,9 @@ impl<'a> Decoder<'a> {
         }
         self.call.meter.allow_depth(depth)?;
         let (table, mut token) = (self.call.lua.create_table()?, self.token()?);
+        if closing == b']' && self.array_metatable.is_some() {
+            table.set_metatable(self.array_metatable.clone())?;
+        }
         if matches!(token, Token::Punctuation(byte) if byte == closing) {
             return Ok(Value::Table(table));
         }

@@ -23,6 +23,7 @@ use super::Coordinator;
 use super::links::shard_in;
 use crate::scripts::LongScripts;
 use keyval_control::dictionary::Dictionary;
+use keyval_control::redis_version::RedisVersion;
 
 /// The coroutine stack size of a transaction without scripts. Only the pages that are used take memory.
 const STACK_BYTES: usize = 1 << 20;
@@ -121,6 +122,7 @@ impl Job {
             pin_zero: dictionary.settings.pin_zero,
             events: Some(dictionary.config.keyspace_events).filter(|events| events.is_enabled()).unwrap_or_default(),
             level: dictionary.feature_level(),
+            follows_redis_8: RedisVersion::of(dictionary).major() >= 8,
             groups: Some(&**dictionary.groups()).filter(|groups| groups.version() > 0),
         };
         let scripting = &|| {

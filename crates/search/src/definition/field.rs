@@ -13,7 +13,7 @@ use crate::vector::{ALGORITHMS, Algorithm, ELEMENTS, METRICS, VectorType};
 const TYPE_NAMES: [&str; 5] = ["TEXT", "TAG", "NUMERIC", "GEO", "VECTOR"];
 const PHONETIC_MATCHERS: [&str; 4] = ["dm:en", "dm:fr", "dm:pt", "dm:es"];
 
-/// The integer attributes of an `SVS-VAMANA` field. They have no effect, and are not kept.
+/// The integer attributes of an `SVS-VAMANA` field. Only `FT.INFO` uses them.
 const VAMANA_SIZES: [&str; 8] = [
     "GRAPH_MAX_DEGREE",
     "CONSTRUCTION_WINDOW_SIZE",
@@ -253,9 +253,7 @@ impl Field {
 
 fn parse_vector(arguments: &mut Arguments<'_>) -> Result<FieldType> {
     let name = keyword(arguments.value("vector similarity algorithm")?);
-    // Both kinds of graph stand for the approximate scan, so the definition has one name for them.
-    let is_vamana = name == "SVS-VAMANA";
-    let algorithm = if is_vamana { Some(Algorithm::Hnsw) } else { lookup(ALGORITHMS, name.as_bytes()) };
+    let algorithm = lookup(ALGORITHMS, name.as_bytes());
     let algorithm = algorithm.ok_or_else(|| bad_arguments("vector similarity algorithm", "Unknown argument"))?;
     let (attributes, []) = arguments.list("vector similarity number of parameters")?.as_chunks() else {
         return Err(Error::invalid("Bad number of arguments for vector similarity index: expected an even number"));
@@ -280,21 +278,21 @@ fn parse_vector(arguments: &mut Arguments<'_>) -> Result<FieldType> {
                 metric = lookup(METRICS, value);
                 metric.is_some()
             }
-            ("COMPRESSION" | "USE_SEARCH_HISTORY", _) if is_vamana => true,
-            (option, _) if is_vamana && VAMANA_SIZES.contains(&option) => parse::<u64>(value).is_some(),
-            ("INITIAL_CAP" | "BLOCK_SIZE", _) | ("M" | "EF_CONSTRUCTION" | "EF_RUNTIME", Algorithm::Hnsw) => {
-                tuning.insert(attribute.clone(), value.clone());
+            ("COMPRESSION" | "USE_SEARCH_HISTORY", Algorithm::Vamana) => true,
+            (option, Algorithm::Vamana) if VAMANA_SIZES.contains(&option) => parse::<u64>(value).is_some(),
+            ("INITIAL_CAP" | "BLOCK_SIZE", _)
+            | ("M" | "EF_CONSTRUCTION" | "EF_RUNTIME", Algorithm::Hnsw | Algorithm::Vamana) => {
                 parse::<u64>(value).is_some()
             }
-            ("EPSILON", Algorithm::Hnsw) => {
-                tuning.insert(attribute.clone(), value.clone());
-                parse_float(value).is_some_and(|epsilon| epsilon > 0.0)
-            }
+            ("EPSILON", Algorithm::Hnsw | Algorithm::Vamana) => parse_float(value).is_some_and(|epsilon| epsilon > 0.0),
             _ => return Err(bad_arguments(&format!("algorithm {name}"), &attribute)),
         };
         if !is_valid {
             let option = format!("vector similarity {name} index `{attribute}`");
             return Err(bad_arguments(&option, "Could not convert argument to expected type"));
+        }
+        if !["TYPE", "DIM", "DISTANCE_METRIC"].contains(&attribute.as_str()) {
+            tuning.insert(attribute, value.clone());
         }
     }
 

@@ -182,7 +182,7 @@ fn describe_field(field: &Field, protocol: Protocol) -> Reply {
         FieldType::Text { weight, .. } => entries.push(("WEIGHT", protocol.double(*weight))),
         FieldType::Tag { separator } => entries.push(("SEPARATOR", Reply::Bulk(separator.iter().copied().collect()))),
         FieldType::Numeric | FieldType::Geo => {}
-        FieldType::Vector { vector, .. } => {
+        FieldType::Vector { vector, tuning } => {
             entries.push(("algorithm", Reply::text(name_of(ALGORITHMS, vector.algorithm))));
             entries.push(("data_type", Reply::text(name_of(ELEMENTS, vector.element))));
             entries.push(("dim", Reply::count(vector.dimensions as u64)));
@@ -190,6 +190,15 @@ fn describe_field(field: &Field, protocol: Protocol) -> Reply {
             if vector.algorithm == Algorithm::Hnsw {
                 entries.push(("M", Reply::count(field.tuning("M").unwrap_or(16))));
                 entries.push(("ef_construction", Reply::count(field.tuning("EF_CONSTRUCTION").unwrap_or(200))));
+            }
+            if vector.algorithm == Algorithm::Vamana {
+                let size = |name, default| Reply::count(field.tuning(name).unwrap_or(default));
+                entries.push(("graph_max_degree", size("GRAPH_MAX_DEGREE", 32)));
+                entries.push(("construction_window_size", size("CONSTRUCTION_WINDOW_SIZE", 200)));
+                let compression = tuning.get("COMPRESSION").cloned();
+                entries.push(("compression", Reply::Bulk(compression.clone().unwrap_or("NO_COMPRESSION".into()))));
+                entries.extend(compression.map(|_| ("training_threshold", size("TRAINING_THRESHOLD", 10_240))));
+                entries.extend(field.tuning("REDUCE").map(|dimensions| ("reduced_dim", Reply::count(dimensions))));
             }
         }
     }

@@ -100,6 +100,18 @@ impl<'a> Processing<'a> {
         self.loads_all || !self.loads.is_empty()
     }
 
+    /// The options with which another query loads the same properties.
+    pub fn load_arguments(&self) -> Vec<Bytes> {
+        let mut arguments: Vec<Bytes> = vec!["LOAD".into(), (3 * self.loads.len()).to_string().into()];
+        for (source, name) in &self.loads {
+            arguments.extend([[b"@", *source].concat().into(), "AS".into(), Bytes::copy_from_slice(name)]);
+        }
+        if self.loads_all {
+            arguments.extend(["LOAD".into(), "*".into()]);
+        }
+        arguments
+    }
+
     /// Ends the steps with a `LIMIT` of so many rows, unless they have one.
     pub fn limit_by_default(&mut self, count: usize) {
         if !self.steps.iter().any(|step| matches!(step, Step::Limit(_))) {
@@ -123,7 +135,7 @@ impl<'a> Processing<'a> {
     }
 }
 
-fn parse_cursor(arguments: &mut Arguments<'_>) -> Result<CursorOptions> {
+pub(super) fn parse_cursor(arguments: &mut Arguments<'_>) -> Result<CursorOptions> {
     let mut cursor = CursorOptions { count: DEFAULT_PAGE_ROWS, max_idle_ms: MAX_CURSOR_IDLE_MS };
     loop {
         if arguments.eat("COUNT") {

@@ -64,6 +64,7 @@ impl<'a> Builder<'a> {
 
     pub fn finish(self, root: Node, nearest: Option<Nearest>) -> Condition {
         Condition {
+            ranks: root.ranks(),
             root,
             words: self.words,
             vectors: self.vectors,
@@ -110,8 +111,18 @@ impl<'a> Builder<'a> {
         Ok(is_skipped)
     }
 
-    /// A normalized word.
+    /// A normalized word. A Chinese document has it if it has the word's parts side by side.
     fn word(&mut self, fields: &[usize], word: &[u8], forms: Forms) -> Result<Node> {
+        let whole = self.whole_word(fields, word, forms)?;
+        let parts = if self.definition.may_have_chinese() { text::chinese_parts(word) } else { Vec::new() };
+        let parts = parts.into_iter().map(|part| self.whole_word(fields, part, forms)).collect::<Result<_>>()?;
+        Ok(match intersection(parts, Proximity::PHRASE) {
+            Some(phrase) => Node::Or(vec![whole, phrase]),
+            None => whole,
+        })
+    }
+
+    fn whole_word(&mut self, fields: &[usize], word: &[u8], forms: Forms) -> Result<Node> {
         self.count(fields.len(), word.len())?;
         if word.is_empty() {
             self.check_empty(fields)?;

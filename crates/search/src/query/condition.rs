@@ -16,6 +16,8 @@ use crate::vector::Probe;
 #[derive(Debug)]
 pub(crate) struct Condition {
     pub root: Node,
+    /// See [`Node::ranks`].
+    pub ranks: bool,
     /// The words of the query, in the order of the frequencies in
     /// [`TermStatistics`](crate::TermStatistics).
     pub words: Vec<TermSet>,
@@ -56,6 +58,18 @@ pub(crate) enum Node {
 
 impl Node {
     pub const NOTHING: Self = Self::Or(Vec::new());
+
+    /// Whether the node scores its matches. Otherwise it only filters them.
+    pub fn ranks(&self) -> bool {
+        match self {
+            Self::Word(_) | Self::Optional(_) => true,
+            Self::Weighted(weight, _) => *weight > 0.0,
+            Self::And(children, _) | Self::Or(children) => children.iter().any(Self::ranks),
+            Self::All | Self::Terms(_) | Self::Within { .. } | Self::Keys(_) | Self::Wording { .. } | Self::Not(_) => {
+                false
+            }
+        }
+    }
 
     /// What `$slop` and `$inorder` change: the proximity of an intersection that is no phrase.
     pub fn adjustable_proximity(&mut self) -> Option<&mut Proximity> {

@@ -17,6 +17,12 @@ use crate::document::{FieldValue, LazyDocument};
 use crate::record::{self, Record, term};
 use crate::text;
 
+/// What a matching tag, range or `*` adds to a score, so that a filter changes no ranking.
+const FILTER_SCORE: f64 = 0.0;
+
+/// What one adds after `~` or with a `$weight`, which ask for it to count.
+const BOOST_SCORE: f64 = 1.0;
+
 pub(crate) struct Evaluation<'a> {
     pub definition: &'a Definition,
     pub condition: &'a Condition,
@@ -65,7 +71,9 @@ impl Progress {
 impl Evaluation<'_> {
     /// The score of the document, if it matches.
     pub fn score(&mut self) -> Poll<Option<f64>> {
-        let Poll::Ready(sum) = self.node(&self.condition.root) else { return Poll::Pending };
+        let Poll::Ready(sum) = self.node(&self.condition.root, FILTER_SCORE) else { return Poll::Pending };
+        // A query that only filters ranks the documents by their own scores.
+        let sum = sum.map(|sum| if self.condition.ranks { sum } else { 1.0 });
         Poll::Ready(sum.map(|sum| self.scoring.map_or(0.0, |scoring| scoring.document(sum, self.record))))
     }
 
@@ -95,20 +103,24 @@ impl Evaluation<'_> {
         vectors
     }
 
-    fn node(&mut self, node: &Node) -> Poll<Option<f64>> {
+    fn node(&mut self, node: &Node, term_score: f64) -> Poll<Option<f64>> {
         self.budget.spend(5);
         match node {
-            Node::All => Poll::Ready(Some(1.0)),
-            Node::Terms(terms) => self.has_any(terms).map(|found| found.then_some(1.0)),
+            Node::All => Poll::Ready(Some(term_score)),
+            Node::Terms(terms) => self.has_any(terms).map(|found| found.then_some(term_score)),
             Node::Word(word) => self.word(*word),
             Node::Within { clause, radius } => Poll::Ready(self.is_within(*clause, *radius).then_some(0.0)),
             Node::Keys(keys) => Poll::Ready(keys.contains(self.key).then_some(0.0)),
             Node::Wording { fields, words } => Poll::Ready(self.has_wording(fields, words).then_some(0.0)),
-            Node::And(children, proximity) => self.resume(|this, frame| this.intersection(children, *proximity, frame)),
-            Node::Or(children) => self.resume(|this, frame| this.union(children, frame)),
-            Node::Not(inner) => self.node(inner).map(|score| score.is_none().then_some(0.0)),
-            Node::Optional(inner) => self.node(inner).map(|score| score.or(Some(0.0))),
-            Node::Weighted(weight, inner) => self.node(inner).map(|score| score.map(|score| weight * score)),
+            Node::And(children, proximity) => {
+                self.resume(|this, frame| this.intersection(children, *proximity, term_score, frame))
+            }
+            Node::Or(children) => self.resume(|this, frame| this.union(children, term_score, frame)),
+            Node::Not(inner) => self.node(inner, term_score).map(|score| score.is_none().then_some(0.0)),
+            Node::Optional(inner) => self.node(inner, BOOST_SCORE).map(|score| score.or(Some(0.0))),
+            Node::Weighted(weight, inner) => {
+                self.node(inner, BOOST_SCORE).map(|score| score.map(|score| weight * score))
+            }
         }
     }
 
@@ -122,9 +134,15 @@ impl Evaluation<'_> {
         outcome
     }
 
-    fn intersection(&mut self, children: &[Node], proximity: Proximity, frame: &mut Frame) -> Poll<Option<f64>> {
+    fn intersection(
+        &mut self,
+        children: &[Node],
+        proximity: Proximity,
+        term_score: f64,
+        frame: &mut Frame,
+    ) -> Poll<Option<f64>> {
         while let Some(child) = children.get(frame.next_child) {
-            match self.node(child) {
+            match self.node(child, term_score) {
                 Poll::Ready(Some(score)) => *frame.sum.get_or_insert(0.0) += score,
                 missing_or_pending => return missing_or_pending,
             }
@@ -141,10 +159,10 @@ impl Evaluation<'_> {
         placement.step(&self.condition.words, self.record, &mut self.budget).map(|is_near| is_near.then_some(sum))
     }
 
-    fn union(&mut self, children: &[Node], frame: &mut Frame) -> Poll<Option<f64>> {
+    fn union(&mut self, children: &[Node], term_score: f64, frame: &mut Frame) -> Poll<Option<f64>> {
         let needs_all = self.scoring.is_some() || !self.condition.vectors.is_empty();
         while let Some(child) = children.get(frame.next_child) {
-            let Poll::Ready(score) = self.node(child) else { return Poll::Pending };
+            let Poll::Ready(score) = self.node(child, term_score) else { return Poll::Pending };
             frame.sum = match (frame.sum, score) {
                 (Some(left), Some(right)) => Some(self.scoring.map_or(0.0, |scoring| scoring.union(left, right))),
                 (left, right) => left.or(right),

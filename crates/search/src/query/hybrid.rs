@@ -1,20 +1,22 @@
 //! `FT.HYBRID`: a text query and a vector query, whose results are fused on the client's node.
 //!
 //! Both become ordinary aggregations, which keep their best `WINDOW` rows and load what the
-//! command's steps need. So the workers know nothing of the command.
+//! command's steps need. So the workers know nothing of the command. With `WITHCURSOR` nothing is
+//! fused: as in Redis, the client gets a cursor for each query.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::aggregate::Processing;
+use super::aggregate::{Processing, parse_cursor};
 use super::planner::{KEY_PROPERTY, Planner, SCORE_PROPERTY};
-use super::{Common, Layout, Query, QueryKind, property_name};
-use crate::arguments::{Arguments, bad_arguments, keyword};
+use super::{Common, CursorOptions, Layout, Query, QueryKind, property_name};
+use crate::arguments::{Arguments, bad_arguments, keyword, parse};
 use crate::definition::{Definition, FieldType};
 use crate::error::{Error, Result, check_limit, printable};
 use crate::limits::MAX_WINDOW;
 use crate::pipeline::{Origin, Plan, SortKey};
+use crate::reply::{Protocol, Reply};
 use crate::text::is_word_byte;
 use crate::vector::Metric;
 
@@ -35,6 +37,8 @@ pub struct HybridQuery {
     pub(crate) processing: Arc<Query>,
     fusion: Fusion,
     metric: Metric,
+    /// Whether the text scores are divided by the highest.
+    normalizes: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -84,19 +88,22 @@ impl HybridQuery {
         let mut common = Common::new(definition, &everything, arguments);
         let text = TextClause::parse(&mut arguments)?;
         let vector = VectorClause::parse(&mut arguments)?;
-        let combination = Combination::parse(&mut arguments)?;
+        let mut combination = None;
+        let mut cursor = None;
         let mut processing = Processing::default();
         while let Some(argument) = arguments.next() {
             match keyword(argument).as_str() {
                 "PARAMS" | "TIMEOUT" | "FORMAT" => common.parse_option(argument, &mut arguments)?,
                 "NOSORT" => {}
-                option @ ("WITHCURSOR" | "EXPLAINSCORE") => {
-                    return Err(Error::unsupported(format!("{option} in FT.HYBRID")));
-                }
+                "COMBINE" if combination.is_some() => return Err(bad_arguments("COMBINE", "Specified twice")),
+                "COMBINE" => combination = Some(Combination::parse(&mut arguments)?),
+                "WITHCURSOR" => cursor = Some(parse_cursor(&mut arguments)?),
+                "EXPLAINSCORE" => return Err(Error::unsupported("EXPLAINSCORE in FT.HYBRID")),
                 option if processing.parse_option(option, &mut arguments)? => {}
                 _ => return Err(unknown_argument(argument, "FT.HYBRID")),
             }
         }
+        let combination = combination.unwrap_or_default();
         processing.limit_by_default(DEFAULT_ROWS);
 
         let condition = common.condition(definition, |_| Ok(Vec::new()))?;
@@ -122,7 +129,22 @@ impl HybridQuery {
         let vector_type = definition.field(vector.field).and_then(|(_, field)| field.vector());
         let unknown_field = || Error::invalid(format!("Expected a VECTOR field `{}`", printable(vector.field)));
         let metric = vector_type.ok_or_else(unknown_field)?.metric;
-        let shared = shared_arguments(definition, &plan, &common, vector.blob(&common)?);
+        let loads = match cursor {
+            Some(cursor) => cursor_arguments(&processing, cursor),
+            None => fusion_arguments(definition, &plan),
+        };
+        let shared = [loads, parameter_arguments(&common, vector.blob(&common)?)].concat();
+        let normalizes = cursor.is_none() && text.scorer.is_some_and(|scorer| keyword(scorer) == "BM25STD.NORM");
+        let mut text_arguments = TextClause { scorer: text.scorer.filter(|_| !normalizes), ..text }.arguments();
+        let mut vector_arguments = vec![vector.query_string()];
+        if cursor.is_some() {
+            let similarity = similarity_expression(metric);
+            let name = vector.name.cloned().unwrap_or(Bytes::from_static(SCORE_PROPERTY));
+            vector_arguments.extend(["APPLY".into(), similarity.into(), "AS".into(), name]);
+            text_arguments.extend(text.name.into_iter().flat_map(|name| {
+                ["APPLY".into(), format!("@{}", Self::MEASURES[0]).into(), "AS".into(), name.clone()]
+            }));
+        }
         let subquery = |mut arguments: Vec<Bytes>, measure: &str, order: &'static str| {
             arguments.extend(["SORTBY".into(), "2".into(), format!("@{measure}").into(), order.into()]);
             arguments.extend(["MAX".into(), combination.window.to_string().into()]);
@@ -130,19 +152,25 @@ impl HybridQuery {
             Query::parse(definition, QueryKind::Aggregate, &arguments).map(|query| (query, arguments))
         };
         let queries = [
-            subquery(text.arguments(), Self::MEASURES[0], "DESC")?,
-            subquery(vec![vector.query_string()], Self::MEASURES[1], "ASC")?,
+            subquery(text_arguments, Self::MEASURES[0], "DESC")?,
+            subquery(vector_arguments, Self::MEASURES[1], "ASC")?,
         ];
         if queries.iter().map(|(query, _)| query.condition.vectors.len()).ne([0, 1]) {
             return Err(Error::invalid("Vector expressions are not allowed in FT.HYBRID SEARCH or FILTER"));
         }
         let processing = Arc::new(common.into_query(definition, condition, plan, Layout::Hybrid));
-        Ok(Self { queries, processing, fusion: combination.fusion, metric })
+        Ok(Self { queries, processing, fusion: combination.fusion, metric, normalizes })
     }
 
     /// The text query and the vector query, each with its arguments as those of `FT.AGGREGATE`.
     pub fn queries(&self) -> &[(Arc<Query>, Vec<Bytes>); 2] {
         &self.queries
+    }
+
+    /// The reply of `WITHCURSOR`, which has the cursors of the two queries.
+    pub fn cursors_reply([text, vector]: [u64; 2], protocol: Protocol) -> Reply {
+        let warnings = Reply::Array(Vec::new());
+        protocol.record([("SEARCH", Reply::count(text)), ("VSIM", Reply::count(vector)), ("warnings", warnings)])
     }
 
     /// See [`Query::timeout`].
@@ -160,6 +188,18 @@ impl HybridQuery {
         match self.metric {
             Metric::L2 => 1.0 / (1.0 + distance),
             Metric::Cosine | Metric::InnerProduct => (2.0 - distance) / 2.0,
+        }
+    }
+
+    /// The score of a row of the text query, whose best row has the score `highest`.
+    pub(crate) fn text_score(&self, score: f64, highest: f64) -> f64 {
+        // The rows of a query that only filters are in the order of their keys, which deserves no bonus.
+        if !self.queries[0].0.condition.ranks && self.processing.definition.score_field.is_none() {
+            0.0
+        } else if self.normalizes && highest > 0.0 {
+            score / highest
+        } else {
+            score
         }
     }
 
@@ -186,8 +226,23 @@ fn finite_number(option: &str, arguments: &mut Arguments<'_>) -> Result<f64> {
     if number.is_finite() { Ok(number) } else { Err(bad_arguments(option, "Expected a finite number")) }
 }
 
-/// The options that both queries have: what they load, and the parameters.
-fn shared_arguments(definition: &Definition, plan: &Plan, common: &Common<'_>, vector: &Bytes) -> Vec<Bytes> {
+/// [`HybridQuery::similarity`] as an expression of the vector query.
+fn similarity_expression(metric: Metric) -> String {
+    let distance = HybridQuery::MEASURES[1];
+    match metric {
+        Metric::L2 => format!("1/(1+@{distance})"),
+        Metric::Cosine | Metric::InnerProduct => format!("(2-@{distance})/2"),
+    }
+}
+
+/// What both queries load if the client reads their rows itself.
+fn cursor_arguments(processing: &Processing<'_>, cursor: CursorOptions) -> Vec<Bytes> {
+    let options = format!("WITHCURSOR COUNT {} MAXIDLE {} LOAD 1 @__key", cursor.count, cursor.max_idle_ms);
+    options.split(' ').map(|word| Bytes::from(word.to_owned())).chain(processing.load_arguments()).collect()
+}
+
+/// What both queries load for the steps on the fused rows.
+fn fusion_arguments(definition: &Definition, plan: &Plan) -> Vec<Bytes> {
     let mut loads: Vec<Bytes> = Vec::new();
     for input in &plan.inputs {
         let source = match &input.origin {
@@ -201,12 +256,17 @@ fn shared_arguments(definition: &Definition, plan: &Plan, common: &Common<'_>, v
         };
         loads.extend([[b"@", &source[..]].concat().into(), "AS".into(), HybridQuery::alias(input.column).into()]);
     }
-    let mut arguments: Vec<Bytes> = vec!["DIALECT".into(), "2".into(), "LOAD".into(), loads.len().to_string().into()];
+    let mut arguments: Vec<Bytes> = vec!["LOAD".into(), loads.len().to_string().into()];
     arguments.append(&mut loads);
     if plan.loads_all {
         arguments.extend(["LOAD".into(), "*".into()]);
     }
+    arguments
+}
+
+fn parameter_arguments(common: &Common<'_>, vector: &Bytes) -> Vec<Bytes> {
     let parameters = &common.options.parameters;
+    let mut arguments: Vec<Bytes> = vec!["DIALECT".into(), "2".into()];
     arguments.extend(["PARAMS".into(), (2 * parameters.len() + 2).to_string().into()]);
     arguments.extend([VECTOR_PARAMETER.into(), vector.clone()]);
     arguments.extend(parameters.iter().flat_map(|(name, value)| [name.clone(), value.clone()]));
@@ -215,6 +275,11 @@ fn shared_arguments(definition: &Definition, plan: &Plan, common: &Common<'_>, v
 
 impl<'a> TextClause<'a> {
     fn parse(arguments: &mut Arguments<'a>) -> Result<Self> {
+        // The number of clauses may precede them.
+        let count = arguments.0.first().and_then(|count| parse::<u64>(count));
+        if count.is_some() && !arguments.eat("2") {
+            return Err(Error::invalid("FT.HYBRID currently supports only two subqueries"));
+        }
         if !arguments.eat("SEARCH") {
             return Err(Error::invalid("SEARCH argument is required"));
         }
@@ -317,13 +382,16 @@ impl<'a> VectorClause<'a> {
     }
 }
 
+impl Default for Combination<'_> {
+    fn default() -> Self {
+        Self { fusion: Fusion::ReciprocalRank { constant: DEFAULT_CONSTANT }, window: DEFAULT_WINDOW, name: None }
+    }
+}
+
 impl<'a> Combination<'a> {
+    /// Reads what follows the word `COMBINE`.
     fn parse(arguments: &mut Arguments<'a>) -> Result<Self> {
-        let fusion = Fusion::ReciprocalRank { constant: DEFAULT_CONSTANT };
-        let mut combination = Self { fusion, window: DEFAULT_WINDOW, name: None };
-        if !arguments.eat("COMBINE") {
-            return Ok(combination);
-        }
+        let mut combination = Self::default();
         if arguments.eat("LINEAR") {
             combination.fusion = Fusion::Linear(DEFAULT_WEIGHTS);
         } else if !arguments.eat("RRF") {

@@ -238,9 +238,7 @@ impl<'a> Common<'a> {
         let (mut root, nearest) = parser::parse(self.text, &mut builder)?;
         let filters = filters(&mut builder)?;
         if !filters.is_empty() {
-            // These options add nothing to the score.
-            let filters = filters.into_iter().map(|filter| Node::Weighted(0.0, Box::new(filter)));
-            root = Node::And(filters.chain([root]).collect(), condition::Proximity::default());
+            root = Node::And(filters.into_iter().chain([root]).collect(), condition::Proximity::default());
         }
         builder::reorder(&mut root);
         Ok(builder.finish(root, nearest))

@@ -57,7 +57,8 @@ const SCORERS: &[(&str, Scorer)] = &[
 impl Scorer {
     pub fn parse(name: &[u8]) -> Result<Self> {
         lookup(SCORERS, name).ok_or_else(|| match keyword(name).as_str() {
-            name @ ("HAMMING" | "BM25STD.NORM") => Error::unsupported(format!("SCORER {name}")),
+            "HAMMING" => Error::unsupported("SCORER HAMMING"),
+            "BM25STD.NORM" => Error::unsupported("SCORER BM25STD.NORM, except in FT.HYBRID without a cursor,"),
             name => Error::invalid(format!("No such scorer {name}")),
         })
     }

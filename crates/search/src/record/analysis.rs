@@ -37,6 +37,15 @@ impl Analysis {
 }
 
 impl Definition {
+    /// Whether Chinese is the default language.
+    pub fn is_chinese(&self) -> bool {
+        self.language == Language::Chinese
+    }
+
+    pub(crate) fn may_have_chinese(&self) -> bool {
+        self.is_chinese() || self.language_field.is_some()
+    }
+
     /// Whether an index has this document: its key is covered, it passes the filter, and it fits
     /// the schema. `FT.DROPINDEX ... DD` deletes those.
     pub fn admits(&self, key: &[u8], document: &dyn Document) -> bool {
@@ -173,10 +182,16 @@ impl Analyzer {
         self.next_position += if words.is_empty() { 1 } else { POSITION_GAP };
         let empty = (text.is_empty() && field.indexes_empty()).then(Vec::new);
         for word in text::words(text).filter(|word| !definition.is_stop_word(word)).chain(empty) {
+            let parts = if self.language == Language::Chinese { text::chinese_parts(&word) } else { Vec::new() };
+            for (position, part) in (self.next_position..).zip(&parts) {
+                words.entry(part.to_vec()).or_default().push(position);
+            }
+            let count = parts.len().max(1) as u32;
+            // Patterns still find the whole run.
             words.entry(word).or_default().push(self.next_position);
-            self.next_position += 1;
-            self.words += 1;
-            self.length = self.length.saturating_add(field.weight());
+            self.next_position += count;
+            self.words += count as usize;
+            self.length = self.length.saturating_add(field.weight().saturating_mul(count));
         }
     }
 

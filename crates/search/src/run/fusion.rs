@@ -30,14 +30,16 @@ impl HybridQuery {
             let columns: BTreeMap<&[u8], usize> =
                 query.plan.outputs.iter().map(|(name, it)| (&name[..], *it)).collect();
             let mut rank = 0;
+            let mut first_measure = None;
             while let Some(Entry::Row(row)) = rows.pop() {
                 rank += 1;
                 let measure = row.get(columns[Self::MEASURES[side].as_bytes()]).to_number().unwrap_or(0.0);
+                let first_measure = *first_measure.get_or_insert(measure);
                 let fused = documents
                     .entry(row.key.clone())
                     .or_insert_with(|| Fused { row: self.loaded_row(*row, &columns), ..Fused::default() });
                 let score = match side {
-                    0 => *fused.text_score.insert(measure),
+                    0 => *fused.text_score.insert(self.text_score(measure, first_measure)),
                     _ => *fused.similarity.insert(self.similarity(measure)),
                 };
                 fused.score += self.contribution(side, rank, score);

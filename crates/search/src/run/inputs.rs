@@ -2,7 +2,7 @@
 
 use crate::arguments::parse_float;
 use crate::budget::Budget;
-use crate::definition::KeyType;
+use crate::definition::{Field, FieldType, KeyType};
 use crate::document::{Document, FieldValue};
 use crate::error::Result;
 use crate::pipeline::{Origin, Row, Usage, check_result_size};
@@ -44,13 +44,29 @@ pub(super) fn load(
 fn read_value(query: &Query, origin: &Origin, document: &dyn Document) -> Value {
     match origin {
         Origin::SortValue(field) => {
-            record::sort_value(query.definition.key_type, &query.definition.fields[*field], document)
+            let field = &query.definition.fields[*field];
+            if is_read_whole(query, field, document) {
+                read_json(query, &field.identifier, false, document)
+            } else {
+                record::sort_value(query.definition.key_type, field, document)
+            }
         }
         Origin::Stored { identifier, is_number } => match query.definition.key_type {
             KeyType::Hash => parsed(first_text(identifier, document), *is_number),
             KeyType::Json => read_json(query, identifier, *is_number, document),
         },
         _ => Value::Null,
+    }
+}
+
+/// Whether a field that a step names is an array of strings. As in Redis, its value is then that of `LOAD`, not the first string.
+pub(super) fn is_read_whole(query: &Query, field: &Field, document: &dyn Document) -> bool {
+    if query.definition.key_type == KeyType::Hash || field.kind == FieldType::Numeric || field.is_sortable() {
+        return false;
+    }
+    match &document.values(&field.identifier)[..] {
+        [FieldValue::Array(_), ..] => true,
+        matches => matches.len() > 1 && query.plan.wraps_json,
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::inputs::READ_WORK;
+use super::inputs::{READ_WORK, is_read_whole};
 use crate::budget::Budget;
 use crate::definition::KeyType;
 use crate::document::{Document, FieldValue};
@@ -34,7 +34,10 @@ impl Snapshot {
         for input in query.plan.inputs.iter().filter(|input| input.usage.is_some_and(|usage| usage <= latest)) {
             match &input.origin {
                 Origin::Stored { identifier, .. } => snapshot.copy(identifier, is_json, document)?,
-                Origin::SortValue(field) => snapshot.copy(&schema[*field].identifier, false, document)?,
+                Origin::SortValue(field) => {
+                    let field = &schema[*field];
+                    snapshot.copy(&field.identifier, is_read_whole(query, field, document), document)?;
+                }
                 _ => {}
             }
         }

@@ -14,35 +14,61 @@ use crate::limits::MAX_TERM_BYTES;
 /// Shorter words are their own stems, and longer ones are no words of a language.
 const STEMMED_BYTES: std::ops::RangeInclusive<usize> = 4..=64;
 
-/// The language whose Snowball stemmer is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Language(Algorithm);
+pub(crate) enum Language {
+    /// The Snowball stemmer of that language is used.
+    Stemmed(Algorithm),
+    /// Has no spaces between its words, so each [part](chinese_parts) of a text counts as one.
+    Chinese,
+}
 
 impl Default for Language {
     fn default() -> Self {
-        Self(Algorithm::English)
+        Self::Stemmed(Algorithm::English)
     }
 }
 
 impl Language {
     pub fn parse(name: &[u8]) -> Result<Self> {
         if name.eq_ignore_ascii_case(b"chinese") {
-            return Err(Error::unsupported("LANGUAGE chinese"));
+            return Ok(Self::Chinese);
         }
         let algorithm = Algorithm::all().iter().find(|known| name.eq_ignore_ascii_case(known.name().as_bytes()));
-        algorithm.copied().map(Self).ok_or_else(|| Error::invalid("Invalid language"))
+        algorithm.copied().map(Self::Stemmed).ok_or_else(|| Error::invalid("Invalid language"))
     }
 
     pub fn name(self) -> &'static str {
-        self.0.name()
+        match self {
+            Self::Stemmed(algorithm) => algorithm.name(),
+            Self::Chinese => "chinese",
+        }
     }
 
     /// The stem of a word in lower case, if it differs from the word.
     pub fn stem(self, word: &[u8]) -> Option<Vec<u8>> {
         let word = std::str::from_utf8(word).ok().filter(|word| STEMMED_BYTES.contains(&word.len()))?;
-        let stem = Stemmer::new(self.0).stem(word);
+        let algorithm = if let Self::Stemmed(algorithm) = self { algorithm } else { Algorithm::English };
+        let stem = Stemmer::new(algorithm).stem(word);
         (stem != word && !stem.is_empty()).then(|| stem.into_owned().into_bytes())
     }
+}
+
+/// Splits a word into its Han characters and the runs of other letters, and drops its punctuation.
+/// Empty if that leaves the word as it is.
+pub(crate) fn chinese_parts(word: &[u8]) -> Vec<&[u8]> {
+    let is_han =
+        |character| matches!(character, '\u{3400}'..='\u{9fff}' | '\u{f900}'..='\u{faff}' | '\u{20000}'..='\u{3ffff}');
+    let is_punctuation = |character: char| !character.is_ascii() && !character.is_alphanumeric();
+    let Ok(text) = std::str::from_utf8(word) else { return Vec::new() };
+    let mut parts = Vec::new();
+    for mut rest in text.split(is_punctuation) {
+        while let Some(first) = rest.chars().next() {
+            let length = if is_han(first) { first.len_utf8() } else { rest.find(is_han).unwrap_or(rest.len()) };
+            parts.push(&rest.as_bytes()[..length]);
+            rest = &rest[length..];
+        }
+    }
+    if parts == [word] { Vec::new() } else { parts }
 }
 
 pub(crate) fn is_default_stop_word(word: &[u8]) -> bool {

@@ -35,6 +35,8 @@ const MIN_SKETCHED_DIMENSIONS: usize = 128;
 pub(crate) enum Algorithm {
     Flat,
     Hnsw,
+    /// Searched like `Hnsw`.
+    Vamana,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +59,8 @@ pub(crate) enum Metric {
     Cosine,
 }
 
-pub(crate) const ALGORITHMS: &[(&str, Algorithm)] = &[("FLAT", Algorithm::Flat), ("HNSW", Algorithm::Hnsw)];
+pub(crate) const ALGORITHMS: &[(&str, Algorithm)] =
+    &[("FLAT", Algorithm::Flat), ("HNSW", Algorithm::Hnsw), ("SVS-VAMANA", Algorithm::Vamana)];
 pub(crate) const METRICS: &[(&str, Metric)] =
     &[("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 pub(crate) const ELEMENTS: &[(&str, Element)] = &[
@@ -146,7 +149,7 @@ impl VectorType {
     }
 
     fn is_sketched(&self) -> bool {
-        self.algorithm == Algorithm::Hnsw && self.dimensions >= MIN_SKETCHED_DIMENSIONS
+        self.algorithm != Algorithm::Flat && self.dimensions >= MIN_SKETCHED_DIMENSIONS
     }
 }
 

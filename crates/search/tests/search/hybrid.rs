@@ -92,7 +92,7 @@ fn the_steps_run_on_the_fused_rows() {
     let cases = [
         (
             "YIELD_SCORE_AS a VSIM @my-v $v KNN 2 K 1 YIELD_SCORE_AS b COMBINE LINEAR 2 YIELD_SCORE_AS c LOAD 4 @__key @cost AS p",
-            "[[b 1 c 0.7 __key k00 p 0] [a 1 c 0.3 __key k01 p 1] [a 1 c 0.3 __key k02 p 2]]",
+            "[[b 1 c 0.7 __key k00 p 0] [a 0 c 0 __key k01 p 1] [a 0 c 0 __key k02 p 2]]",
         ),
         (
             "VSIM @my-v $v RANGE 2 RADIUS 0.02 LOAD 1 @cost SORTBY 2 @cost DESC LIMIT 0 3",
@@ -112,4 +112,38 @@ fn the_steps_run_on_the_fused_rows() {
         show(&reply),
         "{total_results: 10, results: [{__key: k00, __score: 0.7}], warnings: [], execution_time: 1.5}"
     );
+}
+
+#[test]
+fn a_filter_that_excludes_nothing_changes_no_ranking() {
+    let mesh = products("FLAT 6", 2);
+    let filters = ["@g:{g0|g1|g2} @cost:[0 99]", "(@g:{g0} | @cost:[0 99])", "-@g:{none}", "-@t:none"];
+    for (text, filter) in
+        ["*", "red", "~red", "~blue ~@g:{g1}"].into_iter().flat_map(|it| filters.map(|filter| (it, filter)))
+    {
+        let filtered = format!("`{} {filter}`", text.trim_start_matches('*'));
+        let text = format!("`{text}`");
+        for fusion in ["RRF", "LINEAR"] {
+            let rows = |text: &str| {
+                let command = format!("SEARCH {text} VSIM @my-v $v COMBINE {fusion} LIMIT 0 99");
+                show(&hybrid(&mesh, &command, Protocol::Resp2).unwrap())
+            };
+            assert_eq!(rows(&filtered), rows(&text), "{filtered} with {fusion}");
+        }
+        let scores = |text: &str| plain(&mesh, &format!("{text} WITHSCORES NOCONTENT LIMIT 0 99 DIALECT 2"));
+        assert_eq!(scores(&filtered), scores(&text), "{filtered}");
+    }
+}
+
+#[test]
+fn the_clauses_may_be_counted_and_the_options_come_in_any_order() {
+    let mesh = products("FLAT 6", 2);
+    let rows = |text: &str| {
+        hybrid(&mesh, text, Protocol::Resp2).map_or_else(|error| error.to_string(), |reply| show(&items(&reply)[3]))
+    };
+    let expected = rows("SEARCH red VSIM @my-v $v COMBINE LINEAR LIMIT 0 3");
+    assert_eq!(rows("2 SEARCH red VSIM @my-v $v LIMIT 0 3 PARAMS 2 x y COMBINE LINEAR"), expected);
+    assert_eq!(rows("3 SEARCH red VSIM @my-v $v"), "FT.HYBRID currently supports only two subqueries");
+    let normalized = "SEARCH red SCORER BM25STD.NORM VSIM @my-v $v COMBINE LINEAR 4 ALPHA 1 BETA 0 LIMIT 9 2";
+    assert!(rows(normalized).starts_with("[[__key k38 __score 1] [__key k00 __score 0."), "{}", rows(normalized));
 }

@@ -148,3 +148,12 @@ fn a_sortable_string_keeps_its_case() {
     let reply = answer(schema, &documents, QueryKind::Aggregate, &arguments("* SORTBY 1 @name"));
     assert_eq!(reply, "[2 [name B] [name a]]");
 }
+
+/// The expected groups are those of RediSearch 2.10.
+#[test]
+fn an_array_of_tags_groups_as_a_whole() {
+    let documents = Documents(vec![json!({"tags": ["gift", "rush"]}), json!({"tags": ["gift"]}), json!({"tags": "x"})]);
+    let schema = "i ON JSON SCHEMA $.tags AS tags TAG";
+    let groups = answer(schema, &documents, QueryKind::Aggregate, &arguments("* GROUPBY 1 @tags REDUCE COUNT 0 AS n"));
+    assert_eq!(groups, r#"[3 [tags ["gift","rush"] n 1] [tags ["gift"] n 1] [tags x n 1]]"#);
+}

@@ -189,3 +189,20 @@ fn bad_queries_get_the_errors_of_redis() {
         assert_eq!(shop().search(query), error);
     }
 }
+
+#[test]
+fn a_chinese_document_is_found_by_any_of_its_words() {
+    let documents = ["t 我喜欢北京烤鸭，和iPhone手机 l chinese", "t 北京 l english", "t 京北 l chinese"];
+    let mesh = Mesh::with("i LANGUAGE_FIELD l SCHEMA t TEXT", &documents);
+    for (query, count) in
+        [("北京", 2), ("喜欢 烤鸭", 1), ("iphone", 1), ("手机", 1), ("*京烤*", 1), ("上海", 0), ("京", 2)]
+    {
+        for language in ["english", "chinese"] {
+            assert_eq!(
+                mesh.search(&format!("`{query}` LIMIT 0 0 LANGUAGE {language}")),
+                format!("[{count}]"),
+                "{query}"
+            );
+        }
+    }
+}

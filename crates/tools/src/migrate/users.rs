@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn rules_for_commands_that_keyval_lacks_are_dropped() {
         assert_eq!(
-            converted("user a on nopass ~k* -@all +ts.get +get +@timeseries (~x -@all +set +ts.add)"),
+            converted("user a on nopass ~k* -@all +graph.query +get +@graph (~x -@all +set +graph.list)"),
             converted("user a on nopass ~k* -@all +get (~x -@all +set)")
         );
     }

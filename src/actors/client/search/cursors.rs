@@ -1,4 +1,4 @@
-//! Opens, reads and ends the cursors of `FT.AGGREGATE`. A cursor keeps the keys of its rows, and each read loads one page.
+//! Opens, reads and ends the cursors of `FT.AGGREGATE` and `FT.HYBRID`. A cursor keeps the keys of its rows, and each read loads one page.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use actix_rt::time::sleep;
 use keyval_acl::KeyAccess;
 use keyval_machines::search::to_reply;
 use keyval_messages::client::Reply;
-use keyval_search::{CursorOptions, Error, Rows};
+use keyval_search::{CursorOptions, Error, HybridQuery, Rows};
 
 use super::runner::{self, Runner, out_of_memory};
 use super::{Searcher, outdated, refusal};
@@ -35,7 +35,46 @@ impl Searcher {
         if rows.is_empty() {
             return self.page_reply(runner, &query, page, 0).await;
         }
-        let id = (u64::from_le_bytes(self.node.environment.random()) >> (u64::BITS - ID_BITS)) + 1;
+        let cursor = self.new_cursor(runner, query, rows, options).await?;
+        let id = self.new_cursor_id();
+        match self.page_reply(runner, &cursor.query, page, id).await {
+            Ok(reply) => self.keep_cursor(id, cursor).map(|()| reply),
+            Err(error) => {
+                free(cursor).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Replies with a cursor for the text query of `FT.HYBRID`, and one for its vector query.
+    pub(super) async fn open_hybrid_cursors(
+        &self,
+        runner: &Runner<'_>,
+        [text, vector]: [PreparedQuery; 2],
+        options: CursorOptions,
+    ) -> Result<Reply, Reply> {
+        let open = async |mut query: PreparedQuery| {
+            let loads_late = query.query.loads_late();
+            let rows = runner.find_rows(&mut query, loads_late).await?;
+            let id = self.new_cursor_id();
+            self.keep_cursor(id, self.new_cursor(runner, query, rows, options).await?).map(|()| id)
+        };
+        let text = open(text).await?;
+        let vector = open(vector).await.inspect_err(|_| drop(self.delete_cursor(text)))?;
+        Ok(to_reply(HybridQuery::cursors_reply([text, vector], self.protocol)))
+    }
+
+    fn new_cursor_id(&self) -> u64 {
+        (u64::from_le_bytes(self.node.environment.random()) >> (u64::BITS - ID_BITS)) + 1
+    }
+
+    async fn new_cursor(
+        &self,
+        runner: &Runner<'_>,
+        query: PreparedQuery,
+        rows: Rows,
+        options: CursorOptions,
+    ) -> Result<Cursor, Reply> {
         let mut cursor = Cursor {
             query: Arc::new(query),
             user: self.user_name.clone(),
@@ -44,21 +83,22 @@ impl Searcher {
             max_idle: Duration::from_millis(options.max_idle_ms),
             read_at: self.node.now().instant,
         };
-        let mut reply = match cursor.memory.resize_lasting(cursor.bytes()) {
-            Ok(()) => self.page_reply(runner, &cursor.query, page, id).await,
-            Err(error) => Err(out_of_memory(error)),
-        };
+        if let Err(error) = cursor.memory.resize_lasting(cursor.bytes()) {
+            free(cursor).await;
+            return Err(out_of_memory(error));
+        }
+        Ok(cursor)
+    }
+
+    fn keep_cursor(&self, id: u64, cursor: Cursor) -> Result<(), Reply> {
         let mut cursors = lock(&self.node.cursors);
         if !cursors.has_room(cursor.query.index.id) {
-            reply = Err(refusal(&Error::TooManyCursors));
-        }
-        if reply.is_ok() {
-            actix_rt::spawn(expire(self.node.clone(), id, cursor.max_idle));
-            cursors.insert(id, Cursor { read_at: self.node.now().instant, ..cursor });
-        } else {
             actix_rt::spawn(free(cursor));
+            return Err(refusal(&Error::TooManyCursors));
         }
-        reply
+        actix_rt::spawn(expire(self.node.clone(), id, cursor.max_idle));
+        cursors.insert(id, Cursor { read_at: self.node.now().instant, ..cursor });
+        Ok(())
     }
 
     /// A read that fails leaves its page in the cursor, unless the index has changed and the rows can never be loaded.

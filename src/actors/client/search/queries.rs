@@ -57,6 +57,9 @@ impl Searcher {
             .queries()
             .clone()
             .map(|(query, arguments)| self.prepared(index, query, QueryText { kind: QueryKind::Aggregate, arguments }));
+        if let Some(options) = text.query.cursor() {
+            return self.open_hybrid_cursors(&runner, [text, vector], options).await;
+        }
         let text_rows = complete_rows(&runner, text).await?;
         let text_memory = runner.reserve(text_rows.memory())?;
         let vector_rows = complete_rows(&runner, vector).await?;

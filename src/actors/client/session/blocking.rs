@@ -213,7 +213,11 @@ impl Session {
                 self.closing |= reply.is_none();
                 self.statistics.end_command(reply.as_ref());
                 let is_mute = std::mem::take(&mut self.is_suspended_mute);
-                reply.into_iter().filter(|_| !is_mute).for_each(|reply| self.reply(reply));
+                match reply.filter(|_| !is_mute) {
+                    Some(reply) if self.connection.state.tracking.is_some() => self.reply_after_invalidations(reply),
+                    Some(reply) => self.reply(reply),
+                    None => {}
+                }
             }
         }
     }

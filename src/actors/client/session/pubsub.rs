@@ -1,7 +1,8 @@
 //! The session's part of pub/sub and client tracking.
 //!
 //! - These commands start only when the commands before them are answered, so a message never overtakes the write before it.
-//! - A push is written only while no reply is outstanding, or while a blocking command waits between its attempts.
+//! - A push is written only while no reply is outstanding, or while a blocking command waits between its attempts. `tracking` has
+//!   the exception.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use super::scripting::{Resume, Suspension};
 use super::tracking::PendingReads;
 use super::{MAX_UNREAD_BYTES, Session};
 use crate::actors::runtime::mailbox::deliver;
-use crate::actors::state::pubsub::confirmation;
+use crate::actors::state::pubsub::{confirmation, flushed};
 use crate::actors::state::pushes::Pushed;
 
 /// How often a waiting `PUBLISH` checks whether the node's pub/sub broker is ready for it.
@@ -34,12 +35,18 @@ const PUBLISH_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 #[rtype(result = "()")]
 struct Confirmed;
 
+/// The reply of a blocking command, once the invalidations that were sent before it have arrived.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+struct Invalidated(Reply);
+
 /// The session's state for push messages: pub/sub, invalidations and `MONITOR` lines.
 #[derive(Debug, Default)]
 pub(super) struct Listening {
     /// Whether the client is registered with the node's pub/sub broker.
     is_registered: bool,
-    /// Whether push messages are held back until the other nodes have confirmed a change of the client's subscriptions.
+    /// Whether push messages are held back until the other nodes have confirmed a change of the client's subscriptions, or
+    /// have delivered their invalidations.
     is_confirming: bool,
     pub reads: PendingReads,
 }
@@ -200,9 +207,41 @@ impl Session {
         true
     }
 
+    /// Writes the invalidations that must not wait for the outstanding replies. Call it before one of those becomes known.
+    pub(super) fn write_earlier_invalidations(&mut self) {
+        let is_between_replies = !self.pipeline.batch.has_known_reply() && self.exec_tail.is_none();
+        if self.client.pushes.bytes() > 0
+            && self.connection.state.tracking.is_some()
+            && self.connection.state.reply_mode == ReplyMode::On
+            && is_between_replies
+        {
+            self.encode(self.client.pushes.take_invalidations(|key| self.listening.reads.may_precede_replies(key)));
+        }
+    }
+
+    /// Adds the reply of a tracking client's blocking command, after the invalidations that any node has sent so far.
+    pub(super) fn reply_after_invalidations(&mut self, reply: Reply) {
+        let now = self.node.now().instant;
+        let Some(flush) = self.node.pubsub.with(|broker, effects| broker.flush_invalidations(now, effects)) else {
+            self.write_earlier_invalidations();
+            return self.reply(reply);
+        };
+        self.suspension = Suspension::Waiting;
+        self.listening.is_confirming = true;
+        let node = self.node.clone();
+        let session = self.address.clone();
+        actix_rt::spawn(async move {
+            flushed(&node, flush).await;
+            deliver(&session, Invalidated(reply));
+        });
+    }
+
     fn encode_pushes(&mut self, enough: usize) {
+        self.encode(self.client.pushes.take(enough));
+    }
+
+    fn encode(&mut self, mut pushes: Vec<Push>) {
         self.prepare_output();
-        let mut pushes = self.client.pushes.take(enough);
         if self.connection.state.tracking.as_ref().is_some_and(|tracking| tracking.mode != Mode::Broadcast) {
             // A change during a script invalidates a key that was tracked before, and again as one that the script has read.
             pushes.dedup_by(|next, previous| matches!(next, Push::Invalidate(_)) && next == previous);
@@ -235,6 +274,16 @@ impl Handles<Confirmed> for Session {
         // The replies to `SUBSCRIBE` and the like are queued as pushes. Encode them now, so that they precede the next command's reply.
         self.encode_pushes(usize::MAX);
         self.connection.record_activity(&self.client, self.node.now().wall_ms);
+        self.answered = true;
+    }
+}
+
+impl Handles<Invalidated> for Session {
+    fn handle(&mut self, Invalidated(reply): Invalidated, _context: &mut Context) {
+        self.suspension = Suspension::None;
+        self.listening.is_confirming = false;
+        self.write_earlier_invalidations();
+        self.reply(reply);
         self.answered = true;
     }
 }

@@ -10,6 +10,7 @@ use keyval_commands::errors;
 use keyval_commands::scripting::{self, Catalog, Preparation, Step, kill_requests};
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::DataCommand;
+use keyval_engine::commands::scripting::loading_with_version;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::requests_of;
 
@@ -195,5 +196,6 @@ pub(super) async fn run_queued(node: Arc<Node>, handler: scripting::Handler, arg
 fn with_catalog<T>(node: &Node, dictionary: &Dictionary, work: impl FnOnce(&Catalog<'_>) -> T) -> T {
     let scripts = &*dictionary.scripts;
     let cached = |sha| lock(&node.scripts.uncommitted).get(sha, scripts);
-    work(&Catalog { scripts, cached: &cached, clock: script_clock })
+    let catalog = Catalog { scripts, cached: &cached, clock: script_clock };
+    loading_with_version(node.settings.redis_version(), || work(&catalog))
 }

@@ -79,6 +79,7 @@ impl Session {
 
 impl Handles<Answers> for Session {
     fn handle(&mut self, Answers(answers): Answers, context: &mut Context) {
+        self.write_earlier_invalidations();
         for (place, mut reply) in answers {
             if let Response::Reply(reply) = &mut reply {
                 self.track_script_reads(reply);

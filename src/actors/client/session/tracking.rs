@@ -5,15 +5,21 @@
 //! - A blocking read tracks its keys again before each attempt, because the write that wakes it ends their tracking.
 //! - The keys of a script are known only with its reply. Those that have changed since it started are invalidated at once, and the
 //!   others are tracked.
+//! - A reply may tell of a write that followed a change of a cached key, as a job does. So the invalidations of keys that the unanswered
+//!   commands do not name precede their replies. The reply of a blocking command first waits for those that other nodes have sent.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use keyval_broker::ChangeMark;
 use keyval_commands::pubsub::tracking::Mode;
-use keyval_commands::{Spec, Work};
+use keyval_commands::{Flags, Spec, Work, keys};
 use keyval_engine::commands::scripting::detach_reads;
 use keyval_messages::client::{CommandArgsVec, Reply};
+use keyval_types::Database;
 
 use super::Session;
+use crate::actors::state::client_waits::key_hash;
 
 /// The reads whose keys are still to be tracked.
 #[derive(Debug, Default)]
@@ -24,6 +30,20 @@ pub(super) struct PendingReads {
     scripts_since: Option<ChangeMark>,
     /// The tracked keys of the running blocking command.
     blocked_keys: Vec<Bytes>,
+    /// The hashes of the keys that the unanswered commands name.
+    named: BTreeSet<u64>,
+    /// Whether an invalidation of all keys may concern the reply of one of those commands, or be caused by one.
+    holds_flush: bool,
+}
+
+impl PendingReads {
+    /// Whether the invalidation of a key, or with None of all keys, may be written before the replies that are outstanding.
+    pub fn may_precede_replies(&self, key: Option<&Bytes>) -> bool {
+        match key {
+            Some(key) => !self.named.contains(&key_hash(Database::ZERO, key)),
+            None => !self.holds_flush,
+        }
+    }
 }
 
 fn is_script(spec: &Spec) -> bool {
@@ -44,7 +64,7 @@ impl Session {
         let Some(tracking) = &self.connection.state.tracking else { return };
         let blocks = matches!(spec.work, Work::Data(_, command) if self.blocking_timeout(command, arguments).is_some());
         if self.pipeline.batch.is_done() {
-            self.listening.reads.scripts_since = None;
+            self.listening.reads = PendingReads::default();
         } else if blocks {
             // The command is dispatched again when the batch is done.
             return;
@@ -60,6 +80,11 @@ impl Session {
             Mode::Broadcast => false,
         };
         let reads = &mut self.listening.reads;
+        for (spec, arguments) in &commands {
+            reads.named.extend(keys(spec, arguments).map(|key| key_hash(Database::ZERO, key)));
+            reads.holds_flush |=
+                spec.flags.has(Flags::READONLY) || keys(spec, arguments).next().is_none() || is_script(spec);
+        }
         reads.asks_scripts = is_wanted && commands.iter().any(|(spec, _)| is_script(spec));
         if reads.asks_scripts && reads.scripts_since.is_none() {
             reads.scripts_since = Some(self.node.pubsub.with(|broker, _| broker.change_mark()));

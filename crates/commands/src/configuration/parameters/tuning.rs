@@ -91,7 +91,6 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     // The log and the process
     remembered("crash-log-enabled", "yes", flag),
     remembered("crash-memcheck-enabled", "yes", flag),
-    remembered("extended-redis-compatibility", "no", flag),
     remembered("hide-user-data-from-log", "yes", flag),
     remembered("log-format", "legacy", |text| values::one_of(text, &["legacy", "logfmt", "json"])),
     remembered("log-timestamp-format", "legacy", |text| values::one_of(text, &["legacy", "iso8601", "milliseconds"])),

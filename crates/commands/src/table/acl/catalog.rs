@@ -11,6 +11,19 @@ const VALKEY_COMMANDS: &str = "\
     cluster|migrateslots cluster|saveconfig cluster|syncslots debug failover migrate move \
     pfdebug pfselftest psync replconf replicaof restore-asking slaveof swapdb sync";
 
+/// Likewise the commands of Redis 8, and the prefixes of those of its modules.
+const REDIS_COMMANDS: &str = "\
+    cluster|migration hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop trimslots \
+    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim \
+    arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop \
+    arring arscan arseek arset";
+const MODULE_PREFIXES: [&str; 5] = ["ts.", "cf.", "cms.", "topk.", "tdigest."];
+
+fn is_of_other_servers(name: &str) -> bool {
+    VALKEY_COMMANDS.split(' ').chain(REDIS_COMMANDS.split(' ')).any(|known| known == name)
+        || MODULE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
 /// The [`Catalog`](keyval_acl::Catalog) of the command table.
 pub fn find_name(name: &str) -> Option<NameKind> {
     if let Some(category) = name.strip_prefix('@') {
@@ -23,6 +36,6 @@ pub fn find_name(name: &str) -> Option<NameKind> {
     match spec {
         Some(spec) if !spec.subcommands.is_empty() => Some(NameKind::Container),
         Some(_) => Some(NameKind::Simple),
-        None => VALKEY_COMMANDS.split(' ').any(|known| known == name).then_some(NameKind::Simple),
+        None => is_of_other_servers(name).then_some(NameKind::Simple),
     }
 }

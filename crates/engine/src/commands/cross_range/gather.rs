@@ -9,7 +9,7 @@ use bytes::Bytes;
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Publication;
-use keyval_types::{Now, RangeId};
+use keyval_types::{KeyspaceEvents, Now, RangeId};
 
 use super::executor::{Command, Executor};
 use super::failure::{Failure, MAX_KEYS, too_many_keys};
@@ -54,7 +54,12 @@ impl Executor<'_> {
         run: impl FnOnce(&mut Txn<'_>) -> Result<Reply, E>,
     ) -> Result<Reply, E> {
         let mut scratch = self.scratch();
-        self.fetch(&named_keys(command.call), map, &mut scratch)?;
+        let mut keys = named_keys(command.call);
+        if self.layout.events.has(KeyspaceEvents::TYPE_CHANGED) {
+            // A key that is copied without its value looks like a string.
+            keys.values_mut().for_each(|with_value| *with_value = true);
+        }
+        self.fetch(&keys, map, &mut scratch)?;
         let reply = run(&mut self.txn(&mut scratch, command))?;
 
         let of_keys = scratch.log.changes().filter(|change| !change.is_element()).filter_map(ChangeRef::key);

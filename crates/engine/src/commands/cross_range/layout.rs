@@ -18,6 +18,8 @@ pub struct Layout<'a> {
     pub events: KeyspaceEvents,
     /// The feature level that the mesh has committed.
     pub level: FeatureLevel,
+    /// See [`Options::follows_redis_8`].
+    pub follows_redis_8: bool,
     /// The key groups, if the mesh has ever had one. An attempt uses one table throughout.
     pub groups: Option<&'a GroupTable>,
 }
@@ -31,7 +33,8 @@ impl<'a> Layout<'a> {
 
     /// The options of a keyspace that stands in for a whole database.
     pub(super) fn options(&self, database: Database) -> Options {
-        Options { level: self.level, pinned: Some(database), events: self.events, ..Options::default() }
+        let Self { level, events, follows_redis_8, .. } = *self;
+        Options { level, pinned: Some(database), events, follows_redis_8, ..Options::default() }
     }
 
     /// Whether a range is one of those that database 0 may use.

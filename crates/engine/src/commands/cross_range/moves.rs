@@ -16,6 +16,7 @@ use super::protocol::{Step, StepResult};
 use crate::commands::generic::{CopyOptions, same_objects};
 use crate::commands::groups::Locator;
 use crate::commands::{CommandError, Outbox};
+use crate::keyspace::Kind;
 
 /// A key in a database.
 pub(super) type Location<'a> = (Database, &'a [u8]);
@@ -123,10 +124,13 @@ impl Executor<'_> {
         let ((source_range, source_key), (target_range, target_key)) = (place(source), place(target));
         let reads = vec![
             (source_range, first_page(source_key.clone(), true)),
-            (target_range, first_page(target_key.clone(), false)),
+            (target_range, first_page(target_key.clone(), self.layout.events.has(KeyspaceEvents::TYPE_CHANGED))),
         ];
         let mut results = self.round(reads)?.into_iter();
         let (mut page, existing) = (page_of(results.next())?, page_of(results.next())?);
+        let kind_of = |page: &Page| page.records.first().and_then(|record| Kind::of_record(record.into()));
+        let old_kind = kind_of(&existing);
+        let new_kind = kind_of(&page);
         let is_missing = page.records.is_empty() && page.next.is_none();
         let replaces = matches!(transfer, Transfer::Rename | Transfer::Copy { replaces: true });
         if is_missing && matches!(transfer, Transfer::Rename | Transfer::RenameIfNew) {
@@ -142,7 +146,11 @@ impl Executor<'_> {
             steps.extend(destination.stage(page.records));
             page = page_of(self.round(steps)?.into_iter().next())?;
         }
-        let messages = self.notifications(transfer, source, target);
+        let mut messages = self.notifications(transfer, source, target);
+        let mut outbox = Outbox::default();
+        outbox.configure(self.layout.options(target.0));
+        new_kind.into_iter().for_each(|new_kind| outbox.notify_overwritten(target.1, old_kind, new_kind));
+        messages.extend(outbox.take());
         let mut steps = destination.finish(page.records, messages, command.needs_memory);
         if !matches!(transfer, Transfer::Copy { .. }) {
             let changes = vec![Change::Delete(source_key)];

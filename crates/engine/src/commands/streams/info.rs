@@ -32,14 +32,15 @@ fn open<'t>(txn: &'t mut Txn<'_>, args: Args<'_>) -> Result<Stream<'t>, CommandE
 /// `XINFO STREAM key [FULL [COUNT count]]`
 fn stream(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let wall_ms = txn.wall_ms();
+    let lag = lag_of(txn);
     let stream = open(txn, args)?;
     match args.len() {
         3 => summary(reply, stream, wall_ms),
-        4 if args.is(3, "FULL") => full(reply, stream, DEFAULT_FULL_COUNT, wall_ms),
+        4 if args.is(3, "FULL") => full(reply, stream, DEFAULT_FULL_COUNT, wall_ms, lag),
         6 if args.is(3, "FULL") && args.is(4, "COUNT") => match args.integer(5)? {
-            ..0 => full(reply, stream, DEFAULT_FULL_COUNT, wall_ms),
-            0 => full(reply, stream, usize::MAX, wall_ms),
-            count => full(reply, stream, count as usize, wall_ms),
+            ..0 => full(reply, stream, DEFAULT_FULL_COUNT, wall_ms, lag),
+            0 => full(reply, stream, usize::MAX, wall_ms, lag),
+            count => full(reply, stream, count as usize, wall_ms, lag),
         },
         _ => return Err(replies::subcommand_syntax("XINFO", args[1])),
     }
@@ -82,7 +83,7 @@ fn summary(reply: &mut ReplyWriter<'_>, stream: Stream<'_>, wall_ms: u64) {
     }
 }
 
-fn full(reply: &mut ReplyWriter<'_>, stream: Stream<'_>, count: usize, wall_ms: u64) {
+fn full(reply: &mut ReplyWriter<'_>, stream: Stream<'_>, count: usize, wall_ms: u64, lag: Lag) {
     let (extent, groups) = (stream.extent(), stream.groups());
     begin_stream(reply, stream, wall_ms, 2);
     replies::entries(field(reply, "entries"), stream.entries(StreamId::ALL).take(count));
@@ -92,7 +93,7 @@ fn full(reply: &mut ReplyWriter<'_>, stream: Stream<'_>, count: usize, wall_ms: 
         let released = stream.released_count(name);
         reply.map(7 + usize::from(released > 0));
         field(reply, "name").bulk(name);
-        position(reply, extent, group);
+        position(reply, extent, group, lag);
         field(reply, "pel-count").count(pending.len());
         if released > 0 {
             field(reply, "nacked-count").count(released);
@@ -132,15 +133,23 @@ fn deliveries<'a>(reply: &mut ReplyWriter<'_>, pending: impl ExactSizeIterator<I
     }
 }
 
+/// How the lag of a group is counted.
+type Lag = fn(Extent, Group) -> Option<i64>;
+
+fn lag_of(txn: &Txn<'_>) -> Lag {
+    if txn.follows_redis_8() { Extent::lag_without_trimmed } else { Extent::lag }
+}
+
 /// Writes the three fields that say how far a group has read.
-fn position(reply: &mut ReplyWriter<'_>, extent: Extent, group: Group) {
+fn position(reply: &mut ReplyWriter<'_>, extent: Extent, group: Group, lag: Lag) {
     replies::id(field(reply, "last-delivered-id"), group.last_id);
     optional_integer(field(reply, "entries-read"), group.entries_read.map(|count| count as i64));
-    optional_integer(field(reply, "lag"), extent.lag(group));
+    optional_integer(field(reply, "lag"), lag(extent, group));
 }
 
 /// `XINFO GROUPS key`
 fn groups(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let lag = lag_of(txn);
     let stream = open(txn, args)?;
     let (extent, groups) = (stream.extent(), stream.groups());
     reply.array(groups.len());
@@ -149,7 +158,7 @@ fn groups(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
         field(reply, "name").bulk(name);
         field(reply, "consumers").count(stream.consumers(name).len());
         field(reply, "pending").count(stream.pending(name, StreamId::ALL).len());
-        position(reply, extent, group);
+        position(reply, extent, group, lag);
     }
     Ok(())
 }

@@ -97,10 +97,11 @@ impl<'a> Request<'a> {
 
     /// Checks each key and its ID. Returns the IDs after which to read.
     fn positions(&self, txn: &mut Txn<'_>) -> Result<Vec<StreamId>, CommandError> {
+        let follows_redis_8 = txn.follows_redis_8();
         let check = |(key, id): (&&[u8], &&[u8])| {
             let stream = Stream::read(txn, key)?;
             match self.reader {
-                None => position(stream, id),
+                None => position(stream, id, follows_redis_8),
                 Some(reader) if stream.is_some_and(|stream| stream.group(reader.group).is_some()) => group_position(id),
                 Some(reader) => Err(CommandError::other(format!(
                     "{} in XREADGROUP with GROUP option",
@@ -241,11 +242,15 @@ pub(in crate::commands) fn conditions<'a>(
 }
 
 /// Parses an ID of `XREAD`.
-fn position(stream: Option<Stream<'_>>, text: &[u8]) -> Result<StreamId, CommandError> {
+fn position(stream: Option<Stream<'_>>, text: &[u8], follows_redis_8: bool) -> Result<StreamId, CommandError> {
     let last_id = || stream.map_or(StreamId::MIN, |stream| stream.meta().last_id);
     match text {
         b"$" => Ok(last_id()),
-        b"+" => Ok(last_id().previous().unwrap_or(StreamId::MIN)),
+        b"+" => {
+            // Valkey finds nothing once the entry that was added last is deleted.
+            let last_entry = stream.filter(|_| follows_redis_8).and_then(|it| it.entries(StreamId::ALL).next_back());
+            Ok(last_entry.map_or_else(last_id, |entry| entry.id).previous().unwrap_or(StreamId::MIN))
+        }
         b">" => Err(CommandError::other(
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
         )),

@@ -390,6 +390,9 @@ impl<'t, 'a> Editor<'t, 'a> {
         if !self.txn.notifies() {
             return;
         }
+        if !self.existed && self.is_new.is_none() && !self.state.kind.descriptor().is_document {
+            self.txn.notify_before_overwriting(self.key, self.state.kind);
+        }
         self.notify_if_new();
         self.txn.notify(self.state.kind.descriptor().events, event, self.key);
     }

@@ -6,6 +6,7 @@ use keyval_types::KeyspaceEvents;
 
 use super::Txn;
 use crate::commands::{Call, Flags};
+use crate::keyspace::Kind;
 
 impl Txn<'_> {
     /// Publishes a message if the transaction commits. Returns how many subscribers the channel has now.
@@ -45,6 +46,34 @@ impl Txn<'_> {
             None => self.notify(KeyspaceEvents::GENERIC, "persist", key),
             _ if self.has_passed(expires_ms) => self.notify(KeyspaceEvents::EXPIRED, "expired", key),
             _ => self.notify(KeyspaceEvents::GENERIC, "expire", key),
+        }
+    }
+
+    /// The type of a key, if `overwritten` or `type_changed` is wanted.
+    #[inline(always)]
+    pub(in crate::commands) fn notified_kind(&mut self, key: &[u8]) -> Option<Kind> {
+        let events = self.options.events;
+        let is_wanted = events.has(KeyspaceEvents::OVERWRITTEN) || events.has(KeyspaceEvents::TYPE_CHANGED);
+        if is_wanted { self.kind_of(key) } else { None }
+    }
+
+    #[cold]
+    fn kind_of(&mut self, key: &[u8]) -> Option<Kind> {
+        self.peek(key).map(|entry| entry.kind())
+    }
+
+    /// Precedes a write that replaces a key's whole value with one of this type.
+    #[inline(always)]
+    pub(in crate::commands) fn notify_before_overwriting(&mut self, key: &[u8], new: Kind) {
+        if let old @ Some(_) = self.notified_kind(key) {
+            self.log.outbox.notify_overwritten(key, old, new);
+        }
+    }
+
+    /// Follows the other events of a write that has replaced a key, whose [type](Self::notified_kind) was `old`.
+    pub(in crate::commands) fn notify_after_overwriting(&mut self, key: &[u8], old: Option<Kind>) {
+        if let Some(new) = old.and_then(|_| self.kind_of(key)) {
+            self.log.outbox.notify_overwritten(key, old, new);
         }
     }
 

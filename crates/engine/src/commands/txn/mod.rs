@@ -48,6 +48,8 @@ pub struct Options {
     /// Whether large removals and Bloom filters may leave work to the sweep and to later commands.
     /// Tests turn it off to get the reference result.
     pub defers_writes: bool,
+    /// Whether the mesh reports Redis 8 or later, whose behaviour then counts where Valkey's differs.
+    pub follows_redis_8: bool,
 }
 
 impl Default for Options {
@@ -59,6 +61,7 @@ impl Default for Options {
             events: KeyspaceEvents::NONE,
             stream_nodes: NodeLimits::default(),
             defers_writes: true,
+            follows_redis_8: false,
         }
     }
 }
@@ -172,6 +175,11 @@ impl<'a> Txn<'a> {
         if self.level() >= FeatureLevel::PACKED_EXPIRIES {
             self.log.offer_command(first, args.0);
         }
+    }
+
+    /// See [`Options::follows_redis_8`].
+    pub fn follows_redis_8(&self) -> bool {
+        self.options.follows_redis_8
     }
 
     /// See [`Options::defers_writes`].

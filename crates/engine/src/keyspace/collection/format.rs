@@ -59,6 +59,16 @@ impl Kind {
         Self::ALL.get(usize::from(code)).copied().unwrap_or(Self::String)
     }
 
+    /// The data type of the key to which a put belongs. None for other changes.
+    pub(crate) fn of_record(record: ChangeRef<'_>) -> Option<Self> {
+        match record {
+            ChangeRef::Put(..) => Some(Self::String),
+            ChangeRef::PutCollection(_, value, _) => Some(Self::of_value(value.slice())),
+            ChangeRef::PutElement(key, ..) => CollectionId::split(key).map(|(id, _)| id.kind()),
+            _ => None,
+        }
+    }
+
     /// Reads the data type from the first byte of a collection key's stored value.
     #[inline]
     pub(in crate::keyspace) fn of_value(value: &[u8]) -> Self {

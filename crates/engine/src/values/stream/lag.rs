@@ -39,6 +39,12 @@ impl Extent {
         Some(self.meta.entries_added.wrapping_sub(read) as i64)
     }
 
+    /// Like [`Extent::lag`], but as in Redis 8, entries that were trimmed before the group read them do not count.
+    pub fn lag_without_trimmed(self, group: Group) -> Option<i64> {
+        let has_all_ahead = group.last_id < self.first_id && self.meta.max_deleted_id < self.first_id;
+        if self.length == 0 || has_all_ahead { Some(self.length as i64) } else { self.lag(group) }
+    }
+
     /// The group's own count, unless an entry ahead of the group may have been deleted.
     fn trusted_count(self, group: Group) -> Option<u64> {
         let deleted = self.meta.max_deleted_id;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use keyval_control::compatibility::effective_config;
 use keyval_control::dictionary::Dictionary;
+use keyval_control::redis_version::RedisVersion;
 use keyval_engine::values::stream::NodeLimits;
 use keyval_messages::ownership::{Chain, Pause, ReplicationMode};
 use keyval_types::{FeatureLevel, NodeId, Timing, Version};
@@ -22,6 +23,7 @@ pub(crate) struct MeshView {
     mode: ReplicationMode,
     paused: Option<Pause>,
     stream_nodes: NodeLimits,
+    follows_redis_8: bool,
     backup_log_ms: Option<u64>,
 }
 
@@ -37,6 +39,7 @@ impl Default for MeshView {
             mode: ReplicationMode::Value,
             paused: None,
             stream_nodes: NodeLimits::default(),
+            follows_redis_8: false,
             backup_log_ms: None,
         }
     }
@@ -56,6 +59,7 @@ impl MeshView {
             mode: dictionary.settings.mode,
             paused: dictionary.paused,
             stream_nodes: NodeLimits::of(&effective_config(dictionary)),
+            follows_redis_8: RedisVersion::of(dictionary).major() >= 8,
             backup_log_ms: followers.iter().find(|follower| follower.mirror.is_none()).map(|log| log.as_of_ms),
         }
     }
@@ -105,6 +109,11 @@ impl MeshView {
     #[inline]
     pub fn stream_nodes(&self) -> NodeLimits {
         self.stream_nodes
+    }
+
+    #[inline]
+    pub fn follows_redis_8(&self) -> bool {
+        self.follows_redis_8
     }
 
     /// The Unix time up to which the continuous backup has reported its log as stored. None without one.

@@ -238,7 +238,15 @@ impl StoreContext {
         let events = events.filter(|events| events.is_enabled()).unwrap_or_default();
         let pinned = self.groups.pinned_database(range);
         let stream_nodes = self.mesh.stream_nodes();
-        Options { level, events, packed_bytes: self.limits.packed_bytes, pinned, stream_nodes, defers_writes: true }
+        Options {
+            level,
+            events,
+            packed_bytes: self.limits.packed_bytes,
+            pinned,
+            stream_nodes,
+            defers_writes: true,
+            follows_redis_8: self.mesh.follows_redis_8(),
+        }
     }
 }
 

@@ -60,7 +60,7 @@ pub(super) fn replay(keyspace: &mut Keyspace, recipe: &ReplicatedCommand, ctx: &
     let options = match commands::resolve(Args(&arg_list(&recipe.words)))?.work.level {
         // The head replicates a string command only if it wrote plain strings, so no string becomes blocks in the replay.
         FeatureLevel::BASE => Options { packed_bytes: usize::MAX, ..Options::default() },
-        _ => Options { packed_bytes: ctx.shared.limits.packed_bytes, ..Options::default() },
+        _ => Options { packed_bytes: ctx.shared.limits.packed_bytes, follows_redis_8: true, ..Options::default() },
     };
     let changes = commands::execute_with(options, keyspace, now, &recipe.words).changes;
     (digest(changes.iter().map(ChangeRef::from)) == recipe.digest)

@@ -24,6 +24,7 @@ pub(crate) fn convert(paths: &[PathBuf]) -> Result<Report, String> {
     conversion.replication()?;
     conversion.logging()?;
     conversion.statistics()?;
+    conversion.server_name()?;
     conversion.sentinel(sentinel)?;
     let Conversion { remaining, mut report, .. } = conversion;
     for directive in remaining {
@@ -62,6 +63,18 @@ impl Conversion {
     pub fn take_yes(&mut self, name: &str) -> Result<Option<Directive>, String> {
         let Some(directive) = self.take(name) else { return Ok(None) };
         Ok(directive.is_yes()?.then_some(directive))
+    }
+
+    /// Programs that come from Redis expect its name, unless a Valkey was told not to give it.
+    fn server_name(&mut self) -> Result<(), String> {
+        const KEY: &str = "client.extended_redis_compatibility";
+        match self.take("extended-redis-compatibility") {
+            Some(directive) => self.report.convert(&directive, KEY, directive.is_yes()?)?,
+            None => {
+                self.report.set(KEY, true, "Client libraries allow client-side caching only on a server named redis.")
+            }
+        }
+        Ok(())
     }
 
     /// The path that a directive names.

@@ -93,11 +93,7 @@ const REASONS: &[(Verdict, &str, &str)] = &[
     (NoEquivalent, "lua-*", "Scripts have no such option (docs/scripts.md)."),
     (NoEquivalent, "proto-max-bulk-len", "This limit is fixed (docs/clients.md)."),
     (NoEquivalent, "tracking-table-max-keys", "Set it once with CONFIG SET, which the mesh keeps (docs/pubsub.md)."),
-    (
-        NoEquivalent,
-        "locale-collate extended-redis-compatibility",
-        "keyval compares bytes, and presents itself as Redis.",
-    ),
+    (NoEquivalent, "locale-collate", "keyval compares bytes."),
 ];
 
 const UNKNOWN: &str = "This directive is unknown, and was ignored. Check its spelling.";

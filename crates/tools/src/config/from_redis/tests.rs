@@ -307,3 +307,9 @@ fn the_time_limit_of_scripts_is_only_ever_raised() {
     assert!(converted("busy-reply-threshold 0").toml.contains("time_limit = \"0s\""));
     assert!(!converted("lua-time-limit 100").toml.contains("[scripts]"));
 }
+
+#[test]
+fn the_node_calls_itself_redis_unless_the_file_says_otherwise() {
+    assert!(converted("port 6379").toml.contains("\nextended_redis_compatibility = true"));
+    assert!(converted("extended-redis-compatibility no").toml.contains("\nextended_redis_compatibility = false"));
+}

@@ -39,12 +39,12 @@ impl<'a> Effects<'a> {
         let mut txn = effects.txn();
         for (key, page) in operands {
             match page.kind {
-                Some(kind @ (Kind::Set | Kind::SortedSet)) => {
+                Some(Kind::String) => txn.put(key, b"", None),
+                Some(kind) => {
                     let mut editor = txn.replace(key, kind);
                     editor.put_new(b"", &score::encode(0.0)[..value_len(kind)]);
                     editor.save();
                 }
-                Some(_) => txn.put(key, b"", None),
                 None => {}
             }
         }

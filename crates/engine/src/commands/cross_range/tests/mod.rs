@@ -32,6 +32,7 @@ const RANGES: usize = 4;
 /// So few that the small collections of these tests are staged.
 const PAGE_ELEMENTS: usize = 2;
 const LAYOUT: Layout<'static> = Layout {
+    follows_redis_8: false,
     sharded: RANGES,
     total: RANGES + 2,
     pin_zero: false,

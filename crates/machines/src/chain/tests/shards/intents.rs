@@ -60,8 +60,15 @@ impl TestMesh {
         };
         copies.add(&records).unwrap();
         let level = FeatureLevel::HIGHEST;
-        let layout =
-            Layout { sharded: 16, total: 16, pin_zero: false, events: KeyspaceEvents::NONE, level, groups: None };
+        let layout = Layout {
+            sharded: 16,
+            total: 16,
+            pin_zero: false,
+            events: KeyspaceEvents::NONE,
+            level,
+            follows_redis_8: false,
+            groups: None,
+        };
         let scripting = &|| Scripting::on_worker(Arc::default(), None, false);
         let job = Job { layout, now: self.now, seed: 1, limits: ScriptLimits::default(), clock: None, scripting };
         let (division, mut finished) = copies.run(&requests, &job, |_| Some(R))?;
