@@ -82,6 +82,8 @@ impl Probations {
                 record.is_relapse = false;
                 record.state = State::WellSince(now);
             }
+            // The failure timeout has been lowered.
+            State::WaitingUntil(until) if until > now + longest => record.state = State::WaitingUntil(now + longest),
             State::WellSince(since) if now.since(since) >= longest => {
                 self.records.remove(&node);
                 return false;
@@ -135,6 +137,18 @@ mod tests {
         let mut probations = Probations::default();
         let waits: Vec<usize> = (0..7).map(|count| fail(&mut probations, count * 3, 1, 1).0).collect();
         assert_eq!(waits, [5, 15, 45, 135, 405, 600, 600]);
+    }
+
+    #[test]
+    fn a_lower_failure_timeout_lowers_the_limit_of_a_wait_that_has_begun() {
+        let mut probations = Probations::default();
+        for count in 0..7 {
+            fail(&mut probations, count * 3, 1, 1);
+        }
+        let at = |second| Instant(0) + Duration::from_secs(second);
+        let timing = Timing { failure_timeout: Duration::from_millis(100), ..Timing::default() };
+        probations.update(at(20), (NODE, Incarnation(1)), false, &timing);
+        assert_eq!([139, 140].map(|second| probations.is_waiting(at(second), NODE)), [true, false]);
     }
 
     #[test]
