@@ -1,11 +1,13 @@
 //! CBOR, the encoding of everything that a node stores or sends, except for the client protocol.
 //!
-//! serde_cbor is archived upstream (RUSTSEC-2021-0127), so only this file uses it, and only on input that [`check`] has validated. The
-//! check allocates nothing. It refuses items that are nested too deeply, lengths that exceed the input, and every form of CBOR
-//! that this encoder never writes (RFC 8949, section 3). So an unchecked length from a socket never sizes an allocation.
+//! serde_cbor encodes. It is archived upstream (RUSTSEC-2021-0127), so only this file uses it. `decoder` reads only input that [`check`]
+//! has validated. The check allocates nothing. It refuses items that are nested too deeply, lengths that exceed the input, and every
+//! form of CBOR that the encoder never writes (RFC 8949, section 3). So an unchecked length from a socket never sizes an allocation.
 //!
 //! The packed format identifies fields and variants by position, so new ones may only be added at the end. A reader skips unknown
 //! fields.
+
+mod decoder;
 
 use std::io;
 
@@ -42,7 +44,7 @@ pub fn encode_into<T: Serialize>(value: &T, writer: impl io::Write) {
 /// When the bytes are not the encoding of a `T`, or break a limit of [`check`].
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     check(bytes, MAX_DEPTH)?;
-    serde_cbor::from_slice(bytes).map_err(|error| CodecError(error.to_string()))
+    T::deserialize(&mut decoder::Decoder::new(bytes)).map_err(|error| CodecError(error.to_string()))
 }
 
 /// Decodes the value at the start of `bytes`, and returns it with its encoded length.
