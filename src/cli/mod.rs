@@ -19,7 +19,7 @@ use std::sync::LazyLock;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use keyval_os::output;
-use keyval_tools::{backup, config, ctl, migrate, mirror};
+use keyval_tools::{backup, config, ctl, init, migrate, mirror};
 use keyval_types::FeatureLevel;
 
 /// What `--version` prints after the program's name.
@@ -44,6 +44,8 @@ enum Command {
     Node(node::Arguments),
     /// Run a mesh of several nodes on this machine.
     Local(local::Arguments),
+    /// Prepare the settings, secrets and certificates of a mesh on several hosts.
+    Init(init::Arguments),
     /// Inspect and administer a running mesh.
     Ctl(ctl::Arguments),
     /// Restore a backup (keyval ctl backup), or a lost mesh's PostgreSQL archive, into a mesh of any size.
@@ -76,6 +78,7 @@ pub fn run() -> ExitCode {
     match Arguments::parse().command {
         Command::Node(arguments) => node::run(&arguments),
         Command::Local(arguments) => local::run(&arguments),
+        Command::Init(arguments) => exit_code(init::run(&arguments)),
         Command::Ctl(arguments) => ctl::run(&arguments),
         Command::Restore(arguments) => backup::run(&arguments),
         Command::Migrate(arguments) => migrate::run(&arguments),
@@ -115,6 +118,10 @@ mod tests {
             "node --data-dir d --client 127.0.0.1:1 --cluster :2 --console :3 --peer :4 --join a:1,b:2 --join c",
             "local",
             "local --nodes 5 --copies 2 --port 7000 --dir d",
+            "init d --hosts a,b,c --zones x,y,z --memory 8GiB --backup /b --alias a=10.0.0.1 --from-redis r.conf",
+            "init d --add d --zones x",
+            "init d --renew --alias lb",
+            "init d --check --wait 5s",
             "ctl status",
             "ctl --at 127.0.0.1:6235 --json status",
             "ctl --at 127.0.0.1:6235 explain node-1 --json",
@@ -152,6 +159,10 @@ mod tests {
             Arguments::try_parse_from(arguments).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
         for line in [
+            "init d",
+            "init d --hosts a:6234",
+            "init d --hosts a --renew",
+            "init d --add d --memory 1GiB",
             "ctl drop",
             "ctl backup",
             "ctl backup list",

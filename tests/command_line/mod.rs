@@ -1,5 +1,6 @@
-//! The subcommands that need no mesh: the version, shell completions, manual pages and `config from-redis`.
+//! The subcommands that need no mesh: the version, shell completions, manual pages, `config from-redis` and `init`.
 
+mod init;
 mod tutorial;
 
 use std::fs;

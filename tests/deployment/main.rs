@@ -7,6 +7,7 @@ mod chart_upgrades;
 mod compose;
 mod container;
 mod helm;
+mod init;
 mod packages;
 mod pods;
 mod support;

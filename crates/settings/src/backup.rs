@@ -17,6 +17,8 @@ pub struct BackupSettings {
     pub schedule: String,
     /// A directory or `s3://BUCKET/PREFIX`.
     pub target: Option<PathBuf>,
+    /// Whether a mesh without a backup takes one without waiting for the schedule.
+    pub first_at_once: bool,
     /// How many backups are kept.
     pub keep: usize,
     /// For how many hours the last backup of each is kept too.
@@ -77,6 +79,7 @@ impl Default for BackupSettings {
         Self {
             schedule: String::new(),
             target: None,
+            first_at_once: false,
             keep: 7,
             keep_hourly: 0,
             keep_daily: 0,

@@ -19,23 +19,25 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 pub(super) fn read(path: &Path) -> Result<Map<String, Value>, SettingsError> {
     let origin = path.display().to_string();
     let failed = |why| SettingsError::File { path: origin.clone(), why };
-    let bytes = read_bytes(path).map_err(|error| failed(error.to_string()))?;
+    let path = path.to_str().and_then(|text| expand_home(text).ok()).unwrap_or_else(|| path.to_owned());
+    let bytes = read_bytes(&path).map_err(|error| failed(error.to_string()))?;
     // Text in a legacy encoding is harmless in comments. In values it is refused.
     let mut text = String::from_utf8_lossy(&bytes).into_owned();
     if !text.contains('\n') {
         text = text.replace('\r', "\n");
     }
     let table = DeTable::parse(&text).map_err(|error| failed(syntax_error(&text, &error)))?;
-    let document = Document { text: &text, origin: &origin, is_utf8: str::from_utf8(&bytes).is_ok() };
+    let path = std::path::absolute(&path).map_err(|error| failed(error.to_string()))?;
+    let directory = path.parent().unwrap_or(&path);
+    let document = Document { text: &text, origin: &origin, directory, is_utf8: str::from_utf8(&bytes).is_ok() };
     let mut values = Map::new();
     document.add_table("", table.get_ref(), &mut values)?;
     Ok(values)
 }
 
 fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
-    let path = path.to_str().and_then(|text| expand_home(text).ok()).unwrap_or_else(|| path.to_owned());
     let with_extension = path.with_added_extension("toml");
-    let file = File::open(if !path.is_file() && with_extension.is_file() { with_extension } else { path })?;
+    let file = File::open(if !path.is_file() && with_extension.is_file() { &with_extension } else { path })?;
     let mut bytes = Vec::new();
     keyval_os::text::to_utf8(BufReader::new(file))?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
@@ -59,6 +61,8 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
 struct Document<'a> {
     text: &'a str,
     origin: &'a String,
+    /// The directory that holds the file.
+    directory: &'a Path,
     is_utf8: bool,
 }
 
@@ -93,7 +97,12 @@ impl Document<'_> {
             DeValue::String(text) if !self.is_utf8 && text.contains(char::REPLACEMENT_CHARACTER) => {
                 refuse("not valid UTF-8; save the file as UTF-8")
             }
-            DeValue::String(text) => Ok(text.to_string()),
+            DeValue::String(text) => match text.split_once('/') {
+                Some(("$CONFIG_DIR" | "${CONFIG_DIR}", rest)) if !is_secret => {
+                    Ok(self.directory.join(rest.trim_start_matches('/')).display().to_string())
+                }
+                _ => Ok(text.to_string()),
+            },
             _ if is_secret && !is_plain_integer(written) => {
                 refuse("a password or secret must be quoted unless it is a plain integer")
             }

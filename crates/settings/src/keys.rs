@@ -163,6 +163,7 @@ keys! {
     Mesh "archive.wait_for_members" archive.wait_for_members,
     Node "backup.schedule" backup.schedule,
     Node "backup.target" backup.target,
+    Node "backup.first_at_once" backup.first_at_once,
     Node "backup.keep" backup.keep,
     Node "backup.keep_hourly" backup.keep_hourly,
     Node "backup.keep_daily" backup.keep_daily,

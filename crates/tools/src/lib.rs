@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod config;
 pub mod ctl;
+pub mod init;
 mod mesh_settings;
 pub mod migrate;
 pub mod mirror;

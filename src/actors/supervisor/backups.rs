@@ -41,6 +41,7 @@ struct Runner {
 pub async fn run(node: Arc<Node>, gateways: Vec<Addr<Gateway>>) {
     discard_staged(&node).await;
     let mut scheduler = Scheduler::new((node.me.id, node.me.incarnation), None);
+    scheduler.set_first_at_once(node.settings.backup.first_at_once);
     let (endings, mut ended) = mpsc::unbounded_channel();
     let (wanted_log, log_settings) = watch::channel(None);
     actix_rt::spawn(backup_log::run(node.clone(), gateways.clone(), log_settings));

@@ -81,6 +81,7 @@ pub struct Scheduler {
     me: (NodeId, Incarnation),
     plan: Option<Plan>,
     schedule: Option<Schedule>,
+    first_at_once: bool,
     dictionary: Option<Arc<Dictionary>>,
     commander: Option<NodeId>,
     work: Option<Work>,
@@ -98,6 +99,7 @@ impl Scheduler {
             me,
             plan: plan.filter(|_| schedule.is_some()),
             schedule,
+            first_at_once: false,
             dictionary: None,
             commander: None,
             work: None,
@@ -114,6 +116,11 @@ impl Scheduler {
             self.plan = plan;
             self.schedule = schedule;
         }
+    }
+
+    /// Makes the mesh's first backup due at once, instead of at the first scheduled time.
+    pub fn set_first_at_once(&mut self, first_at_once: bool) {
+        self.first_at_once = first_at_once;
     }
 
     /// Whether this node takes the next backup, and so follows the logs for a continuous one.
@@ -163,7 +170,8 @@ impl Scheduler {
     fn start_if_due(&mut self, now: Now, dictionary: &Dictionary) -> Option<BackupChange> {
         let (backups, schedule) = (dictionary.backups(), self.schedule.as_ref()?);
         let wait = Duration::from_millis(backups.next_attempt_ms(schedule, now.wall_ms).saturating_sub(now.wall_ms));
-        if !wait.is_zero() {
+        let is_first = self.first_at_once && backups.last.is_none();
+        if !wait.is_zero() && (!is_first || backups.failure.is_some()) {
             self.deadline = Some(now.instant + wait.min(MAX_WAIT));
             return None;
         }
@@ -171,7 +179,7 @@ impl Scheduler {
         // Retention goes by names, so a retry under a new, sparser schedule must not be named before the last backup.
         let latest_ms = schedule.latest(now.wall_ms);
         let is_passed = backups.last().is_some_and(|last| (latest_ms..=now.wall_ms).contains(&last.scheduled_ms));
-        let scheduled_ms = if is_passed { now.wall_ms - now.wall_ms % 1000 } else { latest_ms };
+        let scheduled_ms = if is_passed || is_first { now.wall_ms - now.wall_ms % 1000 } else { latest_ms };
         let attempt = Attempt { node, scheduled_ms, started_ms: now.wall_ms };
         Some(BackupChange::Start { process: self.me, number: backups.attempts + 1, attempt })
     }

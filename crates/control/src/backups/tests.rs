@@ -156,6 +156,20 @@ impl TestMesh {
 }
 
 #[test]
+fn a_first_backup_at_once_is_retried_like_any_other_and_followed_by_the_schedule() {
+    let mut mesh = TestMesh::with("6h");
+    mesh.schedulers.values_mut().for_each(|scheduler| scheduler.set_first_at_once(true));
+    mesh.settle();
+    mesh.finish(Err("the disk is full"));
+    assert_eq!(mesh.times(), [MINUTE]);
+    mesh.pass(5 * SECOND);
+    mesh.finish(Ok(()));
+    mesh.pass(HOUR);
+    mesh.pass(5 * HOUR);
+    assert_eq!(mesh.times(), [MINUTE, MINUTE + 5 * SECOND, 6 * HOUR]);
+}
+
+#[test]
 fn schedules_are_intervals_or_cron_expressions_in_utc() {
     for (text, latest, next) in [
         ("6h", 0, 6 * HOUR),

@@ -8,6 +8,8 @@ use clap::{Args, Subcommand};
 use keyval_os::output::complain;
 use keyval_os::output::print_file;
 
+pub(crate) use self::from_redis::{ADMINISTRATOR, MeshSource, Report, convert_for_mesh, quote};
+
 /// Arguments of `keyval config`.
 #[derive(Debug, Args)]
 pub struct Arguments {

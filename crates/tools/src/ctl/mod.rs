@@ -38,6 +38,7 @@ use keyval_os::output::{complain, say, say_to};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::ready::obstacles as readiness_obstacles;
 use super::backup::{self, ExportFormat, Failure, Target};
 use placement::{FullMap, Grouped};
 

@@ -16,7 +16,7 @@ const CATCHING_UP: [&str; 8] = [
 ];
 
 /// Why the node is not ready. Empty if it is.
-pub(super) fn obstacles(status: &Status) -> Vec<String> {
+pub(crate) fn obstacles(status: &Status) -> Vec<String> {
     let state = (status.state != "up").then(|| format!("{} is {}", status.me.name, status.state));
     let problems = status.problems.iter().filter(|problem| CATCHING_UP.contains(&problem.code.as_str()));
     state.into_iter().chain(problems.map(|problem| format!("{}  [{}]", problem.what, problem.code))).collect()

@@ -65,13 +65,13 @@ impl Conversion {
 
     /// Whether `acl-pubsub-default` is `allchannels`. The directive stays in `remaining`, so that the report lists it: it does not
     /// carry over to users created later.
-    fn users_start_with_all_channels(&self) -> Result<bool, String> {
+    pub(super) fn users_start_with_all_channels(&self) -> Result<bool, String> {
         let Some(default) = self.remaining.iter().rfind(|it| it.name == "acl-pubsub-default") else { return Ok(false) };
         Ok(default.choice(&["allchannels", "resetchannels"])? == "allchannels")
     }
 
     /// The `rename-command` lines that concern keyval, and the ACL rules that deny their commands.
-    fn renamed_commands(&mut self) -> Result<(Vec<Directive>, String), String> {
+    pub(super) fn renamed_commands(&mut self) -> Result<(Vec<Directive>, String), String> {
         let (mut renames, mut denials) = (Vec::new(), String::new());
         for rename in self.take_all("rename-command") {
             let [command, _] = rename.texts()?[..] else {
@@ -99,19 +99,11 @@ impl Conversion {
     }
 
     fn read_acl_file(&self, acl_file: &Directive, all_channels: bool) -> Result<Users, String> {
-        let (path, mut text) = (self.path(acl_file)?, Vec::new());
-        let read = File::open(&path).and_then(|it| it.take(file::MAX_FILE_BYTES as u64 + 1).read_to_end(&mut text));
-        match read {
-            Ok(bytes) if bytes <= file::MAX_FILE_BYTES => {
-                file::parse(&path, &if all_channels { file_with_all_channels(&text) } else { text }, &find_name)
-            }
-            Ok(_) => Err(acl_file.error(format!("{path} is larger than {} MiB", file::MAX_FILE_BYTES >> 20))),
-            Err(error) => Err(acl_file.error(format!("{path}: {error}"))),
-        }
+        read_users(&self.path(acl_file)?, all_channels).map_err(|why| acl_file.error(why))
     }
 
     /// Whether `users` is just the unrestricted default user that `client.password` already gives, as `CONFIG REWRITE` writes it.
-    fn adds_nothing(&self, users: &Users) -> bool {
+    pub(super) fn adds_nothing(&self, users: &Users) -> bool {
         let has_same_login = |user: &User| match self.report.value("client.password") {
             Some(password) => user.passwords().len() == 1 && user.accepts(&PasswordHash::of(password.as_bytes())),
             None => user.is_open(),
@@ -119,7 +111,7 @@ impl Conversion {
         users.iter().all(|(name, user)| name == DEFAULT_USER && user.is_unrestricted() && has_same_login(user))
     }
 
-    fn write_acl_file(&mut self, mut users: Users, denials: &str) -> Result<(), String> {
+    pub(super) fn write_acl_file(&mut self, mut users: Users, denials: &str) -> Result<(), String> {
         if !users.contains_key(DEFAULT_USER) && !denials.is_empty() {
             let login = self.report.value("client.password").map_or("nopass".into(), |it| format!(">{it}"));
             let rules = ["on", &login, "~*", "&*", "+@all"].map(str::as_bytes);
@@ -140,8 +132,21 @@ impl Conversion {
     }
 }
 
+/// The users of an ACL file.
+pub(super) fn read_users(path: &str, all_channels: bool) -> Result<Users, String> {
+    let mut text = Vec::new();
+    let read = File::open(path).and_then(|it| it.take(file::MAX_FILE_BYTES as u64 + 1).read_to_end(&mut text));
+    match read {
+        Ok(bytes) if bytes <= file::MAX_FILE_BYTES => {
+            file::parse(path, &if all_channels { file_with_all_channels(&text) } else { text }, &find_name)
+        }
+        Ok(_) => Err(format!("{path} is larger than {} MiB", file::MAX_FILE_BYTES >> 20)),
+        Err(error) => Err(format!("{path}: {error}")),
+    }
+}
+
 /// Parses `user` directives into ACL users. Passwords are replaced with their hashes.
-fn parse_users(lines: &[Directive], all_channels: bool) -> Result<Users, String> {
+pub(super) fn parse_users(lines: &[Directive], all_channels: bool) -> Result<Users, String> {
     let mut users = Users::new();
     for line in lines {
         let (name, rules) = line.arguments.split_first().ok_or_else(|| line.error("expected a name and rules"))?;

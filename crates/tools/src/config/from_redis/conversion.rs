@@ -11,28 +11,11 @@ use super::{reader, reasons};
 /// # Errors
 /// What is wrong, with the file and line.
 pub(crate) fn convert(paths: &[PathBuf]) -> Result<Report, String> {
-    let (mut conversion, mut sentinel) = (Conversion::default(), Vec::new());
-    for path in paths {
-        let directives = reader::read(path)?;
-        let is_sentinel = directives.iter().any(|directive| directive.name == "sentinel");
-        if is_sentinel { &mut sentinel } else { &mut conversion.remaining }.extend(directives);
-    }
+    let (mut conversion, sentinel) = Conversion::of(paths)?;
     conversion.storage()?;
     conversion.listeners()?;
     conversion.access()?;
-    conversion.limits()?;
-    conversion.replication()?;
-    conversion.logging()?;
-    conversion.statistics()?;
-    conversion.server_name()?;
-    conversion.sentinel(sentinel)?;
-    let Conversion { remaining, mut report, .. } = conversion;
-    for directive in remaining {
-        let (verdict, reason) = reasons::of(&directive);
-        report.note(verdict, &directive, reason);
-    }
-    report.check()?;
-    Ok(report)
+    conversion.finish(sentinel)
 }
 
 #[derive(Default)]
@@ -45,6 +28,35 @@ pub(super) struct Conversion {
 }
 
 impl Conversion {
+    /// Reads the files. The directives of a sentinel.conf are returned apart.
+    pub fn of(paths: &[PathBuf]) -> Result<(Self, Vec<Directive>), String> {
+        let mut conversion = Self::default();
+        let mut sentinel = Vec::new();
+        for path in paths {
+            let directives = reader::read(path)?;
+            let is_sentinel = directives.iter().any(|directive| directive.name == "sentinel");
+            if is_sentinel { &mut sentinel } else { &mut conversion.remaining }.extend(directives);
+        }
+        Ok((conversion, sentinel))
+    }
+
+    /// Takes the steps that are the same for one node and for a mesh.
+    pub fn finish(mut self, sentinel: Vec<Directive>) -> Result<Report, String> {
+        self.limits()?;
+        self.replication()?;
+        self.logging()?;
+        self.statistics()?;
+        self.server_name()?;
+        self.sentinel(sentinel)?;
+        let Self { remaining, mut report, .. } = self;
+        for directive in remaining {
+            let (verdict, reason) = reasons::of(&directive);
+            report.note(verdict, &directive, reason);
+        }
+        report.check()?;
+        Ok(report)
+    }
+
     pub fn take_all(&mut self, name: &str) -> Vec<Directive> {
         self.remaining.extract_if(.., |directive| directive.name == name).collect()
     }

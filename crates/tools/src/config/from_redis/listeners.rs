@@ -44,15 +44,19 @@ impl Conversion {
             None => {}
         }
         if !is_cluster {
-            let comment = "As in a standalone Redis, all keys stay together, and are limited to one node's memory \
-                           and one core. To spread them at any time, while clients are served: \
-                           keyval ctl config set placement.spread always (docs/shards.md).";
-            self.report.set("placement.spread", "never", comment);
+            self.keep_packed();
         }
         self.announce("client.announce", &["replica-announce-ip"], "replica-announce-port")?;
         let has_tls = self.report.value("tls.cert").is_some();
         let port = if has_tls { "cluster-announce-tls-port" } else { "cluster-announce-port" };
         self.announce("cluster.announce", &["cluster-announce-ip", "cluster-announce-hostname"], port)
+    }
+
+    pub(super) fn keep_packed(&mut self) {
+        let comment = "As in a standalone Redis, all keys stay together, and are limited to one node's memory \
+                       and one core. To spread them at any time, while clients are served: \
+                       keyval ctl config set placement.spread always (docs/shards.md).";
+        self.report.set("placement.spread", "never", comment);
     }
 
     fn socket(&mut self, is_cluster: bool) -> Result<(), String> {

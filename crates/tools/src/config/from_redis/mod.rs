@@ -1,10 +1,11 @@
 //! `keyval config from-redis`: converts the configuration files of Redis, Valkey and Sentinel.
 //!
-//! The converted settings never let in anyone whom Redis kept out, unless a note under "Review" says so.
+//! The converted settings of a node never let in anyone whom Redis kept out, unless a note under "Review" says so.
 
 mod access;
 mod conversion;
 mod listeners;
+mod mesh;
 mod reader;
 mod reasons;
 mod report;
@@ -16,3 +17,5 @@ mod syntax;
 mod tests;
 
 pub(super) use conversion::convert;
+pub(crate) use mesh::{ADMINISTRATOR, MeshSource, convert_for_mesh};
+pub(crate) use report::{Report, quote};

@@ -56,11 +56,34 @@ impl Report {
         Ok(())
     }
 
-    pub(super) fn set(&mut self, key: &'static str, value: impl ToString, comment: impl Into<String>) {
+    /// An empty comment is left out.
+    pub(crate) fn set(&mut self, key: &'static str, value: impl ToString, comment: impl Into<String>) {
         self.settings.insert(key, Setting { value: value.to_string(), comment: comment.into() });
     }
 
-    pub(super) fn value(&self, key: &str) -> Option<&str> {
+    pub(crate) fn remove(&mut self, key: &str) -> Option<String> {
+        self.settings.remove(key).map(|setting| setting.value)
+    }
+
+    /// Removes the users, and returns them as the text of an ACL file.
+    pub(crate) fn take_acl_file(&mut self) -> Option<String> {
+        let lines = std::mem::take(&mut self.acl_lines);
+        (!lines.is_empty()).then(|| lines.join("\n") + "\n")
+    }
+
+    /// The file without its first line.
+    pub(crate) fn body(&self) -> impl fmt::Display {
+        fmt::from_fn(|f| {
+            self.write_settings(f)?;
+            if !self.acl_lines.is_empty() {
+                writeln!(f, "\n# --- The contents of acl.file ---")?;
+                self.acl_lines.iter().try_for_each(|line| writeln!(f, "{ACL_PREFIX}{line}"))?;
+            }
+            self.write_notes(f)
+        })
+    }
+
+    pub(crate) fn value(&self, key: &str) -> Option<&str> {
         self.settings.get(key).map(|setting| setting.value.as_str())
     }
 
@@ -70,6 +93,11 @@ impl Report {
 
     pub(super) fn review(&mut self, directive: &Directive, reason: impl Into<String>) {
         self.note(Verdict::Review, directive, reason);
+    }
+
+    /// Like [`Self::review`], for something other than a directive.
+    pub(super) fn review_of(&mut self, subject: String, reason: &str) {
+        self.notes.entry((Verdict::Review, reason.into())).or_default().push(subject);
     }
 
     /// What the user must review, one line each.
@@ -92,7 +120,9 @@ impl Report {
             if std::mem::replace(&mut current, section) != section {
                 writeln!(f, "\n[{section}]")?;
             }
-            write_comment(f, "# ", &setting.comment)?;
+            if !setting.comment.is_empty() {
+                write_comment(f, "# ", &setting.comment)?;
+            }
             let is_bare = matches!(setting.value.as_str(), "true" | "false")
                 || setting.value.parse::<u32>().is_ok_and(|number| number.to_string() == setting.value);
             match setting.value.as_str() {
@@ -126,12 +156,7 @@ impl fmt::Display for Report {
             f,
             "# Settings for one keyval node, converted from a Redis configuration. Read the notes at the end."
         )?;
-        self.write_settings(f)?;
-        if !self.acl_lines.is_empty() {
-            writeln!(f, "\n# --- The contents of acl.file ---")?;
-            self.acl_lines.iter().try_for_each(|line| writeln!(f, "{ACL_PREFIX}{line}"))?;
-        }
-        self.write_notes(f)
+        self.body().fmt(f)
     }
 }
 
@@ -141,7 +166,7 @@ fn mention(Directive { written_name, place, .. }: &Directive) -> String {
 }
 
 /// Quotes and escapes text as a TOML string.
-fn quote(text: &str) -> String {
+pub(crate) fn quote(text: &str) -> String {
     format!("\"{}\"", escape_field(&text.replace('\\', "\\\\").replace('"', "\\\"")))
 }
 
