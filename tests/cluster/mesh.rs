@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use crate::client::{Client, Reply};
 use crate::proxy::Proxy;
-use crate::releases::is_released_binary;
+use crate::releases::{is_released_binary, predates_packing};
 use machine::Ports;
 pub use machine::wait_for_room;
 
@@ -406,8 +406,7 @@ impl Mesh {
             .envs(&node.settings)
             .stdin(Stdio::null())
             .stdout(Stdio::null());
-        // The releases before 0.4.0 refuse this setting, and are always spread.
-        if is_released_binary(&self.binary) {
+        if predates_packing(&self.binary) {
             command.env_remove(SPREAD);
         }
         command

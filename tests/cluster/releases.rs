@@ -37,5 +37,14 @@ impl Release {
 }
 
 pub fn is_released_binary(path: &Path) -> bool {
-    [V0_1, V0_2, V0_3, V0_4, V0_5].into_iter().any(|release| release.find_binary().is_some_and(|binary| binary == path))
+    is_binary_of(&[V0_1, V0_2, V0_3, V0_4, V0_5], path)
+}
+
+/// Whether the binary is of a release that is always spread, and refuses `placement.spread`.
+pub fn predates_packing(path: &Path) -> bool {
+    is_binary_of(&[V0_1, V0_2, V0_3], path)
+}
+
+fn is_binary_of(releases: &[Release], path: &Path) -> bool {
+    releases.iter().any(|release| release.find_binary().is_some_and(|binary| binary == path))
 }
