@@ -85,8 +85,13 @@ fn a_stuck_subscriber_keeps_only_its_own_messages_alive() {
     // More than the sockets hold.
     write_all(publisher, (0..500).map(|_| format!("PUBLISH stuck {}", "m".repeat(20_000))));
     let before = resident(&mesh, 0);
-    let pair = [format!("PUBLISH other {}", "m".repeat(18_000)), format!("PUBLISH stuck {}", "m".repeat(50))];
-    write_all(publisher, pair.into_iter().cycle().take(2 * 4_000));
+    // Not inline commands, whose arguments are copies.
+    let mut round = keyval_client::command(&["PUBLISH", "other", &"m".repeat(2_000)]).repeat(9);
+    round.extend(keyval_client::command(&["PUBLISH", "stuck", &"m".repeat(50)]));
+    for _ in 0..400 {
+        publisher.raw(&round.repeat(10)).expect("the node reads");
+        (0..100).for_each(|_| drop(publisher.reply().expect("a reply")));
+    }
     assert_eq!(mesh.ask(0, &["PUBLISH", "stuck", "last"]).expect("a reply"), Reply::Integer(1));
     let growth = resident(&mesh, 0).saturating_sub(before);
     assert!(growth < 24 * MIB, "{} MiB for 4,000 short messages", growth / MIB);
@@ -126,7 +131,8 @@ fn a_node_evicts_or_refuses_before_it_outgrows_its_container() {
 #[test]
 #[ignore = "slow: make test-long"]
 fn the_backlog_outlasts_a_replica_s_absence_and_is_freed_once_all_are_back() {
-    let mut mesh = Mesh::of(plan(2, 2).with("KEYVAL__REPLICATION__REPAIR_AFTER", "10m"));
+    let mut mesh =
+        Mesh::of(plan(2, 2).with("KEYVAL__ARCHIVE__MODE", "behind").with("KEYVAL__REPLICATION__REPAIR_AFTER", "10m"));
     let witness = mesh.add_with(0, &[("KEYVAL__NODE__ROLE", "witness")]);
     mesh.until_well(0, 3, PATIENCE);
     mesh.until_settled(0, PATIENCE);
@@ -134,7 +140,6 @@ fn the_backlog_outlasts_a_replica_s_absence_and_is_freed_once_all_are_back() {
     write(&mut mesh.client(head), "old:", 60_000, 500);
     write_all(&mut mesh.client(head), ["SAVE".to_owned()]);
     mesh.kill(tail);
-    mesh.ended(tail);
     until("the tail is removed", PATIENCE, || mesh.holders(head, "old:0") == [head]);
     write(&mut mesh.client(head), "new:", 10_000, 500);
     let copies = mesh.info(head, "replication", "chain_streamings");
