@@ -30,13 +30,13 @@ TEST_TMPDIR ?= $(shell [ "$$(df --output=avail -BG /dev/shm 2>/dev/null | tr -dc
 CARGO_TEST = TMPDIR=$(TEST_TMPDIR) $(CARGO) test --locked
 RUN_STAGES = TEST_TMPDIR=$(TEST_TMPDIR) CARGO=$(CARGO)
 
-# Tests without a mesh that take more than a few seconds. `make check` leaves them to `make test`.
+# Tests without a mesh that take more than a few seconds. `make check` leaves them to `make test` and `make test-rest`.
 SLOWER_TESTS := actor_sim:: ::exhaustive:: exports:: ::random:: postgres:: power_goes_off regress:: scenarios:: tutorial::
 
 UNLINTED_SCRIPTS := docker/advisories.sh docker/base-images.sh docker/engine.sh docker/test.sh fuzz/run.sh fuzz/watched.sh
 SCRIPTS = .ci/run .ci/install .ci/environment $(addprefix packaging/debian/,postinst prerm postrm) $(filter-out $(UNLINTED_SCRIPTS),$(shell find benches crates docker examples fuzz packaging tests -name '*.sh'))
 
-.PHONY: help run check test test-long test-weekly verify fix build package image dist bench micro sim sim-night teeth simulator up scale down test-docker test-kubernetes fuzz
+.PHONY: help run check test test-rest test-long test-weekly verify fix build package image dist bench micro sim sim-night teeth simulator up scale down test-docker test-kubernetes fuzz
 
 help: ## List the targets
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
@@ -50,12 +50,15 @@ check: ## Check format and lints and run the fast tests; use it before each comm
 	$(CARGO) clippy --locked --all-targets --features planted -- -D warnings
 	$(CARGO_TEST) --lib --test offline -- --quiet $(addprefix --skip ,$(SLOWER_TESTS))
 
-test: ## Run the quick tests in a debug build; some of them: make test TESTS="--test offline scenarios::"
+test: ## Run the offline tests and a process test of each feature, in a debug build; any others: make test TESTS="--test offline scenarios::"
 ifeq ($(TESTS),)
-	$(RUN_STAGES) tests/quick.sh $(ALSO)
+	$(RUN_STAGES) tests/quick.sh
 else
 	$(CARGO_TEST) $(TESTS)
 endif
+
+test-rest: ## Run the other tests of CI; those that compare with other programs are skipped without them
+	$(RUN_STAGES) tests/rest.sh $(ALSO)
 
 test-long: ## Run the slow tests, in about 100 minutes on two cores plus a release build; some parts: make test-long ONLY="upgrade planted"
 	$(RUN_STAGES) tests/long.sh $(ONLY)

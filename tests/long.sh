@@ -17,7 +17,7 @@ build() {
   if is_chosen cluster || is_chosen spread || is_chosen alone; then tests/programs/install.sh; fi
 }
 
-# `make test` runs these on the default layout, which is packed.
+# CI runs these on the default layout, which is packed.
 quick_tests_on_a_spread_mesh() {
   KEYVAL_SPREAD=always cargo_test --test cluster -- --test-threads $((3 * $(nproc) / 2))
 }

@@ -1,52 +1,34 @@
 #!/usr/bin/env bash
-# The quick tests, for `make test`. Ends with a table of the stages.
-#
-# Usage: tests/quick.sh [MAKE_TARGET...]
-#
-# The tests with real processes mostly wait, but fail if their nodes get no CPU in time. So all other tests, and the given targets,
-# run beside them at the lowest priority.
+# A first test run, for `make test`: the offline tests, a process test for each feature, and a few simulations. Ends with the slowest
+# tests and a table of the stages. It needs only what the README's quick start lists. tests/rest.sh runs the other tests of CI.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit
-# shellcheck source=tests/stages.sh
-. tests/stages.sh
+# shellcheck source=tests/selection.sh
+. tests/selection.sh
 
-process_tests=(cluster deployment differential)
-cargo=${CARGO:-cargo}
-export TMPDIR=${TEST_TMPDIR:-${TMPDIR:-/tmp}}
-
-install_libraries() {
-  tests/programs/install.sh python || echo "Celery and RQ are not installed; their tests need python3 with venv, and PyPI"
-  tests/programs/install.sh browser || echo "Playwright is not installed; the console's browser test needs Node.js 20 and npm"
-}
-
-# The options that select the integration tests besides the process tests, one per line.
-other_tests() {
-  local path name
-  for path in tests/*.rs tests/*/main.rs crates/*/tests/*.rs crates/*/tests/*/main.rs; do
-    name=$(basename "${path%/main.rs}" .rs)
-    [[ " ${process_tests[*]} " == *" $name "* ]] || echo "--test=$name"
-  done
-}
-
-background_stages() {
-  local others target
+offline_stages() {
   lower_priority
-  mapfile -t others < <(other_tests)
-  stage "unit tests and scenarios" "$cargo" test --locked --no-fail-fast --lib --bins "${others[@]}" -- --quiet
-  for target in "$@"; do
-    stage "make $target" make --no-print-directory "$target"
-  done
-  # Last, because its seeds keep every core busy after the process tests have ended, which the linters do not.
-  stage simulation "${CARGO_TARGET_DIR:-target}/debug/keyval" sim run --seeds 1..37 --minutes 2
+  stage "offline tests" timed_test --test offline -- "${offline_left_out[@]/#/--skip=}"
+  stage "first simulations" keyval sim run --seeds "1..$first_seeds_end" --minutes 2
+}
+
+# Fails if a listed test no longer exists.
+features() {
+  local existing missing
+  existing=$("$cargo" test --locked --quiet --test cluster -- --list | sed -n 's/: test$//p') || return
+  if missing=$(printf '%s\n' "${feature_tests[@]}" | grep -vxF "$existing"); then
+    echo "tests/features.txt lists tests that do not exist: $missing"
+    return 1
+  fi
+  timed_test --test cluster -- --test-threads "$process_threads" --exact "${feature_tests[@]}"
 }
 
 status=0
-start_in_background stage libraries install_libraries
-stage build "$cargo" test --locked --tests --no-run || status=1
-join_background || status=1
+stage "first build" "$cargo" test --locked --no-run --test offline --test cluster || status=1
 if [ $status = 0 ]; then
-  start_in_background background_stages "$@"
-  stage "process tests" "$cargo" test --locked --no-fail-fast "${process_tests[@]/#/--test=}" -- --test-threads $((3 * $(nproc) / 2))
+  start_in_background offline_stages
+  stage features features
   join_background || status=1
+  print_slowest_tests
 fi
-finish build && [ $status = 0 ]
+finish "first build" && [ $status = 0 ]
