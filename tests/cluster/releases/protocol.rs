@@ -51,7 +51,8 @@ fn dumps(client: &mut Client) -> Dumps {
 fn assert_has(copies: &[Keyspace], expected: &Dumps) {
     let mut found = Dumps::new();
     for copy in copies {
-        found.extend(copy.keys().map(|entry| (entry.to_key(), with_sorted_fields(StoredValue::of(copy, entry).dump()))));
+        found
+            .extend(copy.keys().map(|entry| (entry.to_key(), with_sorted_fields(StoredValue::of(copy, entry).dump()))));
     }
     let differing: Vec<_> = expected.keys().filter(|key| found.get(*key) != expected.get(*key)).collect();
     assert!(differing.is_empty() && found.len() == expected.len(), "{} keys, {differing:?} differ", found.len());

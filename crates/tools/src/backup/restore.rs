@@ -41,47 +41,55 @@ use super::state::MeshState;
 use super::writing::Writer;
 use super::{CacheFlag, Failure, ProgressLine, database_of, json, libraries};
 
+/// The sections of `--help`.
+mod heading {
+    pub const WHAT: &str = "What to restore";
+    pub const FLUSH: &str = "Undoing a flush";
+    pub const HOW: &str = "Restoring into a mesh that has keys";
+    pub const CONNECTION: &str = "Connection";
+}
+
 /// Arguments of `keyval restore`.
 #[derive(Clone, Debug, Args)]
 pub struct Arguments {
     /// The backup's directory, `s3://BUCKET/NAME`, or the `postgres://` URL of a lost mesh's archive.
     #[arg(value_name = "TARGET", value_parser = PathBufValueParser::new().try_map(Location::of), required_unless_present = "flushed")]
     target: Option<Location>,
-    /// Undo FLUSHALL or FLUSHDB: write back the flushed keys and search indexes that the nodes still keep. Fails if a key exists
-    /// with another value, unless a flag says what to do with it.
-    #[arg(long, conflicts_with_all = ["target", "before", "to", "mesh", "users", "settings", "groups", "all"])]
-    flushed: bool,
-    #[command(flatten)]
-    flushes: FlushChoice,
-    #[command(flatten)]
-    precautions: Precautions,
-    #[command(flatten)]
-    point: RestorePoint,
-    #[command(flatten)]
-    selection: Selection,
-    #[command(flatten)]
-    parts: Parts,
-    /// The id of the lost mesh, or its first digits, if the database or the backups for --before or --to have several.
-    #[arg(long, value_name = "ID")]
-    mesh: Option<String>,
-    /// Client address of any node of the mesh to restore into, a Unix socket's path, or a redis://, rediss:// or unix:// URL.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", hide_env_values = true)]
-    at: String,
-    /// The user to log in as, instead of the default user.
-    #[arg(long, env = keyval_client::USER_VARIABLE, hide_env_values = true)]
-    user: Option<String>,
-    /// The client password, if one is set.
-    #[arg(long, env = keyval_client::password_variable(), hide_env_values = true)]
-    password: Option<String>,
-    #[command(flatten)]
-    tls: TlsArguments,
-    #[command(flatten)]
-    policy: Policy,
-    #[command(flatten)]
-    cache: CacheFlag,
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
+    #[command(flatten, next_help_heading = heading::WHAT)]
+    point: RestorePoint,
+    /// The id of the lost mesh, or its first digits, if the database or the backups for --before or --to have several.
+    #[arg(help_heading = heading::WHAT, long, value_name = "ID")]
+    mesh: Option<String>,
+    #[command(flatten, next_help_heading = heading::WHAT)]
+    selection: Selection,
+    #[command(flatten, next_help_heading = heading::WHAT)]
+    parts: Parts,
+    /// Undo FLUSHALL or FLUSHDB: write back the flushed keys and search indexes that the nodes still keep. Fails if a key exists
+    /// with another value, unless a flag says what to do with it.
+    #[arg(help_heading = heading::FLUSH, long, conflicts_with_all = ["target", "before", "to", "mesh", "users", "settings", "groups", "all"])]
+    flushed: bool,
+    #[command(flatten, next_help_heading = heading::FLUSH)]
+    flushes: FlushChoice,
+    #[command(flatten, next_help_heading = heading::FLUSH)]
+    precautions: Precautions,
+    #[command(flatten, next_help_heading = heading::HOW)]
+    policy: Policy,
+    #[command(flatten, next_help_heading = heading::HOW)]
+    cache: CacheFlag,
+    /// Client address of any node of the mesh to restore into, a Unix socket's path, or a redis://, rediss:// or unix:// URL.
+    #[arg(help_heading = heading::CONNECTION, long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", hide_env_values = true)]
+    at: String,
+    /// The user to log in as, instead of the default user.
+    #[arg(help_heading = heading::CONNECTION, long, env = keyval_client::USER_VARIABLE, hide_env_values = true)]
+    user: Option<String>,
+    /// The client password, if one is set.
+    #[arg(help_heading = heading::CONNECTION, long, env = keyval_client::password_variable(), hide_env_values = true)]
+    password: Option<String>,
+    #[command(flatten, next_help_heading = heading::CONNECTION)]
+    tls: TlsArguments,
 }
 
 /// `keyval restore`.

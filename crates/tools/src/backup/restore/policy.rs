@@ -35,7 +35,7 @@ pub struct Policy {
     #[arg(long, value_name = "FILE")]
     pub conflicts: Option<PathBuf>,
     /// Read the source, compare it with the mesh and report what would happen, but change nothing.
-    #[arg(long, conflicts_with = "save")]
+    #[arg(long, conflicts_with = "save", help_heading = None::<&str>)]
     pub dry_run: bool,
     /// Whether the source is the flushed keys.
     #[arg(skip)]
