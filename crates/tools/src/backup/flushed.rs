@@ -167,9 +167,8 @@ impl Flushed {
             let data = &mut self.layers[layer];
             data.include(usize::from(flush.range.0) + 1);
             if self.keepers[keeper].download(kept, data)? {
-                let origin = |(keeper, KeptFlush { worker, flush }): (usize, KeptFlush)| Origin {
-                    keeper,
-                    id: marks::digest(&[worker as u64, flush.id, flush.wall_ms]),
+                let origin = |(keeper, KeptFlush { worker, flush }): (usize, KeptFlush)| {
+                    Origin::new(keeper, marks::digest(&[worker as u64, flush.id, flush.wall_ms]))
                 };
                 self.pieces.push(Piece {
                     layer,

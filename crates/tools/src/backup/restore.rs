@@ -257,7 +257,9 @@ fn write_ranges(source: &mut Source, arguments: &Arguments, placer: &mut Placer<
         let keyspace = source.read(piece.as_ref().map_or(0, |piece| piece.layer), range)?;
         let origins = match piece {
             Some(piece) => piece.origins,
-            None => placer.marks.origins_of_snapshot(source.time_ms(), database, range, keyspace.len()),
+            None => {
+                placer.marks.origins_of_snapshot(source.time_ms(), placer.account.wanted_ms, database, range, &keyspace)
+            }
         };
         let on_chosen = |key: &[u8]| unmatched.note(database, key);
         placer.put_range(database, &keyspace, &origins, |key| selection.has_key(key), on_chosen)?;

@@ -53,6 +53,28 @@ fn a_second_run_from_a_backup_asks_whether_it_continues_the_first() {
 }
 
 #[test]
+fn a_second_run_for_the_same_time_repeats_no_work_although_it_reads_another_backup() {
+    let mesh = start(small(1));
+    let at = &mesh.nodes[0].client;
+    let client = &mut connect(at);
+    let target = mesh.folder().join("target");
+    let back_up = |name: &str| tool(at, &["ctl", "backup", target.join(name).to_str().unwrap()]).unwrap();
+    run(client, "SET {a}same 1\nSET {b}session 1");
+    back_up("older");
+    run(client, "SET {b}later 1");
+    let time_ms = back_up("newer")["cut_ms"].as_u64().unwrap() + 1;
+    let source = format!("{} --before {time_ms}", target.display());
+    run(client, "FLUSHALL");
+    assert_eq!(restore(&mesh, &source).succeeded().json["restored"], 3);
+
+    run(client, "DEL {a}same {b}session");
+    std::fs::remove_dir_all(target.join("newer")).unwrap();
+    let second = restore(&mesh, &format!("{source} --keep-existing --resume")).failed_with("--again");
+    assert_eq!([&second.json["restored_earlier"], &second.json["uncertain"]], [1, 1]);
+    assert_eq!(ask(client, "KEYS *"), "{b}later");
+}
+
+#[test]
 fn the_run_after_a_killed_one_writes_no_key_that_it_cannot_account_for() {
     let mesh = start(small(1));
     let at = &mesh.nodes[0].client;

@@ -11,6 +11,9 @@
 //!   is not marked as restored may have been written or not.
 //! - A part lists either the restored keys or the exceptions, whichever are fewer. So the usual
 //!   restore takes three marks for a thousand keys.
+//! - Two runs that ask for the same time may read different sources, as when a backup has been
+//!   deleted meanwhile. If a range has the same contents in both, the earlier marks apply.
+//!   Otherwise its keys may have been written or not.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -52,6 +55,8 @@ enum Kind {
     KeyPartlyMerged,
     /// The mesh has lost keys during a run, so a restored one may be missing through no client's doing.
     RangeLost,
+    /// A run that was asked for a time has begun to write the range.
+    RangeBegun,
 }
 
 /// Identifies a range of a source to one node.
@@ -60,9 +65,15 @@ pub struct Origin {
     /// The position of the node among the keepers.
     pub keeper: usize,
     pub id: u64,
+    /// Identifies the range at the time that was asked for, whatever its contents.
+    request: Option<u64>,
 }
 
 impl Origin {
+    pub fn new(keeper: usize, id: u64) -> Self {
+        Self { keeper, id, request: None }
+    }
+
     fn mark(self, kind: Kind, subject: u64) -> u64 {
         digest(&[self.id, kind as u64, subject])
     }
@@ -105,6 +116,12 @@ impl Node {
     fn has_restored(&self, origin: Origin, part: u64, name: u64) -> bool {
         self.has(origin, Kind::KeyRestored, name)
             || self.has(origin, Kind::PartRestored, part) && !self.has(origin, Kind::KeyExcepted, name)
+    }
+
+    /// Whether a run that was asked for the same time has found other contents in the range.
+    fn has_begun_other_contents(&self, origin: Origin) -> bool {
+        let Some(request) = origin.request else { return false };
+        self.count(Origin::new(origin.keeper, request), Kind::RangeBegun, 0) > self.count(origin, Kind::RangeBegun, 0)
     }
 
     fn add(&mut self, origin: Origin, kind: Kind, subject: u64) {
@@ -171,12 +188,27 @@ impl Marks {
         Self { nodes, flushes, parts: BTreeMap::new(), last_part: 0, begun: HashSet::new(), warnings }
     }
 
-    /// Identifies a range with this many keys in a backup, a cut or an archive. A flush of its
-    /// database makes the work of earlier runs void, and so changes the id.
-    pub fn origins_of_snapshot(&self, data_ms: u64, database: Database, range: RangeId, keys: usize) -> Vec<Origin> {
+    /// Identifies a range in a backup, a cut or an archive, by the time of its data and by the time
+    /// that was asked for. A flush of its database makes the work of earlier runs void, and so
+    /// changes the ids.
+    pub fn origins_of_snapshot(
+        &self,
+        data_ms: u64,
+        wanted_ms: Option<u64>,
+        database: Database,
+        range: RangeId,
+        keyspace: &Keyspace,
+    ) -> Vec<Origin> {
         let flushes = self.flushes.get(&database).copied().unwrap_or(0);
-        let id = digest(&[data_ms, range.0.into(), keys as u64, flushes]);
-        (0..self.nodes.len()).map(|keeper| Origin { keeper, id }).collect()
+        let keepers = 0..self.nodes.len();
+        let id = digest(&[data_ms, range.0.into(), keyspace.len() as u64, flushes]);
+        let mut origins: Vec<Origin> = keepers.clone().map(|keeper| Origin::new(keeper, id)).collect();
+        if let Some(wanted_ms) = wanted_ms {
+            let request = digest(&[wanted_ms, range.0.into(), flushes]);
+            let id = digest(&[request, keyspace.digest()]);
+            origins.extend(keepers.map(|keeper| Origin { keeper, id, request: Some(request) }));
+        }
+        origins
     }
 
     /// Makes this the part of the following keys.
@@ -218,7 +250,8 @@ impl Marks {
             Earlier::PartlyMerged
         } else {
             let is_untold = !part.origins.is_empty() && !any(&|node, _| node.earlier.is_some());
-            return if is_untold || any(&is_interrupted) { Earlier::Unknown } else { Earlier::Nothing };
+            let is_in_doubt = is_untold || any(&is_interrupted) || any(&Node::has_begun_other_contents);
+            return if is_in_doubt { Earlier::Unknown } else { Earlier::Nothing };
         };
         if any(&|node, origin| node.has(origin, Kind::RangeLost, 0)) { Earlier::Unknown } else { known }
     }
@@ -243,8 +276,13 @@ impl Marks {
         for part in self.parts.values_mut().filter(|part| part.is_needed && !part.is_begun) {
             part.is_begun = true;
             for origin in &part.origins {
-                self.nodes[origin.keeper].add(*origin, Kind::PartBegun, part.number);
-                self.begun.insert((origin.keeper, origin.id));
+                let node = &mut self.nodes[origin.keeper];
+                let is_first_part = self.begun.insert((origin.keeper, origin.id));
+                if is_first_part && let Some(request) = origin.request {
+                    node.add(Origin::new(origin.keeper, request), Kind::RangeBegun, 0);
+                    node.add(*origin, Kind::RangeBegun, 0);
+                }
+                node.add(*origin, Kind::PartBegun, part.number);
             }
         }
         self.send();
@@ -262,7 +300,7 @@ impl Marks {
     /// Withdraws the claim that the keys of this run and earlier ones have reached the clients.
     pub fn add_loss(&mut self) {
         for (keeper, id) in std::mem::take(&mut self.begun) {
-            self.nodes[keeper].add(Origin { keeper, id }, Kind::RangeLost, 0);
+            self.nodes[keeper].add(Origin::new(keeper, id), Kind::RangeLost, 0);
         }
         self.send();
     }
