@@ -276,7 +276,11 @@ impl Replication {
         if predecessor.transfer.blocks_forwards() || !same || self.old_copy.is_some() {
             // An empty `Forward` asks for this replica's position, and is answered at once. A gap is reported only if no `Hello` is
             // in flight.
-            if !predecessor.transfer.is_incomplete() && (writes.is_empty() || predecessor.is_synced) {
+            if predecessor.transfer.is_incomplete() {
+                if writes.is_empty() {
+                    predecessor.transfer.note_probe(ctx.instant());
+                }
+            } else if writes.is_empty() || predecessor.is_synced {
                 self.send_hello(ctx);
             }
             return;

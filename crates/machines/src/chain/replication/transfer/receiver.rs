@@ -20,6 +20,9 @@ pub(in crate::chain::replication) struct TransferReceiver {
     next_part: Option<u32>,
     /// While the copy is incomplete: since when this replica has been waiting for its next message.
     waiting_since: Option<Instant>,
+    /// When the sender has probed this replica, if no message of the incomplete copy has arrived since. A sender probes
+    /// after a reconnect, which ends its copy, and which this node may not have noticed.
+    probed_at: Option<Instant>,
     /// Whether this replica has abandoned a copy and has not told the sender yet, which would otherwise wait for ever.
     is_abandoned: bool,
     /// A large value that is arriving in pieces.
@@ -97,7 +100,15 @@ impl TransferReceiver {
 
     /// When an incomplete copy counts as stalled. None while the sender is waiting for this replica's confirmation.
     pub fn stall_deadline(&self, timing: &Timing) -> Option<Instant> {
-        self.waiting_since.filter(|_| self.unconfirmed.is_none()).map(|since| since + stall_timeout(timing))
+        let since = self.waiting_since.filter(|_| self.unconfirmed.is_none())?;
+        // The probe at the start of an epoch may overtake messages of the copy, so it proves nothing at once.
+        let after_probe = self.probed_at.map(|probed_at| probed_at + timing.failure_timeout * 2);
+        Some(after_probe.unwrap_or(since + stall_timeout(timing)))
+    }
+
+    /// Records a probe that arrives during an incomplete copy.
+    pub fn note_probe(&mut self, now: Instant) {
+        self.probed_at.get_or_insert(now);
     }
 
     /// Abandons the current transfer. Returns whether it leaves an incomplete copy.
@@ -105,6 +116,7 @@ impl TransferReceiver {
         self.is_abandoned |= self.next_part.take().is_some();
         self.partial_value = None;
         self.rewind = None;
+        self.probed_at = None;
         self.waiting_since.take().is_some()
     }
 
@@ -120,6 +132,7 @@ impl TransferReceiver {
         self.next_part = Some(part + 1);
         let is_incomplete = !complete && (part == 0 || self.waiting_since.is_some());
         self.waiting_since = is_incomplete.then_some(now);
+        self.probed_at = None;
         true
     }
 
