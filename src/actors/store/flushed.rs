@@ -47,7 +47,7 @@ fn memory_limit(node: &Node) -> u64 {
 }
 
 impl Worker {
-    /// Gives up the flushed keys that are too old, or whose memory other keys need. Called at each health check.
+    /// Gives up the flushed keys that are too old, or whose memory other keys need. Called at each health check and dictionary.
     pub fn trim_flushed(&self) {
         let node = &self.node;
         let own = node.stats[self.number].flushed_bytes.load(Ordering::Relaxed);

@@ -497,6 +497,8 @@ impl Machine for Shared {
             let limits = self.0.node.settings.limits_in(&adoption.published.dictionary);
             limits.apply_to_store(&mut self.0.store());
             self.0.pipelines.borrow_mut().set_park(limits.park);
+            // The dictionary decides for how long flushed keys are kept, and a flush may precede the next health check.
+            self.0.trim_flushed();
         }
         self.0.store().step(now, input, effects);
     }
