@@ -27,7 +27,7 @@ exec "$@"
 END
 cat >/run/bin/systemctl <<'END'
 #!/bin/sh
-[ "$1" = restart ] || exit 0
+[ "$*" = "enable --now keyval" ] || exit 1
 cd /var/lib/keyval
 setpriv --reuid keyval --regid keyval --clear-groups keyval node --config /etc/keyval/keyval.toml </dev/null >>/var/log 2>&1 &
 END

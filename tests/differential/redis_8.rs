@@ -55,7 +55,8 @@ fn blocked_claims<S: Read + Write>([waiter, other]: [&mut Connection<S>; 2], pre
 #[test]
 fn a_blocked_claim_ends_as_in_redis() {
     let Some(mut redis) = Valkey::start_redis() else { return };
-    let (mesh, mut other) = (Mesh::start_with(NODES, "always"), redis.connect());
+    let mesh = Mesh::start_with(NODES, "always");
+    let mut other = redis.connect();
     let without_idle_time = Rules::parse("mask:0.1.0.2").expect("a rule");
     for prefix in [ONE_RANGE, ALL_RANGES] {
         let theirs = blocked_claims([&mut redis.connection, &mut other], prefix);

@@ -28,7 +28,7 @@ struct Login {
     password: String,
 }
 
-/// Waits until nothing is amiss, and returns a summary.
+/// Waits until every host is healthy, and returns a summary.
 pub(super) fn run(directory: &Directory, wait: Duration) -> Result<String, String> {
     let mut nodes = Vec::new();
     for host in directory.hosts()? {
@@ -57,7 +57,7 @@ fn login(directory: &Directory) -> Result<Login, String> {
     Ok(Login { tls, user, password })
 }
 
-/// A summary of the mesh, or everything that is amiss.
+/// A summary of the mesh, or the problems of its hosts.
 fn examine(nodes: &[Node], login: &Login) -> Result<String, String> {
     let mut faults = Vec::new();
     let mut statuses = Vec::new();

@@ -33,5 +33,5 @@ fi
 
 cd /
 runuser -u keyval -- "$(command -v keyval)" node --config $target/keyval.toml --check >/dev/null
-systemctl enable keyval
-systemctl restart keyval
+# A node that runs already is not restarted, because nodes must restart one at a time.
+systemctl enable --now keyval
