@@ -58,7 +58,8 @@ pub fn is_likely_to_expose(bug: Bug, seed: u64, options: &Options) -> bool {
         WriteTorn => has_shards && plan.spans_ranges,
 
         SearchSkipsIntents | DeletionNotIndexed | CopyNotIndexed | SearchSkipsBackfill => can_search,
-        LinksUnjudged | CommanderStays | HealthByCauses => plan.has_sick_nodes,
+        LinksUnjudged | CommanderStays => plan.has_sick_nodes,
+        HealthByCauses => plan.has_sick_nodes && plan.has_distant_node,
         SearchRepeatsMoved => can_search && plan.has_groups,
     }
 }

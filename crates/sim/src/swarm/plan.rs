@@ -146,6 +146,9 @@ pub(super) struct Plan {
     pub(super) has_partial_faults: bool,
     /// Whether the run begins with an episode that checks progress during such faults.
     pub(super) has_sick_nodes: bool,
+    /// Whether that episode delays all messages of its node beyond a lease. Heartbeats still
+    /// arrive then, so only the node's failing commands show that it is sick.
+    pub(super) has_distant_node: bool,
 }
 
 impl Plan {
@@ -178,6 +181,7 @@ impl Plan {
             // The older release lacks the guards, and a full node refuses writes. Half of the runs
             // still meet their first faults while the mesh forms.
             has_sick_nodes: has_clients && !upgrades && has_room && !one_in(4, seed ^ 0x51C),
+            has_distant_node: one_in(5, seed ^ 0xD157),
             focus: None,
             race: None,
             database,

@@ -124,14 +124,20 @@ impl Nemesis {
 }
 
 /// Makes one node of a balanced mesh sick for a while, checks the rules meanwhile, and heals it.
-pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis) {
+pub(super) fn run_episode(world: &mut World, nemesis: &mut Nemesis, is_distant: bool) {
     if !recovery::await_settled(world, nemesis) {
         return;
     }
     let Some((victim, others)) = draw_victim(world, &mut nemesis.random) else { return };
     let timeout = timeout(world);
     let end = world.now() + timeout * EPISODE_TIMEOUTS;
-    if nemesis.random.gen_ratio(1, 5) {
+    if is_distant {
+        for other in world.hosts().filter(|host| *host != victim).collect::<Vec<_>>() {
+            let delay = between(&mut nemesis.random, (timeout / 2, timeout * 2));
+            world.slow_down(victim, other, delay);
+            world.slow_down(other, victim, delay);
+        }
+    } else if nemesis.random.gen_ratio(1, 5) {
         let (stall, pause) = draw_stall(world, &mut nemesis.random);
         let mut at = world.now();
         while at + stall < end {
