@@ -40,6 +40,12 @@ fn data_types_are_measured_and_a_missing_peer_gets_an_install_hint() {
 }
 
 #[test]
+fn everyday_work_is_measured() {
+    let text = measure("breadth", "XREADGROUP");
+    assert_has(&text, &["## Everyday work", "| streams: XADD, XREADGROUP and XACK |"]);
+}
+
+#[test]
 fn the_resident_memory_of_a_copy_is_measured() {
     assert_has(&measure("resident", ""), &["## Memory of one copy", "on average, 80 % deleted at random |"]);
 }

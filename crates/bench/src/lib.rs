@@ -6,6 +6,7 @@
 //! Servers and client are pinned to different cores (`machine`), and every started process exits with this one (`servers`).
 
 mod archive;
+mod breadth;
 mod cluster;
 mod cluster_port;
 mod compare;
@@ -93,10 +94,11 @@ struct RunArguments {
     /// Run only cases whose title contains one of these texts, such as "GET pipeline=16".
     #[arg(long, value_name = "TEXT,...")]
     filter: Option<String>,
-    /// Rounds per server and case. Defaults to 5, or to 3 if cross-range, layouts, ordering or queues is the only part.
+    /// Rounds per server and case. Defaults to 5, or to 3 if breadth, cross-range, layouts, ordering or queues is the only part.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rounds: Option<u16>,
-    /// Length of a timed round. Defaults to 2, or to 1 if cross-range, layouts, ordering or queues is the only part.
+    /// Length of a timed round. Defaults to 2, or to 1 if cross-range, layouts, ordering or queues is the only part,
+    /// and to 0.3 if breadth is.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     seconds: Option<f64>,
     /// Compare with this other keyval binary instead of Valkey and Redis, also by user-space instructions if perf can count them.
@@ -116,6 +118,8 @@ enum RunPart {
     Cluster,
     /// The common commands of every data type, a transaction and a script, on one node.
     Types,
+    /// Everyday work of many kinds on a packed mesh, against Valkey with a replica.
+    Breadth,
     /// BullMQ, Sidekiq, Celery and RQ on database 0 of three nodes, against Valkey with a replica. Needs a checkout of keyval.
     Queues,
     /// One node against Redis and Valkey.
@@ -216,6 +220,7 @@ impl RunPart {
             Self::Headline => headline::run(stage, results),
             Self::Cluster => cluster_port::run(stage, results),
             Self::Types => data_types::run(stage, results),
+            Self::Breadth => breadth::run(stage, results),
             Self::Queues => queues::run(stage, results),
             Self::Compare => compare::run(stage, results),
             Self::Echo => compare::echo(stage, results),

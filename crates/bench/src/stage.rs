@@ -33,6 +33,7 @@ impl Stage {
         let (rounds, seconds) = match arguments.parts[..] {
             _ if arguments.quick => (3, 0.1),
             [RunPart::CrossRange | RunPart::Layouts | RunPart::Ordering | RunPart::Queues] => (3, 1.0),
+            [RunPart::Breadth] => (3, 0.3),
             _ => (5, 2.0),
         };
         let baseline = arguments.baseline.as_deref().map(|path| check_baseline(path, &arguments.parts)).transpose()?;
@@ -124,6 +125,7 @@ fn check_baseline(path: &Path, parts: &[RunPart]) -> Result<PathBuf, String> {
             RunPart::Headline
                 | RunPart::Cluster
                 | RunPart::Types
+                | RunPart::Breadth
                 | RunPart::Queues
                 | RunPart::Compare
                 | RunPart::Search
@@ -131,7 +133,7 @@ fn check_baseline(path: &Path, parts: &[RunPart]) -> Result<PathBuf, String> {
     };
     if parts.is_empty() || !parts.iter().all(is_supported) {
         return Err(
-            "--baseline works with the parts headline, cluster, types, queues, compare and search; name some of them"
+            "--baseline works with the parts headline, cluster, types, breadth, queues, compare and search; name some of them"
                 .to_owned(),
         );
     }

@@ -2,6 +2,7 @@
 //!
 //! Only the text between two marks of a page is replaced.
 
+mod breadth;
 mod comparison;
 mod cross_range;
 mod failover;
@@ -102,6 +103,7 @@ fn sections(runs: &[Results]) -> Vec<Section> {
         Section::text(comparison::latency_and_loading(runs)),
         Section::text(shortfalls(runs)),
         comparison::data_types(newest_with(runs, data_types::PART)),
+        Section::text(breadth::section(runs)),
         Section::text(queues::section(runs)),
         Section::text(cross_range::section(runs)),
         Section::text(ordering::section(runs)),
