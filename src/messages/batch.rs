@@ -27,8 +27,7 @@ pub struct CommandBatch {
     pub database: u8,
     /// Whether the replies are encoded in RESP3 rather than RESP2.
     pub is_resp3: bool,
-    /// Whether keyspace hits and misses are counted by the forwarding node instead of the head. Only a node of 0.4.0
-    /// sets it, and a later head ignores it.
+    /// Always false. A head of 0.5.0 requires the field.
     pub counts_lookups: bool,
     /// The commands as the client sent them: complete RESP arrays, concatenated.
     pub commands: Bytes,

@@ -231,7 +231,8 @@ pub enum Change {
     PutCollection(Bytes, Value),
     /// Sets an element of a large collection. Feature level 4.
     PutElement(Bytes, Value),
-    /// Deletes an element of a large collection. Feature level 4.
+    /// Deletes an element of a large collection. Feature level 4. From level 12 on, the prefix that
+    /// the keys of a collection's elements share deletes them all.
     DeleteElement(Bytes),
 }
 

@@ -8,6 +8,7 @@ pub mod batch;
 pub mod chain;
 pub mod changes;
 pub mod client;
+pub mod collections;
 pub mod config;
 #[doc(hidden)]
 pub mod cross_range;

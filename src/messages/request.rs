@@ -37,6 +37,10 @@ pub struct RangeRequest {
     /// the form of one for a coordinator.
     #[serde(default, skip_serializing_if = "is_default")]
     pub spans_shard: bool,
+    /// For a request on all keys: the number of ranges after `range` that it covers too. They are in
+    /// the same shard. Any but zero needs feature level 12.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub following: u16,
 }
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -51,7 +55,18 @@ impl RangeRequest {
 
     /// A request that belongs to no session yet.
     pub fn new(range: RangeId, operation: RangeOperation, words: CommandArgs, write: bool) -> Self {
-        Self { range, words, write, session: 0, id: None, groups: 0, is_no_touch: false, operation, spans_shard: false }
+        Self {
+            range,
+            words,
+            write,
+            session: 0,
+            id: None,
+            groups: 0,
+            is_no_touch: false,
+            operation,
+            spans_shard: false,
+            following: 0,
+        }
     }
 
     /// A request whose operation runs no command.

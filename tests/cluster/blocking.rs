@@ -100,6 +100,22 @@ fn clients_of_all_nodes_are_served_in_the_order_of_their_arrival() {
 }
 
 #[test]
+fn a_pop_from_a_backlog_keeps_its_place_in_a_pipeline_and_behind_waiting_clients() {
+    let mesh = settled(Plan::of(3, 2).with_spread("never"));
+    for node in 0..3 {
+        let mut client = connect(&mesh.nodes[node].client);
+        send(&mut client, "RPUSH low 1 2 3;BLPOP high low 0;LLEN low;BLMOVE low high LEFT LEFT 0;BLPOP high low 0");
+        send(&mut client, "BLPOP high low 0;BLPOP high low 0.01");
+        assert_eq!([(); 7].map(|()| receive(&mut client)), ["3", "low 1", "2", "2", "high 2", "low 3", "nil"]);
+
+        let mut first = block_new(&mesh, (node + 1) % 3, "BLPOP high low 0");
+        send(&mut client, "RPUSH low job;BLPOP high low 0.05");
+        assert_eq!([receive(&mut client), receive(&mut client), receive(&mut first)], ["1", "nil", "low job"]);
+        until_blocked(&mesh, (node + 1) % 3, 0);
+    }
+}
+
+#[test]
 fn a_client_that_has_gone_takes_nothing() {
     let mesh = settled(Plan::of(3, 2));
     for node in 0..3 {

@@ -171,24 +171,30 @@ fn a_tombstone_and_the_log_of_a_bloom_filter_open_from_a_data_directory_and_a_ba
 }
 
 /// `tests/fixtures/generate-field-expiry.sh` made the fixture.
-#[test]
-fn a_packed_hash_with_expiries_opens_from_a_data_directory_a_backup_of_format_5_and_a_log_of_format_3() {
+fn assert_has_field_expiries(fixture: &str, further_checks: &[(&str, &str)]) {
     let mut mesh = Mesh::without_nodes(pinned::plan(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind"));
-    unpack("field-expiry-12", mesh.folder());
+    unpack(fixture, mesh.folder());
     mesh.add(0);
     mesh.until_well(0, 1, TIMEOUT);
     let mut client = connect(&mesh.nodes[0].client, 0);
-    let check_and_flush = [
-        ("HGETALL user", "[name Ada code 42]"),
-        ("HPEXPIRETIME user FIELDS 2 name code", "[-1 4102444800000]"),
-        ("FLUSHALL", "OK"),
-    ];
+    let hash = [("HGETALL user", "[name Ada code 42]"), ("HPEXPIRETIME user FIELDS 2 name code", "[-1 4102444800000]")];
+    let check_and_flush = [&hash, further_checks, &[("FLUSHALL", "OK")]].concat();
     expect(&mut client, &check_and_flush);
     for (source, options) in [("backup", &[][..]), ("target", &["--to", "latest"])] {
         let source = mesh.folder().join(source);
         keyval(&[&["restore", source.to_str().expect("text"), "--at", &mesh.nodes[0].client], options].concat());
         expect(&mut client, &check_and_flush);
     }
+}
+
+#[test]
+fn a_packed_hash_with_expiries_opens_from_a_data_directory_a_backup_of_format_5_and_a_log_of_format_3() {
+    assert_has_field_expiries("field-expiry-12", &[]);
+}
+
+#[test]
+fn a_dropped_collection_stays_gone_in_an_archive_of_format_7_and_in_a_log() {
+    assert_has_field_expiries("archive-7", &[("DBSIZE", "2"), ("SCARD copy", "2000"), ("SISMEMBER copy 2000", "1")]);
 }
 
 /// Starts a node on a fixture of `tests/fixtures/generate-state.sh`, and checks the state that all of them have.

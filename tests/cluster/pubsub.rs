@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, until};
-use crate::pinned::{ask, connect, plan, start};
+use crate::pinned::{ask, connect, plan, show, start};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -60,6 +60,29 @@ fn a_confirmed_subscription_is_known_everywhere_and_a_message_follows_its_write(
         assert_eq!(ask(&mut reader, "GET k"), round.to_string());
         (0..4).for_each(|_| assert!(!matches!(publisher.reply(), Err(_) | Ok(Reply::Error(_)))));
     }
+}
+
+#[test]
+fn pipelined_subscriptions_are_confirmed_in_order_and_known_everywhere() {
+    let mesh = start(plan(2, 2));
+    let mut subscriber = connect(&mesh.nodes[0].client, 0);
+    let exchanges = [
+        ("SUBSCRIBE a b", &["[subscribe a 1]", "[subscribe b 2]"][..]),
+        ("UNSUBSCRIBE a", &["[unsubscribe a 1]"]),
+        ("PSUBSCRIBE c*", &["[psubscribe c* 2]"]),
+        ("PING", &["[pong ]"]),
+        ("UNSUBSCRIBE b", &["[unsubscribe b 1]"]),
+        ("PUNSUBSCRIBE", &["[punsubscribe c* 0]"]),
+        ("PING", &["PONG"]),
+    ];
+    let lines = (0..100).flat_map(|_| exchanges.map(|(line, _)| line)).chain(["SUBSCRIBE a"]);
+    subscriber.send_lines(&lines.map(String::from).collect::<Vec<_>>()).expect("the node reads");
+    for expected in (0..100).flat_map(|_| exchanges).flat_map(|(_, replies)| replies).chain(&["[subscribe a 1]"]) {
+        assert_eq!(show(subscriber.reply().expect("a reply")), *expected);
+    }
+    let mut publisher = connect(&mesh.nodes[1].client, 0);
+    ["PUBLISH b lost", "PUBLISH c lost", "PUBLISH a kept"].iter().for_each(|line| drop(ask(&mut publisher, line)));
+    assert_eq!(next_payload(&mut subscriber), "kept");
 }
 
 #[test]

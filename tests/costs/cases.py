@@ -42,6 +42,17 @@ def three_keys(random, turn):
     return [evalsha(THREE_KEYS_SCRIPT, keys)]
 
 
+def numbers(first, count):
+    return range(first, first + count)
+
+
+# What the workloads read, besides the strings.
+COLLECTIONS = [
+    *(["RPUSH", "backlog", *numbers(first, 500)] for first in range(0, 1000, 500)),
+    *(["SADD", "members", *(f"member:{number}" for number in numbers(first, 500))] for first in range(0, 3000, 500)),
+    *(["PFADD", f"day:{first // 2500}", *numbers(first, 500)] for first in range(0, 5000, 500)),
+]
+
 # The commands that a client sends together, from a seeded generator and a number that is new each time.
 WORKLOADS = {
     "SET": lambda random, _: [["SET", key(random.randrange(KEYS)), VALUE]],
@@ -51,6 +62,14 @@ WORKLOADS = {
     "script": three_keys,
     "job": lambda *_: [evalsha(JOB_SCRIPT, ["q:id", "q:job:", "q:wait", "q:events", "q:done"], VALUE)],
     "MULTI": lambda *_: [["MULTI"], ["SADD", "queues", "default"], ["LPUSH", "queue:default", VALUE], ["EXEC"]],
+    "DBSIZE": lambda *_: [["DBSIZE"]],
+    "SCAN": lambda *_: [["SCAN", 0, "COUNT", 100]],
+    "BRPOP": lambda *_: [["BRPOP", "urgent", "backlog", 0]],
+    "GET-SET": lambda random, turn: [["GET", key(turn)], ["SET", key(random.randrange(KEYS)), VALUE]],
+    "STORE-DEL": lambda *_: [["SUNIONSTORE", "union", "members"], ["DEL", "union"]],
+    "COPY": lambda *_: [["COPY", "members", "copy", "REPLACE"]],
+    "PFCOUNT": lambda *_: [["PFCOUNT", "day:0"]],
+    "PFMERGE": lambda *_: [["PFMERGE", "week", "day:0", "day:1"]],
 }
 
 
@@ -86,6 +105,10 @@ def saturated(workload, rounds=10, is_forwarded=False):
     return Load(workload, clients=50, rounds=rounds, is_forwarded=is_forwarded)
 
 
+def large(workload):
+    return Load(workload, clients=2, rounds=3)
+
+
 LIMITS = {
     Layout(is_spread=False, workers=1): {
         lone("MULTI"): 1.3,
@@ -94,6 +117,14 @@ LIMITS = {
         lone("SET"): 1.25,
         saturated("SET", is_forwarded=True): 1.2,
         saturated("job", rounds=4): 0.75,
+        lone("DBSIZE"): 9,
+        lone("SCAN"): 9,
+        saturated("BRPOP", rounds=4): 9,
+        saturated("GET-SET", rounds=4): 9,
+        saturated("PFCOUNT", rounds=4): 9,
+        lone("PFMERGE"): 9,
+        large("STORE-DEL"): 9,
+        large("COPY"): 9,
     },
     Layout(is_spread=False, workers=7): {
         lone("GET"): 1.2,

@@ -3,7 +3,7 @@
 import itertools
 from random import Random
 
-from cases import KEYS, SCRIPTS, VALUE, WORKLOADS, key
+from cases import COLLECTIONS, KEYS, SCRIPTS, VALUE, WORKLOADS, key
 from client import Client, Failure, expect_success
 
 CONNECTIONS = 50
@@ -42,6 +42,7 @@ class LoadGenerator:
         shares = [range(first, KEYS, CONNECTIONS) for first in range(CONNECTIONS)]
         pipelines = [[["SET", key(number), VALUE] for number in share] for share in shares]
         expect_success(self.world.exchange(clients, pipelines), "SET")
+        expect_success(self.world.exchange(clients[:1], [COLLECTIONS]), "filling the collections")
         for client in clients:
             client.socket.close()
 

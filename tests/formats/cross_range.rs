@@ -218,7 +218,11 @@ fn batches_keep_their_bytes() {
         [RangeId(3), RangeId(15)]
     );
     let read = recorded("snapshot", &|item| {
-        Snapshot::put_header(5, ReadOptions { is_first: true, is_no_touch: false, waits: true }, item);
+        Snapshot::put_header(
+            5,
+            ReadOptions { is_first: true, is_no_touch: false, waits: true, leaves_lookups: false },
+            item,
+        );
         divided(&["MGET", "a", "b"], true).put_shares(0, item);
     });
     assert!(Snapshot::parse(&read).is_some_and(|read| read.options.waits && !read.options.is_no_touch));

@@ -24,12 +24,6 @@ pub fn frame(message: &NodeMessage) -> Vec<u8> {
     buffer.to_vec()
 }
 
-fn legacy_frame(message: &NodeMessage) -> Vec<u8> {
-    let mut buffer = BytesMut::new();
-    keyval_wire::frame::push_message(&legacy::encode(message.clone()), &mut buffer).expect("the frame fits");
-    buffer.to_vec()
-}
-
 pub fn read(bytes: &[u8], expected: &NodeMessage) -> NodeMessage {
     let lane = expected.lane();
     let body = Frames::of(lane).next(&mut bytes.into()).expect("a valid frame").expect("a whole frame");
@@ -39,7 +33,7 @@ pub fn read(bytes: &[u8], expected: &NodeMessage) -> NodeMessage {
 /// The hand-written encodings must agree with the general codec, and each message must also survive its form at level 9.
 fn check_frames(file: &'static str, cases: Cases<NodeMessage>) {
     let encode = |message: &NodeMessage| {
-        assert_eq!(&read(&legacy_frame(message), message), message);
+        assert_eq!(legacy::decode(legacy::encode(message.clone())).as_ref(), Some(message));
         let bytes = frame(message);
         assert!(bytes.ends_with(&codec::encode(message)), "{message:?}");
         bytes

@@ -22,7 +22,7 @@ from release import Failure, Release, check, get, is_ready, run, until
 from resp import ReplyError
 
 CHART = Path("docker/kubernetes/chart")
-RELEASED_CHART = Path("tests/fixtures/chart-0.4.0.tar.gz")
+RELEASED_CHART = Path("tests/fixtures/chart-0.5.0.tar.gz")
 
 VALUES = {
     "image": {"repository": images.REPOSITORY, "tag": "new"},
@@ -287,11 +287,9 @@ def upgrade_from_release() -> None:
     """Follows docs/kubernetes.md."""
     values = VALUES | {"image": {"repository": images.REPOSITORY, "tag": "released"}}
     release = install("keyval-old", RELEASED_CHART, values)
-    with under_load(release, "upgrade from 0.4.0"):
+    with under_load(release, "upgrade from 0.5.0"):
         old_pods = release.uids()
-        ctl(release, "config", "set", "failure_timeout", "2s")
-        ctl(release, "config", "set", "replication.repair_after", "1m")
-        upgrade(release, "image.tag=new,terminationGracePeriodSeconds=3600")
+        upgrade(release, "image.tag=new")
         release.settle(3, old_pods)
 
         def has_new_level() -> bool:
@@ -299,8 +297,6 @@ def upgrade_from_release() -> None:
             return level["committed"] == level["supported"]
 
         until("the feature level has risen", has_new_level)
-        ctl(release, "config", "set", "failure_timeout", "500ms")
-        ctl(release, "config", "set", "replication.repair_after", "15s")
     run("helm", "uninstall", release.name)
 
 

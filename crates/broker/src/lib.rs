@@ -177,6 +177,26 @@ impl Broker {
         (topic, names): (Topic, &[Bytes]),
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reply> {
+        self.add_subscriptions(client, (topic, names), effects)?;
+        self.send_subscriptions(now, effects);
+        Ok(())
+    }
+
+    /// Tells the peers of all changes to the subscriptions so far, in one message.
+    pub fn send_subscriptions(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        self.peers.send_changes(now, Vec::new(), effects);
+    }
+
+    /// Like [`Broker::subscribe`], but the caller must then call [`Broker::send_subscriptions`].
+    ///
+    /// # Errors
+    /// As [`Broker::subscribe`].
+    pub fn add_subscriptions(
+        &mut self,
+        client: u64,
+        (topic, names): (Topic, &[Bytes]),
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Reply> {
         self.check_limits(topic, names)?;
         let mut changed = Vec::new();
         for name in names {
@@ -190,7 +210,7 @@ impl Broker {
             }
             self.acknowledge(client, topic, true, Some(name), effects);
         }
-        self.peers.send_changes(now, changed, effects);
+        self.peers.add_changes(changed);
         Ok(())
     }
 
@@ -202,6 +222,12 @@ impl Broker {
         (topic, names): (Topic, &[Bytes]),
         effects: &mut Vec<Effect>,
     ) {
+        self.remove_subscriptions(client, (topic, names), effects);
+        self.send_subscriptions(now, effects);
+    }
+
+    /// Like [`Broker::unsubscribe`], but the caller must then call [`Broker::send_subscriptions`].
+    pub fn remove_subscriptions(&mut self, client: u64, (topic, names): (Topic, &[Bytes]), effects: &mut Vec<Effect>) {
         let names = if names.is_empty() { self.names_of(client, topic) } else { names.to_vec() };
         if names.is_empty() {
             self.acknowledge(client, topic, false, None, effects);
@@ -211,7 +237,7 @@ impl Broker {
             changed.extend(self.remove(client, topic, &name));
             self.acknowledge(client, topic, false, Some(name), effects);
         }
-        self.peers.send_changes(now, changed, effects);
+        self.peers.add_changes(changed);
     }
 
     /// Ends a client's subscriptions to these topics without replies.

@@ -54,6 +54,8 @@ pub(super) struct Peers {
     known: BTreeMap<NodeId, (Incarnation, u64)>,
     /// The peers that are up but whose subscriptions are unknown, and since when.
     unknown: BTreeMap<NodeId, Instant>,
+    /// The changes to this node's subscriptions that wait for more.
+    unsent: Vec<Interest>,
 }
 
 impl Peers {
@@ -66,7 +68,14 @@ impl Peers {
         self.links.iter().filter(|(peer, link)| link.sent > 0 && self.mesh.up.contains(*peer)).map(|(peer, _)| *peer)
     }
 
+    pub fn add_changes(&mut self, interests: Vec<Interest>) {
+        self.unsent.extend(interests);
+    }
+
+    /// Sends these changes, after those that have waited.
     pub fn send_changes(&mut self, now: Instant, interests: Vec<Interest>, effects: &mut Vec<Effect>) {
+        self.add_changes(interests);
+        let interests = std::mem::take(&mut self.unsent);
         if interests.is_empty() {
             return;
         }

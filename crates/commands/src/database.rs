@@ -22,6 +22,7 @@ use super::fan_out::Reach;
 use super::key_walk::KeyWalk;
 use super::own_slots::OwnSlots;
 use super::plan::{Plan, one, plan, plan_by, scan};
+use super::runs::Runs;
 use super::slot_walk::{SlotWalk, Task};
 use super::spec::{Route, Spec, Work};
 use super::view::{ConnectionState, View};
@@ -81,6 +82,35 @@ pub struct Planner<'a> {
     pub table: Option<&'a GroupTable>,
 }
 
+/// All that the plan of a command on all keys depends on.
+#[derive(Clone, Copy, Debug)]
+pub struct Planning<'a> {
+    /// Knows the ranges.
+    pub planner: Planner<'a>,
+    /// Which of them the command covers.
+    pub reach: Reach<'a>,
+    /// Which of them share a request.
+    pub runs: Runs<'a>,
+}
+
+impl Planning<'_> {
+    /// Plans a command.
+    ///
+    /// # Errors
+    /// The error reply, when the command cannot be run.
+    pub fn plan(self, spec: &Spec, arguments: CommandArgsVec) -> Result<Plan, Reply> {
+        let Self { planner, reach, runs } = self;
+        if planner.version() == 0 || !planner.may_become_stale(spec) {
+            return planner.route(spec, arguments, reach, runs);
+        }
+        let goes_by_slots = matches!(spec.name, "dbsize" | "keys" | "scan" | "flushdb" | "flushall");
+        match (reach, planner.table.filter(|table| goes_by_slots && !table.groups().is_empty())) {
+            (Reach::Node(headed), Some(table)) => planner.plan_own_slots(spec, arguments, headed, table),
+            _ => planner.plan_versioned(spec, arguments, reach, runs),
+        }
+    }
+}
+
 impl<'a> Planner<'a> {
     /// The planner for a layout, and the dictionary that it follows from.
     pub fn new(layout: Layout, dictionary: Option<&'a Dictionary>) -> Self {
@@ -112,14 +142,7 @@ impl<'a> Planner<'a> {
     /// The error reply, when the command cannot be run.
     #[doc(hidden)]
     pub fn plan_command(self, spec: &Spec, arguments: CommandArgsVec, reach: Reach<'_>) -> Result<Plan, Reply> {
-        if self.version() == 0 || !self.may_become_stale(spec) {
-            return self.route(spec, arguments, reach);
-        }
-        let goes_by_slots = matches!(spec.name, "dbsize" | "keys" | "scan" | "flushdb" | "flushall");
-        match (reach, self.table.filter(|table| goes_by_slots && !table.groups().is_empty())) {
-            (Reach::Node(headed), Some(table)) => self.plan_own_slots(spec, arguments, headed, table),
-            _ => self.plan_versioned(spec, arguments, reach),
-        }
+        Planning { planner: self, reach, runs: Runs::NONE }.plan(spec, arguments)
     }
 
     /// Plans a command on the cluster port for the keys of the slots that this node heads, including those in groups.
@@ -132,11 +155,11 @@ impl<'a> Planner<'a> {
     ) -> Result<Plan, Reply> {
         let ungrouped: Vec<RangeId> = headed.iter().copied().filter(|range| table.of_range(*range).is_none()).collect();
         let Some(slots) = OwnSlots::new(self.layout.sharded, headed) else {
-            return self.plan_versioned(spec, arguments, Reach::Node(&ungrouped));
+            return self.plan_versioned(spec, arguments, Reach::Node(&ungrouped), Runs::NONE);
         };
         let pattern = arguments.get(1).cloned();
         let ranges = if spec.name == "scan" { slots.ranges_with(table) } else { ungrouped };
-        let (task, whole) = match (spec.name, self.plan_versioned(spec, arguments, Reach::Node(&ranges))?) {
+        let (task, whole) = match (spec.name, self.plan_versioned(spec, arguments, Reach::Node(&ranges), Runs::NONE)?) {
             ("scan", Plan::Walk(mut walk)) => {
                 walk.keep_slots(slots);
                 return Ok(Plan::Walk(walk));
@@ -151,10 +174,16 @@ impl<'a> Planner<'a> {
     }
 
     /// Plans a command that [may become stale](Self::may_become_stale), in a mesh that has had groups.
-    fn plan_versioned(self, spec: &Spec, arguments: CommandArgsVec, reach: Reach<'_>) -> Result<Plan, Reply> {
+    fn plan_versioned(
+        self,
+        spec: &Spec,
+        arguments: CommandArgsVec,
+        reach: Reach<'_>,
+        runs: Runs<'_>,
+    ) -> Result<Plan, Reply> {
         let version = self.version();
         // This also checks the arguments for a transaction.
-        let mut plan = self.route(spec, arguments.clone(), reach)?;
+        let mut plan = self.route(spec, arguments.clone(), reach, runs)?;
         if self.needs_transaction(spec, reach) {
             return Ok(one(spec, arguments, self.layout.database.spanning_range()));
         }
@@ -181,7 +210,7 @@ impl<'a> Planner<'a> {
         range.pinned_database(self.layout.sharded).unwrap_or_default()
     }
 
-    fn route(self, spec: &Spec, arguments: CommandArgsVec, reach: Reach<'_>) -> Result<Plan, Reply> {
+    fn route(self, spec: &Spec, arguments: CommandArgsVec, reach: Reach<'_>, runs: Runs<'_>) -> Result<Plan, Reply> {
         if let Some(range) = self.coordinated_range(spec, &arguments, reach) {
             return Ok(one(spec, arguments, range));
         }
@@ -191,16 +220,16 @@ impl<'a> Planner<'a> {
                 // The range of a new group may not exist yet.
                 let last_group = self.table.and_then(|table| table.groups().last());
                 let total = last_group.map_or(0, |group| usize::from(group.range.0) + 1).max(layout.total);
-                plan(spec, arguments, total, reach)
+                plan_by(spec, arguments, KeyMap::Sharded(total).into(), reach, runs)
             }
             ("mesh|stamps", _) => plan(spec, arguments, layout.total, reach),
             ("mesh|follow", _) => plan_follow(spec, arguments, self),
             ("scan", _) => {
                 let table = self.table.filter(|_| layout.database == Database::ZERO);
-                scan(arguments, locator, table.map_or(0, GroupTable::departures), reach)
+                scan(arguments, locator, table.map_or(0, GroupTable::departures), reach, runs)
             }
             (_, KeyMap::Pinned(range)) => plan_pinned(spec, arguments, range, reach),
-            (_, KeyMap::Sharded(_)) => plan_by(spec, arguments, locator, reach),
+            (_, KeyMap::Sharded(_)) => plan_by(spec, arguments, locator, reach, runs),
         }
     }
 
@@ -244,7 +273,7 @@ fn plan_pinned(spec: &Spec, arguments: CommandArgsVec, range: RangeId, reach: Re
         Work::Data(..) if spec.group == "cluster" => return Err(Reply::error("ERR a pinned database has no slots")),
         Work::Data(Route::Every(_), _) if !reach.covers(range) => Reach::Node(&[]),
         Work::Data(..) => Reach::Mesh,
-        _ => return plan_by(spec, arguments, KeyMap::Pinned(range).into(), reach),
+        _ => return plan_by(spec, arguments, KeyMap::Pinned(range).into(), reach, Runs::NONE),
     };
     let mut plan = plan(spec, arguments, 1, single)?;
     match &mut plan {

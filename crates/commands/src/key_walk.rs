@@ -15,17 +15,18 @@ pub use super::fan_out::Step;
 use super::fan_out::{Reach, is_moved, take_step};
 use super::glob;
 use super::own_slots::OwnSlots;
+use super::runs::{Run, Runs};
 use super::scan_walk::ScanWalk;
 use super::slot_walk::SlotWalk;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 pub use super::work::Goal;
 
-/// How many ranges one round scans.
-const RANGES_PER_ROUND: usize = 64;
+/// How many runs one round scans.
+const RUNS_PER_ROUND: usize = 64;
 
-/// How many keys one round of `KEYS` examines, and how many in one range.
+/// How many keys one round of `KEYS` examines, and how many in one run.
 const KEYS_PER_ROUND: usize = 16 << 10;
-const KEYS_PER_RANGE: usize = 4 << 10;
+const KEYS_PER_RUN: usize = 4 << 10;
 
 /// `RANDOMKEY` picks among about this many neighbouring keys, which evens out the gaps between their positions.
 const SAMPLE_SIZE: usize = 16;
@@ -61,9 +62,9 @@ pub struct KeyWalk {
     pattern: Option<Bytes>,
     /// Whether a range that this node no longer heads counts as empty.
     skips_moved: bool,
-    unvisited: Vec<RangeId>,
+    unvisited: Vec<Run>,
     /// The ranges to visit once all scans have ended, last stage first.
-    later_stages: Vec<Vec<RangeId>>,
+    later_stages: Vec<Vec<Run>>,
     /// The keys that were found, if one may be found in two ranges.
     seen: Option<BTreeSet<Bytes>>,
     /// The scans of the current round.
@@ -93,14 +94,20 @@ enum Recheck {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Cursor {
-    range: RangeId,
+    run: Run,
     position: u64,
-    /// The scan began in the middle of the range, and continues at its start.
+    /// The scan began in the middle of the run, and continues at its start.
     wraps: bool,
 }
 
 impl KeyWalk {
-    pub(super) fn new(goal: Goal, args: &[Bytes], locator: Locator<'_>, reach: Reach<'_>) -> Result<Self, Reply> {
+    pub(super) fn new(
+        goal: Goal,
+        args: &[Bytes],
+        locator: Locator<'_>,
+        reach: Reach<'_>,
+        runs: Runs<'_>,
+    ) -> Result<Self, Reply> {
         let pattern = args.get(1).filter(|pattern| **pattern != "*").cloned();
         if pattern.as_ref().is_some_and(|pattern| pattern.len() > glob::LONGEST) {
             return Err(glob::too_long().into());
@@ -112,7 +119,7 @@ impl KeyWalk {
             goal,
             pattern,
             skips_moved,
-            unvisited: locator.ranges().filter(|range| !may_repeat && reach.covers(*range)).collect(),
+            unvisited: runs.divide(locator.ranges().filter(|range| !may_repeat && reach.covers(*range))),
             later_stages: if may_repeat { stages(locator) } else { Vec::new() },
             seen: may_repeat.then(BTreeSet::new),
             open: Vec::new(),
@@ -173,8 +180,8 @@ impl KeyWalk {
             return self.advance(Vec::new());
         }
         self.random_state = seed;
-        // One range is usually enough to find a key.
-        self.next_round(if self.goal == Goal::Random { 1 } else { RANGES_PER_ROUND })
+        // One run is usually enough to find a key.
+        self.next_round(if self.goal == Goal::Random { 1 } else { RUNS_PER_ROUND })
     }
 
     /// The next step, from the replies to the last one's requests, in their order.
@@ -208,17 +215,19 @@ impl KeyWalk {
             self.unvisited.clear();
             self.open.retain(|_| self.found.len() < SAMPLE_SIZE);
         }
-        self.next_round(RANGES_PER_ROUND)
+        self.next_round(RUNS_PER_ROUND)
     }
 
-    fn next_round(&mut self, ranges: usize) -> Step {
+    fn next_round(&mut self, runs: usize) -> Step {
         if self.open.is_empty() && self.unvisited.is_empty() {
             self.unvisited = self.later_stages.pop().unwrap_or_default();
         }
-        while self.open.len() < ranges && !self.unvisited.is_empty() {
+        while self.open.len() < runs && !self.unvisited.is_empty() {
             let index = self.random_below(self.unvisited.len());
-            let position = if self.goal == Goal::Random { self.random() >> (u64::BITS - CURSOR_BITS) } else { 0 };
-            self.open.push(Cursor { range: self.unvisited.swap_remove(index), position, wraps: position != 0 });
+            let run = self.unvisited.swap_remove(index);
+            let position =
+                if self.goal == Goal::Random { self.random() % ((run.len() as u64) << CURSOR_BITS) } else { 0 };
+            self.open.push(Cursor { run, position, wraps: position != 0 });
         }
         if self.open.is_empty() && self.found.is_empty() && self.recheck == Recheck::IfEmpty {
             self.recheck = Recheck::Sent;
@@ -233,13 +242,13 @@ impl KeyWalk {
 
     fn request(&self, cursor: &Cursor) -> RangeRequest {
         let count = match self.goal {
-            Goal::Matching => KEYS_PER_RANGE.min(KEYS_PER_ROUND / self.open.len()),
+            Goal::Matching => KEYS_PER_RUN.min(KEYS_PER_ROUND / self.open.len()),
             Goal::Random => SAMPLE_SIZE,
         };
         let scan = ["SCAN".into(), cursor.position.to_string().into(), "COUNT".into(), count.to_string().into()];
         let pattern = self.pattern.iter().flat_map(|pattern| ["MATCH".into(), pattern.clone()]);
         let command: Vec<Bytes> = scan.into_iter().chain(pattern).collect();
-        RangeRequest::command(cursor.range, command.into(), false).planned_by(self.version)
+        cursor.run.cover(RangeRequest::command(cursor.run.first, command.into(), false).planned_by(self.version))
     }
 
     fn reply(&mut self) -> Reply {
@@ -265,10 +274,11 @@ impl KeyWalk {
 }
 
 /// The groups that keys leave, the sharded ranges and all groups, in reverse order.
-fn stages(locator: Locator<'_>) -> Vec<Vec<RangeId>> {
+fn stages(locator: Locator<'_>) -> Vec<Vec<Run>> {
     let is_sharded = |range: &RangeId| locator.map().ids().contains(&range.0);
     let order = ScanOrder::new(locator, 0);
-    order.ranges().chunk_by(|one, next| is_sharded(one) == is_sharded(next)).rev().map(<[RangeId]>::to_vec).collect()
+    let stages = order.ranges().chunk_by(|one, next| is_sharded(one) == is_sharded(next));
+    stages.rev().map(|ranges| Runs::NONE.divide(ranges.iter().copied())).collect()
 }
 
 #[cfg(test)]
@@ -297,8 +307,9 @@ mod tests {
 
     /// The reply, and the most keys that one round returned.
     fn run(ranges: &mut [Keyspace], goal: Goal, pattern: &'static str, seed: u64) -> (Reply, usize) {
-        let mut walk = KeyWalk::new(goal, &["".into(), pattern.into()], KeyMap::Sharded(RANGES).into(), Reach::Mesh)
-            .expect("a short pattern");
+        let mut walk =
+            KeyWalk::new(goal, &["".into(), pattern.into()], KeyMap::Sharded(RANGES).into(), Reach::Mesh, Runs::NONE)
+                .expect("a short pattern");
         let (mut step, mut most) = (walk.begin(seed), 0);
         loop {
             let requests = match step {
@@ -345,9 +356,14 @@ mod tests {
     #[test]
     fn an_error_ends_a_walk_but_a_moved_range_is_empty_on_the_cluster_port() {
         let step_after = |reply| {
-            let mut walk =
-                KeyWalk::new(Goal::Matching, &[], KeyMap::Sharded(RANGES).into(), Reach::Node(&[RangeId(1)]))
-                    .expect("no pattern");
+            let mut walk = KeyWalk::new(
+                Goal::Matching,
+                &[],
+                KeyMap::Sharded(RANGES).into(),
+                Reach::Node(&[RangeId(1)]),
+                Runs::NONE,
+            )
+            .expect("no pattern");
             walk.begin(1);
             walk.advance(vec![reply])
         };

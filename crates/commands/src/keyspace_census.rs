@@ -2,8 +2,6 @@
 //!
 //! A range that does not answer keeps its last known count, so `INFO` works while a part of the mesh is down.
 
-use std::collections::BTreeMap;
-
 use keyval_control::availability::Availability;
 use keyval_control::election::Published;
 use keyval_messages::client::Reply;
@@ -12,10 +10,11 @@ use keyval_messages::request::RangeRequest;
 use keyval_types::{Database, NodeId, RangeId};
 
 pub use super::info::reports_keyspace;
+use super::runs::{Run, Runs};
 use super::view::NodeStats;
 
 /// The size of one range.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Count {
     /// The number of the census that asked.
     census: u64,
@@ -26,7 +25,8 @@ struct Count {
 /// What a node last heard of each range.
 #[derive(Debug, Default)]
 pub struct KeyCounts {
-    ranges: BTreeMap<RangeId, Count>,
+    /// Indexed by range.
+    ranges: Vec<Count>,
     last_census: u64,
 }
 
@@ -42,13 +42,17 @@ fn ranges(published: &Published, head: Option<NodeId>) -> impl Iterator<Item = (
     })
 }
 
-/// One request for each range that is served. See [`Availability::new`] for `commander_lease_expired`.
-pub fn requests(published: &Published, head: Option<NodeId>, commander_lease_expired: bool) -> Vec<RangeRequest> {
-    let request = |range| RangeRequest::without_command(range, RangeOperation::KeyCount, false);
+/// One request for each run that is served. See [`Availability::new`] for `commander_lease_expired`.
+pub fn requests(
+    published: &Published,
+    head: Option<NodeId>,
+    commander_lease_expired: bool,
+    runs: Runs<'_>,
+) -> Vec<RangeRequest> {
+    let request = |run: Run| run.cover(RangeRequest::without_command(run.first, RangeOperation::KeyCount, false));
     let availability = Availability::new(published, commander_lease_expired);
-    let is_served = |range: &RangeId| availability.is_served(&published.dictionary.chains[usize::from(range.0)]);
-    let served = ranges(published, head).map(|(_, range)| range).filter(is_served);
-    served.map(request).collect()
+    let is_served = |run: &Run| availability.is_served(published.dictionary.chain(run.first));
+    runs.divide(ranges(published, head).map(|(_, range)| range)).into_iter().filter(is_served).map(request).collect()
 }
 
 impl KeyCounts {
@@ -60,21 +64,35 @@ impl KeyCounts {
 
     /// Takes the reply of a range, unless it is an error or a later census has one.
     pub fn record(&mut self, census: u64, range: RangeId, reply: &Reply) {
+        self.record_run(census, (range, 0), reply);
+    }
+
+    /// Like [`KeyCounts::record`], for a range and this many after it. Each gets an equal share,
+    /// which stands in for its count if the shard splits and a part of it fails.
+    #[doc(hidden)]
+    pub fn record_run(&mut self, census: u64, (first, following): (RangeId, u16), reply: &Reply) {
         let Reply::Array(counts) = reply else { return };
         let [Reply::Integer(keys), Reply::Integer(expiring)] = counts[..] else { return };
-        if self.ranges.get(&range).is_none_or(|known| known.census < census) {
-            self.ranges.insert(range, Count { census, keys: keys as u64, expiring: expiring as u64 });
+        let start = usize::from(first.0);
+        let len = usize::from(following) + 1;
+        self.ranges.resize(self.ranges.len().max(start + len), Count::default());
+        let run = &mut self.ranges[start..][..len];
+        if run.iter().all(|known| known.census < census) {
+            let [keys, expiring, len] = [keys as u64, expiring as u64, len as u64];
+            run.fill(Count { census, keys: keys / len, expiring: expiring / len });
+            run[0].keys += keys % len;
+            run[0].expiring += expiring % len;
         }
     }
 
     /// Replaces the node's own counts in `facts`.
     pub fn apply(&self, facts: &mut NodeStats, published: &Published, head: Option<NodeId>) {
         let mut sums = [(0, 0); Database::COUNT];
-        for (number, count) in ranges(published, head).filter_map(|(number, it)| Some((number, self.ranges.get(&it)?)))
-        {
+        ranges(published, head).for_each(|(number, range)| {
+            let count = self.ranges.get(usize::from(range.0)).copied().unwrap_or_default();
             sums[number].0 += count.keys;
             sums[number].1 += count.expiring;
-        }
+        });
         facts.by_database = sums;
         (facts.keys, facts.expiring) = facts.by_database.iter().fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
     }

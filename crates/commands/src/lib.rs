@@ -42,6 +42,7 @@ mod own_slots;
 mod permissions;
 mod plan;
 pub mod pubsub;
+mod runs;
 mod scan_walk;
 pub mod scripting;
 mod search;
@@ -71,6 +72,7 @@ pub mod libraries {
 
 #[doc(hidden)]
 pub use database::Planner;
+pub use database::Planning;
 pub use database::{Layout, plan_in};
 #[allow(deprecated)]
 pub use deprecated::{Scope, execute};
@@ -83,6 +85,7 @@ pub use keyval_engine::commands::{Executed, KeyMap, errors};
 pub use keyval_engine::deprecated::commands::{Ask, Brief, Fact, brief, brief_at, brief_of};
 pub use merge::Merge;
 pub use plan::{Plan, plan};
+pub use runs::Runs;
 pub use search::{IndexAccess, with_categories_of};
 pub use spec::{Flags, Join, KeyPlaces, Route, Spec, Work, is_search, keys, precedence};
 pub use table::{TABLE, admit, find, lookup, resolve};

@@ -18,6 +18,7 @@ use super::errors;
 use super::fan_out::Reach;
 use super::key_walk::KeyWalk;
 use super::merge::{Merge, Strategy};
+use super::runs::{Run, Runs};
 use super::scan_walk::{ScanWalk, Stop};
 use super::spec::{Flags, Join, Route, Spec, Work, keys};
 use keyval_engine::commands::groups::{Locator, ScanOrder};
@@ -53,7 +54,7 @@ pub enum Plan {
 /// # Errors
 /// The error reply, if the command cannot be run.
 pub fn plan(spec: &Spec, arguments: CommandArgsVec, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
-    plan_by(spec, arguments, KeyMap::Sharded(ranges).into(), reach)
+    plan_by(spec, arguments, KeyMap::Sharded(ranges).into(), reach, Runs::NONE)
 }
 
 /// Like [`plan`], for a sharded database that may have key groups. In a pinned one, it plans only walks and commands without ranges.
@@ -62,13 +63,14 @@ pub(super) fn plan_by(
     arguments: CommandArgsVec,
     locator: Locator<'_>,
     reach: Reach<'_>,
+    runs: Runs<'_>,
 ) -> Result<Plan, Reply> {
     let (route, max_arguments) = match spec.work {
         Work::Connection(_) | Work::Subcommands | Work::Transaction(_) | Work::Scripting(_) | Work::PubSub(_) => {
             return Ok(Plan::Connection);
         }
         Work::Mesh => return Ok(Plan::Mesh),
-        Work::Walk(goal) => return Ok(Plan::Walk(Box::new(KeyWalk::new(goal, &arguments, locator, reach)?))),
+        Work::Walk(goal) => return Ok(Plan::Walk(Box::new(KeyWalk::new(goal, &arguments, locator, reach, runs)?))),
         Work::Data(route, command) => (route, command.work.max_arguments),
         Work::Head(route) => (route, MAX_HEAD_ARGUMENTS),
     };
@@ -84,8 +86,8 @@ pub(super) fn plan_by(
         Route::Keys => in_one_slot(spec, arguments, locator),
         Route::Split(join) => split(spec, arguments, locator, reach, join),
         Route::Every(_) if spec.name == "cluster|slot-stats" => slot_stats(&arguments.into(), locator, reach),
-        Route::Every(join) => every(spec, &arguments.into(), locator, reach, join),
-        Route::Scan => scan(arguments, locator, 0, reach),
+        Route::Every(join) => every(spec, &arguments.into(), locator, (reach, runs), join),
+        Route::Scan => scan(arguments, locator, 0, reach, runs),
         Route::Slot => on_slot(spec, arguments, locator),
     }
 }
@@ -194,14 +196,17 @@ fn every(
     spec: &Spec,
     arguments: &CommandArgs,
     locator: Locator<'_>,
-    reach: Reach<'_>,
+    (reach, runs): (Reach<'_>, Runs<'_>),
     join: Join,
 ) -> Result<Plan, Reply> {
     if spec.writes() {
         flush::check_options(Args(&arg_list(arguments)))?;
     }
-    let request = |range| RangeRequest::command(range, arguments.clone(), spec.writes());
-    let requests = locator.ranges().filter(|range| reach.covers(*range)).map(request).collect();
+    // The others reply for each range, or know only one.
+    let runs = if matches!(spec.name, "dbsize" | "flushdb" | "flushall") { runs } else { Runs::NONE };
+    let request = |run: Run| run.cover(RangeRequest::command(run.first, arguments.clone(), spec.writes()));
+    let requests =
+        runs.divide(locator.ranges().filter(|range| reach.covers(*range))).into_iter().map(request).collect();
     let strategy = match join {
         Join::Ok => Strategy::Ok,
         Join::Each => Strategy::Each,
@@ -229,24 +234,27 @@ pub(super) fn scan(
     locator: Locator<'_>,
     departures: u64,
     reach: Reach<'_>,
+    runs: Runs<'_>,
 ) -> Result<Plan, Reply> {
     let args = arg_list(&arguments);
     let mut scan = Scan::parse(Args(&args))?;
     let order = ScanOrder::new(locator, departures);
     let ((from, position), ranges) = (order.resolve(scan.cursor), order.ranges());
     let (is_moving, sharded) = (locator.is_moving(), locator.map().ids());
-    let stop = |index: usize| Stop {
-        range: ranges[index],
-        start: order.cursor(index, 0),
-        shares_round: !is_moving || sharded.contains(&ranges[index].0),
-    };
-    let stops: VecDeque<Stop> = (from..ranges.len()).filter(|index| reach.covers(ranges[*index])).map(stop).collect();
+    let mut index = from;
+    let mut stops = VecDeque::new();
+    for run in runs.divide(ranges[from..].iter().copied().filter(|range| reach.covers(*range))) {
+        index += ranges[index..].iter().take_while(|range| **range != run.first).count();
+        let shares_round = !is_moving || sharded.contains(&run.first.0);
+        stops.push_back(Stop { run, start: order.cursor(index, 0), shares_round });
+        index += run.len();
+    }
     // The cursor's range may have moved to another node. The scan then starts at the beginning of the next range.
     scan.cursor = if ranges.get(from).is_some_and(|range| reach.covers(*range)) { position } else { 0 };
-    // The cursor of a database's only range is the client's.
+    // The cursor of a database's only run is the client's.
     if stops.len() == 1 && stops[0].start == 0 && !reach.skips_moved() {
-        let (range, words) = (stops[0].range, scan.to_arguments().into());
-        return Ok(Plan::One(RangeRequest::command(range, words, false)));
+        let run = stops[0].run;
+        return Ok(Plan::One(run.cover(RangeRequest::command(run.first, scan.to_arguments().into(), false))));
     }
     Ok(Plan::Walk(Box::new(KeyWalk::scanning(ScanWalk::new(scan, stops, reach.skips_moved())))))
 }

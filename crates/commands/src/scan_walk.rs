@@ -1,7 +1,7 @@
-//! One call of `SCAN`. It goes from range to range until it has examined `COUNT` keys, so a small database is returned in one call.
+//! One call of `SCAN`. It goes from run to run until it has examined `COUNT` keys, so a small database is returned in one call.
 //!
-//! A range often has fewer keys than one call returns. So a round queries a *window* of ranges together, and uses their replies in
-//! order, up to the first range that has more keys.
+//! A run often has fewer keys than one call returns, above all if it is a single range. So a round queries a *window* of runs together,
+//! and uses their replies in order, up to the first run that has more keys.
 
 use std::collections::VecDeque;
 
@@ -10,20 +10,20 @@ use keyval_engine::commands::scan::{DEFAULT_COUNT, Scan};
 use keyval_engine::commands::{Args, arg_list};
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
-use keyval_types::RangeId;
 
 use super::fan_out::{Step, is_moved, take_step};
 use super::own_slots::OwnSlots;
+use super::runs::Run;
 
-/// The window has this many ranges at first, and doubles after each round that has finished all of its ranges.
+/// The window has at least this many ranges at first, and doubles after each round that has finished all of its ranges.
 const MIN_WINDOW: usize = 64;
 const MAX_WINDOW: usize = 1_024;
 
-/// A range on the way of a scan.
+/// A run on the way of a scan.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Stop {
-    pub range: RangeId,
-    /// The cursor of the range's start.
+    pub run: Run,
+    /// The cursor of the run's start. Adding a position in the run gives the cursor for that.
     pub start: u64,
     /// The ranges of a round are scanned in any order, so a key must not be able to move between them (guard K6 in docs/internals/protocol.md).
     pub shares_round: bool,
@@ -34,7 +34,7 @@ pub(super) struct ScanWalk {
     /// The client's command, in its shortest form.
     arguments: Vec<Bytes>,
     count: usize,
-    /// The ranges that are not finished, and the position in the first.
+    /// The runs that are not finished, and the position in the first.
     stops: VecDeque<Stop>,
     position: u64,
     window: usize,
@@ -74,13 +74,14 @@ impl ScanWalk {
         // Another round would wait for the failed range again.
         let has_failure = replies.iter().any(|reply| !matches!(reply, Reply::Array(_)) && !self.skips(reply));
         let unfinished = self.stops.len();
+        let asked = replies.len();
         if let Err(error) = self.take_replies(replies) {
             return Step::Reply(error);
         }
         if has_failure || self.examined >= self.count || self.stops.is_empty() {
             return Step::Reply(self.reply());
         }
-        let is_sparse = unfinished - self.stops.len() == self.window;
+        let is_sparse = asked > 0 && unfinished - self.stops.len() == asked;
         self.window = if is_sparse { MAX_WINDOW.min(2 * self.window) } else { MIN_WINDOW };
         Step::Send(self.requests(version))
     }
@@ -126,16 +127,21 @@ impl ScanWalk {
         let request = |(index, stop): (usize, &Stop)| {
             let mut part = whole;
             (part.cursor, part.count) = (self.position, self.count_at(index));
-            RangeRequest::command(stop.range, part.to_arguments().into(), false).planned_by(version)
+            stop.run.cover(RangeRequest::command(stop.run.first, part.to_arguments().into(), false).planned_by(version))
         };
-        // A range that is scanned from its middle is large, and is queried alone.
-        let window = if self.position == 0 { self.window } else { 1 };
-        let width = self.stops.iter().take(window).take_while(|stop| stop.shares_round).count().max(1);
+        // A run that is scanned from its middle is large, and is queried alone.
+        let mut room = if self.position == 0 { self.window } else { 1 };
+        let fits = |stop: &&Stop| {
+            let has_room = room > 0;
+            room = room.saturating_sub(stop.run.len());
+            has_room && stop.shares_round
+        };
+        let width = self.stops.iter().take_while(fits).count().max(1);
         self.stops.iter().take(width).enumerate().map(request).collect()
     }
 
     fn reply(&mut self) -> Reply {
-        let cursor = self.stops.front().map_or(0, |stop| stop.start | self.position);
+        let cursor = self.stops.front().map_or(0, |stop| stop.start + self.position);
         let mut found = std::mem::take(&mut self.found);
         if let Some(slots) = &self.slots {
             found.retain(|item| slots.has(item));

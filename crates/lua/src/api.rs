@@ -106,9 +106,9 @@ pub(crate) fn for_scripts(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     let module = common(lua, state)?;
     module.define("call", |call| match call.state.exchange.send(call, true)? {
         Reply::Error(text) => Err(mlua::Error::external(ErrorReply(text.into_owned()))),
-        reply => convert::to_lua(call, &reply),
+        reply => convert::reply_value(call, &reply),
     })?;
-    module.define("pcall", |call| convert::to_lua(call, &call.state.exchange.send(call, true)?))?;
+    module.define("pcall", |call| convert::reply_value(call, &call.state.exchange.send(call, true)?))?;
     module.define("acl_check_cmd", acl_check_cmd)?;
     module.define("error_reply", error_reply)?;
     module.define("status_reply", status_reply)?;

@@ -2,12 +2,13 @@
 //!
 //! A script sees a reply as a client of its protocol would: RESP2, unless it has called `server.setresp(3)`.
 
+use bstr::BStr;
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 use mlua::{IntoLua, Result, Table, Value};
 
 use crate::errors;
-use crate::native::{Call, State, number, sequence};
+use crate::native::{Call, State, VALUE_HEAP_BYTES, number};
 
 /// Tables in a result are nested at most this deeply, so that the reply fits the nesting limit of the peer protocol.
 const MAX_REPLY_DEPTH: usize = 16;
@@ -16,7 +17,29 @@ const MAX_REPLY_DEPTH: usize = 16;
 const VALUE_STEPS: usize = 20;
 
 /// The reply of a command as a Lua value.
-pub(crate) fn to_lua(call: &Call<'_>, reply: &Reply) -> Result<Value> {
+pub(crate) fn reply_value(call: &Call<'_>, reply: &Reply) -> Result<Value> {
+    match reply {
+        Reply::Integer(_) | Reply::Null => to_lua(call, reply),
+        _ => call.allocating(heap_bytes(reply, call.state.resp3.get()), || to_lua(call, reply)),
+    }
+}
+
+/// The most that the value of a reply takes in the Lua heap.
+fn heap_bytes(reply: &Reply, resp3: bool) -> usize {
+    let contents = match reply.in_protocol(resp3) {
+        Reply::Bulk(bytes) => bytes.len(),
+        Reply::Simple(text) | Reply::Error(text) => text.len(),
+        Reply::Decimal(text) | Reply::Verbatim(text) => text.len(),
+        Reply::Array(elements) | Reply::Set(elements) => elements.iter().map(|it| heap_bytes(it, resp3)).sum(),
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs) => {
+            pairs.iter().map(|(first, second)| heap_bytes(first, resp3) + heap_bytes(second, resp3)).sum()
+        }
+        _ => 0,
+    };
+    VALUE_HEAP_BYTES + contents
+}
+
+fn to_lua(call: &Call<'_>, reply: &Reply) -> Result<Value> {
     call.meter.charge(VALUE_STEPS)?;
     let reply = reply.in_protocol(call.state.resp3.get());
     match reply {
@@ -24,7 +47,7 @@ pub(crate) fn to_lua(call: &Call<'_>, reply: &Reply) -> Result<Value> {
         Reply::Error(text) => tagged(call, "err", &**text),
         Reply::Integer(integer) => Ok(Value::Number(*integer as f64)),
         Reply::Bulk(bytes) => call.string(bytes),
-        Reply::Array(elements) => array(call, elements.len(), elements.iter().map(|element| to_lua(call, element))),
+        Reply::Array(elements) => array_of_replies(call, elements.len(), |index| &elements[index]),
         _ if call.state.resp3.get() => resp3_to_lua(call, reply),
         _ => resp2_to_lua(call, reply),
     }
@@ -32,10 +55,9 @@ pub(crate) fn to_lua(call: &Call<'_>, reply: &Reply) -> Result<Value> {
 
 fn resp2_to_lua(call: &Call<'_>, reply: &Reply) -> Result<Value> {
     match reply {
-        Reply::Set(members) => array(call, members.len(), members.iter().map(|member| to_lua(call, member))),
+        Reply::Set(members) => array_of_replies(call, members.len(), |index| &members[index]),
         Reply::Map(pairs) | Reply::Pairs(pairs) => {
-            let elements = pairs.iter().flat_map(|(first, second)| [first, second]);
-            array(call, 2 * pairs.len(), elements.map(|element| to_lua(call, element)))
+            array_of_replies(call, 2 * pairs.len(), |index| [&pairs[index / 2].0, &pairs[index / 2].1][index % 2])
         }
         Reply::NestedMap(pairs) => array_of_pairs(call, pairs),
         Reply::Double(number) => {
@@ -82,6 +104,17 @@ fn array(call: &Call<'_>, length: usize, elements: impl Iterator<Item = Result<V
     Ok(Value::Table(table))
 }
 
+/// An array of only strings is built without a handle for each.
+fn array_of_replies<'r>(call: &Call<'_>, length: usize, element: impl Fn(usize) -> &'r Reply) -> Result<Value> {
+    let string = |index| if let Reply::Bulk(bytes) = element(index) { Some(BStr::new(bytes)) } else { None };
+    let Some(bytes) = (0..length).map(|index| string(index).map(|it| it.len())).sum() else {
+        return array(call, length, (0..length).map(|index| to_lua(call, element(index))));
+    };
+    call.meter.charge(VALUE_STEPS * length)?;
+    call.meter.charge_bytes(bytes)?;
+    call.lua.create_sequence_from((0..length).map(|index| string(index).unwrap_or_default())).map(Value::Table)
+}
+
 fn array_of_pairs(call: &Call<'_>, pairs: &[(Reply, Reply)]) -> Result<Value> {
     let pair =
         |(first, second): &(Reply, Reply)| array(call, 2, [first, second].into_iter().map(|it| to_lua(call, it)));
@@ -113,8 +146,9 @@ impl ReplyConverter<'_> {
             Value::Table(table) => match self.tagged(table, depth + 1)? {
                 Some(reply) => reply,
                 None => {
-                    let elements = sequence(table).map(|element| self.convert(&element?, depth + 1));
-                    Reply::Array(elements.collect::<Result<_>>()?)
+                    let mut elements = Vec::new();
+                    table.for_each_value(|element| self.convert(&element, depth + 1).map(|it| elements.push(it)))?;
+                    Reply::Array(elements)
                 }
             },
             _ => Reply::Null,

@@ -18,6 +18,9 @@ const MAX_RESULTS: usize = 7_900;
 /// The steps that a call of a Rust function counts as.
 const CALL_STEPS: usize = 20;
 
+/// The most that a value takes in the Lua heap besides its bytes, together with its place in a table.
+pub(crate) const VALUE_HEAP_BYTES: usize = 256;
+
 /// The state of the current run.
 pub(crate) struct State {
     pub meter: Meter,
@@ -133,7 +136,23 @@ impl Call<'_> {
     /// A new Lua string.
     pub fn string(&self, bytes: &[u8]) -> Result<Value> {
         self.meter.charge_bytes(bytes.len())?;
-        self.lua.create_string(bytes).map(Value::String)
+        self.allocating(VALUE_HEAP_BYTES + bytes.len(), || self.lua.create_string(bytes).map(Value::String))
+    }
+
+    /// Does work that runs no Lua code, and lets the heap grow by at most `max_bytes`. If those fit,
+    /// the memory limit is lifted meanwhile. Under it, `mlua` wraps each operation that may allocate
+    /// in a protected call, which costs several times as much as the operation.
+    pub fn allocating<T>(&self, max_bytes: usize, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let limit = self.lua.set_memory_limit(0)?;
+        if limit == 0 {
+            return work();
+        }
+        if self.lua.used_memory().saturating_add(max_bytes) > limit {
+            self.lua.set_memory_limit(limit)?;
+        }
+        let result = work();
+        self.lua.set_memory_limit(limit)?;
+        result
     }
 
     /// Adds a value to a list of results whose length the script controls.

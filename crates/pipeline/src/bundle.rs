@@ -85,8 +85,7 @@ impl Bundle {
         Self { message, peer: Some(peer), client, answers, encoded: Bytes::new(), is_left_to_tail: false }
     }
 
-    /// The worker that has the shard of the first command, according to the store of any worker. A
-    /// node of 0.4.0 may add commands for other workers, which that one declines.
+    /// The worker that has the shard of the first command, according to the store of any worker.
     pub fn worker(&self, store: &Store, workers: usize) -> usize {
         let Some((dictionary, client)) = store.dictionary().zip(self.client) else { return 0 };
         if dictionary.workers_with_shards(workers) == 1 {

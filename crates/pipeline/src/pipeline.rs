@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use keyval_commands::{Planner, Reach, errors};
+use keyval_commands::{Planning, errors};
 use keyval_engine::commands::DataCommand;
 use keyval_machines::direct::{ClientOptions, ParsedCommand};
 use keyval_machines::router::raw::RawCommands;
 use keyval_machines::store::{PREFETCH_GROUP, Store};
+use keyval_messages::client::CommandArgsVec;
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_types::{Instant, Now};
@@ -86,6 +87,8 @@ pub enum Step {
     Submit(Vec<RangeRequest>),
     /// Call [`Pipeline::replan`] after this pause, because a head has other key groups than those that planned a command.
     Replan(Duration),
+    /// Dispatch this blocking command again, once the batch is done. Its direct pop was lost, and has no reply.
+    Block(Box<CommandArgsVec>),
 }
 
 impl Pipeline {
@@ -170,6 +173,9 @@ impl Pipeline {
             return None;
         }
         self.writes.release(worker);
+        if let Some(arguments) = self.batch.pop.take_unserved() {
+            return Some(Step::Block(arguments));
+        }
         match self.batch.take_requests() {
             Some(requests) => Some(Step::Submit(requests)),
             None => self.batch.take_pause().map(Step::Replan),
@@ -177,8 +183,8 @@ impl Pipeline {
     }
 
     /// Repeats the command of a [`Step::Replan`]. It is the only unanswered one, so the planner should have the newest key groups.
-    pub fn replan(&mut self, planner: Planner<'_>, reach: Reach<'_>, now: Instant, worker: &WorkerState) {
-        self.batch.replan(planner, reach, now, worker.config.park);
+    pub fn replan(&mut self, planning: Planning<'_>, now: Instant, worker: &WorkerState) {
+        self.batch.replan(planning, now, worker.config.park);
     }
 
     /// Whether the driver may parse and add one more command, as far as the size of the batch goes.

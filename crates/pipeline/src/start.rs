@@ -1,6 +1,9 @@
 //! Starts data commands from their raw bytes. One for a shard of this worker runs at once, straight
 //! from the input buffer into the output buffer, and so does a whole transaction. Any other is queued
 //! for the router.
+//!
+//! A blocking command runs directly only if it finds something, and is never queued. It is numbered
+//! like any write, so it needs no receipt.
 
 use std::sync::Arc;
 
@@ -17,7 +20,7 @@ use keyval_messages::client::Reply;
 use keyval_resp::{self as resp, Protocol};
 use keyval_types::{FeatureLevel, RangeId};
 
-use crate::batch::{Batch, CHUNK_BYTES};
+use crate::batch::{Batch, CHUNK_BYTES, Pop};
 use crate::direct_writes::DirectWrites;
 use crate::host::{Host, Summary};
 use crate::order::Access;
@@ -104,7 +107,7 @@ impl<H: Host> Start<'_, '_, H> {
                 return false;
             }
         }
-        self.queue(command, access, holds_others)
+        !call.may_block() && self.queue(command, access, holds_others)
     }
 
     /// Whether the batch takes another command, and the client may use its keys together. A group's
@@ -163,6 +166,9 @@ impl<H: Host> Start<'_, '_, H> {
                 self.await_write(call, access, id, |kept| kept.extend_from_slice(bytes));
                 if holds_others {
                     self.batch.stages.hold_behind_script(access.range, 0);
+                }
+                if call.call.may_block() {
+                    self.batch.pop = Pop::Waiting(place);
                 }
             }
             Execution::Declined => return false,

@@ -123,7 +123,7 @@ impl FeatureLevel {
     /// The level of the previous release, which is the lowest at which a mesh serves. A commander
     /// raises an older mesh to it before anything else.
     #[doc(hidden)]
-    pub const OLDEST_LIVE: Self = Self(10);
+    pub const OLDEST_LIVE: Self = Self(11);
 
     /// Adds the parameter `redis-version` and the compatibility 0.5. It arrived together with the levels above.
     #[doc(hidden)]
@@ -157,6 +157,20 @@ impl FeatureLevel {
     /// as its command. It arrived together with the levels above.
     #[doc(hidden)]
     pub const PACKED_EXPIRIES: Self = Self::PARTIAL_FAILURES;
+
+    /// Drops a large collection with one record, and replicates its copy as the command. It arrived
+    /// together with the levels above.
+    #[doc(hidden)]
+    pub const WHOLE_COLLECTIONS: Self = Self::PARTIAL_FAILURES;
+
+    /// Lets one request for all keys cover consecutive ranges of a shard. It arrived together with
+    /// the levels above.
+    #[doc(hidden)]
+    pub const RANGE_RUNS: Self = Self::PARTIAL_FAILURES;
+
+    /// Lets a coordinator count the hits of a read across shards. It arrived together with the levels above.
+    #[doc(hidden)]
+    pub const SNAPSHOT_LOOKUPS: Self = Self::PARTIAL_FAILURES;
 
     /// Allows search indexes with `LANGUAGE chinese`. It arrived together with the levels above.
     #[doc(hidden)]

@@ -1,18 +1,15 @@
 //! Encodes and decodes the frames of [`NodeMessage`]s.
 //!
 //! A frame carries the message itself, behind two bytes that begin no [`PeerMessage`]. A replication
-//! frame has the form of a `PeerMessage`. A node also reads the [`legacy`] form of any message,
-//! because 0.4.0 uses it for the frames that it queues while it dials.
+//! frame has the form of a `PeerMessage`. A node ignores any other `PeerMessage`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::node::{NodeMessage, lane_of};
-use keyval_messages::peer::Lane;
-#[cfg(doc)]
-use keyval_messages::peer::PeerMessage;
+use keyval_messages::peer::{Lane, PeerMessage};
 
 use crate::frame::{self, FrameError, ReservingWriter};
-use crate::{codec, fast_path, legacy};
+use crate::{codec, fast_path};
 
 /// The CBOR header of a map with the one key 8. That of a [`PeerMessage`] has the name of its variant.
 const TYPED: &[u8] = &[0xa1, 8];
@@ -54,7 +51,10 @@ pub fn push_chain(frame: &ChainFrame, buffer: &mut BytesMut) -> Result<(), Frame
 /// # Errors
 /// If the frame is not a message, or belongs on another lane.
 pub fn read(frame: &Bytes, lane: Lane) -> Result<Option<NodeMessage>, FrameError> {
-    let Some(encoded) = frame.strip_prefix(TYPED) else { return frame::message(frame, lane).map(legacy::decode) };
+    let Some(encoded) = frame.strip_prefix(TYPED) else {
+        let PeerMessage::Chain(frame) = frame::message(frame, lane)? else { return Ok(None) };
+        return Ok(Some(NodeMessage::Chain(frame)));
+    };
     let message = fast_path::read_typed(frame, TYPED.len()).map_or_else(|| codec::decode(encoded), Ok)?;
     match message.lane() {
         expected if expected == lane => Ok(Some(message)),

@@ -457,6 +457,7 @@ impl MachineActor for Router {
             self.step(Input::Timer, context);
         }
         self.busy_since = None;
+        self.shared.activity().count_lookups(self.driver.machine_mut().take_lookups());
         let mut buffered = std::mem::take(&mut self.answers);
         buffered.drain(..).for_each(|(ticket, answers)| self.send_replies(ticket, answers));
         self.answers = buffered;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use actix_rt::time::sleep;
 use keyval_messages::node::GetOrigins;
 use keyval_messages::peer::Lane;
-use keyval_types::{FeatureLevel, NodeId};
+use keyval_types::NodeId;
 
 use crate::actors::state::connections::port_of_name;
 use crate::actors::state::node::Node;
@@ -18,24 +18,6 @@ use crate::actors::state::node::Node;
 const INTERVAL: Duration = Duration::from_millis(250);
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The longest that a restarted node waits for older peers to find it. DNS caches expire sooner.
-const OLDER_PEERS_TIMEOUT: Duration = Duration::from_secs(90);
-
-/// Whether a restarted node should not ask for admission yet. A peer of release 0.4.0 dials only
-/// the announced name, and its heads stop serving if they get a joiner that they cannot reach.
-pub fn awaits_older_peers(node: &Node) -> bool {
-    let Some(published) = node.published() else { return false };
-    let dictionary = &published.dictionary;
-    if dictionary.feature_level() >= FeatureLevel::PEER_ORIGINS
-        || port_of_name(&node.me.addresses.peer).is_none()
-        || node.now().instant.since(node.started) >= OLDER_PEERS_TIMEOUT
-    {
-        return false;
-    }
-    let mut peers = dictionary.roster.values().filter(|member| member.node.id != node.me.id && member.serves());
-    peers.any(|peer| !node.connections.has_inbound(peer.node.id, Lane::Data))
-}
 
 pub async fn run(node: Arc<Node>) {
     loop {
@@ -49,9 +31,6 @@ pub async fn run(node: Arc<Node>) {
 /// The peers that announce a name, and to which the control link is down.
 fn missing_peers(node: &Node) -> Vec<NodeId> {
     let Some(published) = node.published() else { return Vec::new() };
-    if published.dictionary.feature_level() < FeatureLevel::PEER_ORIGINS {
-        return Vec::new();
-    }
     let connected = node.connections.connected_peers(Lane::Control);
     let members = published.dictionary.roster.values().map(|member| &member.node);
     let missing = members.filter(|peer| peer.id != node.me.id && !connected.contains(&peer.id));

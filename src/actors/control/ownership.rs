@@ -14,13 +14,12 @@ use keyval_control::{election, heartbeat};
 use keyval_machines::store;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::node::ControlMessage;
-use keyval_messages::ownership::OwnershipMessage;
 use keyval_messages::peer::PeerKey;
 use keyval_messages::status::Verification;
 use keyval_types::RangeId;
 use tokio::sync::oneshot;
 
-use crate::actors::control::{origins, reports, tasks};
+use crate::actors::control::{reports, tasks};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
 use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine_accessors};
@@ -160,8 +159,6 @@ impl MachineActor for Ownership {
     fn perform(&mut self, effect: Effect, _context: &mut Context<Self>) {
         let actors = self.node.actors();
         match effect {
-            // The state machine repeats its request for admission.
-            Effect::Send { message: OwnershipMessage::Present(_), .. } if origins::awaits_older_peers(&self.node) => {}
             Effect::Send { to, message } => {
                 let _ = self.node.send(to, ControlMessage::Ownership(message));
             }

@@ -179,10 +179,6 @@ impl ConnectionTable {
         }
     }
 
-    pub fn has_inbound(&self, peer: NodeId, lane: Lane) -> bool {
-        read(&self.inbound).contains_key(&(peer, lane))
-    }
-
     /// Removes the matching command batches that are queued for a peer, and returns their ids.
     pub fn cancel_forwards(&self, peer: NodeId, matches: impl Fn(u64) -> bool) -> Vec<u64> {
         let link = read(&self.links).get(&peer).map(|links| links.lanes.data.clone());

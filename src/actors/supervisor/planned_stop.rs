@@ -7,7 +7,6 @@ use actix_rt::time::sleep;
 use keyval_control::stops;
 use keyval_messages::node::MeshOrder;
 use keyval_messages::node::report::{PlannedStop, Report};
-use keyval_types::FeatureLevel;
 
 use super::shutdown::{POLL_INTERVAL, order};
 use crate::actors::state::node::Node;
@@ -17,8 +16,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A node that is not admitted yet has nothing to hand over.
 pub fn is_enabled(node: &Node) -> bool {
-    let is_supported = node.published().is_some_and(|it| it.dictionary.feature_level() >= FeatureLevel::PLANNED_STOPS);
-    is_supported && node.is_admitted() && !node.settings.node_return_within.is_zero()
+    node.is_admitted() && !node.settings.node_return_within.is_zero()
 }
 
 fn is_announced(node: &Node) -> bool {

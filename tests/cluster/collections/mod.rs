@@ -7,6 +7,7 @@ mod large;
 pub mod sample;
 mod tools;
 mod transfer;
+mod whole;
 
 use std::time::Duration;
 

@@ -22,7 +22,7 @@ fn assert_fixture_opens(name: &str, format: i64) {
     mesh.add(0);
     mesh.until_well(0, 1, TIMEOUT);
     assert_whole(&mesh);
-    until("the database is migrated", TIMEOUT, || recorded_format(&server) == 3);
+    until("the database is migrated", TIMEOUT, || recorded_format(&server) == format.max(3));
     crash_and_restart(&mut mesh);
     assert_whole(&mesh);
     drop(mesh);
@@ -40,6 +40,11 @@ fn a_released_database_opens_whole_before_and_after_the_migration() {
 #[test]
 fn a_database_of_format_3_opens_whole() {
     assert_fixture_opens("postgres-3", 3);
+}
+
+#[test]
+fn a_database_of_format_4_opens_whole() {
+    assert_fixture_opens("postgres-4", 4);
 }
 
 #[test]

@@ -165,6 +165,26 @@ fn the_log_goes_on_after_a_total_crash_and_leaves_out_a_cache() {
 }
 
 #[test]
+fn a_log_restores_large_collections_that_were_copied_replaced_and_deleted() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let target = folder.path().to_str().expect("text");
+    let mesh = start(continuous(small(1), "1h", target));
+    let at = &mesh.nodes[0].client;
+    let members = |first: usize| (first..first + 3_000).map(|number| format!(" {number}")).collect::<String>();
+    run(&mut connect(at), &format!("SADD deleted{0}\nSADD replaced{0}", members(0)));
+    await_log(at, target);
+    let changes = "COPY next copy\nRENAME next replaced\nDEL deleted";
+    run(&mut connect(at), &format!("SADD next{}\n{changes}\nSADD deleted{}", members(1_000), members(2_000)));
+    await_log(at, target);
+
+    let other = start(small(1));
+    tool(&other.nodes[0].client, &["restore", target, "--to", "latest"]).unwrap();
+    let contents =
+        |at: &str| tool(at, &["ctl", "export", "/dev/null"]).map(|sum| (sum["keys"].clone(), sum["digest"].clone()));
+    assert_eq!(contents(&other.nodes[0].client).unwrap(), (3.into(), contents(at).unwrap().1));
+}
+
+#[test]
 fn a_cut_has_the_earlier_definitions() {
     let folder = tempfile::tempdir().expect("a folder");
     let target = folder.path().to_str().expect("text");

@@ -95,6 +95,8 @@ pub fn add_group(mesh: &Mesh) {
 pub fn play_round(client: &mut Client, release: Release, round: usize) {
     let mut script = format!("MULTI;SET {ROUND_KEY} {round};SETRANGE {{t}}text {} {round}", round * 997 % 60_000);
     if release.level >= V0_2.level {
+        // This clones a large collection, and drops the one of the round before.
+        script += ";COPY {t}list {t}copy REPLACE";
         let numbers = round * RUN..(round + 1) * RUN;
         // A member returns while the sweep may still have to delete it.
         let members: String = numbers.clone().map(|number| format!(" {number} m{}", number % (2 * RUN + 7))).collect();

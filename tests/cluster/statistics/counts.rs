@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{PATIENCE, info, keys_headed_by, number, pipeline, settled_mesh};
 use crate::mesh::{Mesh, until};
 use crate::pinned::{ask, connect, expect, plan, start};
+use crate::shift::Shift;
 
 /// The calls, rejected calls and failed calls of a command on each node.
 fn calls(mesh: &Mesh, command: &str) -> Vec<[u64; 3]> {
@@ -26,12 +27,6 @@ fn a_command_is_counted_once_on_its_clients_node_whatever_its_route() {
     let mesh = start(plan(3, 2).spread());
     mesh.until_settled(0, PATIENCE);
     let (local, all) = (keys_headed_by(&mesh, 0), (0..120).map(|number| format!("k{number}")).collect::<Vec<_>>());
-    // Right after a handover, an `MGET` across shards may read its keys again under locks, and both reads count.
-    until("an MGET needs no locks", PATIENCE, || {
-        reset_stats(&mesh);
-        ask(&mut connect(&mesh.nodes[0].client, 0), &format!("MGET {}", all.join(" ")));
-        lookups(&mesh) == [0, all.len() as u64]
-    });
     // Local keys run directly or in bundles. A read right behind a write of its key is declined there, and runs again.
     for keys in [&local, &all] {
         reset_stats(&mesh);
@@ -61,6 +56,33 @@ fn a_command_is_counted_once_on_its_clients_node_whatever_its_route() {
         assert_eq!(number(&reported, "errorstat_ERR", "count"), 2 * count);
         assert!(reported["latency_percentiles_usec_get"].starts_with("p50="), "{reported:?}");
     }
+}
+
+#[test]
+fn an_mget_that_falls_back_to_locks_counts_its_hits_once() {
+    let mesh = start(plan(3, 2).spread());
+    mesh.until_settled(0, PATIENCE);
+    let keys: Vec<String> = (0..20).map(|number| format!("k{number}")).collect();
+    let write_all_keys = format!("MSET {} v", keys.join(" v "));
+    let mut reader = connect(&mesh.nodes[0].client, 0);
+    expect(&mut reader, &[(&write_all_keys, "OK")]);
+    reset_stats(&mesh);
+    std::thread::scope(|scope| {
+        let (_shift, bell) = Shift::begin();
+        let mut writer = connect(&mesh.nodes[1].client, 0);
+        // The keys keep changing, so a read without locks finds no time at which all held their values.
+        scope.spawn(move || {
+            while !bell.has_rung() {
+                pipeline(&mut writer, keys_to_set());
+            }
+        });
+        (0..100).for_each(|_| drop(ask(&mut reader, &format!("MGET {}", keys.join(" ")))));
+    });
+    assert_eq!(lookups(&mesh), [100 * 20, 0]);
+}
+
+fn keys_to_set() -> impl Iterator<Item = String> {
+    (0..100).map(|number| format!("SET k{} {number}", number % 20))
 }
 
 #[test]

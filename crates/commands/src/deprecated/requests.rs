@@ -12,6 +12,7 @@ use crate::key_walk::{self, KeyWalk};
 use crate::keyspace_census;
 use crate::merge::Merge;
 use crate::plan::{self, Plan as CurrentPlan};
+use crate::runs::Runs;
 use crate::spec::Spec;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -81,7 +82,7 @@ impl KeyWalk {
 }
 
 pub fn requests(published: &Published, head: Option<NodeId>, commander_lease_expired: bool) -> Vec<Request> {
-    encode_requests(keyspace_census::requests(published, head, commander_lease_expired))
+    encode_requests(keyspace_census::requests(published, head, commander_lease_expired, Runs::NONE))
 }
 
 #[derive(Clone, Debug)]

@@ -191,7 +191,6 @@ pub(super) struct Incident {
     pub event_count: u64,
     /// The numbers of its events, as inclusive runs in ascending order.
     pub runs: Vec<(u64, u64)>,
-    /// Release 0.4.0 ignores this, and shows a rebalance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spread: Option<SpreadNotice>,
 }

@@ -60,8 +60,14 @@ impl<'a> Call<'a> {
     /// locator knows. In a shard, a group or a pinned database, they need not share a slot.
     #[inline(always)]
     pub fn routing_key_in(self, locator: Locator<'_>) -> Option<&'a [u8]> {
-        let first =
-            self.first_key().filter(|_| self.args.len() <= self.command.work.max_arguments && !self.may_block())?;
+        self.attempt_key_in(locator).filter(|_| !self.may_block())
+    }
+
+    /// Like [`Call::routing_key_in`], also for a call that blocks if it finds nothing.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn attempt_key_in(self, locator: Locator<'_>) -> Option<&'a [u8]> {
+        let first = self.first_key().filter(|_| self.args.len() <= self.command.work.max_arguments)?;
         if self.command.work.reaches_further && (self.may_reach_further() || self.has_grouped_patterns(locator)) {
             return None;
         }

@@ -4,6 +4,7 @@
 //! read first and write last, so they never pay for undo records. The log is reused between transactions and then allocates nothing.
 
 mod by_range;
+mod clones;
 
 use std::ops::Range;
 
@@ -13,6 +14,7 @@ use keyval_messages::changes::LARGE_CHANGE_BYTES;
 use keyval_types::RangeId;
 
 pub use self::by_range::RangeChanges;
+pub use self::clones::Cloned;
 use super::Keyspaces;
 use super::outbox::{Mark, Outbox};
 use super::tally::Tally;
@@ -39,8 +41,11 @@ pub struct ChangeLog {
     /// The range and index of each change, after [`ChangeLog::sort_by_range`].
     sorted: Vec<(RangeId, usize)>,
     replayable: Vec<Replayable>,
+    clones: Vec<Cloned>,
     /// How many expired keys the transaction found and deleted.
     pub(super) expired: u64,
+    /// Whether the transaction only moves keys to other ranges, unchanged.
+    pub(super) moves_keys: bool,
     /// The buffer in which a packed collection is edited.
     pub(super) scratch: Vec<u8>,
     /// The messages of the transaction. A caller that commits takes them first.
@@ -103,7 +108,9 @@ impl Default for ChangeLog {
             range: RangeId(0),
             sorted: Vec::new(),
             replayable: Vec::new(),
+            clones: Vec::new(),
             expired: 0,
+            moves_keys: false,
             scratch: Vec::new(),
             outbox: Outbox::default(),
             tally: Tally::default(),
@@ -149,6 +156,12 @@ impl ChangeLog {
     /// How many expired keys the transaction found and deleted.
     pub fn expired(&self) -> u64 {
         self.expired
+    }
+
+    /// Whether the transaction only moves keys to other ranges, unchanged.
+    #[inline]
+    pub fn moves_keys(&self) -> bool {
+        self.moves_keys
     }
 
     /// The first half of a commit: applies the changes that are only staged. `discard` takes a keyspace that was cleared, so that the
@@ -270,6 +283,7 @@ impl ChangeLog {
                 Undo::Keyspace(cleared) => *keyspace = *cleared,
             }
         }
+        self.undo_clones_after(kept, keyspaces);
     }
 
     #[inline]
@@ -279,9 +293,11 @@ impl ChangeLog {
         }
         self.staged.clear();
         self.replayable.clear();
+        self.clones.clear();
         self.bytes.clear();
         self.outbox.clear();
         self.expired = 0;
+        self.moves_keys = false;
     }
 
     /// Makes the keyspace reflect every change so far, because the transaction is about to read it.

@@ -4,14 +4,16 @@ use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, ReplyWriter,
 
 /// DBSIZE
 fn dbsize(txn: &mut Txn<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    reply.integer(txn.keyspace().len() as i64);
+    let mut keys = 0;
+    txn.for_each_in_run(|txn| keys += txn.keyspace().len());
+    reply.integer(keys as i64);
     Ok(())
 }
 
 /// FLUSHALL [ASYNC | SYNC]
 fn flush(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     check_options(args)?;
-    txn.clear();
+    txn.for_each_in_run(Txn::clear);
     reply.ok();
     Ok(())
 }

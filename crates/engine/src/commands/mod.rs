@@ -79,7 +79,7 @@ mod tests;
 
 pub use args::{ArgList, Args, arg_list};
 pub use call::{Call, Executed, execute, execute_with};
-pub use change_log::{ChangeLog, RangeChanges, Savepoint};
+pub use change_log::{ChangeLog, Cloned, RangeChanges, Savepoint};
 pub use error::CommandError;
 pub use generic::database_number;
 pub use index::{NameIndex, concat, count};

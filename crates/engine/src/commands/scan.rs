@@ -1,4 +1,4 @@
-//! `SCAN` within one range. The planner in `keyval-commands` combines the ranges into one cursor.
+//! `SCAN` within one range, or a run of them. The planner in `keyval-commands` combines those into one cursor.
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
@@ -7,7 +7,7 @@ use keyval_types::{Database, RangeId};
 use super::args::integer;
 use super::groups::ScanOrder;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Route, Txn, glob};
-use crate::keyspace::{CURSOR_BITS, Kind};
+use crate::keyspace::{CURSOR_BITS, Keyspace, Kind};
 
 /// How many keys a call examines by default.
 pub const DEFAULT_COUNT: usize = 10;
@@ -116,39 +116,74 @@ pub(super) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
 
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
 ///
-/// The cursor is a position in this range. A cursor of 0 in the reply means that the range is finished.
+/// The cursor is a position in a range, and above that the range's index in the run. A cursor of 0 in the reply means that the run is
+/// finished.
 fn scan(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (mut scan, wall_ms) = (Scan::parse(args)?, txn.wall_ms());
     if scan.type_name == Some("none") {
         return Err(CommandError::other("ERR unknown type name 'none'"));
     }
+    let mut index = 0;
+    if txn.has_run() {
+        index = scan.cursor >> CURSOR_BITS;
+        scan.cursor &= (1 << CURSOR_BITS) - 1;
+    }
     // Inside `MULTI` or a script, no planner has seen the cursor. It may date from before the pinning (guard K6 in docs/internals/protocol.md).
     if scan.cursor >> CURSOR_BITS != 0 && txn.pinned_database() == Some(Database::ZERO) {
         scan.cursor = 0;
     }
-    let keyspace = txn.keyspace();
-    let mut page = keyspace.scan(scan.cursor, scan.count);
-    let (mut found, mut examined, mut total_steps) = (Vec::new(), 0, 0);
-    while let Some(entry) = page.entries.get(examined).copied() {
-        examined += 1;
-        if scan.type_name.is_some_and(|name| name != entry.kind().name()) || entry.is_expired(wall_ms) {
-            continue;
+    let mut progress = Progress::default();
+    let mut next = 0;
+    while txn.enter_run(index) {
+        if progress.examined >= scan.count || progress.match_steps >= MAX_MATCH_STEPS {
+            next = index << CURSOR_BITS;
+            break;
         }
-        let (is_match, steps) = scan.pattern.map_or(Ok((true, 0)), |pattern| matches(pattern, entry.key()))?;
-        if is_match {
-            found.push(entry);
+        if let Some(position) = progress.scan_range(txn.keyspace(), scan, wall_ms)? {
+            next = index << CURSOR_BITS | position;
+            break;
         }
-        if (total_steps..total_steps + steps).contains(&MAX_MATCH_STEPS) {
-            // End here, or after the keys that share this key's position.
-            page = keyspace.scan(scan.cursor, examined);
-        }
-        total_steps += steps;
+        scan.cursor = 0;
+        index += 1;
     }
     reply.array(2);
-    reply.bulk(page.next.unwrap_or(0).to_string().as_bytes());
-    reply.array(found.len());
-    found.into_iter().for_each(|entry| reply.key(entry));
+    reply.bulk(next.to_string().as_bytes());
+    reply.array(progress.found.len());
+    progress.found.into_iter().for_each(|key| reply.reply(Reply::Bulk(key)));
     Ok(())
+}
+
+/// What one call of `SCAN` has done so far.
+#[derive(Default)]
+struct Progress {
+    found: Vec<Bytes>,
+    examined: usize,
+    match_steps: usize,
+}
+
+impl Progress {
+    /// Examines the keys from the cursor on. Returns where to continue, or None at the end of the range.
+    fn scan_range(&mut self, keyspace: &Keyspace, scan: Scan<'_>, wall_ms: u64) -> Result<Option<u64>, CommandError> {
+        let mut page = keyspace.scan(scan.cursor, scan.count - self.examined);
+        let mut examined = 0;
+        while let Some(entry) = page.entries.get(examined).copied() {
+            examined += 1;
+            if scan.type_name.is_some_and(|name| name != entry.kind().name()) || entry.is_expired(wall_ms) {
+                continue;
+            }
+            let (is_match, steps) = scan.pattern.map_or(Ok((true, 0)), |pattern| matches(pattern, entry.key()))?;
+            if is_match {
+                self.found.push(entry.to_key());
+            }
+            if (self.match_steps..self.match_steps + steps).contains(&MAX_MATCH_STEPS) {
+                // End here, or after the keys that share this key's position.
+                page = keyspace.scan(scan.cursor, examined);
+            }
+            self.match_steps += steps;
+        }
+        self.examined += examined;
+        Ok(page.next)
+    }
 }
 
 /// Whether a key matches the pattern, and how many steps that took.

@@ -161,6 +161,11 @@ impl Tally {
         self.records.truncate(records);
     }
 
+    /// Forgets the hits and misses since a mark.
+    pub fn roll_back_lookups(&mut self, TallyMark(lookups, _): TallyMark) {
+        self.lookups = lookups;
+    }
+
     /// Removes the hits and misses.
     #[inline]
     pub fn take_lookups(&mut self) -> Lookups {

@@ -67,7 +67,9 @@ impl DiscardedKeyspace {
         while budget.is_positive()
             && let Some(freed) = self.large.free_some()
         {
-            (self.remaining, budget) = (self.remaining.saturating_sub(freed), budget.saturating_sub(freed));
+            self.remaining = self.remaining.saturating_sub(freed);
+            // A leaf is one allocation, however many elements it has.
+            budget = budget.saturating_sub(Amount { keys: 1, ..freed });
         }
         budget
     }

@@ -4,10 +4,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use keyval_messages::chain::{Change, ChangeRef, Value};
+use keyval_messages::collections::Serial;
 use keyval_types::Sequence;
 
 use super::collection::{CollectionId, Stored, expiring, hiding};
-use super::{Amount, Collection, Element, ElementPrefetch, Entry, Hint, Keyspace, Kind, earliest};
+use super::{Amount, Collection, DiscardedKeyspace, Element, ElementPrefetch, Entry, Hint, Keyspace, Kind, earliest};
 
 impl Keyspace {
     /// The collection that an entry of this keyspace holds. None for a plain string. It includes fields that have expired.
@@ -104,6 +105,16 @@ impl Keyspace {
     /// Like [`Keyspace::sweep`], but leaves some orphans alone.
     pub(crate) fn sweep_except(&self, limit: Amount, is_spared: impl Fn(CollectionId) -> bool) -> Vec<Change> {
         self.large.sweep(limit, is_spared)
+    }
+
+    /// The large collections that no key refers to.
+    pub(crate) fn keyless_collections(&self) -> impl Iterator<Item = CollectionId> {
+        self.large.orphans()
+    }
+
+    /// Applies the drop of a collection, and returns its records for the caller to free.
+    pub fn take_collection(&mut self, serial: Serial) -> DiscardedKeyspace {
+        Self { large: self.large.split_off(serial), ..Self::new() }.into()
     }
 
     /// No field of any hash expires before this time, in Unix milliseconds. It is exact unless a key expires first.

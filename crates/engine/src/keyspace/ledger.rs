@@ -13,8 +13,8 @@ use super::collection::CollectionId;
 pub enum Ledger {
     /// The locks and changes of transactions that are prepared but not yet applied or aborted, by attempt id.
     Intents,
-    /// The collections that intents have staged, and the keys of those in the form of level 10. The
-    /// values are empty.
+    /// The collections that intents have staged, and the keys that intents of earlier releases
+    /// lock. The values are empty.
     Locks,
     /// The commit records of transactions that some ranges may not have applied yet, by attempt id.
     Decisions,

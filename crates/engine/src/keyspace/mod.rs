@@ -19,6 +19,7 @@ use smallvec::SmallVec;
 use twox_hash::XxHash3_64;
 
 use keyval_messages::chain::{ChangeRef, DataRef};
+use keyval_messages::collections::dropped_by;
 
 mod access;
 mod branch;
@@ -49,7 +50,8 @@ use access::Access;
 use branch::Branch;
 use collection::LargeTable;
 pub use collection::{
-    Collection, Element, ElementPrefetch, Elements, Kind, RankRuns, is_deferred_write, is_packed_with_expiries,
+    CloneLimits, CloneSource, Collection, CollectionClone, Element, ElementPrefetch, Elements, Kind, RankRuns,
+    is_deferred_write,
 };
 pub use discarded::{Amount, DiscardedKeyspace};
 pub use entry::Entry;
@@ -225,7 +227,10 @@ impl Keyspace {
                 self.set_collection(self.hint(key), key, data, expires_ms)
             }
             ChangeRef::PutElement(key, data, expires_ms) => self.large.put_element(key, data, expires_ms),
-            ChangeRef::DeleteElement(key) => self.large.delete_element(key),
+            change @ ChangeRef::DeleteElement(key) => match dropped_by(change) {
+                Some(serial) => drop(self.large.split_off(serial)),
+                None => self.large.delete_element(key),
+            },
             ChangeRef::Delete(key) => self.delete(self.hint(key), key),
             ChangeRef::Expire(key, expires_ms) => self.expire(self.hint(key), key, expires_ms),
             ChangeRef::Clear => self.clear(),

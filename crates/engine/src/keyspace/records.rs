@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use keyval_messages::chain::{Change, ChangeRef, DataRef, RecordKind, Value};
+use keyval_messages::collections::Serial;
 
 use super::Keyspace;
 use super::scan::{take_entries, to_owned_entries};
@@ -87,6 +88,14 @@ impl Keyspace {
             Some(element) => ChangeRef::PutElement(key, element.value, element.expires_ms),
             None => ChangeRef::DeleteElement(key),
         }
+    }
+
+    /// The changes that put all records of the large collection with this serial number.
+    pub fn collection_records(&self, serial: Serial) -> impl Iterator<Item = Change> {
+        self.large.records_with_serial(serial).map(|(id, element)| {
+            let value = Value { data: element.value.to_bytes(), expires_ms: element.expires_ms };
+            Change::PutElement(id.element_key(&element.subkey).into(), value)
+        })
     }
 
     /// Calls `visit` with a change for each key and each collection element. Applied to an empty keyspace, they rebuild this one.

@@ -4,19 +4,31 @@
 
 use std::ops::Range;
 
+use fearless_simd::{Level, dispatch};
+
 use super::string::{BLOCK_BYTES, Str, StrMut};
 
 /// The number of set bits in a range of bits.
 pub fn count_ones(string: Str<'_>, bits: Range<u64>) -> u64 {
+    let level = Level::new();
     let count = |(offset, piece): (usize, &[u8])| {
-        let (words, rest) = piece.as_chunks::<8>();
-        let in_words: u64 = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones())).sum();
-        let in_rest: u32 = rest.iter().map(|byte| byte.count_ones()).sum();
+        let ones = dispatch!(level, _ => count_in_bytes(piece));
         let before = piece[0] & !mask_from(bits.start, offset);
         let after = piece[piece.len() - 1] & mask_from(bits.end, offset + piece.len() - 1);
-        in_words + u64::from(in_rest) - u64::from(before.count_ones() + after.count_ones())
+        ones - u64::from(before.count_ones() + after.count_ones())
     };
     string.pieces(bytes_of(&bits)).map(count).sum()
+}
+
+/// It is inlined so that it gets the processor's instructions for counting bits.
+#[inline(always)]
+fn count_in_bytes(bytes: &[u8]) -> u64 {
+    let (words, rest) = bytes.as_chunks::<8>();
+    let mut ones = 0;
+    for word in words {
+        ones += u64::from(u64::from_ne_bytes(*word).count_ones());
+    }
+    ones + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>()
 }
 
 /// The position of the first bit with this value in a range of bits.
@@ -28,7 +40,8 @@ pub fn find(string: Str<'_>, bit: bool, bits: Range<u64>) -> Option<u64> {
         if !bit && next < offset as u64 * 8 {
             break;
         }
-        let mut candidates = (offset..).zip(piece).filter(|(_, byte)| **byte != skipped);
+        let passed = 8 * piece.as_chunks::<8>().0.iter().take_while(|word| **word == [skipped; 8]).count();
+        let mut candidates = (offset + passed..).zip(&piece[passed..]).filter(|(_, byte)| **byte != skipped);
         let found = candidates.find_map(|(index, byte)| {
             let matches = (byte ^ skipped) & mask_from(bits.start, index);
             (matches != 0).then(|| index as u64 * 8 + u64::from(matches.leading_zeros()))

@@ -16,6 +16,8 @@ use std::collections::BTreeMap;
 
 use super::string::{Str, StrMut};
 
+mod cache;
+mod dense;
 mod estimate;
 mod sparse;
 #[cfg(test)]
@@ -87,10 +89,8 @@ impl<'a> Stored<'a> {
         if self.header[STALE_AT] & STALE == 0 {
             return Ok(u64::from_le_bytes(self.header[CACHE_AT..].try_into().expect("the cache is eight bytes")));
         }
-        let mut histogram = [0; 64];
-        self.load()?.for_each_register(|_, rank| histogram[usize::from(rank)] += 1)?;
-        histogram[0] = REGISTERS as u32 - histogram[1..].iter().sum::<u32>();
-        Ok(estimate::cardinality(&histogram))
+        let sketch = self.load()?;
+        cache::estimate_of(sketch.as_bytes(), || sketch.estimate())
     }
 
     /// A copy in memory.
@@ -153,11 +153,18 @@ impl HyperLogLog {
         if union.has_dense_part {
             self.make_dense()?;
         }
-        // Raising a sparse register takes a scan, so the registers that stay are skipped.
         let mut own = Union::default();
         own.include(self)?;
-        for (index, rank) in union.registers.iter().enumerate().filter(|(index, rank)| **rank > own.registers[*index]) {
-            self.raise(index, *rank)?;
+        if self.is_dense() {
+            dense::raise_all(&mut own.registers, &union.registers);
+            dense::pack(&own.registers, &mut self.0[HEADER_BYTES..]);
+        } else {
+            // Raising a sparse register takes a scan, so the registers that stay are skipped.
+            for (index, rank) in
+                union.registers.iter().enumerate().filter(|(index, rank)| **rank > own.registers[*index])
+            {
+                self.raise(index, *rank)?;
+            }
         }
         self.0[STALE_AT] |= STALE;
         Ok(())
@@ -167,15 +174,15 @@ impl HyperLogLog {
         self.0[ENCODING_AT] == DENSE
     }
 
-    /// Visits the index and rank of each register. Registers that are zero may be left out.
-    fn for_each_register(&self, mut visit: impl FnMut(usize, u8)) -> Result<(), Invalid> {
-        if !self.is_dense() {
-            return sparse::for_each_register(&self.0, visit);
+    fn estimate(&self) -> Result<u64, Invalid> {
+        if self.is_dense() {
+            let mut union = Union::default();
+            return union.include(self).map(|()| union.estimate());
         }
-        for (group, bits) in self.0[HEADER_BYTES..].chunks_exact(GROUP_BYTES).map(group_bits).enumerate() {
-            (0..GROUP_REGISTERS).for_each(|at| visit(group * GROUP_REGISTERS + at, rank_in_group(bits, at)));
-        }
-        Ok(())
+        let mut histogram = [0; 64];
+        sparse::for_each_register(&self.0, |_, rank| histogram[usize::from(rank)] += 1)?;
+        histogram[0] = REGISTERS as u32 - histogram[1..].iter().sum::<u32>();
+        Ok(estimate::cardinality(&histogram))
     }
 
     /// Raises a register to at least `rank`. Returns whether it changed.
@@ -241,16 +248,18 @@ impl Union {
     /// # Errors
     /// When its sparse encoding is corrupt.
     pub fn include(&mut self, part: &HyperLogLog) -> Result<(), Invalid> {
-        self.has_dense_part |= part.is_dense();
         let registers = &mut self.registers[..REGISTERS];
-        part.for_each_register(|index, rank| registers[index] = rank.max(registers[index]))
+        if !part.is_dense() {
+            return sparse::for_each_register(&part.0, |index, rank| registers[index] = rank.max(registers[index]));
+        }
+        self.has_dense_part = true;
+        dense::unpack_into(registers, &part.0[HEADER_BYTES..]);
+        Ok(())
     }
 
     /// The estimated number of distinct elements.
     pub fn estimate(&self) -> u64 {
-        let mut histogram = [0; 64];
-        self.registers.iter().for_each(|rank| histogram[usize::from(*rank)] += 1);
-        estimate::cardinality(&histogram)
+        estimate::cardinality(&dense::histogram(&self.registers))
     }
 }
 

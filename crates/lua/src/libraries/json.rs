@@ -180,7 +180,9 @@ impl Encoder<'_> {
 
     fn string(&mut self, mut rest: &[u8]) -> Result<()> {
         self.write(b"\"")?;
-        while let Some(index) = rest.iter().position(|byte| byte.is_ascii_control() || b"\"\\/".contains(byte)) {
+        while let Some(index) =
+            rest.iter().position(|byte| byte.is_ascii_control() || matches!(byte, b'"' | b'\\' | b'/'))
+        {
             self.write(&rest[..index])?;
             match b"\"\\/\x08\x0c\n\r\t".iter().position(|byte| *byte == rest[index]) {
                 Some(short) => self.output.extend([b'\\', b"\"\\/bfnrt"[short]]),
@@ -248,7 +250,16 @@ impl Encoder<'_> {
 /// Writes a finite number like C's `%.{precision}g`.
 fn write_general(number: f64, precision: usize, output: &mut Vec<u8>) -> std::io::Result<()> {
     if number.fract() == 0.0 && number.abs() < 10f64.powi(precision as i32) {
-        return write!(output, "{number}");
+        return if number == 0.0 { write!(output, "{number}") } else { write!(output, "{}", number as i64) };
+    }
+    // The shortest digits that identify a number need no rounding if they fit. Finding them is faster.
+    if (1e-4..1e14).contains(&number.abs()) {
+        let start = output.len();
+        write!(output, "{number}")?;
+        if output[start..].iter().filter(|byte| byte.is_ascii_digit()).count() <= precision {
+            return Ok(());
+        }
+        output.truncate(start);
     }
     let trim = |digits: &str| {
         if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.') } else { digits }.to_owned()

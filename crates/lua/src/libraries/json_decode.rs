@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 
-use mlua::{Result, Table, Value};
+use bstr::BStr;
+use mlua::{IntoLua, Result, Table, Value};
 
 use super::json::{ARRAY_MARK, Settings};
-use crate::native::Call;
+use crate::native::{Call, VALUE_HEAP_BYTES};
 
 pub(super) fn decode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
     if call.args.len() != 1 {
@@ -19,24 +20,28 @@ pub(super) fn decode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
     let array_metatable =
         settings.marks_arrays.then(|| call.lua.create_table_from([(ARRAY_MARK, true)])).transpose()?;
     let mut decoder = Decoder { call, settings, array_metatable, input: &input, at: 0, token_start: 0 };
-    let first = decoder.token()?;
-    let value = decoder.value(first, 0)?;
-    match decoder.token()? {
-        Token::End => Ok(value),
-        other => Err(decoder.unexpected("the end", &other)),
-    }
+    // Every value takes at least two bytes of the input, with its separator.
+    call.allocating(VALUE_HEAP_BYTES.saturating_mul(input.len() / 2 + 1), || {
+        let first = decoder.token()?;
+        let value = decoder.value(first, 0)?;
+        match decoder.token()? {
+            Token::End => Ok(value),
+            other => Err(decoder.unexpected("the end", &other)),
+        }
+    })
 }
 
-enum Token {
+enum Token<'a> {
     /// One of `{}[]:,`.
     Punctuation(u8),
+    String(Cow<'a, [u8]>),
     Scalar(Value),
     End,
     /// Malformed input, with a description.
     Invalid(&'static str),
 }
 
-impl Token {
+impl Token<'_> {
     /// The name that error messages use.
     fn name(&self) -> &'static str {
         match self {
@@ -46,7 +51,7 @@ impl Token {
             Self::Punctuation(b']') => "T_ARR_END",
             Self::Punctuation(b':') => "T_COLON",
             Self::Punctuation(_) => "T_COMMA",
-            Self::Scalar(Value::String(_)) => "T_STRING",
+            Self::String(_) => "T_STRING",
             Self::Scalar(Value::Number(_)) => "T_NUMBER",
             Self::Scalar(Value::Boolean(_)) => "T_BOOLEAN",
             Self::Scalar(_) => "T_NULL",
@@ -67,13 +72,22 @@ struct Decoder<'a> {
 }
 
 impl<'a> Decoder<'a> {
-    fn unexpected(&self, expected: &str, found: &Token) -> mlua::Error {
+    fn unexpected(&self, expected: &str, found: &Token<'_>) -> mlua::Error {
         let (found, position) = (found.name(), self.token_start + 1);
         self.call.error(format_args!("Expected {expected} but found {found} at character {position}"))
     }
 
-    fn value(&mut self, token: Token, depth: usize) -> Result<Value> {
+    /// Adds the value that begins with this token to a table. A string needs no handle for that.
+    fn add(&mut self, table: &Table, key: impl IntoLua, token: Token<'_>, depth: usize) -> Result<()> {
         match token {
+            Token::String(text) => table.raw_set(key, BStr::new(&text)),
+            other => table.raw_set(key, self.value(other, depth)?),
+        }
+    }
+
+    fn value(&mut self, token: Token<'_>, depth: usize) -> Result<Value> {
+        match token {
+            Token::String(text) => self.call.lua.create_string(&text).map(Value::String),
             Token::Scalar(value) => Ok(value),
             Token::Punctuation(b'[') => self.container(b']', depth + 1),
             Token::Punctuation(b'{') => self.container(b'}', depth + 1),
@@ -97,10 +111,14 @@ impl<'a> Decoder<'a> {
         if matches!(token, Token::Punctuation(byte) if byte == closing) {
             return Ok(Value::Table(table));
         }
-        for index in 1.. {
-            let (key, first) =
-                if closing == b']' { (Value::Integer(index), token) } else { (self.key(token)?, self.token()?) };
-            table.raw_set(key, self.value(first, depth)?)?;
+        for index in 1_i64.. {
+            if closing == b']' {
+                self.add(&table, index, token, depth)?;
+            } else {
+                let key = self.key(token)?;
+                let first = self.token()?;
+                self.add(&table, BStr::new(&key), first, depth)?;
+            }
             token = match self.token()? {
                 Token::Punctuation(b',') => self.token()?,
                 Token::Punctuation(byte) if byte == closing => break,
@@ -112,8 +130,8 @@ impl<'a> Decoder<'a> {
     }
 
     /// Checks the key of a member, and reads the colon after it.
-    fn key(&mut self, token: Token) -> Result<Value> {
-        let Token::Scalar(key @ Value::String(_)) = token else {
+    fn key(&mut self, token: Token<'a>) -> Result<Cow<'a, [u8]>> {
+        let Token::String(key) = token else {
             return Err(self.unexpected("object key string", &token));
         };
         match self.token()? {
@@ -126,9 +144,9 @@ impl<'a> Decoder<'a> {
         &self.input[self.at..]
     }
 
-    fn token(&mut self) -> Result<Token> {
+    fn token(&mut self) -> Result<Token<'a>> {
         self.call.meter.charge(10)?;
-        self.at += self.rest().iter().take_while(|byte| b" \t\n\r".contains(byte)).count();
+        self.at += self.rest().iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r')).count();
         self.token_start = self.at;
         let (token, length) = match self.rest() {
             [] | [0, ..] => (Token::End, 0),
@@ -147,7 +165,7 @@ impl<'a> Decoder<'a> {
         Ok(token)
     }
 
-    fn string(&mut self) -> Result<Token> {
+    fn string(&mut self) -> Result<Token<'a>> {
         self.at += 1;
         let mut text = Cow::Borrowed(&[][..]);
         let problem = loop {
@@ -162,7 +180,7 @@ impl<'a> Decoder<'a> {
             let (character, length) = match self.rest() {
                 [b'"', ..] => {
                     self.at += 1;
-                    return self.call.string(&text).map(Token::Scalar);
+                    return self.call.meter.charge_bytes(text.len()).map(|()| Token::String(text));
                 }
                 rest @ [b'\\', b'u', ..] => match unicode_escape(rest) {
                     Some(escape) => escape,

@@ -118,10 +118,9 @@ impl Commit {
         links: &Links,
     ) -> Option<Self> {
         // With the shard's first range as their anchor, the records of a whole batch share one entry of the log.
-        let has_common_anchor = links.has_shard_intents();
         let ranges_of = |part| {
-            let anchor = has_common_anchor.then(|| division.shard(part));
-            anchor.into_iter().chain(division.ranges(part).filter(move |range| Some(*range) != anchor))
+            let anchor = division.shard(part);
+            [anchor].into_iter().chain(division.ranges(part).filter(move |range| *range != anchor))
         };
         let parts = Parts::at_once((0..division.parts()).map(ranges_of));
         let are_up = parts.anchors().all(|anchor| links.head_of(anchor).is_some());

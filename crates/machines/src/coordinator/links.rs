@@ -12,7 +12,7 @@ use keyval_engine::commands::groups::Locator;
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::AttemptId;
 use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
-use keyval_types::{FeatureLevel, NodeId, Now, RangeId, Timing};
+use keyval_types::{NodeId, Now, RangeId, Timing};
 use keyval_wire::codec;
 use smallvec::SmallVec;
 
@@ -29,6 +29,7 @@ use super::sweep::TaskId;
 use crate::router::{Effect, Input};
 use keyval_control::dictionary::Dictionary;
 use keyval_control::groups::Evidence;
+use keyval_engine::commands::tally::Lookups;
 
 /// The bit that is set in the tickets of the coordinator's own requests, to tell their replies from those for clients.
 const OWN_TICKET: u64 = 1 << 63;
@@ -111,6 +112,8 @@ pub(super) struct Links {
     pub has_queued_transaction: bool,
     /// The keys of database 0 that clients have used together across ranges.
     pub evidence: Evidence,
+    /// The hits and misses of the snapshots since they were last taken.
+    pub lookups: Lookups,
     pub fetches: Fetches,
     pub odds: Odds,
     /// A reused buffer, with no meaning between calls.
@@ -136,6 +139,7 @@ impl Links {
             effects: Vec::new(),
             has_queued_transaction: false,
             evidence: Evidence::default(),
+            lookups: Lookups::default(),
             fetches: Fetches::default(),
             odds: Odds::default(),
             scratch: Vec::new(),
@@ -184,11 +188,6 @@ impl Links {
     pub fn divide<'r>(&self, requests: impl Iterator<Item = &'r RangeRequest>, is_snapshot: bool) -> Option<Division> {
         let known = self.dictionary.as_deref()?;
         Division::new(requests, is_snapshot, |database| known.locator(database), |range| shard_in(known, range))
-    }
-
-    /// Whether the mesh stores one intent for each shard, and its heads know fetches.
-    pub fn has_shard_intents(&self) -> bool {
-        self.dictionary.as_ref().is_some_and(|known| known.feature_level() >= FeatureLevel::SHARD_INTENTS)
     }
 
     /// The version of the key groups.

@@ -222,6 +222,13 @@ impl Coordinator {
         std::mem::take(&mut self.links.evidence)
     }
 
+    /// Removes the hits and misses of the reads across shards.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_lookups(&mut self) -> keyval_engine::commands::tally::Lookups {
+        std::mem::take(&mut self.links.lookups)
+    }
+
     pub(crate) fn set_own_limits(&mut self, limits: OwnLimits) {
         self.router.set_park(limits.park);
         self.links.config.router.park = limits.park;

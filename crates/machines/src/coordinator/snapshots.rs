@@ -19,7 +19,7 @@ use keyval_engine::commands::{Args, Call, Route, arg_list};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::request::{BatchKind, RangeRequest};
-use keyval_types::Instant;
+use keyval_types::{FeatureLevel, Instant};
 use smallvec::{SmallVec, smallvec};
 
 use super::Coordinator;
@@ -58,6 +58,8 @@ pub(super) struct Snapshot {
     /// The error of a router.
     error: Option<Reply>,
     needs_locks: bool,
+    /// Whether the heads leave the hits and misses to this coordinator, so that a transaction does not count them again.
+    counts_lookups: bool,
 }
 
 /// Whether a request for a spanning range can run as a snapshot.
@@ -78,7 +80,8 @@ impl Snapshot {
         let RangeRequest { is_no_touch, write, .. } = self.reads[0].1;
         // A `DEL` counts no misses.
         let is_first = self.tries == 1 && !write;
-        let options = ReadOptions { is_first, is_no_touch, waits: self.tries >= FIRST_WAITING_TRY };
+        let waits = self.tries >= FIRST_WAITING_TRY;
+        let options = ReadOptions { is_first, is_no_touch, waits, leaves_lookups: self.counts_lookups };
         for part in (0..self.division.parts()).filter(|part| Some(*part) != self.kept) {
             let first = self.division.ranges(part).next().expect("a part has a range");
             self.outstanding += 1;
@@ -116,7 +119,10 @@ impl Coordinator {
         let Some(division) = self.links.divide(reads.iter().map(|(_, request)| request), true) else {
             return self.begin_all(reads);
         };
+        let has_level =
+            self.links.dictionary.as_ref().is_some_and(|it| it.feature_level() >= FeatureLevel::SNAPSHOT_LOOKUPS);
         let snapshot = Snapshot {
+            counts_lookups: has_level && !reads[0].1.write,
             reads,
             groups: self.links.groups(),
             streaks: smallvec![0; division.parts()],
@@ -150,12 +156,15 @@ impl Coordinator {
             snapshot.kept = first_young.filter(|_| snapshot.kept.is_none()).filter(may_keep);
             return snapshot.send(number, &mut self.links);
         }
-        let Snapshot { reads, mut division, error, needs_locks, .. } =
+        let Snapshot { reads, mut division, error, needs_locks, counts_lookups, .. } =
             self.snapshots.remove(&number).expect("it exists");
         match error {
             Some(error) => reads.into_iter().for_each(|(origin, _)| self.complete(origin, error.clone())),
             None if needs_locks => self.begin_all(reads),
             None => {
+                if counts_lookups {
+                    division.count_lookups(&mut self.links.lookups);
+                }
                 for ((origin, request), reply) in reads.into_iter().zip(division.take_replies()) {
                     self.links.odds.note_reply(&request, &reply);
                     self.complete(origin, reply);

@@ -269,7 +269,6 @@ impl Transaction {
         let job = self.job(id, dictionary, links);
         if may_skip_steps
             && self.has_script
-            && links.has_shard_intents()
             && let Some(copies) = Copies::new(&job.requests, links.locator(job.requests[0].range))
             && copies.ranges().all(|range| links.head_of(range).is_some())
             && links.odds.tries_script(&job.requests[0])

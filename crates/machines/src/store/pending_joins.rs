@@ -140,9 +140,6 @@ impl Store {
             if join.frames.len() == 1 {
                 self.discard_archived(now, id, effects);
             }
-        } else if let ChainMessage::Forward { writes, .. } = &frame.message {
-            // A source of release 0.4.0 sends the missed writes at once.
-            join.is_answered |= !writes.is_empty();
         }
     }
 

@@ -1,6 +1,7 @@
 //! Keeps the replies of one batch in command order, whatever the order in which they arrive.
 
 mod large_reply;
+mod pop;
 mod queued;
 mod requests;
 #[cfg(test)]
@@ -26,6 +27,7 @@ use keyval_types::RangeId;
 
 pub(crate) use large_reply::CHUNK_BYTES;
 use large_reply::LargeReply;
+pub(crate) use pop::Pop;
 use queued::Queued;
 use requests::{RequestIndex, Requests, Unsent};
 use whole::{WholeCommand, needs_new_plan};
@@ -60,6 +62,7 @@ pub struct Batch {
     muted: VecDeque<u32>,
     /// The last command, while it is unanswered and may have to be planned again.
     whole: Option<Box<WholeCommand>>,
+    pub(crate) pop: Pop,
 }
 
 #[derive(Debug)]
@@ -153,7 +156,7 @@ impl Batch {
 
     #[inline]
     pub(crate) fn has_room_unless_sealed(&self, output: &BytesMut) -> bool {
-        output.len() + self.held() < MAX_UNREAD_BYTES && self.slots.len() < MAX_BATCH_COMMANDS
+        output.len() + self.held() < MAX_UNREAD_BYTES && self.slots.len() < MAX_BATCH_COMMANDS && self.pop.is_none()
     }
 
     /// Whether an atomic multi-key command may be added although the batch is sealed.
@@ -625,6 +628,7 @@ impl Batch {
             self.written += 1;
         }
         (self.written, self.is_sealed, self.has_open_series) = (0, false, false);
+        self.pop.end_batch();
         self.clear_queued();
         self.requests.clear();
         self.stages.clear();

@@ -92,6 +92,7 @@ impl Batch {
     /// Queues direct writes with an unknown outcome, ahead of all later stages.
     pub(crate) fn resend(&mut self, writes: Box<RawCommands>) {
         assert_eq!(self.queued.stage, 0, "no later stage starts before the direct writes have their outcomes");
+        self.pop.note_resent(&writes);
         self.queued.unsent.push((0, writes));
     }
 
@@ -153,7 +154,11 @@ impl Batch {
             self.queued.refuse_after(command.place);
             self.requests.refuse(|_| true);
         }
-        match command.reply.take().expect("the router returns a list when it is answered") {
+        let reply = command.reply.take().expect("the router returns a list when it is answered");
+        if self.pop.finds_nothing(command.place, &reply) && self.muted.back() != Some(&command.place) {
+            self.muted.push_back(command.place);
+        }
+        match reply {
             RawReply::Value(response) => self.record_reply((command.place, 0), response),
             RawReply::Encoded(bytes) => {
                 self.renew_failure();

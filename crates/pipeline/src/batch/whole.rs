@@ -1,14 +1,16 @@
-//! A command on all keys of database 0. A head refuses it if it was planned by another version of the key groups than its own.
+//! A command on all keys of database 0. A head refuses it if it was planned by another version of the key groups than its own,
+//! or for a run of ranges that its shard no longer has.
 //!
 //! The command is then planned again and repeated as a whole, which its client does not notice.
 //!
 //! - It seals its batch, so no later command runs before a repetition. Any mesh may get its first group meanwhile.
 //! - It is repeated only when all earlier commands are answered, because those were planned by the old table.
 //! - Once a mesh has had groups, it also starts only then. A relocated command runs later than its place in its range.
+//!   The same holds for a run, whose request is in the queue of its first range alone.
 
 use std::time::Duration;
 
-use keyval_commands::{Plan, Planner, Reach, Spec, errors};
+use keyval_commands::{Plan, Planning, Spec, errors};
 use keyval_engine::commands::Precedence;
 use keyval_engine::commands::signal::is_uncertain;
 use keyval_messages::client::{CommandArgsVec, Reply};
@@ -57,7 +59,7 @@ pub(super) fn needs_new_plan(response: &Response) -> bool {
 }
 
 impl Batch {
-    /// Adds a command that [may become stale](Planner::may_become_stale), and accepts no more commands until the batch is done. `seed`
+    /// Adds a command that [may become stale](keyval_commands::Planner::may_become_stale), and accepts no more commands until the batch is done. `seed`
     /// decides what `RANDOMKEY` finds.
     ///
     /// # Errors
@@ -66,13 +68,14 @@ impl Batch {
         &mut self,
         protocol: Protocol,
         (spec, arguments): (&'static Spec, CommandArgsVec),
-        (planner, reach): (Planner<'_>, Reach<'_>),
+        planning: Planning<'_>,
         seed: u64,
     ) -> Result<(), Reply> {
-        let (plan, version) = (planner.plan_command(spec, arguments.clone(), reach)?, planner.version());
+        let plan = planning.plan(spec, arguments.clone())?;
+        let version = planning.planner.version();
         self.whole = Some(Box::new(WholeCommand {
             place: self.next_place(),
-            first_stage: if version > 0 { self.stages.after_all() } else { 0 },
+            first_stage: if version > 0 || planning.runs.are_possible() { self.stages.after_all() } else { 0 },
             spec,
             arguments,
             seed,
@@ -99,18 +102,16 @@ impl Batch {
     }
 
     /// Repeats the stale command. It fails if the heads have disagreed with one version of the table for `park`.
-    pub(crate) fn replan(&mut self, planner: Planner<'_>, reach: Reach<'_>, now: Instant, park: Duration) {
+    pub(crate) fn replan(&mut self, planning: Planning<'_>, now: Instant, park: Duration) {
+        let planner = planning.planner;
         let Some(whole) = self.whole.as_mut().filter(|whole| whole.phase == Phase::Paused) else { return };
         if whole.version != planner.version() {
             (whole.version, whole.repeated_since) = (planner.version(), None);
         }
         whole.phase = Phase::Running;
         let (place, is_in_time) = (whole.place, now < *whole.repeated_since.get_or_insert(now) + park);
-        let plan = if is_in_time {
-            planner.plan_command(whole.spec, whole.arguments.clone(), reach)
-        } else {
-            Err(errors::try_again())
-        };
+        let plan =
+            if is_in_time { planning.plan(whole.spec, whole.arguments.clone()) } else { Err(errors::try_again()) };
         match plan {
             Ok(plan) => self.attempt_whole(plan),
             Err(reply) => self.record_reply((place, 0), reply.into()),
@@ -173,7 +174,7 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use bytes::{Bytes, BytesMut};
-    use keyval_commands::{Layout, resolve};
+    use keyval_commands::{Layout, Planner, Reach, Runs, resolve};
     use keyval_engine::commands::groups::{Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, group_range};
     use keyval_messages::request::RangeRequest;
     use keyval_types::{Database, RangeId};
@@ -189,14 +190,15 @@ mod tests {
         GroupTable::default().with_groups(vec![group])
     }
 
-    fn planner(table: Option<&GroupTable>) -> Planner<'_> {
-        Planner { layout: Layout::assumed(2, false, Database::ZERO), table }
+    fn planning(table: Option<&GroupTable>) -> Planning<'_> {
+        let planner = Planner { layout: Layout::assumed(2, false, Database::ZERO), table };
+        Planning { planner, reach: Reach::Mesh, runs: Runs::NONE }
     }
 
     fn add(batch: &mut Batch, line: &'static str, table: Option<&GroupTable>) {
         let arguments: CommandArgsVec = line.split(' ').map(Bytes::from).collect();
         let command = (resolve(&arguments).expect("a command"), arguments);
-        batch.add_whole(Protocol::Resp2, command, (planner(table), Reach::Mesh), 0).expect("a plan");
+        batch.add_whole(Protocol::Resp2, command, planning(table), 0).expect("a plan");
     }
 
     /// Answers the next requests, and returns them.
@@ -220,7 +222,7 @@ mod tests {
         answer(&mut batch, vec![Reply::ok().into(), Rejection::Stale.into()]);
         assert!(written(&mut batch).is_empty() && batch.is_sealed() && batch.failure.is_none());
         assert_eq!((batch.take_pause(), batch.take_pause()), (Some(FIRST_PAUSE), None));
-        batch.replan(planner(Some(&table(RuleState::Joining))), Reach::Mesh, Instant(0), PARK);
+        batch.replan(planning(Some(&table(RuleState::Joining))), Instant(0), PARK);
         assert_eq!(answer(&mut batch, vec![Reply::ok().into()])[0].range, Database::ZERO.spanning_range());
         assert_eq!((written(&mut batch).as_str(), batch.held(), batch.is_sealed()), ("+OK\r\n", 0, false));
     }
@@ -232,7 +234,7 @@ mod tests {
         add(&mut batch, "KEYS *", None);
         answer(&mut batch, vec![page(vec![Reply::text("a")]), Rejection::Stale.into()]);
         assert!(batch.take_pause().is_some());
-        batch.replan(planner(Some(&table(RuleState::Settled))), Reach::Mesh, Instant(0), PARK);
+        batch.replan(planning(Some(&table(RuleState::Settled))), Instant(0), PARK);
         let requests = answer(&mut batch, vec![page(vec![Reply::text("a")]), page(Vec::new()), page(Vec::new())]);
         assert!(requests.iter().all(|request| request.groups == 1));
         assert_eq!(written(&mut batch), "*1\r\n$1\r\na\r\n");
@@ -246,7 +248,7 @@ mod tests {
             for (reply, now) in [(first, Instant(0)), (Rejection::Stale.into(), Instant(0) + PARK)] {
                 answer(&mut batch, vec![reply, Rejection::Stale.into()]);
                 assert!(batch.take_pause().is_some());
-                batch.replan(planner(None), Reach::Mesh, now, PARK);
+                batch.replan(planning(None), now, PARK);
             }
             assert!(written(&mut batch).starts_with(code) && batch.is_done());
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use keyval_commands::transaction::{Routing, Step, Transaction};
 use keyval_commands::view::{ConnectionState, PortKind, View};
-use keyval_commands::{self as commands, Layout, Plan, Planner, Reach, Route, Spec, Work};
+use keyval_commands::{self as commands, Layout, Plan, Planner, Planning, Reach, Route, Runs, Spec, Work};
 use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::cross_range::Confinement;
 use keyval_engine::commands::groups::Locator;
@@ -41,6 +41,10 @@ pub(super) struct Dispatch {
 }
 
 impl Dispatch {
+    fn planning(&self) -> Planning<'_> {
+        Planning { planner: self.planner(), reach: Reach::Mesh, runs: Runs::of(self.dictionary.as_deref()) }
+    }
+
     fn planner(&self) -> Planner<'_> {
         Planner::new(self.layout, self.dictionary.as_deref())
     }
@@ -129,7 +133,7 @@ impl Session {
     }
 
     pub fn replan(&mut self, node: &Dispatch, worker: &WorkerState) {
-        self.pipeline.replan(node.planner(), Reach::Mesh, node.view.now.instant, worker);
+        self.pipeline.replan(node.planning(), node.view.now.instant, worker);
     }
 
     /// The replies that are known by now, each with the position of its command.
@@ -173,7 +177,7 @@ impl Session {
         }
         let (planner, protocol, seed) = (node.planner(), self.client.protocol, node.view.now.instant.0);
         if planner.may_become_stale(spec) {
-            let added = self.pipeline.batch.add_whole(protocol, (spec, arguments), (planner, Reach::Mesh), seed);
+            let added = self.pipeline.batch.add_whole(protocol, (spec, arguments), node.planning(), seed);
             return added.unwrap_or_else(|reply| self.reply(reply));
         }
         match self.for_several_ranges(spec, &arguments, node) {

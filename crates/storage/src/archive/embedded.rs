@@ -52,9 +52,9 @@ use overlay::Overlay;
 use side_file::SideFile;
 use store::{Fault, Files, Opener, Readers, Snapshot};
 
-/// The default and largest size of redb's page cache, which compaction fills. It only needs hot and dirty pages; the OS page cache
-/// holds the rest.
-const CACHE_BYTES: usize = 8 << 20;
+/// The largest size of redb's page cache, which compaction fills for good. It only needs the inner
+/// pages of the tables; the OS page cache holds the rest.
+const CACHE_BYTES: usize = 1 << 20;
 
 /// The default of [`Sizes::compaction`].
 const COMPACTION_BYTES: usize = 64 << 20;
@@ -144,8 +144,8 @@ impl Embedded {
         Self::open_within(directory, COMPACTION_BYTES)
     }
 
-    /// Like [`Embedded::open`]. A compaction merges `memory` bytes at once, unless its range is larger, and the page cache takes an
-    /// eighth of that.
+    /// Like [`Embedded::open`]. A compaction merges `memory` bytes at once, unless its range is larger, and the page cache takes at
+    /// most an eighth of that.
     #[doc(hidden)]
     pub fn open_within(directory: &Path, memory: usize) -> Result<Self, ArchiveError> {
         let (path, place) = (directory.join(Self::FILE), directory.display().to_string());

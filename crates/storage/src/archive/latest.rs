@@ -1,16 +1,19 @@
 //! Reduces a sequence of changes to the last change of each record.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use keyval_messages::chain::{Change, RecordKind, Value};
+use keyval_messages::collections::{Serial, dropped_by, serial_of};
 
 /// The net effect of a sequence of changes.
 #[derive(Debug, Default)]
 pub struct Latest {
     /// Whether the sequence cleared the range first.
     pub reset: bool,
-    /// The net effect on each record.
+    /// The collections that it dropped next.
+    pub dropped: BTreeSet<Serial>,
+    /// The net effect on each record, after that.
     pub keys: HashMap<RecordKey, NetEffect>,
 }
 
@@ -34,7 +37,7 @@ pub enum NetEffect {
     Expiry(Option<u64>),
 }
 
-/// The record that a change concerns, and its effect. None for [`Change::Clear`].
+/// The record that a change concerns, and its effect. None for [`Change::Clear`]. The change must be no drop.
 pub fn effect(change: Change) -> Option<(RecordKey, NetEffect)> {
     let (bytes, is_element, effect) = match change {
         Change::Put(key, value) => (key, false, NetEffect::Value(RecordKind::String, value)),
@@ -49,8 +52,19 @@ pub fn effect(change: Change) -> Option<(RecordKey, NetEffect)> {
 }
 
 impl Latest {
-    /// Adds the next change.
-    pub fn push(&mut self, change: Change) {
+    /// The net effect of these changes.
+    pub fn of(mut changes: Vec<Change>) -> Self {
+        let mut latest = Self::default();
+        changes.reverse();
+        changes.retain(|change| {
+            latest.dropped.extend(dropped_by(change.into()));
+            serial_of(change.into()).is_none_or(|serial| !latest.dropped.contains(&serial))
+        });
+        changes.into_iter().rev().for_each(|change| latest.push(change));
+        latest
+    }
+
+    fn push(&mut self, change: Change) {
         match effect(change) {
             Some((key, NetEffect::Expiry(expiry))) => match self.keys.entry(key).or_insert(NetEffect::Expiry(expiry)) {
                 NetEffect::Deleted => {}

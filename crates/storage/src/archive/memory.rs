@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::{Change, RecordKind, Value};
+use keyval_messages::collections::dropped_by;
 use keyval_types::{Epoch, RangeId};
 
 use super::latest::{NetEffect, RecordKey, effect};
@@ -92,6 +93,9 @@ impl Archive for Memory {
 
 /// Applies a change.
 pub(super) fn apply(records: &mut Records, change: &Change) {
+    if let Some(serial) = dropped_by(change.into()) {
+        return records.retain(|key, _| !(key.is_element && key.bytes.starts_with(&serial)));
+    }
     match effect(change.clone()) {
         Some((key, NetEffect::Value(kind, value))) => drop(records.insert(key, (kind, value))),
         Some((key, NetEffect::Deleted)) => drop(records.remove(&key)),

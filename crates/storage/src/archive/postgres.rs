@@ -13,6 +13,7 @@ mod cleanup;
 mod connection;
 mod copies;
 mod database;
+mod drops;
 mod endpoint;
 mod error;
 mod reader;

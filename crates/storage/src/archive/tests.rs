@@ -169,7 +169,9 @@ fn an_empty_archive_has_no_copies() {
 }
 
 pub fn any_change() -> impl Strategy<Value = Change> {
-    let key = || (0..30_u8).prop_map(|number| Bytes::from(vec![number; usize::from(number % 4) + 1]));
+    let short_key = || (0..20_u8).prop_map(|number| vec![number; usize::from(number % 4) + 1]);
+    let key_in_collection = || (1..4_u8, 0..4_u8).prop_map(|(serial, subkey)| [&[serial; 8][..], &[subkey]].concat());
+    let key = move || prop_oneof![short_key(), key_in_collection()].prop_map(Bytes::from);
     let end = || prop_oneof![Just(None), any::<u64>().prop_map(Some)];
     let value = (vec(any::<u8>(), 0..40), end());
     let kind = prop::sample::select(&[RecordKind::String, RecordKind::Collection, RecordKind::Element][..]);
@@ -177,6 +179,7 @@ pub fn any_change() -> impl Strategy<Value = Change> {
         12 => (kind, key(), value)
             .prop_map(|(kind, key, (data, expires_ms))| Change::put(kind, key, Value { data: data.into(), expires_ms })),
         3 => key().prop_map(Change::DeleteElement),
+        1 => (1..4_u8).prop_map(|serial| keyval_messages::collections::drop_collection([serial; 7])),
         6 => key().prop_map(Change::Delete),
         4 => (key(), end()).prop_map(|(key, end)| Change::Expire(key, end)),
         1 => Just(Change::Clear),

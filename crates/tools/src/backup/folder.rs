@@ -11,8 +11,9 @@ use std::io::{self, BufReader, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use keyval_engine::keyspace::{Keyspace, is_deferred_write, is_packed_with_expiries};
+use keyval_engine::keyspace::{Keyspace, is_deferred_write};
 use keyval_messages::chain::{Change, IntervalDigest};
+use keyval_messages::collections::needs_level_12;
 use keyval_messages::follow::{FollowPosition, FollowReply};
 use keyval_os::files;
 use keyval_types::{MeshId, RangeId, Stamp};
@@ -36,8 +37,8 @@ const FORMAT_WITH_COLLECTIONS: u32 = 2;
 const FORMAT_WITH_DATABASES: u32 = 3;
 /// The format of a backup that has tombstones, or the log of a Bloom filter.
 const FORMAT_WITH_DEFERRED_WRITES: u32 = 4;
-/// The format of a backup that has a packed hash with expiries.
-const FORMAT_WITH_PACKED_EXPIRIES: u32 = 5;
+/// The format of a backup that has a packed hash with expiries, or the drop of a collection.
+const FORMAT_OF_LEVEL_12: u32 = 5;
 /// Later manifests have this text in their `form` field, and the format number in `format`. Release 0.1.0 has no error for a newer
 /// format, but its parse error quotes a `form` that is not a number.
 const NOTICE_FOR_OLD_READERS: &str = "this backup needs a keyval newer than 0.1.0";
@@ -70,7 +71,7 @@ pub enum FolderError {
         what: String,
     },
     /// A later release wrote the backup, in a format that this one cannot read.
-    #[error("BackupTooNew: {} has format {form}, and this keyval reads formats up to {FORMAT_WITH_PACKED_EXPIRIES}; use a newer keyval", path.display())]
+    #[error("BackupTooNew: {} has format {form}, and this keyval reads formats up to {FORMAT_OF_LEVEL_12}; use a newer keyval", path.display())]
     TooNew {
         /// The path of the backup's manifest.
         path: PathBuf,
@@ -203,7 +204,7 @@ struct RangeIndex {
     has_collections: bool,
     /// Whether any record, even a superseded one, has a tombstone or a part of a Bloom filter's log.
     has_deferred_writes: bool,
-    has_packed_expiries: bool,
+    needs_level_12: bool,
 }
 
 impl Manifest {
@@ -219,7 +220,7 @@ impl Manifest {
             fields.insert("form".into(), format);
         }
         let manifest: Self = match fields.get("form").and_then(serde_json::Value::as_u64) {
-            Some(form) if form > FORMAT_WITH_PACKED_EXPIRIES.into() => {
+            Some(form) if form > FORMAT_OF_LEVEL_12.into() => {
                 return Err(FolderError::TooNew { path: path.to_owned(), form });
             }
             _ => serde_json::from_value(fields.into()).map_err(damaged)?,
@@ -406,8 +407,8 @@ impl Data {
 
     /// The oldest backup format that can represent all records of the file and these function libraries.
     fn form(&self, libraries: &Libraries) -> u32 {
-        if self.ranges.iter().any(|kept| kept.has_packed_expiries) {
-            return FORMAT_WITH_PACKED_EXPIRIES;
+        if self.ranges.iter().any(|kept| kept.needs_level_12) {
+            return FORMAT_OF_LEVEL_12;
         }
         if self.ranges.iter().any(|kept| kept.has_deferred_writes) {
             return FORMAT_WITH_DEFERRED_WRITES;
@@ -563,7 +564,7 @@ impl RangeIndex {
             matches!(change, Change::PutCollection(..) | Change::PutElement(..) | Change::DeleteElement(_))
         });
         self.has_deferred_writes |= reply.changes.iter().any(|change| is_deferred_write(change.into()));
-        self.has_packed_expiries |= reply.changes.iter().any(|change| is_packed_with_expiries(change.into()));
+        self.needs_level_12 |= reply.changes.iter().any(|change| needs_level_12(change.into()));
         self.place = Some(reply.place.clone());
     }
 }

@@ -1,8 +1,8 @@
 //! The encodings of feature levels 9 and below.
 //!
 //! The message types of those levels were released and cannot grow, so the levels carry newer messages inside older ones. Only this
-//! module knows how. It is used at the edges alone: to read the frames of 0.4.0 and old Raft logs, and by
-//! the adapters in the `deprecated` modules.
+//! module knows how. It is used at the edges alone: to read old Raft logs, and by the adapters
+//! in the `deprecated` modules.
 
 mod batches;
 pub mod broker;

@@ -74,7 +74,8 @@ pub fn decode_requests(requests: Vec<Request>) -> Vec<RangeRequest> {
 
 /// A request as a command.
 pub fn encode_request(request: RangeRequest) -> Request {
-    let RangeRequest { range, mut words, write, session, id, groups, is_no_touch, operation, spans_shard } = request;
+    let RangeRequest { range, mut words, write, session, id, groups, is_no_touch, operation, spans_shard, .. } =
+        request;
     let mut header = Vec::new();
     if let Some(id) = id {
         header.extend([Bytes::from("NUMBERED"), Bytes::copy_from_slice(&id.to_bytes())]);
@@ -138,7 +139,18 @@ pub fn decode_request(Request { range, words, write, session }: Request) -> Rang
     let is_await = matches!(operation, RangeOperation::Blocking(_, BlockingStep::Await(_)));
     let is_no_touch = session & Request::NO_TOUCH != 0 && !is_await;
     let session = if is_no_touch { session & !Request::NO_TOUCH } else { session };
-    RangeRequest { range, words, write, session, id, groups: groups.unwrap_or(0), is_no_touch, operation, spans_shard }
+    RangeRequest {
+        range,
+        following: 0,
+        words,
+        write,
+        session,
+        id,
+        groups: groups.unwrap_or(0),
+        is_no_touch,
+        operation,
+        spans_shard,
+    }
 }
 
 fn prefix<'a>(words: &'a [Bytes], name: &str) -> Option<&'a [u8]> {

@@ -194,8 +194,6 @@ impl Searcher {
     }
 
     async fn tag_values(&self, name: &[u8], arguments: &[Bytes]) -> Result<Reply, Reply> {
-        let level = self.dictionary()?.require_feature_level(FeatureLevel::EXTENDED_SEARCH);
-        level.map_err(|why| Reply::error(format!("ERR 'ft.tagvals' {why}")))?;
         let index = self.open_for_query(name).await?;
         let text = QueryText { kind: QueryKind::TagValues, arguments: arguments.to_vec() };
         let Reply::Array(tags) = self.answer_query(&index, text).await? else { unreachable!("tags are an array") };

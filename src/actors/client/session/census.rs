@@ -6,8 +6,8 @@ use std::time::Duration;
 use actix::Addr;
 use actix_rt::time::timeout;
 use bytes::Bytes;
-use keyval_commands::Spec;
 use keyval_commands::keyspace_census::{self, reports_keyspace};
+use keyval_commands::{Runs, Spec};
 use keyval_control::availability::commander_lease_expired;
 use keyval_messages::client::CommandArgsVec;
 use keyval_messages::request::RangeRequest;
@@ -44,7 +44,8 @@ impl Session {
         };
         let is_lease_expired = commander_lease_expired(&self.node.health.leases.get(), self.node.now().instant);
         let head = counted_head(&self.node, self.connection.port, published);
-        let requests = keyspace_census::requests(published, head, is_lease_expired);
+        let requests =
+            keyspace_census::requests(published, head, is_lease_expired, Runs::of(Some(&published.dictionary)));
         let census = census(self.node.clone(), self.router.clone(), self.client.id, requests);
         let counted = async {
             let _ = timeout(CENSUS_TIMEOUT, census).await;
@@ -56,12 +57,12 @@ impl Session {
 
 async fn census(node: Arc<Node>, router: Addr<Router>, client: u64, requests: Vec<RangeRequest>) {
     let number = lock(&node.activity.key_counts).begin();
-    let ranges: Vec<_> = requests.iter().map(|request| request.range).collect();
+    let runs: Vec<_> = requests.iter().map(|request| (request.range, request.following)).collect();
     let (reply_to, mut replies) = unbounded_channel();
     // `deliver` ignores the mailbox capacity, but a client waits for one such query at a time, and abandons at most one a second.
     deliver(&router, Query { client, requests, reply_to });
     while let Some(answers) = replies.recv().await {
         let mut counts = lock(&node.activity.key_counts);
-        answers.iter().for_each(|(place, reply)| counts.record(number, ranges[*place as usize], reply));
+        answers.iter().for_each(|(place, reply)| counts.record_run(number, runs[*place as usize], reply));
     }
 }

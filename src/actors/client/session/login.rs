@@ -79,6 +79,12 @@ impl Login {
             && self.restrictions.as_ref().is_none_or(|restrictions| restrictions.allows(call, database))
     }
 
+    /// Whether the user may run this pub/sub command. A denial is not recorded.
+    pub fn allows_channels(&self, arguments: &[Bytes], database: Database) -> bool {
+        let is_allowed = |spec| acl::check(&self.user, spec, Args(&arg_list(arguments)), database).is_ok();
+        self.restrictions.is_none() || resolve(arguments).is_ok_and(is_allowed)
+    }
+
     pub fn user(&self) -> Arc<User> {
         self.user.clone()
     }

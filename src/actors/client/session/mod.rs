@@ -364,10 +364,13 @@ impl Session {
     }
 
     /// Whether the known replies wait for others that are due soon, so that all share one write. That is
-    /// so for the replies before a raw command, and for the `OK` and `QUEUED` before an `EXEC`.
+    /// so for the replies before a raw command or a direct write, and for the `OK` and `QUEUED` before an `EXEC`.
     #[inline]
     fn holds_replies(&self) -> bool {
-        self.pipeline.batch.has_queued() || self.connection.command == "exec" && self.pipeline.is_waiting()
+        let pipeline = &self.pipeline;
+        pipeline.has_direct_writes()
+            || pipeline.batch.has_queued()
+            || self.connection.command == "exec" && pipeline.is_waiting()
     }
 
     /// Does what [`Session::settle`] does in the common case, for which the actor is not needed.

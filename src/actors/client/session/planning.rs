@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actix::Message;
 use keyval_commands::view::PortKind;
-use keyval_commands::{Flags, Plan, Route, Spec, Work, errors};
+use keyval_commands::{Flags, Plan, Planning, Route, Runs, Spec, Work, errors};
 use keyval_engine::commands::{Args, arg_list};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
@@ -67,7 +67,8 @@ impl Session {
         let (batch, protocol) = (&mut self.pipeline.batch, self.connection.protocol());
         let seed = || self.node.now().instant.0 ^ (self.worker.waiting.next_ticket() << 32);
         if planner.may_become_stale(spec) {
-            return batch.add_whole(protocol, (spec, arguments), (planner, reach), seed());
+            let planning = Planning { planner, reach, runs: Runs::of(self.connection.dictionary()) };
+            return batch.add_whole(protocol, (spec, arguments), planning, seed());
         }
         match planner.plan_command(spec, arguments, reach)? {
             Plan::One(request) => self.add_request(request),
@@ -112,7 +113,8 @@ impl Handles<Replan> for Session {
         }
         let planner = self.connection.planner(&self.node);
         let reach = self.connection.reach_of_all_keys();
-        self.pipeline.replan(planner, reach, self.node.now().instant, &self.worker.pipelines.borrow());
+        let planning = Planning { planner, reach, runs: Runs::of(self.connection.dictionary()) };
+        self.pipeline.replan(planning, self.node.now().instant, &self.worker.pipelines.borrow());
         self.answered = true;
         self.advance();
     }

@@ -3,6 +3,7 @@
 //! - These commands start only when the commands before them are answered, so a message never overtakes the write before it.
 //! - A push is written only while no reply is outstanding, or while a blocking command waits between its attempts. `tracking` has
 //!   the exception.
+//! - Consecutive changes of subscriptions in a pipeline wait for the other nodes together.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,12 +13,13 @@ use actix_rt::time::sleep;
 use bytes::Bytes;
 use keyval_broker::{Push, Scope, TRACKING};
 use keyval_commands::client_control::ReplyMode;
-use keyval_commands::errors;
 use keyval_commands::pubsub::tracking::{self, Mode, Tracking};
 use keyval_commands::pubsub::{Command, Subscriptions, encode_push, encode_redirect_broken};
-use keyval_engine::commands::Precedence;
+use keyval_commands::{Spec, Work, admit, errors};
+use keyval_engine::commands::{ArgList, Precedence};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::{Publication, Topic};
+use keyval_resp::borrow_arguments;
 
 use super::actor::{Context, Handles};
 use super::scripting::{Resume, Suspension};
@@ -29,6 +31,9 @@ use crate::actors::state::pushes::Pushed;
 
 /// How often a waiting `PUBLISH` checks whether the node's pub/sub broker is ready for it.
 const PUBLISH_CHECK_INTERVAL: Duration = Duration::from_millis(2);
+
+/// A longer command does not join the changes of subscriptions before it.
+const MAX_PEEKED_ARGUMENTS: usize = 1024;
 
 /// The other nodes know of a change to the client's subscriptions.
 #[derive(Debug, Message)]
@@ -48,6 +53,8 @@ pub(super) struct Listening {
     /// Whether push messages are held back until the other nodes have confirmed a change of the client's subscriptions, or
     /// have delivered their invalidations.
     is_confirming: bool,
+    /// The error of the last change of subscriptions, which waits for the confirmation of those before it.
+    refusal: Option<Reply>,
     pub reads: PendingReads,
 }
 
@@ -87,21 +94,55 @@ impl Session {
         context: &mut Context,
     ) -> Result<(), Reply> {
         self.register();
-        let (now, client) = (self.node.now().instant, self.client.id);
-        self.connection.state.subscriptions = self.node.pubsub.with(|broker, effects| {
+        let client = self.client.id;
+        let changed = self.node.pubsub.with(|broker, effects| {
             match adds {
-                true => broker.subscribe(now, client, names, effects)?,
-                false => broker.unsubscribe(now, client, names, effects),
+                true => broker.add_subscriptions(client, names, effects)?,
+                false => broker.remove_subscriptions(client, names, effects),
             }
             Ok::<_, Reply>(Subscriptions::of(broker, client))
-        })?;
-        self.await_confirmation(context);
+        });
+        match changed {
+            Ok(subscriptions) => self.connection.state.subscriptions = subscriptions,
+            // The replies to the earlier changes come first.
+            Err(error) if self.listening.is_confirming => self.listening.refusal = Some(error),
+            Err(error) => return Err(error),
+        }
+        if self.listening.refusal.is_none() && self.is_subscription_next() {
+            self.listening.is_confirming = true;
+            self.statistics.end_command(None);
+        } else {
+            self.await_confirmation(context);
+        }
         Ok(())
+    }
+
+    /// Whether the next command has arrived, and is certain to reach [`Session::change_subscriptions`].
+    fn is_subscription_next(&self) -> bool {
+        let state = &self.connection.state;
+        let mut next = ArgList::new();
+        if state.reply_mode != ReplyMode::On || borrow_arguments(&self.input, MAX_PEEKED_ARGUMENTS, &mut next).is_none()
+        {
+            return false;
+        }
+        let arguments: CommandArgsVec = next.into_iter().map(Bytes::copy_from_slice).collect();
+        let is_change =
+            |spec: &Spec| matches!(spec.work, Work::PubSub(Command::Subscribe(_) | Command::Unsubscribe(_)));
+        admit(state, &arguments).is_ok_and(is_change) && self.login.allows_channels(&arguments, state.database)
+    }
+
+    /// Confirms the earlier changes of subscriptions at once, if the next one is refused after all, because the users have changed.
+    pub(super) fn abandon_subscription_series(&mut self) {
+        if self.suspension.is_none() && std::mem::take(&mut self.listening.is_confirming) {
+            self.node.pubsub.with(|broker, effects| broker.send_subscriptions(self.node.now().instant, effects));
+            self.encode_pushes(usize::MAX);
+        }
     }
 
     /// Suspends the session and holds its push messages until the other nodes know the client's new subscriptions.
     pub(super) fn await_confirmation(&mut self, context: &mut Context) {
         (self.suspension, self.listening.is_confirming) = (Suspension::Waiting, true);
+        self.node.pubsub.with(|broker, effects| broker.send_subscriptions(self.node.now().instant, effects));
         let (node, session) = (self.node.clone(), context.address());
         actix_rt::spawn(async move {
             confirmation(&node).await;
@@ -270,9 +311,12 @@ impl Session {
 impl Handles<Confirmed> for Session {
     fn handle(&mut self, _: Confirmed, _context: &mut Context) {
         (self.suspension, self.listening.is_confirming, self.is_suspended_mute) = (Suspension::None, false, false);
-        self.statistics.end_command(None);
         // The replies to `SUBSCRIBE` and the like are queued as pushes. Encode them now, so that they precede the next command's reply.
         self.encode_pushes(usize::MAX);
+        match self.listening.refusal.take() {
+            Some(refusal) => self.reply(refusal),
+            None => self.statistics.end_command(None),
+        }
         self.connection.record_activity(&self.client, self.node.now().wall_ms);
         self.answered = true;
     }

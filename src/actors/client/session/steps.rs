@@ -9,6 +9,7 @@ use keyval_pipeline::Step;
 
 use super::Session;
 use super::actor::{Context, Handles};
+use super::scripting::Suspension;
 use super::statistics::count_unclaimed;
 use crate::actors::client::router::{Answers, Submit};
 use crate::actors::runtime::mailbox::deliver;
@@ -34,6 +35,7 @@ impl Session {
                 Some(Step::Refused { command, arguments }) => self.statistics.count_refused(command, arguments),
                 Some(Step::Submit(requests)) => self.submit(requests),
                 Some(Step::Replan(pause)) => self.replan_after(pause),
+                Some(Step::Block(arguments)) => self.suspension = Suspension::AfterBatch(arguments),
                 None => return,
             }
         }

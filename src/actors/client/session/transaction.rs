@@ -51,6 +51,7 @@ impl Session {
 
     /// Replies with an error to a command that was not admitted. That aborts an open transaction.
     pub(super) fn refuse(&mut self, arguments: &[Bytes], error: Reply) {
+        self.abandon_subscription_series();
         let reply = self.transaction.refuse(arguments, error);
         self.statistics.note_refusal();
         self.reply(reply);

@@ -77,7 +77,7 @@ pub struct HeartbeatBody {
     /// From the commander: nodes whose wall clock is far from its own, and by how many milliseconds each is ahead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skewed_clocks: Vec<(NodeId, i64)>,
-    /// From the commander: its forecast, unless that is empty. Release 0.4.0 ignores it.
+    /// From the commander: its forecast, unless that is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forecast: Option<Arc<Forecast>>,
     /// In a mesh with search indexes: the sender has indexed all replicas that it had at this dictionary version.

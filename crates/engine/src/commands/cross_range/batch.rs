@@ -192,6 +192,8 @@ pub struct ReadOptions {
     pub is_no_touch: bool,
     /// Whether the reply waits for keys whose last write is not on all replicas. Otherwise such keys count as just changed.
     pub waits: bool,
+    /// Whether the coordinator counts the hits and misses, once it knows that the read needs no transaction.
+    pub leaves_lookups: bool,
 }
 
 /// Reads keys of a shard at one instant, one with each command.
@@ -207,9 +209,12 @@ pub struct Snapshot<'a> {
 
 impl<'a> Snapshot<'a> {
     /// Appends an item up to its shares.
-    pub fn put_header(groups: u64, ReadOptions { is_first, is_no_touch, waits }: ReadOptions, item: &mut BytesMut) {
+    pub fn put_header(groups: u64, options: ReadOptions, item: &mut BytesMut) {
+        let ReadOptions { is_first, is_no_touch, waits, leaves_lookups } = options;
         put_number(item, groups);
-        item.put_u8(u8::from(is_first) | u8::from(is_no_touch) << 1 | u8::from(waits) << 2);
+        item.put_u8(
+            u8::from(is_first) | u8::from(is_no_touch) << 1 | u8::from(waits) << 2 | u8::from(leaves_lookups) << 3,
+        );
     }
 
     /// None if the item is malformed.
@@ -217,7 +222,12 @@ impl<'a> Snapshot<'a> {
         let mut input = Input(item);
         let groups = input.number()?;
         let flags = input.byte()?;
-        let options = ReadOptions { is_first: flags & 1 != 0, is_no_touch: flags & 2 != 0, waits: flags & 4 != 0 };
+        let options = ReadOptions {
+            is_first: flags & 1 != 0,
+            is_no_touch: flags & 2 != 0,
+            waits: flags & 4 != 0,
+            leaves_lookups: flags & 8 != 0,
+        };
         Some(Self { groups, options, shares: Shares::parse(input)? })
     }
 }

@@ -19,6 +19,7 @@ use super::failure::{MAX_BYTES, MAX_KEYS};
 use super::job::Finished;
 use super::reach::is_staged_when_large;
 use crate::commands::groups::Locator;
+use crate::commands::tally::Lookups;
 use crate::commands::{Args, Call, Flags, Join, Route, arg_list, transaction};
 
 /// What an argument counts besides its bytes, so that a division stays below the limit on a transaction's changes.
@@ -247,6 +248,11 @@ impl Division {
     /// Whether a snapshot has counted any key so far.
     pub fn has_found_key(&self) -> bool {
         self.results.contains(&Reply::Integer(1))
+    }
+
+    /// Adds the keys that a snapshot has found, and those that it has missed.
+    pub fn count_lookups(&self, lookups: &mut Lookups) {
+        self.results.iter().for_each(|result| lookups.add(!matches!(result, Reply::Null | Reply::Integer(0))));
     }
 
     /// Whether the replies are the same whatever the heads have returned.

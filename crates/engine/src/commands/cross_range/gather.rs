@@ -54,12 +54,7 @@ impl Executor<'_> {
         run: impl FnOnce(&mut Txn<'_>) -> Result<Reply, E>,
     ) -> Result<Reply, E> {
         let mut scratch = self.scratch();
-        let mut keys = named_keys(command.call);
-        if self.layout.events.has(KeyspaceEvents::TYPE_CHANGED) {
-            // A key that is copied without its value looks like a string.
-            keys.values_mut().for_each(|with_value| *with_value = true);
-        }
-        self.fetch(&keys, map, &mut scratch)?;
+        self.fetch(&named_keys(command.call), map, &mut scratch)?;
         let reply = run(&mut self.txn(&mut scratch, command))?;
 
         let of_keys = scratch.log.changes().filter(|change| !change.is_element()).filter_map(ChangeRef::key);
@@ -102,12 +97,18 @@ impl Executor<'_> {
             return Err(Failure::Refused(too_many_keys()));
         }
         scratch.log.commit_to(&mut scratch.keyspace);
+        // A key that is copied without its value looks like a string. Its first page shows its type.
+        let needs_types = self.layout.events.has(KeyspaceEvents::TYPE_CHANGED);
         let (all, mut copied): (Vec<_>, _) = (keys.iter().collect(), 0);
         for chunk in all.chunks(KEYS_PER_ROUND) {
-            let steps =
-                chunk.iter().map(|&(key, with_value)| (map.range_of(key), first_page(key.clone(), *with_value)));
-            for (&(key, _), result) in chunk.iter().zip(self.round(steps.collect())?) {
-                let page = page_of(Some(result))?;
+            let step = |&(key, with_value): &(&Bytes, &bool)| {
+                (map.range_of(key), first_page(key.clone(), *with_value || needs_types))
+            };
+            for (&(key, with_value), result) in chunk.iter().zip(self.round(chunk.iter().map(step).collect())?) {
+                let mut page = page_of(Some(result))?;
+                if !with_value {
+                    page.truncate_value(key);
+                }
                 copied += page.records.len();
                 self.fetch_rest((map.range_of(key), key), page, scratch)?;
                 if copied >= SLICE.keys {

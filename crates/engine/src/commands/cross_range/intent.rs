@@ -10,9 +10,9 @@
 //! the first of them, the anchor. The changes are portable, in the encoding of
 //! `keyval_messages::changes`.
 //!
-//! A share can also be stored by itself in its own range, with a record in [`Ledger::Locks`] for
-//! each of its keys. That is the only form at feature level 10, whose replicas find locks by those
-//! records. It is also the form in which an intent goes through a split of its shard. Releases
+//! A share can also be stored by itself in its own range. That is the form in which an intent goes
+//! through a split of its shard, and the only one of release 0.4.0. Releases up to 0.5.0 stored a
+//! record in [`Ledger::Locks`] for each key of such a share, which ends with the intent. Releases
 //! before 0.4.0 stored a share as an [`Intent`] in CBOR, which begins with neither 1 nor 2.
 
 use std::borrow::Cow;
@@ -205,7 +205,7 @@ impl<'a> StoredIntent<'a> {
         self.shares.iter().map(|share| Self { record: share.record, shares: smallvec![*share] })
     }
 
-    /// The names of the intent's records in [`Ledger::Locks`].
+    /// The names of the records that an earlier release has stored for the intent in [`Ledger::Locks`].
     fn lock_records(&self) -> impl Iterator<Item = Vec<u8>> {
         let share = (self.record[0] == SHARE_FORMAT).then(|| self.home());
         share.into_iter().flat_map(IntentShare::locked).map(lock_name)
@@ -214,7 +214,6 @@ impl<'a> StoredIntent<'a> {
     /// Stages the intent. It replaces an earlier record of the attempt in its range.
     pub fn store(&self, id: AttemptId, log: &mut ChangeLog) {
         log.enter_range(self.home().range);
-        self.lock_records().for_each(|name| log.put_ledger(Ledger::Locks, &name, b""));
         log.put_ledger(Ledger::Intents, &record_name(id), self.record);
     }
 
@@ -230,7 +229,9 @@ impl<'a> StoredIntent<'a> {
         }
         let name = record_name(id);
         log.enter_range(self.home().range);
-        self.lock_records().for_each(|name| log.delete_ledger(Ledger::Locks, &name));
+        if keyspaces.keyspace(self.home().range).has_ledger(Ledger::Locks) {
+            self.lock_records().for_each(|name| log.delete_ledger(Ledger::Locks, &name));
+        }
         log.delete_ledger(Ledger::Intents, &name);
         let keeps_decision = has_committed && !planted::is(Bug::AnchorUnmarked);
         if let Some(participants) = self.home().participants().filter(|_| keeps_decision) {

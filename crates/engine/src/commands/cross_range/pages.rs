@@ -58,6 +58,16 @@ impl Page {
         Self { records, next }
     }
 
+    /// Makes a first page the last, as if its key had only these elements.
+    pub(super) fn truncate_value(&mut self, key: &Bytes) {
+        if self.next.take().is_some() {
+            let kind = self.records.first().and_then(|record| Kind::of_record(record.into())).unwrap_or(Kind::String);
+            let mut header = Vec::new();
+            Stored::Header { id: CollectionId::placeholder(0, kind), meta: &[] }.encode(&mut header);
+            self.records.push(Change::PutCollection(key.clone(), Value { data: header.into(), expires_ms: None }));
+        }
+    }
+
     fn of_string(entry: Entry<'_>, from: usize, blocks: usize) -> Self {
         let (id, data) = (CollectionId::placeholder(0, Kind::String), entry.data());
         let put = |(number, block): (usize, &[u8])| {

@@ -10,6 +10,7 @@
 
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{Change, ChangeRef};
+use keyval_messages::collections::Serial;
 
 use super::draft::Draft;
 use super::pages::put_element;
@@ -123,7 +124,20 @@ impl<'a> Garbage<'a> {
 
     /// Builds changes that delete elements, up to `limit` but at least one if any exists.
     pub fn sweep(&self, limit: Amount) -> Vec<Change> {
-        let is_staged = |id| self.in_drafts.contains(&id) || has_intent(self.keyspace, id);
-        self.keyspace.sweep_except(limit, |id| is_staged(id) && !planted::is(Bug::StagedSwept))
+        self.keyspace.sweep_except(limit, |id| self.is_spared(id))
+    }
+
+    /// Like [`Garbage::sweep`], for the elements that tombstones hide.
+    pub fn sweep_hidden(&self, limit: Amount) -> Vec<Change> {
+        self.keyspace.sweep_except(limit, |_| true)
+    }
+
+    /// The collections that can be dropped whole, in ascending order.
+    pub fn collections(&self) -> impl Iterator<Item = Serial> {
+        self.keyspace.keyless_collections().filter(|id| !self.is_spared(*id)).map(CollectionId::to_serial)
+    }
+
+    fn is_spared(&self, id: CollectionId) -> bool {
+        (self.in_drafts.contains(&id) || has_intent(self.keyspace, id)) && !planted::is(Bug::StagedSwept)
     }
 }

@@ -2,7 +2,7 @@
 
 use keyval_types::RangeId;
 
-use crate::commands::transaction::any_queued;
+use crate::commands::transaction::{any_queued, split_exec};
 use crate::commands::{Args, Call, ChangeLog, Keyspaces};
 
 /// One write moves at most this many bytes of keys and values, and this many elements of large collections.
@@ -55,6 +55,7 @@ impl LocalMoves {
         *self = Self { keys: self.keys + 1, bytes, elements };
         let idle_seconds = u64::from(sample.idle);
         let frequency = sample.frequency;
+        log.moves_keys = true;
         log.enter_range(destination);
         log.put_copy(target, key, sample.entry, large);
         log.enter_range(source);
@@ -65,8 +66,11 @@ impl LocalMoves {
     }
 }
 
-/// Visits the keys that a command names, or the commands of an `EXEC` request.
+/// Visits the keys that a command names, or that an `EXEC` request names or watches.
 pub fn for_each_named_key(args: Args<'_>, mut visit: impl FnMut(&[u8])) {
+    if let Some((watched, _)) = split_exec(args) {
+        watched.iter().for_each(|(key, _)| visit(key));
+    }
     let mut visit_command = |args: Args<'_>| {
         Call::new(args).into_iter().flat_map(|call| call.keys()).for_each(&mut visit);
         false

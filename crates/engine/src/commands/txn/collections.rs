@@ -128,13 +128,17 @@ impl<'a> Txn<'a> {
         let source = self.log.range;
         self.in_database(database, |txn| txn.enter(to));
         let is_same_range = self.log.range == source;
+        let stays = is_move && is_same_range;
+        if !stays && self.log.put_clone(&mut self.ranges, (source, from), to, self.clone_limits) {
+            return;
+        }
         let keys_a_step = self.shard().filter(|_| !is_same_range).map(Shard::keys_a_step);
         let origin = self.ranges.keyspace(source);
         let target = self.ranges.current();
         let Some(entry) = origin.peek(from) else { return };
         match entry.collection_id().and(origin.collection(entry)) {
             Some(large) if keys_a_step.is_some_and(|limit| is_too_large_to_copy(large, limit)) => self.escape(),
-            large => self.log.put_copy(target, to, entry, large.filter(|_| !(is_move && is_same_range))),
+            large => self.log.put_copy(target, to, entry, large.filter(|_| !stays)),
         }
     }
 

@@ -12,7 +12,7 @@ use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now};
 use super::scripting::Scripting;
 use super::write_limit::check_write_size;
 use super::{Audience, Call, ChangeLog, ReplyWriter};
-use crate::keyspace::{Entry, Hint, Keyspace};
+use crate::keyspace::{CloneLimits, Entry, Hint, Keyspace};
 use crate::values::stream::NodeLimits;
 
 mod collections;
@@ -85,6 +85,8 @@ pub struct CallContext<'a> {
     pub audience: Option<&'a dyn Audience>,
     /// A key that was prefetched, and where it was found. That saves the search for it.
     pub prefetched: Option<(&'a [u8], Hint)>,
+    /// A caller that allows clones must commit [`ChangeLog::clones`].
+    pub clone_limits: CloneLimits,
 }
 
 /// What a command handler reads and writes through.
@@ -101,6 +103,7 @@ pub struct Txn<'a> {
     audience: Option<&'a dyn Audience>,
     remote: Option<&'a dyn Remote>,
     prefetched: Option<(&'a [u8], Hint)>,
+    clone_limits: CloneLimits,
 }
 
 impl<'a> Txn<'a> {
@@ -118,7 +121,17 @@ impl<'a> Txn<'a> {
 
     #[inline(always)]
     fn on(ranges: Ranges<'a>, log: &'a mut ChangeLog, context: CallContext<'a>) -> Self {
-        let CallContext { now, options, counts_reads, is_no_touch, rules, scripting, audience, prefetched } = context;
+        let CallContext {
+            now,
+            options,
+            counts_reads,
+            is_no_touch,
+            rules,
+            scripting,
+            audience,
+            prefetched,
+            clone_limits,
+        } = context;
         log.outbox.configure(options);
         Self {
             ranges,
@@ -132,6 +145,7 @@ impl<'a> Txn<'a> {
             audience,
             remote: None,
             prefetched,
+            clone_limits,
         }
     }
 

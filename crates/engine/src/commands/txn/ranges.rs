@@ -23,6 +23,8 @@ pub(super) struct OnShard<'a> {
     shard: &'a mut dyn Shard,
     /// The range that the transaction began in.
     home: RangeId,
+    /// The number of ranges after `home` that a command on all keys covers too.
+    following: u16,
     current: RangeId,
     has_escaped: bool,
 }
@@ -75,7 +77,39 @@ impl<'a> Txn<'a> {
     ) -> Self {
         log.range = home;
         context.options.pinned = Some(database);
-        Self::on(Ranges::Shard(OnShard { shard, home, current: home, has_escaped: false }), log, context)
+        Self::on(Ranges::Shard(OnShard { shard, home, following: 0, current: home, has_escaped: false }), log, context)
+    }
+
+    /// Has a command on all keys cover this many ranges after the home too. Together they are its *run*.
+    pub fn extend_run(&mut self, following: u16) {
+        if let Ranges::Shard(on) = &mut self.ranges {
+            on.following = following;
+        }
+    }
+
+    /// Whether a command on all keys covers more than the current range.
+    pub(in crate::commands) fn has_run(&self) -> bool {
+        matches!(&self.ranges, Ranges::Shard(on) if on.following > 0)
+    }
+
+    /// Makes the range with this index in the run the current one. Returns false past the end, and
+    /// if that escapes.
+    pub(in crate::commands) fn enter_run(&mut self, index: u64) -> bool {
+        match &self.ranges {
+            Ranges::Shard(on) if on.following > 0 => {
+                index <= on.following.into() && self.enter_range(RangeId(on.home.0.saturating_add(index as u16)))
+            }
+            _ => index == 0,
+        }
+    }
+
+    /// Makes each range of the run the current one in turn.
+    pub(in crate::commands) fn for_each_in_run(&mut self, mut visit: impl FnMut(&mut Self)) {
+        let mut index = 0;
+        while self.enter_run(index) {
+            visit(self);
+            index += 1;
+        }
     }
 
     /// Whether the transaction has needed more than its shard could give. Its replies are

@@ -6,7 +6,9 @@ use std::iter::successors;
 use keyval_messages::chain::DataRef;
 use keyval_messages::changes::{Reader, put_number};
 
-use super::format::{has_expiries, read_element, write_element};
+use keyval_messages::collections::has_expiries;
+
+use super::format::{read_element, write_element};
 use super::{Element, Kind, Stored, packed};
 
 /// What an expiry of this century adds to a field.

@@ -7,6 +7,7 @@
 //! | value of a packed hash with expiries | the same with the kind's second bit set. Each value begins with its field's expiry, or 0. |
 //! | value of a header | kind with the top bit set, id, metadata |
 //! | key of a large collection's element | id, subkey |
+//! | key whose deletion drops a large collection | the serial number in its id |
 //! | key of a tombstone | id of the tombstones, first order, last order, length of the first subkey, first subkey, last subkey |
 //!
 //! An id is eight bytes: a big-endian serial number, then the kind. Because every element key includes the kind, a replica can index an
@@ -18,7 +19,10 @@
 //!
 //! Decoding never panics: a damaged value reads as a shorter or empty collection.
 
+use std::ops::RangeInclusive;
+
 use keyval_messages::chain::{ChangeRef, DataRef};
+use keyval_messages::collections::{EXPIRIES_BIT, Serial, has_expiries};
 use keyval_types::FeatureLevel;
 use twox_hash::XxHash3_64;
 
@@ -29,8 +33,6 @@ pub(crate) const DEFERRED_WRITES: FeatureLevel = FeatureLevel(10);
 
 const HEADER_BIT: u8 = 0x80;
 
-const EXPIRIES_BIT: u8 = 0x40;
-
 /// The first of the types in an id that stand for tombstones.
 const TOMBSTONE_TYPES: u64 = 0x80;
 
@@ -39,18 +41,6 @@ const TOMBSTONE_TYPES: u64 = 0x80;
 pub fn is_deferred_write(change: ChangeRef<'_>) -> bool {
     let ChangeRef::PutElement(key, ..) = change else { return false };
     CollectionId::split(key).is_some_and(|(id, subkey)| id.is_tombstones() || bit_log::is_record(id.kind(), subkey))
-}
-
-/// Whether a change puts a packed hash with expiries, which a release below feature level 12 would misread.
-#[inline]
-pub fn is_packed_with_expiries(change: ChangeRef<'_>) -> bool {
-    matches!(change, ChangeRef::PutCollection(_, value, _) if has_expiries(value.slice()))
-}
-
-/// Whether the stored value of a collection is a packed hash with expiries.
-#[inline]
-pub(crate) fn has_expiries(value: &[u8]) -> bool {
-    value.first().is_some_and(|first| first & EXPIRIES_BIT != 0)
 }
 
 impl Kind {
@@ -104,6 +94,19 @@ impl CollectionId {
     #[inline]
     pub fn serial(self) -> u64 {
         self.0 >> 8
+    }
+
+    /// The serial number, as the keys of the collection's records begin with it.
+    pub fn to_serial(self) -> Serial {
+        *self.to_bytes().first_chunk().expect("an id is longer")
+    }
+
+    /// All ids with this serial number.
+    pub fn with_serial(serial: Serial) -> RangeInclusive<Self> {
+        let mut first = [0; size_of::<Self>()];
+        first[..serial.len()].copy_from_slice(&serial);
+        let first = u64::from_be_bytes(first);
+        Self(first)..=Self(first | u64::from(u8::MAX))
     }
 
     /// The id with which the keys of this collection's tombstones begin.

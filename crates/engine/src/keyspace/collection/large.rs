@@ -173,6 +173,11 @@ impl Large {
         self.totals.data_bytes
     }
 
+    /// The sum of the stored elements' digests.
+    pub fn stored_digest(&self) -> u64 {
+        self.totals.digest
+    }
+
     /// The sum of the elements' digests. It visits the hidden elements or the others, whichever
     /// are fewer.
     pub fn digest(&self) -> u64 {

@@ -15,6 +15,7 @@ use keyval_messages::chain::DataRef;
 use twox_hash::XxHash3_64;
 
 pub(crate) mod bit_log;
+mod cloning;
 pub(crate) mod expiring;
 mod format;
 pub(super) mod hiding;
@@ -30,8 +31,9 @@ mod tree;
 mod varint;
 
 use bit_log::LoggedBits;
-pub(crate) use format::{CollectionId, DEFERRED_WRITES, Stored, has_expiries};
-pub use format::{is_deferred_write, is_packed_with_expiries};
+pub use cloning::{CloneLimits, CloneSource, CollectionClone};
+pub use format::is_deferred_write;
+pub(crate) use format::{CollectionId, DEFERRED_WRITES, Stored};
 pub(crate) use keyed::{KeyedElement, KeyedElements};
 use large::Large;
 use members::Members;

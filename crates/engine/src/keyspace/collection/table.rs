@@ -2,14 +2,15 @@
 //!
 //! Headers and elements arrive in any order. A collection that no header refers to is an *orphan*: its key was deleted or overwritten,
 //! or a copy in progress does not have the key yet, or a transaction has staged it. Only the head can tell which, so only the head
-//! removes an orphan, by deleting its elements in ordinary writes. It deletes the elements that tombstones hide in the
-//! same way (`hiding`), and they count as orphans.
+//! removes an orphan, in an ordinary write: it drops the collection, or else deletes each element. It also deletes the elements that
+//! tombstones hide (`hiding`), and they count as orphans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{Change, DataRef};
+use keyval_messages::collections::Serial;
 use smallvec::SmallVec;
 
 use super::hiding::deletion;
@@ -199,6 +200,24 @@ impl LargeTable {
         });
     }
 
+    /// Removes all records with this serial number, and returns a table of them.
+    pub fn split_off(&mut self, serial: Serial) -> Self {
+        let ids: SmallVec<[CollectionId; 1]> =
+            self.collections.range(CollectionId::with_serial(serial)).map(|(id, _)| *id).collect();
+        let mut removed = Self::default();
+        for id in ids {
+            let mut large = Large::new(id.kind());
+            self.update(id, |owned| std::mem::swap(&mut owned.large, &mut large));
+            removed.insert(id, large);
+        }
+        removed
+    }
+
+    /// Replaces the records of a collection.
+    pub fn insert(&mut self, id: CollectionId, large: Large) {
+        self.update(id, |owned| owned.large = large);
+    }
+
     /// Records that a key now refers to the large collection `new` instead of `old`. None stands for no large collection.
     pub fn change_owner(&mut self, key: &[u8], old: Option<CollectionId>, new: Option<CollectionId>) {
         if old == new {
@@ -321,6 +340,16 @@ impl LargeTable {
     /// All stored elements and tombstones of one collection.
     pub fn records_of(&self, id: CollectionId) -> impl Iterator<Item = (CollectionId, KeyedElement<'_>)> {
         self.get(id).into_iter().flat_map(move |large| records_after(id, large, None))
+    }
+
+    /// The collections that have no key.
+    pub fn orphans(&self) -> impl Iterator<Item = CollectionId> {
+        self.orphans.iter().copied()
+    }
+
+    /// The stored elements and tombstones of the collections with this serial number.
+    pub fn records_with_serial(&self, serial: Serial) -> impl Iterator<Item = (CollectionId, KeyedElement<'_>)> {
+        self.collections.range(CollectionId::with_serial(serial)).flat_map(|(id, _)| self.records_of(*id))
     }
 
     /// Builds changes that delete orphans, up to `limit` but at least one if any exists.

@@ -18,11 +18,12 @@ mod unpacking;
 
 use bytes::Bytes;
 use keyval_messages::chain::ChangeRef;
+use keyval_messages::collections::{dropped_by, is_packed_with_expiries};
 use keyval_types::{FeatureLevel, RangeId};
 
 pub use self::downgrade::{Downgrade, Page};
 pub use self::unpacking::{unpack_changes, unpack_update};
-use super::collection::{CollectionId, DEFERRED_WRITES, Stored, bit_log, has_expiries};
+use super::collection::{CollectionId, DEFERRED_WRITES, Stored, bit_log};
 use super::{Keyspace, Kind, Ledger};
 use crate::values::stream;
 
@@ -84,7 +85,8 @@ pub fn is_older(level: FeatureLevel) -> bool {
 pub fn level_of(change: ChangeRef<'_>) -> FeatureLevel {
     match change {
         ChangeRef::Put(..) | ChangeRef::Delete(_) | ChangeRef::Expire(..) | ChangeRef::Clear => FeatureLevel::BASE,
-        ChangeRef::PutCollection(_, value, _) if has_expiries(value.slice()) => FeatureLevel::PACKED_EXPIRIES,
+        _ if is_packed_with_expiries(change) => FeatureLevel::PACKED_EXPIRIES,
+        _ if dropped_by(change).is_some() => FeatureLevel::WHOLE_COLLECTIONS,
         ChangeRef::PutCollection(_, value, _) => level_of_collection(value.slice()),
         ChangeRef::PutElement(key, ..) | ChangeRef::DeleteElement(key) => match CollectionId::split(key) {
             Some((id, subkey)) => level_of_element(id, subkey),

@@ -6,10 +6,11 @@
 
 use bytes::Bytes;
 use keyval_messages::chain::{Change, Value};
+use keyval_messages::collections::has_expiries;
 use keyval_types::FeatureLevel;
 
 use crate::keyspace::Element;
-use crate::keyspace::collection::{CollectionId, Stored, expiring, has_expiries};
+use crate::keyspace::collection::{CollectionId, Stored, expiring};
 use crate::keyspace::updates::{ElementUpdate, Patch, Run, Update};
 
 /// The same changes in the forms that a reader of this level knows.

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keyval_messages::chain::{ChangeRef, Value};
+use keyval_messages::collections::is_packed_with_expiries;
 use keyval_types::Sequence;
 
 use super::{Cursor, ElementUpdate, Patch, Request, Run, Update};
 use crate::keyspace::collection::CollectionId;
 use crate::keyspace::collection::hiding::HiddenSince;
-use crate::keyspace::{Element, Entry, Keyspace, Kind, is_packed_with_expiries};
+use crate::keyspace::{Element, Entry, Keyspace, Kind};
 use crate::values::bloom;
 
 /// The size of a page of keys or elements. It bounds how long a copy keeps the head from its clients.

@@ -14,7 +14,10 @@ const MAX_ROUNDS: usize = 8_192;
 /// The bytes freed in one batch.
 pub(in crate::chain) const BYTES_PER_ROUND: usize = 1 << 20;
 
-/// The dropped keyspaces that are still to be freed.
+/// The most that the drop of a collection frees at once. No command creates a larger one in one step.
+const MAX_BYTES_AT_ONCE: usize = 256 << 20;
+
+/// The dropped keyspaces and collections that are still to be freed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Garbage {
     remains: Vec<DiscardedKeyspace>,
@@ -29,6 +32,16 @@ impl Garbage {
         }
     }
 
+    /// Takes a dropped collection. As much earlier garbage is freed at once, because clients can
+    /// create and delete collections faster than the batches free them.
+    pub(in crate::chain) fn add_collection(&mut self, collection: DiscardedKeyspace) {
+        let Amount { keys, bytes } = collection.remaining();
+        if keys > 0 {
+            self.free(Amount { keys, bytes: bytes.min(MAX_BYTES_AT_ONCE) });
+            self.remains.push(collection);
+        }
+    }
+
     /// How much memory is still to be freed.
     pub fn bytes(&self) -> usize {
         self.remains.iter().map(|remains| remains.remaining().bytes).sum()
@@ -40,13 +53,15 @@ impl Garbage {
             return;
         }
         let bytes = self.bytes();
-        let mut most =
-            Amount { keys: count.max(self.keys() / MAX_ROUNDS), bytes: BYTES_PER_ROUND.max(bytes / MAX_ROUNDS) };
+        self.free(Amount { keys: count.max(self.keys() / MAX_ROUNDS), bytes: BYTES_PER_ROUND.max(bytes / MAX_ROUNDS) });
+        self.due = (!self.remains.is_empty()).then(|| now + ROUND_PAUSE);
+    }
+
+    fn free(&mut self, mut most: Amount) {
         while let Some(remains) = self.remains.last_mut().filter(|_| most.is_positive()) {
             most = remains.free(most);
             self.remains.pop_if(|remains| remains.remaining().keys == 0);
         }
-        self.due = (!self.remains.is_empty()).then(|| now + ROUND_PAUSE);
     }
 
     fn keys(&self) -> usize {

@@ -7,14 +7,15 @@ use bytes::Bytes;
 use keyval_engine::commands::cross_range::{JoinedKeys, is_oversized, watched_ranges};
 use keyval_engine::commands::scripting::Retry;
 use keyval_engine::commands::transaction::{WatchRequest, exec_routing_key};
-use keyval_engine::commands::{Call, Flags, RangeChanges, ReplyWriter, Txn};
+use keyval_engine::commands::{Call, Flags, KeyPlaces, RangeChanges, ReplyWriter, Route, Txn};
 use keyval_engine::keyspace::Hint;
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::client::Reply;
 use keyval_messages::response::{Rejection, Response};
 use keyval_types::{Database, Epoch, FeatureLevel, RangeId};
 
-use super::execute::{Blocked, Handled, Invocation, Operation, done, reject, require, respond};
+use super::clones::clone_limits;
+use super::execute::{Blocked, Handled, Invocation, Operation, done, reject, require, respond, take_reply};
 use super::gate::{Barrier, Findings, Gate};
 use super::memory::{refuse_growth, waits_for_memory};
 use super::{Executor, GroupView, Watches};
@@ -50,8 +51,8 @@ impl Executor {
             return reject(objection, replication, invocation, reply);
         }
         // A command that may look at any key, such as `DBSIZE`, first has a batch of expired keys deleted (guard G9).
-        if invocation.keyed().is_none() && self.ranges[home].has_expired_keys(ctx) {
-            self.expire(replication, home, ctx);
+        if invocation.keyed().is_none() {
+            self.expire_before(replication, invocation, ctx);
         }
         let (call, hint) = match invocation.operation {
             Operation::Data(call, hint) => (call, hint),
@@ -61,9 +62,12 @@ impl Executor {
         if let Some(refusal) = refusal(replication, home, call, ctx) {
             return Ok(done(reply, refusal));
         }
-        if self.copies_too_much(call, invocation, ctx.shared) {
+        if self.copies_too_much(replication, call, invocation, ctx.shared) {
             let rejection = if invocation.spans_shard { Rejection::Escaped } else { Rejection::Oversized };
             return reject(rejection, replication, invocation, reply);
+        }
+        if call.command.flags.has(Flags::BLOCKING) && invocation.is_direct() {
+            return self.run_direct_pop(replication, (call, hint), invocation, reply, ctx);
         }
         match self.run_handler(replication, (call, hint), invocation, reply, ctx) {
             Aftermath { retry: None, rejection: None, findings: None } => Ok(Handled::Done),
@@ -71,17 +75,66 @@ impl Executor {
         }
     }
 
+    /// Deletes a batch of expired keys in each range that a command without keys counts.
+    #[inline(never)]
+    fn expire_before(&mut self, replication: &mut Replication, invocation: &Invocation<'_>, ctx: &mut Context) {
+        let is_scan =
+            matches!(invocation.operation, Operation::Data(call, _) if call.command.work.route == Route::Scan);
+        let home = invocation.range.0;
+        let last = if is_scan { home } else { home.saturating_add(invocation.following()) };
+        for range in (home..=last).map(RangeId) {
+            if self.ranges.get(range).is_some_and(|data| data.has_expired_keys(ctx)) {
+                self.expire(replication, range, ctx);
+            }
+        }
+    }
+
+    /// Runs a blocking command like any other, if it gets a result that no waiter is entitled to.
+    /// Otherwise its session must drive it.
+    #[inline(never)]
+    fn run_direct_pop(
+        &mut self,
+        replication: &Replication,
+        (call, hint): (Call<'_>, Option<Hint>),
+        invocation: &Invocation<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Result<Handled, Blocked> {
+        let may_block = call.may_block();
+        if may_block {
+            let is_promised = |key: &[u8]| {
+                let data = self.ranges.get(range_of(key, invocation, ctx.shared));
+                data.is_some_and(|data| self.waiters.is_promised((data.id, key), &data.keyspace, ctx.now.wall_ms))
+            };
+            require(self.waiters.is_empty() || !call.keys().any(is_promised))?;
+            reply.restart_as_value();
+        }
+        let aftermath = self.run_handler(replication, (call, hint), invocation, reply, ctx);
+        let handled = self.conclude(aftermath, replication, invocation, reply, ctx)?;
+        if may_block {
+            let response = take_reply(reply);
+            require(!matches!(response, Response::Reply(Reply::Null | Reply::NullArray)))?;
+            reply.respond(response);
+        }
+        Ok(handled)
+    }
+
     /// Whether a coordinator must stream what a command copies, so that the head serves others meanwhile.
     #[inline(always)]
-    fn copies_too_much(&self, call: Call<'_>, invocation: &Invocation<'_>, shared: &StoreContext) -> bool {
-        let keyspace_of = |key: &[u8]| {
-            let range = match invocation.spans_shard {
-                true => shared.groups.locator(shared.groups.key_map_of(invocation.range)).range_of(key),
-                false => invocation.range,
-            };
-            self.ranges.get(range).map(|range| &range.keyspace)
+    fn copies_too_much(
+        &self,
+        replication: &Replication,
+        call: Call<'_>,
+        invocation: &Invocation<'_>,
+        shared: &StoreContext,
+    ) -> bool {
+        let keyspace_of = |key: &[u8]| self.ranges.get(range_of(key, invocation, shared)).map(|range| &range.keyspace);
+        let is_cloned = || {
+            let key = call.args[1];
+            let source = keyspace_of(key).and_then(|keyspace| keyspace.clone_source(key, keyspace));
+            call.command.name == "copy" && source.is_some_and(|it| it.is_within(clone_limits(replication, shared), 0))
         };
-        is_oversized(call, keyspace_of, shared.limits.keys_a_step)
+        is_oversized(call, keyspace_of, shared.limits.keys_a_step) && !is_cloned()
     }
 
     #[inline(always)]
@@ -104,6 +157,9 @@ impl Executor {
         let sample_weight = if is_evidence { ctx.shared.evidence.sample_packed() } else { None };
 
         let mut context = ctx.call_context(home);
+        if call.command.keys != KeyPlaces::ONE || call.command.work.reaches_further {
+            context.clone_limits = clone_limits(replication, ctx.shared);
+        }
         let StoreContext { change_log, groups, cleared, listeners, watches, limits, .. } = &mut *ctx.shared;
         let log = change_log.as_deref_mut().expect("no commit is under way");
         context.is_no_touch = invocation.request.is_some_and(|pending| pending.request.is_no_touch);
@@ -128,7 +184,9 @@ impl Executor {
                 last_key: Default::default(),
                 findings: Findings { sampled_keys: sample_weight.map(|_| Vec::new()), ..Findings::default() },
             });
-            Txn::on_shard(gate, (home, groups.database_of(home)), log, context)
+            let mut txn = Txn::on_shard(gate, (home, groups.database_of(home)), log, context);
+            txn.extend_run(invocation.following());
+            txn
         } else {
             if is_compound {
                 context.rules.scope = groups.scope(home, cleared.of(home), context.now.wall_ms);
@@ -179,6 +237,8 @@ impl Executor {
             (None, Some(Retry::OnOwnThread)) => {
                 return Err(Blocked::NeedsThread(self.ranges_to_lend(replication, &used, invocation, ctx)?));
             }
+            // The shard has split since the request was planned.
+            (Some(_), _) if invocation.following() > 0 => Some(Rejection::Stale),
             (Some(Barrier::Moving), _) => Some(Rejection::Relocated),
             (Some(Barrier::Foreign | Barrier::Absent(_)), _) => Some(Rejection::Escaped),
             (None, None) => rejection,
@@ -197,6 +257,15 @@ impl Executor {
             Some(rejection) => reject(rejection, replication, invocation, reply),
             None => Ok(respond(reply, refusal)),
         }
+    }
+}
+
+/// The range of one of a command's keys.
+#[inline]
+fn range_of(key: &[u8], invocation: &Invocation<'_>, shared: &StoreContext) -> RangeId {
+    match invocation.spans_shard {
+        true => shared.groups.locator(shared.groups.key_map_of(invocation.range)).range_of(key),
+        false => invocation.range,
     }
 }
 
@@ -234,8 +303,11 @@ fn has_changed_watch(
         let range = if invocation.spans_shard { ranges.next() } else { Some(invocation.range) };
         let Some((range, token)) = range.zip(token) else { return true };
         // This escapes if the key is in another shard, whose head has the watch.
-        txn.in_database(groups.database_of(range), |txn| txn.peek(key).is_some());
-        has_changed |= !watches.is_unchanged(range, key, token, epoch);
+        let exists = txn.in_database(groups.database_of(range), |txn| txn.peek(key).is_some());
+        has_changed |= match invocation.spans_shard {
+            true => !watches.is_unchanged_in_shard((range, key), token, epoch, exists),
+            false => !watches.is_unchanged(range, key, token, epoch),
+        };
     }
     has_changed || txn.has_changes()
 }

@@ -11,6 +11,7 @@ use keyval_messages::writes::{Ending, Target, WriteRef};
 use keyval_types::{KeyspaceEvents, RangeId};
 
 use super::Executor;
+use super::clones::command_of;
 use super::command_replay::{offered_recipe, recipe, replay};
 use super::execute::{Admission, Invocation, Operation};
 use super::request::Session;
@@ -37,7 +38,12 @@ impl Executor {
             let StoreContext { cleared, groups, .. } = &mut *ctx.shared;
             log.by_range().for_each(|entry| cleared.note_deleted(entry.range(), entry.changes(), groups));
         }
+        if !log.clones().is_empty() {
+            self.append_clones(replication, &log, admission, ctx);
+        }
+        self.is_moving_keys = log.moves_keys();
         self.append_entries(replication, &log, invocation, ctx);
+        self.is_moving_keys = false;
         log.finish(|(range, cleared)| ctx.keep_flushed(range, cleared));
         ctx.shared.change_log = Some(log);
         if admission.is_unreplicated {
@@ -49,6 +55,27 @@ impl Executor {
             || !self.touched.is_empty()
             || self.has_announcements()
             || self.waiters.has_changed_keys();
+    }
+
+    /// Makes a write of each clone, which its keyspace has already.
+    #[cold]
+    fn append_clones(
+        &mut self,
+        replication: &mut Replication,
+        log: &ChangeLog,
+        admission: Admission,
+        ctx: &mut Context,
+    ) {
+        for clone in log.clones() {
+            self.ranges[clone.range].hasten_sweep();
+            // The clone's fields may expire.
+            self.touched.insert(clone.range);
+            self.apply_entry(replication, (clone.range, WriteRef::Packed(&[])), None, ctx, |_, _| {});
+            replication.append_clone(clone.range, &clone.records, command_of(clone, ctx), ctx);
+            if admission.is_unreplicated {
+                replication.finish_unreplicated();
+            }
+        }
     }
 
     #[inline(always)]
@@ -123,7 +150,7 @@ impl Executor {
         data.update_memory_use(replication, ctx.shared);
         data.times.note_write(write, replication.is_head(), ctx);
         if !ctx.shared.watches.is_empty() && replication.is_head() {
-            ctx.shared.watches.note_write(range, write);
+            ctx.shared.watches.note_write(range, write, self.is_moving_keys);
         }
         if !self.waiters.is_empty() {
             self.waiters.note_write(range, write);
@@ -227,6 +254,20 @@ impl Dataset for Executor {
         if records_before + self.ranges[range].keyspace.ledger_count() > 0 && !replication.is_head() {
             self.locks.intents.note_change(range);
         }
+    }
+
+    fn replay_clone(
+        &mut self,
+        replication: &Replication,
+        range: RangeId,
+        command: &ReplicatedCommand,
+        ctx: &mut Context,
+    ) -> Option<Vec<u8>> {
+        let (clone, records) = self.repeat_clone(range, command, ctx)?;
+        // The hook looks only at keys.
+        let write = WriteRef::Packed(&[]);
+        self.apply_entry(replication, (range, write), None, ctx, |keyspace, _| keyspace.insert_clone(clone));
+        Some(records)
     }
 
     fn replay(&mut self, range: RangeId, command: &ReplicatedCommand, ctx: &Context) -> Option<Write> {

@@ -116,6 +116,12 @@ impl<'a> Invocation<'a> {
         self.request.map(PendingRequest::session)
     }
 
+    /// The number of ranges after the home that a command on all keys covers too.
+    #[inline(always)]
+    pub fn following(&self) -> u16 {
+        self.request.map_or(0, |pending| pending.request.following)
+    }
+
     /// Whether the command is a script or an `EXEC`.
     pub fn is_compound(&self) -> bool {
         matches!(self.operation, Operation::Data(call, _) if call.command.work.is_compound)
@@ -382,7 +388,8 @@ fn record_reply(
     ctx: &mut Context,
 ) {
     let response = take_reply(reply);
-    let entries = if has_changes { ctx.shared.change_log().by_range().count() } else { 1 };
+    let log = ctx.shared.change_log();
+    let entries = if has_changes { log.clones().len() + log.by_range().count() } else { 1 };
     replication.record_reply(id, &response, entries, &mut ctx.shared.replies);
     reply.respond(response);
 }

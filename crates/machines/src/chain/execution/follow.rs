@@ -20,6 +20,7 @@ use keyval_engine::keyspace::readers::{self, Downgrade, Unsupported};
 use keyval_engine::keyspace::{Keyspace, RecordKey};
 use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
+use keyval_messages::collections::dropped_by;
 use keyval_messages::follow::{FollowPosition, FollowReply, HeadPosition};
 use keyval_resp::integer;
 use keyval_types::{Epoch, FeatureLevel, RangeId, Sequence, Stamp};
@@ -63,6 +64,9 @@ pub(super) fn follow_reply(
     let level = readers::level_at_head(&words[2]);
     replication.keep_for_follower(ctx);
     replication.note_follower_behind(ctx);
+    if level < FeatureLevel::WHOLE_COLLECTIONS {
+        replication.avoid_drops(ctx);
+    }
     let is_older = readers::is_older(level);
     let known = match &place {
         Some(place) if is_older => replication.older_followers(ctx).take(range, level, place),
@@ -139,6 +143,10 @@ impl Source<'_> {
         {
             applied = stamp;
             for change in write.changes() {
+                // An earlier head did not know of this follower. The dropped elements are gone.
+                if self.level < FeatureLevel::WHOLE_COLLECTIONS && dropped_by(change).is_some() {
+                    return Ok(None);
+                }
                 bytes += CHANGE_BYTES + change.data_bytes();
                 if downgrade.admit(change)? {
                     changes.push(change.to_change());

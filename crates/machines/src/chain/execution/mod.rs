@@ -55,6 +55,7 @@
 
 mod announce;
 pub(super) mod blocking;
+mod clones;
 mod command;
 mod command_replay;
 mod commit;
@@ -129,6 +130,8 @@ pub(crate) struct Executor {
     loans: Vec<Loan>,
     /// The newest version of the key groups for whose sake this head has made a write in this epoch.
     announced_groups: u64,
+    /// Whether the write that is being committed only moves keys to their groups.
+    is_moving_keys: bool,
 }
 
 impl Executor {
@@ -145,6 +148,7 @@ impl Executor {
             waiters: Waiters::default(),
             loans: Vec::new(),
             announced_groups: 0,
+            is_moving_keys: false,
         }
     }
 
@@ -337,6 +341,7 @@ impl Executor {
             ranges, held, replies,
             // In the model no script runs, no client blocks, and there are no transactions and no key groups.
             touched: _, is_unsettled: _, announcements: _, locks: _, audit: _, waiters: _, loans: _, announced_groups: _,
+            is_moving_keys: _,
         } = self;
         let keyspaces: Vec<_> = ranges.all().iter().map(|range| &range.keyspace).collect();
         let held: Vec<_> = held.requests().map(|pending| (pending.reply_to, pending.from, &pending.request)).collect();

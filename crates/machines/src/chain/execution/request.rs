@@ -232,7 +232,8 @@ impl Executor {
         let invocation = &Invocation {
             operation,
             range: pending.request.range,
-            spans_shard: pending.request.spans_shard && pending.kind.is_data_command(),
+            spans_shard: (pending.request.spans_shard || pending.request.following > 0)
+                && pending.kind.is_data_command(),
             writes: pending.request.write,
             request: Some(pending),
             id: pending.request.id.as_ref(),
@@ -314,11 +315,22 @@ impl Executor {
             RequestKind::Watch => data.watch_reply(replication, &words[1..], ctx),
             RequestKind::Unwatch => Reply::ok(),
             RequestKind::Kill => nothing_to_kill(),
-            RequestKind::KeyCount => {
-                let counts = [data.keyspace.len(), data.keyspace.expiring()];
-                Reply::Array(counts.map(|count| Reply::Integer(count as i64)).into())
-            }
+            RequestKind::KeyCount => self.count_keys(range, pending.request.following),
             _ => errors::unknown_command(words),
         }
+    }
+
+    /// The number of keys in some consecutive ranges, and the number of those with an expiry.
+    fn count_keys(&self, first: RangeId, following: u16) -> Reply {
+        let mut keys = 0;
+        let mut expiring = 0;
+        for range in first.0..=first.0.saturating_add(following) {
+            let Some(data) = self.ranges.get(RangeId(range)).filter(|data| !data.is_lent) else {
+                return errors::try_again();
+            };
+            keys += data.keyspace.len();
+            expiring += data.keyspace.expiring();
+        }
+        Reply::Array([keys, expiring].map(|count| Reply::Integer(count as i64)).into())
     }
 }

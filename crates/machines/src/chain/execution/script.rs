@@ -19,6 +19,7 @@ use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
     Args, Audience, Call, CallContext, CallRules, ChangeLog, Options, ReplyWriter, Txn, arg_list,
 };
+use keyval_engine::keyspace::CloneLimits;
 use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::response::{Rejection, Response};
 use keyval_messages::scripts::Scripts;
@@ -162,6 +163,7 @@ impl ScriptJob {
             scripting: Some(&scripting),
             audience: self.audience.as_deref(),
             prefetched: None,
+            clone_limits: CloneLimits::default(),
         };
         let mut txn = if self.spans_shard {
             Txn::on_shard(&mut gate, (self.range, self.groups.database_of(self.range)), &mut self.log, context)

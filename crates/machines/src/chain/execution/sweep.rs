@@ -1,9 +1,10 @@
-//! Deletes the elements of large collections whose key is gone, and those that tombstones hide.
+//! Removes the large collections whose key is gone, and the elements that tombstones hide.
 //!
-//! Deleting, overwriting, expiring or evicting a key takes O(1): it only turns the elements into orphans. The head then deletes them in
-//! ordinary writes, a few in each turn, so that clients do not wait and every replica and archive follows. A new head continues
-//! where the old one stopped, because the orphans are part of the replicated data. Removing a long run of elements, as
-//! `LTRIM` does, writes a tombstone over it, and those elements count as orphans too.
+//! Deleting, overwriting, expiring or evicting a key takes O(1): it only turns the elements into orphans. The head then *drops* the
+//! collection with one change, and each replica frees its leaves. A new head continues where the old one stopped, because the orphans
+//! are part of the replicated data. Removing a long run of elements, as `LTRIM` does, writes a tombstone over it, and those elements
+//! count as orphans too. The head deletes them one by one, a few in each turn. It does the same with a collection while a replica or
+//! a follower of an older release would not understand a drop.
 //!
 //! While there are orphans, a write that puts elements has as many deleted out of turn. So orphans cannot pile up, however fast
 //! clients create and delete collections.
@@ -14,7 +15,8 @@ use std::time::Duration;
 
 use keyval_engine::commands::cross_range::Garbage;
 use keyval_engine::keyspace::Amount;
-use keyval_messages::chain::ChangeRef;
+use keyval_messages::chain::{Change, ChangeRef};
+use keyval_messages::collections::{Serial, drop_collection};
 use keyval_types::{Instant, RangeId, Sequence};
 
 use crate::chain::context::{Context, garbage};
@@ -28,7 +30,7 @@ const MIN_DEBT: usize = 64;
 /// applies all that have reached it in one step.
 const MAX_UNACKNOWLEDGED_BATCHES: usize = 8;
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Sweep {
     /// When the range may next delete a batch of orphans (elements of deleted collections).
     turn: Option<Instant>,
@@ -38,6 +40,29 @@ pub(super) struct Sweep {
     last_batch: Sequence,
     /// The number of batches since all earlier ones were found acknowledged.
     unacknowledged_batches: usize,
+    /// The collections to drop next, in ascending order.
+    noticed: Vec<Serial>,
+    /// The write by which those had lost their keys.
+    noticed_after: Sequence,
+}
+
+impl Sweep {
+    /// The drops that are due. A collection waits until all replicas have the loss of its key, or a
+    /// rewind of this head would have to fetch it again.
+    fn take_drops(&mut self, garbage: &Garbage<'_>, replication: &Replication, limit: usize) -> Vec<Change> {
+        let mut drops = Vec::new();
+        if replication.is_clean() {
+            drops.extend(garbage.collections().take(limit));
+        } else if replication.is_replicating(self.noticed_after) {
+            return Vec::new();
+        } else {
+            drops.extend(garbage.collections().filter(|serial| self.noticed.binary_search(serial).is_ok()));
+        }
+        self.noticed =
+            garbage.collections().filter(|serial| drops.binary_search(serial).is_err()).take(limit).collect();
+        self.noticed_after = Sequence(replication.next_sequence().0 - 1);
+        drops.into_iter().map(drop_collection).collect()
+    }
 }
 
 impl RangeData {
@@ -47,6 +72,11 @@ impl RangeData {
         if self.keyspace.orphan_count() > 0 {
             self.sweep.debt += changes.filter(|change| matches!(change, ChangeRef::PutElement(..))).count();
         }
+    }
+
+    /// Has the range swept ahead of its turn, because a client has added a whole collection.
+    pub(super) fn hasten_sweep(&mut self) {
+        self.sweep.debt += MIN_DEBT;
     }
 
     /// Whether the range must be touched, to start deleting the elements of deleted collections, or to keep up with new writes.
@@ -79,7 +109,11 @@ impl Executor {
         if !replication.accepts_writes(ctx) {
             return;
         }
-        let deletions = Garbage::of(keyspace, self.locks.drafts(range)).sweep(limit);
+        let garbage = Garbage::of(keyspace, self.locks.drafts(range));
+        let deletions = match replication.may_drop(ctx) {
+            true => [sweep.take_drops(&garbage, replication, limit.keys), garbage.sweep_hidden(limit)].concat(),
+            false => garbage.sweep(limit),
+        };
         if deletions.is_empty() {
             sweep.debt = 0;
             return;

@@ -8,6 +8,8 @@
 //! - The table knows no clients. An entry counts its watchers so that it can go early, and ages out if one of them vanishes.
 //! - An entry lives at the head, which sees every write. It moves on only while the shard accepts none: to the next worker in a
 //!   split or merge, and to the next head in a handover (guard G34 in docs/internals/protocol.md).
+//! - If a change of the key groups moves a key within its shard, the entry *follows* it: writes to the key in its new range remove
+//!   the entry, except the move itself. Only an `EXEC` for the whole shard accepts such an entry.
 //! - The reply to `WATCH` waits until all earlier writes are clean, so that the client's next read reflects them at any replica.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +50,8 @@ fn key_id(range: RangeId, key: &[u8]) -> KeyId {
 pub(crate) struct Watches {
     entries: BTreeMap<KeyId, Entry>,
     by_age: BTreeSet<(Instant, KeyId)>,
+    /// For each entry that follows its key: the key in its new range, and the entry's own range.
+    followers: BTreeSet<(KeyId, RangeId)>,
     next_serial: u64,
     /// The version of the key groups under which the keys belong to their ranges.
     pub groups_version: u64,
@@ -63,6 +67,8 @@ struct Entry {
     watchers: u32,
     /// Whether the key existed when it was watched. `FLUSHDB` aborts only the transactions that watch an existing key.
     exists: bool,
+    /// The key's new range, if the entry follows it.
+    moved_to: Option<RangeId>,
 }
 
 impl Entry {
@@ -94,19 +100,43 @@ impl Watches {
     /// Forgets the watched keys that a write changes, so that their `EXEC` aborts. Elements are skipped, because their collection's
     /// key changes too.
     #[inline(never)]
-    pub(super) fn note_write(&mut self, range: RangeId, write: WriteRef<'_>) {
+    pub(super) fn note_write(&mut self, range: RangeId, write: WriteRef<'_>, is_move: bool) {
         for change in write.changes().filter(|change| !ChangeRef::is_element(*change)) {
-            match change.key() {
-                Some(key) => self.remove(key_id(range, key)),
-                None => self.remove_in(range, |entry| entry.exists),
+            let Some(key) = change.key() else {
+                self.remove_in(range, |entry| entry.exists);
+                continue;
+            };
+            let id = key_id(range, key);
+            if !is_move || self.entries.get(&id).is_some_and(|entry| entry.moved_to.is_none()) {
+                self.remove(id);
+            }
+            while !is_move
+                && let Some(&(_, own)) = self.followers.range((id, RangeId(0))..=(id, RangeId(u16::MAX))).next()
+            {
+                self.remove((own, id.1));
             }
         }
     }
 
-    /// Whether a key is unchanged since the `WATCH` that got `token`. A token from a later epoch than this head's is refused,
-    /// because another head may have issued it.
+    /// Whether a key is unchanged since the `WATCH` that got `token`, and still in that range. A token from a later epoch than this
+    /// head's is refused, because another head may have issued it.
     pub(super) fn is_unchanged(&self, range: RangeId, key: &[u8], token: WatchToken, epoch: Epoch) -> bool {
-        token.epoch <= epoch && self.entries.get(&key_id(range, key)).is_some_and(|entry| entry.predates(token))
+        self.unchanged(range, key, token, epoch).is_some_and(|entry| entry.moved_to.is_none())
+    }
+
+    /// Like [`Watches::is_unchanged`], anywhere in the shard. A move leaves out an expired key, so `exists` must say whether it does now.
+    pub(super) fn is_unchanged_in_shard(
+        &self,
+        (range, key): (RangeId, &[u8]),
+        token: WatchToken,
+        epoch: Epoch,
+        exists: bool,
+    ) -> bool {
+        self.unchanged(range, key, token, epoch).is_some_and(|entry| entry.moved_to.is_none() || entry.exists == exists)
+    }
+
+    fn unchanged(&self, range: RangeId, key: &[u8], token: WatchToken, epoch: Epoch) -> Option<&Entry> {
+        self.entries.get(&key_id(range, key)).filter(|entry| token.epoch <= epoch && entry.predates(token))
     }
 
     /// Forgets all watched keys of a range, so that their transactions abort.
@@ -114,15 +144,27 @@ impl Watches {
         self.remove_in(range, |_| true);
     }
 
-    /// Forgets the watched keys of a range, except those that are known to stay in it (guard K3 in docs/internals/protocol.md).
-    pub(super) fn forget_departed(&mut self, range: RangeId, stays: impl Fn(&[u8]) -> bool) {
-        self.remove_in(range, |entry| !entry.key.as_deref().is_some_and(&stays));
+    /// Forgets the watched keys of a range, except those that are known to stay in its shard (guard K3 in docs/internals/protocol.md).
+    /// `range_in_shard` is the new range of such a key.
+    pub(super) fn follow_keys(&mut self, range: RangeId, range_in_shard: impl Fn(&[u8]) -> Option<RangeId>) {
+        let mut departed = Vec::new();
+        for (id, entry) in self.entries.range_mut((range, 0)..=(range, u64::MAX)) {
+            match entry.key.as_deref().and_then(&range_in_shard) {
+                Some(new) if new == entry.moved_to.unwrap_or(range) => {}
+                Some(new) if entry.moved_to.is_none() => {
+                    entry.moved_to = Some(new);
+                    self.followers.insert(((new, id.1), range));
+                }
+                _ => departed.push(*id),
+            }
+        }
+        departed.into_iter().for_each(|id| self.remove(id));
     }
 
     /// The watched keys of ranges that accept no more writes here, for the store that heads them next.
     pub fn export(&self, ranges: &[RangeId]) -> WatchedKeys {
         let entries = ranges.iter().flat_map(|range| self.entries.range((*range, 0)..=(*range, u64::MAX)));
-        let keys = entries.map(|(&(range, hash), entry)| WatchedKey {
+        let keys = entries.filter(|(_, entry)| entry.moved_to.is_none()).map(|(&(range, hash), entry)| WatchedKey {
             range,
             hash,
             since: (entry.created.epoch, entry.created.serial),
@@ -142,7 +184,7 @@ impl Watches {
             let watchers = watchers.saturating_add(self.entries.get(&id).map_or(0, |entry| entry.watchers)).max(1);
             let created = WatchToken { epoch, serial };
             self.remove(id);
-            self.entries.insert(id, Entry { key: None, created, renewed: now, watchers, exists });
+            self.entries.insert(id, Entry { key: None, created, renewed: now, watchers, exists, moved_to: None });
             self.by_age.insert((now, id));
             // A later `WATCH` of the key must get a token that is no older than the entry.
             self.next_serial = self.next_serial.max(serial);
@@ -154,7 +196,7 @@ impl Watches {
         let id = key_id(range, key);
         let entry = self.entries.entry(id).or_insert_with(|| {
             let key = (key.len() <= MAX_COPIED_KEY_BYTES).then(|| Box::from(key));
-            Entry { key, created: token, renewed: now, watchers: 0, exists }
+            Entry { key, created: token, renewed: now, watchers: 0, exists, moved_to: None }
         });
         if entry.key.as_deref() != Some(key) {
             entry.key = None;
@@ -177,12 +219,18 @@ impl Watches {
     fn remove(&mut self, id: KeyId) {
         if let Some(entry) = self.entries.remove(&id) {
             self.by_age.remove(&(entry.renewed, id));
+            if let Some(new) = entry.moved_to {
+                self.followers.remove(&((new, id.1), id.0));
+            }
         }
     }
 
+    /// Removes some of the entries of a range, and of those that have followed their keys there.
     fn remove_in(&mut self, range: RangeId, is_doomed: impl Fn(&Entry) -> bool) {
-        let entries = self.entries.range((range, 0)..=(range, u64::MAX));
-        let doomed: Vec<KeyId> = entries.filter(|(_, entry)| is_doomed(entry)).map(|(id, _)| *id).collect();
+        let own = self.entries.range((range, 0)..=(range, u64::MAX)).map(|(id, _)| *id);
+        let followers = self.followers.range(((range, 0), RangeId(0))..=((range, u64::MAX), RangeId(u16::MAX)));
+        let all = own.chain(followers.map(|((_, hash), own)| (*own, *hash)));
+        let doomed: Vec<KeyId> = all.filter(|id| is_doomed(&self.entries[id])).collect();
         doomed.into_iter().for_each(|id| self.remove(id));
     }
 }

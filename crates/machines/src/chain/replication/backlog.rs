@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::chain::{ChangeRef, Write};
+use keyval_messages::chain::{ChangeRef, ReplicatedCommand, Write};
+use keyval_messages::changes::Reader;
 use keyval_messages::pool::Pool;
 use keyval_messages::writes::{Ending, Target, WriteRef, Writes, changes_of, put_counted_write};
 use keyval_types::{Epoch, RangeId, Sequence, Stamp};
@@ -45,6 +46,8 @@ struct Segment {
     entries: Vec<Entry>,
     /// The size and content of the segment's last write, if that is kept outside `text` (a large value or a command to replay).
     out_of_line: Option<Box<(usize, Write)>>,
+    /// The command to replay in place of the segment's last write, if that is in `text`.
+    command: Option<Box<ReplicatedCommand>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -130,6 +133,7 @@ impl Backlog {
         let has_room = |segment: &Segment| {
             segment.epoch == stamp.epoch
                 && segment.out_of_line.is_none()
+                && segment.command.is_none()
                 && segment.text.capacity() - segment.text.len() >= needed
         };
         if !self.segments.back().is_some_and(has_room) {
@@ -141,6 +145,7 @@ impl Backlog {
                 text: Vec::with_capacity(room),
                 entries: Vec::with_capacity(room / needed),
                 out_of_line: None,
+                command: None,
             });
         }
         let segment = self.segments.back_mut().expect("a segment with room was just ensured");
@@ -153,6 +158,15 @@ impl Backlog {
         (self.last, self.total) = (stamp, segment.cost(segment.entries.len()));
         // No more writes go into this segment, so its spare capacity would be memory that is not accounted for.
         if segment.out_of_line.is_some() || needed > *SEGMENT_BYTES.end() {
+            segment.text.shrink_to_fit();
+            segment.entries.shrink_to_fit();
+        }
+    }
+
+    /// Gives the write that was just pushed, if it was, a command to replay in its place.
+    pub fn attach_command(&mut self, command: ReplicatedCommand) {
+        if let Some(segment) = self.segments.back_mut() {
+            segment.command = Some(Box::new(command));
             segment.text.shrink_to_fit();
             segment.entries.shrink_to_fit();
         }
@@ -188,10 +202,10 @@ impl Backlog {
         limit: usize,
         pool: &mut Pool,
     ) -> WriteBatch {
+        let is_replayed = |sequence: Sequence| commands_after.is_some_and(|after| sequence > after);
+        let replay = |command: &ReplicatedCommand| Write { changes: Vec::new(), recipe: Some(command.clone()) };
         let encode = |sequence: Sequence, write: &Write| match &write.recipe {
-            Some(recipe) if commands_after.is_some_and(|after| sequence > after) => {
-                Write { changes: Vec::new(), recipe: Some(recipe.clone()) }
-            }
+            Some(recipe) if is_replayed(sequence) => replay(recipe),
             _ => Write { recipe: None, ..write.clone() },
         };
         // The receiver numbers the writes from `previous` on, so any other starting point would give them wrong sequence numbers.
@@ -213,8 +227,16 @@ impl Backlog {
                     count += 1;
                 }
                 is_continued = continues(count);
-                text.extend_from_slice(&segment.text[segment.end(first)..segment.end(count)]);
                 (last, until) = (segment.stamp(count).sequence, segment.cost(count));
+                let command =
+                    segment.command.as_deref().filter(|_| count == segment.entries.len() && is_replayed(last));
+                let inline_end = segment.end(count - usize::from(command.is_some()));
+                text.extend_from_slice(&segment.text[segment.end(first)..inline_end]);
+                if let Some(write) = command.map(replay) {
+                    let epochs = Reader::new(&segment.text[inline_end..]).number().expect("a write begins with it");
+                    put_counted_write(text, epochs, WriteRef::Apart(&write), 0);
+                    out_of_line.push(write);
+                }
                 out_of_line.extend(
                     segment
                         .out_of_line

@@ -2,6 +2,7 @@
 
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::{ChangeRef, ReplicatedCommand, Write};
+use keyval_messages::collections::dropped_by;
 use keyval_messages::writes::WriteRef;
 use keyval_types::RangeId;
 
@@ -22,6 +23,16 @@ pub(crate) trait Dataset {
     /// Applies a write that another replica has made. It becomes the log's next write afterwards.
     fn apply(&mut self, replication: &Replication, range: RangeId, write: WriteRef<'_>, ctx: &mut Context);
 
+    /// Applies a replicated command that clones a collection, and returns its encoded changes. None, without any effect, for another
+    /// command, and if the clone would differ from the head's.
+    fn replay_clone(
+        &mut self,
+        replication: &Replication,
+        range: RangeId,
+        command: &ReplicatedCommand,
+        ctx: &mut Context,
+    ) -> Option<Vec<u8>>;
+
     /// The write that a replicated command makes here, without applying it. None if it differs from the head's.
     fn replay(&mut self, range: RangeId, command: &ReplicatedCommand, ctx: &Context) -> Option<Write>;
 }
@@ -29,8 +40,9 @@ pub(crate) trait Dataset {
 /// Applies a write's changes to a keyspace, and to nothing else.
 pub(crate) fn apply_changes(range: RangeId, keyspace: &mut Keyspace, write: WriteRef<'_>, ctx: &mut Context) {
     for change in write.changes() {
-        match change {
-            ChangeRef::Clear => ctx.keep_flushed(range, std::mem::take(keyspace)),
+        match (change, dropped_by(change)) {
+            (ChangeRef::Clear, _) => ctx.keep_flushed(range, std::mem::take(keyspace)),
+            (_, Some(serial)) => ctx.shared.garbage.add_collection(keyspace.take_collection(serial)),
             _ => keyspace.apply(change),
         }
     }

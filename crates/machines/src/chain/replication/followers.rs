@@ -7,7 +7,7 @@ mod older;
 use std::time::Duration;
 
 use keyval_messages::writes::WriteRef;
-use keyval_types::{Epoch, Instant, RangeId, Sequence, Stamp};
+use keyval_types::{Epoch, FeatureLevel, Instant, RangeId, Sequence, Stamp};
 
 pub(crate) use self::older::OlderFollower;
 use self::older::OlderFollowers;
@@ -65,6 +65,8 @@ pub(super) struct Followers {
     pub held_until: Instant,
     /// Until this instant the ranges keep the backlogs of their earlier shards.
     pub earlier_until: Option<Instant>,
+    /// Until this instant a follower may ask that does not know the drop of a collection.
+    without_drops_until: Instant,
     older: OlderFollowers,
     /// When `older` is next searched for followers that have timed out.
     older_check: Option<Instant>,
@@ -85,6 +87,7 @@ impl Followers {
     pub fn inherit(&mut self, other: &Self) {
         self.until = self.until.max(other.until);
         self.earlier_until = self.earlier_until.max(other.earlier_until);
+        self.without_drops_until = self.without_drops_until.max(other.without_drops_until);
     }
 
     /// The last write that a mirror has read, if the backlog has room for all later ones. `share` is its usual size.
@@ -126,6 +129,17 @@ impl Replication {
     pub fn keep_for_follower(&mut self, ctx: &Context) {
         self.followers.until = Some(ctx.instant() + FOLLOWER_TIMEOUT);
         self.sole = false;
+    }
+
+    /// Notes a follower that needs the deletion of each element of a collection.
+    pub fn avoid_drops(&mut self, ctx: &Context) {
+        self.followers.without_drops_until = ctx.instant() + FOLLOWER_TIMEOUT;
+    }
+
+    /// Whether all replicas and followers understand the drop of a collection.
+    pub fn may_drop(&self, ctx: &Context) -> bool {
+        ctx.shared.mesh.has_level(FeatureLevel::WHOLE_COLLECTIONS)
+            && ctx.instant() >= self.followers.without_drops_until
     }
 
     /// Also keeps all writes after `read`, as far as there is room. A shard of several ranges has the shares of

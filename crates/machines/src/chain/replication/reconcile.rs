@@ -323,10 +323,12 @@ impl Replication {
                 self.receive_write(dataset, stamp, target, write, ctx);
                 continue;
             };
-            let refused = sites::fires(Site::RecipeRefused);
             // A joiner may lack the command's keys (guard G9).
-            let replayed = self.serves().then(|| dataset.replay(target.range, recipe, ctx)).flatten();
-            let Some(replayed) = replayed.filter(|_| !refused) else {
+            let may_replay = !sites::fires(Site::RecipeRefused) && self.serves();
+            if may_replay && self.receive_clone(dataset, (stamp, target), recipe, ctx) {
+                continue;
+            }
+            let Some(replayed) = may_replay.then(|| dataset.replay(target.range, recipe, ctx)).flatten() else {
                 ctx.shared.transfers.recipes_refused += 1;
                 return false;
             };

@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
-use keyval_messages::chain::{ChainMessage, ChangeRef};
+use keyval_messages::chain::{ChainMessage, ChangeRef, ReplicatedCommand};
 use keyval_messages::writes::{Ending, Target, WriteRef};
-use keyval_types::{Sequence, Stamp};
+use keyval_types::{RangeId, Sequence, Stamp};
 
 use crate::chain::context::{Context, Limits};
 use crate::chain::replication::{Archiving, Dataset, Replication};
@@ -75,6 +75,31 @@ impl Replication {
     pub fn append(&mut self, target: Target, write: WriteRef<'_>, ctx: &mut Context) {
         assert!(self.is_head() && !self.is_parked(), "{}: may not accept writes: {}", self.id, self.describe());
         self.record(Stamp { epoch: self.epoch, sequence: self.next_sequence() }, target, write, ctx);
+    }
+
+    /// Like [`Replication::append`], for the encoded records of a clone. A serving replica gets the command instead.
+    pub fn append_clone(&mut self, range: RangeId, records: &[u8], command: ReplicatedCommand, ctx: &mut Context) {
+        self.append(Target::whole(range), WriteRef::Packed(records), ctx);
+        self.backlog.attach_command(command);
+    }
+
+    /// Applies a command of the predecessor, if it makes the head's clone here. Returns whether it does.
+    pub(super) fn receive_clone(
+        &mut self,
+        dataset: &mut impl Dataset,
+        (stamp, target): (Stamp, Target),
+        command: &ReplicatedCommand,
+        ctx: &mut Context,
+    ) -> bool {
+        let Some(records) = dataset.replay_clone(self, target.range, command, ctx) else { return false };
+        self.record(stamp, target, WriteRef::Packed(&records), ctx);
+        self.backlog.attach_command(command.clone());
+        true
+    }
+
+    /// Whether a replica of the chain does not serve yet.
+    pub fn has_joiner(&self) -> bool {
+        self.serving < self.chain.holders.len()
     }
 
     /// Makes the last write clean at once. [`Replication::is_unreplicated`] must have held before it, under valid leases.

@@ -50,6 +50,24 @@ impl TestMesh {
         let records = self.nodes[&A].unsynced.iter().flat_map(|(_, records)| records);
         (sent, records.map(|record| record.changes.bytes()).sum())
     }
+
+    /// Like `cost`, with the writes that the head makes afterwards.
+    fn total_cost(&mut self, command: &str) -> (usize, usize) {
+        self.run_for(50);
+        self.nodes.get_mut(&A).expect("the head").unsynced.clear();
+        self.submit(A, command);
+        let mut sent = 0;
+        for _ in 0..20 {
+            while let Some((_, frame)) = self.links.get(&(A, B, false)).and_then(|frames| frames.front()) {
+                sent += codec::encode(frame).len();
+                self.deliver_one(A, B, false);
+            }
+            while self.deliver_one(B, A, false) {}
+            self.advance(1);
+        }
+        let records = self.nodes[&A].unsynced.iter().flat_map(|(_, records)| records);
+        (sent, records.map(|record| record.changes.bytes()).sum())
+    }
 }
 
 fn archived_pair() -> TestMesh {
@@ -121,9 +139,67 @@ fn a_joiner_gets_a_collection_that_is_written_meanwhile() {
     }
 }
 
+/// A chain whose replicas would not understand a drop.
+fn pair_of_level_11() -> TestMesh {
+    TestMesh::at_level(FeatureLevel(11), (2, 2), unthrottled(), 1).chained(&[A, B])
+}
+
+#[test]
+fn a_deleted_collection_is_replicated_and_archived_as_one_record() {
+    for (command, element, _) in &TYPES[..4] {
+        let mut mesh = archived_pair();
+        mesh.fill(command, element, 20_000);
+        let (sent, archived) = mesh.total_cost("DEL big");
+        assert!(sent < 500 && archived < 100, "{command}: {sent} bytes sent, {archived} archived");
+        assert_eq!([A, B].map(|node| mesh.keyspace(node).record_count()), [0, 0]);
+    }
+}
+
+#[test]
+fn the_next_head_drops_a_deleted_collection() {
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    mesh.fill("SADD big", " m{}", 3_000);
+    mesh.submit(A, "DEL big");
+    mesh.deliver_one(A, B, false);
+    assert_eq!(mesh.keyspace(B).orphan_count(), 3_000);
+    mesh.serving(&[B]);
+    mesh.adopt_all();
+    mesh.run_for(1_000);
+    assert_eq!((mesh.keyspace(B).record_count(), mesh.keyspace(B).orphan_bytes()), (0, 0));
+}
+
+#[test]
+fn the_copy_of_a_large_collection_is_replicated_as_the_command() {
+    for (command, element, writes) in &TYPES[..4] {
+        let mut mesh = archived_pair();
+        mesh.fill(command, element, 20_000);
+        writes.iter().for_each(|write| drop(mesh.succeed(write)));
+        mesh.succeed("SET copy old");
+        let (sent, archived) = mesh.total_cost("COPY big copy REPLACE");
+        assert!(sent < 1_000 && archived > 100_000, "{command}: {sent} bytes sent, {archived} archived");
+        assert_eq!(mesh.succeed("DUMP copy"), mesh.succeed("DUMP big"));
+        mesh.assert_equal(&[A, B]);
+    }
+}
+
+#[test]
+fn a_failed_script_and_a_joiner_leave_a_clone_whole() {
+    let mut mesh = TestMesh::chain_of(&[A], 2, 2);
+    mesh.fill("SADD big", " m{}", 3_000);
+    mesh.commit_join(B);
+    mesh.adopt_all();
+    mesh.submit(A, "COPY big first");
+    mesh.deliver();
+    mesh.promote(B);
+    mesh.run_for(700);
+    mesh.execute(A, "EVAL redis.call('COPY','big','second');error() 2 big second");
+    assert_eq!(["first", "second"].map(|key| mesh.succeed(&format!("SCARD {key}"))), [3_000; 2].map(Reply::Integer));
+    mesh.assert_equal(&[A, B]);
+}
+
 #[test]
 fn the_next_head_finishes_the_sweep_of_a_deleted_collection() {
-    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let mut mesh = pair_of_level_11();
     mesh.fill("SADD big", " m{}", 3_000);
     mesh.succeed("DEL big");
     assert_eq!(mesh.keyspace(B).orphan_count(), 3_000);
@@ -137,7 +213,7 @@ fn the_next_head_finishes_the_sweep_of_a_deleted_collection() {
 
 #[test]
 fn the_sweep_does_not_outrun_a_replica() {
-    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let mut mesh = pair_of_level_11();
     mesh.fill("SADD big", " m{}", 20_000);
     mesh.succeed("DEL big");
     mesh.advance(100);

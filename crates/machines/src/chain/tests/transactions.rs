@@ -159,7 +159,7 @@ fn watches_survive_a_handover_unless_the_next_head_writes_before_it_has_them() {
     for (is_late, write, commits) in
         [(false, None, true), (false, Some("SET k 1"), false), (true, None, true), (true, Some("SET k 1"), false)]
     {
-        let mut mesh = TestMesh::at_level(FeatureLevel::SHARDS, (2, 2), unthrottled(), 1).chained(&[A, B]);
+        let mut mesh = TestMesh::at_level(FeatureLevel::OLDEST_LIVE, (2, 2), unthrottled(), 1).chained(&[A, B]);
         mesh.watch(A, "other");
         let watched = mesh.watch(A, "k");
         mesh.step(A, Input::Park { range: R, epoch: mesh.chain().epoch });
@@ -205,7 +205,7 @@ fn after_a_handover_no_write_runs_ahead_of_the_watches() {
 
 #[test]
 fn the_watches_of_a_cancelled_handover_do_not_count_after_a_failover() {
-    let mut mesh = TestMesh::at_level(FeatureLevel::SHARDS, (2, 2), unthrottled(), 1).chained(&[A, B]);
+    let mut mesh = TestMesh::at_level(FeatureLevel::OLDEST_LIVE, (2, 2), unthrottled(), 1).chained(&[A, B]);
     let watched = mesh.watch(A, "k");
     mesh.step(A, Input::Park { range: R, epoch: mesh.chain().epoch });
     let (to, watches) = mesh.sent_watches.pop().unwrap();
@@ -221,7 +221,7 @@ fn the_watches_of_a_cancelled_handover_do_not_count_after_a_failover() {
 #[test]
 fn watches_survive_skipped_epochs_at_the_head_and_at_its_successor() {
     for (next, other) in [(A, B), (B, A)] {
-        let mut mesh = TestMesh::at_level(FeatureLevel::SHARDS, (2, 2), unthrottled(), 1).chained(&[A, B]);
+        let mut mesh = TestMesh::at_level(FeatureLevel::OLDEST_LIVE, (2, 2), unthrottled(), 1).chained(&[A, B]);
         let kept = mesh.watch(A, "k");
         let changed = mesh.watch(A, "l");
         mesh.step(A, Input::Park { range: R, epoch: mesh.chain().epoch });

@@ -219,11 +219,9 @@ impl Router {
         let Sent { at, raw, .. } = self.sent.remove(&replies.id).expect("the entry was just looked up");
         let message = raw.expect("the message has raw commands");
         let count = message.commands();
-        // A node of 0.4.0 replies in parts if the shard is divided among its workers by now.
-        let is_whole = replies.positions.is_empty();
-        if !is_whole || !is_consistent(&replies, count) {
+        if !replies.positions.is_empty() || !is_consistent(&replies, count) {
             let peer = peer.expect("this node's own replies are valid");
-            effects.extend(is_whole.then_some(Effect::Raw(RawEffect::InvalidReplies(peer))));
+            effects.push(Effect::Raw(RawEffect::InvalidReplies(peer)));
             return self.on_raw_lost(now, at, message, &refusals::link_broke(&self.name(peer)), effects);
         }
         if replies.replies.len() < count {

@@ -63,7 +63,7 @@ impl<'a> Lookahead<'a> {
         let first = self.arguments.len();
         let length = resp::borrow_arguments(input, MAX_ARGUMENTS, &mut self.arguments)?;
         let call = Call::new(Args(&self.arguments[first..]))?;
-        let key = call.routing_key_in(locator)?;
+        let key = call.attempt_key_in(locator)?;
         let range = locator.range_of(key);
         let shard = locator.shard_of(range);
         let writes = call.command.writes();

@@ -114,6 +114,9 @@ impl Compaction {
             let from = reader.offset();
             let old = reader.change_ref().ok_or_else(|| self.malformed())?;
             let key = old.key().ok_or_else(|| self.malformed())?;
+            if self.tail_changes.drops(old) {
+                continue;
+            }
             self.advance_to(hash(key));
             match self.take_pending(key, old.is_element()) {
                 None => self.segments.push_encoded(reader.since(from)),

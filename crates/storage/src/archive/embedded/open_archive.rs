@@ -5,8 +5,7 @@
 
 use bytes::Bytes;
 use keyval_messages::archive::Record;
-use keyval_messages::chain::ChangeRef;
-use keyval_messages::changes::{ChangeSegment, Reader};
+use keyval_messages::changes::ChangeSegment;
 use keyval_types::{Epoch, RangeId};
 use rand::RngCore;
 use rand::rngs::OsRng;
@@ -21,7 +20,7 @@ use super::catalog::{
 };
 use super::compaction::Compaction;
 use super::reclaim::Reclaim;
-use super::store::{self, BASES, DATA_TYPES_FORMAT, ENTRIES, Fault, Files, LOG, META, Readers, Snapshot, WalFile};
+use super::store::{self, BASES, ENTRIES, Fault, Files, LOG, META, NEWEST_FORMAT, Readers, Snapshot, WalFile};
 use super::wal::{Wal, WalEntry};
 use super::wal_buffer::{self, Fences, Fragment, RecordHeader, WalBuffer};
 
@@ -62,8 +61,8 @@ pub struct OpenArchive {
     is_caught_up: bool,
     /// Whether the disk may be full: the archive was just opened, as it is after each failure, or a write to the annex failed.
     may_be_full: bool,
-    /// Whether the store is marked with [`DATA_TYPES_FORMAT`].
-    has_data_types: bool,
+    /// The format with which the store is marked.
+    format: u64,
     reclaim: Reclaim,
 }
 
@@ -86,7 +85,7 @@ impl OpenArchive {
             spare: Vec::new(),
             is_caught_up: false,
             may_be_full: true,
-            has_data_types: format == Some(DATA_TYPES_FORMAT),
+            format: format.unwrap_or_default(),
             reclaim: Reclaim::default(),
         };
         let damaged = opened.read_entries()?;
@@ -274,17 +273,21 @@ impl OpenArchive {
         self.put(records)
     }
 
-    /// Durably raises the stored format before the first change of a collection is written, because an older version would take
-    /// that change for corruption.
+    /// Durably raises the stored format before a change is written that an older version would
+    /// misread, or take for corruption.
     fn raise_format(&mut self, records: &[Record]) -> Result<(), Fault> {
-        if self.has_data_types || !records.iter().flat_map(|record| record.changes.segments()).any(needs_data_types) {
+        if self.format == NEWEST_FORMAT {
             return Ok(());
         }
-        store::change(&self.store, |transaction| {
-            transaction.open_table(META)?.insert("format", DATA_TYPES_FORMAT)?;
-            Ok(())
-        })?;
-        self.has_data_types = true;
+        let segments = records.iter().flat_map(|record| record.changes.segments());
+        let needed = segments.map(store::format_of).fold(self.format, u64::max);
+        if needed > self.format {
+            store::change(&self.store, |transaction| {
+                transaction.open_table(META)?.insert("format", needed)?;
+                Ok(())
+            })?;
+            self.format = needed;
+        }
         Ok(())
     }
 
@@ -436,6 +439,9 @@ impl OpenArchive {
     pub fn compact(&mut self, busy: bool, live: Option<u64>) -> Result<bool, Fault> {
         if !busy {
             self.checkpoint()?;
+            // Only a busy archive reuses its buffers.
+            self.spare = Vec::new();
+            self.wal_buffer = WalBuffer::default();
             if let Some(live) = live {
                 self.reclaim.plan_pass(self.used_bytes(), live, self.next);
             }
@@ -594,17 +600,6 @@ fn put_checkpoint(meta: &mut Table<'_, &'static str, u64>, number: u64) -> Resul
     meta.insert("noted", number)?;
     meta.insert("noted, again", number)?;
     Ok(())
-}
-
-/// Whether any of these changes requires `DATA_TYPES_FORMAT`. Reads only the kind and the lengths of each change.
-fn needs_data_types(encoded: ChangeSegment<'_>) -> bool {
-    match encoded {
-        ChangeSegment::Small(packed) => {
-            let mut reader = Reader::new(packed);
-            std::iter::from_fn(|| reader.change_ref()).any(ChangeRef::needs_data_types)
-        }
-        ChangeSegment::Large(change) => ChangeRef::from(change).needs_data_types(),
-    }
 }
 
 fn corrupt(what: &str) -> Fault {

@@ -3,9 +3,12 @@
 //! When keys are overwritten repeatedly, most changes are obsolete. So they stay encoded, and only an index of hashes and offsets is
 //! sorted. That accesses memory sequentially, unlike a hash table lookup for each change.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
-use keyval_messages::chain::Change;
+use keyval_messages::chain::{Change, ChangeRef};
 use keyval_messages::changes::Reader;
+use keyval_messages::collections::{Serial, dropped_by, serial_of};
 use twox_hash::XxHash3_64;
 
 use super::super::latest::{Latest, NetEffect, RecordKey, effect};
@@ -20,6 +23,8 @@ pub fn hash(key: &[u8]) -> u64 {
 pub struct SortedChanges {
     batches: Vec<Bytes>,
     marks: Vec<Mark>,
+    /// The batch and the place of the last drop of each collection. Drops have no marks.
+    drops: HashMap<Serial, (u32, u32)>,
     /// The length of the prefix of `marks` that consists of sorted runs.
     sorted: usize,
     /// The index in `marks` of the first change that `take` has not returned yet.
@@ -37,11 +42,15 @@ struct Mark {
 impl SortedChanges {
     /// Adds the next batch of encoded changes. `None` if one is malformed or has no key.
     pub fn push(&mut self, encoded: Bytes) -> Option<()> {
-        let (number, mut reader) = (self.batches.len() as u32, Reader::new(encoded.clone()));
+        let batch = self.batches.len() as u32;
+        let mut reader = Reader::new(&encoded[..]);
         while !reader.is_at_end() {
             let place = reader.offset() as u32;
-            let key = reader.key()?;
-            self.marks.push(Mark { hash: hash(&encoded[key]), batch: number, place });
+            let change = reader.change_ref()?;
+            match dropped_by(change) {
+                Some(serial) => _ = self.drops.insert(serial, (batch, place)),
+                None => self.marks.push(Mark { hash: hash(change.key()?), batch, place }),
+            }
         }
         self.batches.push(encoded);
         Some(())
@@ -53,8 +62,21 @@ impl SortedChanges {
         self.sorted = self.marks.len();
     }
 
-    /// Sorts all changes. Call it after the last batch.
+    /// Whether these changes drop the collection of an earlier record.
+    #[inline]
+    pub fn drops(&self, record: ChangeRef<'_>) -> bool {
+        !self.drops.is_empty() && serial_of(record).is_some_and(|serial| self.drops.contains_key(&serial))
+    }
+
+    /// Sorts all changes, except those that a later drop undoes. Call it after the last batch.
     pub fn sort(&mut self) {
+        if !self.drops.is_empty() {
+            let mut marks = std::mem::take(&mut self.marks);
+            let last_drop = |mark: &Mark| self.drops.get(&serial_of(self.change_ref(mark))?);
+            marks.retain(|mark| last_drop(mark).is_none_or(|drop| *drop < (mark.batch, mark.place)));
+            self.marks = marks;
+            self.sorted = self.sorted.min(self.marks.len());
+        }
         self.sort_new();
         // The stable sort merges the existing runs; the unstable one would not exploit them.
         self.marks.sort();
@@ -79,9 +101,7 @@ impl SortedChanges {
                 into.push((key, newest))
             }
             _ => {
-                let mut latest = Latest::default();
-                marks.iter().for_each(|mark| latest.push(self.change(mark)));
-                into.extend(latest.keys);
+                into.extend(Latest::of(marks.iter().map(|mark| self.change(mark)).collect()).keys);
                 into.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
             }
         }
@@ -92,9 +112,13 @@ impl SortedChanges {
         Reader::at(encoded, mark.place as usize).change().expect("it was parsed before")
     }
 
-    fn has_key(&self, mark: &Mark, key: &RecordKey) -> bool {
+    fn change_ref(&self, mark: &Mark) -> ChangeRef<'_> {
         let encoded = &self.batches[mark.batch as usize][..];
-        let change = Reader::at(encoded, mark.place as usize).change_ref().expect("it was parsed before");
+        Reader::at(encoded, mark.place as usize).change_ref().expect("it was parsed before")
+    }
+
+    fn has_key(&self, mark: &Mark, key: &RecordKey) -> bool {
+        let change = self.change_ref(mark);
         change.key() == Some(&key.bytes) && change.is_element() == key.is_element
     }
 }
@@ -114,14 +138,15 @@ mod tests {
         /// Also covers keys that all have the same hash, which a client can craft.
         #[test]
         fn sorted_changes_yield_the_net_effect_on_each_key(batches in vec(vec(any_change(), 1..9), 0..9), collide: bool) {
-            let (mut tail_changes, mut latest) = (SortedChanges::default(), Latest::default());
+            let (mut tail_changes, mut all) = (SortedChanges::default(), Vec::new());
             for changes in batches {
                 let changes: Vec<Change> = changes.into_iter().filter(|change| *change != Change::Clear).collect();
                 let mut encoded = Vec::new();
                 changes.iter().for_each(|change| put_change(&mut encoded, change.into()));
                 tail_changes.push(encoded.into()).expect("they are changes of keys");
-                changes.into_iter().for_each(|change| latest.push(change));
+                all.extend(changes);
             }
+            let latest = Latest::of(all);
             if collide {
                 tail_changes.marks.iter_mut().for_each(|mark| mark.hash = 1);
             }

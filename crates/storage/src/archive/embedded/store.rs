@@ -9,6 +9,9 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use keyval_messages::chain::ChangeRef;
+use keyval_messages::changes::{ChangeSegment, Reader};
+use keyval_messages::collections::needs_level_12;
 use keyval_types::RangeId;
 use redb::{
     Database, DatabaseError, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend, StorageError, Table,
@@ -25,7 +28,11 @@ use super::catalog::BASE_PIECE_MASK;
 const STRINGS_FORMAT: u64 = 5;
 
 /// The format of an archive once it has stored a collection. Release 0.1.0 cannot open it.
-pub const DATA_TYPES_FORMAT: u64 = 6;
+const DATA_TYPES_FORMAT: u64 = 6;
+
+/// The format once it has stored a packed hash with expiries, or the drop of a collection. Releases
+/// up to 0.5.0 cannot open it.
+pub const NEWEST_FORMAT: u64 = 7;
 
 /// The first format, whose checksum over redb's keys (see `entry_key_sum`) is not usable.
 const FIRST_FORMAT: u64 = 1;
@@ -207,7 +214,7 @@ pub fn open(place: &str, open: &Opener) -> Result<Files, ArchiveError> {
     });
     match found {
         Ok(Some(found)) if !is_known(found) => {
-            Err(ArchiveError::OtherFormat { place: place.into(), found, known: DATA_TYPES_FORMAT })
+            Err(ArchiveError::OtherFormat { place: place.into(), found, known: NEWEST_FORMAT })
         }
         Ok(_) => Ok(files),
         Err(Fault::Store(error)) => Err(store_error(place, &error)),
@@ -216,7 +223,23 @@ pub fn open(place: &str, open: &Opener) -> Result<Files, ArchiveError> {
 }
 
 fn is_known(format: u64) -> bool {
-    (FIRST_FORMAT..=DATA_TYPES_FORMAT).contains(&format)
+    (FIRST_FORMAT..=NEWEST_FORMAT).contains(&format)
+}
+
+/// The oldest format whose readers understand all these changes.
+pub fn format_of(encoded: ChangeSegment<'_>) -> u64 {
+    let of_change = |change: ChangeRef<'_>| match change {
+        _ if !change.needs_data_types() => STRINGS_FORMAT,
+        _ if needs_level_12(change) => NEWEST_FORMAT,
+        _ => DATA_TYPES_FORMAT,
+    };
+    match encoded {
+        ChangeSegment::Small(packed) => {
+            let mut reader = Reader::new(packed);
+            std::iter::from_fn(|| reader.change_ref()).map(of_change).fold(STRINGS_FORMAT, u64::max)
+        }
+        ChangeSegment::Large(change) => of_change(change.into()),
+    }
 }
 
 fn open_error(place: &str, error: DatabaseError) -> ArchiveError {

@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyval_messages::archive::{ArchivedCopy, Record};
 use keyval_messages::chain::{Change, RecordKind};
+use keyval_messages::collections::has_expiries;
 use keyval_types::{Epoch, RangeId};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use super::connection::Transaction;
 use super::copies::{self, COLUMNS, Expected};
+use super::drops::drop_collections;
 use super::error::Fault;
 use super::rows::{Destination, NO_EXPIRY, Row, RowChanges, may_fit_index};
 use super::{cleanup, schema};
@@ -75,12 +77,11 @@ impl Update<'_> {
 
     fn plan(&self, stored_fence: Epoch, is_stored: bool) -> Plan {
         let fence = self.epochs.map_or(stored_fence, |(_, last)| last);
-        let mut plan = Plan { fence, copy: None, changes: Latest { reset: !is_stored, ..Latest::default() } };
-        for Record { copy, changes, .. } in &self.records {
-            plan.copy = *copy;
-            changes.iter().chain(copy.is_none().then_some(Change::Clear)).for_each(|change| plan.changes.push(change));
-        }
-        plan
+        let records = self.records.iter();
+        let all = records.flat_map(|it| it.changes.iter().chain(it.copy.is_none().then_some(Change::Clear)));
+        let mut changes = Latest::of(all.collect());
+        changes.reset |= !is_stored;
+        Plan { fence, copy: self.records.last().and_then(|record| record.copy), changes }
     }
 }
 
@@ -115,6 +116,8 @@ pub struct Append<'a> {
     pub expected: &'a mut Expected,
     /// Whether this node's copies have format 3.
     pub is_migrated: &'a mut bool,
+    /// Whether this connection has recorded format 4, or found that it must not.
+    pub has_newest_format: &'a mut bool,
 }
 
 impl Append<'_> {
@@ -126,11 +129,18 @@ impl Append<'_> {
             schema::migrate(self.transaction, self.node, self.mesh)?;
             *self.is_migrated = true;
         }
+        if !*self.has_newest_format && plans.values().any(|plan| has_packed_expiries(&plan.changes)) {
+            schema::record_format(self.transaction, self.mesh, schema::FORMAT)?;
+            *self.has_newest_format = true;
+        }
         let destinations = self.write_copies(&plans)?;
         let cleared = destinations.iter().filter(|(_, changes)| changes.reset);
         self.clear(&cleared.map(|(to, _)| to.copy).collect::<Vec<_>>())?;
         let mut rows = RowChanges::default();
         for (to, changes) in destinations {
+            if to.has_extended_rows && !changes.dropped.is_empty() {
+                drop_collections(self.transaction, to.copy, &changes.dropped)?;
+            }
             for (key, effect) in &changes.keys {
                 if !*self.is_migrated && self.try_plain_row(to, key, effect)? {
                     rows.add_extended(to, key, &NetEffect::Deleted);
@@ -276,6 +286,11 @@ impl Append<'_> {
 
 fn has_collections(changes: &Latest) -> bool {
     changes.keys.values().any(|effect| matches!(effect, NetEffect::Value(kind, _) if *kind != RecordKind::String))
+}
+
+fn has_packed_expiries(changes: &Latest) -> bool {
+    let mut effects = changes.keys.values();
+    effects.any(|effect| matches!(effect, NetEffect::Value(RecordKind::Collection, value) if has_expiries(&value.data)))
 }
 
 fn columns(rows: &[Row]) -> (Vec<i64>, Vec<&[u8]>, Vec<Option<i64>>) {

@@ -5,7 +5,8 @@ use tokio_postgres::types::Type;
 use super::connection::Transaction;
 use super::error::Fault;
 
-const MAX_ROWS: i64 = 5_000;
+/// The most rows that one statement deletes.
+pub const MAX_ROWS: i64 = 5_000;
 
 /// Deletes the copies that have not changed for a day and of which another node has written a newer, complete one.
 const DELETE_SUPERSEDED: &str = "DELETE FROM keyval_copies AS old USING keyval_copies AS new

@@ -9,6 +9,8 @@
 //! A marker beside a count thus proves that such a node has taken over, and that the extended rows are outdated.
 //!
 //! At level 3 each node deletes its markers and counts the rows of both kinds.
+//!
+//! Format 4 has the same rows. It says that one may hold a packed hash with expiries.
 
 use std::time::Duration;
 
@@ -19,7 +21,9 @@ use super::connection::{Access, Connection, Transaction};
 use super::error::Fault;
 
 /// The newest format that this build reads and writes.
-pub const FORMAT: u64 = 3;
+pub const FORMAT: u64 = 4;
+
+const FORMAT_WITH_EXTENDED_ROWS: u64 = 3;
 
 /// Each script produces the next format, starting from an empty database.
 const SCRIPTS: &[&str] = &[include_str!("schema.sql"), include_str!("counted.sql")];
@@ -83,7 +87,7 @@ pub fn migrate(transaction: &Transaction<'_>, node: i64, mesh: &str) -> Result<(
         WHERE copy = ANY(ARRAY(SELECT -copy FROM keyval_copies WHERE node = $1 AND keys IS NULL)) AND key = ''";
     transaction.execute(delete_markers, &[(&node, Type::INT8)])?;
     count_rows(transaction, node)?;
-    record_format(transaction, mesh)
+    record_format(transaction, mesh, FORMAT_WITH_EXTENDED_ROWS)
 }
 
 fn count_rows(transaction: &Transaction<'_>, node: i64) -> Result<(), Fault> {
@@ -96,13 +100,13 @@ fn count_rows(transaction: &Transaction<'_>, node: i64) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Records format 3, which makes older builds refuse the database. The number stays at 2 while another mesh has copies,
+/// Records a format, which makes older builds refuse the database. The number stays as it is while another mesh has copies,
 /// because that mesh may still run such a build.
-fn record_format(transaction: &Transaction<'_>, mesh: &str) -> Result<(), Fault> {
+pub fn record_format(transaction: &Transaction<'_>, mesh: &str, format: u64) -> Result<(), Fault> {
     let is_allowed = "SELECT has_table_privilege('keyval_format', 'UPDATE')
         AND NOT EXISTS (SELECT FROM keyval_copies WHERE mesh < $1 OR mesh > $1)";
-    if read_format(transaction)? < FORMAT && transaction.query_one(is_allowed, &[(&mesh, Type::TEXT)])?.get(0) {
-        transaction.run_script(&format!("UPDATE keyval_format SET format = {FORMAT} WHERE format < {FORMAT}"))?;
+    if read_format(transaction)? < format && transaction.query_one(is_allowed, &[(&mesh, Type::TEXT)])?.get(0) {
+        transaction.run_script(&format!("UPDATE keyval_format SET format = {format} WHERE format < {format}"))?;
     }
     Ok(())
 }

@@ -40,14 +40,15 @@ struct Link {
     connection: Connection,
     /// Whether this node's copies have format 3. Kept per connection, because a promoted standby may have lost the migration.
     is_migrated: bool,
+    has_newest_format: bool,
 }
 
 impl Writer {
     pub fn append(&mut self, context: &Context<'_>, batch: &RecordsByRange<'_>) -> Result<(), Fault> {
         let Context { node, mesh, access, limit, .. } = *context;
-        self.with_link(context, |Link { connection, is_migrated }, expected| {
+        self.with_link(context, |Link { connection, is_migrated, has_newest_format }, expected| {
             connection.transaction(access, limit, |transaction| {
-                Append { transaction, node, mesh, expected, is_migrated }.write(batch)
+                Append { transaction, node, mesh, expected, is_migrated, has_newest_format }.write(batch)
             })?;
             batch.ranges().for_each(|range| expected.commit(range));
             Ok(())
@@ -115,6 +116,6 @@ impl Writer {
             copies::of_node(transaction, context.node)
         })?;
         self.expected.get_or_insert_with(|| Expected::new(found));
-        Ok(Link { connection, is_migrated: false })
+        Ok(Link { connection, is_migrated: false, has_newest_format: false })
     }
 }

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use keyval_engine::intents::is_shard_intent;
-use keyval_engine::keyspace::is_packed_with_expiries;
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes;
+use keyval_messages::collections::needs_level_12;
 use keyval_messages::follow::FollowReply;
 use keyval_messages::shard_log::LoggedWrites;
 use keyval_types::{RangeId, Stamp};
@@ -26,15 +26,15 @@ pub enum Format {
     #[default]
     First = 1,
     WithShardIntents = 2,
-    WithPackedExpiries = 3,
+    OfLevel12 = 3,
 }
 
 impl Format {
-    const ALL: [Self; 3] = [Self::First, Self::WithShardIntents, Self::WithPackedExpiries];
+    const ALL: [Self; 3] = [Self::First, Self::WithShardIntents, Self::OfLevel12];
 
     fn of(change: ChangeRef<'_>) -> Self {
-        if is_packed_with_expiries(change) {
-            Self::WithPackedExpiries
+        if needs_level_12(change) {
+            Self::OfLevel12
         } else if is_shard_intent(change) {
             Self::WithShardIntents
         } else {

@@ -309,7 +309,7 @@ fn a_log_has_format_2_from_its_first_intent_for_a_shard_on() {
 fn a_packed_hash_with_expiries_needs_format_3() {
     let arguments = ["HSETEX", "h", "EX", "100", "FIELDS", "1", "a", "1"].map(bytes::Bytes::from);
     let changes = keyval_engine::commands::execute(&mut Default::default(), Default::default(), &arguments).changes;
-    assert_eq!(Record::Page(RANGE, FollowReply { changes, ..copy(1) }).format(), segment::Format::WithPackedExpiries);
+    assert_eq!(Record::Page(RANGE, FollowReply { changes, ..copy(1) }).format(), segment::Format::OfLevel12);
 }
 
 #[test]

@@ -160,6 +160,12 @@ impl Waiters {
         self.is_behind((caller.range, arrival), conditions, keyspace, wall_ms)
     }
 
+    /// Whether a client that is not in line would have to let a waiter go first at this key.
+    pub fn is_promised(&self, (range, key): (RangeId, &[u8]), keyspace: &Keyspace, wall_ms: u64) -> bool {
+        let mut conditions = self.lines_of(range, key).into_iter().flat_map(BTreeMap::keys);
+        conditions.any(|condition| self.is_behind((range, LAST_PLACE), &[(key, condition.clone())], keyspace, wall_ms))
+    }
+
     /// Whether a coordinator is first in line for one of these keys, and the key is ready.
     pub(super) fn is_offered_to_proxy(
         &self,

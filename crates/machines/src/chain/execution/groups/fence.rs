@@ -30,6 +30,9 @@ impl RangeData {
     fn find_objection(&self, invocation: &Invocation<'_>, ctx: &Context) -> Option<Rejection> {
         let shared = &*ctx.shared;
         match invocation.request {
+            Some(pending) if pending.request.following > 0 => {
+                self.is_stale(pending, shared).then_some(Rejection::Stale)
+            }
             // The gate checks the keys of such a command.
             _ if invocation.spans_shard => invocation.is_cascaded().then_some(Rejection::Relocated),
             // The store has just located the keys of a direct call by this table.

@@ -74,7 +74,7 @@ impl Executor {
         // there. In the middle of a split or merge, a range has watches although it has no head.
         let StoreContext { groups, watches, .. } = &mut *ctx.shared;
         for range in replication.ranges().iter().copied().filter(|range| groups.holds_zero(*range)) {
-            watches.forget_departed(range, |key| groups.range_of(key) == range);
+            watches.follow_keys(range, |key| Some(groups.range_of(key)).filter(|new| self.ranges.get(*new).is_some()));
         }
         if !planted::is(Bug::GroupsUnchecked) {
             self.locks.release_in(|range| groups.holds_zero(range));

@@ -7,8 +7,8 @@
 //!
 //! The next copy then opens with an empty `Streamed` message in place of a chunk. Its frame names
 //! the first range to be sent. Once the joiner has confirmed that, the writes since the checkpoint
-//! follow, and then the remaining ranges. A joiner that lacks the earlier ranges refuses, and one of
-//! release 0.4.0 ignores the message. The source then starts from the first range.
+//! follow, and then the remaining ranges. A joiner that lacks the earlier ranges refuses, and the
+//! source then starts from the first range.
 
 use keyval_types::{RangeId, Sequence, Stamp};
 

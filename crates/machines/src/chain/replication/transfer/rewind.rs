@@ -18,6 +18,7 @@ use bytes::Bytes;
 use keyval_engine::keyspace::Keyspace;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{Change, ChangeRef};
+use keyval_messages::collections::dropped_by;
 use keyval_messages::rewind::{ChangedRecords, Divergence, Patch, RewindFrame, RewindMessage};
 use keyval_messages::writes::{WriteRef, Writes};
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, RangeId, Stamp};
@@ -332,6 +333,11 @@ fn read_records(keyspace: &Keyspace, changed: &ChangedRecords, room: &mut usize)
     for record in records {
         *room = room.checked_sub(record.data_bytes() + ENTRY_BYTES)?;
         changes.push(record.to_change());
+        // A collection that the joiner has dropped is sent whole.
+        for put in dropped_by(record).into_iter().flat_map(|serial| keyspace.collection_records(serial)) {
+            *room = room.checked_sub(ChangeRef::from(&put).data_bytes() + ENTRY_BYTES)?;
+            changes.push(put);
+        }
     }
     Some(changes)
 }

@@ -145,18 +145,6 @@ fn an_intent_is_divided_for_a_split_and_each_child_applies_its_shares() {
 }
 
 #[test]
-fn level_10_stores_a_record_for_each_range_and_each_lock() {
-    let mut mesh = TestMesh::at_level(FeatureLevel::SHARDS, (3, 2), unthrottled(), 1).chained(&[A]);
-    mesh.regroup(&RANGES, &[&RANGES]);
-    mesh.add_replica(B);
-    assert!(mesh.prepares(&divide(MSET)));
-    assert_eq!((mesh.records(B, Ledger::Intents), mesh.records(B, Ledger::Locks)), ([1, 1, 1], [0, 1, 1]));
-    assert_eq!(mesh.end(Action::Apply, &RANGES), Verdict::Committed);
-    assert_eq!([mesh.get(3), mesh.get(4)], [Reply::bulk("three"), Reply::bulk("four")]);
-    assert_eq!((mesh.records(B, Ledger::Intents), mesh.records(B, Ledger::Locks)), ([0, 0, 0], [0, 0, 0]));
-}
-
-#[test]
 fn a_script_that_ran_on_copies_commits_only_if_its_commands_get_the_same_replies() {
     let mut mesh = shard_mesh();
     let (outdated, reply) = mesh.run_on_copies(SCRIPT).unwrap();

@@ -1,6 +1,7 @@
-//! An archive stays readable by release 0.1.0 until it holds a collection.
+//! An archive stays readable by an earlier release until it holds a record that the release lacks.
 
 use keyval_messages::chain::RecordKind;
+use keyval_messages::collections::{EXPIRIES_BIT, drop_collection};
 use redb::ReadableDatabase;
 
 use super::*;
@@ -51,5 +52,19 @@ fn no_file_receives_such_a_change_before_the_format_is_durable() {
         files.store.fill(true);
         archive.append(&[record(A, copy(1, 1), &[change])]).expect_err("the format cannot be raised");
         assert!((files.wal.bytes(), files.annex.bytes()) == before);
+    }
+}
+
+#[test]
+fn a_packed_hash_with_expiries_or_a_drop_raises_the_format_again() {
+    let hash = Value { data: vec![EXPIRIES_BIT | 1].into(), expires_ms: None };
+    for change in [Change::PutCollection("hash".into(), hash), drop_collection([1; 7])] {
+        let files = Files::default();
+        let archive = files.open().expect("opens");
+        archive.append(&[record(A, copy(1, 1), &new_changes())]).expect("works");
+        assert_eq!(stored_format(&files), 6);
+        archive.append(&[record(A, copy(1, 2), &[change])]).expect("works");
+        archive.append(&[record(A, copy(1, 3), &new_changes())]).expect("works");
+        assert_eq!(stored_format(&files), 7);
     }
 }

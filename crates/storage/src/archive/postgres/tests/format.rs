@@ -1,7 +1,8 @@
-//! Long keys, collections, and the migration to format 3.
+//! Long keys, collections, and the migrations to formats 3 and 4.
 
 use bytes::Bytes;
 use keyval_messages::chain::{RecordKind, Value};
+use keyval_messages::collections::drop_collection;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -178,4 +179,31 @@ fn a_small_write_to_a_large_copy_reads_few_rows() {
     let index_entries: i64 =
         server.value("SELECT idx_tup_read FROM pg_stat_user_indexes WHERE relname = 'keyval_keys'");
     assert!(statistic("seq_tup_read") + index_entries < 200, "{} and {index_entries}", statistic("seq_tup_read"));
+}
+
+#[test]
+fn a_drop_deletes_all_rows_of_its_collection_and_no_others() {
+    let Some(server) = Server::start() else { return };
+    let archive = archive(&server, new_node());
+    let element = |serial: &str, subkey: &str| put_kind(RecordKind::Element, &format!("{serial}h{subkey}"), "v");
+    let mut all: Vec<Change> = (0..11_000).map(|number| element("serial2", &number.to_string())).collect();
+    for serial in ["serial1", "serial2", "serial3"] {
+        all.extend([element(serial, "short"), element(serial, &incompressible(1, 3_000)), put(serial, "a key")]);
+    }
+    archive.append(&[record(A, copy(1, 1), &all)]).unwrap();
+    let changes = [element("serial2", "before"), drop_collection(*b"serial2"), element("serial2", "7")];
+    archive.append(&[record(A, copy(1, 2), &changes)]).unwrap();
+    all.extend(changes);
+    assert_holds(&archive, A, &all);
+    assert_eq!((server.value::<i64>("SELECT count(*) FROM keyval_keys"), recorded_format(&server)), (10, 3));
+}
+
+#[test]
+fn a_packed_hash_with_expiries_raises_the_format_to_4() {
+    let Some(server) = Server::start() else { return };
+    let archive = archive(&server, new_node());
+    archive.append(&[record(A, copy(1, 1), &[put_kind(RecordKind::Collection, "hash", "\x01")])]).unwrap();
+    assert_eq!(recorded_format(&server), 3);
+    archive.append(&[record(A, copy(1, 2), &[put_kind(RecordKind::Collection, "hash", "\x41")])]).unwrap();
+    assert_eq!(recorded_format(&server), 4);
 }

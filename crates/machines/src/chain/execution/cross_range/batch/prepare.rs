@@ -6,7 +6,7 @@ use keyval_engine::commands::cross_range::batch::{Commands, Prepare, Share, Verd
 use keyval_engine::commands::cross_range::{IntentHeader, MAX_BYTES, StoredIntent, Trial, record_name};
 use keyval_engine::keyspace::Ledger;
 use keyval_faults::planted::{self, Bug};
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::RangeId;
 
 use super::{BatchRun, check_groups};
 use crate::chain::context::Context;
@@ -108,15 +108,14 @@ impl BatchRun<'_> {
             self.executor.locks.release(holder);
         }
         let intent = StoredIntent::parse(anchor, record).expect("the intent was just encoded");
-        let has_level = ctx.shared.options(anchor).level >= FeatureLevel::SHARD_INTENTS;
         let mut store = |intent: &StoredIntent<'_>| {
             intent.store(id, log);
             self.executor.locks.add_intent(id, intent, ctx.instant());
         };
-        if has_level && !self.replication.owes_seal() {
-            store(&intent);
-        } else {
+        if self.replication.owes_seal() {
             intent.divide().for_each(|share| store(&share));
+        } else {
+            store(&intent);
         }
         self.unwritten_bytes += record.len();
     }

@@ -52,6 +52,8 @@ impl BatchRun<'_> {
         }
         if !options.is_first {
             ctx.shared.change_log().tally.roll_back_to(tally);
+        } else if options.leaves_lookups {
+            ctx.shared.change_log().tally.roll_back_lookups(tally);
         }
         Verdict::set_age(&mut output[start..], age);
         Ok(())
@@ -62,7 +64,7 @@ impl BatchRun<'_> {
         &mut self,
         range: RangeId,
         call: Call<'_>,
-        ReadOptions { is_first, is_no_touch, waits }: ReadOptions,
+        ReadOptions { is_first, is_no_touch, waits, .. }: ReadOptions,
         output: &mut BytesMut,
         ctx: &mut Context,
     ) -> Result<Duration, Verdict> {

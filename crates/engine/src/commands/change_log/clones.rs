@@ -1,0 +1,82 @@
+//! The large collections that a transaction has cloned in place of putting their elements.
+//!
+//! A clone is in its keyspace at once. The commit makes each a write of its own, ahead of the other
+//! changes, one of which gives it a key. So no earlier change may affect what a clone has or which
+//! id it gets.
+
+use bytes::Bytes;
+use keyval_messages::chain::{Change, ChangeRef};
+use keyval_types::RangeId;
+
+use super::ChangeLog;
+use crate::commands::Keyspaces;
+use crate::keyspace::CloneLimits;
+use crate::keyspace::collection::Stored;
+
+/// A clone that a transaction has made.
+#[derive(Clone, Debug)]
+pub struct Cloned {
+    /// The range that has the clone.
+    pub range: RangeId,
+    /// The encoded changes that put its records.
+    pub records: Vec<u8>,
+    /// The key of the original, and that of the clone.
+    pub keys: [Bytes; 2],
+    /// [`CloneSource::digest`](crate::keyspace::CloneSource::digest).
+    pub digest: u64,
+    bytes: usize,
+    /// The number of the transaction's changes before it.
+    earlier_changes: usize,
+    undo: Change,
+}
+
+impl ChangeLog {
+    /// The clones, in order.
+    #[inline]
+    pub fn clones(&self) -> &[Cloned] {
+        &self.clones
+    }
+
+    /// Gives the key `to` of the present range a clone of the large collection of a key in `source`.
+    /// Returns false, without any effect, if it cannot. All changes so far must be applied.
+    pub(in crate::commands) fn put_clone(
+        &mut self,
+        keyspaces: &mut impl Keyspaces,
+        (source, from): (RangeId, &[u8]),
+        to: &[u8],
+        limits: CloneLimits,
+    ) -> bool {
+        let origin = keyspaces.keyspace(source);
+        let target = keyspaces.keyspace(self.range);
+        let used_bytes = self.clones.iter().map(|clone| clone.bytes).sum();
+        let Some(original) = origin.clone_source(from, target).filter(|it| it.is_within(limits, used_bytes)) else {
+            return false;
+        };
+        let interferes = |change: ChangeRef<'_>| change.is_element() || change.key().is_none_or(|key| key == from);
+        if self.changes().any(interferes) {
+            return false;
+        }
+        self.clones.push(Cloned {
+            range: self.range,
+            records: original.encode(),
+            keys: [from, to].map(Bytes::copy_from_slice),
+            digest: original.digest(),
+            bytes: original.bytes(),
+            earlier_changes: self.staged.len(),
+            undo: original.undo(),
+        });
+        let entry = origin.peek(from).expect("the key has a collection");
+        let meta = origin.collection(entry).expect("the key has a collection").meta();
+        self.put_collection(target.hint(to), to, Stored::Header { id: original.id(), meta }, entry.expires_ms);
+        let clone = original.to_clone();
+        keyspaces.keyspace_mut(self.range).insert_clone(clone);
+        true
+    }
+
+    /// Removes the clones that followed the first `kept` changes. The later changes must be undone.
+    pub(super) fn undo_clones_after(&mut self, kept: usize, keyspaces: &mut impl Keyspaces) {
+        while let Some(clone) = self.clones.pop_if(|clone| clone.earlier_changes >= kept) {
+            keyspaces.keyspace_mut(clone.range).apply(&clone.undo);
+        }
+    }
+}
