@@ -3,18 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval_types::{Epoch, Incarnation, RangeId};
+use keyval_types::{Address, Epoch, Incarnation, RangeId};
 use serde::{Deserialize, Serialize};
 
 use crate::client::{CommandArgs, Reply, Request};
 use crate::response::{Rejection, Response};
 use crate::write_id::WriteId;
 
-/// One request for one range. A request for a database's spanning range is for the coordinator instead.
+/// One request for the head of a range, or for the coordinator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeRequest {
-    /// The range of the request's keys.
-    pub range: RangeId,
+    /// The range of the request's keys, or the coordinator if no range can run it by itself.
+    #[serde(rename = "range")]
+    pub to: Address,
     /// A command's name and arguments. Empty if the operation runs no command.
     pub words: CommandArgs,
     /// Whether the request may change a key. If so, it is sent again after an unknown outcome only if that cannot apply it twice.
@@ -33,11 +34,11 @@ pub struct RangeRequest {
     /// What the receiver is to do.
     #[serde(default, skip_serializing_if = "is_default")]
     pub operation: RangeOperation,
-    /// Whether the command may use every range of the shard, and not only `range`. An `EXEC` then has
+    /// Whether the command may use every range of the shard, and not only its own. An `EXEC` then has
     /// the form of one for a coordinator.
     #[serde(default, skip_serializing_if = "is_default")]
     pub spans_shard: bool,
-    /// For a request on all keys: the number of ranges after `range` that it covers too. They are in
+    /// For a request on all keys: the number of ranges after its own that it covers too. They are in
     /// the same shard. Any but zero needs feature level 12.
     #[serde(default, skip_serializing_if = "is_default")]
     pub following: u16,
@@ -49,14 +50,14 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 impl RangeRequest {
     /// A request that runs a command.
-    pub fn command(range: RangeId, words: CommandArgs, write: bool) -> Self {
-        Self::new(range, RangeOperation::Command, words, write)
+    pub fn command(to: impl Into<Address>, words: CommandArgs, write: bool) -> Self {
+        Self::new(to, RangeOperation::Command, words, write)
     }
 
     /// A request that belongs to no session yet.
-    pub fn new(range: RangeId, operation: RangeOperation, words: CommandArgs, write: bool) -> Self {
+    pub fn new(to: impl Into<Address>, operation: RangeOperation, words: CommandArgs, write: bool) -> Self {
         Self {
-            range,
+            to: to.into(),
             words,
             write,
             session: 0,
@@ -70,18 +71,18 @@ impl RangeRequest {
     }
 
     /// A request whose operation runs no command.
-    pub fn without_command(range: RangeId, operation: RangeOperation, write: bool) -> Self {
-        Self::new(range, operation, CommandArgs::default(), write)
+    pub fn without_command(to: impl Into<Address>, operation: RangeOperation, write: bool) -> Self {
+        Self::new(to, operation, CommandArgs::default(), write)
     }
 
     /// The request for a step of a blocking command, without that command.
-    pub fn blocking(range: RangeId, waiter: WaiterId, step: BlockingStep) -> Self {
-        Self::without_command(range, RangeOperation::Blocking(waiter, step), false)
+    pub fn blocking(to: impl Into<Address>, waiter: WaiterId, step: BlockingStep) -> Self {
+        Self::without_command(to, RangeOperation::Blocking(waiter, step), false)
     }
 
     /// The request for [`BlockingStep::Join`].
-    pub fn join(range: RangeId, waiter: WaiterId, command: CommandArgs) -> Self {
-        Self { words: command, ..Self::blocking(range, waiter, BlockingStep::Join) }
+    pub fn join(to: impl Into<Address>, waiter: WaiterId, command: CommandArgs) -> Self {
+        Self { words: command, ..Self::blocking(to, waiter, BlockingStep::Join) }
     }
 
     /// The byte strings that make up the request's size.
@@ -97,10 +98,17 @@ impl RangeRequest {
         }
     }
 
+    /// The range of a request that is not for the coordinator. Routers and stores get no others.
+    #[inline]
+    pub fn range(&self) -> RangeId {
+        debug_assert!(!self.is_spanning(), "{self:?} is for the coordinator");
+        self.to.to_released()
+    }
+
     /// Whether the request is for the coordinator.
     #[inline]
     pub fn is_spanning(&self) -> bool {
-        self.range.spanned_database().is_some()
+        matches!(self.to, Address::Coordinator(_))
     }
 
     /// Whether the request runs a transaction.
@@ -122,7 +130,7 @@ pub fn requests_of(commands: Vec<Request>) -> Vec<RangeRequest> {
 
 impl From<Request> for RangeRequest {
     fn from(Request { range, words, write, session }: Request) -> Self {
-        Self { session, ..Self::command(range, words, write) }
+        Self { session, ..Self::command(Address::from_released(range), words, write) }
     }
 }
 

@@ -2,7 +2,7 @@
 //! copy (guard G35 in docs/internals/protocol.md). Feature level 12.
 
 use bytes::Bytes;
-use keyval_types::{Epoch, RangeId, Stamp};
+use keyval_types::{Epoch, RangeId, ShardId, Stamp};
 use serde::{Deserialize, Serialize};
 
 use crate::chain::Change;
@@ -13,7 +13,7 @@ use crate::peer::Lane;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RewindFrame {
     /// The id of the shard.
-    pub shard: RangeId,
+    pub shard: ShardId,
     /// The sender's epoch of the shard.
     pub epoch: Epoch,
     /// The content of the frame.

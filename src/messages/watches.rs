@@ -1,6 +1,6 @@
 //! The keys that clients watch, as one head passes them to the next.
 
-use keyval_types::{Epoch, RangeId};
+use keyval_types::{Epoch, RangeId, ShardId};
 use serde::{Deserialize, Serialize};
 
 /// What a head that hands its shard over tells the other replicas, once it accepts no more writes
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchHandover {
     /// The id of the shard.
-    pub shard: RangeId,
+    pub shard: ShardId,
     /// The epoch in which the sender is the head.
     pub epoch: Epoch,
     /// The keys that are unchanged up to the last write of that epoch.

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::chain::{Change, ChangeRef, ReplicatedCommand, Write};
 use crate::changes::{LARGE_CHANGE_BYTES, max_encoded_len, put_change, put_number, take_change, take_number};
 use crate::replies;
-use keyval_types::{Epoch, RangeId, Sequence, Stamp};
+use keyval_types::{Epoch, RangeId, Sequence, ShardId, Stamp};
 
 /// Consecutive writes of one range, encoded. The epoch and sequence number of the write before the first are sent separately.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -144,11 +144,11 @@ impl Writes {
     pub fn entries_after(
         &self,
         previous: Stamp,
-        shard: RangeId,
+        shard: ShardId,
     ) -> impl Iterator<Item = (Stamp, Target, WriteRef<'_>)> {
         let mut targets = self.targets.as_chunks().0.iter().copied().filter_map(Target::from_bytes);
         self.iter_after(previous)
-            .map(move |(stamp, write)| (stamp, targets.next().unwrap_or(Target::whole(shard)), write))
+            .map(move |(stamp, write)| (stamp, targets.next().unwrap_or(Target::whole(shard.first_range())), write))
     }
 
     /// Adds encoded entries of the reply log.

@@ -112,7 +112,7 @@ impl World {
     fn execute_request(&mut self, request: &RangeRequest) -> Reply {
         // The cluster port redirects commands for ranges that another node heads.
         let published = self.view.published.as_ref().expect("this mesh is known");
-        let own = headed_ranges(published, NodeId(1)).contains(&request.range);
+        let own = headed_ranges(published, NodeId(1)).contains(&request.range());
         if self.view.door == PortKind::Cluster && !own {
             let slot = request.words.get(1).map_or(Slot(0), |key| Slot::of_key(key));
             return errors::moved(slot, "10.0.0.2:7234");
@@ -120,7 +120,7 @@ impl World {
         if request.words[0].eq_ignore_ascii_case(b"mesh") {
             return Reply::error("ERR only a real head has replication state");
         }
-        let keyspace = &mut self.ranges[usize::from(request.range.0)];
+        let keyspace = &mut self.ranges[usize::from(request.range().0)];
         let done = execute(keyspace, self.view.now, &request.words);
         for change in &done.changes {
             keyspace.apply(change);

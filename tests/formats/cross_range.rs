@@ -21,7 +21,7 @@ use keyval_messages::cross_range::{AttemptId, Decision, Intent, LockSet, LockTok
 use keyval_messages::node::DataLink;
 use keyval_messages::pubsub::Publication;
 use keyval_messages::request::{BatchKind, RangeRequest};
-use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now, RangeId};
+use keyval_types::{Address, Database, FeatureLevel, KeyspaceEvents, Now, RangeId, ShardId};
 use keyval_wire::codec;
 
 use super::golden::{Golden, case, wrap};
@@ -157,7 +157,7 @@ fn a_fetch_and_checked_commands_keep_their_bytes() {
     let mut golden =
         Golden::open("optimistic-script.txt").cbor(variants!(BatchKind: Resolve, Prepare, Snapshot, Fetch));
     let words = ["EVAL", "return redis.call('incr', KEYS[1])", "1", "a"].map(Bytes::from);
-    let requests = [RangeRequest::command(Database::ZERO.spanning_range(), words.into_iter().collect(), true)];
+    let requests = [RangeRequest::command(Address::Coordinator(Database::ZERO), words.into_iter().collect(), true)];
     let copies = Copies::new(&requests, KeyMap::Sharded(16).into()).expect("a script");
     let mut item = BytesMut::new();
     copies.put_fetch(|_| true, &mut item);
@@ -174,7 +174,8 @@ fn a_fetch_and_checked_commands_keep_their_bytes() {
     };
     let scripting = &|| Scripting::on_worker(Arc::default(), None, false);
     let job = Job { layout, now: Now::default(), seed: 1, limits: ScriptLimits::default(), clock: None, scripting };
-    let (division, finished) = copies.run(&requests, &job, |_| Some(RangeId(0))).expect("it uses its declared key");
+    let (division, finished) =
+        copies.run(&requests, &job, |_| Some(ShardId::starting_at(RangeId(0)))).expect("it uses its declared key");
     assert_eq!(finished[0].reply, Reply::Integer(1));
     item.clear();
     Prepare::put_header(ID, 0, &participants(), &mut item);
@@ -198,9 +199,14 @@ fn batches_keep_their_bytes() {
     };
     let divided = |words: &[&'static str], is_snapshot: bool| {
         let words: Vec<Bytes> = words.iter().copied().map(Bytes::from).collect();
-        let request = RangeRequest::command(Database::ZERO.spanning_range(), words.into(), !is_snapshot);
-        Division::new([&request].into_iter(), is_snapshot, |_| KeyMap::Sharded(16).into(), |_| Some(RANGE))
-            .expect("parts")
+        let request = RangeRequest::command(Address::Coordinator(Database::ZERO), words.into(), !is_snapshot);
+        Division::new(
+            [&request].into_iter(),
+            is_snapshot,
+            |_| KeyMap::Sharded(16).into(),
+            |_| Some(ShardId::starting_at(RANGE)),
+        )
+        .expect("parts")
     };
     let drafts = recorded("prepare-drafts", &|item| {
         Prepare::put_header(ID, 5, &participants(), item);

@@ -10,7 +10,7 @@ use keyval_messages::node::{LogEntry, MeshOrder, Proposal, ServiceRequest, Servi
 use keyval_messages::ownership::Command;
 use keyval_messages::shard_log::{Cursor, Cut, LogRequest, LogWrites, ShardPosition};
 use keyval_messages::status::Problem;
-use keyval_types::{Epoch, FeatureLevel, Incarnation, NodeId, RangeId, Sequence, Stamp};
+use keyval_types::{Epoch, FeatureLevel, Incarnation, NodeId, RangeId, Sequence, ShardId, Stamp};
 
 use super::golden::{Golden, case, wrap};
 use super::samples::{A, MESH, candidate, settings};
@@ -68,7 +68,7 @@ fn reports_logs_and_traces_keep_their_bytes() {
         range_count: 8,
     };
     let traces = variants!(TraceRequest:
-        Command(TraceCommand { id: 1, shards: vec![range], ago_us: 2, duration_us: 3, is_cheap: true, is_for_replica: false }),
+        Command(TraceCommand { id: 1, shards: vec![ShardId::starting_at(range)], ago_us: 2, duration_us: 3, is_cheap: true, is_for_replica: false }),
         Slowest(GetSlowest { count: 4 }),
     );
     let phases = variants!(Phase: Forwarding, Replication, Archive, Queue, Locks, Execution);

@@ -8,7 +8,7 @@ use keyval_messages::request::{RangeRequest, RelayMessage};
 use keyval_messages::rewind::{ChangedRecords, Divergence, Patch, RewindFrame, RewindMessage};
 use keyval_messages::watches::{WatchHandover, WatchedKey, WatchedKeys};
 use keyval_messages::writes::{Ending, Target};
-use keyval_types::{FeatureLevel, RangeId};
+use keyval_types::{FeatureLevel, RangeId, ShardId};
 
 use super::golden::{Golden, case, wrap};
 use super::peer::{chain, pack};
@@ -34,14 +34,15 @@ fn rewinds_keep_their_bytes() {
     let patch = Patch { streaming: 2, applied: STAMP, common: STAMP, until: STAMP, stamps: vec![STAMP], ranges };
     let messages =
         variants!(RewindMessage: History(vec![STAMP]), Divergence(Some(Box::new(divergence))), Patch(Box::new(patch)));
-    let frames = wrap(messages, |message| NodeMessage::Rewind(RewindFrame { shard: RANGE, epoch: EPOCH, message }));
+    let frames = wrap(messages, |message| {
+        NodeMessage::Rewind(RewindFrame { shard: ShardId::starting_at(RANGE), epoch: EPOCH, message })
+    });
     Golden::open("rewinds.txt").check(frames, frame, read).finish();
 }
 
 #[test]
 fn shards_keep_their_bytes() {
-    let control =
-        variants!(ShardMessage: Seal { shard: RANGE, epoch: EPOCH }, Sealed { shard: RANGE, seal: STAMP }, Workers(4));
+    let control = variants!(ShardMessage: Seal { shard: ShardId::starting_at(RANGE), epoch: EPOCH }, Sealed { shard: ShardId::starting_at(RANGE), seal: STAMP }, Workers(4));
     let request =
         RangeRequest { spans_shard: true, ..RangeRequest::command(RANGE, vec!["DEL".into(), KEY, DATA].into(), true) };
     let key = WatchedKey { range: RANGE, hash: 7, since: (EPOCH, 12), watchers: 2, exists: true };
@@ -50,9 +51,15 @@ fn shards_keep_their_bytes() {
         wrap(control, |message| NodeMessage::Control(ControlMessage::Shards(message))),
         case("Forward/targets", NodeMessage::Chain(forward())),
         case("Carry/spans-shard", NodeMessage::Relay(RelayMessage::Carry { id: 1, requests: vec![request] })),
-        case("Watches", NodeMessage::Watches(WatchHandover { shard: RANGE, epoch: EPOCH, watched })),
+        case(
+            "Watches",
+            NodeMessage::Watches(WatchHandover { shard: ShardId::starting_at(RANGE), epoch: EPOCH, watched }),
+        ),
     ];
-    let regroup = Regroup { parents: vec![(RANGE, STAMP)], children: vec![vec![RANGE], vec![RangeId(301)]] };
+    let regroup = Regroup {
+        parents: vec![(ShardId::starting_at(RANGE), STAMP)],
+        children: vec![vec![RANGE], vec![RangeId(301)]],
+    };
     let packed =
         Dictionary::bootstrap_at(FeatureLevel::SHARDS, MESH, settings(), candidate(A)).founded_with(Spread::Auto);
     Golden::open("shards.txt")

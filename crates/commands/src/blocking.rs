@@ -29,7 +29,7 @@ use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
-use keyval_types::{Database, Instant, Now, RangeId};
+use keyval_types::{Address, Database, Instant, Now};
 
 pub use super::action::Interruption;
 use super::errors;
@@ -102,7 +102,7 @@ enum Step {
 #[derive(Clone, Debug)]
 pub struct BlockingCommand {
     id: WaiterId,
-    range: RangeId,
+    to: Address,
     arguments: CommandArgs,
     writes: bool,
     park: Duration,
@@ -171,7 +171,7 @@ impl BlockingCommand {
     pub fn new(Config { id, request, timeout, park }: Config, now: Instant) -> Self {
         Self {
             id,
-            range: request.range,
+            to: Address::from_released(request.range),
             arguments: request.words,
             writes: request.write,
             park,
@@ -255,9 +255,9 @@ impl BlockingCommand {
 
     /// Leaves the head's line, and addresses the next attempt to the coordinator. Only keys of database 0 move.
     fn relocate(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        let is_at_head = self.range.spanned_database().is_none();
+        let is_at_head = self.to.range().is_some();
         effects.extend((is_at_head && self.has_joined).then(|| self.leave()));
-        self.range = Database::ZERO.spanning_range();
+        self.to = Address::Coordinator(Database::ZERO);
         let pause = if is_at_head { Duration::ZERO } else { RETRY_PAUSE };
         (self.step, self.send_at, self.withdraw_at) = (Step::Attempt, Some(now + pause), None);
     }
@@ -292,7 +292,7 @@ impl BlockingCommand {
         // However short the timeout, the first attempt waits for a head like any command.
         let is_first = !self.is_confirmed && self.refusal.is_none() && interruption == Interruption::Timeout;
         if self.step == Step::Attempt && self.is_in_doubt() && !is_first {
-            let is_delayed = interruption == Interruption::Timeout && self.range.spanned_database().is_some();
+            let is_delayed = interruption == Interruption::Timeout && self.to.range().is_none();
             self.withdraw_at = is_delayed.then(|| now + WITHDRAW_DELAY);
             effects.extend((!is_delayed).then_some(Effect::Withdraw));
         }
@@ -347,6 +347,6 @@ impl BlockingCommand {
     }
 
     fn request(&self, step: BlockingStep, write: bool) -> RangeRequest {
-        RangeRequest { write, session: self.id.client, ..RangeRequest::blocking(self.range, self.id, step) }
+        RangeRequest { write, session: self.id.client, ..RangeRequest::blocking(self.to, self.id, step) }
     }
 }

@@ -14,7 +14,7 @@ use keyval_engine::commands::{Args, Call, KeyMap, arg_list};
 use keyval_engine::keyspace::readers;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_resp::{self as resp, ProtocolError};
-use keyval_types::{Database, FeatureLevel, RangeId};
+use keyval_types::{Address, Database, FeatureLevel, RangeId};
 
 use super::action::{CommandOutcome, ran};
 use super::errors;
@@ -185,12 +185,12 @@ impl<'a> Planner<'a> {
         // This also checks the arguments for a transaction.
         let mut plan = self.route(spec, arguments.clone(), reach, runs)?;
         if self.needs_transaction(spec, reach) {
-            return Ok(one(spec, arguments, self.layout.database.spanning_range()));
+            return Ok(one(spec, arguments, Address::Coordinator(self.layout.database)));
         }
         match &mut plan {
             Plan::One(request) => request.groups = version,
             Plan::Many(requests, _) => {
-                let of_zero = requests.iter_mut().filter(|request| self.database_of(request.range) == Database::ZERO);
+                let of_zero = requests.iter_mut().filter(|request| self.database_of(request.range()) == Database::ZERO);
                 of_zero.for_each(|request| request.groups = version);
             }
             Plan::Walk(walk) => walk.set_version(version),
@@ -211,8 +211,8 @@ impl<'a> Planner<'a> {
     }
 
     fn route(self, spec: &Spec, arguments: CommandArgsVec, reach: Reach<'_>, runs: Runs<'_>) -> Result<Plan, Reply> {
-        if let Some(range) = self.coordinated_range(spec, &arguments, reach) {
-            return Ok(one(spec, arguments, range));
+        if let Some(to) = self.coordinated_address(spec, &arguments, reach) {
+            return Ok(one(spec, arguments, to));
         }
         let (layout, locator) = (self.layout, self.locator());
         match (spec.name, layout.map) {
@@ -233,8 +233,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The range of a command whose keys need not share a slot or a database, because a coordinator can run it if no single range can.
-    fn coordinated_range(self, spec: &Spec, arguments: &[Bytes], reach: Reach<'_>) -> Option<RangeId> {
+    /// The address of a command whose keys need not share a slot or a database, because a coordinator can run it if no single range can.
+    fn coordinated_address(self, spec: &Spec, arguments: &[Bytes], reach: Reach<'_>) -> Option<Address> {
         let (Work::Data(route, command), layout) = (spec.work, self.layout) else { return None };
         if arguments.len() > command.work.max_arguments {
             return None;
@@ -244,15 +244,17 @@ impl<'a> Planner<'a> {
         // The patterns of a `SORT` may stay within its key's slot, and yet leave that key's group.
         let leaves_group = || call.leaves_slot(self.locator()) && !call.leaves_slot(layout.map.into());
         match reach {
-            Reach::Mesh if route == Route::Keys => self.range_for(call),
+            Reach::Mesh if route == Route::Keys => self.address_for(call),
             Reach::Node(_) if layout.map.shared_range(call.keys()).is_err() => None,
-            _ => (call.leaves_database(layout.database) || leaves_group()).then(|| layout.database.spanning_range()),
+            _ => {
+                (call.leaves_database(layout.database) || leaves_group()).then(|| Address::Coordinator(layout.database))
+            }
         }
     }
 
-    /// The range that can run a command on the client port by itself, or else the database's spanning range. None for a command without
+    /// The range that can run a command on the client port by itself, or else the coordinator. None for a command without
     /// keys that any range can run.
-    pub(super) fn range_for(self, call: Call<'_>) -> Option<RangeId> {
+    pub(super) fn address_for(self, call: Call<'_>) -> Option<Address> {
         let (locator, database) = (self.locator(), self.layout.database);
         let mut ranges = call.keys().map(|key| locator.range_of(key));
         let first = ranges.next();
@@ -260,7 +262,11 @@ impl<'a> Planner<'a> {
             || call.leaves_slot(locator)
             || !call.command.is_keyed() && !locator.is_pinned()
             || ranges.any(|range| Some(range) != first);
-        if spans { Some(database.spanning_range()) } else { first.or_else(|| call.group_of_arguments(locator)) }
+        if spans {
+            Some(Address::Coordinator(database))
+        } else {
+            first.or_else(|| call.group_of_arguments(locator)).map(Address::Range)
+        }
     }
 }
 
@@ -277,8 +283,8 @@ fn plan_pinned(spec: &Spec, arguments: CommandArgsVec, range: RangeId, reach: Re
     };
     let mut plan = plan(spec, arguments, 1, single)?;
     match &mut plan {
-        Plan::One(request) => request.range = range,
-        Plan::Many(requests, _) => requests.iter_mut().for_each(|request| request.range = range),
+        Plan::One(request) => request.to = range.into(),
+        Plan::Many(requests, _) => requests.iter_mut().for_each(|request| request.to = range.into()),
         _ => unreachable!("a data command is planned as requests"),
     }
     Ok(plan)
@@ -305,7 +311,7 @@ fn plan_follow(spec: &Spec, mut arguments: CommandArgsVec, planner: Planner<'_>)
             RangeId(number.ok_or_else(|| Reply::error("ERR there is no such range"))? as u16)
         }
         None => match plan(spec, arguments.clone(), layout.sharded, Reach::Mesh)? {
-            Plan::One(request) => request.range,
+            Plan::One(request) => request.range(),
             _ => unreachable!("a slot is in one range"),
         },
     };
@@ -326,10 +332,10 @@ mod tests {
         let arguments: CommandArgsVec = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let layout = Layout { total: 18, ..Layout::assumed(16, false, Database::new(database).expect("a database")) };
         Ok(match plan_in(resolve(&arguments)?, arguments, layout, reach)? {
-            Plan::One(request) => vec![request.range.0],
-            Plan::Many(requests, _) => requests.iter().map(|request| request.range.0).collect(),
+            Plan::One(request) => vec![request.to.to_released().0],
+            Plan::Many(requests, _) => requests.iter().map(|request| request.to.to_released().0).collect(),
             Plan::Walk(mut walk) => match walk.begin(0) {
-                Step::Send(requests) => requests.iter().map(|request| request.range.0).collect(),
+                Step::Send(requests) => requests.iter().map(|request| request.to.to_released().0).collect(),
                 Step::Reply(_) => Vec::new(),
             },
             other => panic!("{line}: {other:?}"),
@@ -344,7 +350,10 @@ mod tests {
             }
             assert_eq!(targets("MSET a 1 b", 1, reach), Err(errors::wrong_number("mset")));
         }
-        assert_eq!(targets("RENAME a b", 0, Reach::Mesh), Ok(vec![Database::ZERO.spanning_range().0]));
+        assert_eq!(
+            targets("RENAME a b", 0, Reach::Mesh),
+            Ok(vec![Address::Coordinator(Database::ZERO).to_released().0])
+        );
         assert_eq!(targets("RENAME a b", 0, Reach::Node(&[])), Err(errors::cross_slot()));
     }
 

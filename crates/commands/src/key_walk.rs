@@ -9,7 +9,7 @@ use keyval_engine::commands::groups::{Locator, ScanOrder};
 use keyval_engine::keyspace::CURSOR_BITS;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{Database, RangeId};
+use keyval_types::{Address, Database, RangeId};
 
 pub use super::fan_out::Step;
 use super::fan_out::{Reach, is_moved, take_step};
@@ -231,8 +231,8 @@ impl KeyWalk {
         }
         if self.open.is_empty() && self.found.is_empty() && self.recheck == Recheck::IfEmpty {
             self.recheck = Recheck::Sent;
-            let (range, words) = (Database::ZERO.spanning_range(), vec![Bytes::from_static(b"RANDOMKEY")].into());
-            return Step::Send(vec![RangeRequest::command(range, words, false)]);
+            let (to, words) = (Address::Coordinator(Database::ZERO), vec![Bytes::from_static(b"RANDOMKEY")].into());
+            return Step::Send(vec![RangeRequest::command(to, words, false)]);
         }
         if self.open.is_empty() {
             return Step::Reply(self.reply());
@@ -317,7 +317,7 @@ mod tests {
                 Step::Reply(reply) => return (reply, most),
             };
             let scan = |request: &RangeRequest| {
-                execute(&mut ranges[usize::from(request.range.0)], Now::default(), &request.words).reply
+                execute(&mut ranges[usize::from(request.range().0)], Now::default(), &request.words).reply
             };
             let before = walk.found.len();
             step = walk.advance(requests.iter().map(scan).collect());

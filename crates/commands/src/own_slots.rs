@@ -4,7 +4,7 @@ use keyval_engine::commands::groups::GroupTable;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{Database, RangeId};
+use keyval_types::{Address, Database, RangeId};
 
 /// The slots that a node heads.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,6 +34,6 @@ impl OwnSlots {
     /// The transaction that counts the keys of the slots.
     pub fn count_request(&self) -> RangeRequest {
         let count = RangeOperation::CountSlots(self.ranges.clone());
-        RangeRequest::without_command(Database::ZERO.spanning_range(), count, false)
+        RangeRequest::without_command(Address::Coordinator(Database::ZERO), count, false)
     }
 }

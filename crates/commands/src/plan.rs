@@ -29,7 +29,7 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::{CommandArgs, CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
 use keyval_resp::{self as resp, ProtocolError};
-use keyval_types::{Database, Now, RangeId, Slot};
+use keyval_types::{Address, Database, Now, RangeId, Slot};
 
 /// The limit on the arguments of a command that heads answer from their replication state.
 const MAX_HEAD_ARGUMENTS: usize = 64;
@@ -92,8 +92,8 @@ pub(super) fn plan_by(
     }
 }
 
-pub(super) fn one(spec: &Spec, arguments: CommandArgsVec, range: RangeId) -> Plan {
-    Plan::One(RangeRequest::command(range, arguments.into(), spec.writes()))
+pub(super) fn one(spec: &Spec, arguments: CommandArgsVec, to: impl Into<Address>) -> Plan {
+    Plan::One(RangeRequest::command(to, arguments.into(), spec.writes()))
 }
 
 fn shared_slot(spec: &Spec, arguments: &[Bytes]) -> Result<Slot, Reply> {
@@ -116,12 +116,12 @@ fn group_ranges(locator: Locator<'_>) -> impl Iterator<Item = RangeId> {
 /// Plans a command whose keys must share a slot. It needs the coordinator if only some of them are in a group.
 fn in_one_slot(spec: &Spec, arguments: CommandArgsVec, locator: Locator<'_>) -> Result<Plan, Reply> {
     let slot = shared_slot(spec, &arguments)?;
-    let range = match locator.groups() {
-        None => range_of_slot(slot, locator),
+    let to = match locator.groups() {
+        None => range_of_slot(slot, locator).into(),
         Some(_) => only_range(keys(spec, &arguments).map(|key| locator.range_of(key)))
-            .unwrap_or_else(|| Database::ZERO.spanning_range()),
+            .map_or(Address::Coordinator(Database::ZERO), Address::Range),
     };
-    Ok(one(spec, arguments, range))
+    Ok(one(spec, arguments, to))
 }
 
 /// None if there are no ranges, or different ones.

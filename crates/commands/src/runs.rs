@@ -58,7 +58,7 @@ impl Run {
 
     /// Makes a request for the first range cover the whole run.
     pub fn cover(self, request: RangeRequest) -> RangeRequest {
-        debug_assert_eq!(request.range, self.first);
+        debug_assert_eq!(request.range(), self.first);
         RangeRequest { following: self.following, ..request }
     }
 }

@@ -139,7 +139,7 @@ fn commands_without_keys_concern_all_ranges_or_those_of_the_node() {
     assert_eq!(merge.finish(vec![Reply::Integer(2); RANGES]), Reply::Integer(2 * RANGES as i64));
     let own = [RangeId(3), RangeId(9)];
     let Ok(Plan::Many(requests, merge)) = planned("DBSIZE", Reach::Node(&own)) else { panic!("several ranges") };
-    assert_eq!(requests.iter().map(|request| request.range).collect::<Vec<_>>(), own);
+    assert_eq!(requests.iter().map(|request| request.range()).collect::<Vec<_>>(), own);
     // A range that has just moved is counted by its new head.
     assert_eq!(merge.finish(vec![Reply::Integer(2), errors::moved(Slot(1), "a:1")]), Reply::Integer(2));
     let Ok(Plan::Many(requests, merge)) = planned("FLUSHALL", Reach::Node(&[])) else { panic!("several ranges") };

@@ -159,8 +159,7 @@ impl Transaction {
     /// The range whose head would run the open transaction. None if a coordinator would, or if its keys do not allow either.
     #[doc(hidden)]
     pub fn range(&self, routing: &Routing<'_>) -> Option<RangeId> {
-        let range = exec::destination(self.queue.as_ref()?, &self.watches, routing).ok()?;
-        range.spanned_database().is_none().then_some(range)
+        exec::destination(self.queue.as_ref()?, &self.watches, routing).ok()?.range()
     }
 
     /// The number of watched keys.

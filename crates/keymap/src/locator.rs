@@ -1,6 +1,6 @@
 //! Finds the range of a key in a database that may have key groups.
 
-use keyval_types::{RangeId, Slot};
+use keyval_types::{RangeId, ShardId, Slot};
 
 use crate::groups::{GroupTable, RuleState};
 use crate::{KeyMap, ShardMap};
@@ -47,7 +47,7 @@ impl<'a> Locator<'a> {
 
     /// The id of a range's shard, if a command may use other ranges of it too.
     #[inline]
-    pub fn shard_of(self, range: RangeId) -> Option<RangeId> {
+    pub fn shard_of(self, range: RangeId) -> Option<ShardId> {
         self.shards?.shard_of(range)
     }
 

@@ -8,13 +8,13 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::request::{RangeOperation, RangeRequest};
 use keyval_messages::shard_log::{Cut, LogRequest, ShardPosition};
-use keyval_types::RangeId;
+use keyval_types::ShardId;
 use keyval_wire::codec;
 use serde::de::DeserializeOwned;
 
 /// The request for the shard of a range.
-pub fn request_for(range: RangeId, request: &LogRequest) -> RangeRequest {
-    RangeRequest::without_command(range, RangeOperation::Log(codec::encode(request).into()), false)
+pub fn request_for(shard: ShardId, request: &LogRequest) -> RangeRequest {
+    RangeRequest::without_command(shard.first_range(), RangeOperation::Log(codec::encode(request).into()), false)
 }
 
 /// A head's reply. None for an error.

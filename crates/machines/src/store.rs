@@ -45,7 +45,7 @@ use keyval_messages::changes::Changes;
 use keyval_messages::ownership::Chain;
 use keyval_messages::pool::Pool;
 use keyval_messages::request::{NotApplied, RangeOperation, RangeRequest};
-use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, Stamp, Version};
+use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, ShardId, Stamp, Version};
 use pending_joins::PendingJoins;
 pub use prefetch::{KeyLocation, PREFETCH_GROUP};
 pub use recovery::Lookup;
@@ -93,7 +93,7 @@ pub struct Store {
     /// The shards that this node is to join once those are loaded.
     pending_joins: PendingJoins,
     /// The lookups in a shared archive, for shards that have lost all their replicas.
-    shared_lookups: BTreeMap<RangeId, SharedLookup>,
+    shared_lookups: BTreeMap<ShardId, SharedLookup>,
     /// Buffers for the next batch of archive records.
     archive_buffers: Pool,
     /// Inputs that wait for a long script to return the keyspace that it has borrowed.
@@ -395,10 +395,11 @@ impl Store {
     fn with(
         &mut self,
         now: Now,
-        range: RangeId,
+        range: impl Into<RangeId>,
         effects: &mut Vec<Effect>,
         act: impl FnOnce(&mut ShardReplica, &mut Context),
     ) {
+        let range = range.into();
         let Some(replica) = self.replicas.shard_mut(range) else { return };
         act(replica, &mut Context { now, shared: &mut self.shared, effects, expected: 1 });
         self.touched.push(range);
@@ -413,7 +414,7 @@ impl Store {
     ) {
         for replica in self.replicas.shards_mut().filter(|replica| replica.replication.is_neighbour(node)) {
             act(replica, node, &mut Context { now, shared: &mut self.shared, effects, expected: 1 });
-            self.touched.push(replica.id());
+            self.touched.push(replica.id().first_range());
         }
     }
 
@@ -424,7 +425,7 @@ impl Store {
             self.replicas.shards_mut().filter(|it| it.executor.has_waiters())
         {
             executor.release_waiters(replication, |caller| caller.node == node, &mut ctx);
-            self.touched.push(replication.id());
+            self.touched.push(replication.id().first_range());
         }
     }
 
@@ -442,7 +443,7 @@ impl Store {
                 self.prefetch_requests(requests.as_slice());
             }
             let request = requests.next().expect("the loop runs once per request");
-            let range = request.range;
+            let range = request.range();
             let mut ctx = Context { now, shared: &mut self.shared, effects, expected: count - place };
             let mut pending =
                 PendingRequest::new(ReplyTo { ticket, place: place as u32, since: now.instant }, from, request);
@@ -472,8 +473,8 @@ impl Store {
                 }
                 _ => executor.submit(replication, pending, &mut ctx),
             }
-            if executor.is_unsettled() && self.touched.last() != Some(&replication.id()) {
-                self.touched.push(replication.id());
+            if executor.is_unsettled() && self.touched.last() != Some(&replication.id().first_range()) {
+                self.touched.push(replication.id().first_range());
             }
         }
     }
@@ -516,7 +517,7 @@ impl Store {
     /// Schedules `settle` for the shards in which something waits, because the leases, the settings or the free memory have changed.
     fn touch_stalled(&mut self) {
         let stalled = self.replicas.shards().filter(|replica| replica.waits_for_leases());
-        self.touched.extend(stalled.map(ShardReplica::id));
+        self.touched.extend(stalled.map(|replica| replica.id().first_range()));
     }
 
     /// Reports which of these shards this incarnation serves in exactly the given epoch, before the commander removes another
@@ -548,7 +549,7 @@ impl Store {
             }
         }
         if was_full && !self.shared.archive.is_full(&self.shared.limits) {
-            self.touched.extend(self.replicas.shards().map(ShardReplica::id));
+            self.touched.extend(self.replicas.shards().map(|replica| replica.id().first_range()));
         }
     }
 
@@ -607,7 +608,7 @@ impl Store {
         touched.retain_mut(|range| {
             let Some(replica) = self.replicas.shard_mut(*range) else { return false };
             replica.executor.touch(*range);
-            *range = replica.id();
+            *range = replica.id().first_range();
             true
         });
         touched.dedup();

@@ -5,7 +5,7 @@
 use keyval_faults::planted::{self, Bug};
 use keyval_machines::exactly_once::{Attempt, WriteId};
 use keyval_machines::router::raw::{RawCommands, RawLists};
-use keyval_types::{RangeId, Version};
+use keyval_types::{ShardId, Version};
 
 use crate::worker::WorkerState;
 
@@ -36,7 +36,7 @@ impl DirectWrites {
 
     /// The list in which to keep a write for this shard.
     #[inline]
-    pub fn list_of(&mut self, shard: RangeId, new: impl FnOnce() -> Box<RawCommands>) -> &mut RawCommands {
+    pub fn list_of(&mut self, shard: ShardId, new: impl FnOnce() -> Box<RawCommands>) -> &mut RawCommands {
         let index = self.kept.iter().position(|list| list.shard == shard).unwrap_or_else(|| {
             self.kept.push(new());
             self.kept.len() - 1

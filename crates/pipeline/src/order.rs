@@ -5,7 +5,7 @@
 //!
 //! This is the only place that orders commands across ranges. A router, a head and a coordinator keep the order of one range each.
 //!
-//! A transaction for a spanning range may touch any key. So it starts after all earlier commands, in a stage that only such transactions
+//! A transaction for the coordinator may touch any key. So it starts after all earlier commands, in a stage that only such transactions
 //! share. The batch accepts no other command behind it. A request for a whole shard is placed likewise,
 //! and other commands follow it in a later stage.
 //!
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use keyval_commands::{lookup, precedence};
 use keyval_engine::commands::Precedence;
 use keyval_faults::planted::{self, Bug};
-use keyval_types::RangeId;
+use keyval_types::{Address, RangeId, ShardId};
 
 /// Which earlier commands of its connection a command waits for, besides those for its own range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,8 +42,8 @@ pub(crate) fn precedence_of(words: &[Bytes]) -> Precedence {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Access {
     pub precedence: Precedence,
-    /// For a raw command of [`Extent::Shard`], the id of the shard.
-    pub range: RangeId,
+    /// For a raw command of [`Extent::Shard`], the first range of the shard.
+    pub to: Address,
     pub writes: bool,
     pub extent: Extent,
 }
@@ -63,10 +63,10 @@ pub(crate) enum Extent {
 impl Access {
     /// The access of a raw command whose first key is in `range`. `shard` is present if it may use others.
     #[inline(always)]
-    pub fn raw(precedence: Precedence, range: RangeId, shard: Option<RangeId>, writes: bool) -> Self {
+    pub fn raw(precedence: Precedence, range: RangeId, shard: Option<ShardId>, writes: bool) -> Self {
         match shard {
-            Some(shard) => Self { precedence, range: shard, writes, extent: Extent::Shard },
-            None => Self { precedence, range, writes, extent: Extent::Range },
+            Some(shard) => Self { precedence, to: shard.first_range().into(), writes, extent: Extent::Shard },
+            None => Self { precedence, to: range.into(), writes, extent: Extent::Range },
         }
     }
 }
@@ -81,18 +81,18 @@ pub(crate) struct Stages {
     /// The last stage that has writes of values, and the last that has writes of references.
     writes: [Option<LastWrites>; 2],
     /// The last stage of each range that has commands beyond stage 0.
-    late: Vec<(RangeId, u16)>,
+    late: Vec<(Address, u16)>,
     /// The range and the stage of the last script that the commands for other ranges wait for.
-    script: Option<(RangeId, u16)>,
+    script: Option<(Address, u16)>,
     /// The range and the stage of the last request of [`Extent::Spanning`].
-    spanning: Option<(RangeId, u16)>,
+    spanning: Option<(Address, u16)>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct LastWrites {
     stage: u16,
     /// Present if all these writes are for one range. A command for that range follows them without a stage of its own.
-    only_range: Option<RangeId>,
+    only_to: Option<Address>,
 }
 
 impl Stages {
@@ -110,9 +110,9 @@ impl Stages {
             Ordering::Causal if last == 0 && access.precedence == Precedence::Value => 0,
             Ordering::Causal => self.causal_stage(access),
         };
-        let stage = stage.max(self.behind_script(access.range));
+        let stage = stage.max(self.behind_script(access.to));
         match access.extent {
-            Extent::Spanning if self.spanning == Some((access.range, last)) => stage.max(last),
+            Extent::Spanning if self.spanning == Some((access.to, last)) => stage.max(last),
             Extent::Spanning => last.saturating_add(1),
             Extent::Range | Extent::Shard => self.spanning.map_or(stage, |(_, own)| stage.max(own.saturating_add(1))),
         }
@@ -120,14 +120,14 @@ impl Stages {
 
     /// The range to which the requests of the last stage are addressed, if they are for a whole shard.
     pub fn open_shard(&self) -> Option<RangeId> {
-        let (range, stage) = self.spanning?;
-        (self.last == Some(stage) && range.spanned_database().is_none()).then_some(range)
+        let (to, stage) = self.spanning?;
+        to.range().filter(|_| self.last == Some(stage))
     }
 
     /// The earliest stage in which a command for this range cannot overtake a script.
     #[inline]
-    fn behind_script(&self, range: RangeId) -> u16 {
-        self.script.map_or(0, |(own, stage)| stage.saturating_add(u16::from(own != range)))
+    fn behind_script(&self, to: Address) -> u16 {
+        self.script.map_or(0, |(own, stage)| stage.saturating_add(u16::from(own != to)))
     }
 
     /// The earliest stage for a next command that may use any range.
@@ -140,38 +140,38 @@ impl Stages {
         self.last.map_or(0, |last| last.saturating_add(1))
     }
 
-    fn causal_stage(&self, Access { precedence, range, .. }: Access) -> u16 {
+    fn causal_stage(&self, Access { precedence, to, .. }: Access) -> u16 {
         let is_skipped = precedence == Precedence::Reference && planted::is(Bug::StageSkipped);
-        let after = |writes: &LastWrites| writes.stage + u16::from(writes.only_range != Some(range) && !is_skipped);
-        let of_range = self.late.iter().find(|(late, _)| *late == range).map(|(_, stage)| *stage);
+        let after = |writes: &LastWrites| writes.stage + u16::from(writes.only_to != Some(to) && !is_skipped);
+        let of_range = self.late.iter().find(|(late, _)| *late == to).map(|(_, stage)| *stage);
         self.writes[..precedence as usize].iter().flatten().map(after).chain(of_range).max().unwrap_or(0)
     }
 
     /// Records an unfinished command.
     #[inline]
-    pub fn add(&mut self, Access { precedence, range, writes, extent }: Access, stage: u16) {
+    pub fn add(&mut self, Access { precedence, to, writes, extent }: Access, stage: u16) {
         self.last = self.last.max(Some(stage));
         if extent == Extent::Spanning {
-            self.spanning = Some((range, stage));
+            self.spanning = Some((to, stage));
         }
         if writes && let Some(last) = self.writes.get_mut(precedence as usize) {
             match last {
                 Some(last) if last.stage > stage => {}
-                Some(last) if last.stage == stage => last.only_range = last.only_range.filter(|only| *only == range),
-                _ => *last = Some(LastWrites { stage, only_range: Some(range) }),
+                Some(last) if last.stage == stage => last.only_to = last.only_to.filter(|only| *only == to),
+                _ => *last = Some(LastWrites { stage, only_to: Some(to) }),
             }
         }
         if stage > 0 && self.ordering == Ordering::Causal {
-            match self.late.iter_mut().find(|(late, _)| *late == range) {
+            match self.late.iter_mut().find(|(late, _)| *late == to) {
                 Some((_, last)) => *last = stage.max(*last),
-                None => self.late.push((range, stage)),
+                None => self.late.push((to, stage)),
             }
         }
     }
 
     /// Makes later commands for other ranges wait for the script that was just added, unless all commands have finished.
-    pub fn hold_behind_script(&mut self, range: RangeId, stage: u16) {
-        self.script = self.last.map(|_| (range, stage.max(self.behind_script(range))));
+    pub fn hold_behind_script(&mut self, to: Address, stage: u16) {
+        self.script = self.last.map(|_| (to, stage.max(self.behind_script(to))));
     }
 
     /// Records that all commands have finished.
@@ -222,7 +222,7 @@ mod tests {
     fn write(name: &str, range: u16) -> Access {
         Access {
             precedence: precedence_of(&[Bytes::copy_from_slice(name.as_bytes())]),
-            range: RangeId(range),
+            to: RangeId(range).into(),
             writes: true,
             extent: Extent::Range,
         }
@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn cross_range_transactions_follow_all_commands_and_share_a_stage_only_with_each_other() {
         let spanning = Access {
-            range: keyval_types::Database::ZERO.spanning_range(),
+            to: Address::Coordinator(keyval_types::Database::ZERO),
             extent: Extent::Spanning,
             ..write("mset", 0)
         };
@@ -286,7 +286,7 @@ mod tests {
             for (index, (later, later_stage)) in staged.iter().enumerate() {
                 for (earlier, stage) in &staged[..index] {
                     let is_relied_on = earlier.writes && earlier.precedence < later.precedence;
-                    let is_in_order = if earlier.range == later.range { stage <= later_stage } else { !is_relied_on || stage < later_stage };
+                    let is_in_order = if earlier.to == later.to { stage <= later_stage } else { !is_relied_on || stage < later_stage };
                     prop_assert!(is_in_order, "{staged:?}");
                 }
             }

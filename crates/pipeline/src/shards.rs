@@ -12,7 +12,7 @@ use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::request::{RangeOperation, RangeRequest};
-use keyval_types::{Database, RangeId};
+use keyval_types::{Database, RangeId, ShardId};
 
 /// The dictionary by which a driver plans a parsed command. `of_batch` is that of the worker's store when the batch began, and decides
 /// where keys belong. The node's `latest` one knows more of heads and ranges, and serves if it has the same key groups.
@@ -47,7 +47,7 @@ impl<'a> Shards<'a> {
         }
         let Some(home) = self.home_of(&request, open) else { return request };
         let words = if request.is_spanning() { request.words.clone() } else { widen(&request, self.database).words };
-        RangeRequest { range: home, words, spans_shard: true, ..request }
+        RangeRequest { to: home.into(), words, spans_shard: true, ..request }
     }
 
     /// Whether all ranges of the mesh are one shard.
@@ -74,7 +74,7 @@ impl<'a> Shards<'a> {
         if !needs_shard && open.is_none() {
             return None;
         }
-        let home = if request.is_spanning() { self.only_shard(args)? } else { request.range };
+        let home = request.to.range().or_else(|| self.only_shard(args))?;
         let shard = shard_with_others(dictionary, home)?;
         // The range of a request tells its head the database, and whose memory limit applies.
         let is_sharded = |range: RangeId| usize::from(range.0) < dictionary.sharded_ranges();
@@ -104,9 +104,9 @@ impl<'a> Shards<'a> {
 }
 
 /// The id of a range's shard, if that has other ranges too.
-fn shard_with_others(dictionary: &Dictionary, range: RangeId) -> Option<RangeId> {
+fn shard_with_others(dictionary: &Dictionary, range: RangeId) -> Option<ShardId> {
     let id = dictionary.shard_id(range);
-    (id != range || dictionary.shard(range).ranges().len() > 1).then_some(id)
+    (id.first_range() != range || dictionary.shard(range).ranges().len() > 1).then_some(id)
 }
 
 #[cfg(test)]

@@ -165,7 +165,7 @@ impl<H: Host> Start<'_, '_, H> {
                 host.waits(observed, place, group);
                 self.await_write(call, access, id, |kept| kept.extend_from_slice(bytes));
                 if holds_others {
-                    self.batch.stages.hold_behind_script(access.range, 0);
+                    self.batch.stages.hold_behind_script(access.to, 0);
                 }
                 if call.call.may_block() {
                     self.batch.pop = Pop::Waiting(place);
@@ -226,7 +226,7 @@ impl<H: Host> Start<'_, '_, H> {
         });
         list.push(call, range, access.writes, place, None, |buffer| buffer.extend_from_slice(bytes));
         if holds_others {
-            self.batch.stages.hold_behind_script(access.range, stage);
+            self.batch.stages.hold_behind_script(access.to, stage);
         }
         true
     }

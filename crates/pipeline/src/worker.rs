@@ -9,7 +9,7 @@ use keyval_machines::direct::ClientOptions;
 use keyval_machines::exactly_once::{Numbers, Sender};
 use keyval_machines::router::raw::RawCommands;
 use keyval_machines::store::Config;
-use keyval_types::{Instant, RangeId};
+use keyval_types::{Instant, ShardId};
 
 /// A worker keeps at most this many bytes of unused lists.
 const MAX_SPARE_BYTES: usize = 2 << 20;
@@ -52,7 +52,7 @@ impl WorkerState {
     pub(crate) fn new_list(
         &mut self,
         dictionary: &Arc<Dictionary>,
-        shard: RangeId,
+        shard: ShardId,
         client: ClientOptions,
         now: Instant,
     ) -> Box<RawCommands> {

@@ -524,7 +524,8 @@ impl Node {
         self.deliver(now, out);
     }
 
-    fn worker(&self, range: RangeId) -> usize {
+    fn worker(&self, range: impl Into<RangeId>) -> usize {
+        let range = range.into();
         let workers = self.stores.len();
         self.adopted.as_ref().map_or(range.worker(workers), |it| it.published.dictionary.worker_of(range, workers))
     }

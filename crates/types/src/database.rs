@@ -33,21 +33,9 @@ impl Database {
     pub fn pinned_range(self, sharded: usize) -> RangeId {
         RangeId((sharded + (self.number() + Self::COUNT - 1) % Self::COUNT) as u16)
     }
-
-    /// The id to which a session addresses a cross-range transaction that starts in this database. No range has it, and it never
-    /// leaves the node.
-    pub fn spanning_range(self) -> RangeId {
-        RangeId(u16::MAX - u16::from(self.0))
-    }
 }
 
 impl RangeId {
-    /// The database whose [`Database::spanning_range`] this is.
-    #[inline]
-    pub fn spanned_database(self) -> Option<Database> {
-        Database::new((u16::MAX - self.0).into())
-    }
-
     /// The database that is pinned to this range. None for the first `sharded` ranges, and for an id beyond the pinned ones.
     #[inline]
     pub fn pinned_database(self, sharded: usize) -> Option<Database> {

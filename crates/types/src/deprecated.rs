@@ -1,4 +1,4 @@
-//! Former names that releases 0.1.0 and 0.2.0 exported. Each forwards to the current name, and keyval itself uses none of them.
+//! Former names that earlier releases exported. Each forwards to the current name, and keyval itself uses none of them.
 //!
 //! Each submodule is named after the module that exported its items.
 
@@ -6,12 +6,28 @@
 
 use std::time::Duration;
 
-use crate::{Eviction, Timing};
+use crate::{Address, Database, Eviction, RangeId, Timing};
 
 impl Eviction {
     #[deprecated(note = "use `is_volatile`")]
     pub fn spares_lasting(self) -> bool {
         self.is_volatile()
+    }
+}
+
+impl Database {
+    /// The id to which a `Request` addresses a cross-range transaction that starts in this database. No range has it.
+    #[deprecated(note = "the server no longer addresses its coordinator by a range")]
+    pub fn spanning_range(self) -> RangeId {
+        Address::Coordinator(self).to_released()
+    }
+}
+
+impl RangeId {
+    /// The database whose [`Database::spanning_range`] this is.
+    #[deprecated(note = "the server no longer addresses its coordinator by a range")]
+    pub fn spanned_database(self) -> Option<Database> {
+        Address::from_released(self).coordinated_database()
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! They are newtypes, so that a term is never compared with an epoch.
 
+mod address;
 mod database;
 mod deprecated;
 mod eviction;
@@ -10,10 +11,12 @@ pub mod glob;
 mod ids;
 mod keyspace_events;
 pub mod prefetch;
+mod shard;
 mod slot;
 pub mod span;
 mod time;
 
+pub use address::Address;
 pub use database::Database;
 #[allow(deprecated)]
 pub use deprecated::near;
@@ -21,5 +24,6 @@ pub use eviction::Eviction;
 pub use feature_level::{FeatureLevel, GatedCommand};
 pub use ids::{Epoch, Generation, Incarnation, MeshId, NodeId, Sequence, Stamp, Term, Version};
 pub use keyspace_events::KeyspaceEvents;
+pub use shard::ShardId;
 pub use slot::{RangeId, SLOTS, Slot};
 pub use time::{Instant, Now, Timing};

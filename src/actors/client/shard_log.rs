@@ -15,7 +15,7 @@ use keyval_engine::commands::errors;
 use keyval_machines::cuts;
 use keyval_messages::client::Reply;
 use keyval_messages::shard_log::{Cursor, Cut, LogRequest, LogWrites, ShardPosition};
-use keyval_types::RangeId;
+use keyval_types::ShardId;
 use keyval_wire::codec;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::unbounded_channel;
@@ -45,7 +45,7 @@ pub async fn run(node: Arc<Node>, arguments: Vec<Bytes>) -> Reply {
 }
 
 async fn read(node: &Node, dictionary: &Dictionary, cursors: Vec<Cursor>) -> LogWrites {
-    let mut by_shard: BTreeMap<RangeId, Vec<Cursor>> = BTreeMap::new();
+    let mut by_shard: BTreeMap<ShardId, Vec<Cursor>> = BTreeMap::new();
     for cursor in cursors.into_iter().filter(|cursor| usize::from(cursor.range.0) < dictionary.chains.len()) {
         by_shard.entry(dictionary.shard_id(cursor.range)).or_default().push(cursor);
     }
@@ -57,7 +57,7 @@ async fn read(node: &Node, dictionary: &Dictionary, cursors: Vec<Cursor>) -> Log
 }
 
 async fn cut(node: &Node, dictionary: &Dictionary) -> Cut {
-    let shards: Vec<RangeId> = dictionary.shards().map(|(id, _)| id).filter(|id| has_head(dictionary, *id)).collect();
+    let shards: Vec<ShardId> = dictionary.shards().map(|(id, _)| id).filter(|id| has_head(dictionary, *id)).collect();
     let round = |holds: bool| {
         join_all(shards.iter().map(move |shard| ask::<ShardPosition>(node, *shard, LogRequest::Mark { holds })))
     };
@@ -74,11 +74,11 @@ async fn cut(node: &Node, dictionary: &Dictionary) -> Cut {
     cut
 }
 
-fn has_head(dictionary: &Dictionary, shard: RangeId) -> bool {
-    dictionary.chain(shard).head().is_some_and(|head| !dictionary.is_dead(head.node, head.incarnation))
+fn has_head(dictionary: &Dictionary, shard: ShardId) -> bool {
+    dictionary.chain_of(shard).head().is_some_and(|head| !dictionary.is_dead(head.node, head.incarnation))
 }
 
-async fn ask<T: DeserializeOwned>(node: &Node, shard: RangeId, request: LogRequest) -> Option<T> {
+async fn ask<T: DeserializeOwned>(node: &Node, shard: ShardId, request: LogRequest) -> Option<T> {
     let (reply_to, mut answers) = unbounded_channel();
     let requests = vec![cuts::request_for(shard, &request)];
     // `deliver` ignores the mailbox capacity, but a backup sends one command at a time.

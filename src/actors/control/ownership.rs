@@ -194,7 +194,7 @@ impl MachineActor for Ownership {
                 deliver(&actors.stores[self.store_of(range)], store::Input::Park { range, epoch });
             }
             Effect::Seal { shard, epoch } => {
-                deliver(&actors.stores[self.store_of(shard)], store::Input::Seal { shard, epoch });
+                deliver(&actors.stores[self.store_of(shard.first_range())], store::Input::Seal { shard, epoch });
             }
             Effect::SendShards { to, message } => {
                 let _ = self.node.send(to, ControlMessage::Shards(message));

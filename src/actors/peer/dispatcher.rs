@@ -17,7 +17,7 @@ use keyval_messages::forwarding::{BatchReplies, MemoryMessage};
 use keyval_messages::node::NodeMessage;
 use keyval_messages::request::{NotApplied, Outcome, RelayMessage};
 use keyval_pipeline::Bundle;
-use keyval_types::{Instant, NodeId, RangeId};
+use keyval_types::{Instant, NodeId, ShardId};
 
 use crate::actors::peer::connection::Remote;
 use crate::actors::runtime::mailbox::{Mailbox, deliver};
@@ -168,8 +168,8 @@ impl Dispatcher {
         true
     }
 
-    async fn deliver_to_shard(&self, shard: RangeId, input: store::Input) -> bool {
-        let store = self.node.range_workers()(shard);
+    async fn deliver_to_shard(&self, shard: ShardId, input: store::Input) -> bool {
+        let store = self.node.range_workers()(shard.first_range());
         if let Some(worker) = Worker::on_this_thread(&self.node, self.worker, store) {
             worker.process([input]);
             return true;

@@ -21,13 +21,13 @@ pub struct Runs {
 pub fn split(requests: Vec<RangeRequest>, node: &Node, requester: &Requester) -> Vec<(usize, StoreRequests)> {
     let workers = node.workers;
     let worker_of = node.range_workers();
-    let first = requests.first().map_or(0, |request| worker_of(request.range));
-    if workers == 1 || requests.iter().all(|request| worker_of(request.range) == first) {
+    let first = requests.first().map_or(0, |request| worker_of(request.range()));
+    if workers == 1 || requests.iter().all(|request| worker_of(request.range()) == first) {
         return vec![(first, StoreRequests { requester: requester.clone(), requests, places: None })];
     }
     let mut parts: Vec<(Vec<RangeRequest>, Vec<u32>)> = (0..workers).map(|_| (Vec::new(), Vec::new())).collect();
     for (place, request) in requests.into_iter().enumerate() {
-        let (requests, places) = &mut parts[worker_of(request.range)];
+        let (requests, places) = &mut parts[worker_of(request.range())];
         requests.push(request);
         places.push(place as u32);
     }

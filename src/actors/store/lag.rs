@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use keyval_types::{Instant, RangeId};
+use keyval_types::{Instant, ShardId};
 
 /// The most unconfirmed samples that are kept. Further writes are added to the newest sample, which can only overstate the lag.
 const MAX_SAMPLES: usize = 64;
@@ -38,7 +38,7 @@ impl Lag {
 pub(super) struct Lags {
     pub archive: Lag,
     /// The replication lag of each shard that had unconfirmed writes at the last sample.
-    replication: BTreeMap<RangeId, Lag>,
+    replication: BTreeMap<ShardId, Lag>,
 }
 
 impl Lags {
@@ -47,7 +47,7 @@ impl Lags {
     pub fn sample_replication(
         &mut self,
         now: Instant,
-        shards: impl Iterator<Item = (RangeId, u64, u64)>,
+        shards: impl Iterator<Item = (ShardId, u64, u64)>,
     ) -> (u64, Duration) {
         let mut earlier = std::mem::take(&mut self.replication);
         let (mut writes, mut longest) = (0, Duration::ZERO);
@@ -90,9 +90,10 @@ mod tests {
     #[test]
     fn the_slowest_shard_sets_the_replication_lag() {
         let mut lags = Lags::default();
-        lags.sample_replication(at(0), [(RangeId(0), 5, 4), (RangeId(1), 7, 6)].into_iter());
-        let stalled = lags.sample_replication(at(3), [(RangeId(0), 9, 4), (RangeId(1), 9, 8)].into_iter());
+        let [first, second] = [0, 1].map(keyval_types::RangeId).map(ShardId::starting_at);
+        lags.sample_replication(at(0), [(first, 5, 4), (second, 7, 6)].into_iter());
+        let stalled = lags.sample_replication(at(3), [(first, 9, 4), (second, 9, 8)].into_iter());
         assert_eq!(stalled, (6, Duration::from_secs(3)));
-        assert_eq!(lags.sample_replication(at(4), [(RangeId(1), 9, 9)].into_iter()), (0, Duration::ZERO));
+        assert_eq!(lags.sample_replication(at(4), [(second, 9, 9)].into_iter()), (0, Duration::ZERO));
     }
 }

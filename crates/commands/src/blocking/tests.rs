@@ -1,6 +1,6 @@
 //! The steps of a blocking command, with the replies given by hand.
 
-use keyval_types::Incarnation;
+use keyval_types::{Address, Incarnation, RangeId};
 use keyval_wire::legacy::requests::encode_request;
 
 use super::*;
@@ -164,7 +164,7 @@ fn a_relocated_command_goes_on_at_the_coordinator_with_its_remaining_timeout() {
     let mut case = Case::woken(1_000);
     case.after(SECOND / 2);
     assert_eq!(case.reject(Rejection::Relocated), "LEAVE 1-7-0; ATTEMPT k 1-7-0 2 BLPOP k 0");
-    assert_eq!(case.command.range, Database::ZERO.spanning_range());
+    assert_eq!(case.command.to, Address::Coordinator(Database::ZERO));
     case.reply(BlockingReply::Blocked(Vec::new()));
     assert_eq!(case.after(SECOND / 2), "LEAVE 1-7-0; NullArray");
 }

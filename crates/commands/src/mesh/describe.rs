@@ -296,7 +296,7 @@ pub(super) fn map_with_groups(view: &View<'_>) -> Result<MapWithGroups, String> 
     let layout = KeyLayout { version: dictionary.groups().version(), moving: dictionary.groups().is_moving() };
     let shards = dictionary.shards().filter_map(|(id, chain)| {
         let ranges: Vec<u16> = dictionary.shard(id).ranges().iter().map(|range| range.0).collect();
-        (ranges.len() > 1).then(|| ShardRanges { id: id.0, ranges, holders: replicas(dictionary, chain) })
+        (ranges.len() > 1).then(|| ShardRanges { id: id.first_range().0, ranges, holders: replicas(dictionary, chain) })
     });
     let shards = shards.collect();
     Ok(MapWithGroups { map: map(view)?, groups: groups.collect(), spare_ranges: spare.collect(), layout, shards })

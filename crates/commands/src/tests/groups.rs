@@ -1,7 +1,7 @@
 //! Plans in a database with key groups.
 
 use keyval_engine::commands::groups::{Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, group_range};
-use keyval_types::Database;
+use keyval_types::{Address, Database, RangeId};
 
 use super::*;
 use crate::key_walk::Step;
@@ -13,7 +13,7 @@ fn queue() -> RangeId {
 }
 
 fn spanning() -> RangeId {
-    Database::ZERO.spanning_range()
+    Address::Coordinator(Database::ZERO).to_released()
 }
 
 fn table(state: RuleState) -> GroupTable {
@@ -41,7 +41,7 @@ fn requests(state: RuleState, text: &str, reach: Reach<'_>) -> Vec<RangeRequest>
 }
 
 fn targets(state: RuleState, text: &str, reach: Reach<'_>) -> Vec<RangeId> {
-    requests(state, text, reach).iter().map(|request| request.range).collect()
+    requests(state, text, reach).iter().map(|request| request.to.to_released()).collect()
 }
 
 fn merged(text: &str, replies: Vec<Reply>) -> Reply {
@@ -94,7 +94,7 @@ fn while_keys_move_keys_scans_the_sources_first_and_returns_each_key_once() {
     let mut rounds = Vec::new();
     let mut step = walk.begin(0);
     while let Step::Send(requests) = step {
-        rounds.push(requests.iter().map(|request| request.range).collect::<Vec<_>>());
+        rounds.push(requests.iter().map(|request| request.to.to_released()).collect::<Vec<_>>());
         step = walk.advance(vec![page.clone(); requests.len()]);
     }
     assert!(matches!(step, Step::Reply(Reply::Array(keys)) if keys == [Reply::text("q:a")]));
@@ -131,7 +131,7 @@ fn on_own_slots(state: RuleState, text: &str) -> (Vec<(RangeId, String)>, Reply)
             let is_scan = command[0] == "SCAN";
             let shown = if is_scan { &command[..1] } else { command };
             sent.push((
-                request.range,
+                request.range(),
                 shown.iter().map(|it| String::from_utf8_lossy(it)).collect::<Vec<_>>().join(" "),
             ));
             replies.push(if is_scan { page.clone() } else { Reply::Integer(5) });

@@ -28,7 +28,7 @@ fn call(
 }
 
 fn answer(ranges: &[Keyspace], request: &RangeRequest) -> Reply {
-    execute(&ranges[usize::from(request.range.0)], Now::default(), &request.words).reply
+    execute(&ranges[usize::from(request.range().0)], Now::default(), &request.words).reply
 }
 
 /// The next cursor and the keys.
@@ -179,7 +179,7 @@ fn a_long_key_is_matched_unless_that_takes_many_times_its_length() {
 fn a_scan_resumes_at_a_range_that_could_not_answer() {
     let ranges = filled(&(0..500).collect());
     let step =
-        |request: &RangeRequest| if request.range.0 == 5 { errors::try_again() } else { answer(&ranges, request) };
+        |request: &RangeRequest| if request.range().0 == 5 { errors::try_again() } else { answer(&ranges, request) };
     let (reply, rounds) = call(RANGES, "SCAN 0 COUNT 1000", Reach::Mesh, step);
     let Reply::Array(reply) = reply else { panic!("cursor and keys") };
     assert_eq!(rounds.len(), 1);

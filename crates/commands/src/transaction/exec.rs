@@ -4,7 +4,7 @@ use bytes::Bytes;
 use keyval_engine::commands::transaction::exec_request;
 use keyval_engine::commands::{Args, Call, arg_list, cross_range};
 use keyval_messages::client::{CommandArgsVec, Reply, Request};
-use keyval_types::RangeId;
+use keyval_types::{Address, RangeId};
 
 use super::queue::{Queue, is_local, may_wait, selection};
 use super::watches::{Watches, releases};
@@ -24,9 +24,9 @@ pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -
     if queue.is_aborted {
         return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
     }
-    let range = destination(&queue, watches, routing)?;
+    let to = destination(&queue, watches, routing)?;
     let routing_key = all_keys(&queue, watches).next().cloned().unwrap_or_default();
-    let spans = range.spanned_database().is_some();
+    let spans = to.range().is_none();
     if watches.has_failed() {
         return Err(Reply::NullArray);
     }
@@ -41,6 +41,7 @@ pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -
             remote.push(arguments);
         }
     }
+    let range = to.to_released();
     if spans {
         let watched = watches.take();
         let keys =
@@ -64,27 +65,30 @@ pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -
     })
 }
 
-/// The range to which `EXEC` is addressed.
-pub(super) fn destination(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Result<RangeId, Reply> {
-    if routing.coordinates() { Ok(choose_range(queue, watches, routing)) } else { locate(queue, watches, routing) }
+/// Where `EXEC` goes.
+pub(super) fn destination(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Result<Address, Reply> {
+    if routing.coordinates() { Ok(choose_address(queue, watches, routing)) } else { locate(queue, watches, routing) }
 }
 
-/// The range that can run the whole transaction by itself, or else the spanning range of the connection's database.
-fn choose_range(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> RangeId {
-    let (layout, spanning) = (routing.layout, routing.layout.database.spanning_range());
+/// The range that can run the whole transaction by itself, or else the coordinator.
+fn choose_address(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Address {
+    let (layout, coordinator) = (routing.layout, Address::Coordinator(routing.layout.database));
     let planner = routing.planner();
     let range_of = |(spec, arguments): &(&Spec, CommandArgsVec)| match spec.work {
-        _ if spec.name == "flushall" => Some(spanning),
-        Work::Data(_, command) => planner.range_for(Call { command, args: Args(&arg_list(arguments)) }),
-        Work::Walk(_) => (!layout.map.is_pinned()).then_some(spanning),
-        _ => selection(spec, arguments).filter(|database| *database != layout.database).map(|_| spanning),
+        _ if spec.name == "flushall" => Some(coordinator),
+        Work::Data(_, command) => planner.address_for(Call { command, args: Args(&arg_list(arguments)) }),
+        Work::Walk(_) => (!layout.map.is_pinned()).then_some(coordinator),
+        _ => selection(spec, arguments).filter(|database| *database != layout.database).map(|_| coordinator),
     };
-    let mut ranges = queue.commands.iter().filter_map(range_of).chain(watches.keys().map(|(range, _)| *range));
+    let watched = watches.keys().map(|(range, _)| Address::Range(*range));
+    let mut addresses = queue.commands.iter().filter_map(range_of).chain(watched);
     // Commands without keys run in the range of the others, which must therefore be one of this database.
-    let first = ranges.next().unwrap_or(RangeId(layout.map.ids().start));
+    let Address::Range(first) = addresses.next().unwrap_or(RangeId(layout.map.ids().start).into()) else {
+        return coordinator;
+    };
     let is_group = || planner.locator().groups().is_some_and(|table| table.of_range(first).is_some());
     let is_own = layout.map.ids().contains(&first.0) || is_group();
-    if is_own && ranges.all(|range| range == first) { first } else { spanning }
+    if is_own && addresses.all(|to| to == Address::Range(first)) { first.into() } else { coordinator }
 }
 
 /// The keys that the transaction names or watches.
@@ -94,7 +98,7 @@ fn all_keys<'a>(queue: &'a Queue, watches: &'a Watches) -> impl Iterator<Item = 
 }
 
 /// The range of a transaction whose keys must share a slot. Only key groups can make it need a coordinator.
-fn locate(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Result<RangeId, Reply> {
+fn locate(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Result<Address, Reply> {
     let (range, planner) = (routing.layout.map.shared_range(all_keys(queue, watches))?, routing.planner());
     let has_groups = planner.version() > 0 && all_keys(queue, watches).next().is_some();
     let is_foreign = |watched: RangeId| match has_groups {
@@ -105,11 +109,11 @@ fn locate(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Result<Ran
         return Err(Reply::error("EXECABORT Transaction discarded because of: a watched key is in another database"));
     }
     if !has_groups {
-        return Ok(range);
+        return Ok(range.into());
     }
     let ranges = all_keys(queue, watches).map(|key| planner.locator().range_of(key));
     let shared = only_range(ranges.chain(watches.keys().map(|(watched, _)| *watched)));
-    Ok(shared.unwrap_or_else(|| routing.layout.database.spanning_range()))
+    Ok(shared.map_or(Address::Coordinator(routing.layout.database), Address::Range))
 }
 
 impl LocalCommands {

@@ -3,6 +3,7 @@
 use super::*;
 use crate::{KeyMap, resolve};
 use keyval_messages::response::Rejection;
+use keyval_types::{Address, RangeId};
 
 const LAYOUT: Layout = Layout { map: KeyMap::Sharded(16), sharded: 16, total: 17, database: Database::ZERO };
 /// The cluster port, which has no coordinator.
@@ -67,7 +68,7 @@ fn only_a_transaction_that_spans_ranges_or_databases_goes_to_the_coordinator() {
     for commands in
         ["SET a 1; SET b 2", "MSET a 1 b 2", "DBSIZE", "KEYS *", "SELECT 1; GET a", "MOVE a 1", "SORT a BY w*"]
     {
-        assert_eq!(range(commands), Database::ZERO.spanning_range(), "{commands}");
+        assert_eq!(range(commands), Address::Coordinator(Database::ZERO).to_released(), "{commands}");
     }
     for commands in ["SET a 1; SET {a}b 2", "SELECT 0; GET a", "PUBLISH b m; GET a", "SORT a BY {a}*"] {
         assert_eq!(range(commands), LAYOUT.map.range_of(b"a"), "{commands}");
@@ -180,7 +181,10 @@ fn a_relocated_watch_fails_its_exec_and_fetches_the_keys() {
     note_relocated(&mut continuation, 0);
     assert_eq!(transaction.resume(continuation, Rejection::Relocated.error(), |_, _| unreachable!()), Reply::ok());
     let [fetch] = &transaction.take_releases()[..] else { panic!("not one request") };
-    assert_eq!((fetch.range, text(fetch).as_str()), (Database::ZERO.spanning_range(), "EXEC  0 2 EXISTS a"));
+    assert_eq!(
+        (fetch.range, text(fetch).as_str()),
+        (Address::Coordinator(Database::ZERO).to_released(), "EXEC  0 2 EXISTS a")
+    );
     assert!(fetch.write);
     assert!(matches!(send(&mut transaction, &COORDINATED, "MULTI; SET a 1; EXEC"), Step::Reply(Reply::NullArray)));
 }
@@ -203,7 +207,10 @@ fn flushall_goes_to_the_coordinator_from_every_database() {
     let pinned = Routing { redirects_from: None, ..PINNED };
     for routing in [COORDINATED, pinned] {
         let step = send(&mut Transaction::default(), &routing, "MULTI; FLUSHALL; EXEC");
-        assert!(matches!(&step, Step::Await(request, _) if request.range.spanned_database().is_some()), "{step:?}");
+        assert!(
+            matches!(&step, Step::Await(request, _) if Address::from_released(request.range).range().is_none()),
+            "{step:?}"
+        );
     }
     assert_error(send(&mut Transaction::default(), &PINNED, "MULTI; FLUSHALL"), "ERR Command 'flushall' not allowed");
 }

@@ -7,7 +7,7 @@ use keyval_engine::commands::cross_range::exec_request;
 use keyval_engine::commands::groups::Locator;
 use keyval_engine::commands::transaction::{WatchToken, unwatch_request};
 use keyval_messages::client::{Reply, Request};
-use keyval_types::{Database, RangeId};
+use keyval_types::{Address, Database, RangeId};
 
 use crate::errors;
 
@@ -129,7 +129,7 @@ fn too_many_keys() -> Reply {
 fn fetch(keys: &[Bytes]) -> Request {
     let exists = std::iter::once(Bytes::from_static(b"EXISTS")).chain(keys.iter().cloned()).collect();
     let words = exec_request(Vec::new(), vec![exists]);
-    Request { range: Database::ZERO.spanning_range(), words, write: true, session: 0 }
+    Request { range: Address::Coordinator(Database::ZERO).to_released(), words, write: true, session: 0 }
 }
 
 /// The requests that tell the heads of keys that are no longer watched.

@@ -238,8 +238,8 @@ mod tests {
     #[test]
     fn the_previous_release_is_a_peer_only_at_its_own_level() {
         let allowed =
-            |level| base_mesh([1; 3]).with_feature_level(FeatureLevel(level)).allowed_protocol_versions((12, 13));
-        assert_eq!([1, 9, 10, 11].map(allowed), [(13, 13), (13, 13), (12, 13), (13, 13)]);
+            |level| base_mesh([1; 3]).with_feature_level(FeatureLevel(level)).allowed_protocol_versions((13, 14));
+        assert_eq!([1, 10, 11, 12].map(allowed), [(14, 14), (14, 14), (13, 14), (14, 14)]);
     }
 
     #[test]

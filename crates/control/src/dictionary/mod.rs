@@ -58,7 +58,7 @@ use keyval_messages::ownership::{
 };
 use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::Scripts;
-use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, RangeId, Term, Version};
+use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, RangeId, ShardId, Term, Version};
 
 use crate::backups::Backups;
 use crate::compatibility::Compatibility;
@@ -460,7 +460,7 @@ impl Dictionary {
     }
 
     /// Replaces a shard's chain.
-    fn put_chain(&mut self, shard: RangeId, chain: Chain) {
+    fn put_chain(&mut self, shard: ShardId, chain: Chain) {
         let chain = Arc::new(chain);
         self.shard(shard).ranges().iter().for_each(|range| self.put_range_chain(*range, &chain));
     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::node::Regroup;
 use keyval_messages::ownership::{Cause, Chain};
-use keyval_types::{Epoch, FeatureLevel, RangeId, Sequence, Stamp};
+use keyval_types::{Epoch, FeatureLevel, RangeId, Sequence, ShardId, Stamp};
 use serde::{Deserialize, Serialize};
 
 use super::Dictionary;
@@ -20,7 +20,7 @@ use super::Dictionary;
 /// The ranges of a shard, and where its log begins. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shard {
-    id: RangeId,
+    id: ShardId,
     /// None for a range that has always had a log of its own.
     record: Option<Arc<ShardRecord>>,
 }
@@ -53,19 +53,19 @@ impl ShardRecord {
 impl Shard {
     /// The shard of a range that has always had a log of its own.
     pub fn single(range: RangeId) -> Self {
-        Self { id: range, record: None }
+        Self { id: ShardId::starting_at(range), record: None }
     }
 
-    /// The lowest range.
+    /// What names the shard in chain changes and messages.
     #[inline]
-    pub fn id(&self) -> RangeId {
+    pub fn id(&self) -> ShardId {
         self.id
     }
 
     /// The ranges, in ascending order.
     #[inline]
     pub fn ranges(&self) -> &[RangeId] {
-        self.record.as_ref().map_or(std::slice::from_ref(&self.id), |record| &record.ranges)
+        self.record.as_ref().map_or(std::slice::from_ref(self.id.as_ref()), |record| &record.ranges)
     }
 
     /// The stamp at which the log begins: the shard's first epoch, and the sequence number after
@@ -114,7 +114,7 @@ pub(super) struct Shards {
     /// Indexed by range. The ranges beyond the end are shards of their own.
     by_range: Vec<Option<Arc<ShardRecord>>>,
     /// The shard of each of those ranges, for routing.
-    ids: Vec<RangeId>,
+    ids: Vec<ShardId>,
     /// The worker index of each of those ranges, for routing.
     workers: Vec<u16>,
     /// The highest of `workers`.
@@ -125,12 +125,12 @@ impl Shards {
     fn insert(&mut self, record: ShardRecord) {
         let length = record.ranges.last().map_or(0, |last| usize::from(last.0) + 1).max(self.ids.len());
         self.by_range.resize(length, None);
-        self.ids.extend((self.ids.len()..length).map(|range| RangeId(range as u16)));
+        self.ids.extend((self.ids.len()..length).map(|range| ShardId::starting_at(RangeId(range as u16))));
         self.workers.extend((self.workers.len()..length).map(|range| range as u16));
         let record = Arc::new(record);
         for range in &record.ranges {
             self.by_range[usize::from(range.0)] = Some(Arc::clone(&record));
-            self.ids[usize::from(range.0)] = record.ranges[0];
+            self.ids[usize::from(range.0)] = ShardId::starting_at(record.ranges[0]);
             self.workers[usize::from(range.0)] = record.worker.unwrap_or(record.ranges[0].0);
         }
         self.highest_worker = self.workers.iter().copied().max().unwrap_or_default();
@@ -176,28 +176,42 @@ impl Dictionary {
     /// The id of the shard that has this range.
     #[doc(hidden)]
     #[inline]
-    pub fn shard_id(&self, range: RangeId) -> RangeId {
-        self.shards.ids.get(usize::from(range.0)).copied().unwrap_or(range)
+    pub fn shard_id(&self, range: RangeId) -> ShardId {
+        self.shards.ids.get(usize::from(range.0)).copied().unwrap_or(ShardId::starting_at(range))
     }
 
-    /// The shard that has this range.
+    /// Whether a shard has this id.
     #[doc(hidden)]
-    pub fn shard(&self, range: RangeId) -> Shard {
+    pub fn has_shard(&self, shard: ShardId) -> bool {
+        shard.index() < self.chains.len() && self.shard_id(shard.first_range()) == shard
+    }
+
+    /// The chain of a shard, whose first range must exist.
+    #[doc(hidden)]
+    #[inline]
+    pub fn chain_of(&self, shard: ShardId) -> &Arc<Chain> {
+        self.chain(shard.first_range())
+    }
+
+    /// The shard that has this range, or this id.
+    #[doc(hidden)]
+    pub fn shard(&self, range: impl Into<RangeId>) -> Shard {
+        let range = range.into();
         let record = self.shards.by_range.get(usize::from(range.0)).cloned().flatten();
         Shard { id: self.shard_id(range), record }
     }
 
     /// The id of every shard, with its chain. All ranges of a shard have that chain.
     #[doc(hidden)]
-    pub fn shards(&self) -> impl Iterator<Item = (RangeId, &Arc<Chain>)> {
-        self.ranges().filter(|(range, _)| self.shard_id(*range) == *range)
+    pub fn shards(&self) -> impl Iterator<Item = (ShardId, &Arc<Chain>)> {
+        self.ranges().map(|(range, chain)| (ShardId::starting_at(range), chain)).filter(|(id, _)| self.has_shard(*id))
     }
 
     /// The index of the worker that has this range's shard, on a node with this many workers.
     #[doc(hidden)]
     #[inline]
-    pub fn worker_of(&self, range: RangeId, workers: usize) -> usize {
-        usize::from(self.worker_index(range)) % workers
+    pub fn worker_of(&self, range: impl Into<RangeId>, workers: usize) -> usize {
+        usize::from(self.worker_index(range.into())) % workers
     }
 
     #[inline]
@@ -216,20 +230,20 @@ impl Dictionary {
     }
 
     /// The worker index that a new shard with this id gets. None if the dictionary cannot choose one.
-    fn planned_worker(&self, shard: RangeId) -> Option<u16> {
+    fn planned_worker(&self, shard: ShardId) -> Option<u16> {
         let workers = if self.is_packed() { 1 } else { self.max_workers() };
         let can_choose = self.feature_level >= FeatureLevel::ACTIVE_WORKERS && self.knows_workers();
-        can_choose.then(|| shard.worker(workers) as u16)
+        can_choose.then(|| shard.first_range().worker(workers) as u16)
     }
 
     /// Whether a shard would get another worker if it began now.
-    pub(crate) fn is_on_wrong_worker(&self, shard: RangeId) -> bool {
-        self.planned_worker(shard).is_some_and(|planned| planned != self.worker_index(shard))
+    pub(crate) fn is_on_wrong_worker(&self, shard: ShardId) -> bool {
+        self.planned_worker(shard).is_some_and(|planned| planned != self.worker_index(shard.first_range()))
     }
 
     /// Chooses the worker of a range that has just been created.
     pub(super) fn choose_first_worker(&mut self, range: RangeId) {
-        if let Some(worker) = self.planned_worker(range) {
+        if let Some(worker) = self.planned_worker(ShardId::starting_at(range)) {
             Arc::make_mut(&mut self.shards).insert(ShardRecord::first(vec![range], Some(worker)));
         }
     }
@@ -245,7 +259,7 @@ impl Dictionary {
         let chain = Arc::new(self.chain_after_regroup(change));
         let highest = change.parents.iter().map(|(_, seal)| seal.sequence).max().unwrap_or_default();
         let base = Stamp { epoch: chain.epoch, sequence: highest.next() };
-        let seals: BTreeMap<RangeId, Stamp> = change.parents.iter().copied().collect();
+        let seals: BTreeMap<ShardId, Stamp> = change.parents.iter().copied().collect();
         let record = |ranges: &Vec<RangeId>| {
             let begun_of = |range: &RangeId| self.shard(*range).begun_of(*range, self.chain(*range));
             let begun: Vec<Epoch> = ranges.iter().map(begun_of).collect();
@@ -254,7 +268,7 @@ impl Dictionary {
                 base,
                 seals: ranges.iter().map(|range| seals[&self.shard_id(*range)]).collect(),
                 begun: if begun.iter().all(|epoch| *epoch == chain.begun) { Vec::new() } else { begun },
-                worker: self.planned_worker(ranges[0]),
+                worker: self.planned_worker(ShardId::starting_at(ranges[0])),
             }
         };
         let records: Vec<ShardRecord> = change.children.iter().map(record).collect();
@@ -280,14 +294,16 @@ impl Dictionary {
         let (first, _) = change.parents.first().ok_or("no shard was named")?;
         let mut before = Vec::new();
         for (id, seal) in &change.parents {
-            let chain = self.chains.get(usize::from(id.0)).filter(|_| self.shard_id(*id) == *id);
-            let chain = chain.ok_or_else(|| format!("there is no shard {id}"))?;
+            if !self.has_shard(*id) {
+                return Err(format!("there is no shard {id}"));
+            }
+            let chain = self.chain_of(*id);
             // The head accepts no write after its seal, but only for the rest of that epoch (guard S1).
             if chain.epoch != seal.epoch {
                 return Err(format!("shard {id} was sealed in epoch {}, but it is {} now", seal.epoch, chain.epoch));
             }
             // Guard S3.
-            if chain.holders != self.chain(*first).holders {
+            if chain.holders != self.chain_of(*first).holders {
                 return Err(format!("shards {first} and {id} have different chains"));
             }
             if chain.holders.iter().any(|it| !it.state.serves() || self.is_dead(it.node, it.incarnation)) {
@@ -307,8 +323,8 @@ impl Dictionary {
 
     /// The first chain of the new shards. Its epoch exceeds those of all parents (guard S4).
     fn chain_after_regroup(&self, change: &Regroup) -> Chain {
-        let mut chain = Chain::clone(self.chain(change.parents[0].0));
-        for parent in change.parents.iter().map(|(id, _)| self.chain(*id)) {
+        let mut chain = Chain::clone(self.chain_of(change.parents[0].0));
+        for parent in change.parents.iter().map(|(id, _)| self.chain_of(*id)) {
             chain.epoch = chain.epoch.max(parent.epoch);
             chain.generation = chain.generation.max(parent.generation);
             chain.begun = chain.begun.max(parent.begun);

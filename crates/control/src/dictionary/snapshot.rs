@@ -234,7 +234,7 @@ impl TryFrom<Snapshot> for Dictionary {
         snapshot.footprints.check(sharded..snapshot.chains.len())?;
         snapshot.layout.check(feature_level)?;
         let may_follow = |range: &RangeId| match snapshot.layout.is_packed() {
-            true => *range == Self::PACKED_SHARD,
+            true => *range == Self::PACKED_SHARD.first_range(),
             false => grouped > 0 && (sharded..snapshot.chains.len()).contains(&usize::from(range.0)),
         };
         if !snapshot.affinities.keys().all(may_follow) {

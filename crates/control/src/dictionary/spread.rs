@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use keyval_messages::events::{Event, EventKind};
-use keyval_types::{FeatureLevel, NodeId, RangeId};
+use keyval_types::{FeatureLevel, NodeId, RangeId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::Dictionary;
@@ -61,7 +61,7 @@ impl Layout {
 
 impl Dictionary {
     /// The id of a packed mesh's shard. Its affinity is stored under this range.
-    pub(crate) const PACKED_SHARD: RangeId = RangeId(0);
+    pub(crate) const PACKED_SHARD: ShardId = ShardId::starting_at(RangeId(0));
 
     /// Gives a new mesh its `placement.spread`, and makes its ranges one shard, because one split
     /// costs less than merging them all. Has no effect below feature level 10.

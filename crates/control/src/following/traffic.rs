@@ -69,7 +69,7 @@ impl Traffic {
     pub fn sample(&mut self, dictionary: &Dictionary, loads: &Loads) {
         let part = |rate: Option<f64>| rate.unwrap_or(0.0) / f64::from(SAMPLES_PER_PERIOD);
         self.samples += 1;
-        let mut followable = vec![Dictionary::PACKED_SHARD];
+        let mut followable = vec![Dictionary::PACKED_SHARD.first_range()];
         if !dictionary.is_packed() {
             for (node, _) in loads.nodes() {
                 self.sharded.add(node, part(loads.sharded_per_second(node)));

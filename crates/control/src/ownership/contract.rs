@@ -15,7 +15,7 @@ use keyval_messages::joining::JoinAnswer;
 use keyval_messages::node::{CommanderMessage, Forecast, HealthProblem, MeshOrder, Proposal, ShardMessage};
 use keyval_messages::ownership::{NodeDescriptor, OwnershipMessage};
 use keyval_messages::status::Verification;
-use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp, Version};
+use keyval_types::{Epoch, Incarnation, NodeId, RangeId, ShardId, Stamp, Version};
 
 /// An input of the `Ownership` state machine.
 #[derive(Clone, Debug)]
@@ -180,7 +180,7 @@ pub enum Input {
     /// (guards S1 and S2).
     Sealed {
         /// The id of the shard.
-        shard: RangeId,
+        shard: ShardId,
         /// The stamp of the last write.
         seal: Stamp,
     },
@@ -249,7 +249,7 @@ pub enum Effect {
     /// Ask the local store that heads a shard to end its log, for a split or merge (guard S1).
     Seal {
         /// The id of the shard.
-        shard: RangeId,
+        shard: ShardId,
         /// The epoch of the chain that this request applies to.
         epoch: Epoch,
     },

@@ -46,7 +46,7 @@ impl LeaderState {
         let is_usable = |replica: &&Replica| {
             !dictionary.is_dead(replica.node, replica.incarnation) && drones.iter().any(|it| it.node == replica.node)
         };
-        let packed = dictionary.chain(Dictionary::PACKED_SHARD).serving().filter(is_usable);
+        let packed = dictionary.chain_of(Dictionary::PACKED_SHARD).serving().filter(is_usable);
         let packed: Vec<Replica> = packed.map(|it| Replica { state: ReplicaState::Serving, ..*it }).collect();
         if dictionary.is_packed() && packed.len() >= drones.len().min(dictionary.settings.factor.into()) {
             let chains = (first..=last.0).map(|_| packed.clone()).collect();

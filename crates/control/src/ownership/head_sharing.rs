@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use keyval_messages::ownership::Chain;
-use keyval_types::{Instant, NodeId, RangeId};
+use keyval_types::{Instant, NodeId, RangeId, ShardId};
 
 use super::allowed_regroups::awaited_drones;
 use super::liveness::Liveness;
@@ -99,8 +99,8 @@ impl HeadSharing {
         }
         let sharded = dictionary.sharded_ranges();
         let mut targets = plan.plan.clone();
-        for (range, _) in dictionary.ranges().take(sharded) {
-            targets[usize::from(range.0)] = plan.of_shard(dictionary.shard_id(range)).to_vec();
+        for (shard, _) in dictionary.ranges().take(sharded) {
+            targets[usize::from(shard.0)] = plan.of_shard(dictionary.shard_id(shard)).to_vec();
         }
         let planned = self.count_heads(plan.plan[..sharded].iter().filter_map(|target| target.first()));
         let total = planned.values().sum::<usize>().max(1);
@@ -134,7 +134,7 @@ impl HeadSharing {
         let mut room = shares.clone();
         let sharded = dictionary.sharded_ranges();
         let mut possible = vec![CurrentReplicas::default(); dictionary.chains.len()];
-        for (id, chain) in dictionary.shards().filter(|(id, _)| usize::from(id.0) < sharded) {
+        for (id, chain) in dictionary.shards().filter(|(id, _)| id.index() < sharded) {
             let shard = dictionary.shard(id);
             let ranges = shard.ranges();
             let head = chain.holders[0].node;
@@ -149,14 +149,14 @@ impl HeadSharing {
                     *room = room.saturating_sub(ranges.len());
                 }
             }
-            ranges.iter().for_each(|range| possible[usize::from(range.0)].holders.clone_from(&nodes));
+            ranges.iter().for_each(|shard| possible[usize::from(shard.0)].holders.clone_from(&nodes));
         }
         // A shard of a mesh that has begun to spread still has pinned databases and key groups.
         possible.truncate(sharded);
         possible
     }
 
-    fn must_stay_whole(&self, plan: &Plan, shard: RangeId, chain: &Chain) -> bool {
+    fn must_stay_whole(&self, plan: &Plan, shard: ShardId, chain: &Chain) -> bool {
         self.names_absent(plan.of_shard(shard))
             || self.absences.iter().any(|absence| absence.keeps_shards && plan.is_own(shard, chain, absence.node))
     }

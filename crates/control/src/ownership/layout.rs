@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use keyval_messages::ownership::{Chain, ReplicaState};
-use keyval_types::{FeatureLevel, NodeId, RangeId};
+use keyval_types::{FeatureLevel, NodeId, RangeId, ShardId};
 
 use crate::dictionary::Dictionary;
 
@@ -25,9 +25,9 @@ const MAX_PARENTS: usize = 128;
 #[derive(Debug, Default)]
 pub(super) struct ShardTargets {
     /// The target replicas of those shards, head first.
-    targets: BTreeMap<RangeId, Vec<NodeId>>,
+    targets: BTreeMap<ShardId, Vec<NodeId>>,
     /// The shards that should split, each with the ranges of its children.
-    splits: BTreeMap<RangeId, Vec<Vec<RangeId>>>,
+    splits: BTreeMap<ShardId, Vec<Vec<RangeId>>>,
 }
 
 impl ShardTargets {
@@ -60,12 +60,12 @@ impl ShardTargets {
     }
 
     /// The replicas that a shard should have next, if they differ from the plan of its first range.
-    pub fn get(&self, shard: RangeId) -> Option<&[NodeId]> {
+    pub fn get(&self, shard: ShardId) -> Option<&[NodeId]> {
         self.targets.get(&shard).map(Vec::as_slice)
     }
 
     /// The children into which a shard should split.
-    pub fn split_of(&self, shard: RangeId) -> Option<&Vec<Vec<RangeId>>> {
+    pub fn split_of(&self, shard: ShardId) -> Option<&Vec<Vec<RangeId>>> {
         self.splits.get(&shard)
     }
 
@@ -75,24 +75,27 @@ impl ShardTargets {
 }
 
 /// Finds shards to merge among those that are at their target and need no split.
-pub(super) fn next_merge(dictionary: &Dictionary, settled: impl Iterator<Item = RangeId>) -> Option<Vec<RangeId>> {
+pub(super) fn next_merge(dictionary: &Dictionary, settled: impl Iterator<Item = ShardId>) -> Option<Vec<ShardId>> {
     let is_packed = dictionary.is_packed();
     let workers = if is_packed { 1 } else { dictionary.max_workers() };
-    let mut alike: BTreeMap<(Vec<NodeId>, usize), Vec<RangeId>> = BTreeMap::new();
-    for shard in settled.filter(|shard| is_packed || usize::from(shard.0) < dictionary.sharded_ranges()) {
-        alike.entry((nodes_of(dictionary.chain(shard)), shard.worker(workers))).or_default().push(shard);
+    let mut alike: BTreeMap<(Vec<NodeId>, usize), Vec<ShardId>> = BTreeMap::new();
+    for shard in settled.filter(|shard| is_packed || shard.index() < dictionary.sharded_ranges()) {
+        alike
+            .entry((nodes_of(dictionary.chain_of(shard)), shard.first_range().worker(workers)))
+            .or_default()
+            .push(shard);
     }
     let max_ranges = if is_packed { usize::MAX } else { dictionary.max_shard_ranges() };
-    let size = |shard: &RangeId| dictionary.shard(*shard).ranges().len();
+    let size = |shard: &ShardId| dictionary.shard(*shard).ranges().len();
     alike.into_values().filter(|shards| shards.len() > 1).find_map(|mut shards| {
         // The largest shards have the most clients, so they wait for the last merge.
         shards.sort_by_cached_key(size);
         let mut total = 0;
-        let fits = |shard: &RangeId| {
+        let fits = |shard: &ShardId| {
             total += size(shard);
             total <= max_ranges
         };
-        let parents: Vec<RangeId> = shards.into_iter().take(MAX_PARENTS).take_while(fits).collect();
+        let parents: Vec<ShardId> = shards.into_iter().take(MAX_PARENTS).take_while(fits).collect();
         (parents.len() > 1).then_some(parents)
     })
 }
@@ -101,8 +104,8 @@ pub(super) fn next_merge(dictionary: &Dictionary, settled: impl Iterator<Item = 
 /// merge also chooses the worker. The shards of a packed mesh all wait for their merge.
 pub(super) fn next_worker_change(
     dictionary: &Dictionary,
-    mut settled: impl Iterator<Item = RangeId>,
-) -> Option<RangeId> {
+    mut settled: impl Iterator<Item = ShardId>,
+) -> Option<ShardId> {
     settled.find(|shard| !dictionary.is_packed() && dictionary.is_on_wrong_worker(*shard))
 }
 
@@ -110,7 +113,7 @@ pub(super) fn next_worker_change(
 pub(crate) fn needs_regroup(dictionary: &Dictionary) -> bool {
     let shards = || dictionary.shards().map(|(id, _)| id);
     let workers = dictionary.max_workers();
-    let needs_split = |id: RangeId| by_worker(dictionary, workers, dictionary.shard(id).ranges()).len() > 1;
+    let needs_split = |id: ShardId| by_worker(dictionary, workers, dictionary.shard(id).ranges()).len() > 1;
     dictionary.feature_level() >= FeatureLevel::SHARDS
         && (next_merge(dictionary, shards()).is_some()
             || next_worker_change(dictionary, shards()).is_some()
@@ -194,11 +197,11 @@ impl Surplus {
 
 /// Shards merge only if their replicas are in the same order, and only a hand-over changes the
 /// order. So in a packed mesh, these targets lead the other shards to the order of the largest.
-fn reorderings(dictionary: &Dictionary, plan: &[Vec<NodeId>]) -> BTreeMap<RangeId, Vec<NodeId>> {
-    let arrived = dictionary.shards().filter(|(shard, chain)| is_at(chain, &plan[usize::from(shard.0)]));
+fn reorderings(dictionary: &Dictionary, plan: &[Vec<NodeId>]) -> BTreeMap<ShardId, Vec<NodeId>> {
+    let arrived = dictionary.shards().filter(|(shard, chain)| is_at(chain, &plan[shard.index()]));
     let largest = arrived.max_by_key(|(shard, _)| (dictionary.shard(*shard).ranges().len(), Reverse(*shard)));
     let Some(order) = largest.map(|(_, chain)| nodes_of(chain)) else { return BTreeMap::new() };
-    let next_target = |(shard, chain): (RangeId, &std::sync::Arc<Chain>)| {
+    let next_target = |(shard, chain): (ShardId, &std::sync::Arc<Chain>)| {
         let position = |node: &NodeId| chain.holders.iter().position(|replica| replica.node == *node);
         let positions: Vec<usize> = order.iter().map(position).collect::<Option<_>>()?;
         // Each hand-over moves one replica to the front, so the order is built from its end.

@@ -15,7 +15,7 @@ use crate::placement::Drone;
 use crate::spread::has_drones_to_spread_over;
 use keyval_messages::node::Proposal;
 use keyval_messages::ownership::{Chain, Command, MemberState, OwnershipMessage, SetChain};
-use keyval_types::{Incarnation, Instant, NodeId, RangeId, Term};
+use keyval_types::{Incarnation, Instant, NodeId, RangeId, ShardId, Term};
 
 use super::Effect;
 use super::allowed_regroups::AllowedRegroups;
@@ -540,18 +540,19 @@ impl LeaderState {
             if chosen.len() >= MAX_BATCH || all >= MAX_LOADING_IN_MESH {
                 break;
             }
+            let shard = dictionary.shard_id(change.range);
             // Each copy fits by itself, but the earlier ones may have taken the room.
-            if needs_room && self.room.fit(change.range, joiner) != Fit::Yes {
+            if needs_room && self.room.fit(shard, joiner) != Fit::Yes {
                 continue;
             }
-            let is_exempt = self.is_exempt(dictionary, dictionary.chain(change.range));
+            let is_exempt = self.is_exempt(dictionary, dictionary.chain_of(shard));
             // An urgent copy (exempt from the rate limit) counts only other urgent copies against its limit, so a rebalance cannot
             // block it.
             let has_room = if is_exempt { load.exempt } else { load.all } < self.pacer.loading_limit(is_exempt);
             if has_room && (is_exempt || self.pacer.may_begin(now, lacks)) {
                 load.add(is_exempt);
                 all += 1;
-                self.room.reserve(change.range, joiner);
+                self.room.reserve(shard, joiner);
                 chosen.push(change);
             }
         }
@@ -561,10 +562,11 @@ impl LeaderState {
     /// Counts the shards that each drone is loading, except those that start serving with the
     /// `chosen` changes.
     fn loading(&self, dictionary: &Dictionary, chosen: &[SetChain]) -> BTreeMap<NodeId, Loading> {
-        let promoted: BTreeSet<RangeId> = chosen.iter().filter(|it| promotes(it)).map(|it| it.range).collect();
+        let promoted: BTreeSet<ShardId> =
+            chosen.iter().filter(|it| promotes(it)).map(|it| dictionary.shard_id(it.range)).collect();
         let mut loading: BTreeMap<NodeId, Loading> = BTreeMap::new();
-        for (range, chain) in dictionary.shards() {
-            if let Some(joiner) = chain.holders.last().filter(|it| !it.state.serves() && !promoted.contains(&range)) {
+        for (shard, chain) in dictionary.shards() {
+            if let Some(joiner) = chain.holders.last().filter(|it| !it.state.serves() && !promoted.contains(&shard)) {
                 loading.entry(joiner.node).or_default().add(self.is_exempt(dictionary, chain));
             }
         }
@@ -588,14 +590,15 @@ impl LeaderState {
         last_id: &mut u64,
         effects: &mut Vec<Effect>,
     ) {
-        for ((kind, node), ranges) in &steps.ask {
-            let ranges = self.reports.due(now, *node, ranges, beat);
-            if ranges.is_empty() {
+        for ((kind, node), shards) in &steps.ask {
+            let shards = self.reports.due(now, *node, shards, beat);
+            if shards.is_empty() {
                 continue;
             }
             *last_id += 1;
             let id = *last_id;
-            self.reports.record_query(now, id, *node, &ranges);
+            self.reports.record_query(now, id, *node, &shards);
+            let ranges = shards.into_iter().map(|(shard, epoch)| (shard.first_range(), epoch)).collect();
             let message = match kind {
                 QueryKind::Vouch if *node == self.me => {
                     effects.push(Effect::Vouch { id, ranges });
@@ -631,8 +634,8 @@ impl LeaderState {
         let is_limited = self.pacer.is_limited();
         let [may_begin, may_begin_leaving] =
             [false, true].map(|leaving| !is_limited || self.hand_overs.may_begin(now, leaving));
-        for (range, epoch, head, to) in steps.park.iter().copied() {
-            let told = self.reports.next_head(range, epoch).is_some();
+        for (shard, epoch, head, to) in steps.park.iter().copied() {
+            let told = self.reports.next_head(shard, epoch).is_some();
             // Some clients cannot reach a head behind a broken link, so its hand-over is not rate-limited.
             let may = self.target.avoidance.is_cut_off(head)
                 || if dictionary.is_draining(head) {
@@ -643,10 +646,11 @@ impl LeaderState {
             if !told && (!is_round || !may || self.reports.parking_count() >= MAX_PARKED) {
                 continue;
             }
-            if !self.reports.order_park(now, range, epoch, to, beat) {
+            if !self.reports.order_park(now, shard, epoch, to, beat) {
                 continue;
             }
             self.hand_overs.begin(now);
+            let range = shard.first_range();
             effects.push(if head == self.me {
                 Effect::Park { range, epoch }
             } else {

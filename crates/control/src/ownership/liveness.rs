@@ -273,7 +273,7 @@ impl Liveness {
             return false;
         }
         let node = member.node.id;
-        let chain = dictionary.chain(Dictionary::PACKED_SHARD);
+        let chain = dictionary.chain_of(Dictionary::PACKED_SHARD);
         let is_serving = chain.serving().any(|replica| replica.node == node);
         let has_served = chain.former.iter().any(|former| former.node == node);
         (is_serving || has_served) && self.absent_for(now, member) < dictionary.settings.repair_after

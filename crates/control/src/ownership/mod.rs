@@ -90,7 +90,7 @@ use keyval_messages::joining::JoinAnswer;
 use keyval_messages::node::{CommanderMessage, HealthProblem, MeshOrder, ShardMessage};
 use keyval_messages::ownership::{NodeDescriptor, Order, OwnershipMessage};
 use keyval_messages::peer::PeerKey;
-use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, Stamp, Term};
+use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, ShardId, Stamp, Term};
 
 pub use contract::{Effect, Input, OrderError};
 pub(crate) use drain::describe_moves;
@@ -429,7 +429,7 @@ impl Ownership {
     ) {
         let review_delay = self.review_delay();
         if let Some(leader) = &mut self.leader {
-            if leader.reports.on_caught_up(range, epoch, joiner, by) {
+            if leader.reports.on_caught_up(ShardId::starting_at(range), epoch, joiner, by) {
                 leader.pacer.record_size(bytes);
                 leader.schedule_follow_up(now, review_delay);
             }
@@ -451,7 +451,7 @@ impl Ownership {
         // same time.
         let review_delay = self.review_delay() / 10;
         if let Some(leader) = &mut self.leader {
-            if leader.reports.on_parked(range, epoch, by) {
+            if leader.reports.on_parked(ShardId::starting_at(range), epoch, by) {
                 leader.schedule_review(now, review_delay);
             }
         } else if by.node == self.me.id {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyval_messages::ownership::{Cause, SetChain};
-use keyval_types::{Epoch, NodeId, RangeId};
+use keyval_types::{Epoch, NodeId, RangeId, ShardId};
 
 use super::steps::{Urgency, WaitReason};
 use crate::dictionary::Dictionary;
@@ -14,13 +14,13 @@ pub(super) struct PendingSteps {
     pub changes: Vec<(Urgency, SetChain)>,
     pub joins: Vec<Join>,
     /// The ranges to query each node about.
-    pub ask: BTreeMap<(QueryKind, NodeId), Vec<(RangeId, Epoch)>>,
+    pub ask: BTreeMap<(QueryKind, NodeId), Vec<(ShardId, Epoch)>>,
     /// The heads to pause (park) for a hand-over: range, epoch, current head and next head.
-    pub park: Vec<(RangeId, Epoch, NodeId, NodeId)>,
+    pub park: Vec<(ShardId, Epoch, NodeId, NodeId)>,
     /// The shards that are ready for the split that they need.
-    pub splits: Vec<RangeId>,
+    pub splits: Vec<ShardId>,
     /// The shards that are at their target and ready for a merge.
-    pub mergeable: Vec<RangeId>,
+    pub mergeable: Vec<ShardId>,
     /// The number of ranges that wait for each reason.
     pub waiting: BTreeMap<WaitReason, usize>,
     /// The number of shards whose joiner has not caught up.
@@ -57,8 +57,8 @@ pub(super) struct Join {
 }
 
 impl PendingSteps {
-    pub fn ask(&mut self, kind: QueryKind, by: impl Iterator<Item = NodeId>, range: (RangeId, Epoch)) {
-        by.for_each(|node| self.ask.entry((kind, node)).or_default().push(range));
+    pub fn ask(&mut self, kind: QueryKind, by: impl Iterator<Item = NodeId>, shard: (ShardId, Epoch)) {
+        by.for_each(|node| self.ask.entry((kind, node)).or_default().push(shard));
     }
 
     /// Whether a pending change repairs an under-replicated range, or completes a hand-over for which a head has paused. Other

@@ -8,7 +8,7 @@ use crate::dictionary::Dictionary;
 use crate::groups::{Affinities, Footprints};
 use crate::placement::{self, CurrentReplicas, Drone, PlacementInput};
 use keyval_messages::ownership::{Chain, FormerReplica, Member, Replica, ReplicaState};
-use keyval_types::{Instant, NodeId, RangeId, Version};
+use keyval_types::{Instant, NodeId, RangeId, ShardId, Version};
 
 use super::avoidance::{Avoidance, remove_unwanted};
 use super::drain::{describe_moves, may_drain};
@@ -56,8 +56,8 @@ impl Plan {
     }
 
     /// The replicas that a shard should have, head first.
-    pub fn of_shard(&self, shard: RangeId) -> &[NodeId] {
-        self.shards.get(shard).unwrap_or(&self.plan[usize::from(shard.0)])
+    pub fn of_shard(&self, shard: ShardId) -> &[NodeId] {
+        self.shards.get(shard).unwrap_or(&self.plan[shard.index()])
     }
 
     /// Whether a drone had this range before it was absent.
@@ -66,8 +66,8 @@ impl Plan {
     }
 
     /// Whether a drone would only take a shard back that it has lost by its absence.
-    pub fn is_own(&self, shard: RangeId, chain: &Chain, node: NodeId) -> bool {
-        self.is_home(shard, node) || chain.former.iter().any(|former| former.node == node)
+    pub fn is_own(&self, shard: ShardId, chain: &Chain, node: NodeId) -> bool {
+        self.is_home(shard.first_range(), node) || chain.former.iter().any(|former| former.node == node)
     }
 
     /// For each planned range, where its shard was going.
@@ -231,10 +231,7 @@ impl LeaderState {
             // pick other ranges, and split it. A move away from a poor link is decided afresh, because
             // later reports may show that the link's other end is at fault.
             let was_avoided = chain.head().is_some_and(|head| self.target.avoidance.has_poor_link(head.node));
-            if dictionary.shard(shard).ranges().len() > 1
-                && usize::from(shard.0) < self.target.plan.len()
-                && !was_avoided
-            {
+            if dictionary.shard(shard).ranges().len() > 1 && shard.index() < self.target.plan.len() && !was_avoided {
                 let head = self.target.of_shard(shard).first();
                 present.holders.sort_by_key(|node| Some(node) != head);
             }
@@ -316,7 +313,7 @@ pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<C
     let input = |present| PlacementInput { drones: drones.to_vec(), factor, present };
     if dictionary.is_packed() {
         let count = ranges.len();
-        let shard = usize::from(Dictionary::PACKED_SHARD.0);
+        let shard = Dictionary::PACKED_SHARD.index();
         let mut plan = placement::plan_small(input(vec![most_common(&ranges)]), shard, dictionary.affinities());
         return vec![plan.remove(0); count];
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use keyval_messages::node::{Proposal, Regroup, ShardMessage};
 use keyval_messages::ownership::Chain;
-use keyval_types::{Epoch, Instant, NodeId, RangeId, Stamp, Timing};
+use keyval_types::{Epoch, Instant, NodeId, RangeId, ShardId, Stamp, Timing};
 
 use super::Effect;
 use super::proposals::ProposalSlot;
@@ -39,17 +39,17 @@ pub(super) enum SealState {
 pub(super) struct Regrouper {
     attempt: Option<Attempt>,
     /// The epoch in which each shard was asked to seal.
-    asked: BTreeMap<RangeId, Epoch>,
+    asked: BTreeMap<ShardId, Epoch>,
     /// The seals that were reported, and by whom.
-    sealed: BTreeMap<RangeId, (Stamp, NodeIncarnation)>,
-    failures: BTreeMap<RangeId, Failures>,
+    sealed: BTreeMap<ShardId, (Stamp, NodeIncarnation)>,
+    failures: BTreeMap<ShardId, Failures>,
     slot: ProposalSlot,
 }
 
 #[derive(Debug)]
 struct Attempt {
     /// The shards that end, each with the epoch in which it was asked to seal.
-    parents: BTreeMap<RangeId, Epoch>,
+    parents: BTreeMap<ShardId, Epoch>,
     /// The children of a split. None for a merge.
     children: Option<Vec<Vec<RangeId>>>,
     /// When the heads that have not reported are given up.
@@ -77,7 +77,7 @@ impl Regrouper {
     }
 
     /// Whether a shard is left alone because its last attempt failed.
-    pub fn is_backing_off(&self, now: Instant, shard: RangeId) -> bool {
+    pub fn is_backing_off(&self, now: Instant, shard: ShardId) -> bool {
         self.failures.get(&shard).is_some_and(|failures| now < failures.retry_at)
     }
 
@@ -86,7 +86,7 @@ impl Regrouper {
         now < self.slot.not_before || self.failures.values().any(|failures| now < failures.retry_at)
     }
 
-    pub fn state(&self, shard: RangeId, chain: &Chain) -> SealState {
+    pub fn state(&self, shard: ShardId, chain: &Chain) -> SealState {
         if self.attempt.as_ref().is_some_and(|attempt| attempt.parents.get(&shard) == Some(&chain.epoch)) {
             SealState::Regrouping
         } else if self.asked.get(&shard) == Some(&chain.epoch) || self.seal_of(shard, chain).is_some() {
@@ -97,24 +97,24 @@ impl Regrouper {
     }
 
     /// The seal that the chain's head has reported in this epoch.
-    fn seal_of(&self, shard: RangeId, chain: &Chain) -> Option<Stamp> {
+    fn seal_of(&self, shard: ShardId, chain: &Chain) -> Option<Stamp> {
         let (seal, by) = self.sealed.get(&shard)?;
         (seal.epoch == chain.epoch && chain.head().is_some_and(|head| by.is(head))).then_some(*seal)
     }
 
     /// Records a head's report. Returns whether the commander should act at once: the report is the
     /// last that the attempt waits for, or is about a seal that must be called off.
-    pub fn on_sealed(&mut self, shard: RangeId, seal: Stamp, by: NodeIncarnation, dictionary: &Dictionary) -> bool {
-        let Some(chain) = dictionary.chains.get(usize::from(shard.0)) else { return false };
+    pub fn on_sealed(&mut self, shard: ShardId, seal: Stamp, by: NodeIncarnation, dictionary: &Dictionary) -> bool {
+        let Some(chain) = dictionary.chains.get(shard.index()) else { return false };
         let is_current = seal.epoch == chain.epoch && chain.head().is_some_and(|head| by.is(head));
         if !is_current
-            || dictionary.shard_id(shard) != shard
+            || !dictionary.has_shard(shard)
             || self.sealed.insert(shard, (seal, by)).is_some_and(|(known, _)| known == seal)
         {
             return false;
         }
         let has_reported =
-            |(shard, epoch): (&RangeId, &Epoch)| self.sealed.get(shard).is_some_and(|(seal, _)| seal.epoch == *epoch);
+            |(shard, epoch): (&ShardId, &Epoch)| self.sealed.get(shard).is_some_and(|(seal, _)| seal.epoch == *epoch);
         let attempt = self.attempt.as_ref().filter(|attempt| attempt.parents.contains_key(&shard));
         attempt.is_none_or(|attempt| attempt.parents.iter().all(has_reported))
     }
@@ -127,15 +127,15 @@ impl Regrouper {
     pub fn begin(
         &mut self,
         now: Instant,
-        parents: &[RangeId],
+        parents: &[ShardId],
         children: Option<Vec<Vec<RangeId>>>,
         dictionary: &Dictionary,
     ) {
         assert!(self.attempt.is_none(), "one split or merge runs at a time");
         let failures = parents.iter().filter_map(|shard| self.failures.get(shard)).map(|it| it.count).max();
         let deadline = now + patience(&dictionary.settings.timing, failures.unwrap_or(0));
-        let parents: BTreeMap<RangeId, Epoch> =
-            parents.iter().map(|shard| (*shard, dictionary.chain(*shard).epoch)).collect();
+        let parents: BTreeMap<ShardId, Epoch> =
+            parents.iter().map(|shard| (*shard, dictionary.chain_of(*shard).epoch)).collect();
         self.asked.extend(&parents);
         self.attempt = Some(Attempt { parents, children, deadline, resend_at: now, is_proposed: false });
     }
@@ -148,7 +148,7 @@ impl Regrouper {
             if self.sealed.get(&shard).is_some_and(|(seal, _)| seal.epoch == epoch) {
                 continue;
             }
-            effects.push(match dictionary.chain(shard).holders[0].node {
+            effects.push(match dictionary.chain_of(shard).holders[0].node {
                 head if head == me => Effect::Seal { shard, epoch },
                 to => Effect::SendShards { to, message: ShardMessage::Seal { shard, epoch } },
             });
@@ -166,7 +166,7 @@ impl Regrouper {
         &mut self,
         now: Instant,
         dictionary: &Dictionary,
-        is_intact: impl Fn(RangeId) -> bool,
+        is_intact: impl Fn(ShardId) -> bool,
         last_id: &mut u64,
         effects: &mut Vec<Effect>,
     ) {
@@ -174,8 +174,8 @@ impl Regrouper {
         self.slot.time_out(now, timing.voter_timeout(), timing.heartbeat_interval());
         self.forget(now, dictionary);
         let Some(mut attempt) = self.attempt.take() else { return };
-        let is_current = |shard: &RangeId, epoch: &Epoch| {
-            dictionary.chains.get(usize::from(shard.0)).is_some_and(|chain| chain.epoch == *epoch)
+        let is_current = |shard: &ShardId, epoch: &Epoch| {
+            dictionary.chains.get(shard.index()).is_some_and(|chain| chain.epoch == *epoch)
         };
         if attempt.is_proposed {
             if !self.slot.is_idle() || dictionary.version < self.slot.wait_for {
@@ -193,8 +193,8 @@ impl Regrouper {
         }
         attempt.parents.retain(|shard, epoch| is_current(shard, epoch) && is_intact(*shard));
         let needed = if attempt.children.is_some() { 1 } else { 2 };
-        let reported = |shard: &RangeId| Some((*shard, self.seal_of(*shard, dictionary.chain(*shard))?));
-        let parents: Vec<(RangeId, Stamp)> = attempt.parents.keys().filter_map(reported).collect();
+        let reported = |shard: &ShardId| Some((*shard, self.seal_of(*shard, dictionary.chain_of(*shard))?));
+        let parents: Vec<(ShardId, Stamp)> = attempt.parents.keys().filter_map(reported).collect();
         if attempt.parents.len() < needed {
             return;
         }
@@ -202,7 +202,7 @@ impl Regrouper {
             self.attempt = Some(attempt);
             return;
         }
-        let is_late = |shard: &RangeId, _: &mut Epoch| parents.iter().all(|(sealed, _)| sealed != shard);
+        let is_late = |shard: &ShardId, _: &mut Epoch| parents.iter().all(|(sealed, _)| sealed != shard);
         for (shard, _) in attempt.parents.extract_if(.., is_late) {
             self.record_failure(now, shard, timing);
         }
@@ -214,7 +214,7 @@ impl Regrouper {
         self.attempt = Some(Attempt { is_proposed: true, ..attempt });
     }
 
-    fn record_failure(&mut self, now: Instant, shard: RangeId, timing: &Timing) {
+    fn record_failure(&mut self, now: Instant, shard: ShardId, timing: &Timing) {
         let count = self.failures.get(&shard).map_or(0, |failures| failures.count);
         // The shard's clients wait for a tenth of the time at most.
         let retry_at = now + patience(timing, count) * 10;
@@ -223,7 +223,7 @@ impl Regrouper {
 
     /// Discards the seals of past epochs, and the failures of long ago.
     fn forget(&mut self, now: Instant, dictionary: &Dictionary) {
-        let epoch = |shard: &RangeId| dictionary.chains.get(usize::from(shard.0)).map(|chain| chain.epoch);
+        let epoch = |shard: &ShardId| dictionary.chains.get(shard.index()).map(|chain| chain.epoch);
         self.asked.retain(|shard, asked| epoch(shard) == Some(*asked));
         self.sealed.retain(|shard, (seal, _)| epoch(shard) == Some(seal.epoch));
         let memory = dictionary.settings.timing.voter_timeout() * 10;
@@ -238,7 +238,7 @@ fn patience(timing: &Timing, failures: u32) -> Duration {
 }
 
 /// The ranges of these shards, in ascending order.
-fn ranges_of(dictionary: &Dictionary, shards: &[(RangeId, Stamp)]) -> Vec<RangeId> {
+fn ranges_of(dictionary: &Dictionary, shards: &[(ShardId, Stamp)]) -> Vec<RangeId> {
     let mut ranges = Vec::new();
     shards.iter().for_each(|(shard, _)| ranges.extend_from_slice(dictionary.shard(*shard).ranges()));
     ranges.sort_unstable();

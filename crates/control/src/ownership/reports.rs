@@ -12,7 +12,7 @@ use crate::dictionary::Dictionary;
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::ownership::{Chain, Replica, ReplicaState};
-use keyval_types::{Epoch, Incarnation, Instant, NodeId, RangeId, Stamp};
+use keyval_types::{Epoch, Incarnation, Instant, NodeId, RangeId, ShardId, Stamp};
 
 /// One incarnation of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,21 +31,21 @@ impl NodeIncarnation {
 #[derive(Debug, Default)]
 pub(super) struct ReplicaReports {
     /// The latest report for each range that its joiner has caught up.
-    caught_up: BTreeMap<RangeId, CaughtUp>,
+    caught_up: BTreeMap<ShardId, CaughtUp>,
     /// The heads that have reported being parked (paused for a hand-over), and in which epoch.
-    parked: BTreeMap<RangeId, (Epoch, NodeIncarnation)>,
+    parked: BTreeMap<ShardId, (Epoch, NodeIncarnation)>,
     /// The heads that were told to park, that is, to stop executing requests before a hand-over.
-    parking: BTreeMap<RangeId, ParkOrder>,
+    parking: BTreeMap<ShardId, ParkOrder>,
     /// When each range's hand-over was last cancelled because its head did not finish its pending writes in time.
-    park_timeouts: BTreeMap<RangeId, Instant>,
+    park_timeouts: BTreeMap<ShardId, Instant>,
     /// The commander's recent queries to replicas, by query id.
     queries: BTreeMap<u64, Query>,
     /// When each node was last queried about each range, and for which epoch. Limits retries.
-    queried: BTreeMap<(RangeId, NodeId), (Epoch, Instant)>,
+    queried: BTreeMap<(ShardId, NodeId), (Epoch, Instant)>,
     /// The replicas' confirmations that they serve a range, in reply to `Effect::Vouch`.
-    vouched: BTreeMap<(RangeId, NodeId), Vouched>,
+    vouched: BTreeMap<(ShardId, NodeId), Vouched>,
     /// The nodes' reports of their copies of ranges that have lost all serving replicas, in reply to `Effect::Recollect`.
-    copy_reports: BTreeMap<(RangeId, NodeId), CopyReport>,
+    copy_reports: BTreeMap<(ShardId, NodeId), CopyReport>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ struct ParkOrder {
 struct Query {
     to: NodeId,
     at: Instant,
-    ranges: BTreeMap<RangeId, Epoch>,
+    shards: BTreeMap<ShardId, Epoch>,
 }
 
 #[derive(Debug)]
@@ -95,38 +95,38 @@ impl ReplicaReports {
     /// or repeated report.
     pub fn on_caught_up(
         &mut self,
-        range: RangeId,
+        shard: ShardId,
         epoch: Epoch,
         joiner: NodeIncarnation,
         source: NodeIncarnation,
     ) -> bool {
         let report = CaughtUp { epoch, joiner, source };
-        let known = self.caught_up.get(&range);
+        let known = self.caught_up.get(&shard);
         if known.is_some_and(|known| known.epoch > epoch || *known == report) || sites::fires(Site::WordForgotten) {
             return false;
         }
-        self.caught_up.insert(range, report);
+        self.caught_up.insert(shard, report);
         true
     }
 
     /// Records a head's report that it has parked (paused for a hand-over). Returns false for a stale or repeated report.
-    pub fn on_parked(&mut self, range: RangeId, epoch: Epoch, head: NodeIncarnation) -> bool {
-        let known = self.parked.get(&range);
+    pub fn on_parked(&mut self, shard: ShardId, epoch: Epoch, head: NodeIncarnation) -> bool {
+        let known = self.parked.get(&shard);
         if known.is_some_and(|(of, by)| *of > epoch || (*of, *by) == (epoch, head)) || sites::fires(Site::WordForgotten)
         {
             return false;
         }
-        self.parked.insert(range, (epoch, head));
+        self.parked.insert(shard, (epoch, head));
         true
     }
 
     pub fn on_vouched(&mut self, id: u64, ranges: &[RangeId], by: NodeIncarnation) {
         let is_addressee = |query: &&Query| query.to == by.node && !sites::fires(Site::WordForgotten);
         let Some(query) = self.queries.get(&id).filter(is_addressee) else { return };
-        for range in ranges {
-            if let Some(epoch) = query.ranges.get(range) {
+        for shard in ranges.iter().copied().map(ShardId::starting_at) {
+            if let Some(epoch) = query.shards.get(&shard) {
                 let vouched = Vouched { epoch: *epoch, incarnation: by.incarnation, queried: query.at };
-                self.vouched.insert((*range, by.node), vouched);
+                self.vouched.insert((shard, by.node), vouched);
             }
         }
     }
@@ -136,26 +136,27 @@ impl ReplicaReports {
         let is_addressee = |query: &&Query| query.to == by.node && !sites::fires(Site::WordForgotten);
         let Some(query) = self.queries.get(&id).filter(is_addressee) else { return };
         for (range, until) in copies {
-            if let Some(epoch) = query.ranges.get(range) {
+            let shard = ShardId::starting_at(*range);
+            if let Some(epoch) = query.shards.get(&shard) {
                 let reply = CopyReport { epoch: *epoch, incarnation: by.incarnation, until: *until };
-                self.copy_reports.insert((*range, by.node), reply);
+                self.copy_reports.insert((shard, by.node), reply);
             }
         }
     }
 
     /// The last write in a node's copy of a range, as reported in this epoch. None without a report; `Some(None)` without a copy.
-    pub fn reported_copy(&self, range: RangeId, epoch: Epoch, by: NodeIncarnation) -> Option<Option<Stamp>> {
-        let reply = self.copy_reports.get(&(range, by.node))?;
+    pub fn reported_copy(&self, shard: ShardId, epoch: Epoch, by: NodeIncarnation) -> Option<Option<Stamp>> {
+        let reply = self.copy_reports.get(&(shard, by.node))?;
         (reply.epoch == epoch && reply.incarnation == by.incarnation).then_some(reply.until)
     }
 
     /// Whether the last serving replica has reported, in this epoch, that the chain's joiner has caught up.
-    pub fn has_caught_up(&self, range: RangeId, chain: &Chain) -> bool {
+    pub fn has_caught_up(&self, shard: ShardId, chain: &Chain) -> bool {
         let counts = |report: &&CaughtUp| report.epoch == chain.epoch || planted::is(Bug::CaughtUpOnce);
         if planted::is(Bug::PromotedUnasked) {
             return true;
         }
-        let Some(report) = self.caught_up.get(&range).filter(counts) else { return false };
+        let Some(report) = self.caught_up.get(&shard).filter(counts) else { return false };
         let joiner = chain.holders.last().filter(|replica| replica.state == ReplicaState::Loading);
         let source = chain.serving().last();
         let of_source = |source| report.source.is(source) || planted::is(Bug::CaughtUpOnce);
@@ -163,39 +164,39 @@ impl ReplicaReports {
     }
 
     /// Whether the chain's head has reported, in this epoch, that it is parked (paused for a hand-over).
-    pub fn has_parked(&self, range: RangeId, chain: &Chain) -> bool {
-        let report = self.parked.get(&range).filter(|(epoch, _)| *epoch == chain.epoch);
+    pub fn has_parked(&self, shard: ShardId, chain: &Chain) -> bool {
+        let report = self.parked.get(&shard).filter(|(epoch, _)| *epoch == chain.epoch);
         report.is_some_and(|(_, head)| chain.head().is_some_and(|listed| head.is(listed)))
     }
 
     /// When the head was first told, in this epoch, to park (pause for a hand-over).
-    pub fn parking_since(&self, range: RangeId, chain: &Chain) -> Option<Instant> {
-        self.parking.get(&range).filter(|order| order.epoch == chain.epoch).map(|order| order.since)
+    pub fn parking_since(&self, shard: ShardId, chain: &Chain) -> Option<Instant> {
+        self.parking.get(&shard).filter(|order| order.epoch == chain.epoch).map(|order| order.since)
     }
 
     /// The replica that will become head, if a hand-over was started in this epoch.
-    pub fn next_head(&self, range: RangeId, epoch: Epoch) -> Option<NodeId> {
-        self.parking.get(&range).filter(|order| order.epoch == epoch).map(|order| order.to)
+    pub fn next_head(&self, shard: ShardId, epoch: Epoch) -> Option<NodeId> {
+        self.parking.get(&shard).filter(|order| order.epoch == epoch).map(|order| order.to)
     }
 
     /// Until when to wait for heads that were just told to pause for a hand-over, so that their hand-overs share one Raft command.
     /// Each head gets `patience`. None if no head is worth waiting for.
     pub fn park_deadline(&self, now: Instant, dictionary: &Dictionary, patience: Duration) -> Option<Instant> {
-        let waits = |(range, order): (&RangeId, &ParkOrder)| {
-            let chain = dictionary.chain(*range);
-            let is_due = order.epoch == chain.epoch && !self.has_parked(*range, chain);
+        let waits = |(shard, order): (&ShardId, &ParkOrder)| {
+            let chain = dictionary.chain_of(*shard);
+            let is_due = order.epoch == chain.epoch && !self.has_parked(*shard, chain);
             is_due.then_some(order.since + patience).filter(|by| now < *by)
         };
         self.parking.iter().filter_map(waits).max()
     }
 
     /// The ranges whose heads are parked (paused for a hand-over) or were told to park.
-    pub fn parking(&self) -> impl Iterator<Item = RangeId> {
+    pub fn parking(&self) -> impl Iterator<Item = ShardId> {
         self.parking.keys().chain(self.parked.keys()).copied()
     }
 
     /// The shards whose heads were told to pause for a hand-over and have not handed over yet.
-    pub fn told_to_park(&self) -> impl Iterator<Item = RangeId> {
+    pub fn told_to_park(&self) -> impl Iterator<Item = ShardId> {
         self.parking.keys().copied()
     }
 
@@ -206,15 +207,15 @@ impl ReplicaReports {
 
     /// Records a request that a head pause for a hand-over to `to`. Returns whether to send it: false if it was last sent less than
     /// `pause` ago.
-    pub fn order_park(&mut self, now: Instant, range: RangeId, epoch: Epoch, to: NodeId, pause: Duration) -> bool {
-        match self.parking.get_mut(&range) {
+    pub fn order_park(&mut self, now: Instant, shard: ShardId, epoch: Epoch, to: NodeId, pause: Duration) -> bool {
+        match self.parking.get_mut(&shard) {
             Some(order) if order.epoch == epoch => {
                 let due = now.since(order.sent) >= pause;
                 order.sent = if due { now } else { order.sent };
                 due
             }
             _ => {
-                self.parking.insert(range, ParkOrder { epoch, to, since: now, sent: now });
+                self.parking.insert(shard, ParkOrder { epoch, to, since: now, sent: now });
                 true
             }
         }
@@ -226,49 +227,49 @@ impl ReplicaReports {
     }
 
     /// Records that a range's hand-over was cancelled because its head did not pause in time, so that the retry is delayed.
-    pub fn record_park_timeout(&mut self, now: Instant, range: RangeId) {
-        self.park_timeouts.insert(range, now);
+    pub fn record_park_timeout(&mut self, now: Instant, shard: ShardId) {
+        self.park_timeouts.insert(shard, now);
     }
 
     /// Whether, within the last `span`, the range's hand-over was cancelled because its head did not pause in time.
-    pub fn has_park_timed_out(&self, now: Instant, range: RangeId, span: Duration) -> bool {
-        self.park_timeouts.get(&range).is_some_and(|at| now.since(*at) < span)
+    pub fn has_park_timed_out(&self, now: Instant, shard: ShardId, span: Duration) -> bool {
+        self.park_timeouts.get(&shard).is_some_and(|at| now.since(*at) < span)
     }
 
     /// Whether a replica has confirmed that it serves the range in this epoch, in reply to a query sent no earlier than `since`.
-    pub fn has_vouched(&self, range: RangeId, epoch: Epoch, member: &Replica, since: Instant) -> bool {
-        self.vouched.get(&(range, member.node)).is_some_and(|reply| {
+    pub fn has_vouched(&self, shard: ShardId, epoch: Epoch, member: &Replica, since: Instant) -> bool {
+        self.vouched.get(&(shard, member.node)).is_some_and(|reply| {
             reply.epoch == epoch && reply.incarnation == member.incarnation && reply.queried >= since
         })
     }
 
     /// The subset of `ranges` about which the node was not queried within the last `pause`.
-    pub fn due(&self, now: Instant, to: NodeId, ranges: &[(RangeId, Epoch)], pause: Duration) -> Vec<(RangeId, Epoch)> {
-        let queried = |(range, epoch): &&(RangeId, Epoch)| {
-            self.queried.get(&(*range, to)).is_some_and(|(of, at)| of == epoch && now.since(*at) < pause)
+    pub fn due(&self, now: Instant, to: NodeId, shards: &[(ShardId, Epoch)], pause: Duration) -> Vec<(ShardId, Epoch)> {
+        let queried = |(shard, epoch): &&(ShardId, Epoch)| {
+            self.queried.get(&(*shard, to)).is_some_and(|(of, at)| of == epoch && now.since(*at) < pause)
         };
-        ranges.iter().filter(|one| !queried(one)).copied().collect()
+        shards.iter().filter(|one| !queried(one)).copied().collect()
     }
 
     /// Records that a query is being sent.
-    pub fn record_query(&mut self, now: Instant, id: u64, to: NodeId, ranges: &[(RangeId, Epoch)]) {
-        for (range, epoch) in ranges {
-            self.queried.insert((*range, to), (*epoch, now));
+    pub fn record_query(&mut self, now: Instant, id: u64, to: NodeId, shards: &[(ShardId, Epoch)]) {
+        for (shard, epoch) in shards {
+            self.queried.insert((*shard, to), (*epoch, now));
         }
-        self.queries.insert(id, Query { to, at: now, ranges: ranges.iter().copied().collect() });
+        self.queries.insert(id, Query { to, at: now, shards: shards.iter().copied().collect() });
     }
 
     /// Discards reports about past epochs, and queries older than `patience`.
     pub fn forget(&mut self, now: Instant, dictionary: &Dictionary, patience: Duration) {
         // Keep reports about future epochs: the sender may have applied a change before this node.
-        let epoch = |range: &RangeId| dictionary.chains.get(range.0 as usize).map(|chain| chain.epoch);
-        let counts = |range: &RangeId, of: Epoch| epoch(range).is_some_and(|now| of >= now);
-        self.caught_up.retain(|range, report| counts(range, report.epoch) || planted::is(Bug::CaughtUpOnce));
-        self.parked.retain(|range, (of, _)| counts(range, *of));
-        self.parking.retain(|range, order| counts(range, order.epoch));
-        self.queried.retain(|(range, _), (of, _)| counts(range, *of));
-        self.vouched.retain(|(range, _), reply| counts(range, reply.epoch));
-        self.copy_reports.retain(|(range, _), reply| counts(range, reply.epoch));
+        let epoch = |shard: &ShardId| dictionary.chains.get(shard.index()).map(|chain| chain.epoch);
+        let counts = |shard: &ShardId, of: Epoch| epoch(shard).is_some_and(|now| of >= now);
+        self.caught_up.retain(|shard, report| counts(shard, report.epoch) || planted::is(Bug::CaughtUpOnce));
+        self.parked.retain(|shard, (of, _)| counts(shard, *of));
+        self.parking.retain(|shard, order| counts(shard, order.epoch));
+        self.queried.retain(|(shard, _), (of, _)| counts(shard, *of));
+        self.vouched.retain(|(shard, _), reply| counts(shard, reply.epoch));
+        self.copy_reports.retain(|(shard, _), reply| counts(shard, reply.epoch));
         self.queries.retain(|_, query| now.since(query.at) < patience);
         self.park_timeouts.retain(|_, at| now.since(*at) < patience * 10);
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use keyval_messages::ownership::{Member, Replica};
-use keyval_types::{NodeId, RangeId};
+use keyval_types::{NodeId, RangeId, ShardId};
 
 use crate::dictionary::Dictionary;
 use crate::groups::{Loads, show_bytes};
@@ -49,7 +49,7 @@ impl RangeSizes {
         (reported >= dictionary.sharded_ranges() as f64).then_some(Self { known, average })
     }
 
-    fn of_shard(&self, dictionary: &Dictionary, shard: RangeId) -> f64 {
+    fn of_shard(&self, dictionary: &Dictionary, shard: ShardId) -> f64 {
         let size = |range: &RangeId| match self.known.get(range) {
             Some(bytes) => *bytes as f64,
             None if usize::from(range.0) < dictionary.sharded_ranges() => self.average,
@@ -140,7 +140,7 @@ impl MemoryFigures {
             )
         };
         if dictionary.is_packed() {
-            let chain = dictionary.chain(Dictionary::PACKED_SHARD);
+            let chain = dictionary.chain_of(Dictionary::PACKED_SHARD);
             let is_spare = |node: &NodeId| chain.holders.iter().all(|replica| replica.node != *node);
             let mut spares = drones.iter().map(|member| member.node.id).filter(is_spare);
             let spare = spares.find(|node| room.fit(Dictionary::PACKED_SHARD, *node) == Fit::No)?;
@@ -184,14 +184,14 @@ pub(super) enum Fit {
 #[derive(Debug, Default)]
 pub(super) struct Room {
     drones: BTreeMap<NodeId, DroneUse>,
-    shards: BTreeMap<RangeId, f64>,
+    shards: BTreeMap<ShardId, f64>,
     are_reports_due: bool,
 }
 
 impl Room {
     /// If another drone is full already, a copy also fits if it leaves this one about as full.
     /// Otherwise a full cache could never replace a node.
-    pub fn fit(&self, shard: RangeId, node: NodeId) -> Fit {
+    pub fn fit(&self, shard: ShardId, node: NodeId) -> Fit {
         let (drone, bytes) = match (self.drones.get(&node), self.shards.get(&shard)) {
             (Some(drone), _) if drone.limit == 0 => return Fit::Yes,
             (Some(drone), Some(bytes)) => (drone, bytes),
@@ -206,7 +206,7 @@ impl Room {
     }
 
     /// Counts a copy that a drone has, or is about to receive.
-    pub fn reserve(&mut self, shard: RangeId, node: NodeId) {
+    pub fn reserve(&mut self, shard: ShardId, node: NodeId) {
         if let (Some(drone), Some(bytes)) = (self.drones.get_mut(&node), self.shards.get(&shard)) {
             drone.bytes += bytes;
         }
@@ -222,10 +222,10 @@ mod tests {
         let drone = |bytes| DroneUse { limit: 100, bytes };
         let room = Room {
             drones: BTreeMap::from([(NodeId(1), drone(used)), (NodeId(2), drone(used_by_other))]),
-            shards: BTreeMap::from([(RangeId(0), copy)]),
+            shards: BTreeMap::from([(Dictionary::PACKED_SHARD, copy)]),
             are_reports_due: false,
         };
-        room.fit(RangeId(0), NodeId(1))
+        room.fit(Dictionary::PACKED_SHARD, NodeId(1))
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use keyval_messages::ownership::Chain;
-use keyval_types::{Incarnation, NodeId, RangeId};
+use keyval_types::{Incarnation, NodeId, ShardId};
 
 #[derive(Debug, Default)]
 pub(super) struct SettledRanges {
@@ -24,21 +24,21 @@ impl SettledRanges {
 
     /// Prepares the cache for a pass over all ranges. Clears it if the healthy incarnations have changed, and always clears the
     /// entries of the `parking` ranges, whose heads are handing over.
-    pub fn begin(&mut self, ranges: usize, healthy: &[(NodeId, Incarnation)], parking: impl Iterator<Item = RangeId>) {
+    pub fn begin(&mut self, ranges: usize, healthy: &[(NodeId, Incarnation)], parking: impl Iterator<Item = ShardId>) {
         if self.healthy != healthy {
             self.healthy = healthy.to_vec();
             self.chains.clear();
         }
         self.chains.resize(ranges, None);
-        parking.for_each(|range| self.chains[range.0 as usize] = None);
+        parking.for_each(|shard| self.chains[shard.index()] = None);
     }
 
     /// Whether the range is known to need no action with this chain.
-    pub fn contains(&self, range: RangeId, chain: &Arc<Chain>) -> bool {
-        self.chains[range.0 as usize].as_ref().is_some_and(|known| Arc::ptr_eq(known, chain))
+    pub fn contains(&self, shard: ShardId, chain: &Arc<Chain>) -> bool {
+        self.chains[shard.index()].as_ref().is_some_and(|known| Arc::ptr_eq(known, chain))
     }
 
-    pub fn insert(&mut self, range: RangeId, chain: &Arc<Chain>) {
-        self.chains[range.0 as usize] = Some(Arc::clone(chain));
+    pub fn insert(&mut self, shard: ShardId, chain: &Arc<Chain>) {
+        self.chains[shard.index()] = Some(Arc::clone(chain));
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keyval_messages::node::ShardMessage;
 use keyval_messages::ownership::Role;
-use keyval_types::{Epoch, FeatureLevel, Instant, RangeId};
+use keyval_types::{Epoch, FeatureLevel, Instant, ShardId};
 
 use super::reports::NodeIncarnation;
 use super::{Effect, Ownership};
@@ -24,7 +24,7 @@ pub(super) struct ShardRelay {
     report_at: Instant,
     /// The requests to seal in an epoch that this node has not adopted yet. The stores would ignore
     /// them, and the other shards of a merge would wait for the repetition.
-    early_seals: BTreeMap<RangeId, Epoch>,
+    early_seals: BTreeMap<ShardId, Epoch>,
 }
 
 impl Ownership {
@@ -70,7 +70,7 @@ impl Ownership {
     /// Passes the requests to seal on to the stores, once those know their epochs.
     pub(super) fn relay_seals(&mut self, dictionary: &Dictionary, effects: &mut Vec<Effect>) {
         self.shards.early_seals.retain(|&shard, &mut epoch| {
-            let known = dictionary.chains.get(usize::from(shard.0)).map(|chain| chain.epoch);
+            let known = dictionary.chains.get(shard.index()).map(|chain| chain.epoch);
             if known == Some(epoch) {
                 effects.push(Effect::Seal { shard, epoch });
             }

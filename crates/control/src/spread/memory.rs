@@ -117,7 +117,7 @@ fn limits(dictionary: &Dictionary, loads: &Loads) -> [Option<LimitUse>; 2] {
 /// count toward it. The size of the shard's keys is the fresher figure in a burst.
 fn node_limit(loads: &Loads) -> Option<LimitUse> {
     let limit = loads.nodes().map(|(_, load)| load.memory_limit).filter(|limit| *limit > 0).min()?;
-    let key_bytes = loads.range(Dictionary::PACKED_SHARD).map_or(0, |figures| figures.bytes);
+    let key_bytes = loads.range(Dictionary::PACKED_SHARD.first_range()).map_or(0, |figures| figures.bytes);
     let used = loads.nodes().map(|(_, load)| load.memory_used).fold(key_bytes, u64::max);
     Some(LimitUse { used, limit })
 }

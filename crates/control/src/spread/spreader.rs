@@ -198,7 +198,7 @@ impl Spreader {
     /// Why spreading would not help with this many commands a second, if so.
     fn load_obstacle(&self, dictionary: &Dictionary, loads: &Loads, commands: f64) -> Option<String> {
         let share = |rate: Option<f64>| rate.unwrap_or(0.0) / commands;
-        let present = share(loads.range(Dictionary::PACKED_SHARD).and_then(|it| it.multi_key_per_second));
+        let present = share(loads.range(Dictionary::PACKED_SHARD.first_range()).and_then(|it| it.multi_key_per_second));
         if let Some(obstacle) = multi_key_obstacle(present.max(self.mix.established_share())) {
             return Some(obstacle);
         }
@@ -210,10 +210,10 @@ impl Spreader {
 
 /// The shard's commands a second, if its worker is busy and another could help.
 fn commands_if_busy(dictionary: &Dictionary, loads: &Loads) -> Option<f64> {
-    let head = dictionary.head_of(Dictionary::PACKED_SHARD)?;
+    let head = dictionary.head_of(Dictionary::PACKED_SHARD.first_range())?;
     let is_busy = loads.packed_utilization(head.node.id)? >= BUSY;
     let has_other_worker = usable_drones(dictionary) > 1 || dictionary.max_workers() > 1;
-    let commands = loads.range(Dictionary::PACKED_SHARD)?.commands_per_second?;
+    let commands = loads.range(Dictionary::PACKED_SHARD.first_range())?.commands_per_second?;
     (is_busy && has_other_worker && commands > 0.0).then_some(commands)
 }
 

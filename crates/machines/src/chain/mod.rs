@@ -26,7 +26,7 @@ use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::ChainFrame;
 use keyval_messages::ownership::Chain;
 use keyval_messages::watches::WatchHandover;
-use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId, Stamp};
+use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId, ShardId, Stamp};
 
 pub(super) use context::{Context, StoreContext};
 pub use context::{Limits, TransferCounters};
@@ -96,7 +96,7 @@ impl ShardReplica {
 
     /// Cuts the replica into one fragment for each shard that has some of its ranges. The clients
     /// that wait here try again at the heads of the new shards.
-    pub fn into_fragments(self, shard_of: impl Fn(RangeId) -> RangeId, ctx: &mut Context) -> Vec<Self> {
+    pub fn into_fragments(self, shard_of: impl Fn(RangeId) -> ShardId, ctx: &mut Context) -> Vec<Self> {
         let ranges = self.executor.into_ranges(&self.replication, ctx);
         let logs = self.replication.into_fragments(&shard_of, ctx);
         logs.into_iter().zip(ranges.split_by(shard_of)).map(|(log, ranges)| Self::new(log, ranges)).collect()
@@ -118,7 +118,7 @@ impl ShardReplica {
 
     /// The id of the shard, or the first range of a fragment.
     #[inline]
-    pub fn id(&self) -> RangeId {
+    pub fn id(&self) -> ShardId {
         self.replication.id()
     }
 

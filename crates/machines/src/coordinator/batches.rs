@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use keyval_engine::commands::cross_range::batch::{Action, Resolve, put_item};
 use keyval_messages::cross_range::AttemptId;
 use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
-use keyval_types::{Instant, RangeId};
+use keyval_types::{Instant, RangeId, ShardId};
 
 use super::links::Recipient;
 
@@ -63,11 +63,11 @@ impl CommitBatch {
 #[derive(Debug, Default)]
 pub(super) struct Batches {
     /// By kind and shard. Transactions end before the next ones prepare, so that those find the keys free.
-    open: BTreeMap<(BatchKind, RangeId), CommitBatch>,
+    open: BTreeMap<(BatchKind, ShardId), CommitBatch>,
     /// Whether a batch has reached its size.
     is_full: bool,
     /// The decisions that are no longer needed, by shard.
-    forgettable: BTreeMap<RangeId, Vec<(RangeId, AttemptId)>>,
+    forgettable: BTreeMap<ShardId, Vec<(RangeId, AttemptId)>>,
     forget_at: Option<Instant>,
 }
 
@@ -88,7 +88,7 @@ impl Batches {
     /// Adds an item for a shard. A new batch is addressed to `range`.
     pub fn add(
         &mut self,
-        (kind, shard): (BatchKind, RangeId),
+        (kind, shard): (BatchKind, ShardId),
         range: RangeId,
         recipient: Recipient,
         fill: impl FnOnce(&mut BytesMut),
@@ -105,7 +105,7 @@ impl Batches {
     }
 
     /// Has a decision deleted with the next write to its shard.
-    pub fn forget(&mut self, id: AttemptId, (shard, range): (RangeId, RangeId), now: Instant) {
+    pub fn forget(&mut self, id: AttemptId, (shard, range): (ShardId, RangeId), now: Instant) {
         if self.forgettable.values().all(Vec::is_empty) {
             self.forget_at = Some(now + FORGET_DELAY);
         }

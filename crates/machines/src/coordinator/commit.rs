@@ -41,7 +41,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{AttemptId, LockToken};
 use keyval_messages::request::BatchKind;
-use keyval_types::{Database, Instant, RangeId};
+use keyval_types::{Address, Database, Instant, RangeId};
 
 use super::links::{Answer, Links, Recipient};
 use super::parts::Parts;
@@ -119,7 +119,7 @@ impl Commit {
     ) -> Option<Self> {
         // With the shard's first range as their anchor, the records of a whole batch share one entry of the log.
         let ranges_of = |part| {
-            let anchor = division.shard(part);
+            let anchor = division.shard(part).first_range();
             [anchor].into_iter().chain(division.ranges(part).filter(move |range| *range != anchor))
         };
         let parts = Parts::at_once((0..division.parts()).map(ranges_of));
@@ -319,7 +319,7 @@ impl Commit {
         match self.content {
             Content::Drafts { finished, .. } | Content::Checked { finished, .. } => Some(finished),
             Content::Commands { division, missing } => (missing == 0 || division.needs_no_results())
-                .then(|| division.finish(links.locator(Database::ZERO.spanning_range()))),
+                .then(|| division.finish(links.locator(Address::Coordinator(Database::ZERO)))),
         }
     }
 }

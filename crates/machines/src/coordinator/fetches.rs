@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
-use keyval_types::Database;
+use keyval_types::{Address, Database};
 
 /// The most keys of one fetch. Further ones are dropped, and come back if they are read again.
 const MAX_KEYS: usize = 128;
@@ -32,7 +32,7 @@ impl Fetches {
         }
         self.is_running = true;
         let pull = RangeOperation::Pull(std::mem::take(&mut self.wanted).into_iter().collect());
-        Some(RangeRequest::without_command(Database::ZERO.spanning_range(), pull, true))
+        Some(RangeRequest::without_command(Address::Coordinator(Database::ZERO), pull, true))
     }
 
     pub fn on_end(&mut self) {

@@ -12,7 +12,7 @@ use keyval_engine::commands::groups::Locator;
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::AttemptId;
 use keyval_messages::request::{BatchKind, RangeOperation, RangeRequest};
-use keyval_types::{NodeId, Now, RangeId, Timing};
+use keyval_types::{Address, NodeId, Now, RangeId, ShardId, Timing};
 use keyval_wire::codec;
 use smallvec::SmallVec;
 
@@ -171,17 +171,14 @@ impl Links {
         self.dictionary.as_ref().map_or_else(Timing::default, |dictionary| dictionary.settings.timing)
     }
 
-    /// How the keys of the database with this spanning range map to ranges. The coordinator must have a dictionary.
-    pub fn locator(&self, spanning: RangeId) -> Locator<'_> {
-        self.dictionary
-            .as_ref()
-            .expect("a dictionary is known")
-            .locator(spanning.spanned_database().unwrap_or_default())
+    /// How the keys of the database of a request for the coordinator map to ranges. The coordinator must have a dictionary.
+    pub fn locator(&self, to: Address) -> Locator<'_> {
+        self.dictionary.as_ref().expect("a dictionary is known").locator(to.coordinated_database().unwrap_or_default())
     }
 
     /// The id of a range's shard, or the range itself if it is unknown.
-    pub fn shard_of(&self, range: RangeId) -> RangeId {
-        self.dictionary.as_ref().map_or(range, |known| known.shard_id(range))
+    pub fn shard_of(&self, range: RangeId) -> ShardId {
+        self.dictionary.as_ref().map_or(ShardId::starting_at(range), |known| known.shard_id(range))
     }
 
     /// Divides requests whose commands need no other range's data. None if they do.
@@ -325,7 +322,7 @@ impl Links {
         }
         // A request must not overtake the end of an earlier transaction on its keys.
         self.submit_batches();
-        let ranges = requests.iter().map(|request| request.range).collect();
+        let ranges = requests.iter().map(|request| request.range()).collect();
         let submission = Submission { purpose, ranges, unanswered: requests.len() };
         let ticket = self.enqueue(session, requests);
         self.submissions.insert(ticket, submission);
@@ -357,7 +354,7 @@ impl Links {
 }
 
 /// The id of a range's shard. None if the range has yet to be created.
-pub(super) fn shard_in(dictionary: &Dictionary, range: RangeId) -> Option<RangeId> {
+pub(super) fn shard_in(dictionary: &Dictionary, range: RangeId) -> Option<ShardId> {
     (usize::from(range.0) < dictionary.chains.len()).then(|| dictionary.shard_id(range))
 }
 

@@ -3,7 +3,7 @@
 //! The coordinator wraps the worker's router, and has the same inputs and effects. Ordinary requests pass straight through. Its own
 //! requests to the heads go through that router too, so they follow moves and failovers like any command.
 //!
-//! A batch has only requests for spanning ranges, or none.
+//! A batch has only requests for the coordinator, or none.
 //!
 //! `pipeline` runs the transactions of a batch in order. `lines` gathers transactions on the same keys into groups.
 //! `transaction` takes a group from its first step to its replies, `program` suspends its commands while they wait for a head, and `steps` has its locks.
@@ -129,7 +129,7 @@ fn has_restarted_source(old: &Dictionary, new: &Dictionary) -> bool {
         })
 }
 
-/// Divides requests whose order does not matter into the batches that a coordinator takes: those for spanning ranges, and the others.
+/// Divides requests whose order does not matter into the batches that a coordinator takes: those for the coordinator, and the others.
 pub fn batches_of(requests: Vec<RangeRequest>) -> impl Iterator<Item = Vec<RangeRequest>> {
     let (spanning, others) = requests.into_iter().partition(RangeRequest::is_spanning);
     [others, spanning].into_iter().filter(|batch: &Vec<RangeRequest>| !batch.is_empty())
@@ -287,11 +287,11 @@ impl Coordinator {
     fn within_shard(&self, pull: &RangeRequest) -> Option<RangeRequest> {
         let table = self.links.dictionary.as_ref()?.groups();
         let range = table.find(pull.contents().first()?)?.0.range;
-        let locator = self.links.locator(pull.range);
+        let locator = self.links.locator(pull.to);
         let is_local = |other: RangeId| self.links.shard_of(other) == self.links.shard_of(range);
         let mut places = pull.contents().iter().map(|key| locator.place_of(key));
         let is_within = places.all(|place| is_local(place.range) && place.source.is_some_and(is_local));
-        is_within.then(|| RangeRequest { range, ..pull.clone() }.planned_by(table.version()))
+        is_within.then(|| RangeRequest { to: range.into(), ..pull.clone() }.planned_by(table.version()))
     }
 
     fn start_pull(&mut self, id: TaskId, request: RangeRequest) {
@@ -444,7 +444,11 @@ impl Coordinator {
             let own = self.links.next_own_id();
             let purpose = Purpose::Try { waiter, origin, session: request.session };
             self.tries.insert(request.session, own);
-            return self.links.submit_as(own, purpose, vec![RangeRequest { range, spans_shard: true, ..request }]);
+            return self.links.submit_as(
+                own,
+                purpose,
+                vec![RangeRequest { to: range.into(), spans_shard: true, ..request }],
+            );
         }
         let member = Member::new(request, origin, Some(waiter), &self.links);
         self.enter_line(vec![member]);
@@ -453,7 +457,7 @@ impl Coordinator {
     /// The range of a command's first key, if all its keys are in one shard of several ranges.
     fn range_in_only_shard(&self, request: &RangeRequest) -> Option<RangeId> {
         let dictionary = self.links.dictionary.as_deref().filter(|known| !known.groups().is_moving())?;
-        let locator = self.links.locator(request.range);
+        let locator = self.links.locator(request.to);
         let args = arg_list(&request.words);
         let mut ranges = Call::new(Args(&args))?.keys().map(|key| locator.range_of(key));
         let first = ranges.next().filter(|first| dictionary.shard(*first).ranges().len() > 1)?;

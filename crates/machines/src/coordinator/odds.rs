@@ -75,13 +75,13 @@ impl Odds {
 
 #[cfg(test)]
 mod tests {
-    use keyval_types::Database;
+    use keyval_types::{Address, Database};
 
     use super::*;
 
     fn request(words: &[&'static str]) -> RangeRequest {
         let words = words.iter().copied().map(bytes::Bytes::from).collect();
-        RangeRequest::command(Database::ZERO.spanning_range(), words, true)
+        RangeRequest::command(Address::Coordinator(Database::ZERO), words, true)
     }
 
     #[test]

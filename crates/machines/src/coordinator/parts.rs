@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use keyval_types::RangeId;
+use keyval_types::{RangeId, ShardId};
 use smallvec::{SmallVec, smallvec};
 
 /// A wave has about this many bytes of changes. A range with more has one to itself.
@@ -30,11 +30,11 @@ impl Parts {
     }
 
     /// Divides ranges, each given with the size of its changes.
-    pub fn by_shard(ranges: impl Iterator<Item = (RangeId, usize)>, shard_of: impl Fn(RangeId) -> RangeId) -> Self {
+    pub fn by_shard(ranges: impl Iterator<Item = (RangeId, usize)>, shard_of: impl Fn(RangeId) -> ShardId) -> Self {
         let mut all = Self::default();
         let mut ranges = ranges.peekable();
         while let Some((first, mut total)) = ranges.next() {
-            let mut wave: SmallVec<[(RangeId, RangeId); 16]> = smallvec![(shard_of(first), first)];
+            let mut wave: SmallVec<[(ShardId, RangeId); 16]> = smallvec![(shard_of(first), first)];
             while let Some((range, bytes)) = ranges.next_if(|(_, bytes)| total + bytes <= WAVE_BYTES) {
                 wave.push((shard_of(range), range));
                 total += bytes;
@@ -98,10 +98,10 @@ mod tests {
     #[test]
     fn each_wave_has_one_part_for_each_shard() {
         let ranges = (0..7).map(|range| (RangeId(range), WAVE_BYTES / 4));
-        let parts = Parts::by_shard(ranges, |range| RangeId(range.0 % 2));
+        let parts = Parts::by_shard(ranges, |range| ShardId::starting_at(RangeId(range.0 % 2)));
         assert_eq!(shown(&parts), [vec![vec![0, 2], vec![1, 3]], vec![vec![4, 6], vec![5]]]);
         assert_eq!(parts.anchors().map(|range| range.0).collect::<Vec<_>>(), [0, 1, 4, 5]);
         assert_eq!(shown(&parts.apart())[1], [[4], [6], [5]]);
-        assert_eq!(Parts::by_shard(std::iter::empty(), |range| range).waves(), 0);
+        assert_eq!(Parts::by_shard(std::iter::empty(), ShardId::starting_at).waves(), 0);
     }
 }

@@ -1,6 +1,6 @@
 //! Runs the transactions that were submitted together, one after the other.
 //!
-//! The coordinator is to a spanning range what a head is to any other: it keeps the order of a batch for that range, and nothing more.
+//! Like a head, the coordinator keeps the order of a batch for one address, and nothing more.
 //! The order across ranges belongs to the connection (`keyval_pipeline`), which submits transactions apart from other requests.
 //!
 //! - Consecutive transactions run as one group, and consecutive reads as one snapshot.
@@ -124,8 +124,7 @@ impl Coordinator {
         let is_of_session = matches!(pipeline.owner, Owner::Session(_));
         let is_diverted = matches!(pipeline.owner, Owner::Router(_));
         let links = &self.links;
-        let kind =
-            |request: &RangeRequest| (request.range, request.write, is_of_session && is_snapshot(request, links));
+        let kind = |request: &RangeRequest| (request.to, request.write, is_of_session && is_snapshot(request, links));
         let first = kind(&request);
         let mut group = Group::from_buf([((number, place), request)]);
         while group.len() < MAX_GROUP_MEMBERS

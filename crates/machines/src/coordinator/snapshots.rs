@@ -62,7 +62,7 @@ pub(super) struct Snapshot {
     counts_lookups: bool,
 }
 
-/// Whether a request for a spanning range can run as a snapshot.
+/// Whether a request for the coordinator can run as a snapshot.
 pub(super) fn is_snapshot(request: &RangeRequest, links: &Links) -> bool {
     let may_write = || links.dictionary.as_ref().is_some_and(|known| known.paused.is_none());
     let is_read = !request.write || links.odds.deletions_miss() && is_deletion(request) && may_write();

@@ -29,7 +29,7 @@ fn requests_for(group: &Group, links: &Links) -> Option<[RangeRequest; 2]> {
     let table = links.dictionary.as_ref().filter(|_| !read.write)?.groups();
     let args = arg_list(&read.words);
     let key = Call::new(Args(&args)).filter(|call| call.reads_one_key())?.first_key()?;
-    let place = links.locator(read.range).place_of(key);
+    let place = links.locator(read.to).place_of(key);
     let operation = RangeOperation::ReadMoving { groups: table.version() };
     Some([place.range, place.source?].map(|range| RangeRequest {
         is_no_touch: read.is_no_touch,

@@ -22,7 +22,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{Database, Instant, RangeId};
+use keyval_types::{Address, Database, Instant, RangeId};
 
 use keyval_control::groups::{GroupChange, MoveProgress};
 
@@ -353,7 +353,11 @@ impl Pass {
 
 impl RunningPull {
     fn request(&self) -> RangeRequest {
-        RangeRequest::without_command(Database::ZERO.spanning_range(), RangeOperation::Pull(self.keys.clone()), true)
+        RangeRequest::without_command(
+            Address::Coordinator(Database::ZERO),
+            RangeOperation::Pull(self.keys.clone()),
+            true,
+        )
     }
 }
 

@@ -31,7 +31,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{AttemptId, Ending, Report};
 use keyval_messages::request::{BatchKind, RangeRequest};
-use keyval_types::{Database, Instant, RangeId};
+use keyval_types::{Database, Instant, RangeId, ShardId};
 
 use super::commit::{Commit, CommitStep, Progress as CommitProgress};
 use super::links::{Answer, Links, Recipient};
@@ -161,7 +161,7 @@ struct Fetch {
 impl Fetch {
     fn send(&mut self, recipient: Recipient, links: &mut Links) {
         let shard_of = |range| self.job.dictionary.shard_id(range);
-        let shards: BTreeMap<RangeId, RangeId> = self.copies.ranges().map(|range| (shard_of(range), range)).collect();
+        let shards: BTreeMap<ShardId, RangeId> = self.copies.ranges().map(|range| (shard_of(range), range)).collect();
         self.outstanding = shards.len();
         for (shard, range) in shards {
             let is_in_shard = |range| shard_of(range) == shard;
@@ -269,7 +269,7 @@ impl Transaction {
         let job = self.job(id, dictionary, links);
         if may_skip_steps
             && self.has_script
-            && let Some(copies) = Copies::new(&job.requests, links.locator(job.requests[0].range))
+            && let Some(copies) = Copies::new(&job.requests, links.locator(job.requests[0].to))
             && copies.ranges().all(|range| links.head_of(range).is_some())
             && links.odds.tries_script(&job.requests[0])
         {

@@ -122,9 +122,9 @@ impl From<store::Effect> for Effect {
             store::Effect::Parked { range, epoch } => Self::Parked { range, epoch },
             store::Effect::Sealed { .. } => unreachable!("no released input asks for a seal"),
             // The released effects have no place for watched keys. Losing them only aborts their transactions.
-            store::Effect::SendWatches { handover, .. } => Self::Announce(handover.shard, Vec::new()),
+            store::Effect::SendWatches { handover, .. } => Self::Announce(handover.shard.first_range(), Vec::new()),
             // They have none for a rewind either. A store that gets no answer starts a full copy.
-            store::Effect::SendRewind { frame, .. } => Self::Announce(frame.shard, Vec::new()),
+            store::Effect::SendRewind { frame, .. } => Self::Announce(frame.shard.first_range(), Vec::new()),
             store::Effect::Vouched { id, ranges } => Self::Vouched { id, ranges },
             store::Effect::Recollected { id, copies } => Self::Recollected { id, copies },
             store::Effect::Archive { number, records, is_awaited } => Self::Archive { number, records, is_awaited },

@@ -24,7 +24,7 @@ const MAP: KeyMap = KeyMap::Sharded(64);
 type Sizes = BTreeMap<Bytes, u64>;
 
 fn answer(sizes: &Sizes, request: &RangeRequest) -> Reply {
-    let keys = sizes.keys().filter(|key| MAP.range_of(key) == request.range);
+    let keys = sizes.keys().filter(|key| MAP.range_of(key) == request.range());
     match &request.words[0][..] {
         b"DBSIZE" => Reply::Integer(keys.count() as i64),
         b"SCAN" => {

@@ -8,7 +8,7 @@ use super::state::{CommandId, Destination, Sent};
 use super::{Effect, Router};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_messages::ownership::MemberState;
-use keyval_messages::request::{BlockingStep, RangeOperation, RangeRequest};
+use keyval_messages::request::{BlockingStep, RangeOperation};
 use keyval_types::{Instant, RangeId};
 
 /// How long beyond `client.park` the router waits for the reply to a sent command. The head may hold a command for all of
@@ -29,14 +29,15 @@ impl Router {
     /// From when a command that would have to wait is refused instead.
     pub(super) fn command_deadline(&self, command: CommandId) -> Instant {
         let batch = &self.batches[&command.batch];
-        let queue = self.queues.get(self.request(command).range, batch.session).filter(|_| !batch.is_withdrawn);
+        let queue = self.queues.get(self.request(command).range(), batch.session).filter(|_| !batch.is_withdrawn);
         queue.map_or(batch.deadline, |queue| queue.extended_until.max(batch.deadline))
     }
 
     /// Holds a command that waits for a live transaction, and gives its whole queue more time. The range gets no backoff, because its
     /// head serves the other keys.
     pub(super) fn on_locked(&mut self, now: Instant, command: CommandId, has_room: bool, effects: &mut Vec<Effect>) {
-        let RangeRequest { range, session, .. } = *self.request(command);
+        let range = self.request(command).range();
+        let session = self.request(command).session;
         let queue = self.queues.get_or_create(range, session);
         queue.extended_until = now + self.config.park;
         if !has_room {
@@ -131,7 +132,7 @@ impl Router {
             ParkReason::Moving | ParkReason::Held => return self.has_waited_for_room(now, command),
             ParkReason::Unreachable | ParkReason::Lost => false,
         };
-        is_queued && self.route(request.range).is_some_and(|head| self.is_delayed(now, request.range, head))
+        is_queued && self.route(request.range()).is_some_and(|head| self.is_delayed(now, request.range(), head))
     }
 
     /// Whether a command that its head has returned was probably waiting for the mesh to spread,
@@ -140,7 +141,7 @@ impl Router {
         let request = self.request(command);
         now < self.large_transfers.latest()
             && self.dictionary().is_some_and(|dictionary| dictionary.is_spreading_urgently())
-            && self.route(request.range).is_some()
+            && self.route(request.range()).is_some()
             && !self.entry(command).numbering.is_in_doubt()
             && refusals::bytes_of(request) < LARGE_TRANSFER_BYTES
     }

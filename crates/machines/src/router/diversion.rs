@@ -28,7 +28,7 @@ use super::{Effect, Router};
 pub(crate) struct Run {
     pub id: RunId,
     pub session: u64,
-    /// The commands, addressed to their database's spanning range.
+    /// The commands, addressed to the coordinator.
     pub requests: Vec<RangeRequest>,
 }
 
@@ -115,20 +115,21 @@ impl Router {
     }
 
     fn record_confinement(&self, command: CommandId, reply: &Response) {
-        let RangeRequest { range, words, spans_shard, .. } = self.request(command);
+        let range = self.request(command).range();
+        let RangeRequest { words, spans_shard, .. } = self.request(command);
         // A script that stays within a shard may still have left its range.
         if !spans_shard
             && may_escape(words)
             && let (Some(confinement), Some(known)) = (&self.diversions.confinement, self.dictionary())
         {
-            confinement.record(Args(&arg_list(words)), known.locator(known.database_of(*range)), reply);
+            confinement.record(Args(&arg_list(words)), known.locator(known.database_of(range)), reply);
         }
     }
 
     /// On the cluster port, a script that escapes gets the head's error, as from Redis Cluster. In a group's range it does not,
     /// because it may only have used an ungrouped key of its own slot.
     fn can_escape(&self, command: CommandId) -> bool {
-        let range = self.request(command).range;
+        let range = self.request(command).range();
         self.batches[&command.batch].is_from_client_port
             || self.dictionary().is_some_and(|known| known.is_group_range(range))
     }
@@ -143,7 +144,8 @@ impl Router {
         } else if lacks_its_keys(self.request(command)) {
             // The head has relocated it only to keep it behind an earlier command, whose response may not have arrived yet.
             // Its sender would pass a rejection on to the client, so it is sent again.
-            let RangeRequest { range, session, .. } = *self.request(command);
+            let range = self.request(command).range();
+            let session = self.request(command).session;
             self.park(now, command, ParkReason::Order, effects);
             self.unblocked.push((range, session));
         } else {
@@ -154,7 +156,8 @@ impl Router {
     }
 
     fn divert(&mut self, command: CommandId, effects: &mut Vec<Effect>) {
-        let RangeRequest { range, session, .. } = *self.request(command);
+        let range = self.request(command).range();
+        let session = self.request(command).session;
         // A command in doubt is in the reply log if a later one depends on it.
         let is_overtaken = self.queues.get(range, session).is_some_and(|queue| queue.last_applied > Some(command));
         if is_overtaken && !self.entry(command).numbering.is_in_doubt() {
@@ -168,7 +171,8 @@ impl Router {
     }
 
     fn end_diversion(&mut self, command: CommandId) -> &mut Queue {
-        let RangeRequest { range, session, .. } = *self.request(command);
+        let range = self.request(command).range();
+        let session = self.request(command).session;
         self.unblocked.push((range, session));
         let queue = self.queues.get_or_create(range, session);
         queue.diverted.remove(&command);
@@ -177,13 +181,15 @@ impl Router {
 
     /// Whether an earlier command of the same queue is diverted.
     pub(super) fn is_behind_diverted(&self, command: CommandId) -> bool {
-        let RangeRequest { range, session, .. } = *self.request(command);
+        let range = self.request(command).range();
+        let session = self.request(command).session;
         self.queues.get(range, session).is_some_and(|queue| queue.has_diverted_before(command))
     }
 
     /// Notes that `by` may have been applied, and refuses the diverted commands ahead of it in its queue.
     pub(super) fn refuse_overtaken_diverted(&mut self, by: CommandId, effects: &mut Vec<Effect>) {
-        let RangeRequest { range, session, .. } = *self.request(by);
+        let range = self.request(by).range();
+        let session = self.request(by).session;
         let queue = self.queues.get_or_create(range, session);
         queue.last_applied = queue.last_applied.max(Some(by));
         if !queue.has_diverted_before(by) {
@@ -227,7 +233,8 @@ impl Router {
     /// Whether a command is diverted, and its queue has nothing in flight and nothing ahead of it but diverted commands of its batch.
     /// A script may use any key, so it also waits for the earlier raw commands of its connection.
     fn is_ready(&self, command: CommandId) -> bool {
-        let RangeRequest { range, session, .. } = *self.request(command);
+        let range = self.request(command).range();
+        let session = self.request(command).session;
         let is_first = |queue: &Queue| {
             queue.in_flight == 0
                 && queue.parked.first().is_none_or(|parked| *parked > command)
@@ -252,7 +259,7 @@ impl Router {
                 continue;
             }
             let request = self.request(command);
-            let database = self.dictionary().map(|known| known.database_of(request.range)).unwrap_or_default();
+            let database = self.dictionary().map(|known| known.database_of(request.range())).unwrap_or_default();
             requests.push(widen(request, database));
             places.push(command.index);
             self.entry_mut(command).awaits_run = false;

@@ -399,7 +399,8 @@ impl Router {
                 self.refuse(command, Rejection::BehindFailure, effects);
                 continue;
             }
-            let RangeRequest { range, write, .. } = *self.request(command);
+            let range = self.request(command).range();
+            let write = self.request(command).write;
             let is_next = !self.parked_queues.contains(&(range, session));
             // Only the head answers from the reply log.
             let is_new_read = !write && !self.entry(command).numbering.has_id();
@@ -499,12 +500,12 @@ impl Router {
     fn send(&mut self, command: CommandId, to: Destination) -> bool {
         let mut request = self.request(command).clone();
         // A read at a replica that is not the head needs no number, because the writes behind it wait for its reply.
-        let has_id = self.needs_id(command) && self.route(request.range) == Some(to);
+        let has_id = self.needs_id(command) && self.route(request.range()) == Some(to);
         let (bytes, last) =
             (refusals::bytes_of(&request), self.outgoing.iter().rposition(|outgoing| outgoing.to == to));
         let place = last.filter(|place| to == Destination::Here || self.outgoing[*place].has_room_for(bytes));
         let message_id = place.map_or(self.last_message + 1, |place| self.outgoing[place].id);
-        let queue = self.queues.get_or_create(request.range, request.session);
+        let queue = self.queues.get_or_create(request.range(), request.session);
         let follows_plain_read = queue.in_flight > 0 && queue.has_plain_read;
         if queue.in_flight > 0 && queue.message_id != message_id
             || queue.has_diverted_before(command)
@@ -521,7 +522,7 @@ impl Router {
             self.outgoing.len() - 1
         });
         if has_id {
-            request.id = Some(self.next_id(command, request.range));
+            request.id = Some(self.next_id(command, request.range()));
         }
         self.entry_mut(command).was_sent = true;
         self.outgoing[place].add(command, request, bytes);

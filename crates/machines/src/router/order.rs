@@ -13,7 +13,8 @@ impl Router {
     /// Gives up on a command that is neither parked nor in flight. It gets `error`, unless it may already have been applied.
     pub(super) fn refuse(&mut self, command: CommandId, error: impl Into<Response>, effects: &mut Vec<Effect>) {
         let reply = self.uncertain_reply(command).cloned().map_or(error.into(), Response::Reply);
-        let RangeRequest { range, session, write, .. } = *self.request(command);
+        let range = self.request(command).range();
+        let RangeRequest { session, write, .. } = *self.request(command);
         if write && reply.is_for_waiting() && !self.is_behind_failure(command) {
             let batch = self.batches.get_mut(&command.batch).expect("the command is not answered");
             batch.failed.insert(range, command.index);
@@ -26,7 +27,7 @@ impl Router {
     /// be repeated, since it changes nothing.
     pub(super) fn is_behind_failure(&self, command: CommandId) -> bool {
         let (batch, request) = (&self.batches[&command.batch], self.request(command));
-        batch.failed.get(&request.range).is_some_and(|index| *index < command.index)
+        batch.failed.get(&request.range()).is_some_and(|index| *index < command.index)
             && (request.write || !self.entry(command).was_sent)
     }
 
@@ -48,7 +49,8 @@ impl Router {
         if self.parked_queues.is_empty() {
             return;
         }
-        let RangeRequest { range, session, .. } = *self.request(by);
+        let range = self.request(by).range();
+        let session = self.request(by).session;
         let Some(queue) = self.queues.get(range, session) else { return };
         let earlier = queue.parked.range(..by).copied();
         for command in earlier.filter(|it| self.entry(*it).park_reason != ParkReason::Lost).collect::<Vec<_>>() {

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::raw::RawMessage;
 use super::refusals::{self, ParkReason};
 use super::resending::is_head_lost;
 use super::state::{CommandId, Destination, Sent};
@@ -92,7 +91,7 @@ impl Router {
         response: Response,
         effects: &mut Vec<Effect>,
     ) {
-        let range = self.request(command).range;
+        let range = self.request(command).range();
         self.on_head_response(now, command, response, effects);
         let has_backoff = !self.range_state(range).backoff.is_zero();
         if has_backoff && self.route(range) == Some(to) && self.reset_backoff(range) {
@@ -145,8 +144,8 @@ impl Router {
 
     /// The ranges of the commands of a message that have no outcome yet.
     pub(super) fn ranges_of(&self, sent: &Sent) -> impl Iterator<Item = RangeId> {
-        let of_requests = sent.slots.iter().flatten().map(|command| self.request(*command).range);
-        of_requests.chain(sent.raw.as_ref().map(RawMessage::shard))
+        let of_requests = sent.slots.iter().flatten().map(|command| self.request(*command).range());
+        of_requests.chain(sent.raw.as_ref().map(|message| message.shard().first_range()))
     }
 
     /// Stops waiting for the replies of the heads that are lost according to a new dictionary.
@@ -206,7 +205,8 @@ impl Router {
         let peer = sent.to.node();
         for slot in sent.slots.iter_mut().rev() {
             let Some(command) = *slot else { continue };
-            let RangeRequest { range, session, write, .. } = *self.request(command);
+            let range = self.request(command).range();
+            let RangeRequest { session, write, .. } = *self.request(command);
             let (queue, has_id) = ((range, session), self.entry(command).numbering.has_id());
             if self.route(range).is_none_or(|head| head == sent.to) || stay.contains(&queue) {
                 continue;
@@ -229,7 +229,8 @@ impl Router {
 
     /// Marks a command as no longer in flight. Returns its range, and whether it is a write.
     fn end_flight(&mut self, command: CommandId) -> (RangeId, bool) {
-        let RangeRequest { range, session, write, .. } = *self.request(command);
+        let range = self.request(command).range();
+        let RangeRequest { session, write, .. } = *self.request(command);
         let queue = self.queues.get_or_create(range, session);
         queue.in_flight -= 1;
         if queue.in_flight == 0 {

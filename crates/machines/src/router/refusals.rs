@@ -70,7 +70,8 @@ pub(super) fn head_lost(name: &str) -> Reply {
 impl Router {
     /// The error for a command that the router has held until its deadline without getting it applied.
     pub(super) fn refusal(&self, command: CommandId) -> Reply {
-        let RangeRequest { range, write, .. } = *self.request(command);
+        let range = self.request(command).range();
+        let write = self.request(command).write;
         let reason = self.entry(command).park_reason;
         if !self.batches[&command.batch].forwards
             && !self.is_pinned(range)
@@ -138,7 +139,7 @@ fn slot_of(request: &RangeRequest, dictionary: &Dictionary) -> Slot {
     let args = arg_list(&request.words);
     let first_key = Call::new(Args(&args)).and_then(Call::first_key);
     let mut slots = first_key.into_iter().chain(args.iter().skip(1).copied()).map(Slot::of_key);
-    slots.find(|slot| slot.range(ranges) == request.range).unwrap_or_else(|| request.range.slots(ranges).0)
+    slots.find(|slot| slot.range(ranges) == request.range()).unwrap_or_else(|| request.range().slots(ranges).0)
 }
 
 /// What a range holds, for error messages.

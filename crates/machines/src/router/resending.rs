@@ -83,9 +83,9 @@ pub(super) fn choose_numbered(commands: &mut [Entry]) {
     for Entry { request, numbering, .. } in commands.iter_mut().rev() {
         let Some(request) = request.as_ref().filter(|request| !is_internal(request)) else { continue };
         if request.write {
-            written.insert(request.range);
+            written.insert(request.range());
         }
-        numbering.is_wanted = request.write || written.contains(&request.range) && !planted::is(Bug::ReadNotNumbered);
+        numbering.is_wanted = request.write || written.contains(&request.range()) && !planted::is(Bug::ReadNotNumbered);
     }
 }
 

@@ -21,7 +21,7 @@ use keyval_messages::ownership::{
 use keyval_messages::request::BatchKind;
 use keyval_messages::request::NotApplied;
 use keyval_messages::request::RangeOperation;
-use keyval_types::{Epoch, Generation, MeshId, Term, Version};
+use keyval_types::{Epoch, Generation, MeshId, RangeId, Term, Version};
 
 const ME: NodeId = NodeId(1);
 const TWO: NodeId = NodeId(2);
@@ -247,11 +247,11 @@ fn the_client_port_forwards_and_the_cluster_port_redirects() {
 #[test]
 fn a_long_batch_is_forwarded_in_parts() {
     let mut case = Case::new(Some(TWO));
-    let in_range = |range: u16| RangeRequest { range: RangeId(range), ..request("k", true) };
+    let in_range = |range: u16| RangeRequest { to: RangeId(range).into(), ..request("k", true) };
     let many: Vec<RangeRequest> = (0..1_200).map(|place| in_range(place / 128)).collect();
     let parts: Vec<usize> = sent(&case.submit(1, &many)).iter().map(|(_, _, count)| *count).collect();
     assert_eq!(parts, [512, 512, 176]);
-    let large = |range| RangeRequest { range: RangeId(range), ..set_of(700_000) };
+    let large = |range| RangeRequest { to: RangeId(range).into(), ..set_of(700_000) };
     let parts: Vec<usize> = sent(&case.submit(2, &[large(1), large(2)])).iter().map(|part| part.2).collect();
     assert_eq!(parts, [1, 1]);
 }
@@ -275,8 +275,8 @@ fn commands_are_parked_while_there_is_no_head_and_resumed_in_order() {
     case.now = ms(2_000);
     let effects = case.step(adopt(dictionary(2, Some(TWO))));
     let Some(Effect::Carry { to: TWO, requests, .. }) = effects.first() else { panic!("{effects:?}") };
-    let a = request("a", true).range;
-    let of_a: Vec<bool> = requests.iter().filter(|request| request.range == a).map(|request| request.write).collect();
+    let a = request("a", true).range();
+    let of_a: Vec<bool> = requests.iter().filter(|request| request.range() == a).map(|request| request.write).collect();
     assert_eq!((requests.len(), of_a), (3, vec![true, false]), "one message, in order");
 }
 
@@ -520,7 +520,7 @@ fn a_large_transfer_extends_no_deadline_of_another_chain_or_of_a_suspected_head(
 #[test]
 fn a_command_waits_for_its_pinned_range_and_is_forwarded_from_the_cluster_port() {
     let (mut case, range) = (Case::new(Some(ME)), RangeId(RANGES));
-    let write = [RangeRequest { range, ..request("a", true) }];
+    let write = [RangeRequest { to: range.into(), ..request("a", true) }];
     assert_eq!(case.submit_at(1, &write, false), [Effect::CreateRange(range)]);
     assert_eq!(case.submit_at(2, &write, false), []);
     let repeated = case.until(case.now + PARK / 2);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use keyval_control::dictionary::Dictionary;
-use keyval_types::{Database, RangeId, Version};
+use keyval_types::{Database, RangeId, ShardId, Version};
 
 use super::protocol::RangeSet;
 
@@ -38,11 +38,14 @@ impl ShardLayout {
 }
 
 pub(super) fn by_shard(dictionary: &Dictionary, ranges: impl Iterator<Item = RangeId>) -> Vec<RangeSet> {
-    let mut shards: BTreeMap<RangeId, Vec<RangeId>> = BTreeMap::new();
+    let mut shards: BTreeMap<ShardId, Vec<RangeId>> = BTreeMap::new();
     for range in ranges {
         // The router creates the range of a database on its first use.
         let exists = usize::from(range.0) < dictionary.chains.len();
-        shards.entry(if exists { dictionary.shard_id(range) } else { range }).or_default().push(range);
+        shards
+            .entry(if exists { dictionary.shard_id(range) } else { ShardId::starting_at(range) })
+            .or_default()
+            .push(range);
     }
     shards.into_values().map(RangeSet::from_iter).collect()
 }

@@ -229,7 +229,7 @@ impl MeshSearch {
 
     /// Gives the search up. Returns the requests that end its jobs, whose replies do not matter.
     pub fn cancel(mut self) -> Vec<RangeRequest> {
-        let homes = std::mem::take(&mut self.running).into_iter().map(|(request, _)| request.range);
+        let homes = std::mem::take(&mut self.running).into_iter().map(|(request, _)| request.range());
         homes.map(|home| addressed(home, &ShardRequest { cancels: true, ..self.next_request() })).collect()
     }
 

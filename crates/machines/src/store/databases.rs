@@ -39,7 +39,7 @@ impl Store {
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
         for ShardReplica { replication, executor, .. } in self.replicas.shards_mut() {
             executor.on_groups_changed(replication, &mut ctx);
-            self.touched.extend(replication.is_head().then_some(replication.id()));
+            self.touched.extend(replication.is_head().then_some(replication.id().first_range()));
         }
         self.shared.watches.groups_version = self.shared.groups.version();
     }

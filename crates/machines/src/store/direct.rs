@@ -126,8 +126,8 @@ impl DirectCall<'_> {
         let mut ctx = Context { now, shared: &mut store.shared, effects: &mut effects, expected: 1 };
         let executed = executor.execute(replication, &invocation, reply, &mut ctx);
         assert!(effects.is_empty(), "{range}: a direct call has effects: {effects:?}");
-        if executor.is_unsettled() && store.touched.last() != Some(&replication.id()) {
-            store.touched.push(replication.id());
+        if executor.is_unsettled() && store.touched.last() != Some(&replication.id().first_range()) {
+            store.touched.push(replication.id().first_range());
         }
         match executed {
             Ok(Status::Replied) => Execution::Replied,

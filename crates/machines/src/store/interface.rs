@@ -19,7 +19,7 @@ use keyval_messages::pubsub::Announcement;
 use keyval_messages::request::{Outcome, RangeRequest};
 use keyval_messages::rewind::RewindFrame;
 use keyval_messages::watches::WatchHandover;
-use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp};
+use keyval_types::{Epoch, Incarnation, NodeId, RangeId, ShardId, Stamp};
 
 /// The outcomes of consecutive commands of a batch. Replicated writes finish one by one, so a single outcome needs no allocation.
 pub type Outcomes = SmallVec<[Outcome; 1]>;
@@ -98,7 +98,7 @@ pub enum Input {
     /// Asks the head to end the shard's log, so that the shard can be split or merged (guard S1).
     Seal {
         /// The id of the shard.
-        shard: RangeId,
+        shard: ShardId,
         /// The epoch for which the request is valid.
         epoch: Epoch,
     },
@@ -223,7 +223,7 @@ pub enum Effect {
     /// and its archive (guards S1 and S2). Repeated every heartbeat until the epoch changes.
     Sealed {
         /// The id of the shard.
-        shard: RangeId,
+        shard: ShardId,
         /// The stamp of the last write, which is of the current epoch.
         seal: Stamp,
     },

@@ -13,7 +13,7 @@ impl Store {
     /// Takes a request for a shard that this store heads.
     #[cold]
     pub(super) fn on_log_request(&mut self, now: Now, pending: &PendingRequest, effects: &mut Vec<Effect>) {
-        let range = pending.request.range;
+        let range = pending.request.range();
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
         let home = self.replicas.shard_mut(range).expect("the store heads the range");
         let reply = match codec::decode(&pending.request.contents()[0]) {

@@ -13,7 +13,7 @@ use keyval_control::dictionary::Shard;
 use keyval_messages::archive::ArchivedCopy;
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::ownership::Chain;
-use keyval_types::{Epoch, Incarnation, Instant, NodeId, Now, RangeId, Stamp};
+use keyval_types::{Epoch, Incarnation, Instant, NodeId, Now, RangeId, ShardId, Stamp};
 
 use super::{Effect, Store, chain_of};
 use crate::chain::position_in;
@@ -23,7 +23,7 @@ use crate::chain::position_in;
 pub(super) struct PendingJoins {
     /// The metadata of all ranges that the archive had at startup.
     archived: BTreeMap<RangeId, ArchivedCopy>,
-    by_shard: BTreeMap<RangeId, PendingJoin>,
+    by_shard: BTreeMap<ShardId, PendingJoin>,
     /// When the sources are next asked. That is repeated, because their backlogs move on.
     ask_at: Option<Instant>,
 }
@@ -101,7 +101,9 @@ impl Store {
             return;
         }
         let Some(adoption) = &self.adoption else { return };
-        joins.by_shard.retain(|id, join| chain_of(adoption, *id).is_some_and(|chain| chain.epoch == join.epoch));
+        joins
+            .by_shard
+            .retain(|id, join| chain_of(adoption, id.first_range()).is_some_and(|chain| chain.epoch == join.epoch));
         if !joins.is_empty() {
             joins.ask_at = Some(now.instant + self.shared.mesh.timing().failure_timeout);
         }
@@ -112,8 +114,10 @@ impl Store {
                 continue;
             };
             let message = ChainMessage::Hello { applied, refused: 0 };
-            effects
-                .push(Effect::Send { to: join.source.0, frame: ChainFrame { range: *id, epoch: join.epoch, message } });
+            effects.push(Effect::Send {
+                to: join.source.0,
+                frame: ChainFrame { range: id.first_range(), epoch: join.epoch, message },
+            });
         }
         incomplete.into_iter().for_each(|id| self.discard_archived(now, id, effects));
     }
@@ -129,7 +133,7 @@ impl Store {
     ) {
         let Some(dictionary) = self.shared.mesh.dictionary() else { return };
         let id = dictionary.shard_id(frame.range);
-        let is_current = dictionary.chains.get(usize::from(id.0)).is_some_and(|chain| chain.epoch == frame.epoch);
+        let is_current = dictionary.chains.get(id.index()).is_some_and(|chain| chain.epoch == frame.epoch);
         let join = self.pending_joins.by_shard.get_mut(&id);
         let Some(join) = join.filter(|join| is_current && join.epoch == frame.epoch && join.source == sender) else {
             return self.on_frame(now, sender, frame, effects);
@@ -160,13 +164,13 @@ impl Store {
     }
 
     /// Hands a shard that was just adopted the messages that have waited for it.
-    pub(super) fn finish_join(&mut self, now: Now, id: RangeId, effects: &mut Vec<Effect>) {
+    pub(super) fn finish_join(&mut self, now: Now, id: ShardId, effects: &mut Vec<Effect>) {
         let Some(join) = self.pending_joins.by_shard.remove(&id) else { return };
         join.frames.into_iter().for_each(|frame| self.on_frame(now, join.source, frame, effects));
     }
 
     /// Has all workers stop loading the ranges of a shard.
-    fn discard_archived(&mut self, now: Now, id: RangeId, effects: &mut Vec<Effect>) {
+    fn discard_archived(&mut self, now: Now, id: ShardId, effects: &mut Vec<Effect>) {
         let Some(shard) = self.shared.mesh.dictionary().map(|dictionary| dictionary.shard(id)) else { return };
         self.cancel_loads_elsewhere(shard.ranges());
         self.cancel_loads(now, shard.ranges(), effects);

@@ -88,8 +88,12 @@ impl Store {
             return;
         }
         let ways = &mut [KeyLocation::default(); PREFETCH_GROUP][..requests.len().min(PREFETCH_GROUP)];
-        for (way, RangeRequest { range, words, write, .. }) in ways.iter_mut().zip(requests) {
-            *way = words.get(1).and_then(|key| self.locate_in(*range, key, *write)).unwrap_or_default();
+        for (way, request) in ways.iter_mut().zip(requests) {
+            *way = request
+                .words
+                .get(1)
+                .and_then(|key| self.locate_in(request.range(), key, request.write))
+                .unwrap_or_default();
         }
         self.prefetch(ways);
     }

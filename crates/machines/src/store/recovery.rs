@@ -137,7 +137,7 @@ impl Store {
         let ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
         let obsolete = self.replicas.shards().filter(|replica| replica.replication.is_obsolete(&ctx));
         for id in obsolete.map(ShardReplica::id).collect::<Vec<_>>() {
-            self.free(now, id, effects);
+            self.free(now, id.first_range(), effects);
         }
     }
 

@@ -1,6 +1,6 @@
-//! A store's shard replicas, found by any of their ranges.
+//! A store's shard replicas, found by their ids or by any of their ranges.
 
-use keyval_types::RangeId;
+use keyval_types::{RangeId, ShardId};
 
 use crate::chain::{RangeData, RangeRef, ShardReplica};
 
@@ -10,18 +10,18 @@ pub(super) struct Replicas {
     /// Indexed by the first range of each replica.
     shards: Vec<Option<Box<ShardReplica>>>,
     /// Indexed by range: the first range of its replica, or itself if it has none.
-    ids: Vec<RangeId>,
+    ids: Vec<ShardId>,
 }
 
 impl Replicas {
     #[inline(always)]
-    pub fn shard(&self, range: RangeId) -> Option<&ShardReplica> {
-        self.shards[usize::from(self.ids.get(usize::from(range.0))?.0)].as_deref()
+    pub fn shard(&self, range: impl Into<RangeId>) -> Option<&ShardReplica> {
+        self.shards[self.ids.get(usize::from(range.into().0))?.index()].as_deref()
     }
 
     #[inline(always)]
-    pub fn shard_mut(&mut self, range: RangeId) -> Option<&mut ShardReplica> {
-        self.shards[usize::from(self.ids.get(usize::from(range.0))?.0)].as_deref_mut()
+    pub fn shard_mut(&mut self, range: impl Into<RangeId>) -> Option<&mut ShardReplica> {
+        self.shards[self.ids.get(usize::from(range.into().0))?.index()].as_deref_mut()
     }
 
     #[inline(always)]
@@ -51,17 +51,21 @@ impl Replicas {
         let id = replica.id();
         for range in replica.replication.ranges() {
             assert!(self.shard(*range).is_none(), "range {range} has two replicas");
-            self.ids.extend((self.ids.len() as u16..=range.0).map(RangeId));
+            self.ids.extend((self.ids.len() as u16..=range.0).map(RangeId).map(ShardId::starting_at));
             self.shards.resize_with(self.ids.len(), || None);
             self.ids[usize::from(range.0)] = id;
         }
-        self.shards[usize::from(id.0)] = Some(Box::new(replica));
+        self.shards[id.index()] = Some(Box::new(replica));
     }
 
     /// Removes the replica that has this range.
-    pub fn remove(&mut self, range: RangeId) -> Option<ShardReplica> {
-        let replica = self.shards[usize::from(self.ids.get(usize::from(range.0))?.0)].take()?;
-        replica.replication.ranges().iter().for_each(|range| self.ids[usize::from(range.0)] = *range);
+    pub fn remove(&mut self, range: impl Into<RangeId>) -> Option<ShardReplica> {
+        let replica = self.shards[self.ids.get(usize::from(range.into().0))?.index()].take()?;
+        replica
+            .replication
+            .ranges()
+            .iter()
+            .for_each(|range| self.ids[usize::from(range.0)] = ShardId::starting_at(*range));
         Some(*replica)
     }
 }

@@ -145,7 +145,7 @@ impl Store {
     #[cold]
     pub(super) fn on_search(&mut self, now: Now, pending: PendingRequest, effects: &mut Vec<Effect>) {
         let waiter = pending.reply_to;
-        let range = pending.request.range;
+        let range = pending.request.range();
         self.searches.wake_at = Some(now.instant);
         let outcome = self.job_for(now, &pending);
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
@@ -181,7 +181,7 @@ impl Store {
         if jobs.len() >= MAX_JOBS {
             return Ok(None);
         }
-        let home = pending.request.range;
+        let home = pending.request.range();
         let shard = self.replicas.shard(home).expect("the store heads the range");
         let scope = scopes.get(home, shard, &request.ranges).ok_or(ShardReply::Again)?;
         let indexes = &mut self.shared.indexes;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use keyval_control::dictionary::{Dictionary, Shard};
 use keyval_control::heartbeat::Adoption;
 use keyval_messages::watches::WatchedKeys;
-use keyval_types::{Now, RangeId, Version};
+use keyval_types::{Now, RangeId, ShardId, Version};
 
 use super::{Effect, Progress, Store};
 use crate::chain::{Context, ShardReplica, position_in};
@@ -143,7 +143,7 @@ impl Store {
     }
 
     /// Cuts a replica into fragments, unless it is that of a current shard.
-    pub(super) fn cut_replica(&mut self, now: Now, id: RangeId, dictionary: &Dictionary, effects: &mut Vec<Effect>) {
+    pub(super) fn cut_replica(&mut self, now: Now, id: ShardId, dictionary: &Dictionary, effects: &mut Vec<Effect>) {
         if self.replicas.shard(id).is_none_or(|replica| replica.replication.is_log_of(&dictionary.shard(id))) {
             return;
         }
@@ -183,7 +183,7 @@ impl Store {
     /// Adopts the chain of one of this worker's shards, once it has all that the node has of it.
     pub(super) fn adopt_shard(&mut self, now: Now, shard: &Shard, adoption: &Adoption, effects: &mut Vec<Effect>) {
         let id = shard.id();
-        let chain = adoption.published.dictionary.chain(id);
+        let chain = adoption.published.dictionary.chain_of(id);
         if !self.replicas.shard(id).is_some_and(|replica| replica.replication.is_log_of(shard)) {
             // The archive is loaded in ascending order, so the last range is the likeliest to be missing.
             if !shard.ranges().iter().rev().all(|range| self.has_custody(*range)) {
@@ -205,9 +205,9 @@ impl Store {
         let Some(replica) = self.replicas.shard_mut(id) else { return };
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
         if replica.adopt(chain, &adoption.promises, &mut ctx) {
-            self.touched.push(id);
+            self.touched.push(id.first_range());
         } else {
-            self.free(now, id, effects);
+            self.free(now, id.first_range(), effects);
         }
         self.finish_join(now, id, effects);
     }

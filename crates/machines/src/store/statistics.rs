@@ -1,7 +1,7 @@
 //! What a store counts about the commands that it runs. A command that is rolled back to wait, or replayed by a replica, is not counted.
 
 use keyval_engine::commands::tally::Tally;
-use keyval_types::{NodeId, RangeId};
+use keyval_types::{NodeId, RangeId, ShardId};
 
 use crate::store::Store;
 use keyval_control::groups::{Evidence, RangeLoad};
@@ -20,7 +20,7 @@ impl Store {
 
     /// Each shard that this store heads, with the sequence numbers of its last write and its commit point.
     #[doc(hidden)]
-    pub fn commit_points(&self) -> impl Iterator<Item = (RangeId, u64, u64)> {
+    pub fn commit_points(&self) -> impl Iterator<Item = (ShardId, u64, u64)> {
         let logs = self.replicas.shards().map(|replica| &replica.replication).filter(|log| log.is_head());
         logs.map(|log| (log.id(), log.applied().sequence.0, log.clean().0))
     }

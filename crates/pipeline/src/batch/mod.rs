@@ -193,7 +193,7 @@ impl Batch {
     #[inline]
     pub(crate) fn may_start(&self, access: Access) -> bool {
         let may_have_request = if access.extent == Extent::Range {
-            self.requests.may_have(access.range)
+            self.requests.may_have(access.to)
         } else {
             self.requests.may_have_any()
         };
@@ -366,14 +366,14 @@ impl Batch {
             self.add_one(protocol, request, true);
             return;
         }
-        let (range, is_script) = (request.range, may_escape(&request.words));
-        let is_barrier = range.spanned_database().is_some()
-            || may_be_oversized(&request.words)
-            || is_script && !is_confined(&request);
-        let holds_others = is_script && locator.is_dedicated(range);
+        let to = request.to;
+        let is_script = may_escape(&request.words);
+        let is_barrier =
+            request.is_spanning() || may_be_oversized(&request.words) || is_script && !is_confined(&request);
+        let holds_others = is_script && to.range().is_none_or(|range| locator.is_dedicated(range));
         let stage = self.add_one(protocol, request, is_barrier || holds_others);
         if holds_others {
-            self.stages.hold_behind_script(range, stage);
+            self.stages.hold_behind_script(to, stage);
         }
         if is_barrier {
             (self.is_sealed, self.has_open_series) = (true, false);
@@ -652,5 +652,5 @@ impl Batch {
 fn access_of(request: &RangeRequest) -> Access {
     let precedence = precedence_of(&request.words);
     let extent = if request.is_spanning() || request.spans_shard { Extent::Spanning } else { Extent::Range };
-    Access { precedence, range: request.range, writes: request.write, extent }
+    Access { precedence, to: request.to, writes: request.write, extent }
 }

@@ -6,7 +6,7 @@ use keyval_machines::direct::ClientOptions;
 use keyval_machines::router::raw::{RawCommand, RawCommands, RawLists, RawReply};
 use keyval_messages::response::Rejection;
 use keyval_resp::Protocol;
-use keyval_types::{Instant, RangeId};
+use keyval_types::{Instant, ShardId};
 use smallvec::SmallVec;
 
 use super::{Batch, Slot, State};
@@ -56,7 +56,7 @@ impl Batch {
 
     /// Whether a raw command of the current turn is for this shard.
     #[inline]
-    pub(crate) fn has_queued_for(&self, shard: RangeId) -> bool {
+    pub(crate) fn has_queued_for(&self, shard: ShardId) -> bool {
         self.queued.unsent.iter().any(|(_, list)| list.shard == shard)
     }
 
@@ -72,7 +72,7 @@ impl Batch {
     pub(crate) fn add_queued(
         &mut self,
         access: Access,
-        (stage, shard): (u16, RangeId),
+        (stage, shard): (u16, ShardId),
         (client, now): (ClientOptions, Instant),
         new: impl FnOnce() -> Box<RawCommands>,
     ) -> (u32, &mut RawCommands) {

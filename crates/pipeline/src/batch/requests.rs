@@ -1,7 +1,7 @@
 //! The requests of a batch, which go to the router one stage at a time, and a large stage in parts.
 
 use keyval_messages::request::RangeRequest;
-use keyval_types::RangeId;
+use keyval_types::Address;
 
 /// The most arguments that are sent to the router at a time, which is a few milliseconds of work. A larger request is sent alone.
 pub(super) const MAX_SUBMITTED_ARGUMENTS: usize = 8192;
@@ -43,10 +43,10 @@ impl Requests {
         self.unsent.is_empty() && self.in_flight == 0
     }
 
-    /// Whether there may be a request for the range. False positives are possible.
+    /// Whether there may be a request with this address. False positives are possible.
     #[inline]
-    pub fn may_have(&self, range: RangeId) -> bool {
-        let (word, bit) = filter_position(range);
+    pub fn may_have(&self, to: Address) -> bool {
+        let (word, bit) = filter_position(to);
         self.ranges[word] & bit != 0
     }
 
@@ -57,7 +57,7 @@ impl Requests {
     }
 
     pub fn push(&mut self, unsent: Unsent) {
-        let (word, bit) = filter_position(unsent.request.range);
+        let (word, bit) = filter_position(unsent.request.to);
         self.ranges[word] |= bit;
         self.unsent.push(unsent);
     }
@@ -131,6 +131,7 @@ impl Requests {
 }
 
 #[inline]
-fn filter_position(range: RangeId) -> (usize, u64) {
+fn filter_position(to: Address) -> (usize, u64) {
+    let range = to.to_released();
     (usize::from(range.0 / 64 % 4), 1 << (range.0 % 64))
 }

@@ -10,7 +10,7 @@ use keyval_engine::commands::groups::group_range;
 use keyval_machines::direct::ClientOptions;
 use keyval_machines::router::raw::{RawCommands, RawReply};
 use keyval_machines::store::Config;
-use keyval_types::{Database, Incarnation, Instant, NodeId};
+use keyval_types::{Address, Database, Incarnation, Instant, NodeId, RangeId, ShardId};
 
 use super::requests::MAX_SUBMITTED_ARGUMENTS;
 use super::*;
@@ -234,7 +234,7 @@ fn a_failed_reference_refuses_its_signal_although_a_later_value_has_failed_first
 
 #[test]
 fn a_cross_range_transaction_follows_a_failed_write_unless_it_or_one_before_it_relies_on_that() {
-    let spanning = |name| RangeRequest { range: Database::ZERO.spanning_range(), ..write(name, 0) };
+    let spanning = |name| RangeRequest { to: Address::Coordinator(Database::ZERO), ..write(name, 0) };
     for (names, sent) in [(["MSET", "DEL"], Some(vec![spanning("MSET")])), (["DEL", "MSET"], None)] {
         let mut batch = Batch::new(Ordering::Causal);
         batch.add_single_range(Protocol::Resp2, write("SET", 1));
@@ -310,7 +310,7 @@ fn input_is_buffered_again_if_the_error_has_waited_behind_another_reply() {
 
 fn script(range: RangeId) -> RangeRequest {
     RangeRequest {
-        range,
+        to: range.into(),
         words: vec!["EVAL".into(), "return 1".into(), "1".into(), "key".into()].into(),
         ..request(true)
     }
@@ -360,13 +360,13 @@ fn a_request_behind_a_raw_write_that_has_failed_is_refused() {
     let mut worker = WorkerState::new(config);
     let client =
         ClientOptions { protocol: Protocol::Resp2, database: Database::ZERO, forwards: true, replica_reads: false };
-    let range = request(true).range;
+    let range = request(true).range();
     let now = Instant(0);
     for ordering in [Ordering::Causal, Ordering::Strict, Ordering::Slot] {
         let mut batch = Batch::new(ordering);
         let access = Access::raw(Precedence::Value, range, None, true);
-        let new_list = || worker.new_list(&dictionary, range, client, now);
-        let (place, list) = batch.add_queued(access, (0, range), (client, now), new_list);
+        let new_list = || worker.new_list(&dictionary, ShardId::starting_at(range), client, now);
+        let (place, list) = batch.add_queued(access, (0, ShardId::starting_at(range)), (client, now), new_list);
         list.push(Call::new(Args(&[b"DEL".as_slice(), b"k"])).unwrap(), range, true, place, None, |_| {});
         batch.add_single_range(Protocol::Resp2, request(true));
 
@@ -390,8 +390,8 @@ fn a_raw_command_behind_a_failed_direct_write_is_refused_and_reported() {
     let mut batch = Batch::new(Ordering::Causal);
     let direct = batch.add_direct_write(Protocol::Resp2, access_of(&write("SET", 1)), false);
     let access = Access::raw(Precedence::Signal, range, None, true);
-    let new_list = || Box::new(RawCommands::new(dictionary, range, client, now));
-    let (place, list) = batch.add_queued(access, (1, range), (client, now), new_list);
+    let new_list = || Box::new(RawCommands::new(dictionary, ShardId::starting_at(range), client, now));
+    let (place, list) = batch.add_queued(access, (1, ShardId::starting_at(range)), (client, now), new_list);
     list.push(Call::new(Args(&[b"DEL".as_slice(), b"k"])).unwrap(), range, true, place, None, |_| {});
 
     batch.answer_later(direct as usize, errors::uncertain());

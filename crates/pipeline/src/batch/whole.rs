@@ -177,7 +177,7 @@ mod tests {
     use keyval_commands::{Layout, Planner, Reach, Runs, resolve};
     use keyval_engine::commands::groups::{Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, group_range};
     use keyval_messages::request::RangeRequest;
-    use keyval_types::{Database, RangeId};
+    use keyval_types::{Address, Database, RangeId};
 
     use super::*;
     use crate::order::Ordering;
@@ -223,7 +223,7 @@ mod tests {
         assert!(written(&mut batch).is_empty() && batch.is_sealed() && batch.failure.is_none());
         assert_eq!((batch.take_pause(), batch.take_pause()), (Some(FIRST_PAUSE), None));
         batch.replan(planning(Some(&table(RuleState::Joining))), Instant(0), PARK);
-        assert_eq!(answer(&mut batch, vec![Reply::ok().into()])[0].range, Database::ZERO.spanning_range());
+        assert_eq!(answer(&mut batch, vec![Reply::ok().into()])[0].to, Address::Coordinator(Database::ZERO));
         assert_eq!((written(&mut batch).as_str(), batch.held(), batch.is_sealed()), ("+OK\r\n", 0, false));
     }
 

@@ -6,7 +6,7 @@ use keyval_engine::commands::cross_range::watched_ranges;
 use keyval_engine::commands::transaction::{WatchToken, exec_request};
 use keyval_messages::client::CommandArgsVec;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
-use keyval_types::{Epoch, Incarnation, MeshId, NodeId};
+use keyval_types::{Address, Epoch, Incarnation, MeshId, NodeId, RangeId};
 
 use super::*;
 
@@ -40,8 +40,8 @@ fn address(dictionary: &Dictionary, request: RangeRequest, open: Option<RangeId>
 
 /// The range that gets a command for its shard, if the planner has left it to the coordinator.
 fn home(dictionary: &Dictionary, line: &'static str, open: Option<RangeId>) -> Option<RangeId> {
-    let request = RangeRequest::command(Database::ZERO.spanning_range(), arguments(line).into(), true);
-    Some(address(dictionary, request, open)).filter(|request| request.spans_shard).map(|request| request.range)
+    let request = RangeRequest::command(Address::Coordinator(Database::ZERO), arguments(line).into(), true);
+    Some(address(dictionary, request, open)).filter(|request| request.spans_shard).map(|request| request.range())
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn an_exec_for_a_shard_names_the_ranges_of_its_watched_keys_also_when_it_escapes
     let words = exec_request("a".into(), watched, vec![arguments("EVAL return 1 a")]);
     let request =
         address(&founded(Spread::Never), RangeRequest::command(range_of("a"), words, true), Some(range_of("c")));
-    assert_eq!((request.range, request.spans_shard), (range_of("c"), true));
+    assert_eq!((request.range(), request.spans_shard), (range_of("c"), true));
     for words in [widen(&request, Database::ZERO).words, request.words] {
         assert_eq!(watched_ranges(Args(&arg_list(&words))).collect::<Vec<_>>(), [range_of("a")]);
     }

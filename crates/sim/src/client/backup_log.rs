@@ -12,7 +12,7 @@ use keyval_messages::changes::read_all;
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::shard_log::{Cursor, LogRequest, LogWrites, LoggedWrites, ShardPosition};
-use keyval_types::{RangeId, Stamp};
+use keyval_types::{RangeId, ShardId, Stamp};
 
 /// The client ends after this many rounds of requests.
 const MAX_ROUNDS: usize = 40;
@@ -41,7 +41,7 @@ pub(crate) struct BackupLog {
     copies: Vec<(Keyspace, Stamp, Stamp)>,
     stage: Stage,
     /// The shards of the cut that is being taken.
-    shards: Vec<RangeId>,
+    shards: Vec<ShardId>,
     rounds: usize,
 }
 
@@ -64,7 +64,7 @@ impl BackupLog {
     /// The next round, by the dictionary of the client's node.
     pub fn requests(&mut self, dictionary: &Dictionary) -> Vec<RangeRequest> {
         self.rounds += 1;
-        let marks = |shards: &[RangeId], holds: bool| {
+        let marks = |shards: &[ShardId], holds: bool| {
             shards.iter().map(|shard| cuts::request_for(*shard, &LogRequest::Mark { holds })).collect()
         };
         let cut = match &self.stage {
@@ -76,7 +76,7 @@ impl BackupLog {
             Stage::Releasing(_) => return marks(&self.shards, false),
             Stage::Reading(cut) => cut,
         };
-        let mut by_shard: BTreeMap<RangeId, Vec<Cursor>> = BTreeMap::new();
+        let mut by_shard: BTreeMap<ShardId, Vec<Cursor>> = BTreeMap::new();
         for ((range, until), (_, after, scanned)) in cut.iter().zip(&self.copies) {
             let cursor = Cursor {
                 range: *range,

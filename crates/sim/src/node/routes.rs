@@ -157,8 +157,8 @@ impl Node {
         out.extend(of_coordinators(&requests).map(|request| Output::Received(from, request)));
         let mut parts: BTreeMap<usize, (Vec<BatchCommand>, Vec<RangeRequest>)> = BTreeMap::new();
         for (place, request) in requests.into_iter().enumerate() {
-            let part = parts.entry(self.worker(request.range)).or_default();
-            part.0.push(BatchCommand { index: place as u32, range: request.range, write: request.write });
+            let part = parts.entry(self.worker(request.range())).or_default();
+            part.0.push(BatchCommand { index: place as u32, range: request.range(), write: request.write });
             part.1.push(request);
         }
         for (worker, (commands, requests)) in parts {

@@ -18,7 +18,7 @@ use keyval_messages::request::RangeRequest;
 use keyval_messages::request::requests_of;
 use keyval_pipeline::{Context, Host, Observed, Ordering, Pipeline, Shards, Summary, Turn, WorkerState};
 use keyval_resp::{self as resp, Limits, Parser, Protocol};
-use keyval_types::{Database, Instant, RangeId};
+use keyval_types::{Address, Database, Instant, RangeId};
 
 /// The commands that a client sends at once on a new connection.
 #[derive(Clone, Debug)]
@@ -230,8 +230,9 @@ impl Session {
         let locator = node.planner().locator();
         let mut ranges = commands::keys(spec, arguments).map(|key| locator.range_of(key));
         let first = ranges.next().filter(|_| matches!(spec.work, Work::Data(Route::Split(_), _)))?;
-        let spanning =
-            || RangeRequest::command(self.client.database.spanning_range(), arguments.clone().into(), spec.writes());
+        let spanning = || {
+            RangeRequest::command(Address::Coordinator(self.client.database), arguments.clone().into(), spec.writes())
+        };
         ranges.any(|range| range != first).then(|| self.address(spanning(), node))
     }
 

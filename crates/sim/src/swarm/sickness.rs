@@ -258,7 +258,7 @@ impl Observer {
         self.next_reads = now + timeout;
         self.monitor.on_outcomes(now, self.totals, &published.dictionary.settings.timing);
         for request in self.monitor.next_reads(&published.dictionary) {
-            let range = request.range;
+            let range = request.range();
             self.reads.push((world.send_request(self.host, request, PATIENCE), range));
         }
     }

@@ -39,7 +39,7 @@ impl World {
                 }
             }
             NodeMessage::Rewind(frame) => {
-                self.joins.0.entry((to, frame.shard)).and_modify(|join| join.is_rewind_tried = true);
+                self.joins.0.entry((to, frame.shard.first_range())).and_modify(|join| join.is_rewind_tried = true);
             }
             _ => {}
         }

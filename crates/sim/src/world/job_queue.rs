@@ -10,7 +10,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::client::Request;
 use keyval_messages::request::{BlockingStep, RangeOperation};
 use keyval_resp as resp;
-use keyval_types::{Generation, Instant, RangeId};
+use keyval_types::{Address, Generation, Instant};
 use rand::Rng;
 
 use super::requests::Payload;
@@ -107,7 +107,7 @@ impl World {
         let queue = &mut self.job_queue;
         (queue.produces, queue.consumes) = (true, true);
         queue.consumers.resize_with(consumers, Consumer::default);
-        self.used_ranges.insert(self.queue_range());
+        self.used_ranges.extend(self.queue_address().range());
         self.later(Duration::ZERO, Event::Producer);
         (0..consumers).for_each(|index| self.think(index));
     }
@@ -129,18 +129,22 @@ impl World {
         self.generation_of(&self.job_queue.keys())
     }
 
-    /// The range id to which pops are sent: that of the lists, or the pseudo-range for cross-range transactions if they are in two.
-    fn queue_range(&self) -> RangeId {
-        if self.job_queue.spans { self.database.spanning_range() } else { self.key_map().range_of(KEYS[0].as_bytes()) }
+    /// Where pops are sent: to the range of the lists, or to the coordinator if they are in two.
+    fn queue_address(&self) -> Address {
+        if self.job_queue.spans {
+            Address::Coordinator(self.database)
+        } else {
+            self.key_map().range_of(KEYS[0].as_bytes()).into()
+        }
     }
 
-    /// Like [`World::queue_range`], by the key groups that the node on this host knows.
-    fn queue_range_at(&self, host: Host) -> RangeId {
+    /// Like [`World::queue_address`], by the key groups that the node on this host knows.
+    fn queue_address_at(&self, host: Host) -> Address {
         if !self.groups.are_used() && !self.job_queue.is_groupable {
-            return self.queue_range();
+            return self.queue_address();
         }
         let [first, second] = self.job_queue.keys().map(|key| self.range_known_at(host, key.as_bytes()));
-        if first == second { first } else { self.database.spanning_range() }
+        if first == second { first.into() } else { Address::Coordinator(self.database) }
     }
 
     pub(super) fn on_producer(&mut self) {
@@ -188,10 +192,10 @@ impl World {
             true => format!("BLPOP {a} {b} {seconds}"),
             false => format!("BRPOP {b} {a} {seconds}"),
         };
-        let (range, now) = (self.queue_range_at(connection.host), self.clock(connection.host).instant);
+        let (range, now) = (self.queue_address_at(connection.host), self.clock(connection.host).instant);
         let config = Config {
             id: connection.next_command,
-            request: Request { range, words: arguments(&line).into(), write: true, session: 0 },
+            request: Request { range: range.to_released(), words: arguments(&line).into(), write: true, session: 0 },
             timeout: Duration::from_secs(seconds),
             park: self.places[connection.host.0].spec.park,
         };
@@ -316,7 +320,8 @@ mod tests {
     fn an_element_that_was_popped_just_before_the_head_died_reaches_its_consumer() {
         let mut world = World::of_three_nodes();
         world.advance(Duration::from_secs(20));
-        let (range, chain) = (world.queue_range(), world.newest_chain(world.queue_range()).expect("a chain").clone());
+        let range = world.queue_address().range().expect("the lists share a range");
+        let chain = world.newest_chain(range).expect("a chain").clone();
         let [head, tail] = [0, 1].map(|place| world.host(&world.name(chain.holders[place].node)).expect("a host"));
         let receipts = |world: &World| {
             let store = world.places[tail.0].node.as_ref().expect("it runs").store_of(range);

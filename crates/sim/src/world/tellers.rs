@@ -13,6 +13,7 @@ use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Rejection;
 use keyval_pipeline::Ordering;
+use keyval_types::Address;
 use rand::Rng;
 use rand::seq::IteratorRandom;
 
@@ -201,7 +202,7 @@ impl World {
         });
         let spec = commands::resolve(&arguments).expect("a teller sends valid commands");
         if matches!(spec.name, "mget" | "mset") {
-            let (range, words) = (self.database.spanning_range(), arguments.into_iter().collect());
+            let (range, words) = (Address::Coordinator(self.database), arguments.into_iter().collect());
             return self.teller_sends(index, vec![RangeRequest::command(range, words, spec.writes())], None);
         }
         if !teller.transaction.queues(spec) && !matches!(spec.work, commands::Work::Transaction(_)) {
@@ -282,7 +283,7 @@ impl World {
         let teller = &mut self.tellers[index];
         teller.continuation = continuation;
         let (at, timeout) = (teller.at, teller.timeout());
-        self.used_ranges.extend(requests.iter().map(|request| request.range));
+        self.used_ranges.extend(requests.iter().filter_map(|request| request.to.range()));
         self.submit(at, Payload::Requests(requests), Requester::Teller(index), timeout);
     }
 

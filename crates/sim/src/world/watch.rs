@@ -10,7 +10,7 @@ use keyval_control::dictionary::Dictionary;
 use keyval_messages::chain::ChainMessage;
 use keyval_messages::node::{ControlMessage, NodeMessage, ShardMessage};
 use keyval_messages::ownership::{Command, OwnershipMessage};
-use keyval_types::{NodeId, RangeId};
+use keyval_types::{NodeId, RangeId, ShardId};
 
 /// The kind of event that a watch waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,12 +51,15 @@ pub struct WatchHit {
 pub(super) enum Subject {
     Range(RangeId),
     /// All ranges of the shard with this id.
-    Shard(RangeId),
+    Shard(ShardId),
 }
 
 impl Subject {
     fn id(self) -> RangeId {
-        let (Self::Range(id) | Self::Shard(id)) = self;
+        let id = match self {
+            Self::Range(range) => range,
+            Self::Shard(shard) => shard.first_range(),
+        };
         id
     }
 
@@ -126,7 +129,11 @@ impl World {
         let dictionary = self.newest_dictionary();
         let is_meant = match proposal {
             Proposal::Command(Command::SetChains(changes)) => changes.iter().any(|change| {
-                watch.is_about(&variant_name(&change.cause), Some(Subject::Shard(change.range)), dictionary)
+                watch.is_about(
+                    &variant_name(&change.cause),
+                    Some(Subject::Shard(ShardId::starting_at(change.range))),
+                    dictionary,
+                )
             }),
             Proposal::Command(command) => watch.is_about(&variant_name(command), None, dictionary),
             proposal => watch.is_about(&variant_name(proposal), None, dictionary),
@@ -161,7 +168,7 @@ fn name_and_subject(message: &NodeMessage) -> (String, Option<Subject>) {
             let shard = match message {
                 OwnershipMessage::CaughtUp { range, .. }
                 | OwnershipMessage::Parked { range, .. }
-                | OwnershipMessage::Park { range, .. } => Some(Subject::Shard(*range)),
+                | OwnershipMessage::Park { range, .. } => Some(Subject::Shard(ShardId::starting_at(*range))),
                 _ => None,
             };
             (variant_name(message), shard)
@@ -177,14 +184,14 @@ fn name_and_subject(message: &NodeMessage) -> (String, Option<Subject>) {
         NodeMessage::Chain(frame) => match &frame.message {
             // A `Forward` without writes gets its own name, so that a scenario that waits for `forward` stops only at real writes.
             ChainMessage::Forward { writes, .. } if writes.is_empty() => {
-                ("comparison".into(), Some(Subject::Shard(frame.range)))
+                ("comparison".into(), Some(Subject::Shard(ShardId::starting_at(frame.range))))
             }
             message @ (ChainMessage::Chunk { .. }
             | ChainMessage::Piece { .. }
             | ChainMessage::Records { .. }
             | ChainMessage::ElementPiece { .. }
             | ChainMessage::Mark { .. }) => (variant_name(message), Some(Subject::Range(frame.range))),
-            message => (variant_name(message), Some(Subject::Shard(frame.range))),
+            message => (variant_name(message), Some(Subject::Shard(ShardId::starting_at(frame.range)))),
         },
         NodeMessage::Relay(message) => (variant_name(message), None),
         NodeMessage::Service(message) => (variant_name(message), None),

@@ -28,9 +28,9 @@ fn steps_of(request: &RangeRequest) -> Vec<(String, RangeId)> {
         RangeOperation::Batch(kind, payload) => (*kind, payload),
         RangeOperation::Participant(payload) => {
             let step: ParticipantRequest = codec::decode(payload).expect("a coordinator has encoded it");
-            return vec![(variant_name(&step), request.range)];
+            return vec![(variant_name(&step), request.range())];
         }
-        other => return vec![(variant_name(other), request.range)],
+        other => return vec![(variant_name(other), request.range())],
     };
     let parse = |item| -> Option<(String, Vec<RangeId>)> {
         Some(match kind {

@@ -22,7 +22,7 @@ use keyval_messages::request::{
 };
 use keyval_messages::response::{Rejection, Response};
 use keyval_messages::write_id::WriteId;
-use keyval_types::{Incarnation, RangeId};
+use keyval_types::{Address, Incarnation, RangeId};
 
 /// The texts by which a node of level 9 recognizes rejections. Unlike [`Rejection::text`], they must never change.
 const REJECTIONS: [(Rejection, &str); 6] = [
@@ -74,8 +74,8 @@ pub fn decode_requests(requests: Vec<Request>) -> Vec<RangeRequest> {
 
 /// A request as a command.
 pub fn encode_request(request: RangeRequest) -> Request {
-    let RangeRequest { range, mut words, write, session, id, groups, is_no_touch, operation, spans_shard, .. } =
-        request;
+    let RangeRequest { to, mut words, write, session, id, groups, is_no_touch, operation, spans_shard, .. } = request;
+    let range = to.to_released();
     let mut header = Vec::new();
     if let Some(id) = id {
         header.extend([Bytes::from("NUMBERED"), Bytes::copy_from_slice(&id.to_bytes())]);
@@ -140,7 +140,7 @@ pub fn decode_request(Request { range, words, write, session }: Request) -> Rang
     let is_no_touch = session & Request::NO_TOUCH != 0 && !is_await;
     let session = if is_no_touch { session & !Request::NO_TOUCH } else { session };
     RangeRequest {
-        range,
+        to: Address::from_released(range),
         following: 0,
         words,
         write,

@@ -9,6 +9,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_search::limits::MAX_REPLY_ROWS;
 use keyval_search::{Error, HybridQuery, Protocol, Query, QueryKind, Rows, TermStatistics};
+use keyval_types::Address;
 
 use super::runner::Runner;
 use super::{OpenIndex, Searcher, refusal};
@@ -94,7 +95,7 @@ impl Searcher {
             let keys = self.first_keys(index, round_keys).await?;
             for batch in keys.chunks(DELETION_KEYS) {
                 let command = std::iter::once(Bytes::from_static(b"UNLINK")).chain(batch.iter().cloned()).collect();
-                let request = RangeRequest::command(self.database.spanning_range(), command, true);
+                let request = RangeRequest::command(Address::Coordinator(self.database), command, true);
                 if let Some(error @ Reply::Error(_)) =
                     runner.send(vec![request], &mut runner.reserve(0)?, 0).await?.pop()
                 {

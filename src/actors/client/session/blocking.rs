@@ -95,7 +95,9 @@ impl Session {
         let layout = self.connection.layout(&self.node);
         self.connection.note_use_of(layout.map);
         let request = match self.connection.planner(&self.node).plan_command(spec, arguments, self.connection.reach()) {
-            Ok(Plan::One(RangeRequest { range, words, write, .. })) => Request { range, words, write, session: 0 },
+            Ok(Plan::One(RangeRequest { to, words, write, .. })) => {
+                Request { range: to.to_released(), words, write, session: 0 }
+            }
             Ok(plan) => unreachable!("a blocking command has one range: {plan:?}"),
             Err(reply) => return self.reply(reply),
         };
@@ -183,12 +185,12 @@ impl Session {
     fn tries_directly(&mut self, request: &RangeRequest) -> bool {
         let is_attempt = matches!(request.operation, RangeOperation::Blocking(_, BlockingStep::Attempt(_)));
         let is_declined = std::mem::take(&mut self.blocking.is_declined);
-        if !is_attempt || is_declined || request.range.spanned_database().is_some() {
+        if !is_attempt || is_declined || request.is_spanning() {
             return false;
         }
         let store = self.worker.store();
         let is_paused = store.dictionary().is_some_and(|dictionary| dictionary.paused.is_some());
-        !is_paused && store.may_reply(request.range, self.node.now())
+        !is_paused && store.may_reply(request.range(), self.node.now())
     }
 
     fn perform_blocking(&mut self, id: WaiterId, effect: Effect) {

@@ -57,7 +57,7 @@ impl Session {
 
 async fn census(node: Arc<Node>, router: Addr<Router>, client: u64, requests: Vec<RangeRequest>) {
     let number = lock(&node.activity.key_counts).begin();
-    let runs: Vec<_> = requests.iter().map(|request| (request.range, request.following)).collect();
+    let runs: Vec<_> = requests.iter().map(|request| (request.range(), request.following)).collect();
     let (reply_to, mut replies) = unbounded_channel();
     // `deliver` ignores the mailbox capacity, but a client waits for one such query at a time, and abandons at most one a second.
     deliver(&router, Query { client, requests, reply_to });

@@ -9,6 +9,7 @@ use keyval_commands::{Layout, Plan, Reach, Route, Spec, Work, keys, lookup, plan
 use keyval_messages::client::CommandArgsVec;
 use keyval_messages::request::RangeRequest;
 use keyval_settings::MultiKey;
+use keyval_types::Address;
 
 use super::Session;
 
@@ -35,7 +36,7 @@ impl Session {
         // The plan for a mesh of one range checks the arguments, and leaves the command whole.
         match plan(spec, arguments, 1, Reach::Mesh) {
             Ok(Plan::One(request)) => {
-                let request = RangeRequest { range: layout.database.spanning_range(), ..request };
+                let request = RangeRequest { to: Address::Coordinator(layout.database), ..request };
                 let request = if self.pipeline.batch.has_open_series() { request } else { self.address(request) };
                 if request.spans_shard {
                     self.add_request(request);

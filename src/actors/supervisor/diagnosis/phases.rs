@@ -56,7 +56,7 @@ pub(super) async fn account(node: &Arc<Node>, command: &TraceCommand) -> Vec<(Ph
         let spans: Vec<Span> = writes.into_iter().map(|(from, until)| (Phase::Archive, from, until)).collect();
         return overlay(&spans, start, end);
     }
-    let known = command.shards.iter().filter(|shard| usize::from(shard.0) < published.dictionary.chains.len());
+    let known = command.shards.iter().filter(|shard| shard.index() < published.dictionary.chains.len());
     let workers: BTreeSet<usize> = known.map(|shard| published.dictionary.worker_of(*shard, node.workers)).collect();
     let mut spans = Vec::new();
     for worker in workers {

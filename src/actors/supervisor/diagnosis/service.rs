@@ -55,7 +55,7 @@ pub(super) async fn run(node: Arc<Node>) {
 
 /// Reports for each request its range, and whether a head has served it.
 async fn read(node: Arc<Node>, requests: Vec<RangeRequest>, report: UnboundedSender<(RangeId, bool)>) {
-    let ranges: Vec<RangeId> = requests.iter().map(|request| request.range).collect();
+    let ranges: Vec<RangeId> = requests.iter().map(|request| request.range()).collect();
     let (reply_to, mut answers) = unbounded_channel();
     offer(&node.actors().queries, Query { client: CLIENT, requests, reply_to });
     while let Some(replies) = answers.recv().await {

@@ -12,7 +12,7 @@ use keyval_commands::{keys, lookup, resolve};
 use keyval_control::dictionary::Dictionary;
 use keyval_messages::node::traces::{Phase, PhaseTime, Trace, TraceCommand, TracedCommand};
 use keyval_os::files;
-use keyval_types::{NodeId, RangeId};
+use keyval_types::{NodeId, ShardId};
 use tokio::task::spawn_blocking;
 
 use super::phases;
@@ -76,17 +76,18 @@ async fn save(node: &Node, path: PathBuf) {
 }
 
 /// The shards of a command's keys, by their heads. A command without keys may have involved any.
-fn heads_of(command: &Untraced, dictionary: &Dictionary) -> BTreeMap<NodeId, Vec<RangeId>> {
+fn heads_of(command: &Untraced, dictionary: &Dictionary) -> BTreeMap<NodeId, Vec<ShardId>> {
     let arguments = &command.entry.arguments;
     let locator = dictionary.locator(command.database);
     let ranges = resolve(arguments).into_iter().flat_map(|spec| keys(spec, arguments)).map(|key| locator.range_of(key));
     let known = ranges.filter(|range| usize::from(range.0) < dictionary.chains.len());
-    let mut shards: BTreeSet<RangeId> = known.map(|range| dictionary.shard_id(range)).collect();
+    let mut shards: BTreeSet<ShardId> = known.map(|range| dictionary.shard_id(range)).collect();
     if shards.is_empty() {
         shards.extend(dictionary.shards().map(|(id, _)| id));
     }
-    let mut heads: BTreeMap<NodeId, Vec<RangeId>> = BTreeMap::new();
-    for (head, shard) in shards.into_iter().filter_map(|shard| Some((dictionary.head_of(shard)?, shard))) {
+    let mut heads: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
+    for (head, shard) in shards.into_iter().filter_map(|shard| Some((dictionary.head_of(shard.first_range())?, shard)))
+    {
         heads.entry(head.node.id).or_default().push(shard);
     }
     heads
@@ -104,7 +105,7 @@ async fn trace(node: &Arc<Node>, command: &Untraced) -> Option<Trace> {
     let published = node.published()?;
     let id = u64::from_le_bytes(node.environment.random());
     let duration_us = command.entry.value;
-    let ask = async |at: NodeId, shards: Vec<RangeId>, is_for_replica: bool| {
+    let ask = async |at: NodeId, shards: Vec<ShardId>, is_for_replica: bool| {
         let ago_us = node.now().instant.since(command.ended).as_micros() as u64;
         let request = TraceCommand { id, shards, ago_us, duration_us, is_cheap: command.is_cheap, is_for_replica };
         match at == node.me.id {
@@ -123,7 +124,7 @@ async fn trace(node: &Arc<Node>, command: &Untraced) -> Option<Trace> {
     let mut times: BTreeMap<(NodeId, Phase), u64> =
         at_head.into_iter().map(|(phase, us)| ((head, phase), us)).collect();
     if let Some(replication_us) = times.get(&(head, Phase::Replication)).copied() {
-        let chains = heads.get(&head).into_iter().flatten().map(|shard| published.dictionary.chain(*shard));
+        let chains = heads.get(&head).into_iter().flatten().map(|shard| published.dictionary.chain_of(*shard));
         let replicas: BTreeSet<NodeId> = chains.flat_map(|chain| chain.serving()).map(|it| it.node).collect();
         let others = replicas.into_iter().filter(|replica| *replica != head);
         if let Some((replica, disk_us)) = slowest_disk(join_all(others.map(|at| ask(at, Vec::new(), true))).await) {

@@ -1,6 +1,6 @@
 //! The messages and the change of the dictionary that split and merge shards.
 
-use keyval_types::{Epoch, RangeId, Stamp};
+use keyval_types::{Epoch, RangeId, ShardId, Stamp};
 use serde::{Deserialize, Serialize};
 
 /// Replaces sealed shards that have the same chain by other shards of the same ranges. A split has
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Regroup {
     /// The id of each shard that ends, with the stamp of its seal. The stamp's epoch must be the
     /// shard's current one.
-    pub parents: Vec<(RangeId, Stamp)>,
+    pub parents: Vec<(ShardId, Stamp)>,
     /// The ranges of each new shard, in ascending order.
     pub children: Vec<Vec<RangeId>>,
 }
@@ -20,14 +20,14 @@ pub enum ShardMessage {
     /// To a head: end the shard's log. Repeated until the head reports the seal.
     Seal {
         /// The id of the shard.
-        shard: RangeId,
+        shard: ShardId,
         /// The epoch for which the request is valid.
         epoch: Epoch,
     },
     /// To the commander: every replica has the shard's last write. Repeated until the epoch changes.
     Sealed {
         /// The id of the shard.
-        shard: RangeId,
+        shard: ShardId,
         /// The stamp of that write.
         seal: Stamp,
     },

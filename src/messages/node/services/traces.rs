@@ -1,6 +1,6 @@
 //! How a node learns where the time of a slow command went. These calls need feature level 10.
 
-use keyval_types::RangeId;
+use keyval_types::ShardId;
 use serde::{Deserialize, Serialize};
 
 /// A request about slow commands.
@@ -18,7 +18,7 @@ pub struct TraceCommand {
     /// The id under which both nodes log the command.
     pub id: u64,
     /// The shards of the command's keys.
-    pub shards: Vec<RangeId>,
+    pub shards: Vec<ShardId>,
     /// How long ago the command ended. Unlike a time, this does not depend on the nodes' clocks.
     pub ago_us: u64,
     /// How long its client waited.

@@ -16,7 +16,7 @@ impl Dictionary {
     /// Why the head of a range is on a certain node, or should be. None unless the head follows its clients.
     #[doc(hidden)]
     pub fn describe_affinity(&self, range: RangeId) -> Option<String> {
-        let range = if self.is_packed() { Self::PACKED_SHARD } else { range };
+        let range = if self.is_packed() { Self::PACKED_SHARD.first_range() } else { range };
         let Affinity { node, percent, commands, .. } = *self.affinities.get(&range)?;
         let is_there = self.head_of(range).is_some_and(|head| head.node.id == node);
         Some(format!(
@@ -35,7 +35,7 @@ impl Dictionary {
     pub(super) fn check_affinity(&self, range: RangeId) -> Result<(), String> {
         if self.is_packed() {
             let refusal = || format!("the mesh is packed, so range {range} has no head of its own");
-            return if range == Self::PACKED_SHARD { Ok(()) } else { Err(refusal()) };
+            return if range == Self::PACKED_SHARD.first_range() { Ok(()) } else { Err(refusal()) };
         }
         if (self.sharded_ranges()..self.chains.len()).contains(&usize::from(range.0)) {
             return Ok(());

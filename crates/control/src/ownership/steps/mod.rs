@@ -11,7 +11,7 @@ use crate::dictionary::Dictionary;
 use crate::placement::Drone;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, Replica, ReplicaState, SetChain};
-use keyval_types::{Incarnation, Instant, NodeId, RangeId};
+use keyval_types::{Incarnation, Instant, NodeId, ShardId};
 
 use super::liveness::Liveness;
 use super::plan::Plan;
@@ -144,21 +144,21 @@ impl NextStep {
 }
 
 impl StepContext<'_> {
-    pub fn next_step(&self, range: RangeId) -> NextStep {
-        let chain = self.dictionary.chain(range);
+    pub fn next_step(&self, shard: ShardId) -> NextStep {
+        let chain = self.dictionary.chain_of(shard);
         if !self.is_chain_healthy(chain)
-            && let Some(step) = self.repair(range, chain)
+            && let Some(step) = self.repair(shard, chain)
         {
             return step;
         }
-        match self.regrouper.state(range, chain) {
+        match self.regrouper.state(shard, chain) {
             SealState::Open => {}
             SealState::Regrouping => return NextStep::Wait(WaitReason::Regrouping),
-            SealState::Abandoned => return NextStep::Change(Urgency::Lost, self.cancel_hand_over(range, chain)),
+            SealState::Abandoned => return NextStep::Change(Urgency::Lost, self.cancel_hand_over(shard, chain)),
         }
         let step = match chain.holders.last() {
-            Some(joiner) if joiner.state == ReplicaState::Loading => self.step_for_joiner(range, chain, *joiner),
-            _ => match self.follow_plan(range, chain) {
+            Some(joiner) if joiner.state == ReplicaState::Loading => self.step_for_joiner(shard, chain, *joiner),
+            _ => match self.follow_plan(shard, chain) {
                 NextStep::Nothing => NextStep::Nothing,
                 _ if self.restarting.is_gathering(chain) => NextStep::Wait(WaitReason::Stops),
                 step => step,
@@ -167,8 +167,8 @@ impl StepContext<'_> {
         match step {
             // The head has paused for a hand-over that must now wait for a slow step. Cancel the hand-over instead of blocking its
             // clients.
-            NextStep::Wait(_) | NextStep::Join(_) if self.is_parked(range, chain) => {
-                NextStep::Change(Urgency::Lost, self.cancel_hand_over(range, chain))
+            NextStep::Wait(_) | NextStep::Join(_) if self.is_parked(shard, chain) => {
+                NextStep::Change(Urgency::Lost, self.cancel_hand_over(shard, chain))
             }
             step => step,
         }
@@ -176,8 +176,8 @@ impl StepContext<'_> {
 
     /// Whether a shard's chain allows a split or merge (guard S3): all its replicas serve and are
     /// known to be well, it needs no repair that could begin, and its head is not handing over.
-    pub fn can_regroup(&self, shard: RangeId) -> bool {
-        let chain = self.dictionary.chain(shard);
+    pub fn can_regroup(&self, shard: ShardId) -> bool {
+        let chain = self.dictionary.chain_of(shard);
         let settings = &self.dictionary.settings;
         let is_well = |replica: &Replica| {
             replica.state.serves()
@@ -199,7 +199,7 @@ impl StepContext<'_> {
     ///
     /// During a planned stop, moves wait too: the plan counts on a node that takes no ranges.
     /// Stopping replicas serve for as long as they wait, and so do slow ones.
-    pub fn needs_room(&self, shard: RangeId, chain: &Chain, joiner: NodeId) -> bool {
+    pub fn needs_room(&self, shard: ShardId, chain: &Chain, joiner: NodeId) -> bool {
         if self.target.is_own(shard, chain, joiner) {
             return false;
         }
@@ -216,7 +216,7 @@ impl StepContext<'_> {
             && chain.serving().filter(stays).count() >= self.least_copies()
     }
 
-    fn waits_for_memory(&self, shard: RangeId, chain: &Chain) -> bool {
+    fn waits_for_memory(&self, shard: ShardId, chain: &Chain) -> bool {
         let is_missing = |node: &&NodeId| chain.holders.iter().all(|replica| replica.node != **node);
         let missing = self.target.of_shard(shard).iter().find(is_missing);
         missing.is_some_and(|node| self.needs_room(shard, chain, *node) && self.room.fit(shard, *node) == Fit::No)
@@ -229,22 +229,22 @@ impl StepContext<'_> {
     }
 
     /// The repair step for a chain with a replica that is dead, unreachable, partitioned from another, or unable to archive.
-    fn repair(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
+    fn repair(&self, shard: ShardId, chain: &Chain) -> Option<NextStep> {
         let over =
             |replica: &Replica| self.is_dead(replica) || planted::is(Bug::SilentDeath) && !self.is_reachable(replica);
         if chain.serving().all(over) {
-            return Some(self.recreate(range, chain));
+            return Some(self.recreate(shard, chain));
         }
-        if let Some(step) = self.drop_lost(range, chain) {
+        if let Some(step) = self.drop_lost(shard, chain) {
             return Some(step);
         }
         if let Some(silent) = chain.serving().find(|replica| !self.is_reachable(replica))
             && !chain.serving().any(|replica| self.is_reachable(replica))
         {
-            let step = self.recover_without_silent_replicas(range, chain);
+            let step = self.recover_without_silent_replicas(shard, chain);
             return Some(step.unwrap_or(NextStep::Wait(WaitReason::Silent(silent.node))));
         }
-        let step = self.drop_failed(range, chain).or_else(|| self.drop_partitioned(range, chain));
+        let step = self.drop_failed(shard, chain).or_else(|| self.drop_partitioned(shard, chain));
         let reprieved = chain.serving().find(|replica| self.is_reprieved(chain, replica));
         step.or(reprieved.map(|replica| NextStep::Wait(WaitReason::Silent(replica.node))))
     }
@@ -252,7 +252,7 @@ impl StepContext<'_> {
     /// Drops a replica that is isolated or whose archive has failed, since it blocks writes. A serving one goes only if a healthy
     /// replica remains: when all disks fill up together, dropping replicas would gain nothing. A head is dropped without a
     /// hand-over, because it may never finish its pending writes.
-    fn drop_failed(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
+    fn drop_failed(&self, shard: ShardId, chain: &Chain) -> Option<NextStep> {
         let is_healthy = |replica: &Replica| {
             self.is_reachable(replica)
                 && self.liveness.is_healthy(replica.node, replica.incarnation)
@@ -266,8 +266,8 @@ impl StepContext<'_> {
         let (failed, evidence) =
             chain.holders.iter().rev().filter(can_go).find_map(|replica| Some((replica, fault(replica.node)?)))?;
         let cause = Cause::Lost { node: failed.node, evidence: truncated(&evidence) };
-        let step = NextStep::Change(Urgency::Lost, self.change(range, chain, without(chain, failed), cause));
-        Some(if failed.state.serves() { self.once_vouched(range, chain, failed, None, step) } else { step })
+        let step = NextStep::Change(Urgency::Lost, self.change(shard, chain, without(chain, failed), cause));
+        Some(if failed.state.serves() { self.once_vouched(shard, chain, failed, None, step) } else { step })
     }
 
     fn has_failed_archive(&self, node: NodeId) -> bool {
@@ -277,22 +277,22 @@ impl StepContext<'_> {
     }
 
     /// Whether the head has parked (paused for a hand-over) in this epoch, or was told to.
-    fn is_parked(&self, range: RangeId, chain: &Chain) -> bool {
-        self.reports.has_parked(range, chain) || self.reports.parking_since(range, chain).is_some()
+    fn is_parked(&self, shard: ShardId, chain: &Chain) -> bool {
+        self.reports.has_parked(shard, chain) || self.reports.parking_since(shard, chain).is_some()
     }
 
     /// Drops a dead or suspected replica, once a remaining replica has confirmed that it serves the range (guard G19).
-    fn drop_lost(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
+    fn drop_lost(&self, shard: ShardId, chain: &Chain) -> Option<NextStep> {
         let lost = chain.holders.iter().filter(|replica| !self.is_reachable(replica) && self.may_drop(chain, replica));
         // Drop dead replicas first: unlike a suspicion, a death is final.
         let lost = lost.min_by_key(|replica| (!self.is_dead(replica), replica.state.serves()))?;
-        let change = self.change(range, chain, without(chain, lost), self.cause_of_loss(lost));
+        let change = self.change(shard, chain, without(chain, lost), self.cause_of_loss(lost));
         // A loading replica can be dropped without any confirmation, because no acknowledged write depends on it.
         if !lost.state.serves() {
             return Some(NextStep::Change(Urgency::Lost, change));
         }
         let since = self.liveness.suspicion(lost.node, lost.incarnation).map(|(since, _)| since);
-        Some(self.once_vouched(range, chain, lost, since, NextStep::Change(Urgency::Lost, change)))
+        Some(self.once_vouched(shard, chain, lost, since, NextStep::Change(Urgency::Lost, change)))
     }
 
     /// Whether a replica can be dropped: it is dead or suspected by this commander itself, and another serving replica is reachable.
@@ -317,7 +317,7 @@ impl StepContext<'_> {
     /// the last failure timeout. Otherwise returns the step that asks for that confirmation.
     fn once_vouched(
         &self,
-        range: RangeId,
+        shard: ShardId,
         chain: &Chain,
         lost: &Replica,
         since: Option<Instant>,
@@ -326,7 +326,7 @@ impl StepContext<'_> {
         let fresh = self.now - self.dictionary.settings.timing.failure_timeout;
         let since = since.map_or(fresh, |since| since.max(fresh));
         let vouchers: Vec<Replica> = self.vouchers(chain, lost).copied().collect();
-        let has_confirmed = |replica: &Replica| self.reports.has_vouched(range, chain.epoch, replica, since);
+        let has_confirmed = |replica: &Replica| self.reports.has_vouched(shard, chain.epoch, replica, since);
         if vouchers.iter().any(has_confirmed) {
             return step;
         }
@@ -341,7 +341,7 @@ impl StepContext<'_> {
 
     /// Drops one of two replicas that cannot reach each other. They block the chain, because the head needs a lease from every
     /// replica (guard G12). A loading replica goes first, then the one with more links in doubt, then the one further from the head.
-    fn drop_partitioned(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
+    fn drop_partitioned(&self, shard: ShardId, chain: &Chain) -> Option<NextStep> {
         let timing = &self.dictionary.settings.timing;
         let partitioned = |a: &Replica, b: &Replica| self.liveness.are_partitioned(self.now, a.node, b.node, timing);
         let (index, later) = chain.holders.iter().enumerate().skip(1).rev().find(|(index, replica)| {
@@ -355,59 +355,59 @@ impl StepContext<'_> {
         let name = |replica: &Replica| self.dictionary.name_of(replica.node);
         let evidence = truncated(&format!("{} and {} cannot reach each other", name(earlier), name(later)));
         let cause = Cause::Lost { node: out.node, evidence };
-        let change = self.change(range, chain, without(chain, out), cause);
+        let change = self.change(shard, chain, without(chain, out), cause);
         let step = NextStep::Change(Urgency::Lost, change);
-        Some(if out.state.serves() { self.once_vouched(range, chain, out, None, step) } else { step })
+        Some(if out.state.serves() { self.once_vouched(shard, chain, out, None, step) } else { step })
     }
 
     /// Promotes a joiner that has caught up (guard G17), or drops one that is no longer needed.
-    fn step_for_joiner(&self, range: RangeId, chain: &Chain, joiner: Replica) -> NextStep {
-        if self.reports.has_caught_up(range, chain) {
-            let mut holders = self.marked(range, &chain.holders);
+    fn step_for_joiner(&self, shard: ShardId, chain: &Chain, joiner: Replica) -> NextStep {
+        if self.reports.has_caught_up(shard, chain) {
+            let mut holders = self.marked(shard, &chain.holders);
             let last = holders.last_mut().expect("the joiner");
             last.state = ReplicaState::Serving;
             return NextStep::Change(
                 Urgency::Progress,
-                self.change(range, chain, holders, Cause::CaughtUp(joiner.node)),
+                self.change(shard, chain, holders, Cause::CaughtUp(joiner.node)),
             );
         }
-        let wanted = self.wants(range, joiner.node)
+        let wanted = self.wants(shard, joiner.node)
             || self.dictionary.is_under_replicated(chain)
-            || self.is_substitute(range, chain, joiner.node)
+            || self.is_substitute(shard, chain, joiner.node)
             || self.has_only_stopping_replicas(chain);
         if !wanted {
             return NextStep::Change(
                 Urgency::Progress,
-                self.change(range, chain, without(chain, &joiner), Cause::Placement),
+                self.change(shard, chain, without(chain, &joiner), Cause::Placement),
             );
         }
         NextStep::Wait(WaitReason::Loading)
     }
 
     /// Moves a healthy chain without a joiner towards the plan: adds a missing replica, removes a surplus one, or changes the head.
-    fn follow_plan(&self, range: RangeId, chain: &Chain) -> NextStep {
-        let target = self.target.of_shard(range);
+    fn follow_plan(&self, shard: ShardId, chain: &Chain) -> NextStep {
+        let target = self.target.of_shard(shard);
         let Some(first) = target.first() else { return NextStep::Nothing };
         let is_member = |node: &NodeId| chain.holders.iter().any(|replica| replica.node == *node);
         if let Some(missing) = target.iter().find(|node| !is_member(node)) {
-            return self.remove_stopping(range, chain).unwrap_or_else(|| self.join(range, chain, *missing));
+            return self.remove_stopping(shard, chain).unwrap_or_else(|| self.join(shard, chain, *missing));
         }
         let head = chain.holders[0];
-        let mut extra = chain.holders.iter().filter(|replica| !self.wants(range, replica.node));
+        let mut extra = chain.holders.iter().filter(|replica| !self.wants(shard, replica.node));
         match extra.next_back() {
-            Some(extra) if extra.node != head.node => self.leave(range, chain, extra),
-            Some(_) => self.hand_over(range, chain, *first),
+            Some(extra) if extra.node != head.node => self.leave(shard, chain, extra),
+            Some(_) => self.hand_over(shard, chain, *first),
             None if head.node != *first && !self.is_node_reachable(*first) => {
                 NextStep::Wait(WaitReason::Absent(*first))
             }
-            None if head.node != *first => self.hand_over(range, chain, *first),
-            None => self.clean_up(range, chain),
+            None if head.node != *first => self.hand_over(shard, chain, *first),
+            None => self.clean_up(shard, chain),
         }
     }
 
     /// Appends a joiner behind the tail (guard G18). The same change marks the replica that it replaces as `Leaving`, so that
     /// placement and operators can tell that this is a move.
-    fn join(&self, range: RangeId, chain: &Chain, wanted: NodeId) -> NextStep {
+    fn join(&self, shard: ShardId, chain: &Chain, wanted: NodeId) -> NextStep {
         let partitioned_replica = self.partitioned_replica(chain, wanted);
         let why = match partitioned_replica {
             _ if !self.is_node_reachable(wanted) => Some(WaitReason::Absent(wanted)),
@@ -418,7 +418,7 @@ impl StepContext<'_> {
         let node = match why {
             None => wanted,
             Some(why) => {
-                if let Some(step) = self.remove_draining(range, chain, partitioned_replica) {
+                if let Some(step) = self.remove_draining(shard, chain, partitioned_replica) {
                     return step;
                 }
                 // A repair uses another drone if the planned one is unavailable. A mere rebalance waits for the planned drone.
@@ -442,28 +442,28 @@ impl StepContext<'_> {
                 }
             }
         };
-        if self.needs_room(range, chain, node) {
-            match self.room.fit(range, node) {
+        if self.needs_room(shard, chain, node) {
+            match self.room.fit(shard, node) {
                 Fit::Yes => {}
-                Fit::No if self.has_only_stopping_replicas(chain) => return self.step_without_room(range, chain, node),
+                Fit::No if self.has_only_stopping_replicas(chain) => return self.step_without_room(shard, chain, node),
                 Fit::No => return NextStep::Wait(WaitReason::Memory(node)),
                 Fit::Unknown => return NextStep::Wait(WaitReason::Loads),
             }
         }
-        self.append_joiner(range, chain, node)
+        self.append_joiner(shard, chain, node)
     }
 
-    fn append_joiner(&self, range: RangeId, chain: &Chain, node: NodeId) -> NextStep {
+    fn append_joiner(&self, shard: ShardId, chain: &Chain, node: NodeId) -> NextStep {
         let incarnation = self.dictionary.roster[&node].node.incarnation;
         let joiner = Replica { node, incarnation, state: ReplicaState::Loading };
-        let mut holders = self.marked(range, &chain.holders);
+        let mut holders = self.marked(shard, &chain.holders);
         holders.push(joiner);
-        let join = NextStep::Join(self.change(range, chain, holders, Cause::Placement));
+        let join = NextStep::Join(self.change(shard, chain, holders, Cause::Placement));
         // A former replica that rejoins may give up its old copy, which recovery needs if the serving replicas are lost (guard G22).
         // So one of them must first confirm that it serves the range: the head may have died unnoticed, leaving that copy as the
         // only one with its acknowledged writes.
         let has_copy = chain.former.iter().any(|copy| (copy.node, copy.incarnation) == (node, incarnation));
-        if has_copy { self.once_vouched(range, chain, &joiner, None, join) } else { join }
+        if has_copy { self.once_vouched(shard, chain, &joiner, None, join) } else { join }
     }
 
     /// A replica of the chain that was recently partitioned from `node`.
@@ -486,29 +486,29 @@ impl StepContext<'_> {
     }
 
     /// Removes a draining replica before its replacement has joined, if enough replicas remain without it.
-    fn remove_draining(&self, range: RangeId, chain: &Chain, partitioned_replica: Option<NodeId>) -> Option<NextStep> {
+    fn remove_draining(&self, shard: ShardId, chain: &Chain, partitioned_replica: Option<NodeId>) -> Option<NextStep> {
         let is_eligible = |replica: &&Replica| {
             self.is_reachable(replica) && self.eligible.iter().any(|drone| drone.node == replica.node)
         };
         let enough = usize::from(self.dictionary.settings.factor).min(self.eligible.len());
         let leaves = |replica: &&Replica| {
             self.dictionary.is_draining(replica.node)
-                && !self.wants(range, replica.node)
+                && !self.wants(shard, replica.node)
                 && chain.serving().filter(is_eligible).filter(|other| other.node != replica.node).count() >= enough
         };
         let leaver =
             chain.holders.iter().filter(leaves).min_by_key(|replica| Some(replica.node) != partitioned_replica)?;
         if chain.holders[0].node != leaver.node {
-            return Some(self.leave(range, chain, leaver));
+            return Some(self.leave(shard, chain, leaver));
         }
-        let next = chain.serving().filter(is_eligible).min_by_key(|replica| !self.wants(range, replica.node))?;
-        Some(self.hand_over(range, chain, next.node))
+        let next = chain.serving().filter(is_eligible).min_by_key(|replica| !self.wants(shard, replica.node))?;
+        Some(self.hand_over(shard, chain, next.node))
     }
 
     /// Whether a joining replica that is not in the placement plan stands in for a planned replica that is unavailable.
-    fn is_substitute(&self, range: RangeId, chain: &Chain, joiner: NodeId) -> bool {
+    fn is_substitute(&self, shard: ShardId, chain: &Chain, joiner: NodeId) -> bool {
         let is_member = |node: &NodeId| chain.holders.iter().any(|replica| replica.node == *node);
-        let mut missing = self.target.of_shard(range).iter().filter(|node| !is_member(node));
+        let mut missing = self.target.of_shard(shard).iter().filter(|node| !is_member(node));
         self.dictionary.needs_replica(chain)
             && !self.dictionary.is_draining(joiner)
             && missing.any(|node| {
@@ -518,45 +518,45 @@ impl StepContext<'_> {
             })
     }
 
-    fn leave(&self, range: RangeId, chain: &Chain, extra: &Replica) -> NextStep {
-        let change = self.change(range, chain, without(chain, extra), Cause::Left(extra.node));
-        self.once_vouched(range, chain, extra, None, NextStep::Change(Urgency::Progress, change))
+    fn leave(&self, shard: ShardId, chain: &Chain, extra: &Replica) -> NextStep {
+        let change = self.change(shard, chain, without(chain, extra), Cause::Left(extra.node));
+        self.once_vouched(shard, chain, extra, None, NextStep::Change(Urgency::Progress, change))
     }
 
     /// The next step of making `to` the head (guard G20). If the placement plan does not keep the old head and `to` is next in the
     /// chain, the same change drops the old head.
-    fn hand_over(&self, range: RangeId, chain: &Chain, to: NodeId) -> NextStep {
+    fn hand_over(&self, shard: ShardId, chain: &Chain, to: NodeId) -> NextStep {
         let timing = &self.dictionary.settings.timing;
         let head = chain.holders[0];
         // A head that is about to restart cannot wait (guard Q5). One with a planned stop has the
         // time.
         let can_wait = !self.target.is_restarting(head.node) || self.dictionary.is_stopping(head.node);
-        if self.liveness.may_be_indexing(to, chain) && !self.is_parked(range, chain) && can_wait {
+        if self.liveness.may_be_indexing(to, chain) && !self.is_parked(shard, chain) && can_wait {
             return NextStep::Wait(WaitReason::Indexing);
         }
-        let leaves = !self.wants(range, head.node) && chain.holders.get(1).is_some_and(|next| next.node == to);
+        let leaves = !self.wants(shard, head.node) && chain.holders.get(1).is_some_and(|next| next.node == to);
         let change = if leaves {
-            self.change(range, chain, without(chain, &head), Cause::HandedOver { from: head.node, to })
+            self.change(shard, chain, without(chain, &head), Cause::HandedOver { from: head.node, to })
         } else {
             let (first, rest): (Vec<Replica>, Vec<Replica>) = chain.holders.iter().partition(|h| h.node == to);
             let holders = first.into_iter().chain(rest).collect::<Vec<_>>();
-            self.change(range, chain, self.marked(range, &holders), Cause::HandedOver { from: head.node, to })
+            self.change(shard, chain, self.marked(shard, &holders), Cause::HandedOver { from: head.node, to })
         };
-        let parked = self.reports.has_parked(range, chain);
-        let late = self.reports.parking_since(range, chain).is_some_and(|since| {
+        let parked = self.reports.has_parked(shard, chain);
+        let late = self.reports.parking_since(shard, chain).is_some_and(|since| {
             // A head with many unreplicated writes takes a while to finish them. Give up after two failure timeouts, as its clients
             // are blocked.
             self.now.since(since) >= timing.failure_timeout * 2
         });
         let next = if parked { NextStep::Change(Urgency::Progress, change) } else { NextStep::Park(head, to) };
-        let ready = match self.once_vouched(range, chain, &head, None, next.clone()) {
+        let ready = match self.once_vouched(shard, chain, &head, None, next.clone()) {
             ready @ NextStep::Vouch(..) if leaves => ready,
             _ => next,
         };
         match ready {
             NextStep::Change(..) => ready,
-            _ if late => NextStep::CancelHandOver(self.cancel_hand_over(range, chain)),
-            NextStep::Park(..) if self.reports.has_park_timed_out(self.now, range, timing.voter_timeout()) => {
+            _ if late => NextStep::CancelHandOver(self.cancel_hand_over(shard, chain)),
+            NextStep::Park(..) if self.reports.has_park_timed_out(self.now, shard, timing.voter_timeout()) => {
                 NextStep::Wait(WaitReason::Busy)
             }
             _ => ready,
@@ -565,37 +565,37 @@ impl StepContext<'_> {
 
     /// Cleans up a chain that matches the placement plan: cancels a hand-over that is no longer needed, and clears the `Leaving`
     /// state that abandoned moves left behind.
-    fn clean_up(&self, range: RangeId, chain: &Chain) -> NextStep {
-        if self.is_parked(range, chain) {
-            return NextStep::Change(Urgency::Lost, self.cancel_hand_over(range, chain));
+    fn clean_up(&self, shard: ShardId, chain: &Chain) -> NextStep {
+        if self.is_parked(shard, chain) {
+            return NextStep::Change(Urgency::Lost, self.cancel_hand_over(shard, chain));
         }
-        if chain.holders.iter().any(|replica| self.mark(range, replica) != *replica) {
-            let holders = self.marked(range, &chain.holders);
-            return NextStep::Change(Urgency::Marks, self.change(range, chain, holders, Cause::Placement));
+        if chain.holders.iter().any(|replica| self.mark(shard, replica) != *replica) {
+            let holders = self.marked(shard, &chain.holders);
+            return NextStep::Change(Urgency::Marks, self.change(shard, chain, holders, Cause::Placement));
         }
         NextStep::Nothing
     }
 
     /// Cancels a hand-over or a seal by starting a new epoch with the same replicas (guard G20).
-    fn cancel_hand_over(&self, range: RangeId, chain: &Chain) -> SetChain {
-        self.change(range, chain, self.marked(range, &chain.holders), Cause::CalledOff)
+    fn cancel_hand_over(&self, shard: ShardId, chain: &Chain) -> SetChain {
+        self.change(shard, chain, self.marked(shard, &chain.holders), Cause::CalledOff)
     }
 
     /// The replicas with their states updated: serving replicas that are not in the plan are marked `Leaving`.
-    fn marked(&self, range: RangeId, holders: &[Replica]) -> Vec<Replica> {
-        holders.iter().map(|replica| self.mark(range, replica)).collect()
+    fn marked(&self, shard: ShardId, holders: &[Replica]) -> Vec<Replica> {
+        holders.iter().map(|replica| self.mark(shard, replica)).collect()
     }
 
-    fn mark(&self, range: RangeId, replica: &Replica) -> Replica {
+    fn mark(&self, shard: ShardId, replica: &Replica) -> Replica {
         match replica.state {
             ReplicaState::Loading => *replica,
-            _ if self.wants(range, replica.node) => Replica { state: ReplicaState::Serving, ..*replica },
+            _ if self.wants(shard, replica.node) => Replica { state: ReplicaState::Serving, ..*replica },
             _ => Replica { state: ReplicaState::Leaving, ..*replica },
         }
     }
 
-    fn change(&self, range: RangeId, chain: &Chain, holders: Vec<Replica>, cause: Cause) -> SetChain {
-        SetChain { range, expected: chain.epoch, holders, anew: false, cause }
+    fn change(&self, shard: ShardId, chain: &Chain, holders: Vec<Replica>, cause: Cause) -> SetChain {
+        SetChain { range: shard.first_range(), expected: chain.epoch, holders, anew: false, cause }
     }
 
     /// The cause to record when a failed replica is dropped.
@@ -615,8 +615,8 @@ impl StepContext<'_> {
         }
     }
 
-    fn wants(&self, range: RangeId, node: NodeId) -> bool {
-        self.target.of_shard(range).contains(&node)
+    fn wants(&self, shard: ShardId, node: NodeId) -> bool {
+        self.target.of_shard(shard).contains(&node)
     }
 
     fn is_dead(&self, replica: &Replica) -> bool {

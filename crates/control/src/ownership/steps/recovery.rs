@@ -1,7 +1,7 @@
 //! Finds the copy from which a range continues after its serving replicas have lost their memory (G22, G23, G27).
 
 use keyval_messages::ownership::{Cause, Chain, Member, OnTotalLoss, Replica, ReplicaState, SetChain};
-use keyval_types::{Epoch, FeatureLevel, NodeId, RangeId, Stamp};
+use keyval_types::{Epoch, FeatureLevel, NodeId, ShardId, Stamp};
 
 use super::{NextStep, StepContext, Urgency, WaitReason};
 use crate::ownership::reports::NodeIncarnation;
@@ -34,7 +34,7 @@ impl StepContext<'_> {
     ///
     /// A silent replica may still be running. But it serves nothing without a lease from every other replica (G12), and a restarted
     /// one grants none. So it has stopped serving once the restart is older than the longest lease.
-    pub(super) fn recover_without_silent_replicas(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
+    pub(super) fn recover_without_silent_replicas(&self, shard: ShardId, chain: &Chain) -> Option<NextStep> {
         let settings = &self.dictionary.settings;
         let restarted =
             || self.dictionary.recovery_sources(chain).filter(|member| self.is_node_reachable(member.node.id));
@@ -50,23 +50,23 @@ impl StepContext<'_> {
         }
         // Ask only now: during the wait, a silent replica may have written more to a shared archive.
         let sources: Vec<_> = restarted().map(|member| (member.node.id, CopyExtent::All)).collect();
-        match self.search_copies(range, chain, &sources) {
+        match self.search_copies(shard, chain, &sources) {
             Ok(found) => found.newest?,
             Err(step) => return Some(step),
         };
-        match self.newest_archive(range, chain) {
-            Ok(from) => Some(self.recover_from(range, chain, from?)),
+        match self.newest_archive(shard, chain) {
+            Ok(from) => Some(self.recover_from(shard, chain, from?)),
             Err(step) => Some(step),
         }
     }
 
     /// Recreates a range whose serving replicas are all dead, from the newest surviving copy or else empty (G22, G23).
-    pub(super) fn recreate(&self, range: RangeId, chain: &Chain) -> NextStep {
+    pub(super) fn recreate(&self, shard: ShardId, chain: &Chain) -> NextStep {
         if self.dictionary.settings.on_total_loss == OnTotalLoss::Wait {
             return NextStep::Wait(WaitReason::Operator);
         }
-        match self.newest_archive(range, chain) {
-            Ok(Some(from)) => return self.recover_from(range, chain, from),
+        match self.newest_archive(shard, chain) {
+            Ok(Some(from)) => return self.recover_from(shard, chain, from),
             Ok(None) => {}
             Err(step) => return step,
         }
@@ -74,14 +74,14 @@ impl StepContext<'_> {
         if let Some(copy) = copy.filter(|it| !self.liveness.is_reachable(self.dictionary, it.node, it.incarnation)) {
             return NextStep::Wait(WaitReason::Copy(copy.node));
         }
-        match self.newer_joiner(range, chain, copy.map(|copy| copy.node)) {
-            Ok(Some(from)) => return self.recover_from(range, chain, from),
+        match self.newer_joiner(shard, chain, copy.map(|copy| copy.node)) {
+            Ok(Some(from)) => return self.recover_from(shard, chain, from),
             Ok(None) => {}
             Err(step) => return step,
         }
         let node = match copy {
             Some(copy) => copy.node,
-            None => match self.first_replica(range, chain) {
+            None => match self.first_replica(shard, chain) {
                 Some(node) => node,
                 None => return NextStep::Wait(WaitReason::Drones),
             },
@@ -90,13 +90,14 @@ impl StepContext<'_> {
         let replica = Replica { node, incarnation, state: ReplicaState::Serving };
         let lost = chain.serving().map(|replica| replica.node).collect();
         let cause = Cause::BegunAnew { from: copy.map(|copy| copy.node), lost };
-        let change = SetChain { range, expected: chain.epoch, holders: vec![replica], anew: true, cause };
+        let change =
+            SetChain { range: shard.first_range(), expected: chain.epoch, holders: vec![replica], anew: true, cause };
         NextStep::Change(Urgency::Unserved, change)
     }
 
     /// The joiner of a lost range, if it has a complete copy that is newer than that of the newest
     /// former replica (guard G36). The error is the step to take first.
-    fn newer_joiner(&self, range: RangeId, chain: &Chain, former: Option<NodeId>) -> Result<Option<NodeId>, NextStep> {
+    fn newer_joiner(&self, shard: ShardId, chain: &Chain, former: Option<NodeId>) -> Result<Option<NodeId>, NextStep> {
         let is_candidate = |it: &&Replica| !it.state.serves() && self.is_reachable(it) && Some(it.node) != former;
         let Some(&Replica { node, incarnation, .. }) = chain.holders.last().filter(is_candidate) else {
             return Ok(None);
@@ -106,8 +107,8 @@ impl StepContext<'_> {
             return Ok(None);
         }
         let candidates: Vec<_> = former.into_iter().chain([node]).map(|node| (node, CopyExtent::Unknown)).collect();
-        let newest = self.search_copies(range, chain, &candidates)?.newest;
-        let offered = self.reports.reported_copy(range, chain.epoch, NodeIncarnation { node, incarnation });
+        let newest = self.search_copies(shard, chain, &candidates)?.newest;
+        let offered = self.reports.reported_copy(shard, chain.epoch, NodeIncarnation { node, incarnation });
         let has_writes = offered.flatten().is_some_and(|stamp| stamp != Stamp::default());
         Ok(newest.filter(|newest| *newest == node && has_writes))
     }
@@ -115,7 +116,7 @@ impl StepContext<'_> {
     /// Finds the node with the newest write of a lost range. A replica of the last chain has archived every acknowledged write except
     /// those still being flushed, and a former replica may have more in memory. If no replica of the last chain has a copy, the
     /// archives of all other nodes are searched too. The error is the step to take first.
-    fn newest_archive(&self, range: RangeId, chain: &Chain) -> Result<Option<NodeId>, NextStep> {
+    fn newest_archive(&self, shard: ShardId, chain: &Chain) -> Result<Option<NodeId>, NextStep> {
         let archives = |node: &NodeId| self.dictionary.member(*node).is_some_and(|member| member.node.archives);
         let shares = |node: &NodeId| self.dictionary.member(*node).is_some_and(|member| member.node.shares);
         if !self.dictionary.roster.keys().any(archives) {
@@ -129,7 +130,7 @@ impl StepContext<'_> {
         let mut candidates: Vec<(NodeId, CopyExtent)> =
             last.chain(former).filter(|(node, _)| self.is_node_reachable(*node) || !shares(node)).collect();
         let is_shared = self.dictionary.roster.keys().any(shares);
-        let mut found = self.search_copies(range, chain, &candidates)?;
+        let mut found = self.search_copies(shard, chain, &candidates)?;
         let is_enough = found.may_be_whole || found.newest.is_some() && is_shared;
         if !is_enough {
             if is_shared {
@@ -137,14 +138,14 @@ impl StepContext<'_> {
                 let any_reachable = || {
                     self.dictionary.roster.keys().copied().find(|node| shares(node) && self.is_node_reachable(*node))
                 };
-                let reader = self.first_replica(range, chain).filter(&shares).or_else(any_reachable);
+                let reader = self.first_replica(shard, chain).filter(&shares).or_else(any_reachable);
                 candidates.push((reader.ok_or(NextStep::Wait(WaitReason::Drones))?, CopyExtent::Unknown));
             }
             let others = self.dictionary.roster.keys().filter(|node| archives(node) && !shares(node));
             let others: Vec<NodeId> =
                 others.filter(|node| candidates.iter().all(|(candidate, _)| candidate != *node)).copied().collect();
             candidates.extend(others.into_iter().map(|node| (node, CopyExtent::Unknown)));
-            found = self.search_copies(range, chain, &candidates)?;
+            found = self.search_copies(shard, chain, &candidates)?;
         }
         match found.awaited {
             Some(node) => Err(NextStep::Wait(WaitReason::Archive(node))),
@@ -155,7 +156,7 @@ impl StepContext<'_> {
     /// Compares these nodes' copies, once all reachable ones have reported.
     fn search_copies(
         &self,
-        range: RangeId,
+        shard: ShardId,
         chain: &Chain,
         candidates: &[(NodeId, CopyExtent)],
     ) -> Result<CopySearch, NextStep> {
@@ -169,11 +170,11 @@ impl StepContext<'_> {
                 silent.push((member, extent));
                 continue;
             }
-            match self.reports.reported_copy(range, chain.epoch, NodeIncarnation { node, incarnation }) {
+            match self.reports.reported_copy(shard, chain.epoch, NodeIncarnation { node, incarnation }) {
                 None => asked.push(node),
                 Some(None) => {}
                 Some(Some(until)) => {
-                    has_all |= extent == CopyExtent::All && self.dictionary.shard(range).is_exact(until, chain);
+                    has_all |= extent == CopyExtent::All && self.dictionary.shard(shard).is_exact(until, chain);
                     reached = reached.max(until.epoch);
                     if let CopyExtent::Until(epoch) = extent {
                         reached = reached.max(epoch);
@@ -205,21 +206,22 @@ impl StepContext<'_> {
     }
 
     /// The step that recovers the range from the copy that a node has offered.
-    fn recover_from(&self, range: RangeId, chain: &Chain, from: NodeId) -> NextStep {
+    fn recover_from(&self, shard: ShardId, chain: &Chain, from: NodeId) -> NextStep {
         let incarnation = self.dictionary.roster[&from].node.incarnation;
         let replica = Replica { node: from, incarnation, state: ReplicaState::Serving };
-        let offered = self.reports.reported_copy(range, chain.epoch, NodeIncarnation { node: from, incarnation });
-        let is_exact = offered.flatten().is_none_or(|stamp| self.dictionary.shard(range).is_exact(stamp, chain));
+        let offered = self.reports.reported_copy(shard, chain.epoch, NodeIncarnation { node: from, incarnation });
+        let is_exact = offered.flatten().is_none_or(|stamp| self.dictionary.shard(shard).is_exact(stamp, chain));
         // A copy that lacks ranges is no better than that of a former replica, and is reported as a loss.
         let lost = chain.serving().map(|replica| replica.node).filter(|node| is_exact || *node != from).collect();
         let cause = Cause::Recalled { from, lost };
-        let change = SetChain { range, expected: chain.epoch, holders: vec![replica], anew: true, cause };
+        let change =
+            SetChain { range: shard.first_range(), expected: chain.epoch, holders: vec![replica], anew: true, cause };
         NextStep::Change(Urgency::Unserved, change)
     }
 
     /// The drone that recreates a range without a surviving copy: a reachable planned replica, or else any eligible drone.
-    fn first_replica(&self, range: RangeId, chain: &Chain) -> Option<NodeId> {
-        let wanted = self.target.of_shard(range).iter().copied().find(|node| self.is_node_reachable(*node));
+    fn first_replica(&self, shard: ShardId, chain: &Chain) -> Option<NodeId> {
+        let wanted = self.target.of_shard(shard).iter().copied().find(|node| self.is_node_reachable(*node));
         wanted.or_else(|| self.substitute(chain, |_| true))
     }
 }

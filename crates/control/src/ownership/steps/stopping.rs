@@ -1,7 +1,7 @@
 //! The steps that free a node which has announced a planned stop (`stops`).
 
 use keyval_messages::ownership::{Chain, Replica};
-use keyval_types::{NodeId, RangeId};
+use keyval_types::{NodeId, ShardId};
 
 use super::{NextStep, StepContext, WaitReason};
 use crate::ownership::room::Fit;
@@ -19,14 +19,14 @@ impl StepContext<'_> {
 
     /// Removes a stopping replica without waiting for a planned copy, if the shard accepts writes
     /// without it. A further copy is then a repair like any other.
-    pub(super) fn remove_stopping(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
+    pub(super) fn remove_stopping(&self, shard: ShardId, chain: &Chain) -> Option<NextStep> {
         let leaver = chain.serving().filter(|replica| self.is_stopping(replica)).last()?;
         let stays = |replica: &&Replica| self.is_reachable(replica) && !self.target.is_restarting(replica.node);
         if chain.serving().filter(stays).count() < self.least_copies() {
             return None;
         }
         let successor = chain.serving().find(stays)?;
-        Some(self.remove_replica(range, chain, leaver, successor.node))
+        Some(self.remove_replica(shard, chain, leaver, successor.node))
     }
 
     /// The step for a shard with only stopping replicas that does not fit the `planned` drone.
@@ -34,10 +34,10 @@ impl StepContext<'_> {
     /// If it fits no other drone either, all its replicas but one may exit. Their nodes bring room
     /// if they are started again. The first name goes first, because a StatefulSet that grows again
     /// begins with that pod.
-    pub(super) fn step_without_room(&self, range: RangeId, chain: &Chain, planned: NodeId) -> NextStep {
-        let has_room = |node| self.target.is_own(range, chain, node) || self.room.fit(range, node) == Fit::Yes;
+    pub(super) fn step_without_room(&self, shard: ShardId, chain: &Chain, planned: NodeId) -> NextStep {
+        let has_room = |node| self.target.is_own(shard, chain, node) || self.room.fit(shard, node) == Fit::Yes;
         if let Some(other) = self.substitute(chain, has_room) {
-            return self.append_joiner(range, chain, other);
+            return self.append_joiner(shard, chain, other);
         }
         let mut replicas: Vec<&Replica> = chain.serving().collect();
         if replicas.len() <= self.least_copies() {
@@ -47,7 +47,7 @@ impl StepContext<'_> {
             let name = self.dictionary.name_of(replica.node);
             (name.len(), name)
         });
-        self.remove_replica(range, chain, replicas[0], replicas[1].node)
+        self.remove_replica(shard, chain, replicas[0], replicas[1].node)
     }
 
     /// The replicas that a shard needs to accept writes.
@@ -56,11 +56,11 @@ impl StepContext<'_> {
     }
 
     /// `successor` becomes the head if `leaver` is the head now.
-    fn remove_replica(&self, range: RangeId, chain: &Chain, leaver: &Replica, successor: NodeId) -> NextStep {
+    fn remove_replica(&self, shard: ShardId, chain: &Chain, leaver: &Replica, successor: NodeId) -> NextStep {
         if chain.holders[0].node == leaver.node {
-            self.hand_over(range, chain, successor)
+            self.hand_over(shard, chain, successor)
         } else {
-            self.leave(range, chain, leaver)
+            self.leave(shard, chain, leaver)
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::ownership::reports::{NodeIncarnation, ReplicaReports};
 use keyval_messages::events::EventKind;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Chain, Command, MemberState, NodeDescriptor, Order, Replica, Role};
-use keyval_types::{Instant, NodeId, RangeId};
+use keyval_types::{Instant, NodeId, RangeId, ShardId};
 
 use test_mesh::{RANGES, TestMesh, candidate};
 
@@ -189,13 +189,13 @@ fn heads_that_were_told_to_park_together_wait_for_each_other_but_not_for_long() 
     let ranges = [RangeId(0), RangeId(1)].map(|range| (range, dictionary.chain(range)));
     let mut reports = ReplicaReports::default();
     for (range, chain) in ranges {
-        assert!(reports.order_park(now, range, chain.epoch, NodeId(9), ms));
+        assert!(reports.order_park(now, ShardId::starting_at(range), chain.epoch, NodeId(9), ms));
     }
     let waits = |reports: &ReplicaReports, at| reports.park_deadline(now + ms * at, &dictionary, ms * 3);
     for (range, chain) in ranges {
         assert_eq!((waits(&reports, 1), waits(&reports, 3)), (Some(now + ms * 3), None));
         let Replica { node, incarnation, .. } = chain.holders[0];
-        assert!(reports.on_parked(range, chain.epoch, NodeIncarnation { node, incarnation }));
+        assert!(reports.on_parked(ShardId::starting_at(range), chain.epoch, NodeIncarnation { node, incarnation }));
     }
     assert_eq!(waits(&reports, 1), None);
 }

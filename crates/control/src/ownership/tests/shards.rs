@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keyval_messages::node::{Proposal, Regroup};
 use keyval_messages::ownership::{Applied, MeshSettings, Order};
-use keyval_types::{Epoch, FeatureLevel, MeshId, NodeId, RangeId, Sequence, Stamp};
+use keyval_types::{Epoch, FeatureLevel, MeshId, NodeId, RangeId, Sequence, ShardId, Stamp};
 use keyval_wire::codec;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -48,7 +48,7 @@ fn assert_regrouped(mesh: &TestMesh, ids: &[u64]) {
     mesh.assert_balanced(ids);
     let workers = mesh.workers.expect("the mesh regroups");
     let kinds: BTreeSet<_> = (0..RANGES).map(|range| (nodes_of(mesh, range), RangeId(range).worker(workers))).collect();
-    assert_eq!(mesh.dictionary.shards().filter(|(shard, _)| shard.0 < RANGES).count(), kinds.len());
+    assert_eq!(mesh.dictionary.shards().filter(|(shard, _)| shard.first_range().0 < RANGES).count(), kinds.len());
     for range in (0..RANGES).map(RangeId) {
         assert_eq!(mesh.dictionary.worker_of(range, workers), range.worker(workers));
     }
@@ -103,7 +103,7 @@ fn shards_follow_the_most_workers_that_any_drone_wants() {
         assert!(dictionary.ranges().all(|(range, _)| dictionary.worker_of(range, 4) == range.worker(workers)));
         assert_eq!(codec::decode::<Dictionary>(&codec::encode(&**dictionary)).as_ref(), Ok(&**dictionary));
         assert_eq!(mesh.sealed(), []);
-        (workers, dictionary.shards().filter(|(shard, _)| shard.0 < RANGES).count())
+        (workers, dictionary.shards().filter(|(shard, _)| shard.first_range().0 < RANGES).count())
     };
     assert_eq!(want([1, 1, 1]), (1, 3));
     assert_eq!(want([1, 2, 1]).0, 2);
@@ -299,7 +299,7 @@ fn a_seal_that_this_commander_did_not_ask_for_is_called_off_at_once() {
     let mut mesh = TestMesh::with_shards(Spread::Never, 3, 2, 1);
     let chain = Arc::clone(mesh.dictionary.chain(RangeId(0)));
     mesh.elect(3);
-    mesh.seal(chain.holders[0].node, RangeId(0), chain.epoch);
+    mesh.seal(chain.holders[0].node, Dictionary::PACKED_SHARD, chain.epoch);
     mesh.beat();
     assert_eq!(mesh.sealed(), []);
     assert_eq!(mesh.dictionary.chain(RangeId(0)).holders, chain.holders);
@@ -509,6 +509,7 @@ fn a_malformed_regroup_changes_nothing() {
     let stale = (RangeId(twin), Stamp { epoch: Epoch(0), sequence: Sequence(3) });
     let apply = |parents: Vec<(RangeId, Stamp)>, children: &[&[u16]]| {
         let children = children.iter().map(|ranges| ranges.iter().copied().map(RangeId).collect()).collect();
+        let parents = parents.into_iter().map(|(first, seal)| (ShardId::starting_at(first), seal)).collect();
         let mut dictionary = Dictionary::clone(&mesh.dictionary);
         let (applied, _) = dictionary.apply_proposal(&Proposal::Regroup(Regroup { parents, children }));
         assert_eq!(matches!(applied, Applied::Nothing(_)), dictionary == *mesh.dictionary);
@@ -531,7 +532,7 @@ fn a_snapshot_keeps_the_shards_and_is_refused_if_they_contradict_the_chains() {
     let restore = |dictionary: &Dictionary| codec::decode::<Dictionary>(&codec::encode(dictionary));
     assert_eq!(restore(&mesh.dictionary).unwrap(), *mesh.dictionary);
     let mut damaged = Dictionary::clone(&mesh.dictionary);
-    let range = (0..RANGES).map(RangeId).find(|range| damaged.shard_id(*range) != *range).unwrap();
+    let range = (0..RANGES).map(RangeId).find(|range| damaged.shard_id(*range).first_range() != *range).unwrap();
     Arc::make_mut(&mut damaged.chains[usize::from(range.0)]).epoch = Epoch(99);
     assert!(restore(&damaged).is_err());
     assert!(restore(&Dictionary::clone(&mesh.dictionary).with_feature_level(FeatureLevel::KEY_GROUPS)).is_err());

@@ -22,7 +22,7 @@ use keyval_messages::ownership::{
     Addresses, Applied, Chain, Command, MeshSettings, NodeDescriptor, Replica, ReplicaState, Role,
 };
 use keyval_types::{
-    Epoch, Generation, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Sequence, Stamp, Term, Version,
+    Epoch, Generation, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Sequence, ShardId, Stamp, Term, Version,
 };
 
 pub const RANGES: u16 = 64;
@@ -55,7 +55,7 @@ pub struct FakeNode {
     /// The ranges of which the node has a complete copy, with their generations.
     data: BTreeMap<RangeId, Generation>,
     parked: BTreeMap<RangeId, Epoch>,
-    sealed: BTreeMap<RangeId, Epoch>,
+    sealed: BTreeMap<ShardId, Epoch>,
     silent_since: Instant,
     pub must_restart: bool,
     killed: bool,
@@ -461,7 +461,7 @@ impl TestMesh {
         self.sealed().into_iter().for_each(|(node, shard)| self.report_seal(node, shard));
         let mut copies = self.copies_per_beat;
         for (range, chain) in self.dictionary.clone().shards() {
-            self.catch_up(range, chain, &mut copies);
+            self.catch_up(range.first_range(), chain, &mut copies);
         }
     }
 
@@ -567,33 +567,33 @@ impl TestMesh {
         }
     }
 
-    pub fn seal(&mut self, node: NodeId, shard: RangeId, epoch: Epoch) {
-        let chain = self.dictionary.chain(shard);
+    pub fn seal(&mut self, node: NodeId, shard: ShardId, epoch: Epoch) {
+        let chain = self.dictionary.chain_of(shard);
         let fake = self.nodes.get_mut(&node).expect("the node exists");
         let heads = chain.head().is_some_and(|head| head.node == node && head.incarnation == fake.incarnation);
         if heads && chain.epoch == epoch {
-            assert_eq!(self.dictionary.shard_id(shard), shard, "a seal names a shard by its id");
+            assert!(self.dictionary.has_shard(shard), "a seal names a shard by its id");
             fake.sealed.insert(shard, epoch);
             self.report_seal(node, shard);
         }
     }
 
-    fn report_seal(&mut self, node: NodeId, shard: RangeId) {
-        let chain = self.dictionary.chain(shard);
+    fn report_seal(&mut self, node: NodeId, shard: ShardId) {
+        let chain = self.dictionary.chain_of(shard);
         let is_up = |replica: &Replica| {
             self.nodes.get(&replica.node).is_some_and(|fake| fake.up && fake.incarnation == replica.incarnation)
         };
-        if chain.holders.iter().all(is_up) && !self.slow_seals.contains(&shard) {
+        if chain.holders.iter().all(is_up) && !self.slow_seals.contains(&shard.first_range()) {
             let seal = Stamp { epoch: chain.epoch, sequence: Sequence(7) };
             self.queue.push_back((node, Input::Sealed { shard, seal }));
         }
     }
 
     /// The shards that take no writes because of a seal, each with its head.
-    pub fn sealed(&self) -> Vec<(NodeId, RangeId)> {
+    pub fn sealed(&self) -> Vec<(NodeId, ShardId)> {
         let up = self.nodes.iter().filter(|(_, fake)| fake.up);
         let seals = up.flat_map(|(node, fake)| fake.sealed.iter().map(|(shard, epoch)| (*node, *shard, *epoch)));
-        let current = seals.filter(|(_, shard, epoch)| self.dictionary.chain(*shard).epoch == *epoch);
+        let current = seals.filter(|(_, shard, epoch)| self.dictionary.chain_of(*shard).epoch == *epoch);
         current.map(|(node, shard, _)| (node, shard)).collect()
     }
 
@@ -648,8 +648,8 @@ impl TestMesh {
     /// Checks that the parents were sealed, and gives their copies the generation of the children.
     fn on_regroup(&mut self, regroup: &Regroup, before: &Dictionary) {
         for (shard, seal) in &regroup.parents {
-            let head = &self.nodes[&before.chain(*shard).holders[0].node];
-            let has_restarted = head.incarnation != before.chain(*shard).holders[0].incarnation;
+            let head = &self.nodes[&before.chain_of(*shard).holders[0].node];
+            let has_restarted = head.incarnation != before.chain_of(*shard).holders[0].incarnation;
             assert!(has_restarted || head.sealed.get(shard) == Some(&seal.epoch), "shard {shard} is not sealed");
         }
         for range in regroup.children.concat() {

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use keyval_messages::changes::put_number;
 use keyval_messages::client::{CommandArgs, Reply};
 use keyval_messages::request::{RangeOperation, RangeRequest};
-use keyval_types::{Database, RangeId};
+use keyval_types::{Database, RangeId, ShardId};
 use smallvec::SmallVec;
 
 use super::batch::{Share, put_result, read_result, read_value};
@@ -65,14 +65,14 @@ struct Command {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Piece {
-    shard: RangeId,
+    shard: ShardId,
     range: RangeId,
     result: u32,
     command: u32,
 }
 
 impl Division {
-    /// Divides requests for a spanning range. A snapshot takes only commands that have a piece for each key.
+    /// Divides requests for the coordinator. A snapshot takes only commands that have a piece for each key.
     /// Of a `DEL` it finds out how many keys exist.
     ///
     /// None if a request needs steps, or has a key that is moving or whose range has no shard.
@@ -80,7 +80,7 @@ impl Division {
         requests: impl Iterator<Item = &'r RangeRequest>,
         is_snapshot: bool,
         locator_of: impl Fn(Database) -> Locator<'l>,
-        shard_of: impl Fn(RangeId) -> Option<RangeId>,
+        shard_of: impl Fn(RangeId) -> Option<ShardId>,
     ) -> Option<Self> {
         let mut division = Self {
             requests: SmallVec::new(),
@@ -112,10 +112,10 @@ impl Division {
         &mut self,
         request: &RangeRequest,
         locator_of: impl Fn(Database) -> Locator<'l>,
-        shard_of: impl Fn(RangeId) -> Option<RangeId>,
+        shard_of: impl Fn(RangeId) -> Option<ShardId>,
     ) -> Option<()> {
         let arguments = arg_list(&request.words);
-        let mut database = request.range.spanned_database()?;
+        let mut database = request.to.coordinated_database()?;
         let exec = transaction::split_exec(Args(&arguments));
         self.requests.push(Request { words: request.words.clone(), writes: request.write, is_exec: exec.is_some() });
         let Some((watched, queued)) = exec else {
@@ -141,7 +141,7 @@ impl Division {
         arguments: Args<'_>,
         start: usize,
         (database, locator): (Database, Locator<'_>),
-        shard_of: impl Fn(RangeId) -> Option<RangeId>,
+        shard_of: impl Fn(RangeId) -> Option<ShardId>,
     ) -> Option<()> {
         let call = Call::new(arguments).filter(|call| stays_with_its_keys(*call, database))?;
         let join = if let Route::Split(join) = call.command.work.route { Some(join) } else { None };
@@ -186,7 +186,7 @@ impl Division {
     }
 
     /// The shard of a part.
-    pub fn shard(&self, part: usize) -> RangeId {
+    pub fn shard(&self, part: usize) -> ShardId {
         self.pieces[self.parts[part].start].shard
     }
 

@@ -11,7 +11,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::cross_range::LockToken;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{Database, Now, RangeId};
+use keyval_types::{Address, Database, Now, RangeId};
 
 use super::evidence::Witness;
 use super::lookahead::Lookahead;
@@ -26,7 +26,7 @@ use crate::commands::txn::Remote;
 use crate::commands::{Args, Call, CallContext, ChangeLog, Flags, Join, KeyMap, Route, Txn, arg_list, errors};
 use crate::keyspace::Keyspace;
 
-/// Runs transactions one after the other, each a data command, an `EXEC` request or an internal one for a spanning range. The caller commits or
+/// Runs transactions one after the other, each a data command, an `EXEC` request or an internal one for the coordinator. The caller commits or
 /// aborts what they have done in the ranges.
 ///
 /// # Errors
@@ -62,7 +62,7 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
                 RangeOperation::Pull(keys) => executor.pull_listed(&arg_list(keys)),
                 RangeOperation::CountSlots(ranges) => executor.count_keys(Some(ranges), requests.len() == 1),
                 _ if requests.len() == 1 && is_count_of_database_zero(request) => executor.count_keys(None, true),
-                _ => executor.transaction(Args(&args), request.range.spanned_database().unwrap_or_default()),
+                _ => executor.transaction(Args(&args), request.to.coordinated_database().unwrap_or_default()),
             };
             times_us[index] = scripting.time_us.get();
             let mut lookahead = lookahead.borrow_mut();
@@ -99,7 +99,7 @@ pub fn execute(requests: &[RangeRequest], job: &Job<'_>, ranges: &dyn Ranges) ->
 }
 
 fn is_count_of_database_zero(request: &RangeRequest) -> bool {
-    request.range == Database::ZERO.spanning_range()
+    request.to == Address::Coordinator(Database::ZERO)
         && matches!(&request.words[..], [name] if name.eq_ignore_ascii_case(b"dbsize"))
 }
 

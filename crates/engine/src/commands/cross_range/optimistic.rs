@@ -17,7 +17,7 @@ use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::{Reader, put_change};
 use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
-use keyval_types::{Database, RangeId};
+use keyval_types::{Address, Database, RangeId, ShardId};
 
 use super::division::{Division, join, stays_with_its_keys};
 use super::encoding::put_string;
@@ -54,18 +54,18 @@ pub struct Copies {
 impl Copies {
     /// None unless all requests are scripts that may write, and declare keys of one database.
     pub fn new(requests: &[RangeRequest], locator: Locator<'_>) -> Option<Self> {
-        let spanning = requests[0].range;
+        let to = requests[0].to;
         let mut ranges = BTreeMap::new();
         for request in requests {
             let command = Call::new(Args(&arg_list(&request.words)))?.command;
-            if ScriptKind::of(command).is_none() || !request.write || request.range != spanning {
+            if ScriptKind::of(command).is_none() || !request.write || request.to != to {
                 return None;
             }
             for key in command.key_places(&request.words).take(MAX_KEYS + 1).map(|index| &request.words[index]) {
                 ranges.insert(key.clone(), locator.range_of(key));
             }
         }
-        let copies = Self { database: spanning.spanned_database()?, ranges, keyspace: Keyspace::new() };
+        let copies = Self { database: to.coordinated_database()?, ranges, keyspace: Keyspace::new() };
         ((1..=MAX_KEYS).contains(&copies.ranges.len()) && !locator.is_moving()).then_some(copies)
     }
 
@@ -107,7 +107,7 @@ impl Copies {
         self,
         requests: &[RangeRequest],
         job: &Job<'_>,
-        shard_of: impl Fn(RangeId) -> Option<RangeId>,
+        shard_of: impl Fn(RangeId) -> Option<ShardId>,
     ) -> Option<(Division, Vec<Finished>)> {
         let scripting = (job.scripting)();
         let context = CallContext { now: job.now, options: job.layout.options(self.database), ..Default::default() };
@@ -179,7 +179,7 @@ impl Recorder<'_> {
             return None;
         }
         let words = call.args.iter().copied().map(Bytes::copy_from_slice).collect();
-        recording.commands.push(RangeRequest::command(self.database.spanning_range(), words, true));
+        recording.commands.push(RangeRequest::command(Address::Coordinator(self.database), words, true));
         recording.replies.push(reply.clone());
         Some(reply)
     }

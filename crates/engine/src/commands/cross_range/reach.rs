@@ -1,6 +1,6 @@
 //! Tells whether a request needs a coordinator.
 //!
-//! A command whose keys show that is addressed to its database's [spanning range](keyval_types::Database::spanning_range). A script
+//! A command whose keys show that is addressed to the [coordinator](Address::Coordinator). A script
 //! first runs at the head of its declared keys. If it reaches further there, it *escapes*: the head rolls it back and answers
 //! [`Rejection::Escaped`], and the client's node runs it again as a cross-range transaction.
 
@@ -11,7 +11,7 @@ use keyval_messages::client::{CommandArgs, CommandArgsVec};
 use keyval_messages::request::RangeOperation;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
-use keyval_types::{Database, RangeId, Slot};
+use keyval_types::{Address, Database, RangeId, Slot};
 use smallvec::SmallVec;
 use twox_hash::XxHash3_64;
 
@@ -89,7 +89,7 @@ pub(super) fn is_staged_when_large(command: &DataCommand) -> bool {
     )
 }
 
-/// The arguments of an `EXEC` request for a spanning range. In place of a routing key, it has the range of each watched key.
+/// The arguments of an `EXEC` request for the coordinator. In place of a routing key, it has the range of each watched key.
 pub fn exec_request(watched: Vec<(RangeId, Bytes, WatchToken)>, commands: Vec<CommandArgsVec>) -> CommandArgs {
     let ranges: Vec<u8> = watched.iter().flat_map(|(range, ..)| range.0.to_be_bytes()).collect();
     transaction::exec_request(
@@ -104,7 +104,7 @@ pub fn watched_ranges(args: Args<'_>) -> impl Iterator<Item = RangeId> {
     args.0[1].as_chunks().0.iter().map(|range| RangeId(u16::from_be_bytes(*range)))
 }
 
-/// Whether `test` holds for a range that a request for a spanning range needs, as far as its
+/// Whether `test` holds for a range that a request for the coordinator needs, as far as its
 /// arguments show. It counts as true for what only a coordinator can run. The request begins in
 /// `database`, in a mesh of `mesh_ranges` ranges.
 pub fn any_range<'a>(
@@ -144,13 +144,13 @@ pub fn widen(request: &RangeRequest, database: Database) -> RangeRequest {
     let words = match transaction::split_exec(Args(&arg_list(&request.words))).filter(|_| !request.spans_shard) {
         None => request.words.clone(),
         Some((watched, _)) => {
-            let ranges = Bytes::from(request.range.0.to_be_bytes().repeat(watched.iter().count()));
+            let ranges = Bytes::from(request.range().0.to_be_bytes().repeat(watched.iter().count()));
             [request.words[0].clone(), ranges].into_iter().chain(request.words[2..].iter().cloned()).collect()
         }
     };
     // The id of an `EXEC` means nothing to a coordinator.
     RangeRequest {
-        range: database.spanning_range(),
+        to: Address::Coordinator(database),
         words,
         operation: RangeOperation::Command,
         spans_shard: false,
@@ -183,7 +183,7 @@ pub struct Footprint {
 }
 
 impl Footprint {
-    /// The footprint of a request for a spanning range. A reader and a writer share no hashes.
+    /// The footprint of a request for the coordinator. A reader and a writer share no hashes.
     pub fn of(request: &RangeRequest) -> Self {
         let args = arg_list(&request.words);
         let queued = transaction::queued_commands(Args(&args));
@@ -192,7 +192,7 @@ impl Footprint {
             let is_keyless_script = call.command.work.is_compound && call.first_key().is_none();
             call.keys().chain(is_keyless_script.then(|| call.args.0[1]))
         });
-        let seed = u64::from(request.range.0) << 1 | u64::from(request.write);
+        let seed = u64::from(request.to.to_released().0) << 1 | u64::from(request.write);
         Self {
             keys: keys.take(MAX_FOOTPRINT_KEYS).map(|key| XxHash3_64::oneshot_with_seed(seed, key)).collect(),
             has_watches: transaction::split_exec(Args(&args))

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use keyval_messages::node::traces::Phase;
-use keyval_types::{Instant, RangeId};
+use keyval_types::{Instant, ShardId};
 
 /// Shorter delays are not remembered.
 pub const MIN_DELAY: Duration = Duration::from_millis(2);
@@ -19,7 +19,7 @@ const MERGE_DEPTH: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delay {
     /// The shard's id.
-    pub shard: RangeId,
+    pub shard: ShardId,
     /// What it waited for.
     pub phase: Phase,
     /// When the command arrived.
@@ -37,7 +37,7 @@ pub(crate) struct Delays {
 
 impl Delays {
     #[inline]
-    pub fn note(&mut self, shard: RangeId, phase: Phase, from: Instant, until: Instant) {
+    pub fn note(&mut self, shard: ShardId, phase: Phase, from: Instant, until: Instant) {
         if until >= from + MIN_DELAY {
             self.add(Delay { shard, phase: if self.is_after_archive { Phase::Archive } else { phase }, from, until });
         }

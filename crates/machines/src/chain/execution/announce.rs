@@ -14,7 +14,7 @@ use keyval_engine::commands::Audience;
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::pubsub::{Announcement, Publication};
 use keyval_messages::writes::WriteRef;
-use keyval_types::{NodeId, RangeId, Sequence};
+use keyval_types::{NodeId, RangeId, Sequence, ShardId};
 
 use crate::chain::context::Context;
 use crate::chain::execution::Executor;
@@ -99,9 +99,9 @@ impl Announcements {
 
     /// Drops the announcements of writes whose outcome this node will not learn. The writes may have
     /// been applied, so tracking clients are told to flush their caches.
-    pub fn drop_all(&mut self, shard: RangeId, ctx: &mut Context) {
+    pub fn drop_all(&mut self, shard: ShardId, ctx: &mut Context) {
         if !std::mem::take(self).is_empty() && ctx.shared.listeners.has_trackers() {
-            ctx.effects.push(Effect::Announce(shard, vec![Announcement::Flushed]));
+            ctx.effects.push(Effect::Announce(shard.first_range(), vec![Announcement::Flushed]));
         }
     }
 }

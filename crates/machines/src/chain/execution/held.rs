@@ -106,7 +106,7 @@ impl HeldRequests {
         }
         let deadline = pending.reply_to.since + ctx.shared.park;
         self.deadlines.insert((deadline, number));
-        *self.counts.entry(pending.request.range).or_default() += 1;
+        *self.counts.entry(pending.request.range()).or_default() += 1;
         ctx.shared.load.add_command(&pending);
         self.requests.insert(number, HeldRequest { pending, deadline, stalled_at: None });
     }
@@ -137,7 +137,7 @@ impl HeldRequests {
         loop {
             let number = self.due.pop_first()?;
             let held = &self.requests[&number];
-            let range = held.stalled_at.unwrap_or(held.pending.request.range);
+            let range = held.stalled_at.unwrap_or(held.pending.request.range());
             if !self.is_behind_write(&held.pending, range) {
                 return Some(number);
             }
@@ -157,10 +157,10 @@ impl HeldRequests {
             Some(next) => self.due.extend((position == 0).then_some(*next)),
             None => _ = self.queues.remove(&pending.queue()),
         }
-        let count = self.counts.get_mut(&pending.request.range).expect("a held request is counted");
+        let count = self.counts.get_mut(&pending.request.range()).expect("a held request is counted");
         *count -= 1;
         if *count == 0 {
-            self.counts.remove(&pending.request.range);
+            self.counts.remove(&pending.request.range());
         }
         ctx.shared.load.remove_command(&pending);
         pending

@@ -70,7 +70,7 @@ impl PendingRequest {
     }
 
     pub(in crate::chain) fn queue(&self) -> QueueId {
-        (self.session(), self.request.range)
+        (self.session(), self.request.range())
     }
 
     /// Whether the request waits behind older writes that are stalled. A coordinator's does not,
@@ -231,7 +231,7 @@ impl Executor {
         };
         let invocation = &Invocation {
             operation,
-            range: pending.request.range,
+            range: pending.request.range(),
             spans_shard: (pending.request.spans_shard || pending.request.following > 0)
                 && pending.kind.is_data_command(),
             writes: pending.request.write,
@@ -303,7 +303,8 @@ impl Executor {
         pending: &PendingRequest,
         ctx: &mut Context,
     ) -> Reply {
-        let RangeRequest { range, ref words, .. } = pending.request;
+        let range = pending.request.range();
+        let words = &pending.request.words;
         let data = &mut self.ranges[range];
         match pending.kind {
             RequestKind::Stamps => stamps_reply(replication, (range, &data.keyspace), ctx),

@@ -269,7 +269,7 @@ impl Executor {
         }
         ctx.shared.scripts.lent.extend(&ranges);
         ctx.shared.scripts.borrowers += 1;
-        let home = pending.request.range;
+        let home = pending.request.range();
         let stop = Arc::new(AtomicBool::new(false));
         let job = ScriptJob {
             range: home,
@@ -317,7 +317,7 @@ impl Executor {
     /// Takes the keyspaces back from a script's thread. Commits the script's changes, or rolls them
     /// back and holds its request, which is still the first of its queue.
     pub fn finish_script(&mut self, replication: &mut Replication, job: ScriptJob, ctx: &mut Context) {
-        let position = self.loans.iter().position(|loan| loan.pending.request.range == job.range);
+        let position = self.loans.iter().position(|loan| loan.pending.request.range() == job.range);
         let Loan { mut pending, is_killed, .. } = self.loans.remove(position.expect("a job returns to its shard"));
         if job.needs_all_ranges {
             // The wait for the other ranges begins now. A request that went back to its router at

@@ -26,14 +26,14 @@ impl Executor {
         if replication.predates_tenure(pending.request.id.as_ref()) {
             return pending.refuse_with_queue(NotApplied::NotHead(replication.epoch()), ctx);
         }
-        if matches!(pending.kind, RequestKind::Kill) && self.kill_scripts(pending.request.range, ctx) {
+        if matches!(pending.kind, RequestKind::Kill) && self.kill_scripts(pending.request.range(), ctx) {
             return pending.answer(Reply::ok(), ctx);
         }
         ctx.shared.transactions.requests += u64::from(pending.kind.is_from_coordinator());
         self.is_unsettled |= !pending.kind.is_data_command();
         pending.number = self.held.next_number();
         let is_behind = self.held.first_of(pending.queue()).is_some();
-        let result = if is_behind || self.held.is_behind_write(&pending, pending.request.range) {
+        let result = if is_behind || self.held.is_behind_write(&pending, pending.request.range()) {
             Err(Blocked::Later)
         } else {
             self.execute_request(replication, &mut pending, ctx)
@@ -60,7 +60,7 @@ impl Executor {
     /// routers, unless the lock is a stuck intent.
     fn refusal_for_room(&mut self, pending: &PendingRequest, blocked: &Blocked, ctx: &Context) -> Option<NotApplied> {
         let StoreContext { load, limits, .. } = &*ctx.shared;
-        let has_room = load.has_room_to_hold(pending, self.held.count(pending.request.range), limits);
+        let has_room = load.has_room_to_hold(pending, self.held.count(pending.request.range()), limits);
         let conflict = match blocked {
             Blocked::NeedsThread(_) => return None,
             Blocked::Locked(conflict) => Some(&**conflict),
@@ -97,7 +97,7 @@ impl Executor {
             Blocked::Later | Blocked::Lent(_) => {}
         }
         let number = pending.number;
-        let range = if let Blocked::Lent(range) = blocked { range } else { pending.request.range };
+        let range = if let Blocked::Lent(range) = blocked { range } else { pending.request.range() };
         self.held.insert(pending, ctx);
         self.held.stall(number, range);
     }

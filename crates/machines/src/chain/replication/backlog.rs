@@ -8,7 +8,7 @@ use keyval_messages::chain::{ChangeRef, ReplicatedCommand, Write};
 use keyval_messages::changes::Reader;
 use keyval_messages::pool::Pool;
 use keyval_messages::writes::{Ending, Target, WriteRef, Writes, changes_of, put_counted_write};
-use keyval_types::{Epoch, RangeId, Sequence, Stamp};
+use keyval_types::{Epoch, RangeId, Sequence, ShardId, Stamp};
 
 /// The overhead of a write in the backlog, on top of its encoded bytes.
 const WRITE_BYTES: usize = size_of::<Entry>();
@@ -21,7 +21,7 @@ const SEGMENT_BYTES: RangeInclusive<usize> = 512..=16 << 10;
 #[derive(Clone, Debug)]
 pub(super) struct Backlog {
     /// The id of the shard.
-    shard: RangeId,
+    shard: ShardId,
     /// Whether any entry since the backlog began is not a whole write to the range `shard`.
     has_targets: bool,
     /// The stamp (epoch and sequence number) of the write just before the oldest one kept.
@@ -100,7 +100,7 @@ impl Segment {
 }
 
 impl Backlog {
-    pub fn new(shard: RangeId) -> Self {
+    pub fn new(shard: ShardId) -> Self {
         let start = Stamp::default();
         Self { shard, has_targets: false, base: start, trimmed: 0, last: start, total: 0, segments: VecDeque::new() }
     }
@@ -128,7 +128,7 @@ impl Backlog {
     /// Appends the next write, which has `count` changes.
     #[inline]
     pub fn push(&mut self, stamp: Stamp, target: Target, write: WriteRef<'_>, count: usize) {
-        self.has_targets |= target != Target::whole(self.shard);
+        self.has_targets |= target != Target::whole(self.shard.first_range());
         let needed = write.max_encoded_len();
         let has_room = |segment: &Segment| {
             segment.epoch == stamp.epoch
@@ -376,6 +376,7 @@ mod tests {
     use keyval_messages::changes::LARGE_CHANGE_BYTES;
 
     const WHOLE: Target = Target { range: RangeId(4), ending: Ending::Complete };
+    const SHARD: ShardId = ShardId::starting_at(WHOLE.range);
 
     fn push(backlog: &mut Backlog, stamp: Stamp, target: Target, write: WriteRef<'_>) {
         backlog.push(stamp, target, write, write.changes().count());
@@ -390,7 +391,7 @@ mod tests {
     }
 
     fn backlog() -> Backlog {
-        let mut backlog = Backlog::new(WHOLE.range);
+        let mut backlog = Backlog::new(SHARD);
         backlog.begin_after(stamp(1, 3));
         for sequence in 4..=8 {
             push(
@@ -486,7 +487,7 @@ mod tests {
 
     #[test]
     fn batches_and_trimming_work_across_segments() {
-        let mut backlog = Backlog::new(WHOLE.range);
+        let mut backlog = Backlog::new(SHARD);
         backlog.begin_after(stamp(1, 0));
         let value = [7; 100];
         for sequence in 1..=2_000 {
@@ -513,7 +514,7 @@ mod tests {
 
     #[test]
     fn spare_capacity_stays_within_the_accounted_size() {
-        let mut backlog = Backlog::new(WHOLE.range);
+        let mut backlog = Backlog::new(SHARD);
         let (large, many) =
             (Bytes::from(vec![7; LARGE_CHANGE_BYTES]), Write { changes: vec![Change::Clear; 9_000], recipe: None });
         for round in 0..100 {
@@ -534,7 +535,7 @@ mod tests {
 
     #[test]
     fn a_batch_never_ends_inside_a_write_to_several_ranges() {
-        let mut backlog = Backlog::new(WHOLE.range);
+        let mut backlog = Backlog::new(SHARD);
         let large = Bytes::from(vec![7; LARGE_CHANGE_BYTES]);
         let targets = [(5, Ending::Continued), (6, Ending::Continued), (4, Ending::Complete), (5, Ending::Complete)];
         let targets = targets.map(|(range, ending)| Target { range: RangeId(range), ending });
@@ -543,7 +544,7 @@ mod tests {
             push(&mut backlog, stamp(1, sequence), target, WriteRef::One(ChangeRef::Put(b"k", data, None)));
         }
         let batch = backlog.batch_after(Stamp::default(), None, 1, &mut pool());
-        let sent: Vec<Target> = batch.writes.entries_after(Stamp::default(), WHOLE.range).map(|it| it.1).collect();
+        let sent: Vec<Target> = batch.writes.entries_after(Stamp::default(), SHARD).map(|it| it.1).collect();
         assert_eq!(sent, targets[..3]);
         let stamps_of =
             |range, after| backlog.writes_to(RangeId(range), Sequence(after)).map(|it| it.0).collect::<Vec<_>>();

@@ -7,7 +7,7 @@ mod older;
 use std::time::Duration;
 
 use keyval_messages::writes::WriteRef;
-use keyval_types::{Epoch, FeatureLevel, Instant, RangeId, Sequence, Stamp};
+use keyval_types::{Epoch, FeatureLevel, Instant, RangeId, Sequence, ShardId, Stamp};
 
 pub(crate) use self::older::OlderFollower;
 use self::older::OlderFollowers;
@@ -26,18 +26,18 @@ const MAX_EXTENDED_BYTES: usize = 8 << 20;
 
 /// The ranges of a store whose backlogs exceed their share for a mirror, each with the time at which that ends.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ExtendedBacklogs(Vec<(RangeId, Instant)>);
+pub(crate) struct ExtendedBacklogs(Vec<(ShardId, Instant)>);
 
 impl ExtendedBacklogs {
-    fn admit(&mut self, range: RangeId, now: Instant, until: Instant) -> bool {
-        self.0.retain(|(other, end)| *other != range && *end > now);
+    fn admit(&mut self, shard: ShardId, now: Instant, until: Instant) -> bool {
+        self.0.retain(|(other, end)| *other != shard && *end > now);
         let has_room = self.0.len() < MAX_EXTENDED_RANGES;
-        self.0.extend(has_room.then_some((range, until)));
+        self.0.extend(has_room.then_some((shard, until)));
         has_room
     }
 
-    fn release(&mut self, range: RangeId) {
-        self.0.retain(|(other, _)| *other != range);
+    fn release(&mut self, shard: ShardId) {
+        self.0.retain(|(other, _)| *other != shard);
     }
 }
 
@@ -91,14 +91,14 @@ impl Followers {
     }
 
     /// The last write that a mirror has read, if the backlog has room for all later ones. `share` is its usual size.
-    pub fn floor(&self, range: RangeId, backlog: &Backlog, share: usize, ctx: &mut Context) -> Option<Sequence> {
+    pub fn floor(&self, shard: ShardId, backlog: &Backlog, share: usize, ctx: &mut Context) -> Option<Sequence> {
         let read = self.mirrored.filter(|read| *read >= backlog.base().sequence)?;
         let unread = backlog.bytes_after(read);
         let until = self.until?;
         // All extensions together take at most an eighth of the store's memory.
         let most = MAX_EXTENDED_BYTES.min(ctx.shared.limits.memory / 8 / MAX_EXTENDED_RANGES);
         let fits =
-            unread <= share || unread <= most && ctx.shared.extended_backlogs.admit(range, ctx.now.instant, until);
+            unread <= share || unread <= most && ctx.shared.extended_backlogs.admit(shard, ctx.now.instant, until);
         fits.then_some(read)
     }
 }
@@ -199,11 +199,12 @@ mod tests {
     fn only_a_few_backlogs_are_extended_at_a_time() {
         let mut extended = ExtendedBacklogs::default();
         let until = Instant(10);
-        let late = RangeId(MAX_EXTENDED_RANGES as u16);
-        assert!((0..late.0).all(|range| extended.admit(RangeId(range), Instant(0), until)));
-        assert!(extended.admit(RangeId(0), Instant(1), until) && !extended.admit(late, Instant(1), until));
-        extended.release(RangeId(0));
-        assert!(extended.admit(late, Instant(1), until) && !extended.admit(RangeId(0), Instant(1), until));
-        assert!(extended.admit(RangeId(0), until, Instant(20)));
+        let shard = |number| ShardId::starting_at(RangeId(number));
+        let late = shard(MAX_EXTENDED_RANGES as u16);
+        assert!((0..MAX_EXTENDED_RANGES as u16).all(|number| extended.admit(shard(number), Instant(0), until)));
+        assert!(extended.admit(shard(0), Instant(1), until) && !extended.admit(late, Instant(1), until));
+        extended.release(shard(0));
+        assert!(extended.admit(late, Instant(1), until) && !extended.admit(shard(0), Instant(1), until));
+        assert!(extended.admit(shard(0), until, Instant(20)));
     }
 }

@@ -11,7 +11,7 @@ use crate::store::Effect;
 
 impl Replication {
     pub(super) fn send(&self, to: NodeId, message: ChainMessage, ctx: &mut Context) {
-        self.send_about(self.id, to, message, ctx);
+        self.send_about(self.id.first_range(), to, message, ctx);
     }
 
     /// Sends a message that has, or asks about, the keys of one range. Any range of a shard names

@@ -133,7 +133,7 @@ impl Replication {
     pub fn seal_if_requested(&mut self, ctx: &mut Context) {
         if self.handover.owes_seal() && self.successors_have_acked() && self.accepts_writes(ctx) {
             let seal = Write { changes: Vec::new(), recipe: None };
-            self.append(Target { range: self.id, ending: Ending::Seal }, WriteRef::Apart(&seal), ctx);
+            self.append(Target { range: self.id.first_range(), ending: Ending::Seal }, WriteRef::Apart(&seal), ctx);
             self.handover.0 = Stage::Sealed { reported_at: None };
             self.advance_clean(ctx);
         }
@@ -195,6 +195,6 @@ impl Replication {
             let others: Vec<_> = self.chain.serving().map(|h| h.node).filter(|node| *node != ctx.shared.me).collect();
             others.into_iter().for_each(|node| self.send(node, ChainMessage::Released, ctx));
         }
-        ctx.effects.push(Effect::Parked { range: self.id, epoch: self.epoch });
+        ctx.effects.push(Effect::Parked { range: self.id.first_range(), epoch: self.epoch });
     }
 }

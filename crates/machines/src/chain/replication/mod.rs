@@ -96,7 +96,7 @@ use std::sync::Arc;
 use keyval_control::dictionary::Shard;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, Replica, ReplicaState};
-use keyval_types::{Epoch, Generation, Instant, RangeId, Sequence, Stamp, Version};
+use keyval_types::{Epoch, Generation, Instant, RangeId, Sequence, ShardId, Stamp, Version};
 
 pub(super) use adopt::Tenure;
 pub use adopt::position_in;
@@ -150,7 +150,7 @@ pub(crate) struct Replication {
     /// Present while a full copy replaces a complete one.
     old_copy: Option<Box<OldCopy>>,
     /// The first range, which is the id of the shard.
-    id: RangeId,
+    id: ShardId,
     /// The commit point stands still until this instant, because a removed replica may serve reads until then (guard G26).
     clean_frozen_until: Instant,
     /// The shard's list of replicas, from the newest dictionary that this replica has processed.
@@ -263,7 +263,7 @@ impl Replication {
 
     /// A fragment that has nothing but its ranges.
     fn of_ranges(ranges: RangeMap<RangeLog>) -> Self {
-        let id = ranges.first();
+        let id = ShardId::starting_at(ranges.first());
         let empty_chain = Chain {
             epoch: Epoch(0),
             generation: Generation(0),
@@ -326,7 +326,7 @@ impl Replication {
 
     /// The id of the shard.
     #[inline]
-    pub fn id(&self) -> RangeId {
+    pub fn id(&self) -> ShardId {
         self.id
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 
-use keyval_types::RangeId;
+use keyval_types::{RangeId, ShardId};
 
 /// Marks a gap in `RangeMap::positions`.
 const ABSENT: u16 = u16::MAX;
@@ -84,8 +84,8 @@ impl<T> RangeMap<T> {
     }
 
     /// Divides the entries by the key of their ranges, in ascending order of the keys.
-    pub fn split_by(self, key_of: impl Fn(RangeId) -> RangeId) -> Vec<Self> {
-        let mut parts = BTreeMap::<RangeId, Vec<(RangeId, T)>>::new();
+    pub fn split_by(self, key_of: impl Fn(RangeId) -> ShardId) -> Vec<Self> {
+        let mut parts = BTreeMap::<ShardId, Vec<(RangeId, T)>>::new();
         self.into_entries().for_each(|(range, value)| parts.entry(key_of(range)).or_default().push((range, value)));
         parts.into_values().map(Self::new).collect()
     }

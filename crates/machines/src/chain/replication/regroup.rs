@@ -25,7 +25,7 @@ use keyval_control::dictionary::Shard;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::ownership::Chain;
-use keyval_types::{RangeId, Stamp};
+use keyval_types::{RangeId, ShardId, Stamp};
 
 use super::old_copy::OldCopy;
 use super::range_log::RangeLog;
@@ -53,7 +53,7 @@ impl Replication {
 
     /// Cuts the log into one fragment for each shard that has some of its ranges, in the order of
     /// their ids. The archive must have been handed all changes.
-    pub fn into_fragments(mut self, shard_of: impl Fn(RangeId) -> RangeId, ctx: &mut Context) -> Vec<Self> {
+    pub fn into_fragments(mut self, shard_of: impl Fn(RangeId) -> ShardId, ctx: &mut Context) -> Vec<Self> {
         assert!(self.archive.is_flushed(), "{}: regrouped with unflushed changes", self.id());
         self.cancel_transfer(ctx);
         self.keep_earlier_backlog(ctx);
@@ -111,7 +111,9 @@ impl Replication {
         log.replace_chain(Arc::new(Chain { generation, ..Chain::clone(&newest.chain) }));
         let role = newest.role_in_parent.filter(|(_, state)| state.serves());
         let were_sealed = fragments.iter().all(|it| {
-            it.role_in_parent == role && shard.seal_of(it.id()) == Some(it.applied) && it.epoch == it.applied.epoch
+            it.role_in_parent == role
+                && shard.seal_of(it.id().first_range()) == Some(it.applied)
+                && it.epoch == it.applied.epoch
         });
         let is_archived = fragments.iter().all(|fragment| fragment.is_from_archive);
 

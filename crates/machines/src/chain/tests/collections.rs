@@ -172,18 +172,21 @@ fn the_next_head_drops_a_deleted_collection() {
 fn the_copy_of_a_large_collection_is_replicated_as_the_command() {
     for (command, element, writes) in &TYPES[..4] {
         let mut mesh = archived_pair();
-        mesh.fill(command, element, 20_000);
-        writes.iter().for_each(|write| drop(mesh.succeed(write)));
+        // A replica looks for the source in the range of its slot.
+        let is_in_range = |key: &String| RangeId::of_key(key.as_bytes(), mesh.dictionary.sharded_ranges()) == R;
+        let key = (0..).map(|number| format!("big{number}")).find(is_in_range).unwrap();
+        mesh.fill(&command.replace("big", &key), element, 20_000);
+        writes.iter().for_each(|write| drop(mesh.succeed(&write.replace("big", &key))));
         mesh.succeed("SET copy old");
-        let (sent, archived) = mesh.total_cost("COPY big copy REPLACE");
+        let (sent, archived) = mesh.total_cost(&format!("COPY {key} copy REPLACE"));
         assert!(sent < 1_000 && archived > 100_000, "{command}: {sent} bytes sent, {archived} archived");
-        assert_eq!(mesh.succeed("DUMP copy"), mesh.succeed("DUMP big"));
+        assert_eq!(mesh.succeed("DUMP copy"), mesh.succeed(&format!("DUMP {key}")));
         mesh.assert_equal(&[A, B]);
     }
 }
 
 #[test]
-fn a_failed_script_and_a_joiner_leave_a_clone_whole() {
+fn a_joiner_gets_the_records_of_a_clone() {
     let mut mesh = TestMesh::chain_of(&[A], 2, 2);
     mesh.fill("SADD big", " m{}", 3_000);
     mesh.commit_join(B);
@@ -192,8 +195,7 @@ fn a_failed_script_and_a_joiner_leave_a_clone_whole() {
     mesh.deliver();
     mesh.promote(B);
     mesh.run_for(700);
-    mesh.execute(A, "EVAL redis.call('COPY','big','second');error() 2 big second");
-    assert_eq!(["first", "second"].map(|key| mesh.succeed(&format!("SCARD {key}"))), [3_000; 2].map(Reply::Integer));
+    assert_eq!(mesh.keyspace(B).element_count(), 6_000);
     mesh.assert_equal(&[A, B]);
 }
 

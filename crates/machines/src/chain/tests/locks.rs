@@ -330,7 +330,7 @@ fn locks_that_are_never_renewed_are_dropped_although_their_coordinator_is_up() {
 
 /// Sends a command to a range of the shard that has none of the locks.
 fn submit_to_shard(mesh: &mut TestMesh, session: u64, line: &str) -> u64 {
-    mesh.submit_as(session, vec![RangeRequest { range: RangeId(3), ..for_shard(line) }])
+    mesh.submit_as(session, vec![RangeRequest { to: RangeId(3).into(), ..for_shard(line) }])
 }
 
 #[test]

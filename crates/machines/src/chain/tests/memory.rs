@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::direct::call_directly;
 use super::*;
 use crate::direct::Execution;
-use keyval_types::Eviction;
+use keyval_types::{Eviction, RangeId};
 use rand::distributions::{Distribution, WeightedIndex};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -112,7 +112,7 @@ fn keys_that_the_policy_protects_are_not_evicted() {
 fn set_anywhere(mesh: &mut TestMesh, key: &str) {
     let (ticket, range) = (mesh.tickets, RangeId::of_key(key.as_bytes(), 16));
     mesh.tickets += 1;
-    let set = RangeRequest { range, ..request(&format!("SET {key} {}", "v".repeat(1_000))) };
+    let set = RangeRequest { to: range.into(), ..request(&format!("SET {key} {}", "v".repeat(1_000))) };
     mesh.step(A, Input::Batch { ticket, from: A, requests: vec![set] });
     mesh.deliver();
     assert!(mesh.ok(ticket), "{key}: {:?}", mesh.outcome(ticket));

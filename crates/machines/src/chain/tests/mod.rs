@@ -52,7 +52,8 @@ use keyval_messages::request::{NotApplied, Outcome, RangeRequest};
 use keyval_messages::rewind::RewindFrame;
 use keyval_messages::writes::{WriteRef, Writes, put_write};
 use keyval_types::{
-    Epoch, FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Sequence, Stamp, Term, Timing, Version,
+    Epoch, FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Sequence, ShardId, Stamp, Term, Timing,
+    Version,
 };
 
 pub(super) const A: NodeId = NodeId(1);
@@ -60,6 +61,7 @@ pub(super) const B: NodeId = NodeId(2);
 pub(super) const C: NodeId = NodeId(3);
 /// The range under test.
 pub(super) const R: RangeId = RangeId(0);
+pub(super) const SHARD: ShardId = ShardId::starting_at(R);
 
 pub(super) const PARK: Duration = Duration::from_millis(1500);
 
@@ -77,7 +79,7 @@ pub(super) struct Node {
     pub caught_up: Vec<(Epoch, NodeId, Incarnation)>,
     pub parked: Vec<Epoch>,
     /// The latest seal that the node has reported for each shard.
-    pub sealed: BTreeMap<RangeId, Stamp>,
+    pub sealed: BTreeMap<ShardId, Stamp>,
     pub vouched: Vec<(u64, Vec<RangeId>)>,
     pub counted: Vec<ReplicaDigest>,
     /// The batches that were handed to the node's archive and are not durable yet.

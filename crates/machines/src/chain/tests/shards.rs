@@ -10,7 +10,7 @@ mod rewinds;
 use keyval_control::log_entry;
 use keyval_messages::follow::{FollowPosition, FollowReply, follow_command};
 use keyval_messages::node::{LogEntry, Proposal, Regroup};
-use keyval_types::Slot;
+use keyval_types::{RangeId, ShardId, Slot};
 use keyval_wire::codec;
 
 use super::archiving::archived_range;
@@ -26,8 +26,9 @@ const RANGES: [RangeId; 3] = [R, RangeId(3), RangeId(4)];
 impl TestMesh {
     /// Has A seal these shards, and commits their regrouping. No node adopts it yet.
     fn commit_regroup(&mut self, parents: &[RangeId], children: &[&[RangeId]]) {
+        let parents: Vec<ShardId> = parents.iter().copied().map(ShardId::starting_at).collect();
         for shard in parents.iter().copied() {
-            self.step(A, Input::Seal { shard, epoch: self.dictionary.chain(shard).epoch });
+            self.step(A, Input::Seal { shard, epoch: self.dictionary.chain_of(shard).epoch });
         }
         self.deliver();
         self.sync_all_archives(&[A, B, C]);
@@ -55,11 +56,11 @@ impl TestMesh {
     }
 
     fn run_in(&mut self, range: RangeId, line: &str) -> Reply {
-        self.run_request(RangeRequest { range, ..request(line) })
+        self.run_request(RangeRequest { to: range.into(), ..request(line) })
     }
 
     fn run_request(&mut self, request: RangeRequest) -> Reply {
-        let ticket = self.submit_in(self.dictionary.chain(request.range).holders[0].node, request);
+        let ticket = self.submit_in(self.dictionary.chain(request.range()).holders[0].node, request);
         self.deliver();
         let Some(Outcome::Replied(reply)) = self.outcome(ticket) else { panic!("{:?}", self.outcome(ticket)) };
         reply.clone()
@@ -130,7 +131,7 @@ fn merged_pair(archiving: Archiving) -> TestMesh {
 fn writes_to_several_ranges_of_a_shard_share_one_message() {
     let mut mesh = merged_pair(Archiving::Off);
     assert_eq!(mesh.digests(B), mesh.digests(A), "the full copy has every range");
-    let requests = RANGES.map(|range| RangeRequest { range, ..request("APPEND k x") }).into();
+    let requests = RANGES.map(|range| RangeRequest { to: range.into(), ..request("APPEND k x") }).into();
     mesh.step(A, Input::Batch { ticket: 100, from: C, requests });
     assert_eq!(mesh.links[&(A, B, false)].len(), 1);
     mesh.deliver_one(A, B, false);
@@ -157,12 +158,12 @@ fn a_split_and_a_merge_copy_no_key_and_wait_for_no_lease() {
 fn a_seal_is_reported_only_once_every_archive_has_it_and_reads_go_on() {
     let mut mesh = merged_pair(BEHIND);
     mesh.nodes.get_mut(&A).unwrap().sealed.clear();
-    mesh.step(A, Input::Seal { shard: R, epoch: mesh.chain().epoch });
+    mesh.step(A, Input::Seal { shard: SHARD, epoch: mesh.chain().epoch });
     mesh.deliver();
     mesh.sync_all_archives(&[A]);
     assert!(mesh.nodes[&A].sealed.is_empty());
     mesh.sync_all_archives(&[B]);
-    let seal = mesh.nodes[&A].sealed[&R];
+    let seal = mesh.nodes[&A].sealed[&SHARD];
     for range in RANGES {
         assert_eq!(archived_range(&mesh.nodes[&B].synced, range).unwrap().0.applied, seal);
     }
@@ -174,7 +175,7 @@ fn a_seal_is_reported_only_once_every_archive_has_it_and_reads_go_on() {
 fn a_write_that_waits_for_a_split_goes_back_to_its_router_and_runs_once_in_the_new_shard() {
     let mut mesh = merged_pair(Archiving::Off);
     mesh.commit_regroup(&[R], &[&RANGES[..1], &RANGES[1..]]);
-    let increment = RangeRequest { range: RANGES[2], ..request("INCR counter") };
+    let increment = RangeRequest { to: RANGES[2].into(), ..request("INCR counter") };
     let ticket = mesh.submit_in(A, increment.clone());
     mesh.adopt_all();
     mesh.lease_all();
@@ -330,7 +331,7 @@ fn a_merge_waits_for_the_ranges_of_another_worker() {
     on_other(&mut mesh, &|mesh| {
         mesh.lease(A);
         mesh.run_in(moved, "SET k moved");
-        mesh.step(A, Input::Seal { shard: moved, epoch: Epoch(1) });
+        mesh.step(A, Input::Seal { shard: ShardId::starting_at(moved), epoch: Epoch(1) });
     });
     mesh.lease(A);
     mesh.regroup(&RANGES, &[&RANGES]);

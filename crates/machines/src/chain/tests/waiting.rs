@@ -281,7 +281,8 @@ fn ranges_take_turns_to_delete_expired_keys() {
     let mut mesh = TestMesh::with_limits(1, 1, limits).chained(&[A]);
     let ranges = || (0..16).map(RangeId);
     for range in ranges() {
-        let requests = (0..15).map(|n| RangeRequest { range, ..request(&format!("SET k{n} v PX 100")) }).collect();
+        let requests =
+            (0..15).map(|n| RangeRequest { to: range.into(), ..request(&format!("SET k{n} v PX 100")) }).collect();
         mesh.step(A, Input::Batch { ticket: 1000 + 100 * u64::from(range.0), from: A, requests });
     }
     let left = |mesh: &TestMesh| ranges().map(|range| mesh.nodes[&A].store.keys(range)).sum::<usize>();

@@ -26,7 +26,7 @@ fn filled(factor: u8, limits: Limits) -> TestMesh {
 
 impl TestMesh {
     fn write(&mut self, range: RangeId, key: usize) {
-        let requests = vec![RangeRequest { range, ..request(&format!("SET key-{key} value")) }];
+        let requests = vec![RangeRequest { to: range.into(), ..request(&format!("SET key-{key} value")) }];
         self.tickets += 1;
         self.step(A, Input::Batch { ticket: self.tickets, from: A, requests });
     }

@@ -56,7 +56,7 @@ fn groups_that_join_together_pass_each_empty_range_once_and_without_a_rest() {
         assert_eq!(sweeps.take_changes(), []);
         for task in sweeps.advance(NOW) {
             let Task::List(id, request) = task else { panic!("{task:?}") };
-            listed.push(request.range);
+            listed.push(request.range());
             sweeps.on_listed(NOW, id, page(0, &[]));
         }
     }
@@ -68,7 +68,7 @@ fn groups_that_join_together_pass_each_empty_range_once_and_without_a_rest() {
 fn a_rule_is_settled_only_after_its_keys_are_pulled_and_their_source_is_asked_again() {
     let (mut sweeps, mut now) = (started(16, RuleState::Leaving), NOW);
     let (id, request) = next(&mut sweeps, &mut now);
-    assert_eq!(request.range, group_range(16, 0));
+    assert_eq!(request.range(), group_range(16, 0));
     sweeps.on_listed(now, id, page(0, &["a1", "other", "a2"]));
     for reply in [errors::try_again(), Reply::Integer(-1), Reply::Integer(1)] {
         let (id, request) = next(&mut sweeps, &mut now);
@@ -77,7 +77,7 @@ fn a_rule_is_settled_only_after_its_keys_are_pulled_and_their_source_is_asked_ag
     }
     for reply in [errors::try_again(), page(0, &[])] {
         let (id, request) = next(&mut sweeps, &mut now);
-        assert_eq!(request, Listing::request(request.range, 1, 0, 0));
+        assert_eq!(request, Listing::request(request.range(), 1, 0, 0));
         sweeps.on_listed(now, id, reply);
     }
     for _ in 0..2 {
@@ -98,11 +98,11 @@ fn a_cursor_survives_a_change_of_another_group_but_not_of_its_own() {
     sweeps.on_listed(now, id, page(7, &[]));
     adopt(&mut sweeps, 1, vec![group(0, "a", RuleState::Joining), group(1, "b", RuleState::Settled)]);
     let (id, request) = next(&mut sweeps, &mut now);
-    assert_eq!((&request, now), (&Listing::request(request.range, 2, 7, PAGE_KEYS), NOW + PAGE_REST));
+    assert_eq!((&request, now), (&Listing::request(request.range(), 2, 7, PAGE_KEYS), NOW + PAGE_REST));
     adopt(&mut sweeps, 1, vec![group(0, "a", RuleState::Leaving)]);
     sweeps.on_listed(now, id, page(0, &[]));
     let (_, request) = next(&mut sweeps, &mut now);
-    assert_eq!(request, Listing::request(request.range, 3, 0, PAGE_KEYS));
+    assert_eq!(request, Listing::request(request.range(), 3, 0, PAGE_KEYS));
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_restarted_sweep_lists_from_the_start_and_ignores_earlier_replies() {
     adopt(&mut sweeps, 1, vec![group(0, "a", RuleState::Joining)]);
     sweeps.on_listed(now, id, page(0, &[]));
     let (_, request) = next(&mut sweeps, &mut now);
-    assert_eq!(request, Listing::request(request.range, 1, 0, PAGE_KEYS));
+    assert_eq!(request, Listing::request(request.range(), 1, 0, PAGE_KEYS));
 }
 
 #[test]

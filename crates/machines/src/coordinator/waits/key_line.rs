@@ -17,7 +17,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
-use keyval_types::{Instant, RangeId};
+use keyval_types::{Address, Instant, RangeId};
 
 use super::{Arrival, Arrivals};
 use crate::coordinator::lines::MAX_GROUP_MEMBERS;
@@ -38,8 +38,8 @@ const TOUCH_INTERVAL: Duration = Duration::from_secs(10);
 /// What the clients of a line wait for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Subject {
-    /// The spanning range of the key's database.
-    pub database: RangeId,
+    /// The coordinator's address for the key's database.
+    pub database: Address,
     pub key: Bytes,
     pub condition: Condition,
 }

@@ -28,7 +28,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::request::{BlockingStep, FirstClient, RangeOperation};
 use keyval_messages::response::Response;
-use keyval_types::{Database, Instant};
+use keyval_types::{Address, Database, Instant};
 
 use self::key_line::{Finding, Subject};
 use self::key_lines::KeyLines;
@@ -219,8 +219,8 @@ impl Waits {
                 let timeout = call.timeout(now.wall_ms).filter(|timeout| !timeout.is_zero());
                 let delay = timeout.map_or(MAX_LOOK_DELAY, |timeout| MAX_LOOK_DELAY.min(timeout / 2));
                 if command.write
-                    && command.range == Database::ZERO.spanning_range()
-                    && let Some(joined) = JoinedKeys::of(call, links.locator(command.range))
+                    && command.to == Address::Coordinator(Database::ZERO)
+                    && let Some(joined) = JoinedKeys::of(call, links.locator(command.to))
                 {
                     links.evidence.record(&joined.keys, joined.ranges);
                 }
@@ -239,7 +239,7 @@ impl Waits {
         (client.demand, client.is_pop) = (interest.demand, interest.is_pop);
         let mut entered = BTreeSet::new();
         for (position, (key, condition)) in interest.conditions.into_iter().enumerate() {
-            let id = self.lines.open(Subject { database: client.command.range, key, condition }, links);
+            let id = self.lines.open(Subject { database: client.command.to, key, condition }, links);
             if entered.insert(id) {
                 client.lines.push((id, position));
                 let line = self.lines.edit(id);

@@ -12,13 +12,13 @@ use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::request::BlockingStep;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::{Rejection, Response};
-use keyval_types::RangeId;
+use keyval_types::Address;
 
 use super::Arrival;
 use crate::coordinator::links::{Links, Purpose};
 
-/// The spanning range of a database, and the arguments of an `XREAD`.
-type Command = (RangeId, Vec<Bytes>);
+/// The address, which has the database, and the arguments of an `XREAD`.
+type Command = (Address, Vec<Bytes>);
 
 #[derive(Clone, Debug)]
 pub(super) enum Resolution {
@@ -50,7 +50,7 @@ struct Query {
 
 impl Positions {
     pub fn resolve(&mut self, arrival: Arrival, request: &RangeRequest, links: &mut Links) {
-        let command = (request.range, request.words.to_vec());
+        let command = (request.to, request.words.to_vec());
         match self.next.get_mut(&command) {
             Some(clients) => clients.push(arrival),
             None => self.ask(command, vec![arrival], links),

@@ -8,7 +8,7 @@ use keyval_control::dictionary::Dictionary;
 use keyval_engine::commands::{ArgList, Call, DataCommand};
 use keyval_messages::response::Response;
 use keyval_resp::borrow_arguments;
-use keyval_types::{Instant, RangeId};
+use keyval_types::{Instant, RangeId, ShardId};
 
 use crate::direct::ClientOptions;
 use crate::exactly_once::WriteId;
@@ -25,7 +25,7 @@ pub struct RawCommands {
     /// The dictionary that has located the commands.
     pub dictionary: Arc<Dictionary>,
     /// The shard of all commands in that dictionary.
-    pub shard: RangeId,
+    pub shard: ShardId,
     /// When the commands were submitted, or ran directly.
     pub since: Instant,
     /// Whether these are writes that have run on the session's own worker, with an unknown outcome.
@@ -76,7 +76,7 @@ pub enum RawReply {
 
 impl RawCommands {
     /// An empty list for a shard of this dictionary.
-    pub fn new(dictionary: Arc<Dictionary>, shard: RangeId, client: ClientOptions, since: Instant) -> Self {
+    pub fn new(dictionary: Arc<Dictionary>, shard: ShardId, client: ClientOptions, since: Instant) -> Self {
         Self {
             session: 0,
             passes_on: client.forwards,

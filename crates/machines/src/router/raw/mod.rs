@@ -15,7 +15,7 @@ use keyval_messages::batch::{CommandBatch, Numbering, Positions};
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchReplies, MAX_BATCH_COMMANDS, ReplyInfo};
 use keyval_resp::Protocol;
-use keyval_types::{Instant, NodeId, RangeId, Version};
+use keyval_types::{Instant, NodeId, ShardId, Version};
 use smallvec::{SmallVec, smallvec};
 
 pub use commands::{RawCommand, RawCommands, RawReply};
@@ -58,7 +58,7 @@ pub enum RawEffect {
     /// Send commands to another node. A node with several routers makes the id unique across them.
     Send(NodeId, CommandBatch),
     /// Run commands on the store of this node that has the shard.
-    Execute(RangeId, ClientOptions, CommandBatch),
+    Execute(ShardId, ClientOptions, CommandBatch),
     /// Return a list to its session. Every command in it has its reply.
     Answered(Box<RawCommands>),
     /// Log that a node's replies made no sense.
@@ -87,7 +87,7 @@ pub(super) struct RawMessage {
 }
 
 impl RawMessage {
-    pub fn shard(&self) -> RangeId {
+    pub fn shard(&self) -> ShardId {
         self.lists[0].shard
     }
 
@@ -98,7 +98,7 @@ impl RawMessage {
 
 /// Lists share a message only if this is the same. Reads travel apart from other connections'
 /// writes, because the replies to a message wait until its writes are replicated.
-fn sharing_key(list: &RawCommands) -> (RangeId, bool, bool, ClientOptions, Version) {
+fn sharing_key(list: &RawCommands) -> (ShardId, bool, bool, ClientOptions, Version) {
     (list.shard, list.writes, list.were_direct, list.client, list.dictionary.version)
 }
 
@@ -124,7 +124,7 @@ impl Router {
                 self.raw.to_retry.push(first);
                 continue;
             };
-            let is_shared = self.range_state(first.shard).unshared_until <= now;
+            let is_shared = self.range_state(first.shard.first_range()).unshared_until <= now;
             let key = sharing_key(&first);
             let mut commands = first.commands.len();
             let mut bytes = first.bytes.len();
@@ -148,10 +148,10 @@ impl Router {
         if list.were_direct || self.dictionary()?.version != list.dictionary.version {
             return None;
         }
-        if list.client.replica_reads && !list.writes && self.is_read_here(list.shard) {
+        if list.client.replica_reads && !list.writes && self.is_read_here(list.shard.first_range()) {
             return Some(Destination::Here);
         }
-        match self.decide(now, list.session, list.shard, true) {
+        match self.decide(now, list.session, list.shard.first_range(), true) {
             Action::Send(to) if to == Destination::Here || list.client.forwards => Some(to),
             Action::Send(_) | Action::Park(_) | Action::Moved(_) => None,
         }
@@ -201,7 +201,8 @@ impl Router {
             WriteId { sender: self.sender, number, low_water, version: dictionary.version, attempt: Attempt::First };
 
         let is_remote = to != Destination::Here;
-        let is_from_tail = is_remote && count == 1 && is_tail_of_pair(dictionary.chain(message.shard()), &self.sender);
+        let is_from_tail =
+            is_remote && count == 1 && is_tail_of_pair(dictionary.chain_of(message.shard()), &self.sender);
         if is_from_tail {
             self.raw.left_to_tails.insert(number, id);
         }
@@ -225,7 +226,7 @@ impl Router {
             return self.on_raw_lost(now, at, message, &refusals::link_broke(&self.name(peer)), effects);
         }
         if replies.replies.len() < count {
-            self.range_state(message.shard()).unshared_until = now + UNSHARED_AFTER_DECLINE;
+            self.range_state(message.shard().first_range()).unshared_until = now + UNSHARED_AFTER_DECLINE;
         }
 
         let BatchReplies { replies, encoded, values, .. } = replies;
@@ -271,7 +272,7 @@ impl Router {
     /// Numbered writes follow a new head, because the link to the old one may be the reason for it.
     pub(super) fn is_outdated(&self, message: &RawMessage, to: NodeId) -> bool {
         let list = &message.lists[0];
-        let chain = self.chain(list.shard);
+        let chain = self.chain(list.shard.first_range());
         let has_changed = chain.is_none_or(|chain| chain.changed > list.dictionary.version);
         let has_new_head = chain.and_then(|chain| chain.head()).is_some_and(|head| head.node != to);
         let is_resent = message.numbering.is_some_and(|numbering| numbering.is_from_tail || has_new_head);

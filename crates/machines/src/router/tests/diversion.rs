@@ -1,6 +1,6 @@
 //! Tests that diverted commands are handed to the coordinator, and keep their order.
 
-use keyval_types::Database;
+use keyval_types::{Address, Database};
 
 use super::*;
 use crate::router::diversion::Run;
@@ -41,7 +41,7 @@ fn consecutive_diverted_commands_form_one_run_on_both_ports() {
         let outcomes = vec![Outcome::Rejected(Rejection::Oversized), moved(), moved()];
         assert_eq!(case.step(Input::Outcomes { ticket: 1, from: 0, outcomes }), []);
         let run = only_run(&mut case);
-        assert!(run.requests.iter().all(|request| request.range == Database::ZERO.spanning_range()));
+        assert!(run.requests.iter().all(|request| request.to == Address::Coordinator(Database::ZERO)));
         assert_eq!(answers(&finish(&mut case, &run, &Reply::ok())), [0, 1, 2].map(|at| (1, at, "OK".to_owned())));
         assert!(case.router.queues.is_empty() && case.router.deadline().is_none());
     }

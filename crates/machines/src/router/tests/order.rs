@@ -4,6 +4,7 @@ use super::*;
 use crate::coordinator::{self, Coordinator};
 use keyval_engine::commands::cross_range::batch;
 use keyval_messages::request::BatchKind;
+use keyval_types::Address;
 
 #[test]
 fn the_commands_behind_a_write_without_room_are_refused_in_its_range_only() {
@@ -78,7 +79,7 @@ fn the_coordinator_refuses_the_transactions_behind_a_write_that_finds_no_head() 
     let mut coordinator = new_coordinator(None);
     let spanning = |line: &'static str, write| {
         RangeRequest::command(
-            keyval_types::Database::ZERO.spanning_range(),
+            Address::Coordinator(keyval_types::Database::ZERO),
             line.split(' ').map(Into::into).collect(),
             write,
         )

@@ -226,7 +226,7 @@ impl Simulation {
             let mut request = if write && !self.is_numbered { unnumbered(key) } else { request(key, write) };
             let number = self.commands.len();
             request.words = request.words.iter().cloned().chain([number.to_string().into()]).collect();
-            let (range, write, at) = (request.range, request.write, self.case.now);
+            let (range, write, at) = (request.range(), request.write, self.case.now);
             self.commands.push(Submitted {
                 ticket,
                 id_number: None,
@@ -256,12 +256,13 @@ impl Simulation {
         let mut refused = BTreeSet::new();
         for request in requests {
             let write_id = request.id;
-            let is_head =
-                self.head_since(node, request.range).is_some_and(|since| write_id.is_none_or(|id| since <= id.version));
+            let is_head = self
+                .head_since(node, request.range())
+                .is_some_and(|since| write_id.is_none_or(|id| since <= id.version));
             if busy {
                 outcomes.push(Outcome::NotApplied(NotApplied::Busy));
-            } else if !is_head || refused.contains(&(request.session, request.range)) {
-                refused.insert((request.session, request.range));
+            } else if !is_head || refused.contains(&(request.session, request.range())) {
+                refused.insert((request.session, request.range()));
                 outcomes.push(not_head());
             } else {
                 let is_confirmed = !(self.rng.gen_bool(0.02) && request.write);

@@ -6,7 +6,7 @@ use keyval_engine::commands::{Args, Call};
 use keyval_messages::batch::CommandBatch;
 use keyval_messages::forwarding::{BatchReplies, ReplyInfo};
 use keyval_resp::Protocol;
-use keyval_types::Database;
+use keyval_types::{Database, RangeId, ShardId};
 
 use super::*;
 use crate::direct::ClientOptions;
@@ -26,7 +26,7 @@ impl Case {
     fn queue_changed(&mut self, sessions: &[&str], change: impl Fn(&mut RawCommands)) -> Vec<Effect> {
         let dictionary = &self.router.adoption.as_ref().unwrap().published.dictionary;
         let list = |(session, commands): (u64, &&str)| {
-            let mut list = RawCommands::new(dictionary.clone(), RangeId(0), CLIENT, self.now);
+            let mut list = RawCommands::new(dictionary.clone(), ShardId::starting_at(RangeId(0)), CLIENT, self.now);
             list.session = session;
             for (place, kind) in (0..).zip(commands.chars()) {
                 let name = if kind == 'w' { "DEL" } else { "GET" };
@@ -183,11 +183,11 @@ fn the_tail_of_a_pair_answers_a_lone_write_or_has_it_resent() {
 }
 
 #[test]
-fn replies_in_parts_from_an_older_node_count_as_lost() {
+fn replies_in_parts_are_invalid_and_count_as_lost() {
     let mut case = Case::new(Some(TWO));
     case.queue(&["ww"]);
     let effects = case.reply(BatchReplies { positions: vec![1].into(), ..oks(1, 1) });
-    assert!(!effects.contains(&Effect::Raw(RawEffect::InvalidReplies(TWO))));
+    assert!(effects.contains(&Effect::Raw(RawEffect::InvalidReplies(TWO))));
     assert_eq!(attempts(&effects), [IN_DOUBT; 2]);
 }
 
@@ -213,7 +213,7 @@ fn the_declined_commands_of_a_shard_stay_in_order_because_they_go_to_one_range()
     case.queue_changed(&["ww"], |list| list.commands[1].range = RangeId(5));
     let effects = case.step(Input::Raw(RawInput::Replies(None, oks(1, 0))));
     let [Effect::Local { requests, .. }] = &effects[..] else { panic!("{effects:?}") };
-    let addresses: Vec<_> = requests.iter().map(|request| (request.range, request.spans_shard)).collect();
+    let addresses: Vec<_> = requests.iter().map(|request| (request.range(), request.spans_shard)).collect();
     assert_eq!(addresses, [(RangeId(0), false), (RangeId(0), true)]);
 }
 
@@ -285,7 +285,7 @@ fn an_escaped_script_waits_for_an_earlier_command_of_its_connection_in_another_s
             let encoded = b"*4\r\n$4\r\nEVAL\r\n$8\r\nreturn 1\r\n$1\r\n1\r\n$1\r\nk\r\n";
             list.clear();
             list.session = 1;
-            list.shard = RangeId(1);
+            list.shard = ShardId::starting_at(RangeId(1));
             list.push(Call::new(Args(&script)).unwrap(), RangeId(1), true, 1, None, |bytes| {
                 bytes.extend_from_slice(encoded)
             });

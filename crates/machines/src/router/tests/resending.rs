@@ -96,7 +96,7 @@ fn a_write_follows_its_range_although_the_rest_of_its_message_stays() {
     let mut case = Case::new(Some(TWO));
     case.submit(1, &[request("a", true), request("b", true)]);
     let mut next = dictionary(2, Some(TWO));
-    next.chains[usize::from(request("a", true).range.0)] = chain(Some(THREE), 2);
+    next.chains[usize::from(request("a", true).range().0)] = chain(Some(THREE), 2);
     assert_eq!(sent(&case.step(adopt(next))), [(Some(THREE), 2, 1)]);
     assert_eq!(answers(&case.carried(TWO, 1, vec![ok(), ok()])), [(1, 1, "OK".into())]);
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use keyval_engine::commands::{Args, Call, DataCommand};
 use keyval_engine::keyspace::ElementPrefetch;
 use keyval_resp as resp;
-use keyval_types::RangeId;
+use keyval_types::{RangeId, ShardId};
 use smallvec::SmallVec;
 
 use super::{ClientOptions, DirectCall, MAX_ARGUMENTS};
@@ -27,7 +27,7 @@ struct Entry<'a> {
     arguments: Range<usize>,
     bytes: &'a [u8],
     range: RangeId,
-    shard: Option<RangeId>,
+    shard: Option<ShardId>,
     /// An index into `Lookahead::ways`.
     way: Option<u8>,
 }
@@ -42,7 +42,7 @@ pub struct ParsedCommand<'a> {
     /// The range of the first key.
     pub range: RangeId,
     /// The shard of that range, if the client may use other ranges of it too.
-    pub shard: Option<RangeId>,
+    pub shard: Option<ShardId>,
     way: Option<&'a KeyLocation>,
 }
 

@@ -109,7 +109,7 @@ impl Job {
         if !indexes.has_enrolled(&scope.bits) {
             indexes.enroll(scope.ranges.iter());
         }
-        let executor = &replicas.shard(pending.request.range).ok_or(ShardReply::Again)?.executor;
+        let executor = &replicas.shard(pending.request.range()).ok_or(ShardReply::Again)?.executor;
         let is_awaited =
             |range: RangeId| scope.bits.contains(usize::from(range.0)) && !planted::is(Bug::SearchSkipsIntents);
         let intents = executor.prepared_in(is_awaited).collect();
@@ -129,7 +129,7 @@ impl Job {
         };
         Ok(Self {
             id: (pending.from, request.id),
-            home: pending.request.range,
+            home: pending.request.range(),
             waiter: None,
             asked_at: now,
             is_cancelled: false,

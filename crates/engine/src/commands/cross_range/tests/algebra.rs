@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use keyval_messages::pubsub::Publication;
+use keyval_types::Address;
 
 use super::*;
 use crate::commands::KeyMap;
@@ -92,7 +93,7 @@ impl Pair {
 
     /// Asserts that a command has the same reply, notifications and effect on its keys in both places.
     fn check(&mut self, line: &str) -> Traffic {
-        let (arguments, range) = (arguments(line), Database::ZERO.spanning_range());
+        let (arguments, range) = (arguments(line), Address::Coordinator(Database::ZERO));
         let request = RangeRequest::command(range, arguments.iter().cloned().collect(), true);
         let scripting = &|| Scripting::on_coordinator(Arc::default(), None, false);
         let layout = Layout { events: EVENTS, ..LAYOUT };

@@ -4,6 +4,7 @@ use super::*;
 use crate::commands::groups::{Group, GroupOrigin, GroupTable, Pattern, Rule, RuleState, group_range};
 use crate::commands::transaction::WatchToken;
 use keyval_messages::request::RangeOperation;
+use keyval_types::{Address, RangeId};
 
 /// A table whose one group has the keys that begin with `a`, `b` or `c`.
 fn table(state: RuleState) -> GroupTable {
@@ -51,12 +52,12 @@ impl Ranges for Grouped {
 impl Grouped {
     fn transact(&self, state: RuleState, members: &[CommandArgs], write: bool) -> Vec<Finished> {
         let request =
-            |words: &CommandArgs| RangeRequest::command(Database::ZERO.spanning_range(), words.clone(), write);
+            |words: &CommandArgs| RangeRequest::command(Address::Coordinator(Database::ZERO), words.clone(), write);
         self.commit(state, &members.iter().map(request).collect::<Vec<_>>())
     }
 
     fn operate(&self, operation: RangeOperation, write: bool) -> Reply {
-        let request = RangeRequest::without_command(Database::ZERO.spanning_range(), operation, write);
+        let request = RangeRequest::without_command(Address::Coordinator(Database::ZERO), operation, write);
         self.commit(RuleState::Joining, &[request]).remove(0).reply
     }
 

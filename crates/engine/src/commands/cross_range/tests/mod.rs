@@ -10,7 +10,7 @@ use keyval_messages::client::{CommandArgs, CommandArgsVec};
 use keyval_messages::cross_range::LockSet;
 use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Rejection;
-use keyval_types::RangeId;
+use keyval_types::{Address, RangeId};
 use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now};
 use proptest::prelude::*;
 
@@ -115,7 +115,7 @@ impl Mesh {
 
     /// Runs transactions as one group, and commits it.
     fn transact(&self, group: &[CommandArgs], now: Now, limits: ScriptLimits) -> Vec<Reply> {
-        let range = Database::ZERO.spanning_range();
+        let range = Address::Coordinator(Database::ZERO);
         let requests: Vec<_> = group.iter().map(|it| RangeRequest::command(range, it.clone(), true)).collect();
         let scripting = &|| {
             self.runs.set(self.runs.get() + 1);

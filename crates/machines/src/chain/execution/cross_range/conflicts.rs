@@ -79,7 +79,8 @@ impl Executor {
 
     /// None if the request depends on no key that can be locked now.
     fn claim_of_request(&self, pending: &PendingRequest, ctx: &Context) -> Option<Claim> {
-        let RangeRequest { range, ref words, write, .. } = pending.request;
+        let range = pending.request.range();
+        let RangeRequest { ref words, write, .. } = pending.request;
         Some(match pending.kind {
             RequestKind::Blocking(_, BlockingStep::Attempt(_) | BlockingStep::Join | BlockingStep::JoinFor(_)) => {
                 claim_of_call(range, Call::new(Args(&arg_list(words)))?, write)

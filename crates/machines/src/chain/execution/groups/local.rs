@@ -64,7 +64,7 @@ impl Executor {
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
     ) -> Handled {
-        let range = pending.request.range;
+        let range = pending.request.range();
         // A transaction knows for which keys the memory limit counts.
         let is_full = refuse_growth(replication, range, ctx).is_some();
         if is_full || ctx.shared.groups.differs_from(pending.request.groups, range) {

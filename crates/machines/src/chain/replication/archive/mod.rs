@@ -109,7 +109,7 @@ impl Replication {
     fn list_range(&mut self, range: RangeId, ctx: &mut Context) {
         if self.ranges[range].archive.mark_listed() {
             if self.archive.is_flushed() {
-                ctx.shared.archive.list(self.id, ctx.now.instant, &ctx.shared.limits);
+                ctx.shared.archive.list(self.id.first_range(), ctx.now.instant, &ctx.shared.limits);
             }
             self.archive.listed.push(range);
         }

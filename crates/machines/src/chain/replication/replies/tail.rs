@@ -70,7 +70,12 @@ impl Replication {
                 let range = self.id;
                 let worker = sender_of(&entry).worker();
                 let number = entry.number;
-                ctx.shared.replies.from_tails.push_back(TailReply { range, worker, number, reply });
+                ctx.shared.replies.from_tails.push_back(TailReply {
+                    range: range.first_range(),
+                    worker,
+                    number,
+                    reply,
+                });
             }
         }
     }

@@ -149,14 +149,16 @@ impl Replication {
                 NextStep::Finish => return self.finish_transfer(ctx),
                 NextStep::Resume { position } => self.send_resumption(self.ranges()[position], ctx),
                 NextStep::Send { writes, share, position } => {
-                    let range = if writes { self.id } else { self.ranges()[position] };
+                    let range = if writes { self.id.first_range() } else { self.ranges()[position] };
                     if !writes && dataset.is_lent(range) {
                         return;
                     }
                     // Once writes wait for the joining replica (the gate is closed), clients wait for this copy, so the per-node
                     // limit does not apply.
                     let share = share.filter(|_| !self.gate.is_closed());
-                    if !ctx.shared.window.may_send(share, self.id, &limits) || !writes && !self.budget_allows(ctx) {
+                    if !ctx.shared.window.may_send(share, self.id.first_range(), &limits)
+                        || !writes && !self.budget_allows(ctx)
+                    {
                         return;
                     }
                     self.send_part(dataset, range, writes, ctx);
@@ -170,7 +172,11 @@ impl Replication {
     pub(super) fn budget_allows(&self, ctx: &mut Context) -> bool {
         !self.is_throttled(ctx)
             || self.sender().and_then(|sender| sender.keepalive_at(ctx)).is_some_and(|at| at <= ctx.instant())
-            || ctx.shared.budget.may_send(ctx.instant(), self.id, ctx.shared.mesh.is_under_replicated(&self.chain))
+            || ctx.shared.budget.may_send(
+                ctx.instant(),
+                self.id.first_range(),
+                ctx.shared.mesh.is_under_replicated(&self.chain),
+            )
     }
 
     /// Whether this transfer is throttled: a bandwidth limit is set, no client waits for the copy, and the drones are not filling up.
@@ -446,7 +452,7 @@ impl Replication {
         if self.gate.take_report(acked, ctx.instant(), ctx.shared.mesh.timing().heartbeat_interval()) {
             let holder = self.chain.holders.last().expect("the joiner is listed");
             ctx.effects.push(Effect::CaughtUp {
-                range: self.id,
+                range: self.id.first_range(),
                 epoch: self.epoch,
                 joiner: holder.node,
                 incarnation: holder.incarnation,

@@ -154,8 +154,11 @@ impl Cluster {
     /// Runs a command at the head of a range, and lets time pass until it is answered.
     pub fn run_in(&mut self, range: RangeId, command: &str) -> Reply {
         let head = self.head_of(range);
-        let input =
-            Input::Batch { ticket: 0, from: head.0, requests: vec![RangeRequest { range, ..request(command) }] };
+        let input = Input::Batch {
+            ticket: 0,
+            from: head.0,
+            requests: vec![RangeRequest { to: range.into(), ..request(command) }],
+        };
         self.mail.push_back((head, Delivery::Input(input)));
         self.deliver();
         for _ in 0..5_000 {

@@ -10,7 +10,7 @@ use keyval_messages::cross_range::AttemptId;
 use keyval_messages::pubsub::Announcement;
 use keyval_messages::request::RangeOperation;
 use keyval_messages::response::Rejection;
-use keyval_types::{Database, KeyspaceEvents};
+use keyval_types::{Database, KeyspaceEvents, RangeId};
 use keyval_wire::codec;
 
 use super::*;
@@ -197,7 +197,7 @@ fn a_key_expires_and_a_watch_fails_in_a_range_that_a_command_was_not_sent_to() {
 fn the_notifications_for_a_key_keep_their_order_whichever_range_holds_them() {
     let mut mesh = shard_mesh();
     mesh.turn_notifications_on();
-    let plain = |line| RangeRequest { range: RangeId(3), spans_shard: false, ..for_shard(line) };
+    let plain = |line| RangeRequest { to: RangeId(3).into(), spans_shard: false, ..for_shard(line) };
     for request in [plain("SET @3 a"), for_shard("DEL @0 @3"), plain("INCR @3"), for_shard("EXPIRE @3 9")] {
         mesh.submit_in(A, request);
     }
@@ -233,7 +233,7 @@ fn a_long_script_borrows_the_ranges_that_it_uses_and_then_all() {
     let long = "redis.call('incr','@3')~string.rep('x',2e7)~for~i=1,1e3~do~end~return~redis.call('incr','@4')";
     let script = mesh.submit_in(A, for_shard(&format!("EVAL {long} 0")));
     let increment = |range| RangeRequest {
-        range: RangeId(range),
+        to: RangeId(range).into(),
         session: range.into(),
         ..request(&format!("INCR {}", key_in(range)))
     };
@@ -252,7 +252,7 @@ fn a_command_that_waits_for_a_long_script_does_not_hold_up_the_range_that_it_was
     let mut mesh = shard_mesh();
     mesh.nodes.get_mut(&A).unwrap().store.allow_script_jobs(|| Duration::ZERO);
     let send = |mesh: &mut TestMesh, range: u16, session: u64, line: &str| {
-        let ticket = mesh.submit_in(A, RangeRequest { range: RangeId(range), session, ..for_shard(line) });
+        let ticket = mesh.submit_in(A, RangeRequest { to: RangeId(range).into(), session, ..for_shard(line) });
         mesh.deliver();
         ticket
     };

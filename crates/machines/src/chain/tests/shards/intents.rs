@@ -8,7 +8,7 @@ use keyval_engine::commands::scripting::{ScriptLimits, Scripting};
 use keyval_engine::keyspace::Ledger;
 use keyval_messages::cross_range::AttemptId;
 use keyval_messages::request::{BatchKind, RangeOperation};
-use keyval_types::{Database, KeyspaceEvents};
+use keyval_types::{Address, Database, KeyspaceEvents, RangeId};
 
 use super::commands::{for_shard, key_in, shard_mesh};
 use super::*;
@@ -18,11 +18,11 @@ const MSET: &str = "MSET @3 three @4 four";
 const SCRIPT: &str = "EVAL local~n=redis.call('incr',KEYS[1])~redis.call('set',KEYS[2],n)~return~n 2 @3 @4";
 
 fn spanning(line: &str) -> RangeRequest {
-    RangeRequest::command(Database::ZERO.spanning_range(), for_shard(line).words, true)
+    RangeRequest::command(Address::Coordinator(Database::ZERO), for_shard(line).words, true)
 }
 
 fn divide(line: &str) -> Division {
-    Division::new([spanning(line)].iter(), false, |_| KeyMap::Sharded(16).into(), |_| Some(R)).unwrap()
+    Division::new([spanning(line)].iter(), false, |_| KeyMap::Sharded(16).into(), |_| Some(SHARD)).unwrap()
 }
 
 impl TestMesh {
@@ -71,7 +71,7 @@ impl TestMesh {
         };
         let scripting = &|| Scripting::on_worker(Arc::default(), None, false);
         let job = Job { layout, now: self.now, seed: 1, limits: ScriptLimits::default(), clock: None, scripting };
-        let (division, mut finished) = copies.run(&requests, &job, |_| Some(R))?;
+        let (division, mut finished) = copies.run(&requests, &job, |_| Some(SHARD))?;
         Some((division, finished.remove(0).reply))
     }
 
@@ -83,7 +83,7 @@ impl TestMesh {
     /// Uses a session of its own, so that no other request waits behind it.
     fn submit_get(&mut self, at: NodeId, range: u16) -> u64 {
         let read = request(&format!("GET {}", key_in(range)));
-        let ticket = self.submit_in(at, RangeRequest { range: RangeId(range), session: 7, ..read });
+        let ticket = self.submit_in(at, RangeRequest { to: RangeId(range).into(), session: 7, ..read });
         self.deliver();
         ticket
     }

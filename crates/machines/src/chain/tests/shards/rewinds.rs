@@ -23,7 +23,7 @@ fn filled(limits: Limits) -> TestMesh {
 /// A is cut off and runs `lost` in the second range. B takes over and runs `missed` there.
 fn fail_over(mesh: &mut TestMesh, lost: &[&str], missed: &[&str]) {
     mesh.break_link(A, B);
-    lost.iter().for_each(|line| _ = mesh.submit_in(A, RangeRequest { range: RANGES[1], ..request(line) }));
+    lost.iter().for_each(|line| _ = mesh.submit_in(A, RangeRequest { to: RANGES[1].into(), ..request(line) }));
     mesh.serving(&[B]);
     mesh.adopt_all();
     mesh.advance(600);

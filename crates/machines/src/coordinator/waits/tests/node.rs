@@ -11,7 +11,7 @@ use keyval_messages::election::Membership;
 use keyval_messages::ownership::{Addresses, MeshSettings, NodeDescriptor, Role};
 use keyval_messages::request::RangeRequest;
 use keyval_messages::request::{BlockingStep, RangeOperation};
-use keyval_types::{Database, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
+use keyval_types::{Address, Database, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
 
 use crate::Machine;
 use crate::coordinator::{Config, Coordinator};
@@ -143,7 +143,7 @@ impl Node {
 
     /// Starts a blocking command on a coordinator, and returns its client. Nothing is delivered yet.
     pub fn start(&mut self, worker: usize, line: &str) -> u64 {
-        self.start_in(Database::ZERO.spanning_range(), worker, line)
+        self.start_in(Address::Coordinator(Database::ZERO).to_released(), worker, line)
     }
 
     /// Like [`Node::start`], for a command that waits at the head of its first argument.

@@ -187,7 +187,7 @@ fn tables_of_a_newer_version_are_left_alone() {
     archive(&server, new_node()).ranges().expect("works");
     server.client().execute("UPDATE keyval_format SET format = 99", &[]).expect("works");
     let place = server.place();
-    assert_eq!(archive(&server, new_node()).ranges(), Err(ArchiveError::OtherFormat { place, found: 99, known: 3 }));
+    assert_eq!(archive(&server, new_node()).ranges(), Err(ArchiveError::OtherFormat { place, found: 99, known: 4 }));
 }
 
 #[test]
