@@ -9,8 +9,8 @@ use std::task::{Context as Task, Poll};
 use actix::{Actor, ActorContext, ActorFuture, Addr, AsyncContext, Handler, Message};
 
 use super::Session;
+use super::input::Reading;
 use super::migration::Residence;
-use super::reading::Reading;
 use crate::actors::client::gateway::Ended;
 use crate::actors::runtime::mailbox::deliver;
 
@@ -48,9 +48,9 @@ impl Actor for SessionActor {
     fn started(&mut self, context: &mut Context) {
         let session = &mut *self.0.borrow_mut();
         let Some(reader) = session.reader.take() else { return context.stop() };
-        session.session_loop.add(session.client.id, &self.0);
-        session.client.pushes.set_session(context.address().recipient());
-        session.client.signals.set_session(context.address().recipient());
+        session.session_loop.add(session.core.client.id, &self.0);
+        session.core.client.pushes.set_session(context.address().recipient());
+        session.core.client.signals.set_session(context.address().recipient());
         context.spawn(Settling);
         context.spawn(Reading::new(reader));
         session.arrive(context);
@@ -58,15 +58,15 @@ impl Actor for SessionActor {
 
     fn stopped(&mut self, _context: &mut Context) {
         let session = &mut *self.0.borrow_mut();
-        session.session_loop.remove(session.client.id);
+        session.session_loop.remove(session.core.client.id);
         if session.residence == Residence::Moved {
             return;
         }
-        session.abandon_blocking();
-        session.close_pipeline();
+        session.blocking.abandon(&mut session.core, &mut session.listening);
+        session.core.close_pipeline();
         session.reset_transaction();
-        session.stop_listening();
-        deliver(&session.gateway, Ended(session.client.id));
+        session.listening.stop(&mut session.core);
+        deliver(&session.gateway, Ended(session.core.client.id));
     }
 }
 
@@ -79,8 +79,8 @@ impl ActorFuture<SessionActor> for Settling {
     fn poll(self: Pin<&mut Self>, actor: &mut SessionActor, context: &mut Context, task: &mut Task<'_>) -> Poll<()> {
         let session = &mut *actor.0.borrow_mut();
         session.task.get_or_insert_with(|| task.waker().clone());
-        if session.answered && !session.must_buffer_input() {
-            session.answered = false;
+        if session.core.answered && !session.core.must_buffer_input() {
+            session.core.answered = false;
             session.settle(context);
         }
         Poll::Pending

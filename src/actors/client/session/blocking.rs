@@ -14,8 +14,10 @@ use keyval_messages::request::{BlockingStep, RangeOperation, RangeRequest};
 use keyval_messages::response::Response;
 use keyval_types::Instant;
 
+use super::Core;
 use super::Session;
 use super::actor::{Context, Handles};
+use super::pubsub::Listening;
 use super::scripting::Suspension;
 use crate::actors::client::router::{Router, SubmitBlocking};
 use crate::actors::runtime::mailbox::deliver;
@@ -55,6 +57,189 @@ impl Blocking {
             self.earlier_router.get_or_insert_with(|| router.clone());
         }
     }
+
+    /// Starts a blocking command, once the commands before it are answered.
+    pub(super) fn start(
+        &mut self,
+        core: &mut Core,
+        listening: &mut Listening,
+        spec: &Spec,
+        arguments: CommandArgsVec,
+        timeout: Duration,
+        context: &mut Context,
+    ) {
+        if !core.pipeline.batch.is_done() {
+            core.suspension = Suspension::AfterBatch(Box::new(arguments));
+            return;
+        }
+        if core.pipeline.batch.refuses(precedence(spec)) {
+            return core.reply(errors::behind_refused());
+        }
+        let hashes = keys(spec, &arguments).map(|key| key_hash(core.connection.database(), key)).collect();
+        self.wait = Some(Wait::Keys { hashes, has_timeout: !timeout.is_zero(), needs_keys: spec.name == "xreadgroup" });
+        let layout = core.connection.layout(&core.node);
+        core.connection.note_use_of(layout.map);
+        let request = match core.connection.planner(&core.node).plan_command(spec, arguments, core.connection.reach()) {
+            Ok(Plan::One(RangeRequest { to, words, write, .. })) => {
+                Request { range: to.to_released(), words, write, session: 0 }
+            }
+            Ok(plan) => unreachable!("a blocking command has one range: {plan:?}"),
+            Err(reply) => return core.reply(reply),
+        };
+        let (incarnation, first_attempt) = (core.node.me.incarnation, self.next_attempt);
+        let id = WaiterId { incarnation, client: core.client.id, first_attempt };
+        let config = Config { id, request, timeout, park: core.node.settings.park() };
+        self.command = Some(Box::new(BlockingCommand::new(config, core.node.now().instant)));
+        core.suspension = Suspension::Waiting;
+        self.step(core, listening, Input::Timer, context);
+        self.interrupt_if_closing(core, listening, context);
+    }
+
+    /// If the connection is closing, ends its blocking command. There is no reply, unless a request in flight still returns a result.
+    #[inline]
+    pub(super) fn interrupt_if_closing(&mut self, core: &mut Core, listening: &mut Listening, context: &mut Context) {
+        if core.closing {
+            self.cancel(core, listening, context);
+        }
+    }
+
+    /// Ends the blocking command and the connection, unless a request in flight still returns a result.
+    pub(super) fn cancel(&mut self, core: &mut Core, listening: &mut Listening, context: &mut Context) {
+        self.step(core, listening, Input::Interrupt(Interruption::Close), context);
+    }
+
+    /// The arguments of the blocking command that is running, if any.
+    pub(super) fn arguments(&self) -> Option<CommandArgs> {
+        self.command.as_ref().map(|command| command.arguments().clone())
+    }
+
+    /// Ends the blocking command with an error, unless a request in flight still returns a result.
+    pub(super) fn deny(&mut self, core: &mut Core, listening: &mut Listening, error: Reply, context: &mut Context) {
+        if let Some(command) = &mut self.command {
+            command.set_error(error);
+        }
+        self.step(core, listening, Input::Interrupt(Interruption::Error), context);
+    }
+
+    /// Removes the blocking command from the head's queue of waiters, because the session has stopped.
+    pub(super) fn abandon(&mut self, core: &mut Core, listening: &mut Listening) {
+        let Some(command) = self.command.take() else { return };
+        core.node.clients.set_wait(&core.client, None);
+        command.on_close().into_iter().for_each(|effect| self.perform(core, listening, command.id(), effect));
+    }
+
+    pub(super) fn on_answer(
+        &mut self,
+        core: &mut Core,
+        listening: &mut Listening,
+        id: WaiterId,
+        reply: Response,
+        context: &mut Context,
+    ) {
+        if self.command.as_ref().is_some_and(|command| command.id() == id) {
+            self.step(core, listening, Input::Reply(reply), context);
+        }
+    }
+
+    pub(super) fn on_declined(
+        &mut self,
+        core: &mut Core,
+        listening: &mut Listening,
+        id: WaiterId,
+        context: &mut Context,
+    ) {
+        if self.command.as_ref().is_some_and(|command| command.id() == id) {
+            self.is_declined = true;
+            self.step(core, listening, Input::Declined, context);
+        }
+    }
+
+    pub(super) fn on_unblock(
+        &mut self,
+        core: &mut Core,
+        listening: &mut Listening,
+        interruption: Interruption,
+        context: &mut Context,
+    ) {
+        if self.command.as_ref().is_some_and(|command| command.is_blocked()) {
+            self.step(core, listening, Input::Interrupt(interruption), context);
+        }
+    }
+
+    fn step(&mut self, core: &mut Core, listening: &mut Listening, input: Input, context: &mut Context) {
+        let Some(command) = &mut self.command else { return };
+        let (id, was_blocked, mut effects) = (command.id(), command.is_blocked(), Vec::new());
+        let attempt = command.next_attempt();
+        command.step(core.node.now(), input, &mut effects);
+        self.next_attempt = command.next_attempt();
+        if command.is_blocked() != was_blocked {
+            core.node.clients.set_wait(&core.client, self.wait.clone().filter(|_| !was_blocked));
+            core.statistics.note_blocked(!was_blocked);
+        }
+        if self.next_attempt != attempt {
+            listening.reads.track_attempt(core);
+        }
+        // Pushes are held during an attempt, and nothing else writes them if the client stays blocked.
+        core.answered |= core.client.pushes.bytes() > 0 && !core.output.is_draining;
+        effects.into_iter().for_each(|effect| self.perform(core, listening, id, effect));
+        self.arm_timer(core, context);
+    }
+
+    /// Whether a request is an attempt that this worker's store can probably answer without waiting for a head.
+    fn tries_directly(&mut self, core: &mut Core, request: &RangeRequest) -> bool {
+        let is_attempt = matches!(request.operation, RangeOperation::Blocking(_, BlockingStep::Attempt(_)));
+        let is_declined = std::mem::take(&mut self.is_declined);
+        if !is_attempt || is_declined || request.is_spanning() {
+            return false;
+        }
+        let store = core.worker.store();
+        let is_paused = store.dictionary().is_some_and(|dictionary| dictionary.paused.is_some());
+        !is_paused && store.may_reply(request.range(), core.node.now())
+    }
+
+    fn perform(&mut self, core: &mut Core, listening: &mut Listening, id: WaiterId, effect: Effect) {
+        let is_direct = matches!(&effect, Effect::Send { request, .. } if self.tries_directly(core, request));
+        let router = self.earlier_router.as_ref().unwrap_or(&core.router);
+        // `deliver` ignores the mailbox capacity, but a client queues at most one request, plus the `Leave` of its previous command.
+        match effect {
+            Effect::Send { request, .. } if is_direct => {
+                let requester = Requester::BlockedClient { client: core.client.clone(), id };
+                core.worker.execute_batch(StoreRequests { requester, requests: vec![request], places: None });
+            }
+            Effect::Send { request, may_redirect } => {
+                let forwards = core.connection.forwards() || !may_redirect;
+                deliver(router, SubmitBlocking { request, forwards, reply_to: Some((core.client.clone(), id)) });
+            }
+            Effect::Notify(request) => deliver(router, SubmitBlocking { request, forwards: true, reply_to: None }),
+            Effect::Withdraw => deliver(router, router::Input::Withdraw(core.client.id)),
+            Effect::Finish(reply) => {
+                self.earlier_router = None;
+                (self.command, core.suspension, core.answered) = (None, Suspension::None, true);
+                core.node.clients.set_wait(&core.client, None);
+                core.closing |= reply.is_none();
+                core.statistics.end_command(reply.as_ref());
+                let is_mute = std::mem::take(&mut core.is_suspended_mute);
+                match reply.filter(|_| !is_mute) {
+                    Some(reply) if core.connection.state.tracking.is_some() => {
+                        listening.reply_after_invalidations(core, reply)
+                    }
+                    Some(reply) => core.reply(reply),
+                    None => {}
+                }
+            }
+        }
+    }
+
+    pub(super) fn arm_timer(&mut self, core: &mut Core, context: &mut Context) {
+        let deadline = self.command.as_ref().and_then(|command| command.deadline());
+        if let Some((_, handle)) = self.timer.take_if(|(at, _)| Some(*at) != deadline) {
+            context.cancel_future(handle);
+        }
+        if let (None, Some(at)) = (self.timer, deadline) {
+            let delay = at.since(core.node.now().instant);
+            self.timer = Some((at, context.run_later(delay, |_, context| deliver(&context.address(), Tick))));
+        }
+    }
 }
 
 /// The blocking command's timer has fired. This is a message, not a callback, so that the session resumes reading afterwards.
@@ -62,178 +247,11 @@ impl Blocking {
 #[rtype(result = "()")]
 struct Tick;
 
-impl Session {
-    /// The timeout of a data command, if it may block.
-    #[inline]
-    pub(super) fn blocking_timeout(
-        &self,
-        command: &'static DataCommand,
-        arguments: &CommandArgsVec,
-    ) -> Option<Duration> {
-        let timeout = || Call { command, args: Args(&arg_list(arguments)) }.timeout(self.node.now().wall_ms);
-        command.flags.has(Flags::BLOCKING).then(timeout).flatten()
-    }
-
-    /// Starts a blocking command, once the commands before it are answered.
-    pub(super) fn on_blocking(
-        &mut self,
-        spec: &Spec,
-        arguments: CommandArgsVec,
-        timeout: Duration,
-        context: &mut Context,
-    ) {
-        if !self.pipeline.batch.is_done() {
-            self.suspension = Suspension::AfterBatch(Box::new(arguments));
-            return;
-        }
-        if self.pipeline.batch.refuses(precedence(spec)) {
-            return self.reply(errors::behind_refused());
-        }
-        let hashes = keys(spec, &arguments).map(|key| key_hash(self.connection.database(), key)).collect();
-        self.blocking.wait =
-            Some(Wait::Keys { hashes, has_timeout: !timeout.is_zero(), needs_keys: spec.name == "xreadgroup" });
-        let layout = self.connection.layout(&self.node);
-        self.connection.note_use_of(layout.map);
-        let request = match self.connection.planner(&self.node).plan_command(spec, arguments, self.connection.reach()) {
-            Ok(Plan::One(RangeRequest { to, words, write, .. })) => {
-                Request { range: to.to_released(), words, write, session: 0 }
-            }
-            Ok(plan) => unreachable!("a blocking command has one range: {plan:?}"),
-            Err(reply) => return self.reply(reply),
-        };
-        let (incarnation, first_attempt) = (self.node.me.incarnation, self.blocking.next_attempt);
-        let id = WaiterId { incarnation, client: self.client.id, first_attempt };
-        let config = Config { id, request, timeout, park: self.node.settings.park() };
-        self.blocking.command = Some(Box::new(BlockingCommand::new(config, self.node.now().instant)));
-        self.suspension = Suspension::Waiting;
-        self.step_blocking(Input::Timer, context);
-        self.interrupt_if_closing(context);
-    }
-
-    /// If the connection is closing, ends its blocking command. There is no reply, unless a request in flight still returns a result.
-    #[inline]
-    pub(super) fn interrupt_if_closing(&mut self, context: &mut Context) {
-        if self.closing {
-            self.cancel_blocking(context);
-        }
-    }
-
-    /// Ends the blocking command and the connection, unless a request in flight still returns a result.
-    pub(super) fn cancel_blocking(&mut self, context: &mut Context) {
-        self.step_blocking(Input::Interrupt(Interruption::Close), context);
-    }
-
-    /// The arguments of the blocking command that is running, if any.
-    pub(super) fn blocked_arguments(&self) -> Option<CommandArgs> {
-        self.blocking.command.as_ref().map(|command| command.arguments().clone())
-    }
-
-    /// Ends the blocking command with an error, unless a request in flight still returns a result.
-    pub(super) fn deny_blocking(&mut self, error: Reply, context: &mut Context) {
-        if let Some(command) = &mut self.blocking.command {
-            command.set_error(error);
-        }
-        self.step_blocking(Input::Interrupt(Interruption::Error), context);
-    }
-
-    /// Removes the blocking command from the head's queue of waiters, because the session has stopped.
-    pub(super) fn abandon_blocking(&mut self) {
-        let Some(command) = self.blocking.command.take() else { return };
-        self.node.clients.set_wait(&self.client, None);
-        command.on_close().into_iter().for_each(|effect| self.perform_blocking(command.id(), effect));
-    }
-
-    pub(super) fn on_blocking_answer(&mut self, id: WaiterId, reply: Response, context: &mut Context) {
-        if self.blocking.command.as_ref().is_some_and(|command| command.id() == id) {
-            self.step_blocking(Input::Reply(reply), context);
-        }
-    }
-
-    pub(super) fn on_blocking_declined(&mut self, id: WaiterId, context: &mut Context) {
-        if self.blocking.command.as_ref().is_some_and(|command| command.id() == id) {
-            self.blocking.is_declined = true;
-            self.step_blocking(Input::Declined, context);
-        }
-    }
-
-    pub(super) fn on_unblock(&mut self, interruption: Interruption, context: &mut Context) {
-        if self.blocking.command.as_ref().is_some_and(|command| command.is_blocked()) {
-            self.step_blocking(Input::Interrupt(interruption), context);
-        }
-    }
-
-    fn step_blocking(&mut self, input: Input, context: &mut Context) {
-        let Some(command) = &mut self.blocking.command else { return };
-        let (id, was_blocked, mut effects) = (command.id(), command.is_blocked(), Vec::new());
-        let attempt = command.next_attempt();
-        command.step(self.node.now(), input, &mut effects);
-        self.blocking.next_attempt = command.next_attempt();
-        if command.is_blocked() != was_blocked {
-            self.node.clients.set_wait(&self.client, self.blocking.wait.clone().filter(|_| !was_blocked));
-            self.statistics.note_blocked(!was_blocked);
-        }
-        if self.blocking.next_attempt != attempt {
-            self.track_attempt();
-        }
-        // Pushes are held during an attempt, and nothing else writes them if the client stays blocked.
-        self.answered |= self.client.pushes.bytes() > 0 && !self.draining;
-        effects.into_iter().for_each(|effect| self.perform_blocking(id, effect));
-        self.arm_blocking_timer(context);
-    }
-
-    /// Whether a request is an attempt that this worker's store can probably answer without waiting for a head.
-    fn tries_directly(&mut self, request: &RangeRequest) -> bool {
-        let is_attempt = matches!(request.operation, RangeOperation::Blocking(_, BlockingStep::Attempt(_)));
-        let is_declined = std::mem::take(&mut self.blocking.is_declined);
-        if !is_attempt || is_declined || request.is_spanning() {
-            return false;
-        }
-        let store = self.worker.store();
-        let is_paused = store.dictionary().is_some_and(|dictionary| dictionary.paused.is_some());
-        !is_paused && store.may_reply(request.range(), self.node.now())
-    }
-
-    fn perform_blocking(&mut self, id: WaiterId, effect: Effect) {
-        let is_direct = matches!(&effect, Effect::Send { request, .. } if self.tries_directly(request));
-        let router = self.blocking.earlier_router.as_ref().unwrap_or(&self.router);
-        // `deliver` ignores the mailbox capacity, but a client queues at most one request, plus the `Leave` of its previous command.
-        match effect {
-            Effect::Send { request, .. } if is_direct => {
-                let requester = Requester::BlockedClient { client: self.client.clone(), id };
-                self.worker.execute_batch(StoreRequests { requester, requests: vec![request], places: None });
-            }
-            Effect::Send { request, may_redirect } => {
-                let forwards = self.connection.forwards() || !may_redirect;
-                deliver(router, SubmitBlocking { request, forwards, reply_to: Some((self.client.clone(), id)) });
-            }
-            Effect::Notify(request) => deliver(router, SubmitBlocking { request, forwards: true, reply_to: None }),
-            Effect::Withdraw => deliver(router, router::Input::Withdraw(self.client.id)),
-            Effect::Finish(reply) => {
-                self.blocking.earlier_router = None;
-                (self.blocking.command, self.suspension, self.answered) = (None, Suspension::None, true);
-                self.node.clients.set_wait(&self.client, None);
-                self.closing |= reply.is_none();
-                self.statistics.end_command(reply.as_ref());
-                let is_mute = std::mem::take(&mut self.is_suspended_mute);
-                match reply.filter(|_| !is_mute) {
-                    Some(reply) if self.connection.state.tracking.is_some() => self.reply_after_invalidations(reply),
-                    Some(reply) => self.reply(reply),
-                    None => {}
-                }
-            }
-        }
-    }
-
-    pub(super) fn arm_blocking_timer(&mut self, context: &mut Context) {
-        let deadline = self.blocking.command.as_ref().and_then(|command| command.deadline());
-        if let Some((_, handle)) = self.blocking.timer.take_if(|(at, _)| Some(*at) != deadline) {
-            context.cancel_future(handle);
-        }
-        if let (None, Some(at)) = (self.blocking.timer, deadline) {
-            let delay = at.since(self.node.now().instant);
-            self.blocking.timer = Some((at, context.run_later(delay, |_, context| deliver(&context.address(), Tick))));
-        }
-    }
+/// The timeout of a data command, if it may block.
+#[inline]
+pub(super) fn timeout_of(core: &Core, command: &'static DataCommand, arguments: &CommandArgsVec) -> Option<Duration> {
+    let timeout = || Call { command, args: Args(&arg_list(arguments)) }.timeout(core.node.now().wall_ms);
+    command.flags.has(Flags::BLOCKING).then(timeout).flatten()
 }
 
 impl Handles<Tick> for Session {
@@ -242,6 +260,6 @@ impl Handles<Tick> for Session {
         if let Some((_, handle)) = self.blocking.timer.take() {
             context.cancel_future(handle);
         }
-        self.step_blocking(Input::Timer, context);
+        self.blocking.step(&mut self.core, &mut self.listening, Input::Timer, context);
     }
 }

@@ -13,7 +13,7 @@ use keyval_messages::client::CommandArgsVec;
 use keyval_messages::request::RangeRequest;
 use tokio::sync::mpsc::unbounded_channel;
 
-use super::Session;
+use super::Core;
 use super::actor::Context;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::router::{Query, Router};
@@ -21,38 +21,36 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 use crate::actors::state::view::counted_head;
+use keyval_commands::transaction::Transaction;
 
 /// How long `INFO` waits for a head that is believed to be up.
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Session {
-    /// Whether key counts must be fetched from the heads first: the command is an `INFO` that reports them, or an `EXEC` with such an
-    /// `INFO` queued, and has not waited for them yet.
-    pub(super) fn needs_census(&self, spec: &Spec, arguments: &[Bytes]) -> bool {
-        let reports = match spec.name {
-            "exec" => self.transaction.commands().any(|(spec, arguments)| reports_keyspace(spec, arguments)),
-            _ => reports_keyspace(spec, arguments) && !self.transaction.is_open(),
-        };
-        reports && !self.has_caught_up && self.connection.published.is_some()
-    }
+/// Whether key counts must be fetched from the heads first: the command is an `INFO` that reports them, or an `EXEC` with such an
+/// `INFO` queued, and has not waited for them yet.
+pub(super) fn is_needed(core: &Core, transaction: &Transaction, spec: &Spec, arguments: &[Bytes]) -> bool {
+    let reports = match spec.name {
+        "exec" => transaction.commands().any(|(spec, arguments)| reports_keyspace(spec, arguments)),
+        _ => reports_keyspace(spec, arguments) && !transaction.is_open(),
+    };
+    reports && !core.has_caught_up && core.connection.published.is_some()
+}
 
-    /// Fetches the key counts from the heads once the earlier commands are answered, and then dispatches the command again.
-    pub(super) fn take_census(&mut self, arguments: CommandArgsVec, context: &mut Context) {
-        let Some(published) = self.connection.published.as_ref().filter(|_| self.pipeline.batch.is_done()) else {
-            self.suspension = Suspension::AfterBatch(Box::new(arguments));
-            return;
-        };
-        let is_lease_expired = commander_lease_expired(&self.node.health.leases.get(), self.node.now().instant);
-        let head = counted_head(&self.node, self.connection.port, published);
-        let requests =
-            keyspace_census::requests(published, head, is_lease_expired, Runs::of(Some(&published.dictionary)));
-        let census = census(self.node.clone(), self.router.clone(), self.client.id, requests);
-        let counted = async {
-            let _ = timeout(CENSUS_TIMEOUT, census).await;
-            Resume::CaughtUp(arguments)
-        };
-        self.suspend(counted, context);
-    }
+/// Fetches the key counts from the heads once the earlier commands are answered, and then dispatches the command again.
+pub(super) fn take(core: &mut Core, arguments: CommandArgsVec, context: &mut Context) {
+    let Some(published) = core.connection.published.as_ref().filter(|_| core.pipeline.batch.is_done()) else {
+        core.suspension = Suspension::AfterBatch(Box::new(arguments));
+        return;
+    };
+    let is_lease_expired = commander_lease_expired(&core.node.health.leases.get(), core.node.now().instant);
+    let head = counted_head(&core.node, core.connection.port, published);
+    let requests = keyspace_census::requests(published, head, is_lease_expired, Runs::of(Some(&published.dictionary)));
+    let census = census(core.node.clone(), core.router.clone(), core.client.id, requests);
+    let counted = async {
+        let _ = timeout(CENSUS_TIMEOUT, census).await;
+        Resume::CaughtUp(arguments)
+    };
+    core.suspend(counted, context);
 }
 
 async fn census(node: Arc<Node>, router: Addr<Router>, client: u64, requests: Vec<RangeRequest>) {

@@ -5,29 +5,32 @@
 //!   ends with it, as in Valkey: the commands behind it may rely on that result.
 //! - A search query ends with an error: at once if its reply cannot be sent, and otherwise after a moment.
 
+use super::Core;
 use super::Session;
 use super::actor::Context;
 
-impl Session {
+impl Core {
     /// Whether the client is known to have closed at least one direction of the connection.
     pub(super) fn has_departed(&self) -> bool {
-        self.input_closed || self.output_lost
+        self.input_closed || self.output.is_lost()
     }
+}
 
+impl Session {
     /// Drops the output after a failed write, and all later output.
     pub(super) fn lose_output(&mut self, context: &mut Context) {
-        (self.output_lost, self.stuck) = (true, false);
-        self.cancel_blocking(context);
+        self.core.output.lose();
+        self.blocking.cancel(&mut self.core, &mut self.listening, context);
         self.end_queries_if_departed();
-        self.output.clear();
+        self.core.output.buffer.clear();
     }
 
     /// Handles the end of the socket's input while the session is not ready for more commands.
     pub(super) fn note_end_of_input(&mut self, context: &mut Context) {
-        self.input_closed = true;
+        self.core.input_closed = true;
         self.end_queries_if_departed();
         if self.blocking.is_running() {
-            self.cancel_blocking(context);
+            self.blocking.cancel(&mut self.core, &mut self.listening, context);
             self.settle(context);
         }
     }

@@ -5,10 +5,10 @@ use std::task::{Context as Task, Poll, ready};
 use std::time::Duration;
 
 use actix::ActorFuture;
-use tokio::io::AsyncWrite;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
+use super::Core;
 use super::actor::{Context, SessionActor};
 
 /// How often the memory of unread replies is recounted. It grows when a key is deleted and a reply becomes its value's only owner.
@@ -39,26 +39,25 @@ impl ActorFuture<SessionActor> for Draining {
         let session = &mut *actor.0.borrow_mut();
         while self.0.as_mut().poll(task).is_ready() {
             self.0.as_mut().reset(Instant::now() + RECOUNT_INTERVAL);
-            session.pipeline.batch.recount_memory();
+            session.core.pipeline.batch.recount_memory();
             session.report_memory(context);
-            if !std::mem::replace(&mut session.stuck, true) {
+            if !std::mem::replace(&mut session.core.output.is_stuck, true) {
                 // Wake the reading future, which may already have been polled in this turn.
                 task.waker().wake_by_ref();
             }
         }
-        let Some(writer) = &mut session.writer else { return Poll::Ready(()) };
-        let written = match session.output_lost {
-            true => None,
-            false => ready!(Pin::new(writer).poll_write(task, &session.output)).ok(),
-        };
+        let Core { node, client, output, .. } = &mut session.core;
+        if !output.is_open() {
+            return Poll::Ready(());
+        }
+        let has_written = ready!(output.poll_write(node, client, task));
         self.0.as_mut().reset(Instant::now() + STUCK_AFTER);
-        match written {
-            Some(count) => session.wrote(count),
-            None => session.lose_output(context),
+        if !has_written {
+            session.lose_output(context);
         }
         session.settle(context);
-        if session.output.is_empty() {
-            session.draining = false;
+        if session.core.output.buffer.is_empty() {
+            session.core.output.is_draining = false;
             // The output is written, so wake the future that reads the client's next commands.
             task.waker().wake_by_ref();
             return Poll::Ready(());

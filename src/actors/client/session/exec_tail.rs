@@ -19,7 +19,9 @@ use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
 use keyval_resp::{self as resp, Protocol};
 
+use super::Core;
 use super::actor::{Context, Handles};
+use super::pubsub::Listening;
 use super::{Session, scripting};
 use crate::actors::client::server_actions;
 use crate::actors::runtime::mailbox::deliver;
@@ -56,7 +58,7 @@ pub(super) struct ExecTail {
 
 impl Session {
     pub(super) fn begin_exec_tail(&mut self, remainder: Remainder, progress: Progress) {
-        let (acknowledgements, is_muted) = (BTreeMap::new(), self.connection.state.reply_mode != ReplyMode::On);
+        let (acknowledgements, is_muted) = (BTreeMap::new(), self.core.connection.state.reply_mode != ReplyMode::On);
         self.exec_tail =
             Some(Box::new(ExecTail { remainder, progress, acknowledgements, is_unconfirmed: false, is_muted }));
     }
@@ -72,10 +74,10 @@ impl Session {
     pub(super) fn continue_exec_tail(&mut self, context: &mut Context) -> bool {
         let Some(mut tail) = self.exec_tail.take_if(|tail| tail.progress == Progress::Ready) else { return false };
         // A node that shuts down has answered the `EXEC` with an error.
-        if self.pipeline.batch.is_done() {
+        if self.core.pipeline.batch.is_done() {
             return false;
         }
-        self.connection.refresh(&self.node);
+        self.core.connection.refresh(&self.core.node);
         let Some(wait) = self.run_until_wait(&mut tail) else {
             self.finish_exec_tail(*tail);
             return true;
@@ -91,22 +93,24 @@ impl Session {
         while let Some((spec, arguments)) = tail.remainder.next_command() {
             let reply = match spec.work {
                 Work::Scripting(handler) => {
-                    let reply = scripting::run_queued(self.node.clone(), handler, arguments);
+                    let reply = scripting::run_queued(self.core.node.clone(), handler, arguments);
                     return Some(Box::pin(async move { Some(reply.await) }));
                 }
-                Work::PubSub(Command::Subscribe(topic)) => self.subscribe_queued(true, (topic, &arguments[1..]), tail),
+                Work::PubSub(Command::Subscribe(topic)) => {
+                    subscribe_queued(&mut self.core, &mut self.listening, true, (topic, &arguments[1..]), tail)
+                }
                 Work::PubSub(Command::Unsubscribe(topic)) => {
-                    self.subscribe_queued(false, (topic, &arguments[1..]), tail)
+                    subscribe_queued(&mut self.core, &mut self.listening, false, (topic, &arguments[1..]), tail)
                 }
                 Work::PubSub(Command::Tracking) => {
                     tail.is_unconfirmed = true;
-                    self.apply_tracking(&arguments).err().unwrap_or_else(Reply::ok)
+                    self.listening.apply_tracking(&mut self.core, &arguments).err().unwrap_or_else(Reply::ok)
                 }
                 _ if is_search(spec) => {
                     let reply = self.start_search(spec, arguments);
                     return Some(Box::pin(async move { Some(reply.await) }));
                 }
-                _ if spec.name == "config|set" => return Some(self.configure_queued(spec, &arguments)),
+                _ if spec.name == "config|set" => return Some(configure_queued(&mut self.core, spec, &arguments)),
                 _ => self.run_locally(spec, &arguments),
             };
             tail.remainder.answer(reply);
@@ -114,58 +118,19 @@ impl Session {
         if !std::mem::take(&mut tail.is_unconfirmed) {
             return None;
         }
-        let node = self.node.clone();
+        let node = self.core.node.clone();
         Some(Box::pin(async move {
             confirmation(&node).await;
             None
         }))
     }
 
-    fn configure_queued(&mut self, spec: &'static Spec, arguments: &[Bytes]) -> Wait {
-        let view = self.connection.view(&self.node, spec);
-        let CommandOutcome { reply, action, .. } = connection::run(&mut self.connection.state, &view, spec, arguments);
-        let pending = match action {
-            Some(Action::Server(action)) => server_actions::start(&self.node, action),
-            _ => None,
-        };
-        Box::pin(async move {
-            let Some(pending) = pending else { return Some(reply) };
-            Some(pending.await.err().unwrap_or(reply))
-        })
-    }
-
-    /// Subscribes or unsubscribes, and keeps the acknowledgements for the reply to `EXEC`. Only an error that this returns is sent.
-    fn subscribe_queued(&mut self, adds: bool, names: (Topic, &[Bytes]), tail: &mut ExecTail) -> Reply {
-        self.register();
-        let (now, client, mut pushes) = (self.node.now().instant, self.client.id, Vec::new());
-        let changed = self.node.pubsub.with(|broker, effects| {
-            match adds {
-                true => broker.subscribe(now, client, names, effects)?,
-                false => broker.unsubscribe(now, client, names, effects),
-            }
-            for effect in std::mem::take(effects) {
-                match effect {
-                    Effect::Push(to, push @ Push::Subscription { .. }) if to == client => pushes.push(push),
-                    other => effects.push(other),
-                }
-            }
-            Ok::<_, Reply>(Subscriptions::of(broker, client))
-        });
-        match changed {
-            Ok(subscriptions) => self.connection.state.subscriptions = subscriptions,
-            Err(error) => return error,
-        }
-        tail.acknowledgements.insert(tail.remainder.index(), pushes);
-        tail.is_unconfirmed = true;
-        Reply::ok()
-    }
-
     fn finish_exec_tail(&mut self, tail: ExecTail) {
         let ExecTail { remainder, acknowledgements, is_muted, .. } = tail;
-        let (replies, protocol) = (remainder.finish(), self.connection.protocol());
+        let (replies, protocol) = (remainder.finish(), self.core.connection.protocol());
         let has_subscribed = !acknowledgements.is_empty();
-        let encoded = (has_subscribed && !is_muted).then(|| self.encode_exec(&replies, acknowledgements));
-        let batch = &mut self.pipeline.batch;
+        let encoded = (has_subscribed && !is_muted).then(|| encode_exec(&self.core, &replies, acknowledgements));
+        let batch = &mut self.core.pipeline.batch;
         batch.finish_intercepted(protocol, Reply::Array(replies));
         // No `Reply` can hold the acknowledgements. So the array only serves the statistics, and the client gets the encoded form.
         if let Some(encoded) = encoded {
@@ -173,32 +138,77 @@ impl Session {
             batch.mute_from(place);
             batch.encoded(encoded.freeze(), held);
         }
-        if has_subscribed && protocol == Protocol::Resp2 && !self.connection.state.subscriptions.any() {
-            self.drop_messages();
+        if has_subscribed && protocol == Protocol::Resp2 && !self.core.connection.state.subscriptions.any() {
+            drop_messages(&self.core);
         }
-        self.end_caching_exception();
-        self.connection.record_activity(&self.client, self.node.now().wall_ms);
+        self.core.end_caching_exception();
+        self.core.connection.record_activity(&self.core.client, self.core.node.now().wall_ms);
     }
+}
 
-    /// As in Valkey, the array counts one element for each command, although a subscription command sends one for each name.
-    fn encode_exec(&self, replies: &[Reply], mut acknowledgements: BTreeMap<usize, Vec<Push>>) -> BytesMut {
-        let (state, mut encoded) = (&self.connection.state, BytesMut::new());
-        resp::encode_array(replies.len(), &mut encoded);
-        for (index, reply) in replies.iter().enumerate() {
-            match acknowledgements.remove(&index) {
-                Some(pushes) => pushes.into_iter().for_each(|push| encode_push(push, state, &mut encoded)),
-                None => resp::encode(reply, state.protocol, &mut encoded),
+fn configure_queued(core: &mut Core, spec: &'static Spec, arguments: &[Bytes]) -> Wait {
+    let view = core.connection.view(&core.node, spec);
+    let CommandOutcome { reply, action, .. } = connection::run(&mut core.connection.state, &view, spec, arguments);
+    let pending = match action {
+        Some(Action::Server(action)) => server_actions::start(&core.node, action),
+        _ => None,
+    };
+    Box::pin(async move {
+        let Some(pending) = pending else { return Some(reply) };
+        Some(pending.await.err().unwrap_or(reply))
+    })
+}
+
+/// Subscribes or unsubscribes, and keeps the acknowledgements for the reply to `EXEC`. Only an error that this returns is sent.
+fn subscribe_queued(
+    core: &mut Core,
+    listening: &mut Listening,
+    adds: bool,
+    names: (Topic, &[Bytes]),
+    tail: &mut ExecTail,
+) -> Reply {
+    listening.register(core);
+    let (now, client, mut pushes) = (core.node.now().instant, core.client.id, Vec::new());
+    let changed = core.node.pubsub.with(|broker, effects| {
+        match adds {
+            true => broker.subscribe(now, client, names, effects)?,
+            false => broker.unsubscribe(now, client, names, effects),
+        }
+        for effect in std::mem::take(effects) {
+            match effect {
+                Effect::Push(to, push @ Push::Subscription { .. }) if to == client => pushes.push(push),
+                other => effects.push(other),
             }
         }
-        encoded
+        Ok::<_, Reply>(Subscriptions::of(broker, client))
+    });
+    match changed {
+        Ok(subscriptions) => core.connection.state.subscriptions = subscriptions,
+        Err(error) => return error,
     }
+    tail.acknowledgements.insert(tail.remainder.index(), pushes);
+    tail.is_unconfirmed = true;
+    Reply::ok()
+}
 
-    /// Drops the messages for subscriptions that the same transaction has ended. A RESP2 client would take them for replies.
-    fn drop_messages(&self) {
-        let pushes = &self.client.pushes;
-        for push in pushes.take(usize::MAX).into_iter().filter(|push| !matches!(push, Push::Message(..))) {
-            pushes.push(push, self.node.settings.client.output_limit);
+/// As in Valkey, the array counts one element for each command, although a subscription command sends one for each name.
+fn encode_exec(core: &Core, replies: &[Reply], mut acknowledgements: BTreeMap<usize, Vec<Push>>) -> BytesMut {
+    let (state, mut encoded) = (&core.connection.state, BytesMut::new());
+    resp::encode_array(replies.len(), &mut encoded);
+    for (index, reply) in replies.iter().enumerate() {
+        match acknowledgements.remove(&index) {
+            Some(pushes) => pushes.into_iter().for_each(|push| encode_push(push, state, &mut encoded)),
+            None => resp::encode(reply, state.protocol, &mut encoded),
         }
+    }
+    encoded
+}
+
+/// Drops the messages for subscriptions that the same transaction has ended. A RESP2 client would take them for replies.
+fn drop_messages(core: &Core) {
+    let pushes = &core.client.pushes;
+    for push in pushes.take(usize::MAX).into_iter().filter(|push| !matches!(push, Push::Message(..))) {
+        pushes.push(push, core.node.settings.client.output_limit);
     }
 }
 
@@ -209,6 +219,6 @@ impl Handles<Waited> for Session {
             tail.remainder.answer(reply);
         }
         tail.progress = Progress::Ready;
-        self.answered = true;
+        self.core.answered = true;
     }
 }

@@ -20,6 +20,7 @@ use keyval_messages::pubsub::Topic;
 use keyval_messages::response::code_of;
 use keyval_types::{Database, Instant};
 
+use super::Core;
 use super::Session;
 use super::actor::{Context, Handles};
 use super::connection::Connection;
@@ -30,6 +31,7 @@ use crate::actors::state::clients::Client;
 use crate::actors::state::messages::UsersChanged;
 use crate::actors::state::node::Node;
 use crate::actors::state::users::{FAILED_LOGIN_DELAY, Knowledge};
+use keyval_commands::transaction::Transaction;
 
 /// The delay of a failed login doubles this many times on one connection.
 const MAX_DELAY_DOUBLINGS: u32 = 4;
@@ -124,12 +126,76 @@ impl Login {
 
     /// If the command runs a script, appends an argument that identifies a restricted user, so that the head can check what the
     /// script calls. With `asks_reads`, the argument also asks for the keys that the script reads.
-    fn mark_script(&self, name: &[u8], spec: &Spec, arguments: &mut CommandArgsVec, asks_reads: bool) {
+    fn mark_script_of(&self, name: &[u8], spec: &Spec, arguments: &mut CommandArgsVec, asks_reads: bool) {
         if matches!(spec.work, Work::Data(_, command) if command.work.is_compound) {
             let restricted = self.restrictions.as_ref().map(|_| (name, self.revision));
             let caller = caller_argument(restricted, &arguments[arguments.len() - 1]);
             arguments.extend(if asks_reads { Some(with_reads_request(caller)) } else { caller });
         }
+    }
+
+    fn may_keep_subscriptions(&self, core: &Core) -> bool {
+        // An unauthenticated client has only the subscriptions that `sentinel.open_discovery` allows. ACL rules do not apply to those.
+        let state = &core.connection.state;
+        if self.restrictions.is_none() || !state.subscriptions.any() || !state.authenticated {
+            return true;
+        }
+        [Topic::Channel, Topic::ShardChannel, Topic::Pattern].into_iter().all(|topic| {
+            let names = core.node.pubsub.with(|broker, _| broker.names_of(core.client.id, topic));
+            let allows =
+                |name: &Bytes| self.user.selectors().any(|it| it.allows_channel(name, topic == Topic::Pattern));
+            names.iter().all(allows)
+        })
+    }
+
+    /// Returns the error reply if the user may not run this command, and records the denial for `ACL LOG`.
+    fn denial_of(&self, core: &Core, transaction: &Transaction, arguments: &[Bytes]) -> Option<Reply> {
+        if self.is_read_only
+            && let Some(refusal) = self.refusal_of_write(resolve(arguments).ok()?)
+        {
+            return Some(refusal);
+        }
+        let restrictions = self.restrictions.as_ref()?;
+        let database = transaction.selected().unwrap_or(core.connection.database());
+        let (spec, args) = (resolve(arguments).ok()?, arg_list(arguments));
+        if matches!(spec.work, Work::Data(_, command) if restrictions.allows(Call { command, args: Args(&args) }, database))
+        {
+            return None;
+        }
+        let spec = with_categories_of(spec, core.node.settings.compatibility);
+        match acl::check(&self.user, spec, Args(&args), database) {
+            Ok(()) if transaction.is_open() => None,
+            Ok(()) => acl::check_patterns(&self.user, spec, Args(&args), database).err(),
+            Err(denial) => {
+                log_denial(core, denial, transaction.is_open());
+                Some(acl::denied(denial, core.connection.state.user_name()))
+            }
+        }
+    }
+
+    /// Until when a command waits for the node to learn the users. None if it does not wait.
+    fn joining_deadline(&mut self, core: &mut Core) -> Option<Instant> {
+        let (now, park) = (core.node.now().instant, core.node.settings.park());
+        let deadline = match self.waited_until {
+            // A restarted node waits only briefly after its start. Then it uses the users from its disk, as there may be no commander.
+            _ if self.knowledge == Knowledge::Stored => core.node.started + park,
+            // Reuse a deadline that has only just passed, so that the commands of a pipeline do not each wait in turn.
+            Some(deadline) if now < deadline + park / 10 => deadline,
+            _ => *self.waited_until.insert(now + park),
+        };
+        (now < deadline && !core.has_caught_up).then_some(deadline)
+    }
+
+    /// Loads the permissions of the user that `AUTH`, `HELLO` or `RESET` has just selected.
+    pub(super) fn switch_user(&mut self, core: &mut Core) {
+        self.is_mirror = false;
+        self.copy_user(&core.node, &core.connection);
+    }
+
+    /// Exempts the session from `read_only`, until it logs in again.
+    pub(super) fn admit_mirror(&mut self) {
+        self.is_mirror = true;
+        self.is_read_only = false;
     }
 }
 
@@ -138,7 +204,7 @@ impl Session {
     /// require.
     #[inline]
     pub(super) fn follow_users(&mut self, context: &mut Context) -> bool {
-        if self.login.generation != self.node.users.generation() {
+        if self.login.generation != self.core.node.users.generation() {
             self.on_users_changed(context);
         }
         self.login.knowledge == Knowledge::Current
@@ -147,56 +213,22 @@ impl Session {
     #[cold]
     fn on_users_changed(&mut self, context: &mut Context) {
         let (earlier, was_provisional) = (self.login.user.clone(), self.login.knowledge != Knowledge::Current);
-        let exists = self.login.refresh(&self.node, &mut self.connection) && self.login.user.continues(&earlier);
+        let exists =
+            self.login.refresh(&self.core.node, &mut self.core.connection) && self.login.user.continues(&earlier);
         let is_void = was_provisional && !self.login.user.accepts_logins_of(&earlier);
-        let state = &self.connection.state;
+        let state = &self.core.connection.state;
         let listens = state.subscriptions.any() || state.is_monitor;
         let cannot_log_in = listens || self.transaction.is_open() || self.blocking.is_running();
-        if !exists || is_void && cannot_log_in || !self.may_keep_subscriptions() {
-            (self.connection.state.authenticated, self.closing, self.answered) = (false, true, true);
+        if !exists || is_void && cannot_log_in || !self.login.may_keep_subscriptions(&self.core) {
+            (self.core.connection.state.authenticated, self.core.closing, self.core.answered) = (false, true, true);
         } else if is_void {
-            self.connection.state.authenticated = false;
-        } else if let Some(reply) = self.blocked_arguments().and_then(|arguments| self.denial_of(&arguments)) {
-            self.deny_blocking(reply, context);
-        }
-    }
-
-    fn may_keep_subscriptions(&self) -> bool {
-        // An unauthenticated client has only the subscriptions that `sentinel.open_discovery` allows. ACL rules do not apply to those.
-        let state = &self.connection.state;
-        if self.login.restrictions.is_none() || !state.subscriptions.any() || !state.authenticated {
-            return true;
-        }
-        [Topic::Channel, Topic::ShardChannel, Topic::Pattern].into_iter().all(|topic| {
-            let names = self.node.pubsub.with(|broker, _| broker.names_of(self.client.id, topic));
-            let allows =
-                |name: &Bytes| self.login.user.selectors().any(|it| it.allows_channel(name, topic == Topic::Pattern));
-            names.iter().all(allows)
-        })
-    }
-
-    /// Returns the error reply if the user may not run this command, and records the denial for `ACL LOG`.
-    fn denial_of(&self, arguments: &[Bytes]) -> Option<Reply> {
-        if self.login.is_read_only
-            && let Some(refusal) = self.login.refusal_of_write(resolve(arguments).ok()?)
+            self.core.connection.state.authenticated = false;
+        } else if let Some(reply) = self
+            .blocking
+            .arguments()
+            .and_then(|arguments| self.login.denial_of(&self.core, &self.transaction, &arguments))
         {
-            return Some(refusal);
-        }
-        let restrictions = self.login.restrictions.as_ref()?;
-        let database = self.transaction.selected().unwrap_or(self.connection.database());
-        let (spec, args) = (resolve(arguments).ok()?, arg_list(arguments));
-        if matches!(spec.work, Work::Data(_, command) if restrictions.allows(Call { command, args: Args(&args) }, database))
-        {
-            return None;
-        }
-        let spec = with_categories_of(spec, self.node.settings.compatibility);
-        match acl::check(&self.login.user, spec, Args(&args), database) {
-            Ok(()) if self.transaction.is_open() => None,
-            Ok(()) => acl::check_patterns(&self.login.user, spec, Args(&args), database).err(),
-            Err(denial) => {
-                self.log_denial(denial, self.transaction.is_open());
-                Some(acl::denied(denial, self.connection.state.user_name()))
-            }
+            self.blocking.deny(&mut self.core, &mut self.listening, reply, context);
         }
     }
 
@@ -208,20 +240,24 @@ impl Session {
         arguments: CommandArgsVec,
         context: &mut Context,
     ) -> Option<CommandArgsVec> {
-        let mut refusal = self.denial_of(&arguments);
+        let mut refusal = self.login.denial_of(&self.core, &self.transaction, &arguments);
         if refusal.is_none() && self.login.knowledge != Knowledge::Current && acl::reaches_mesh(spec) {
-            if let Some(deadline) = self.joining_deadline() {
-                let node = self.node.clone();
+            if let Some(deadline) = self.login.joining_deadline(&mut self.core) {
+                let node = self.core.node.clone();
                 let again = async move {
                     await_users(&node, deadline).await;
                     Resume::Again(arguments)
                 };
-                self.suspend(again, context);
+                self.core.suspend(again, context);
                 return None;
             }
             // Allow `MESH TAKEOVER` while the ACL file is not loaded yet: loading needs a commander, which the takeover restores.
             let is_recovery = spec.name == "mesh|takeover"
-                && self.node.observed().is_some_and(|observed| self.node.awaits_acl_file(&observed.dictionary));
+                && self
+                    .core
+                    .node
+                    .observed()
+                    .is_some_and(|observed| self.core.node.awaits_acl_file(&observed.dictionary));
             refusal = (self.login.knowledge == Knowledge::Unknown && !is_recovery).then(|| match spec.work {
                 Work::Mesh => mesh::order_reply(Err("this node belongs to no mesh".into())),
                 _ => errors::joining(),
@@ -232,37 +268,29 @@ impl Session {
         None
     }
 
-    /// Until when a command waits for the node to learn the users. None if it does not wait.
-    fn joining_deadline(&mut self) -> Option<Instant> {
-        let (now, park) = (self.node.now().instant, self.node.settings.park());
-        let deadline = match self.login.waited_until {
-            // A restarted node waits only briefly after its start. Then it uses the users from its disk, as there may be no commander.
-            _ if self.login.knowledge == Knowledge::Stored => self.node.started + park,
-            // Reuse a deadline that has only just passed, so that the commands of a pipeline do not each wait in turn.
-            Some(deadline) if now < deadline + park / 10 => deadline,
-            _ => *self.login.waited_until.insert(now + park),
-        };
-        (now < deadline && !self.has_caught_up).then_some(deadline)
-    }
-
     /// If the command runs a script, appends the user's identity, so that the head can check what the script calls.
     #[inline]
     pub(super) fn mark_script(&self, spec: &Spec, arguments: &mut CommandArgsVec) {
-        self.login.mark_script(self.connection.state.user_name(), spec, arguments, self.listening.reads.asks_scripts);
+        self.login.mark_script_of(
+            self.core.connection.state.user_name(),
+            spec,
+            arguments,
+            self.listening.reads.asks_scripts,
+        );
     }
 
     /// Checks the permissions of the queued commands again before `EXEC`, and appends the user's identity to those that run scripts.
     pub(super) fn authorize_transaction(&mut self) {
-        let (mut transaction, database) = (std::mem::take(&mut self.transaction), self.connection.database());
+        let (mut transaction, database) = (std::mem::take(&mut self.transaction), self.core.connection.database());
         transaction.revise(database, |spec, arguments, database| {
             if let Some(refusal) = self.login.refusal_of_write(spec) {
                 return Err(refusal);
             }
             if self.login.restrictions.is_some() {
                 let args = arg_list(arguments);
-                let spec = with_categories_of(spec, self.node.settings.compatibility);
+                let spec = with_categories_of(spec, self.core.node.settings.compatibility);
                 if let Err(denial) = acl::check(&self.login.user, spec, Args(&args), database) {
-                    self.log_denial(denial, true);
+                    log_denial(&self.core, denial, true);
                     return Err(acl::denied_at_exec(denial));
                 }
                 acl::check_patterns(&self.login.user, spec, Args(&args), database)?;
@@ -273,31 +301,19 @@ impl Session {
         self.transaction = transaction;
     }
 
-    /// Loads the permissions of the user that `AUTH`, `HELLO` or `RESET` has just selected.
-    pub(super) fn switch_user(&mut self) {
-        self.login.is_mirror = false;
-        self.login.copy_user(&self.node, &self.connection);
-    }
-
-    /// Exempts the session from `read_only`, until it logs in again.
-    pub(super) fn admit_mirror(&mut self) {
-        self.login.is_mirror = true;
-        self.login.is_read_only = false;
-    }
-
     /// Runs `AUTH` or `HELLO`. A failed login is tried once more after its delay, in which the node may learn of a new user.
     pub(super) fn on_login(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context) {
         let reply = self.run_locally(spec, &arguments);
         if !matches!(reply, Reply::Error(_)) {
-            self.switch_user();
+            self.login.switch_user(&mut self.core);
         }
-        if self.has_caught_up || code_of(&reply) != Some("WRONGPASS") {
-            return self.reply(reply);
+        if self.core.has_caught_up || code_of(&reply) != Some("WRONGPASS") {
+            return self.core.reply(reply);
         }
-        let (node, name) = (self.node.clone(), acl::login_name(spec, &arguments).unwrap_or_default());
+        let (node, name) = (self.core.node.clone(), acl::login_name(spec, &arguments).unwrap_or_default());
         let (now, exists) = (node.now().instant, node.known_users().get(name, None).is_some());
-        node.users.report_failed_login(now, self.client.from, exists.then_some(name));
-        self.log_refusal(Refusal::new("auth", "toplevel", spec.name.as_bytes(), name));
+        node.users.report_failed_login(now, self.core.client.from, exists.then_some(name));
+        log_refusal(&self.core, Refusal::new("auth", "toplevel", spec.name.as_bytes(), name));
         let delay = FAILED_LOGIN_DELAY * (1 << self.login.failures.min(MAX_DELAY_DOUBLINGS));
         self.login.failures = self.login.failures.saturating_add(1);
         let retry = async move {
@@ -305,37 +321,37 @@ impl Session {
             await_users(&node, now + node.settings.park()).await;
             Resume::CaughtUp(arguments)
         };
-        self.suspend(retry, context);
+        self.core.suspend(retry, context);
     }
+}
 
-    /// Runs a subcommand of `ACL` in the background, once the commands before it are answered.
-    pub(super) fn on_acl(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context) {
-        if !self.pipeline.batch.is_done() {
-            self.suspension = Suspension::AfterBatch(Box::new(arguments));
-            return;
-        }
-        let (state, view) = (self.connection.state.clone(), self.connection.view(&self.node, spec));
-        let command = AclCommand { node: self.node.clone(), state, view, spec, arguments };
-        self.suspend(async { Resume::Reply(command.run().await) }, context);
+/// Runs a subcommand of `ACL` in the background, once the commands before it are answered.
+pub(super) fn run_acl(core: &mut Core, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context) {
+    if !core.pipeline.batch.is_done() {
+        core.suspension = Suspension::AfterBatch(Box::new(arguments));
+        return;
     }
+    let (state, view) = (core.connection.state.clone(), core.connection.view(&core.node, spec));
+    let command = AclCommand { node: core.node.clone(), state, view, spec, arguments };
+    core.suspend(async { Resume::Reply(command.run().await) }, context);
+}
 
-    fn log_denial(&self, denial: Denial<'_>, in_transaction: bool) {
-        let ((reason, object), context) = (denial.cause(), if in_transaction { "multi" } else { "toplevel" });
-        self.log_refusal(Refusal::new(reason, context, object, self.connection.state.user_name()));
-    }
+fn log_denial(core: &Core, denial: Denial<'_>, in_transaction: bool) {
+    let ((reason, object), context) = (denial.cause(), if in_transaction { "multi" } else { "toplevel" });
+    log_refusal(core, Refusal::new(reason, context, object, core.connection.state.user_name()));
+}
 
-    /// Lets a command in the background record that the user lacks access to a key.
-    pub(super) fn key_denial_logger(&self) -> impl Fn(&[u8]) + use<> {
-        let node = self.node.clone();
-        let client = self.client.clone();
-        let user = Bytes::copy_from_slice(self.connection.state.user_name());
-        move |key| record_refusal(&node, &client, Refusal::new("key", "toplevel", key, &user))
-    }
+/// Lets a command in the background record that the user lacks access to a key.
+pub(super) fn key_denial_logger(core: &Core) -> impl Fn(&[u8]) + use<> {
+    let node = core.node.clone();
+    let client = core.client.clone();
+    let user = Bytes::copy_from_slice(core.connection.state.user_name());
+    move |key| record_refusal(&node, &client, Refusal::new("key", "toplevel", key, &user))
+}
 
-    fn log_refusal(&self, refusal: Refusal) {
-        self.connection.record_activity(&self.client, self.node.now().wall_ms);
-        record_refusal(&self.node, &self.client, refusal);
-    }
+fn log_refusal(core: &Core, refusal: Refusal) {
+    core.connection.record_activity(&core.client, core.node.now().wall_ms);
+    record_refusal(&core.node, &core.client, refusal);
 }
 
 fn record_refusal(node: &Node, client: &Client, refusal: Refusal) {

@@ -14,11 +14,12 @@ use keyval_engine::commands::{Args, Call, arg_list};
 use keyval_messages::client::CommandArgsVec;
 use keyval_types::{NodeId, RangeId};
 
-use super::Session;
+use super::Core;
 use super::actor::Context;
 use super::scripting::{Resume, Suspension};
 use crate::actors::state::node::Node;
 use crate::actors::state::pubsub::flushed;
+use keyval_commands::transaction::Transaction;
 
 /// Where the messages of a command leave from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +56,7 @@ pub(super) struct MessageOrder {
 }
 
 impl MessageOrder {
-    /// Whether a script or `EXEC` for a range may bypass [`Session::order_messages`], and start from its raw bytes.
+    /// Whether a script or `EXEC` for a range may bypass [`MessageOrder::admit`], and start from its raw bytes.
     pub fn is_kept_by(&self, call: Call<'_>, range: RangeId, (node, dictionary): (&Node, &Dictionary)) -> bool {
         self.pending.is_some() && self.continues(Origin::of_range(range, dictionary))
             || !node.scripts.publishers.may_publish(call.args, &dictionary.scripts)
@@ -70,127 +71,135 @@ impl MessageOrder {
     fn conflict(&self, origin: Origin) -> Option<Origin> {
         self.pending.filter(|_| !self.continues(origin))
     }
-}
 
-impl Session {
     /// Returns the arguments if a command may start. Otherwise suspends the session, and dispatches the command again once it cannot
     /// overtake the connection's earlier messages.
     #[inline]
-    pub(super) fn order_messages(
+    pub(super) fn admit(
         &mut self,
+        core: &mut Core,
+        transaction: &Transaction,
         spec: &Spec,
         arguments: CommandArgsVec,
         context: &mut Context,
     ) -> Option<CommandArgsVec> {
         let is_candidate = match spec.work {
-            _ if self.transaction.is_open() => spec.name == "exec",
+            _ if transaction.is_open() => spec.name == "exec",
             Work::Data(_, command) => command.work.is_compound,
             Work::PubSub(Command::Publish { .. }) => true,
             _ => false,
         };
-        if is_candidate { self.await_earlier_messages(spec, arguments, context) } else { Some(arguments) }
+        if is_candidate {
+            self.await_earlier_messages(core, transaction, spec, arguments, context)
+        } else {
+            Some(arguments)
+        }
     }
 
     fn await_earlier_messages(
         &mut self,
+        core: &mut Core,
+        transaction: &Transaction,
         spec: &Spec,
         arguments: CommandArgsVec,
         context: &mut Context,
     ) -> Option<CommandArgsVec> {
-        let Some((origin, dictionary)) = self.origin_of(spec, &arguments) else { return Some(arguments) };
-        if let Some(earlier) = self.message_order.conflict(origin) {
+        let Some((origin, dictionary)) = origin_of(core, transaction, spec, &arguments) else { return Some(arguments) };
+        if let Some(earlier) = self.conflict(origin) {
             // A command that is dispatched again after another wait has passed this check before, and must not wait again.
-            if self.has_caught_up {
-                self.message_order.pending = Some(Origin::Unknown);
+            if core.has_caught_up {
+                self.pending = Some(Origin::Unknown);
                 return Some(arguments);
             }
-            if !self.pipeline.batch.is_done() {
-                self.suspension = Suspension::AfterBatch(Box::new(arguments));
+            if !core.pipeline.batch.is_done() {
+                core.suspension = Suspension::AfterBatch(Box::new(arguments));
                 return None;
             }
             let source = earlier.node(dictionary);
             let is_same_node = source.is_some() && source == origin.node(dictionary);
-            let now = self.node.now().instant;
+            let now = core.node.now().instant;
             if !is_same_node
-                && let Some(flush) = self.node.pubsub.with(|broker, effects| broker.flush(now, source, effects))
+                && let Some(flush) = core.node.pubsub.with(|broker, effects| broker.flush(now, source, effects))
             {
-                self.message_order.pending = None;
-                let node = self.node.clone();
+                self.pending = None;
+                let node = core.node.clone();
                 let again = async move {
                     flushed(&node, flush).await;
                     Resume::Again(arguments)
                 };
-                self.suspend(again, context);
+                core.suspend(again, context);
                 return None;
             }
         }
-        self.message_order.pending = Some(origin);
+        self.pending = Some(origin);
         Some(arguments)
     }
+}
 
-    /// The origin of a `PUBLISH`, script or `EXEC`, with the dictionary that it follows from. None if the command cannot publish.
-    fn origin_of(&self, spec: &Spec, arguments: &[Bytes]) -> Option<(Origin, &Dictionary)> {
-        let dictionary: &Dictionary = &self.connection.published.as_ref()?.dictionary;
-        let publishers = &self.node.scripts.publishers;
-        let may_publish = |arguments: &[Bytes]| publishers.may_publish(Args(&arg_list(arguments)), &dictionary.scripts);
-        let range = match spec.work {
-            Work::PubSub(_) => return Some((Origin::Local(self.node.me.id), dictionary)),
-            Work::Data(_, command) if may_publish(arguments) => {
-                self.range_of_script(Call { command, args: Args(&arg_list(arguments)) })
-            }
-            Work::Transaction(_) if self.transaction.commands().any(|(_, queued)| may_publish(queued)) => {
-                self.range_of_transaction()
-            }
-            _ => return None,
-        };
-        Some((range.map_or(Origin::Unknown, |range| Origin::of_range(range, dictionary)), dictionary))
-    }
-
-    /// Whether one head runs every script and transaction, in the order of the connection.
-    fn is_one_shard(&self) -> bool {
-        let shards = self.connection.shards(&self.node);
-        shards.is_some_and(|shards| shards.is_packed() && !shards.dictionary.groups().is_moving())
-    }
-
-    /// The range in which a script is expected to stay. A coordinator may run it while one of its keys moves.
-    fn range_of_script(&self, call: Call<'_>) -> Option<RangeId> {
-        let locator = self.connection.planner(&self.node).locator();
-        if self.is_one_shard() {
-            return Some(locator.range_of(call.first_key().unwrap_or_default()));
+/// The origin of a `PUBLISH`, script or `EXEC`, with the dictionary that it follows from. None if the command cannot publish.
+fn origin_of<'c>(
+    core: &'c Core,
+    transaction: &Transaction,
+    spec: &Spec,
+    arguments: &[Bytes],
+) -> Option<(Origin, &'c Dictionary)> {
+    let dictionary: &Dictionary = &core.connection.published.as_ref()?.dictionary;
+    let publishers = &core.node.scripts.publishers;
+    let may_publish = |arguments: &[Bytes]| publishers.may_publish(Args(&arg_list(arguments)), &dictionary.scripts);
+    let range = match spec.work {
+        Work::PubSub(_) => return Some((Origin::Local(core.node.me.id), dictionary)),
+        Work::Data(_, command) if may_publish(arguments) => {
+            range_of_script(core, Call { command, args: Args(&arg_list(arguments)) })
         }
-        let range = match locator.map() {
-            KeyMap::Pinned(range) => Some(range),
-            KeyMap::Sharded(_) => {
-                let mut places = call.keys().map(|key| locator.place_of(key));
-                let shared =
-                    places.next().filter(|first| first.source.is_none() && places.all(|place| place == *first));
-                shared.map(|place| place.range)
-            }
-        };
-        range.filter(|_| self.connection.is_confined(&self.node, call.args, locator))
-    }
-
-    /// The range in which the open transaction is expected to stay.
-    fn range_of_transaction(&self) -> Option<RangeId> {
-        let planner = self.connection.planner(&self.node);
-        let locator = planner.locator();
-        let may_leave = |spec: &Spec, queued: &[Bytes]| {
-            may_be_oversized(queued)
-                || may_escape(queued) && !self.connection.is_confined(&self.node, Args(&arg_list(queued)), locator)
-                || locator.is_moving() && keys(spec, queued).any(|key| locator.place_of(key).source.is_some())
-        };
-        let routing = Routing {
-            layout: planner.layout,
-            dictionary: self.connection.dictionary(),
-            redirects_from: self.connection.only_head(&self.node),
-        };
-        if self.is_one_shard() && !self.transaction.commands().any(|(_, queued)| may_be_oversized(queued)) {
-            return self.transaction.range(&routing).or(locator.ranges().next());
+        Work::Transaction(_) if transaction.commands().any(|(_, queued)| may_publish(queued)) => {
+            range_of_transaction(core, transaction)
         }
-        self.transaction
-            .range(&routing)
-            .filter(|_| !self.transaction.commands().any(|(spec, queued)| may_leave(spec, queued)))
+        _ => return None,
+    };
+    Some((range.map_or(Origin::Unknown, |range| Origin::of_range(range, dictionary)), dictionary))
+}
+
+/// Whether one head runs every script and transaction, in the order of the connection.
+fn is_one_shard(core: &Core) -> bool {
+    let shards = core.connection.shards(&core.node);
+    shards.is_some_and(|shards| shards.is_packed() && !shards.dictionary.groups().is_moving())
+}
+
+/// The range in which a script is expected to stay. A coordinator may run it while one of its keys moves.
+fn range_of_script(core: &Core, call: Call<'_>) -> Option<RangeId> {
+    let locator = core.connection.planner(&core.node).locator();
+    if is_one_shard(core) {
+        return Some(locator.range_of(call.first_key().unwrap_or_default()));
     }
+    let range = match locator.map() {
+        KeyMap::Pinned(range) => Some(range),
+        KeyMap::Sharded(_) => {
+            let mut places = call.keys().map(|key| locator.place_of(key));
+            let shared = places.next().filter(|first| first.source.is_none() && places.all(|place| place == *first));
+            shared.map(|place| place.range)
+        }
+    };
+    range.filter(|_| core.connection.is_confined(&core.node, call.args, locator))
+}
+
+/// The range in which the open transaction is expected to stay.
+fn range_of_transaction(core: &Core, transaction: &Transaction) -> Option<RangeId> {
+    let planner = core.connection.planner(&core.node);
+    let locator = planner.locator();
+    let may_leave = |spec: &Spec, queued: &[Bytes]| {
+        may_be_oversized(queued)
+            || may_escape(queued) && !core.connection.is_confined(&core.node, Args(&arg_list(queued)), locator)
+            || locator.is_moving() && keys(spec, queued).any(|key| locator.place_of(key).source.is_some())
+    };
+    let routing = Routing {
+        layout: planner.layout,
+        dictionary: core.connection.dictionary(),
+        redirects_from: core.connection.only_head(&core.node),
+    };
+    if is_one_shard(core) && !transaction.commands().any(|(_, queued)| may_be_oversized(queued)) {
+        return transaction.range(&routing).or(locator.ranges().next());
+    }
+    transaction.range(&routing).filter(|_| !transaction.commands().any(|(spec, queued)| may_leave(spec, queued)))
 }
 
 #[cfg(test)]

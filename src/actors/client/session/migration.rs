@@ -12,18 +12,16 @@
 use std::mem::{replace, take};
 
 use actix::ActorContext;
-use bytes::BytesMut;
 use keyval_commands::transaction::Transaction;
 use keyval_pipeline::Pipeline;
-use keyval_resp::Parser;
 
 use super::actor::{Context, Handles};
 use super::blocking::Blocking;
 use super::connection::Connection;
+use super::input::Input;
 use super::login::Login;
 use super::message_order::MessageOrder;
 use super::pubsub::Listening;
-use super::read_ahead::ReadAhead;
 use super::scripting::Suspension;
 use super::statistics::ClientStatistics;
 use super::topology::Notices;
@@ -35,15 +33,11 @@ use crate::actors::state::messages::WorkersChanged;
 use crate::actors::state::node::Node;
 use crate::io::streams::{Reader, Stream};
 
-/// What a session keeps when it moves. [`Session`] describes the fields.
+/// What a session keeps when it moves. [`Session`] and its `Core` describe the fields.
 pub struct PortableState {
-    pub(super) parser: Parser,
-    pub(super) input: BytesMut,
-    pub(super) read_ahead: ReadAhead,
-    pub(super) unparsed: bool,
+    pub(super) input: Input,
     pub(super) pipeline: Pipeline,
     pub(super) statistics: ClientStatistics,
-    pub(super) parsed: usize,
     pub(super) held: usize,
     pub(super) connection: Connection,
     pub(super) login: Login,
@@ -65,13 +59,9 @@ impl PortableState {
             if connection.is_authenticated() { node.server.idle_timeout() } else { Some(FIRST_COMMAND_TIMEOUT) };
         client.set_deadline(timeout.map(|timeout| node.now().instant + timeout.max(FIRST_COMMAND_TIMEOUT)));
         Self {
-            parser: Parser::new(connection.limits()),
-            input: BytesMut::new(),
-            read_ahead: ReadAhead::default(),
-            unparsed: false,
+            input: Input::new(connection.limits()),
             pipeline: Pipeline::new(connection.ordering(node)),
             statistics: ClientStatistics::default(),
-            parsed: 0,
             held: 0,
             connection,
             login,
@@ -104,52 +94,52 @@ impl Session {
             return false;
         }
         self.residence = Residence::Settled;
-        self.node.active_workers.worker_for(self.client.id) != self.worker.number && !self.node.is_closing()
+        self.core.node.active_workers.worker_for(self.core.client.id) != self.core.worker.number
+            && !self.core.node.is_closing()
     }
 
     fn is_between_batches(&self) -> bool {
-        let is_written = self.output.is_empty() && !self.answered && !self.is_in_loop && !self.draining;
+        let is_written = self.core.output.buffer.is_empty()
+            && !self.core.answered
+            && !self.is_in_loop
+            && !self.core.output.is_draining;
         let has_command = self.held_command.is_some() || self.exec_tail.is_some();
-        let is_suspended = !self.suspension.is_none() && !self.blocking.is_running();
-        let is_open = !self.closing && !self.has_departed() && self.writer.is_some();
-        self.pipeline.is_done() && is_written && !has_command && !is_suspended && is_open
+        let is_suspended = !self.core.suspension.is_none() && !self.blocking.is_running();
+        let is_open = !self.core.closing && !self.core.has_departed() && self.core.output.is_open();
+        self.core.pipeline.is_done() && is_written && !has_command && !is_suspended && is_open
     }
 
     /// Hands the connection to the gateway, which passes it on to the right worker, and stops.
     #[cold]
     pub(super) fn move_away(&mut self, reader: Reader, context: &mut Context) {
         context.stop();
-        let writer = self.writer.take().expect("only an open connection moves");
+        let writer = self.core.output.take_writer().expect("only an open connection moves");
         let stream = match Stream::join(reader, writer).detach() {
             Ok(stream) => stream,
             Err(error) => return tracing::warn!(%error, "closed a connection that could not move to another worker"),
         };
         let state = Box::new(self.take_portable_state());
         self.residence = Residence::Moved;
-        deliver(&self.gateway, Departed { client: self.client.clone(), stream, state });
+        deliver(&self.gateway, Departed { client: self.core.client.clone(), stream, state });
     }
 
     fn take_portable_state(&mut self) -> PortableState {
-        assert!(self.pipeline.is_done(), "a session moves between batches");
-        self.pipeline.close(&mut self.worker.pipelines.borrow_mut());
-        self.blocking.prepare_move(&self.router);
+        assert!(self.core.pipeline.is_done(), "a session moves between batches");
+        self.core.pipeline.close(&mut self.core.worker.pipelines.borrow_mut());
+        self.blocking.prepare_move(&self.core.router);
         PortableState {
-            parser: replace(&mut self.parser, Parser::new(self.connection.limits())),
-            input: take(&mut self.input),
-            read_ahead: take(&mut self.read_ahead),
-            unparsed: take(&mut self.unparsed),
-            pipeline: replace(&mut self.pipeline, Pipeline::new(self.connection.ordering(&self.node))),
-            statistics: self.statistics.take_client(),
-            parsed: self.parsed,
+            input: replace(&mut self.input, Input::new(self.core.connection.limits())),
+            pipeline: replace(&mut self.core.pipeline, Pipeline::new(self.core.connection.ordering(&self.core.node))),
+            statistics: self.core.statistics.take_client(),
             held: self.held,
-            connection: self.connection.clone(),
+            connection: self.core.connection.clone(),
             login: take(&mut self.login),
             transaction: take(&mut self.transaction),
             listening: take(&mut self.listening),
             message_order: take(&mut self.message_order),
-            suspension: take(&mut self.suspension),
+            suspension: take(&mut self.core.suspension),
             blocking: take(&mut self.blocking),
-            is_suspended_mute: self.is_suspended_mute,
+            is_suspended_mute: self.core.is_suspended_mute,
             notices: take(&mut self.notices),
         }
     }
@@ -157,9 +147,9 @@ impl Session {
     /// Catches up with what has changed while no gateway knew this session.
     pub(super) fn arrive(&mut self, context: &mut Context) {
         self.follow_users(context);
-        self.arm_blocking_timer(context);
+        self.blocking.arm_timer(&mut self.core, context);
         // A move must not extend a deadline, so only a timeout that was switched on or off is applied.
-        if self.client.deadline().is_some() != self.progress_timeout().is_some() {
+        if self.core.client.deadline().is_some() != self.progress_timeout().is_some() {
             self.handle(IdleTimeoutChanged, context);
         }
     }

@@ -7,31 +7,33 @@ use keyval_broker::Scope;
 use keyval_commands::statistics::monitor_line;
 use keyval_commands::{Flags, Spec};
 
-use super::Session;
+use super::Core;
 use super::actor::Context;
+use super::pubsub::Listening;
+use keyval_commands::transaction::Transaction;
 
-impl Session {
+impl Listening {
     /// Runs `MONITOR`. As in Valkey, repeating the command gets no reply.
-    pub(super) fn start_monitoring(&mut self, context: &mut Context) {
-        if std::mem::replace(&mut self.connection.state.is_monitor, true) {
+    pub(super) fn start_monitoring(&mut self, core: &mut Core, context: &mut Context) {
+        if std::mem::replace(&mut core.connection.state.is_monitor, true) {
             return;
         }
-        let sees_mesh = self.connection.forwards() && self.connection.published.is_some();
-        let (now, scope) = (self.node.now().instant, if sees_mesh { Scope::Mesh } else { Scope::Node });
-        self.register();
-        self.node.pubsub.with(|broker, effects| broker.add_monitor(now, self.client.id, scope, effects));
-        self.await_confirmation(context);
+        let sees_mesh = core.connection.forwards() && core.connection.published.is_some();
+        let (now, scope) = (core.node.now().instant, if sees_mesh { Scope::Mesh } else { Scope::Node });
+        self.register(core);
+        core.node.pubsub.with(|broker, effects| broker.add_monitor(now, core.client.id, scope, effects));
+        self.await_confirmation(core, context);
     }
+}
 
-    /// The `MONITOR` lines for a command. Administrative commands have none, and `EXEC` follows its queued commands.
-    #[inline]
-    pub(super) fn monitor_lines(&self, spec: &Spec, arguments: &[Bytes]) -> Vec<Bytes> {
-        if !self.node.pubsub.is_monitored() {
-            return Vec::new();
-        }
-        let queued = self.transaction.commands().filter(|_| spec.name == "exec");
-        let shown = queued.chain([(spec, arguments)]).filter(|(spec, _)| !spec.flags.has(Flags::ADMIN));
-        let (wall_ms, database) = (self.node.now().wall_ms, self.connection.database());
-        shown.map(|(_, arguments)| monitor_line(wall_ms, database, self.client.from, arguments)).collect()
+/// The `MONITOR` lines for a command. Administrative commands have none, and `EXEC` follows its queued commands.
+#[inline]
+pub(super) fn lines(core: &Core, transaction: &Transaction, spec: &Spec, arguments: &[Bytes]) -> Vec<Bytes> {
+    if !core.node.pubsub.is_monitored() {
+        return Vec::new();
     }
+    let queued = transaction.commands().filter(|_| spec.name == "exec");
+    let shown = queued.chain([(spec, arguments)]).filter(|(spec, _)| !spec.flags.has(Flags::ADMIN));
+    let (wall_ms, database) = (core.node.now().wall_ms, core.connection.database());
+    shown.map(|(_, arguments)| monitor_line(wall_ms, database, core.client.from, arguments)).collect()
 }

@@ -11,49 +11,48 @@ use keyval_messages::request::RangeRequest;
 use keyval_settings::MultiKey;
 use keyval_types::Address;
 
-use super::Session;
+use super::Core;
+use super::input::Input;
 
 /// The name of a command of a series ends within this many bytes of the command's start.
 const MAX_HEADER_BYTES: usize = 32;
 
-impl Session {
-    fn is_atomic(&self, spec: &Spec) -> bool {
-        let may_split = self.node.settings.client_multi_key == MultiKey::Split && spec.name != "mget";
-        self.connection.forwards() && !may_split
-    }
+fn is_atomic(core: &Core, spec: &Spec) -> bool {
+    let may_split = core.node.settings.client_multi_key == MultiKey::Split && spec.name != "mget";
+    core.connection.forwards() && !may_split
+}
 
-    /// Whether a command belongs to a series. Once one has begun, so does a command of one range, which would otherwise cut it in two.
-    pub(super) fn is_for_series(&self, spec: &Spec, arguments: &[Bytes]) -> bool {
-        let locator = is_multi_key(spec).then(|| self.connection.planner(&self.node).locator());
-        let Some(locator) = locator.filter(|locator| !locator.is_pinned()) else { return false };
-        let mut ranges = keys(spec, arguments).map(|key| locator.range_of(key));
-        self.is_atomic(spec)
-            && (self.pipeline.batch.has_open_series()
-                || ranges.next().is_some_and(|first| ranges.any(|range| range != first)))
-    }
+/// Whether a command belongs to a series. Once one has begun, so does a command of one range, which would otherwise cut it in two.
+pub(super) fn is_for_series(core: &Core, spec: &Spec, arguments: &[Bytes]) -> bool {
+    let locator = is_multi_key(spec).then(|| core.connection.planner(&core.node).locator());
+    let Some(locator) = locator.filter(|locator| !locator.is_pinned()) else { return false };
+    let mut ranges = keys(spec, arguments).map(|key| locator.range_of(key));
+    is_atomic(core, spec)
+        && (core.pipeline.batch.has_open_series()
+            || ranges.next().is_some_and(|first| ranges.any(|range| range != first)))
+}
 
-    pub(super) fn add_to_series(&mut self, spec: &Spec, arguments: CommandArgsVec, layout: Layout) {
-        // The plan for a mesh of one range checks the arguments, and leaves the command whole.
-        match plan(spec, arguments, 1, Reach::Mesh) {
-            Ok(Plan::One(request)) => {
-                let request = RangeRequest { to: Address::Coordinator(layout.database), ..request };
-                let request = if self.pipeline.batch.has_open_series() { request } else { self.address(request) };
-                if request.spans_shard {
-                    self.add_request(request);
-                } else {
-                    self.pipeline.batch.add_to_series(self.connection.protocol(), request);
-                }
+pub(super) fn add_to_series(core: &mut Core, spec: &Spec, arguments: CommandArgsVec, layout: Layout) {
+    // The plan for a mesh of one range checks the arguments, and leaves the command whole.
+    match plan(spec, arguments, 1, Reach::Mesh) {
+        Ok(Plan::One(request)) => {
+            let request = RangeRequest { to: Address::Coordinator(layout.database), ..request };
+            let request = if core.pipeline.batch.has_open_series() { request } else { core.address(request) };
+            if request.spans_shard {
+                core.add_request(request);
+            } else {
+                core.pipeline.batch.add_to_series(core.connection.protocol(), request);
             }
-            Ok(other) => unreachable!("all keys lie in the only range: {other:?}"),
-            Err(reply) => self.reply(reply),
         }
+        Ok(other) => unreachable!("all keys lie in the only range: {other:?}"),
+        Err(reply) => core.reply(reply),
     }
+}
 
-    /// Whether the next command of the input may be added to a batch that a series has sealed.
-    pub(super) fn continues_series(&self) -> bool {
-        let belongs = |spec| is_multi_key(spec) && self.is_atomic(spec);
-        self.pipeline.batch.has_open_series() && next_name(&self.input).and_then(lookup).is_some_and(belongs)
-    }
+/// Whether the next command of the input may be added to a batch that a series has sealed.
+pub(super) fn continues_series(core: &Core, input: &Input) -> bool {
+    let belongs = |spec| is_multi_key(spec) && is_atomic(core, spec);
+    core.pipeline.batch.has_open_series() && next_name(input.unparsed()).and_then(lookup).is_some_and(belongs)
 }
 
 fn is_multi_key(spec: &Spec) -> bool {

@@ -4,31 +4,30 @@ use bytes::Bytes;
 use keyval_commands::Spec;
 use keyval_messages::activity::escape;
 
-use super::Session;
+use super::Core;
+use keyval_commands::transaction::Transaction;
 
-impl Session {
-    /// Call it for each command that has been authorized.
-    #[inline]
-    pub(super) fn note_if_notable(&self, spec: &Spec, arguments: &[Bytes]) {
-        match spec.name {
-            "flushall" | "flushdb" => self.note_flush(spec),
-            "client|pause" | "mesh|pause" => self.node.activity.samples.set_pauser(self.statistics.sample(arguments)),
-            _ => {}
-        }
+/// Call it for each command that has been authorized.
+#[inline]
+pub(super) fn note(core: &Core, transaction: &Transaction, spec: &Spec, arguments: &[Bytes]) {
+    match spec.name {
+        "flushall" | "flushdb" => note_flush(core, transaction, spec),
+        "client|pause" | "mesh|pause" => core.node.activity.samples.set_pauser(core.statistics.sample(arguments)),
+        _ => {}
     }
+}
 
-    #[cold]
-    fn note_flush(&self, spec: &Spec) {
-        let database = self.transaction.selected().unwrap_or(self.connection.database());
-        let verb = if self.transaction.is_open() { "queued" } else { "sent" };
-        let name = Some(&self.connection.state.name).filter(|name| !name.is_empty());
-        let name = name.map(|name| format!(" named {}", escape(name.as_bytes()))).unwrap_or_default();
-        let identity = format!("{name}, as user {}", escape(self.connection.state.user_name()));
-        let address = self.client.from;
-        self.node.observe_flush(
-            &format!("the client {address}{identity}, {verb}"),
-            &format!("{}{identity}", address.ip()),
-            (spec.name == "flushdb").then_some(database),
-        );
-    }
+#[cold]
+fn note_flush(core: &Core, transaction: &Transaction, spec: &Spec) {
+    let database = transaction.selected().unwrap_or(core.connection.database());
+    let verb = if transaction.is_open() { "queued" } else { "sent" };
+    let name = Some(&core.connection.state.name).filter(|name| !name.is_empty());
+    let name = name.map(|name| format!(" named {}", escape(name.as_bytes()))).unwrap_or_default();
+    let identity = format!("{name}, as user {}", escape(core.connection.state.user_name()));
+    let address = core.client.from;
+    core.node.observe_flush(
+        &format!("the client {address}{identity}, {verb}"),
+        &format!("{}{identity}", address.ip()),
+        (spec.name == "flushdb").then_some(database),
+    );
 }

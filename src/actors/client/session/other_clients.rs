@@ -14,11 +14,13 @@ use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_settings::ListScope;
 use keyval_types::NodeId;
 
+use super::Core;
 use super::Session;
 use super::actor::Context;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::mesh_clients::{self, Selection, is_mesh_wide, is_partial, merge};
 use crate::actors::state::node::Node;
+use keyval_commands::transaction::Transaction;
 
 /// The most bytes of arguments that are sent to the peers, over the connections that also carry heartbeats.
 const MAX_FILTER_BYTES: usize = 1 << 20;
@@ -27,7 +29,46 @@ const MAX_FILTER_BYTES: usize = 1 << 20;
 const MAX_PREPARED_BYTES: usize = 256 << 20;
 
 /// What the peers have selected for the commands of a transaction, by their arguments.
-pub(super) type Prepared = Rc<RefCell<BTreeMap<Vec<Bytes>, Selection>>>;
+type Prepared = Rc<RefCell<BTreeMap<Vec<Bytes>, Selection>>>;
+
+/// The clients of other nodes that the commands of the current `EXEC` select.
+#[derive(Default)]
+pub(super) struct OtherClients(Option<Prepared>);
+
+impl OtherClients {
+    fn prepare(
+        &mut self,
+        core: &mut Core,
+        transaction: &Transaction,
+        peers: Vec<NodeId>,
+        exec: CommandArgsVec,
+        context: &mut Context,
+    ) {
+        let commands = transaction.commands().filter(|(spec, _)| is_mesh_wide(spec));
+        let commands: BTreeSet<Vec<Bytes>> = commands.map(|(_, arguments)| arguments.to_vec()).collect();
+        let (node, caller, prepared) = (core.node.clone(), core.client.id, Prepared::default());
+        self.0 = Some(prepared.clone());
+        let selected = async move {
+            let selections = select_all(&node, peers, caller, commands).await;
+            *prepared.borrow_mut() = selections;
+            Resume::Again(exec)
+        };
+        core.suspend(selected, context);
+    }
+
+    /// Completes the reply of a command of the running transaction with what the peers have selected for it.
+    pub(super) fn complete(&self, core: &Core, spec: &Spec, arguments: &[Bytes], own: Reply) -> Reply {
+        let Some(prepared) = self.0.as_ref().filter(|_| is_mesh_wide(spec) && is_partial(&own, arguments)) else {
+            return own;
+        };
+        let mut prepared = prepared.borrow_mut();
+        let Some(selection) = prepared.get_mut(arguments) else { return too_long() };
+        let targets = std::mem::take(&mut selection.targets);
+        let count = targets.count();
+        actix_rt::spawn(targets.act(core.node.clone()));
+        merge(own, &selection.lines, count)
+    }
+}
 
 impl Session {
     /// Takes over a command that needs the clients of other nodes, or an `EXEC` of such a command. Returns any other.
@@ -39,22 +80,25 @@ impl Session {
     ) -> Option<CommandArgsVec> {
         let is_exec = spec.name == "exec";
         let is_needed = if is_exec {
-            self.other_clients.is_none() && self.transaction.commands().any(|(spec, _)| is_mesh_wide(spec))
+            self.other_clients.0.is_none() && self.transaction.commands().any(|(spec, _)| is_mesh_wide(spec))
         } else {
-            self.other_clients = None;
+            self.other_clients.0 = None;
             is_mesh_wide(spec) && !self.transaction.is_open()
         };
-        if !is_needed || !self.connection.forwards() || self.node.settings.client_list_scope == ListScope::Node {
+        if !is_needed
+            || !self.core.connection.forwards()
+            || self.core.node.settings.client_list_scope == ListScope::Node
+        {
             return Some(arguments);
         }
-        let peers = mesh_clients::peers(&self.node);
+        let peers = mesh_clients::peers(&self.core.node);
         if peers.is_empty() {
             return Some(arguments);
         }
-        if !self.pipeline.batch.is_done() {
-            self.suspension = Suspension::AfterBatch(Box::new(arguments));
+        if !self.core.pipeline.batch.is_done() {
+            self.core.suspension = Suspension::AfterBatch(Box::new(arguments));
         } else if is_exec {
-            self.prepare_other_clients(peers, arguments, context);
+            self.other_clients.prepare(&mut self.core, &self.transaction, peers, arguments, context);
         } else {
             self.run_on_mesh(peers, spec, arguments, context);
         }
@@ -69,46 +113,19 @@ impl Session {
         context: &mut Context,
     ) {
         if is_too_long(&arguments) {
-            return self.reply(too_long());
+            return self.core.reply(too_long());
         }
         let own = self.run_locally(spec, &arguments);
         if !is_partial(&own, &arguments) {
-            return self.reply(own);
+            return self.core.reply(own);
         }
-        let (node, caller) = (self.node.clone(), self.client.id);
+        let (node, caller) = (self.core.node.clone(), self.core.client.id);
         let merged = async move {
             let Selection { lines, targets, .. } = mesh_clients::select(&node, &peers, caller, &arguments).await;
             let count = targets.act(node).await;
             Resume::Reply(merge(own, &lines, count))
         };
-        self.suspend(merged, context);
-    }
-
-    fn prepare_other_clients(&mut self, peers: Vec<NodeId>, exec: CommandArgsVec, context: &mut Context) {
-        let commands = self.transaction.commands().filter(|(spec, _)| is_mesh_wide(spec));
-        let commands: BTreeSet<Vec<Bytes>> = commands.map(|(_, arguments)| arguments.to_vec()).collect();
-        let (node, caller, prepared) = (self.node.clone(), self.client.id, Prepared::default());
-        self.other_clients = Some(prepared.clone());
-        let selected = async move {
-            let selections = select_all(&node, peers, caller, commands).await;
-            *prepared.borrow_mut() = selections;
-            Resume::Again(exec)
-        };
-        self.suspend(selected, context);
-    }
-
-    /// Completes the reply of a command of the running transaction with what the peers have selected for it.
-    pub(super) fn add_other_clients(&self, spec: &Spec, arguments: &[Bytes], own: Reply) -> Reply {
-        let Some(prepared) = self.other_clients.as_ref().filter(|_| is_mesh_wide(spec) && is_partial(&own, arguments))
-        else {
-            return own;
-        };
-        let mut prepared = prepared.borrow_mut();
-        let Some(selection) = prepared.get_mut(arguments) else { return too_long() };
-        let targets = std::mem::take(&mut selection.targets);
-        let count = targets.count();
-        actix_rt::spawn(targets.act(self.node.clone()));
-        merge(own, &selection.lines, count)
+        self.core.suspend(merged, context);
     }
 }
 

@@ -11,8 +11,10 @@ use keyval_engine::commands::{Args, arg_list};
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::RangeRequest;
 
+use super::Core;
 use super::Session;
 use super::actor::{Context, Handles};
+use super::multi_key;
 use crate::actors::runtime::mailbox::deliver;
 
 /// It is time to plan a stale command again. This is a message, not a callback, so that the session resumes reading afterwards.
@@ -30,35 +32,13 @@ fn depends_on_heads(spec: &Spec) -> bool {
     is_on_all_keys(spec) || spec.flags.has(Flags::NO_MANDATORY_KEYS) || matches!(spec.work, Work::Head(Route::Every(_)))
 }
 
-impl Session {
+impl Core {
     /// Updates the connection's snapshot of the mesh, including the key groups. No unanswered command may have been routed by other
     /// groups than those of the store.
     pub(super) fn refresh_for_batch(&mut self) {
         self.connection.refresh(&self.node);
         self.connection.plan_by(self.worker.store().dictionary());
         self.connection.covers_mesh &= !self.pipeline.is_done();
-    }
-
-    pub(super) fn on_data(&mut self, spec: &'static Spec, mut arguments: CommandArgsVec) {
-        self.mark_script(spec, &mut arguments);
-        let layout = self.connection.layout(&self.node);
-        self.connection.note_use_of(layout.map);
-        if self.is_for_series(spec, &arguments) {
-            return self.add_to_series(spec, arguments, layout);
-        }
-        if self.connection.port == PortKind::Cluster && depends_on_heads(spec) {
-            if self.connection.published.is_none() {
-                return self.reply(errors::joining());
-            }
-            if is_on_all_keys(spec) {
-                self.connection.prepare_for_all_keys(&self.node);
-            } else {
-                self.connection.update_heads(&self.node);
-            }
-        }
-        if let Err(reply) = self.add_planned(spec, arguments) {
-            self.reply(reply);
-        }
     }
 
     fn add_planned(&mut self, spec: &'static Spec, arguments: CommandArgsVec) -> Result<(), Reply> {
@@ -105,17 +85,41 @@ impl Session {
     }
 }
 
+impl Session {
+    pub(super) fn on_data(&mut self, spec: &'static Spec, mut arguments: CommandArgsVec) {
+        self.mark_script(spec, &mut arguments);
+        let layout = self.core.connection.layout(&self.core.node);
+        self.core.connection.note_use_of(layout.map);
+        if multi_key::is_for_series(&self.core, spec, &arguments) {
+            return multi_key::add_to_series(&mut self.core, spec, arguments, layout);
+        }
+        if self.core.connection.port == PortKind::Cluster && depends_on_heads(spec) {
+            if self.core.connection.published.is_none() {
+                return self.core.reply(errors::joining());
+            }
+            if is_on_all_keys(spec) {
+                self.core.connection.prepare_for_all_keys(&self.core.node);
+            } else {
+                self.core.connection.update_heads(&self.core.node);
+            }
+        }
+        if let Err(reply) = self.core.add_planned(spec, arguments) {
+            self.core.reply(reply);
+        }
+    }
+}
+
 impl Handles<Replan> for Session {
     fn handle(&mut self, _: Replan, _context: &mut Context) {
-        self.refresh_for_batch();
-        if self.connection.port == PortKind::Cluster {
-            self.connection.prepare_for_all_keys(&self.node);
+        self.core.refresh_for_batch();
+        if self.core.connection.port == PortKind::Cluster {
+            self.core.connection.prepare_for_all_keys(&self.core.node);
         }
-        let planner = self.connection.planner(&self.node);
-        let reach = self.connection.reach_of_all_keys();
-        let planning = Planning { planner, reach, runs: Runs::of(self.connection.dictionary()) };
-        self.pipeline.replan(planning, self.node.now().instant, &self.worker.pipelines.borrow());
-        self.answered = true;
-        self.advance();
+        let planner = self.core.connection.planner(&self.core.node);
+        let reach = self.core.connection.reach_of_all_keys();
+        let planning = Planning { planner, reach, runs: Runs::of(self.core.connection.dictionary()) };
+        self.core.pipeline.replan(planning, self.core.node.now().instant, &self.core.worker.pipelines.borrow());
+        self.core.answered = true;
+        self.core.advance();
     }
 }

@@ -21,7 +21,10 @@ use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::pubsub::{Publication, Topic};
 use keyval_resp::borrow_arguments;
 
+use super::Core;
 use super::actor::{Context, Handles};
+use super::input::Input;
+use super::login::Login;
 use super::scripting::{Resume, Suspension};
 use super::tracking::PendingReads;
 use super::{MAX_UNREAD_BYTES, Session};
@@ -58,44 +61,51 @@ pub(super) struct Listening {
     pub reads: PendingReads,
 }
 
-impl Session {
-    pub(super) fn on_pubsub(&mut self, command: Command, arguments: CommandArgsVec, context: &mut Context) {
-        if self.connection.published.is_none() {
-            return self.reply(errors::joining());
+impl Listening {
+    pub(super) fn run(
+        &mut self,
+        core: &mut Core,
+        login: &Login,
+        input: &Input,
+        command: Command,
+        arguments: CommandArgsVec,
+        context: &mut Context,
+    ) {
+        if core.connection.published.is_none() {
+            return core.reply(errors::joining());
         }
-        if !self.pipeline.batch.is_done() {
-            self.suspension = Suspension::AfterBatch(Box::new(arguments));
+        if !core.pipeline.batch.is_done() {
+            core.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
         }
         let result = match command {
-            Command::Subscribe(topic) => self.change_subscriptions(true, (topic, &arguments[1..]), context),
-            Command::Unsubscribe(topic) => self.change_subscriptions(false, (topic, &arguments[1..]), context),
-            Command::Publish { .. } if self.pipeline.batch.refuses(Precedence::Signal) => Err(errors::behind_refused()),
-            Command::Publish { is_sharded } => self.publish(is_sharded, arguments, context),
-            Command::Query(_) => return self.reply(self.query_pubsub(command, &arguments).expect("it is a query")),
-            Command::Tracking => self.configure_tracking(&arguments, context),
-            Command::Monitor => return self.start_monitoring(context),
+            Command::Subscribe(topic) => {
+                self.change_subscriptions(core, login, input, true, (topic, &arguments[1..]), context)
+            }
+            Command::Unsubscribe(topic) => {
+                self.change_subscriptions(core, login, input, false, (topic, &arguments[1..]), context)
+            }
+            Command::Publish { .. } if core.pipeline.batch.refuses(Precedence::Signal) => Err(errors::behind_refused()),
+            Command::Publish { is_sharded } => publish(core, is_sharded, arguments, context),
+            Command::Query(_) => return core.reply(query(core, command, &arguments).expect("it is a query")),
+            Command::Tracking => self.configure_tracking(core, &arguments, context),
+            Command::Monitor => return self.start_monitoring(core, context),
         };
-        result.unwrap_or_else(|error| self.reply(error));
-    }
-
-    /// Answers a `PUBSUB` query; `None` for any other command. The cluster port reports only this node, because cluster clients add
-    /// up the replies of all nodes.
-    pub(super) fn query_pubsub(&self, command: Command, arguments: &[Bytes]) -> Option<Reply> {
-        let Command::Query(query) = command else { return None };
-        let scope = if self.connection.forwards() { Scope::Mesh } else { Scope::Node };
-        Some(self.node.pubsub.with(|broker, _| query(broker, scope, arguments)))
+        result.unwrap_or_else(|error| core.reply(error));
     }
 
     fn change_subscriptions(
         &mut self,
+        core: &mut Core,
+        login: &Login,
+        input: &Input,
         adds: bool,
         names: (Topic, &[Bytes]),
         context: &mut Context,
     ) -> Result<(), Reply> {
-        self.register();
-        let client = self.client.id;
-        let changed = self.node.pubsub.with(|broker, effects| {
+        self.register(core);
+        let client = core.client.id;
+        let changed = core.node.pubsub.with(|broker, effects| {
             match adds {
                 true => broker.add_subscriptions(client, names, effects)?,
                 false => broker.remove_subscriptions(client, names, effects),
@@ -103,97 +113,61 @@ impl Session {
             Ok::<_, Reply>(Subscriptions::of(broker, client))
         });
         match changed {
-            Ok(subscriptions) => self.connection.state.subscriptions = subscriptions,
+            Ok(subscriptions) => core.connection.state.subscriptions = subscriptions,
             // The replies to the earlier changes come first.
-            Err(error) if self.listening.is_confirming => self.listening.refusal = Some(error),
+            Err(error) if self.is_confirming => self.refusal = Some(error),
             Err(error) => return Err(error),
         }
-        if self.listening.refusal.is_none() && self.is_subscription_next() {
-            self.listening.is_confirming = true;
-            self.statistics.end_command(None);
+        if self.refusal.is_none() && is_subscription_next(core, login, input) {
+            self.is_confirming = true;
+            core.statistics.end_command(None);
         } else {
-            self.await_confirmation(context);
+            self.await_confirmation(core, context);
         }
         Ok(())
     }
 
-    /// Whether the next command has arrived, and is certain to reach [`Session::change_subscriptions`].
-    fn is_subscription_next(&self) -> bool {
-        let state = &self.connection.state;
-        let mut next = ArgList::new();
-        if state.reply_mode != ReplyMode::On || borrow_arguments(&self.input, MAX_PEEKED_ARGUMENTS, &mut next).is_none()
-        {
-            return false;
-        }
-        let arguments: CommandArgsVec = next.into_iter().map(Bytes::copy_from_slice).collect();
-        let is_change =
-            |spec: &Spec| matches!(spec.work, Work::PubSub(Command::Subscribe(_) | Command::Unsubscribe(_)));
-        admit(state, &arguments).is_ok_and(is_change) && self.login.allows_channels(&arguments, state.database)
-    }
-
     /// Confirms the earlier changes of subscriptions at once, if the next one is refused after all, because the users have changed.
-    pub(super) fn abandon_subscription_series(&mut self) {
-        if self.suspension.is_none() && std::mem::take(&mut self.listening.is_confirming) {
-            self.node.pubsub.with(|broker, effects| broker.send_subscriptions(self.node.now().instant, effects));
-            self.encode_pushes(usize::MAX);
+    pub(super) fn abandon_series(&mut self, core: &mut Core) {
+        if core.suspension.is_none() && std::mem::take(&mut self.is_confirming) {
+            core.node.pubsub.with(|broker, effects| broker.send_subscriptions(core.node.now().instant, effects));
+            encode_pushes(core, usize::MAX);
         }
     }
 
     /// Suspends the session and holds its push messages until the other nodes know the client's new subscriptions.
-    pub(super) fn await_confirmation(&mut self, context: &mut Context) {
-        (self.suspension, self.listening.is_confirming) = (Suspension::Waiting, true);
-        self.node.pubsub.with(|broker, effects| broker.send_subscriptions(self.node.now().instant, effects));
-        let (node, session) = (self.node.clone(), context.address());
+    pub(super) fn await_confirmation(&mut self, core: &mut Core, context: &mut Context) {
+        (core.suspension, self.is_confirming) = (Suspension::Waiting, true);
+        core.node.pubsub.with(|broker, effects| broker.send_subscriptions(core.node.now().instant, effects));
+        let (node, session) = (core.node.clone(), context.address());
         actix_rt::spawn(async move {
             confirmation(&node).await;
             deliver(&session, Confirmed);
         });
     }
 
-    fn publish(&mut self, is_sharded: bool, arguments: CommandArgsVec, context: &mut Context) -> Result<(), Reply> {
-        if self.has_caught_up || self.node.pubsub.is_ready(self.node.now().instant) {
-            let publication = Publication { is_sharded, channel: arguments[1].clone(), message: arguments[2].clone() };
-            let receivers = self.node.pubsub.with(|broker, effects| broker.publish(publication, effects));
-            self.reply(Reply::Integer(receivers as i64));
-            return Ok(());
-        }
-        let node = self.node.clone();
-        let deadline = node.now().instant + node.settings.park() + 2 * node.timing().failure_timeout;
-        let retry = async move {
-            while !node.pubsub.is_ready(node.now().instant) {
-                if node.now().instant >= deadline {
-                    return Resume::Reply(errors::busy());
-                }
-                sleep(PUBLISH_CHECK_INTERVAL).await; // polling interval
-            }
-            Resume::CaughtUp(arguments)
-        };
-        self.suspend(retry, context);
-        Ok(())
-    }
-
-    fn configure_tracking(&mut self, arguments: &[Bytes], context: &mut Context) -> Result<(), Reply> {
+    fn configure_tracking(&mut self, core: &mut Core, arguments: &[Bytes], context: &mut Context) -> Result<(), Reply> {
         // The invalidations so far are due under the present options. They must not be dropped together with a suppressed reply.
-        if self.connection.state.reply_mode == ReplyMode::On && !self.is_suspended_mute {
-            self.encode_pushes(usize::MAX);
+        if core.connection.state.reply_mode == ReplyMode::On && !core.is_suspended_mute {
+            encode_pushes(core, usize::MAX);
         }
-        self.apply_tracking(arguments)?;
-        let node = self.node.clone();
+        self.apply_tracking(core, arguments)?;
+        let node = core.node.clone();
         let confirmed = async move {
             confirmation(&node).await;
             Resume::Reply(Reply::ok())
         };
-        self.suspend(confirmed, context);
+        core.suspend(confirmed, context);
         Ok(())
     }
 
     /// Applies the options of `CLIENT TRACKING`. The other nodes have yet to confirm them.
-    pub(super) fn apply_tracking(&mut self, arguments: &[Bytes]) -> Result<(), Reply> {
-        let exists = |id| self.node.clients.find(id).is_some();
-        let tracking = tracking::configure(self.connection.state.tracking.as_deref(), arguments, exists)?;
-        self.register();
-        let (now, client) = (self.node.now().instant, self.client.id);
-        self.node.pubsub.with(|broker, effects| {
+    pub(super) fn apply_tracking(&mut self, core: &mut Core, arguments: &[Bytes]) -> Result<(), Reply> {
+        let exists = |id| core.node.clients.find(id).is_some();
+        let tracking = tracking::configure(core.connection.state.tracking.as_deref(), arguments, exists)?;
+        self.register(core);
+        let (now, client) = (core.node.now().instant, core.client.id);
+        core.node.pubsub.with(|broker, effects| {
             let Some(Tracking { mode, prefixes, no_loop, .. }) = &tracking else {
                 broker.forget(now, client, &TRACKING, effects);
                 return Ok(());
@@ -204,142 +178,184 @@ impl Session {
             };
             broker.subscribe(now, client, (topic, &names), effects).map(|()| broker.set_no_loop(client, *no_loop))
         })?;
-        self.connection.state.tracking = tracking.map(Box::new);
-        self.connection.record_activity(&self.client, self.node.now().wall_ms);
+        core.connection.state.tracking = tracking.map(Box::new);
+        core.connection.record_activity(&core.client, core.node.now().wall_ms);
         Ok(())
     }
 
-    pub(super) fn register(&mut self) {
-        if !std::mem::replace(&mut self.listening.is_registered, true) {
-            self.node.pubsub.add_client(&self.client);
-            let gets_all_events = self.connection.forwards()
-                || self.node.settings.cluster_all_keyspace_events
-                || keyval_commands::libraries::subscribes_on_one_node(&self.connection.state);
+    pub(super) fn register(&mut self, core: &mut Core) {
+        if !std::mem::replace(&mut self.is_registered, true) {
+            core.node.pubsub.add_client(&core.client);
+            let gets_all_events = core.connection.forwards()
+                || core.node.settings.cluster_all_keyspace_events
+                || keyval_commands::libraries::subscribes_on_one_node(&core.connection.state);
             if !gets_all_events {
-                self.node.pubsub.with(|broker, _| broker.limit_to_own_slots(self.client.id));
+                core.node.pubsub.with(|broker, _| broker.limit_to_own_slots(core.client.id));
             }
         }
     }
 
     /// Ends all subscriptions and tracking, and drops the pushes that wait.
-    pub(super) fn stop_listening(&mut self) {
-        if std::mem::take(&mut self.listening.is_registered) {
-            self.node.pubsub.remove_client(self.node.now().instant, self.client.id);
-            self.client.pushes.take(usize::MAX);
+    pub(super) fn stop(&mut self, core: &mut Core) {
+        if std::mem::take(&mut self.is_registered) {
+            core.node.pubsub.remove_client(core.node.now().instant, core.client.id);
+            core.client.pushes.take(usize::MAX);
         }
     }
 
     /// Moves pushes to the output, as far as it has room. Returns whether there is more to do.
     #[inline]
-    pub(super) fn write_pushes(&mut self) -> bool {
-        if self.closing {
-            self.client.pushes.close();
+    pub(super) fn write_pushes(&mut self, core: &mut Core, is_pop_in_doubt: bool) -> bool {
+        if core.closing {
+            core.client.pushes.close();
             return false;
         }
-        let may_write = |session: &Self| {
-            session.pipeline.is_done() && !session.listening.is_confirming && !session.blocking.is_in_doubt()
-        };
-        if self.client.pushes.bytes() == 0 || !may_write(self) {
+        if core.client.pushes.bytes() == 0 || !core.pipeline.is_done() || self.is_confirming || is_pop_in_doubt {
             return false;
         }
         // Fill only half of the output limit, so that commands are still accepted while messages keep coming.
-        let room = (MAX_UNREAD_BYTES / 2).saturating_sub(self.output.len());
-        self.encode_pushes(room);
+        let room = (MAX_UNREAD_BYTES / 2).saturating_sub(core.output.buffer.len());
+        encode_pushes(core, room);
         true
     }
 
     /// Writes the invalidations that must not wait for the outstanding replies. Call it before one of those becomes known.
-    pub(super) fn write_earlier_invalidations(&mut self) {
-        let is_between_replies = !self.pipeline.batch.has_known_reply() && self.exec_tail.is_none();
-        if self.client.pushes.bytes() > 0
-            && self.connection.state.tracking.is_some()
-            && self.connection.state.reply_mode == ReplyMode::On
+    pub(super) fn write_earlier_invalidations(&mut self, core: &mut Core) {
+        let is_between_replies = !core.pipeline.batch.has_known_reply();
+        if core.client.pushes.bytes() > 0
+            && core.connection.state.tracking.is_some()
+            && core.connection.state.reply_mode == ReplyMode::On
             && is_between_replies
         {
-            self.encode(self.client.pushes.take_invalidations(|key| self.listening.reads.may_precede_replies(key)));
+            encode(core, core.client.pushes.take_invalidations(|key| self.reads.may_precede_replies(key)));
         }
     }
 
     /// Adds the reply of a tracking client's blocking command, after the invalidations that any node has sent so far.
-    pub(super) fn reply_after_invalidations(&mut self, reply: Reply) {
-        let now = self.node.now().instant;
-        let Some(flush) = self.node.pubsub.with(|broker, effects| broker.flush_invalidations(now, effects)) else {
-            self.write_earlier_invalidations();
-            return self.reply(reply);
+    pub(super) fn reply_after_invalidations(&mut self, core: &mut Core, reply: Reply) {
+        let now = core.node.now().instant;
+        let Some(flush) = core.node.pubsub.with(|broker, effects| broker.flush_invalidations(now, effects)) else {
+            self.write_earlier_invalidations(core);
+            return core.reply(reply);
         };
-        self.suspension = Suspension::Waiting;
-        self.listening.is_confirming = true;
-        let node = self.node.clone();
-        let session = self.address.clone();
+        core.suspension = Suspension::Waiting;
+        self.is_confirming = true;
+        let node = core.node.clone();
+        let session = core.address.clone();
         actix_rt::spawn(async move {
             flushed(&node, flush).await;
             deliver(&session, Invalidated(reply));
         });
     }
+}
 
-    fn encode_pushes(&mut self, enough: usize) {
-        self.encode(self.client.pushes.take(enough));
+/// Answers a `PUBSUB` query; `None` for any other command. The cluster port reports only this node, because cluster clients add
+/// up the replies of all nodes.
+pub(super) fn query(core: &Core, command: Command, arguments: &[Bytes]) -> Option<Reply> {
+    let Command::Query(query) = command else { return None };
+    let scope = if core.connection.forwards() { Scope::Mesh } else { Scope::Node };
+    Some(core.node.pubsub.with(|broker, _| query(broker, scope, arguments)))
+}
+
+/// Whether the next command has arrived, and is certain to reach [`Listening::change_subscriptions`].
+fn is_subscription_next(core: &Core, login: &Login, input: &Input) -> bool {
+    let state = &core.connection.state;
+    let mut next = ArgList::new();
+    if state.reply_mode != ReplyMode::On
+        || borrow_arguments(input.unparsed(), MAX_PEEKED_ARGUMENTS, &mut next).is_none()
+    {
+        return false;
     }
+    let arguments: CommandArgsVec = next.into_iter().map(Bytes::copy_from_slice).collect();
+    let is_change = |spec: &Spec| matches!(spec.work, Work::PubSub(Command::Subscribe(_) | Command::Unsubscribe(_)));
+    admit(state, &arguments).is_ok_and(is_change) && login.allows_channels(&arguments, state.database)
+}
 
-    fn encode(&mut self, mut pushes: Vec<Push>) {
-        self.prepare_output();
-        if self.connection.state.tracking.as_ref().is_some_and(|tracking| tracking.mode != Mode::Broadcast) {
-            // A change during a script invalidates a key that was tracked before, and again as one that the script has read.
-            pushes.dedup_by(|next, previous| matches!(next, Push::Invalidate(_)) && next == previous);
-        }
-        for push in pushes {
-            match (push, self.connection.state.tracking.as_ref().map(|tracking| tracking.redirect)) {
-                (Push::Invalidate(_), None) => {}
-                (Push::Invalidate(keys), Some(Some(target))) => self.redirect(target, keys),
-                (push, _) => encode_push(push, &self.connection.state, &mut self.output),
+fn publish(core: &mut Core, is_sharded: bool, arguments: CommandArgsVec, context: &mut Context) -> Result<(), Reply> {
+    if core.has_caught_up || core.node.pubsub.is_ready(core.node.now().instant) {
+        let publication = Publication { is_sharded, channel: arguments[1].clone(), message: arguments[2].clone() };
+        let receivers = core.node.pubsub.with(|broker, effects| broker.publish(publication, effects));
+        core.reply(Reply::Integer(receivers as i64));
+        return Ok(());
+    }
+    let node = core.node.clone();
+    let deadline = node.now().instant + node.settings.park() + 2 * node.timing().failure_timeout;
+    let retry = async move {
+        while !node.pubsub.is_ready(node.now().instant) {
+            if node.now().instant >= deadline {
+                return Resume::Reply(errors::busy());
             }
+            sleep(PUBLISH_CHECK_INTERVAL).await; // polling interval
         }
-    }
+        Resume::CaughtUp(arguments)
+    };
+    core.suspend(retry, context);
+    Ok(())
+}
 
-    fn redirect(&mut self, target: u64, keys: Option<Vec<Bytes>>) {
-        if let Some(target) = self.node.clients.find(target).filter(|it| !it.is_killed() && !it.pushes.is_closed()) {
-            return target.pushes.push(Push::Redirected(keys), self.node.settings.client.output_limit);
-        }
-        if let Some(tracking) = &mut self.connection.state.tracking {
-            tracking.is_redirect_broken = true;
-        }
-        self.connection.record_activity(&self.client, self.node.now().wall_ms);
-        encode_redirect_broken(target, self.connection.protocol(), &mut self.output);
+fn encode_pushes(core: &mut Core, enough: usize) {
+    encode(core, core.client.pushes.take(enough));
+}
+
+fn encode(core: &mut Core, mut pushes: Vec<Push>) {
+    core.output.prepare(&core.worker);
+    if core.connection.state.tracking.as_ref().is_some_and(|tracking| tracking.mode != Mode::Broadcast) {
+        // A change during a script invalidates a key that was tracked before, and again as one that the script has read.
+        pushes.dedup_by(|next, previous| matches!(next, Push::Invalidate(_)) && next == previous);
     }
+    for push in pushes {
+        match (push, core.connection.state.tracking.as_ref().map(|tracking| tracking.redirect)) {
+            (Push::Invalidate(_), None) => {}
+            (Push::Invalidate(keys), Some(Some(target))) => redirect(core, target, keys),
+            (push, _) => encode_push(push, &core.connection.state, &mut core.output.buffer),
+        }
+    }
+}
+
+fn redirect(core: &mut Core, target: u64, keys: Option<Vec<Bytes>>) {
+    if let Some(target) = core.node.clients.find(target).filter(|it| !it.is_killed() && !it.pushes.is_closed()) {
+        return target.pushes.push(Push::Redirected(keys), core.node.settings.client.output_limit);
+    }
+    if let Some(tracking) = &mut core.connection.state.tracking {
+        tracking.is_redirect_broken = true;
+    }
+    core.connection.record_activity(&core.client, core.node.now().wall_ms);
+    encode_redirect_broken(target, core.connection.protocol(), &mut core.output.buffer);
 }
 
 impl Handles<Confirmed> for Session {
     fn handle(&mut self, _: Confirmed, _context: &mut Context) {
-        (self.suspension, self.listening.is_confirming, self.is_suspended_mute) = (Suspension::None, false, false);
+        (self.core.suspension, self.listening.is_confirming, self.core.is_suspended_mute) =
+            (Suspension::None, false, false);
         // The replies to `SUBSCRIBE` and the like are queued as pushes. Encode them now, so that they precede the next command's reply.
-        self.encode_pushes(usize::MAX);
+        encode_pushes(&mut self.core, usize::MAX);
         match self.listening.refusal.take() {
-            Some(refusal) => self.reply(refusal),
-            None => self.statistics.end_command(None),
+            Some(refusal) => self.core.reply(refusal),
+            None => self.core.statistics.end_command(None),
         }
-        self.connection.record_activity(&self.client, self.node.now().wall_ms);
-        self.answered = true;
+        self.core.connection.record_activity(&self.core.client, self.core.node.now().wall_ms);
+        self.core.answered = true;
     }
 }
 
 impl Handles<Invalidated> for Session {
     fn handle(&mut self, Invalidated(reply): Invalidated, _context: &mut Context) {
-        self.suspension = Suspension::None;
+        self.core.suspension = Suspension::None;
         self.listening.is_confirming = false;
-        self.write_earlier_invalidations();
-        self.reply(reply);
-        self.answered = true;
+        self.listening.write_earlier_invalidations(&mut self.core);
+        self.core.reply(reply);
+        self.core.answered = true;
     }
 }
 
 impl Handles<Pushed> for Session {
     fn handle(&mut self, _: Pushed, context: &mut Context) {
-        if !self.client.pushes.has_overflowed() {
+        if !self.core.client.pushes.has_overflowed() {
             // Trigger no write while earlier output is unread: that would extend the deadline of a client that reads nothing.
-            self.answered |= !self.draining;
+            self.core.answered |= !self.core.output.is_draining;
         } else if context.state().alive() {
-            tracing::info!(client = %self.client.from, "disconnected a subscriber whose unread messages exceed client.output_limit");
-            self.node.pubsub.overflows.fetch_add(1, Ordering::Relaxed);
+            tracing::info!(client = %self.core.client.from, "disconnected a subscriber whose unread messages exceed client.output_limit");
+            self.core.node.pubsub.overflows.fetch_add(1, Ordering::Relaxed);
             context.stop();
         }
     }

@@ -14,6 +14,7 @@ use keyval_engine::commands::scripting::loading_with_version;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_messages::request::requests_of;
 
+use super::Core;
 use super::Session;
 use super::actor::{Context, Handles};
 use crate::actors::client::router::Notify;
@@ -22,6 +23,7 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 use crate::actors::state::scripts::script_clock;
+use keyval_commands::transaction::Transaction;
 
 /// Why a session starts no further commands for now, if it is paused by one that has to wait.
 #[derive(Debug, Default)]
@@ -53,86 +55,7 @@ pub(crate) enum Resume {
     Again(CommandArgsVec),
 }
 
-impl Session {
-    /// Looks up or caches the script that a command runs. Returns `None` if this node must first catch up with the commander's scripts.
-    pub(super) fn prepare_script(
-        &mut self,
-        command: &DataCommand,
-        mut arguments: CommandArgsVec,
-        context: &mut Context,
-    ) -> Option<CommandArgsVec> {
-        let Some(dictionary) = self.dictionary() else { return Some(arguments) };
-        let scripts = &*dictionary.scripts;
-        let cached = |sha| {
-            self.transaction.queued_script(sha).or_else(|| lock(&self.node.scripts.uncommitted).reuse(sha, scripts))
-        };
-        let catalog = Catalog { scripts, cached: &cached, clock: script_clock };
-        let preparation = catalog.prepare(command, &mut arguments, self.has_caught_up);
-        match preparation {
-            Preparation::None => {}
-            Preparation::Cache(sha, source) => script_orders::cache(&self.node, sha, source, &dictionary.scripts),
-            Preparation::CatchUp => {
-                self.catch_up(arguments, context);
-                return None;
-            }
-        }
-        Some(arguments)
-    }
-
-    /// Runs a subcommand of `SCRIPT` or `FUNCTION`.
-    pub(super) fn on_scripting(
-        &mut self,
-        handler: scripting::Handler,
-        arguments: CommandArgsVec,
-        context: &mut Context,
-    ) {
-        let Some(dictionary) = self.dictionary() else { return self.reply(errors::joining()) };
-        if !self.pipeline.batch.is_done() {
-            // Wait for the earlier commands, so that `SCRIPT FLUSH`, for example, does not remove a script that they need.
-            self.suspension = Suspension::AfterBatch(Box::new(arguments));
-            return;
-        }
-        match with_catalog(&self.node, &dictionary, |catalog| handler(catalog, &arguments)) {
-            Ok(Step::ReplyIfCurrent(_)) if !self.has_caught_up => self.catch_up(arguments, context),
-            Ok(Step::Reply(reply) | Step::ReplyIfCurrent(reply)) | Err(reply) => self.reply(reply),
-            Ok(Step::Change(change, reply)) => {
-                let node = self.node.clone();
-                self.suspend(
-                    async move { Resume::Reply(script_orders::commit(&node, change).await.err().unwrap_or(reply)) },
-                    context,
-                );
-            }
-            Ok(Step::Kill) => {
-                let (requests, merge) = kill_requests(dictionary.chains.len());
-                let requests = requests_of(requests);
-                // No request would reach this node's own scripts if it heads no range.
-                if self.node.scripts.long_scripts.kill() {
-                    deliver(&self.router, Notify { client: self.client.id, requests });
-                    return self.reply(Reply::ok());
-                }
-                self.pipeline.batch.add_multi_range(self.connection.protocol(), requests, merge);
-            }
-        }
-    }
-
-    /// Starts the command that waited for all earlier commands to be answered, once they are. Returns whether there was one.
-    pub(super) fn resume_scripting(&mut self, context: &mut Context) -> bool {
-        if !matches!(self.suspension, Suspension::AfterBatch(_)) || !self.pipeline.batch.is_done() {
-            return false;
-        }
-        if let Suspension::AfterBatch(arguments) = std::mem::take(&mut self.suspension) {
-            self.refresh_for_batch();
-            let (output_length, place) = (self.output.len(), self.pipeline.batch.next_place());
-            self.dispatch(*arguments, context);
-            if self.is_suspended_mute {
-                self.mute_since(output_length, place);
-            }
-            self.has_caught_up = false;
-            self.advance();
-        }
-        true
-    }
-
+impl Core {
     fn dictionary(&self) -> Option<Arc<Dictionary>> {
         self.connection.published.as_ref().map(|published| published.dictionary.clone())
     }
@@ -153,24 +76,100 @@ impl Session {
     }
 }
 
+impl Session {
+    /// Starts the command that waited for all earlier commands to be answered, once they are. Returns whether there was one.
+    pub(super) fn resume_scripting(&mut self, context: &mut Context) -> bool {
+        if !matches!(self.core.suspension, Suspension::AfterBatch(_)) || !self.core.pipeline.batch.is_done() {
+            return false;
+        }
+        if let Suspension::AfterBatch(arguments) = std::mem::take(&mut self.core.suspension) {
+            self.core.refresh_for_batch();
+            let (output_length, place) = (self.core.output.buffer.len(), self.core.pipeline.batch.next_place());
+            self.dispatch(*arguments, context);
+            if self.core.is_suspended_mute {
+                self.core.mute_since(output_length, place);
+            }
+            self.core.has_caught_up = false;
+            self.core.advance();
+        }
+        true
+    }
+}
+
+/// Looks up or caches the script that a command runs. Returns `None` if this node must first catch up with the commander's scripts.
+pub(super) fn prepare_script(
+    core: &mut Core,
+    transaction: &Transaction,
+    command: &DataCommand,
+    mut arguments: CommandArgsVec,
+    context: &mut Context,
+) -> Option<CommandArgsVec> {
+    let Some(dictionary) = core.dictionary() else { return Some(arguments) };
+    let scripts = &*dictionary.scripts;
+    let cached =
+        |sha| transaction.queued_script(sha).or_else(|| lock(&core.node.scripts.uncommitted).reuse(sha, scripts));
+    let catalog = Catalog { scripts, cached: &cached, clock: script_clock };
+    let preparation = catalog.prepare(command, &mut arguments, core.has_caught_up);
+    match preparation {
+        Preparation::None => {}
+        Preparation::Cache(sha, source) => script_orders::cache(&core.node, sha, source, &dictionary.scripts),
+        Preparation::CatchUp => {
+            core.catch_up(arguments, context);
+            return None;
+        }
+    }
+    Some(arguments)
+}
+
+/// Runs a subcommand of `SCRIPT` or `FUNCTION`.
+pub(super) fn run(core: &mut Core, handler: scripting::Handler, arguments: CommandArgsVec, context: &mut Context) {
+    let Some(dictionary) = core.dictionary() else { return core.reply(errors::joining()) };
+    if !core.pipeline.batch.is_done() {
+        // Wait for the earlier commands, so that `SCRIPT FLUSH`, for example, does not remove a script that they need.
+        core.suspension = Suspension::AfterBatch(Box::new(arguments));
+        return;
+    }
+    match with_catalog(&core.node, &dictionary, |catalog| handler(catalog, &arguments)) {
+        Ok(Step::ReplyIfCurrent(_)) if !core.has_caught_up => core.catch_up(arguments, context),
+        Ok(Step::Reply(reply) | Step::ReplyIfCurrent(reply)) | Err(reply) => core.reply(reply),
+        Ok(Step::Change(change, reply)) => {
+            let node = core.node.clone();
+            core.suspend(
+                async move { Resume::Reply(script_orders::commit(&node, change).await.err().unwrap_or(reply)) },
+                context,
+            );
+        }
+        Ok(Step::Kill) => {
+            let (requests, merge) = kill_requests(dictionary.chains.len());
+            let requests = requests_of(requests);
+            // No request would reach this node's own scripts if it heads no range.
+            if core.node.scripts.long_scripts.kill() {
+                deliver(&core.router, Notify { client: core.client.id, requests });
+                return core.reply(Reply::ok());
+            }
+            core.pipeline.batch.add_multi_range(core.connection.protocol(), requests, merge);
+        }
+    }
+}
+
 impl Handles<Resume> for Session {
     fn handle(&mut self, resume: Resume, _context: &mut Context) {
-        self.suspension = Suspension::None;
+        self.core.suspension = Suspension::None;
         match &resume {
-            Resume::Reply(reply) => self.statistics.end_command(Some(reply)),
-            Resume::Again(_) | Resume::CaughtUp(_) => self.statistics.forget_command(),
+            Resume::Reply(reply) => self.core.statistics.end_command(Some(reply)),
+            Resume::Again(_) | Resume::CaughtUp(_) => self.core.statistics.forget_command(),
         }
         match resume {
-            Resume::Reply(_) if self.is_suspended_mute => self.is_suspended_mute = false,
-            Resume::Reply(reply) => self.reply(reply),
-            Resume::Again(arguments) => self.suspension = Suspension::AfterBatch(Box::new(arguments)),
+            Resume::Reply(_) if self.core.is_suspended_mute => self.core.is_suspended_mute = false,
+            Resume::Reply(reply) => self.core.reply(reply),
+            Resume::Again(arguments) => self.core.suspension = Suspension::AfterBatch(Box::new(arguments)),
             // Dispatch again only after the earlier commands are answered, because the router takes one batch per session at a time.
             Resume::CaughtUp(arguments) => {
-                self.has_caught_up = true;
-                self.suspension = Suspension::AfterBatch(Box::new(arguments));
+                self.core.has_caught_up = true;
+                self.core.suspension = Suspension::AfterBatch(Box::new(arguments));
             }
         }
-        self.answered = true;
+        self.core.answered = true;
     }
 }
 

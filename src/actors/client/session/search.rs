@@ -10,22 +10,25 @@ use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_resp::Protocol;
 use keyval_types::Database;
 
+use super::Core;
 use super::Session;
 use super::actor::Context;
+use super::login;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::search::{Permissions, Searcher, definitions};
+use keyval_commands::transaction::Transaction;
 
 /// How much input is buffered during a search.
 const MAX_WATCHED_BYTES: usize = 128 << 10;
 
 impl Session {
     pub(super) fn on_search(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context) {
-        if !self.pipeline.batch.is_done() {
-            self.suspension = Suspension::AfterBatch(Box::new(arguments));
+        if !self.core.pipeline.batch.is_done() {
+            self.core.suspension = Suspension::AfterBatch(Box::new(arguments));
             return;
         }
         let reply = self.start_search(spec, arguments);
-        self.suspend(async { Resume::Reply(reply.await) }, context);
+        self.core.suspend(async { Resume::Reply(reply.await) }, context);
     }
 
     /// The reply to a search command.
@@ -38,21 +41,21 @@ impl Session {
         self.end_queries_if_departed();
         let searcher = Searcher {
             deadline,
-            node: self.node.clone(),
-            router: self.router.clone(),
-            client: self.client.id,
-            database: self.connection.database(),
-            protocol: match self.connection.protocol() {
+            node: self.core.node.clone(),
+            router: self.core.router.clone(),
+            client: self.core.client.id,
+            database: self.core.connection.database(),
+            protocol: match self.core.connection.protocol() {
                 Protocol::Resp2 => keyval_search::Protocol::Resp2,
                 Protocol::Resp3 => keyval_search::Protocol::Resp3,
             },
-            user_name: Bytes::copy_from_slice(self.connection.state.user_name()),
+            user_name: Bytes::copy_from_slice(self.core.connection.state.user_name()),
             permissions: Permissions {
                 user: self.login.user(),
-                spec: with_categories_of(spec, self.node.settings.compatibility),
+                spec: with_categories_of(spec, self.core.node.settings.compatibility),
                 first_argument: arguments.get(1).cloned(),
-                database: self.connection.database(),
-                log_denial: Rc::new(self.key_denial_logger()),
+                database: self.core.connection.database(),
+                log_denial: Rc::new(login::key_denial_logger(&self.core)),
             },
         };
         // The future is large, and would be copied at each step of spawning it.
@@ -63,49 +66,48 @@ impl Session {
     /// left in the socket.
     #[inline]
     pub(super) fn watches_for_departure(&self) -> bool {
-        self.queries.is_running() && self.read_ahead.held() < MAX_WATCHED_BYTES
+        self.queries.is_running() && self.input.read_ahead_bytes() < MAX_WATCHED_BYTES
     }
 
     pub(super) fn end_queries_if_departed(&mut self) {
-        if self.output_lost {
+        if self.core.output.is_lost() {
             self.queries.end();
-        } else if self.input_closed {
-            self.queries.end_soon(self.node.now().instant);
+        } else if self.core.input_closed {
+            self.queries.end_soon(self.core.node.now().instant);
         }
     }
+}
 
-    /// Returns the arguments if the command may start. As in Redis, a flush drops the indexes of its databases, which it does first.
-    #[inline]
-    pub(super) fn drop_flushed_indexes(
-        &mut self,
-        spec: &Spec,
-        arguments: CommandArgsVec,
-        context: &mut Context,
-    ) -> Option<CommandArgsVec> {
-        let is_flush =
-            matches!(spec.name, "flushall" | "flushdb") && !self.transaction.is_open() && !self.has_caught_up;
-        let Some(dictionary) = self.connection.dictionary().filter(|_| is_flush) else { return Some(arguments) };
-        let is_flushed = |database: &Database| spec.name == "flushall" || *database == self.connection.database();
-        let mut databases: Vec<_> =
-            dictionary.indexes().iter().map(|(database, _)| database).filter(is_flushed).collect();
-        databases.dedup();
-        if databases.is_empty() || flush::check_options(Args(&arg_list(&arguments))).is_err() {
-            return Some(arguments);
-        }
-        if !self.pipeline.batch.is_done() {
-            self.suspension = Suspension::AfterBatch(Box::new(arguments));
-            return None;
-        }
-        let node = self.node.clone();
-        let dropped = async move {
-            for database in databases {
-                if let Err(error) = definitions::commit(&node, database, IndexEdit::DropAll).await {
-                    return Resume::Reply(error);
-                }
-            }
-            Resume::CaughtUp(arguments)
-        };
-        self.suspend(dropped, context);
-        None
+/// Returns the arguments if the command may start. As in Redis, a flush drops the indexes of its databases, which it does first.
+#[inline]
+pub(super) fn drop_flushed_indexes(
+    core: &mut Core,
+    transaction: &Transaction,
+    spec: &Spec,
+    arguments: CommandArgsVec,
+    context: &mut Context,
+) -> Option<CommandArgsVec> {
+    let is_flush = matches!(spec.name, "flushall" | "flushdb") && !transaction.is_open() && !core.has_caught_up;
+    let Some(dictionary) = core.connection.dictionary().filter(|_| is_flush) else { return Some(arguments) };
+    let is_flushed = |database: &Database| spec.name == "flushall" || *database == core.connection.database();
+    let mut databases: Vec<_> = dictionary.indexes().iter().map(|(database, _)| database).filter(is_flushed).collect();
+    databases.dedup();
+    if databases.is_empty() || flush::check_options(Args(&arg_list(&arguments))).is_err() {
+        return Some(arguments);
     }
+    if !core.pipeline.batch.is_done() {
+        core.suspension = Suspension::AfterBatch(Box::new(arguments));
+        return None;
+    }
+    let node = core.node.clone();
+    let dropped = async move {
+        for database in databases {
+            if let Err(error) = definitions::commit(&node, database, IndexEdit::DropAll).await {
+                return Resume::Reply(error);
+            }
+        }
+        Resume::CaughtUp(arguments)
+    };
+    core.suspend(dropped, context);
+    None
 }

@@ -6,8 +6,10 @@ use keyval_commands::client_control::Action;
 use keyval_commands::connection::CommandOutcome;
 use keyval_messages::client::CommandArgsVec;
 
+use super::Core;
 use super::Session;
 use super::actor::{Context, Handles};
+use super::discovery;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::server_actions;
 
@@ -16,32 +18,30 @@ use crate::actors::client::server_actions;
 #[rtype(result = "()")]
 pub struct IdleTimeoutChanged;
 
-impl Session {
-    pub(super) fn run_alone(&mut self, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context) {
-        if !self.pipeline.batch.is_done() {
-            self.suspension = Suspension::AfterBatch(Box::new(arguments));
-            return;
-        }
-        self.worker.count_now();
-        let view = self.connection.view(&self.node, spec);
-        let CommandOutcome { reply, action, .. } =
-            self.node.clients.run(&mut self.connection.state, &view, spec, &arguments);
-        let reply = self.adapt_reply(spec, reply);
-        let Some(Action::Server(action)) = action else { return self.reply(reply) };
-        match server_actions::start(&self.node, action) {
-            Some(pending) => self.suspend(async { Resume::Reply(pending.await.err().unwrap_or(reply)) }, context),
-            None => self.reply(reply),
-        }
+pub(super) fn run_alone(core: &mut Core, spec: &'static Spec, arguments: CommandArgsVec, context: &mut Context) {
+    if !core.pipeline.batch.is_done() {
+        core.suspension = Suspension::AfterBatch(Box::new(arguments));
+        return;
+    }
+    core.worker.count_now();
+    let view = core.connection.view(&core.node, spec);
+    let CommandOutcome { reply, action, .. } =
+        core.node.clients.run(&mut core.connection.state, &view, spec, &arguments);
+    let reply = discovery::adapt_reply(core, spec, reply);
+    let Some(Action::Server(action)) = action else { return core.reply(reply) };
+    match server_actions::start(&core.node, action) {
+        Some(pending) => core.suspend(async { Resume::Reply(pending.await.err().unwrap_or(reply)) }, context),
+        None => core.reply(reply),
     }
 }
 
 impl Handles<IdleTimeoutChanged> for Session {
     fn handle(&mut self, _: IdleTimeoutChanged, _context: &mut Context) {
         // A connection that needs a login and has sent nothing keeps the deadline for its first command.
-        let has_logged_in = self.connection.is_authenticated();
-        let is_idle = self.is_answered() && self.input.is_empty() && self.output.is_empty();
-        if has_logged_in || is_idle && !self.connection.command.is_empty() {
-            self.set_timeout(self.progress_timeout());
+        let has_logged_in = self.core.connection.is_authenticated();
+        let is_idle = self.core.is_answered() && self.input.is_empty() && self.core.output.buffer.is_empty();
+        if has_logged_in || is_idle && !self.core.connection.command.is_empty() {
+            self.core.set_timeout(self.progress_timeout());
         }
     }
 }

@@ -115,7 +115,7 @@ impl SessionLoop {
             match (self.find(input.client()), input) {
                 (Some(shared), input) => {
                     let mut session = shared.borrow_mut();
-                    session.on_input(input);
+                    session.core.on_input(input);
                     let is_listed = std::mem::replace(&mut session.is_in_loop, true);
                     drop(session);
                     if !is_listed {
@@ -143,7 +143,7 @@ impl SessionLoop {
             let bytes = &input[span.clone()];
             let session = shared.borrow();
             let is_parsed = session.may_start_raw(now.instant)
-                && lookahead.push(bytes, store, session.connection.options()).is_some();
+                && lookahead.push(bytes, store, session.core.connection.options()).is_some();
             drop(session);
             inputs.push((bytes, is_parsed));
             ready.push(shared);

@@ -7,6 +7,7 @@ use keyval_messages::request::RangeRequest;
 use keyval_messages::response::Response;
 use keyval_pipeline::Step;
 
+use super::Core;
 use super::Session;
 use super::actor::{Context, Handles};
 use super::scripting::Suspension;
@@ -19,7 +20,7 @@ use crate::actors::store::waiting::SessionInput;
 /// The runtime rounds it up to a millisecond.
 const PAUSE_BETWEEN_PARTS: Duration = Duration::from_micros(100);
 
-impl Session {
+impl Core {
     /// Does whatever the pipeline is ready for.
     #[inline]
     pub(super) fn advance(&mut self) {
@@ -81,20 +82,22 @@ impl Session {
 
 impl Handles<Answers> for Session {
     fn handle(&mut self, Answers(answers): Answers, context: &mut Context) {
-        self.write_earlier_invalidations();
+        if self.exec_tail.is_none() {
+            self.listening.write_earlier_invalidations(&mut self.core);
+        }
         for (place, mut reply) in answers {
             if let Response::Reply(reply) = &mut reply {
-                self.track_script_reads(reply);
+                self.listening.reads.track_script_reads(&self.core, reply);
             }
-            self.pipeline.batch.answer(place, reply);
+            self.core.pipeline.batch.answer(place, reply);
         }
-        if self.draining {
-            self.pipeline.batch.recount_memory();
+        if self.core.output.is_draining {
+            self.core.pipeline.batch.recount_memory();
         }
-        self.answered = true;
-        if !self.pipeline.batch.is_between_parts() {
-            return self.advance();
+        self.core.answered = true;
+        if !self.core.pipeline.batch.is_between_parts() {
+            return self.core.advance();
         }
-        context.run_later(PAUSE_BETWEEN_PARTS, |actor, _| actor.0.borrow_mut().advance());
+        context.run_later(PAUSE_BETWEEN_PARTS, |actor, _| actor.0.borrow_mut().core.advance());
     }
 }

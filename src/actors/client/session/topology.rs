@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use keyval_commands::topology::Notice;
 use keyval_resp::Protocol;
 
-use super::{MAX_UNREAD_BYTES, Session};
+use super::Core;
+use super::MAX_UNREAD_BYTES;
 
 /// The most slot migration notices queued for one client. Beyond that it loses the oldest, and learns of those moves from `MOVED`.
 const MAX_QUEUED_NOTICES: usize = 16;
@@ -21,35 +22,33 @@ impl Notices {
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
-}
 
-impl Session {
     /// Writes the queued slot migration notices. They may overtake replies that are still awaited, but never split one.
     #[inline]
-    pub(super) fn write_notices(&mut self) {
-        if self.notices.is_empty() || self.pipeline.batch.is_in_reply() || self.output.len() >= MAX_UNREAD_BYTES {
+    pub(super) fn write(&mut self, core: &mut Core) {
+        if self.is_empty() || core.pipeline.batch.is_in_reply() || core.output.buffer.len() >= MAX_UNREAD_BYTES {
             return;
         }
-        self.prepare_output();
-        let is_wanted = self.wants_notices();
-        for notice in self.notices.queue.drain(..).filter(|_| is_wanted) {
-            self.output.extend_from_slice(notice.frame(&mut self.notices.is_migrating).unwrap_or_default());
+        core.output.prepare(&core.worker);
+        let is_wanted = wants_notices(core);
+        for notice in self.queue.drain(..).filter(|_| is_wanted) {
+            core.output.buffer.extend_from_slice(notice.frame(&mut self.is_migrating).unwrap_or_default());
         }
     }
 
-    fn wants_notices(&self) -> bool {
-        self.connection.state.wants_topology && self.connection.protocol() == Protocol::Resp3
-    }
-
-    pub(super) fn on_notice(&mut self, notice: Notice) {
-        if !self.wants_notices() {
+    pub(super) fn add(&mut self, core: &mut Core, notice: Notice) {
+        if !wants_notices(core) {
             return;
         }
-        if self.notices.queue.len() == MAX_QUEUED_NOTICES {
-            self.notices.queue.pop_front();
+        if self.queue.len() == MAX_QUEUED_NOTICES {
+            self.queue.pop_front();
         }
-        self.notices.queue.push_back(notice);
+        self.queue.push_back(notice);
         // Trigger no write while earlier output is unread: that would extend the deadline of a client that reads nothing.
-        self.answered |= !self.draining;
+        core.answered |= !core.output.is_draining;
     }
+}
+
+fn wants_notices(core: &Core) -> bool {
+    core.connection.state.wants_topology && core.connection.protocol() == Protocol::Resp3
 }

@@ -18,8 +18,10 @@ use keyval_engine::commands::scripting::detach_reads;
 use keyval_messages::client::{CommandArgsVec, Reply};
 use keyval_types::Database;
 
-use super::Session;
+use super::Core;
+use super::blocking;
 use crate::actors::state::client_waits::key_hash;
+use keyval_commands::transaction::Transaction;
 
 /// The reads whose keys are still to be tracked.
 #[derive(Debug, Default)]
@@ -44,33 +46,40 @@ impl PendingReads {
             None => !self.holds_flush,
         }
     }
-}
 
-fn is_script(spec: &Spec) -> bool {
-    matches!(spec.work, Work::Data(_, command) if command.work.is_compound)
-}
-
-impl Session {
     /// Tracks the keys that a command of a tracking client is about to read.
     #[inline]
-    pub(super) fn track_reads(&mut self, spec: &'static Spec, arguments: &CommandArgsVec) {
-        self.listening.reads.asks_scripts = false;
-        if self.connection.state.tracking.is_some() && (!self.transaction.is_open() || spec.name == "exec") {
-            self.track_command(spec, arguments);
+    pub(super) fn track(
+        &mut self,
+        core: &mut Core,
+        transaction: &Transaction,
+        spec: &'static Spec,
+        arguments: &CommandArgsVec,
+    ) {
+        self.asks_scripts = false;
+        if core.connection.state.tracking.is_some() && (!transaction.is_open() || spec.name == "exec") {
+            self.track_command(core, transaction, spec, arguments);
         }
     }
 
-    fn track_command(&mut self, spec: &'static Spec, arguments: &CommandArgsVec) {
-        let Some(tracking) = &self.connection.state.tracking else { return };
-        let blocks = matches!(spec.work, Work::Data(_, command) if self.blocking_timeout(command, arguments).is_some());
-        if self.pipeline.batch.is_done() {
-            self.listening.reads = PendingReads::default();
+    fn track_command(
+        &mut self,
+        core: &mut Core,
+        transaction: &Transaction,
+        spec: &'static Spec,
+        arguments: &CommandArgsVec,
+    ) {
+        let Some(tracking) = &core.connection.state.tracking else { return };
+        let blocks =
+            matches!(spec.work, Work::Data(_, command) if blocking::timeout_of(core, command, arguments).is_some());
+        if core.pipeline.batch.is_done() {
+            *self = Self::default();
         } else if blocks {
             // The command is dispatched again when the batch is done.
             return;
         }
-        let commands: Vec<(&Spec, &[Bytes])> = match self.transaction.is_open() {
-            true => self.transaction.commands().collect(),
+        let commands: Vec<(&Spec, &[Bytes])> = match transaction.is_open() {
+            true => transaction.commands().collect(),
             false => vec![(spec, &arguments[..])],
         };
         let is_wanted = match tracking.mode {
@@ -79,48 +88,53 @@ impl Session {
             Mode::OptOut => !tracking.is_exception,
             Mode::Broadcast => false,
         };
-        let reads = &mut self.listening.reads;
         for (spec, arguments) in &commands {
-            reads.named.extend(keys(spec, arguments).map(|key| key_hash(Database::ZERO, key)));
-            reads.holds_flush |=
+            self.named.extend(keys(spec, arguments).map(|key| key_hash(Database::ZERO, key)));
+            self.holds_flush |=
                 spec.flags.has(Flags::READONLY) || keys(spec, arguments).next().is_none() || is_script(spec);
         }
-        reads.asks_scripts = is_wanted && commands.iter().any(|(spec, _)| is_script(spec));
-        if reads.asks_scripts && reads.scripts_since.is_none() {
-            reads.scripts_since = Some(self.node.pubsub.with(|broker, _| broker.change_mark()));
+        self.asks_scripts = is_wanted && commands.iter().any(|(spec, _)| is_script(spec));
+        if self.asks_scripts && self.scripts_since.is_none() {
+            self.scripts_since = Some(core.node.pubsub.with(|broker, _| broker.change_mark()));
         }
         let keys = tracking.keys_read(commands.into_iter().filter(|(spec, _)| !is_script(spec)));
-        reads.blocked_keys = Vec::new();
+        self.blocked_keys = Vec::new();
         if blocks {
-            reads.blocked_keys.extend(keys.into_iter().cloned());
+            self.blocked_keys.extend(keys.into_iter().cloned());
         } else if !keys.is_empty() {
-            self.node.pubsub.with(|broker, effects| broker.track(self.client.id, keys.into_iter(), effects));
+            core.node.pubsub.with(|broker, effects| broker.track(core.client.id, keys.into_iter(), effects));
         }
         if spec.name != "multi" && !spec.name.starts_with("client|") {
-            self.end_caching_exception();
+            core.end_caching_exception();
         }
     }
 
     /// Tracks the keys of a blocking read whose next attempt is about to start.
-    pub(super) fn track_attempt(&self) {
-        let keys = &self.listening.reads.blocked_keys;
-        if self.connection.state.tracking.is_some() && !keys.is_empty() {
-            self.node.pubsub.with(|broker, effects| broker.track(self.client.id, keys.iter(), effects));
+    pub(super) fn track_attempt(&self, core: &Core) {
+        let keys = &self.blocked_keys;
+        if core.connection.state.tracking.is_some() && !keys.is_empty() {
+            core.node.pubsub.with(|broker, effects| broker.track(core.client.id, keys.iter(), effects));
         }
     }
 
     /// Removes from a reply the keys that its scripts have read, and tracks them.
     #[inline]
-    pub(super) fn track_script_reads(&self, reply: &mut Reply) {
-        let Some(since) = self.listening.reads.scripts_since else { return };
+    pub(super) fn track_script_reads(&self, core: &Core, reply: &mut Reply) {
+        let Some(since) = self.scripts_since else { return };
         let mut reports = Vec::new();
         detach_reads(reply, &mut reports);
         for keys in reports {
             let keys = keys.as_deref();
-            self.node.pubsub.with(|broker, effects| broker.track_since(self.client.id, keys, since, effects));
+            core.node.pubsub.with(|broker, effects| broker.track_since(core.client.id, keys, since, effects));
         }
     }
+}
 
+fn is_script(spec: &Spec) -> bool {
+    matches!(spec.work, Work::Data(_, command) if command.work.is_compound)
+}
+
+impl Core {
     /// Ends the effect of `CLIENT CACHING`, which applies only to the next command or transaction.
     pub(super) fn end_caching_exception(&mut self) {
         if let Some(tracking) = &mut self.connection.state.tracking {

@@ -14,36 +14,36 @@ use crate::actors::runtime::mailbox::deliver;
 impl Session {
     /// Runs a transaction command, or queues any other.
     pub(super) fn on_transaction(&mut self, spec: &'static Spec, arguments: CommandArgsVec) {
-        let layout = self.connection.layout(&self.node);
-        self.connection.note_use_of(layout.map);
+        let layout = self.core.connection.layout(&self.core.node);
+        self.core.connection.note_use_of(layout.map);
         let routing = Routing {
             layout,
-            dictionary: self.connection.dictionary(),
-            redirects_from: (!self.connection.forwards()).then_some(self.node.me.id),
+            dictionary: self.core.connection.dictionary(),
+            redirects_from: (!self.core.connection.forwards()).then_some(self.core.node.me.id),
         };
-        let protocol = self.connection.protocol();
+        let protocol = self.core.connection.protocol();
         match self.transaction.step(spec, arguments, &routing) {
-            Step::Reply(reply) => self.reply(reply),
-            Step::Forward(request) => self.add_request(request.into()),
+            Step::Reply(reply) => self.core.reply(reply),
+            Step::Forward(request) => self.core.add_request(request.into()),
             Step::AwaitAll(requests, continuation) => {
-                self.pipeline.batch.intercept_all(protocol, requests_of(requests), continuation)
+                self.core.pipeline.batch.intercept_all(protocol, requests_of(requests), continuation)
             }
             Step::Await(request, continuation) => {
-                let request = self.address(request.into());
-                self.pipeline.batch.intercept(protocol, request, continuation);
+                let request = self.core.address(request.into());
+                self.core.pipeline.batch.intercept(protocol, request, continuation);
             }
             Step::Resume(reply, continuation) if continuation.may_wait() => {
                 match self.transaction.remainder(continuation, reply) {
                     Ok(remainder) => {
                         self.begin_exec_tail(remainder, Progress::Queued);
-                        self.pipeline.batch.defer(protocol, spec, CommandArgsVec::new());
+                        self.core.pipeline.batch.defer(protocol, spec, CommandArgsVec::new());
                     }
-                    Err(reply) => self.reply(reply),
+                    Err(reply) => self.core.reply(reply),
                 }
             }
             Step::Resume(reply, continuation) => {
                 let reply = self.resume(continuation, reply);
-                self.reply(reply);
+                self.core.reply(reply);
             }
         }
         self.after_transaction_step();
@@ -51,10 +51,10 @@ impl Session {
 
     /// Replies with an error to a command that was not admitted. That aborts an open transaction.
     pub(super) fn refuse(&mut self, arguments: &[Bytes], error: Reply) {
-        self.abandon_subscription_series();
+        self.listening.abandon_series(&mut self.core);
         let reply = self.transaction.refuse(arguments, error);
-        self.statistics.note_refusal();
-        self.reply(reply);
+        self.core.statistics.note_refusal();
+        self.core.reply(reply);
         self.after_transaction_step();
     }
 
@@ -66,7 +66,7 @@ impl Session {
 
     /// Finishes the command that waited for a head, if it is next and has its reply. Returns whether there was one.
     pub(super) fn resume_transaction(&mut self) -> bool {
-        let Some((continuation, reply)) = self.pipeline.batch.take_intercepted() else { return false };
+        let Some((continuation, reply)) = self.core.pipeline.batch.take_intercepted() else { return false };
         let rest = match continuation.may_wait() {
             true => self.transaction.remainder(continuation, reply),
             false => Err(self.resume(continuation, reply)),
@@ -74,11 +74,11 @@ impl Session {
         match rest {
             Ok(remainder) => self.begin_exec_tail(remainder, Progress::Ready),
             // A queued `HELLO` may have changed the protocol.
-            Err(reply) => self.pipeline.batch.finish_intercepted(self.connection.protocol(), reply),
+            Err(reply) => self.core.pipeline.batch.finish_intercepted(self.core.connection.protocol(), reply),
         }
-        self.end_caching_exception();
+        self.core.end_caching_exception();
         self.after_transaction_step();
-        self.connection.record_activity(&self.client, self.node.now().wall_ms);
+        self.core.connection.record_activity(&self.core.client, self.core.node.now().wall_ms);
         true
     }
 
@@ -86,18 +86,18 @@ impl Session {
         let mut transaction = std::mem::take(&mut self.transaction);
         let reply = transaction.resume(continuation, reply, |spec, arguments| self.run_locally(spec, arguments));
         self.transaction = transaction;
-        self.end_caching_exception();
+        self.core.end_caching_exception();
         reply
     }
 
     /// Updates what `CLIENT LIST` shows, and tells the heads which keys this client no longer watches.
     fn after_transaction_step(&mut self) {
-        let state = &mut self.connection.state;
+        let state = &mut self.core.connection.state;
         (state.queued_commands, state.watched_keys) = (self.transaction.queued(), self.transaction.watched());
         let requests = requests_of(self.transaction.take_releases());
         if !requests.is_empty() {
             // `deliver` ignores the mailbox capacity, but there is at most one such message per `WATCH` that the router has answered.
-            deliver(&self.router, Notify { client: self.client.id, requests });
+            deliver(&self.core.router, Notify { client: self.core.client.id, requests });
         }
     }
 }

@@ -23,6 +23,7 @@ use super::{Measurement, Statistics, Summary, nanos_between};
 use crate::actors::client::router::Coordinated;
 use crate::actors::client::session::Session;
 use crate::actors::client::session::actor::{Context, Handles};
+use crate::actors::client::session::monitor;
 use crate::actors::client::session::scripting::Suspension;
 use crate::actors::store::meter::Metered;
 
@@ -293,34 +294,34 @@ impl Session {
     /// Starts timing a command. Call it just before the command is dispatched.
     pub(in super::super) fn begin_command(&mut self, spec: &'static Spec, arguments: &[Bytes]) {
         // The node's own work, such as a backup, is no client's command.
-        if self.client.is_internal() {
+        if self.core.client.is_internal() {
             return;
         }
         let is_exec = spec.name == "exec";
         let is_queued = self.transaction.queues(spec) && !is_exec && spec.name != "discard";
-        let lines = if is_queued { Vec::new() } else { self.monitor_lines(spec, arguments) };
-        let excerpts = &mut self.statistics.in_flight().excerpts;
+        let lines = if is_queued { Vec::new() } else { monitor::lines(&self.core, &self.transaction, spec, arguments) };
+        let excerpts = &mut self.core.statistics.in_flight().excerpts;
         let command = Command {
-            metered: self.worker.metered(spec, arguments.len()),
+            metered: self.core.worker.metered(spec, arguments.len()),
             request_bytes: request_bytes(arguments),
             excerpt: Excerpt::new(arguments, excerpts),
-            place: self.pipeline.batch.next_place(),
-            started: (!is_queued).then(|| self.node.environment.instant()),
+            place: self.core.pipeline.batch.next_place(),
+            started: (!is_queued).then(|| self.core.node.environment.instant()),
             own_ns: 0,
-            queued: is_exec.then(|| Queued::all(&self.transaction, &self.worker, excerpts)),
+            queued: is_exec.then(|| Queued::all(&self.transaction, &self.core.worker, excerpts)),
             report: None,
         };
         let is_open_ended = matches!(spec.work, Work::Mesh | Work::Head(_)) || awaits_earlier_commands(spec);
-        self.statistics.in_flight().current =
+        self.core.statistics.in_flight().current =
             Some(Current { command, is_open_ended, is_queued, is_refused: false, lines });
     }
 
     /// Updates the statistics after a command has been dispatched: counts it if it has finished, or keeps timing it while it waits.
     pub(in super::super) fn after_dispatch(&mut self) {
-        let statistics = &mut self.statistics;
+        let statistics = &mut self.core.statistics;
         let Some(place) = statistics.current().map(|current| current.command.place) else { return };
-        match self.suspension {
-            Suspension::None if self.pipeline.batch.next_place() > place => statistics.await_current(),
+        match self.core.suspension {
+            Suspension::None if self.core.pipeline.batch.next_place() > place => statistics.await_current(),
             Suspension::None => statistics.end_command(None),
             Suspension::AfterBatch(_) => statistics.forget_command(),
             Suspension::Waiting if self.blocking.is_running() => {
@@ -340,8 +341,8 @@ fn describe(Report { ranges, restarts, waits, waited, .. }: &Report) -> Bytes {
 
 impl Handles<Coordinated> for Session {
     fn handle(&mut self, Coordinated(place, report): Coordinated, _: &mut Context) {
-        let place = self.pipeline.batch.command_of(place);
-        let mut waiting = self.statistics.in_flight.iter_mut().flat_map(|in_flight| &mut in_flight.waiting);
+        let place = self.core.pipeline.batch.command_of(place);
+        let mut waiting = self.core.statistics.in_flight.iter_mut().flat_map(|in_flight| &mut in_flight.waiting);
         if let Some(command) = waiting.find(|command| Some(command.place) == place) {
             command.report = Some(Box::new(report));
         }

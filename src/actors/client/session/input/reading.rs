@@ -9,9 +9,9 @@ use bytes::{BufMut, BytesMut};
 use tokio::io::AsyncReadExt;
 use tokio::task::yield_now;
 
-use super::actor::{Context, SessionActor};
 use super::read_ahead::ReadAhead;
-use super::{STALL_TIMEOUT, Session};
+use crate::actors::client::session::actor::{Context, SessionActor};
+use crate::actors::client::session::{STALL_TIMEOUT, Session};
 use crate::actors::runtime::read_buffer::reserve_for_read;
 use crate::io::streams::Reader;
 
@@ -26,7 +26,7 @@ const MAX_COPIED_BYTES: usize = 20 << 10;
 const MAX_READS_PER_TURN: usize = 16;
 
 /// The future that reads from the socket while the session accepts input.
-pub(super) struct Reading {
+pub struct Reading {
     /// None only once the session has moved, and the future has ended.
     reader: Option<Reader>,
 }
@@ -52,11 +52,11 @@ impl ActorFuture<SessionActor> for Reading {
     ) -> Poll<()> {
         let session = &mut *actor.0.borrow_mut();
         session.is_watching_socket = false;
-        if session.must_buffer_input() {
+        if session.core.must_buffer_input() {
             let has_more = self.buffer_input(session, context, task);
-            if !has_more || session.read_ahead.held() >= session.node.settings.client.query_limit / 2 {
-                session.pipeline.batch.on_input_buffered();
-                session.read_ahead.mark();
+            if !has_more || session.input.read_ahead.held() >= session.core.node.settings.client.query_limit / 2 {
+                session.core.pipeline.batch.on_input_buffered();
+                session.input.read_ahead.mark();
             }
             // Wake the future that writes the replies, or else go on reading.
             task.waker().wake_by_ref();
@@ -69,18 +69,18 @@ impl ActorFuture<SessionActor> for Reading {
                 session.move_away(reader, context);
                 return Poll::Ready(());
             }
-            if session.unparsed && session.accepts_commands() {
+            if session.input.is_unparsed && session.accepts_commands() {
                 if had_turn {
                     break;
                 }
                 had_turn = session.process_input(context);
                 continue;
             }
-            let needs_socket = session.read_ahead.is_empty() && !session.input_closed;
-            if !session.accepts_commands() && session.writer.is_some() {
-                let watches = session.blocking.is_running() && !session.closing;
+            let needs_socket = session.input.read_ahead.is_empty() && !session.core.input_closed;
+            if !session.accepts_commands() && session.core.output.is_open() {
+                let watches = session.blocking.is_running() && !session.core.closing;
                 let reads =
-                    !session.input_closed && (watches || session.reads_ahead() || session.watches_for_departure());
+                    !session.core.input_closed && (watches || session.reads_ahead() || session.watches_for_departure());
                 if reads && self.buffer_input(session, context, task) {
                     break;
                 }
@@ -89,7 +89,7 @@ impl ActorFuture<SessionActor> for Reading {
                 return Poll::Pending;
             }
             // A read that finds nothing costs no more than this check, unless it has to copy earlier input.
-            let checks_first = needs_socket && (had_turn || !session.input.is_empty());
+            let checks_first = needs_socket && (had_turn || !session.input.buffer.is_empty());
             let ready = if checks_first { ready!(self.reader().poll_read_ready(task)) } else { Ok(()) };
             if had_turn {
                 break;
@@ -100,8 +100,8 @@ impl ActorFuture<SessionActor> for Reading {
                 Ok(ReadResult::Commands) => had_turn = true,
                 Ok(ReadResult::Bytes) => {}
                 // The client has finished sending, but may still read its replies.
-                Ok(ReadResult::End) if session.writer.is_some() => {
-                    (session.closing, session.input_closed) = (true, true);
+                Ok(ReadResult::End) if session.core.output.is_open() => {
+                    (session.core.closing, session.core.input_closed) = (true, true);
                     session.settle(context);
                     return Poll::Ready(());
                 }
@@ -135,25 +135,27 @@ impl Reading {
         task: &mut Task<'_>,
     ) -> Poll<io::Result<ReadResult>> {
         let result_of = |is_whole| if is_whole { ReadResult::Commands } else { ReadResult::Bytes };
-        if session.input_closed && session.read_ahead.is_empty() {
+        if session.core.input_closed && session.input.read_ahead.is_empty() {
             return Poll::Ready(Ok(ReadResult::End));
         }
-        let is_discarding = session.writer.is_none();
+        let is_discarding = !session.core.output.is_open();
         if is_discarding {
-            session.input.clear();
+            session.input.buffer.clear();
         }
         // Input beyond the mark has arrived after any failed write was reported.
-        let (is_new, is_in_command) =
-            (!session.read_ahead.is_before_mark(), !session.input.is_empty() || session.parser.held_bytes() > 0);
+        let (is_new, is_in_command) = (
+            !session.input.read_ahead.is_before_mark(),
+            !session.input.buffer.is_empty() || session.input.parser.held_bytes() > 0,
+        );
         let note_input = |session: &mut Session| {
             if is_new {
-                session.pipeline.batch.on_new_input(is_in_command);
+                session.core.pipeline.batch.on_new_input(is_in_command);
             }
         };
-        if session.input.len() > MAX_COPIED_BYTES {
-            let wanting = session.parser.bytes_needed(&session.input);
-            reserve_for_read(&mut session.input, wanting);
-            let read = self.read(&mut session.read_ahead, &mut session.input, task);
+        if session.input.buffer.len() > MAX_COPIED_BYTES {
+            let wanting = session.input.parser.bytes_needed(&session.input.buffer);
+            reserve_for_read(&mut session.input.buffer, wanting);
+            let read = self.read(&mut session.input.read_ahead, &mut session.input.buffer, task);
             return read.map_ok(|count| match count {
                 0 => ReadResult::End,
                 _ => {
@@ -162,16 +164,16 @@ impl Reading {
                 }
             });
         }
-        let mut buffer = session.worker.buffers.lend_input(MAX_COPIED_BYTES + MAX_READ_BYTES);
-        buffer.extend_from_slice(&session.input);
-        let read = self.read(&mut session.read_ahead, &mut buffer, task).map_ok(|count| match count {
+        let mut buffer = session.core.worker.buffers.lend_input(MAX_COPIED_BYTES + MAX_READ_BYTES);
+        buffer.extend_from_slice(&session.input.buffer);
+        let read = self.read(&mut session.input.read_ahead, &mut buffer, task).map_ok(|count| match count {
             0 => ReadResult::End,
             _ => {
                 note_input(session);
                 result_of(!is_discarding && session.process_shared_input(&buffer, context))
             }
         });
-        session.worker.buffers.return_input(buffer);
+        session.core.worker.buffers.return_input(buffer);
         read
     }
 
@@ -179,7 +181,7 @@ impl Reading {
     /// because there may be more input or a blocking command may have ended.
     fn buffer_input(&mut self, session: &mut Session, context: &mut Context, task: &mut Task<'_>) -> bool {
         let (mut buffer, mut reads, before) =
-            (session.worker.buffers.lend_input(MAX_READ_BYTES), 0, session.read_ahead.held());
+            (session.core.worker.buffers.lend_input(MAX_READ_BYTES), 0, session.input.read_ahead.held());
         let mut has_ended = false;
         while reads < MAX_READS_PER_TURN
             && let Poll::Ready(result) = self.receive(&mut buffer, task)
@@ -188,25 +190,25 @@ impl Reading {
             if has_ended {
                 break;
             }
-            session.read_ahead.put(&buffer);
+            session.input.read_ahead.put(&buffer);
             buffer.clear();
             reads += 1;
         }
-        session.worker.buffers.return_input(buffer);
+        session.core.worker.buffers.return_input(buffer);
         // At the limit the session stops reading, and could no longer notice that a blocked client has gone, so it closes.
-        let is_over_limit = session.read_ahead.held() >= session.node.settings.client.query_limit;
+        let is_over_limit = session.input.read_ahead.held() >= session.core.node.settings.client.query_limit;
         if has_ended {
             session.note_end_of_input(context);
         } else if session.blocking.is_running() && is_over_limit {
-            session.closing = true;
+            session.core.closing = true;
             session.settle(context);
         }
         // The client is making real progress in sending, so extend its deadline, unless its unread replies exceed the limit.
-        if session.read_ahead.held() > before {
+        if session.input.read_ahead.held() > before {
             session.report_memory(context);
             let timeout = session.progress_timeout();
             if timeout.is_some_and(|timeout| timeout >= STALL_TIMEOUT) {
-                session.set_timeout(timeout);
+                session.core.set_timeout(timeout);
             }
         }
         has_ended || reads == MAX_READS_PER_TURN
