@@ -246,9 +246,8 @@ impl<'a> Planner<'a> {
         match reach {
             Reach::Mesh if route == Route::Keys => self.address_for(call),
             Reach::Node(_) if layout.map.shared_range(call.keys()).is_err() => None,
-            _ => {
-                (call.leaves_database(layout.database) || leaves_group()).then(|| Address::Coordinator(layout.database))
-            }
+            _ => (call.leaves_database(layout.database) || leaves_group())
+                .then_some(Address::Coordinator(layout.database)),
         }
     }
 

@@ -56,11 +56,10 @@ pub(super) enum Subject {
 
 impl Subject {
     fn id(self) -> RangeId {
-        let id = match self {
+        match self {
             Self::Range(range) => range,
             Self::Shard(shard) => shard.first_range(),
-        };
-        id
+        }
     }
 
     fn includes(self, range: RangeId, dictionary: Option<&Dictionary>) -> bool {

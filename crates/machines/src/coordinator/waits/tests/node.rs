@@ -55,7 +55,7 @@ enum Delivery {
 
 struct Client {
     worker: usize,
-    range: RangeId,
+    to: Address,
     command: Vec<Bytes>,
     is_confirmed: bool,
 }
@@ -143,17 +143,17 @@ impl Node {
 
     /// Starts a blocking command on a coordinator, and returns its client. Nothing is delivered yet.
     pub fn start(&mut self, worker: usize, line: &str) -> u64 {
-        self.start_in(Address::Coordinator(Database::ZERO).to_released(), worker, line)
+        self.start_in(Address::Coordinator(Database::ZERO), worker, line)
     }
 
     /// Like [`Node::start`], for a command that waits at the head of its first argument.
     pub fn start_at_head(&mut self, line: &str) -> u64 {
-        self.start_in(RangeId::of_key(&words(line)[1], RANGES.into()), 0, line)
+        self.start_in(RangeId::of_key(&words(line)[1], RANGES.into()).into(), 0, line)
     }
 
-    fn start_in(&mut self, range: RangeId, worker: usize, line: &str) -> u64 {
+    fn start_in(&mut self, to: Address, worker: usize, line: &str) -> u64 {
         self.last_client += 1;
-        self.clients.insert(self.last_client, Client { worker, range, command: words(line), is_confirmed: false });
+        self.clients.insert(self.last_client, Client { worker, to, command: words(line), is_confirmed: false });
         self.attempt(self.last_client);
         self.last_client
     }
@@ -171,12 +171,8 @@ impl Node {
     }
 
     pub fn leave(&mut self, client: u64) {
-        let Client { worker, range, .. } = self.clients.remove(&client).expect("it is blocked");
-        self.submit(
-            worker,
-            (PLAIN + client, client),
-            RangeRequest::blocking(range, waiter(client), BlockingStep::Leave),
-        );
+        let Client { worker, to, .. } = self.clients.remove(&client).expect("it is blocked");
+        self.submit(worker, (PLAIN + client, client), RangeRequest::blocking(to, waiter(client), BlockingStep::Leave));
     }
 
     /// Runs a command on the key in its argument `key`.
@@ -276,17 +272,17 @@ impl Node {
             BlockingReply::Woken => self.attempt(id),
             reply => {
                 client.is_confirmed |= matches!(reply, BlockingReply::Blocked(_));
-                let (worker, range) = (client.worker, client.range);
-                self.submit(worker, (id, !id), RangeRequest::blocking(range, waiter(id), BlockingStep::Await(PARK)));
+                let (worker, to) = (client.worker, client.to);
+                self.submit(worker, (id, !id), RangeRequest::blocking(to, waiter(id), BlockingStep::Await(PARK)));
             }
         }
     }
 
     fn attempt(&mut self, id: u64) {
-        let Client { worker, range, command, .. } = &self.clients[&id];
+        let Client { worker, to, command, .. } = &self.clients[&id];
         let attempt = RangeOperation::Blocking(waiter(id), BlockingStep::Attempt(0));
         let words = command.iter().cloned().collect();
-        self.submit(*worker, (id, id), RangeRequest::new(*range, attempt, words, command[0] != "XREAD"));
+        self.submit(*worker, (id, id), RangeRequest::new(*to, attempt, words, command[0] != "XREAD"));
     }
 
     fn submit(&mut self, worker: usize, (ticket, session): (u64, u64), request: RangeRequest) {
