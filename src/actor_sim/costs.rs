@@ -54,7 +54,7 @@ fn range_of(key: &str) -> RangeId {
 
 fn shards_of(world: &World, keys: &[String]) -> u64 {
     let dictionary = dictionary(world);
-    keys.iter().map(|key| dictionary.shard_id(range_of(key))).collect::<BTreeSet<_>>().len() as u64
+    keys.iter().map(|key| dictionary.shard_of(range_of(key))).collect::<BTreeSet<_>>().len() as u64
 }
 
 fn keys(prefix: &str, count: usize) -> Vec<String> {
@@ -208,7 +208,7 @@ fn a_forwarded_set_changes_its_thread_at_most_twice_with_four_workers() {
             let mut connection = connect(world, client).await;
             let dictionary = dictionary(world);
             let by_shard =
-                remote_keys(world, "key", 500).into_iter().map(|key| (dictionary.shard_id(range_of(&key)), key));
+                remote_keys(world, "key", 500).into_iter().map(|key| (dictionary.shard_of(range_of(&key)), key));
             for (shard, key) in by_shard.collect::<BTreeMap<_, _>>() {
                 let changes = |world: &World| -> u64 {
                     let nodes = world.servers.iter().map(|server| server.node().expect("it runs"));

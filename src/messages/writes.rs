@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::chain::{Change, ChangeRef, ReplicatedCommand, Write};
 use crate::changes::{LARGE_CHANGE_BYTES, max_encoded_len, put_change, put_number, take_change, take_number};
 use crate::replies;
-use keyval_types::{Epoch, RangeId, Sequence, ShardId, Stamp};
+use keyval_types::{Epoch, RangeId, Sequence, Stamp};
 
 /// Consecutive writes of one range, encoded. The epoch and sequence number of the write before the first are sent separately.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -139,16 +139,16 @@ impl Writes {
         self.targets.as_chunks().0.iter().copied().filter_map(Target::from_bytes).map(|target| target.range)
     }
 
-    /// Like [`Writes::iter_after`], with the target of each write in the shard with this id.
+    /// Like [`Writes::iter_after`], with the target of each write in the shard that begins at this range.
     #[doc(hidden)]
     pub fn entries_after(
         &self,
         previous: Stamp,
-        shard: ShardId,
+        first_range: RangeId,
     ) -> impl Iterator<Item = (Stamp, Target, WriteRef<'_>)> {
         let mut targets = self.targets.as_chunks().0.iter().copied().filter_map(Target::from_bytes);
         self.iter_after(previous)
-            .map(move |(stamp, write)| (stamp, targets.next().unwrap_or(Target::whole(shard.first_range())), write))
+            .map(move |(stamp, write)| (stamp, targets.next().unwrap_or(Target::whole(first_range)), write))
     }
 
     /// Adds encoded entries of the reply log.

@@ -39,7 +39,7 @@ impl<'a> Runs<'a> {
         let sharded = self.0.map_or(0, Dictionary::sharded_ranges);
         let mut last_shard = None;
         ranges.for_each(|range| {
-            let shard = self.0.filter(|_| usize::from(range.0) < sharded).map(|dictionary| dictionary.shard_id(range));
+            let shard = self.0.filter(|_| usize::from(range.0) < sharded).map(|dictionary| dictionary.shard_of(range));
             let is_same_shard = shard.is_some() && shard == last_shard;
             match runs.last_mut() {
                 Some(run) if is_same_shard && run.first.0 + run.following + 1 == range.0 => run.following += 1,

@@ -94,7 +94,7 @@ impl Bundle {
         let mut lookahead = Lookahead::default();
         lookahead.push(&self.message.commands, store, client);
         let first = lookahead.commands().next();
-        first.map_or(0, |first| dictionary.worker_of(first.range, workers))
+        first.map_or(0, |first| dictionary.worker_for(first.range, workers))
     }
 
     /// Executes the commands. `now` was read after the bundle arrived. Returns how many writes wait for
@@ -220,5 +220,5 @@ fn is_sent_as_bytes(reply: &Reply) -> bool {
 fn may_have_regrouped(dictionary: &Dictionary, range: RangeId, since: Version) -> bool {
     since < dictionary.version
         && dictionary.chains.get(usize::from(range.0)).is_some_and(|chain| chain.changed > since)
-        && dictionary.shard(range).base() != Stamp::default()
+        && dictionary.shard_with(range).base() != Stamp::default()
 }

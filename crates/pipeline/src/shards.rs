@@ -52,7 +52,7 @@ impl<'a> Shards<'a> {
 
     /// Whether all ranges of the mesh are one shard.
     pub fn is_packed(self) -> bool {
-        self.dictionary.shard(RangeId(0)).ranges().len() == self.dictionary.chains.len()
+        self.dictionary.shard_with(RangeId(0)).ranges().len() == self.dictionary.chains.len()
     }
 
     /// The range that gets the request for its shard. None if the request stays as it is.
@@ -79,7 +79,7 @@ impl<'a> Shards<'a> {
         // The range of a request tells its head the database, and whose memory limit applies.
         let is_sharded = |range: RangeId| usize::from(range.0) < dictionary.sharded_ranges();
         let is_alike = |open: &RangeId| *open == home || is_sharded(*open) && is_sharded(home);
-        open.filter(|open| is_alike(open) && dictionary.shard_id(*open) == shard).or(needs_shard.then_some(home))
+        open.filter(|open| is_alike(open) && dictionary.shard_of(*open) == shard).or(needs_shard.then_some(home))
     }
 
     /// A range of the connection's database in the one shard that has all that a request names.
@@ -89,12 +89,12 @@ impl<'a> Shards<'a> {
         let mut home = None;
         let is_foreign = |range: RangeId| {
             home = home.or((dictionary.database_of(range) == self.database).then_some(range));
-            *shard.get_or_insert(dictionary.shard_id(range)) != dictionary.shard_id(range)
+            *shard.get_or_insert(dictionary.shard_of(range)) != dictionary.shard_of(range)
         };
         if any_range(request, self.database, dictionary.chains.len(), |database| self.locator(database), is_foreign) {
             return None;
         }
-        let is_in_shard = |range: &RangeId| shard.is_none_or(|shard| dictionary.shard_id(*range) == shard);
+        let is_in_shard = |range: &RangeId| shard.is_none_or(|shard| dictionary.shard_of(*range) == shard);
         home.or_else(|| self.locator(self.database).ranges().find(is_in_shard))
     }
 
@@ -105,8 +105,8 @@ impl<'a> Shards<'a> {
 
 /// The id of a range's shard, if that has other ranges too.
 fn shard_with_others(dictionary: &Dictionary, range: RangeId) -> Option<ShardId> {
-    let id = dictionary.shard_id(range);
-    (id.first_range() != range || dictionary.shard(range).ranges().len() > 1).then_some(id)
+    let id = dictionary.shard_of(range);
+    (id.first_range() != range || dictionary.shard_with(range).ranges().len() > 1).then_some(id)
 }
 
 #[cfg(test)]

@@ -124,7 +124,7 @@ impl<H: Host> Start<'_, '_, H> {
     /// Whether a command has to wait for no earlier one.
     #[inline(always)]
     fn is_next(&self, access: Access, range: RangeId) -> bool {
-        let follows_queued = || self.batch.has_queued_for(dictionary_of(self.context.store).shard_id(range));
+        let follows_queued = || self.batch.has_queued_for(dictionary_of(self.context.store).shard_of(range));
         self.batch.may_start(access) && !(self.batch.has_queued() && follows_queued())
     }
 
@@ -198,7 +198,7 @@ impl<H: Host> Start<'_, '_, H> {
         self.writes.waiting += 1;
         let Some(id) = id else { return };
         let dictionary = dictionary_of(store);
-        let shard = dictionary.shard_id(call.range());
+        let shard = dictionary.shard_of(call.range());
         let list = self.writes.list_of(shard, || worker.new_list(dictionary, shard, *client, self.turn.now.instant));
         list.first_id.get_or_insert(id);
         list.push(call.call, call.range(), true, place, Some(id.number), encode);
@@ -216,11 +216,11 @@ impl<H: Host> Start<'_, '_, H> {
         }
         let Context { store, worker, client, .. } = self.context;
         let dictionary = dictionary_of(store);
-        let shard = dictionary.shard_id(range);
+        let shard = dictionary.shard_of(range);
         let now = self.turn.now.instant;
         let (place, list) = self.batch.add_queued(access, (stage, shard), (*client, now), || {
             // A replica on this worker has had its chance.
-            let is_elsewhere = dictionary.worker_of(shard, worker.config.workers) != worker.config.worker;
+            let is_elsewhere = dictionary.worker_for(shard, worker.config.workers) != worker.config.worker;
             let client = ClientOptions { replica_reads: client.replica_reads && is_elsewhere, ..*client };
             worker.new_list(dictionary, shard, client, now)
         });
@@ -238,7 +238,7 @@ impl<H: Host> Start<'_, '_, H> {
         let Some(chain) = dictionary.chains.get(usize::from(range.0)) else { return false };
         let config = &worker.config;
         let is_on_other_worker = || {
-            dictionary.worker_of(range, config.workers) != config.worker
+            dictionary.worker_for(range, config.workers) != config.worker
                 && chain.holders.iter().any(|holder| holder.node == config.me)
         };
         // A head of an older release would only report an unknown command.

@@ -527,7 +527,7 @@ impl Node {
     fn worker(&self, range: impl Into<RangeId>) -> usize {
         let range = range.into();
         let workers = self.stores.len();
-        self.adopted.as_ref().map_or(range.worker(workers), |it| it.published.dictionary.worker_of(range, workers))
+        self.adopted.as_ref().map_or(range.worker(workers), |it| it.published.dictionary.worker_for(range, workers))
     }
 
     fn deliver(&mut self, now: Now, out: &mut Vec<Output>) {

@@ -263,7 +263,7 @@ impl Router {
             RawEffect::Execute(shard, client, batch) => {
                 let execute = Execute { origin: Origin::Router(self.worker), bundle: Bundle::local(batch, client) };
                 let store =
-                    self.shared.store().dictionary().map_or(0, |known| known.worker_of(shard, self.node.workers));
+                    self.shared.store().dictionary().map_or(0, |known| known.worker_for(shard, self.node.workers));
                 // `deliver` ignores the mailbox capacity, but the number of clients bounds the queued messages.
                 deliver(&self.stores[store], execute);
             }

@@ -47,7 +47,7 @@ pub async fn run(node: Arc<Node>, arguments: Vec<Bytes>) -> Reply {
 async fn read(node: &Node, dictionary: &Dictionary, cursors: Vec<Cursor>) -> LogWrites {
     let mut by_shard: BTreeMap<ShardId, Vec<Cursor>> = BTreeMap::new();
     for cursor in cursors.into_iter().filter(|cursor| usize::from(cursor.range.0) < dictionary.chains.len()) {
-        by_shard.entry(dictionary.shard_id(cursor.range)).or_default().push(cursor);
+        by_shard.entry(dictionary.shard_of(cursor.range)).or_default().push(cursor);
     }
     by_shard.retain(|shard, _| has_head(dictionary, *shard));
     let asked = by_shard.into_iter().map(|(shard, cursors)| ask(node, shard, LogRequest::Read(cursors)));
@@ -57,7 +57,8 @@ async fn read(node: &Node, dictionary: &Dictionary, cursors: Vec<Cursor>) -> Log
 }
 
 async fn cut(node: &Node, dictionary: &Dictionary) -> Cut {
-    let shards: Vec<ShardId> = dictionary.shards().map(|(id, _)| id).filter(|id| has_head(dictionary, *id)).collect();
+    let shards: Vec<ShardId> =
+        dictionary.shard_chains().map(|(id, _)| id).filter(|id| has_head(dictionary, *id)).collect();
     let round = |holds: bool| {
         join_all(shards.iter().map(move |shard| ask::<ShardPosition>(node, *shard, LogRequest::Mark { holds })))
     };

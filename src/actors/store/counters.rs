@@ -113,7 +113,7 @@ impl Worker {
 
     fn sample_lags(&self, machine: &Store) {
         let (now, stats, mut lags) = (self.node.now().instant, &self.node.stats[self.number], self.lags.borrow_mut());
-        let (writes, replication) = lags.sample_replication(now, machine.commit_points());
+        let (writes, replication) = lags.sample_replication(now, machine.shard_commit_points());
         let archived = machine.archived_changes();
         let archive = lags.archive.sample(now, archived + machine.unarchived_changes(), archived);
         stats.unreplicated_writes.store(writes, Ordering::Relaxed);

@@ -91,7 +91,7 @@ impl Scan {
         let mut budget = KEYS_PER_STEP;
         while budget > 0 {
             let (range, chain) = (RangeId(self.range), dictionary.chains.get(usize::from(self.range))?);
-            let is_own = dictionary.worker_of(range, self.node.workers) == self.worker
+            let is_own = dictionary.worker_for(range, self.node.workers) == self.worker
                 && chain.head().is_some_and(|head| head.node == self.node.me.id);
             let mut next = None;
             if let Some(keyspace) = is_own.then(|| store.keyspace(range)).flatten() {

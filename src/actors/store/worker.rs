@@ -194,7 +194,7 @@ impl Worker {
         let store = self.store.borrow();
         store
             .dictionary()
-            .is_some_and(|known| ranges.all(|range| known.worker_of(range, self.node.workers) == self.number))
+            .is_some_and(|known| ranges.all(|range| known.worker_for(range, self.node.workers) == self.number))
     }
 
     /// Steps the store's state machine and performs the effects. Wakes the store actor if its timer must fire earlier.

@@ -294,8 +294,8 @@ pub(super) fn map_with_groups(view: &View<'_>) -> Result<MapWithGroups, String> 
     });
     let spare = dictionary.ranges().filter(|(range, _)| dictionary.is_spare_range(*range)).map(|(range, _)| range.0);
     let layout = KeyLayout { version: dictionary.groups().version(), moving: dictionary.groups().is_moving() };
-    let shards = dictionary.shards().filter_map(|(id, chain)| {
-        let ranges: Vec<u16> = dictionary.shard(id).ranges().iter().map(|range| range.0).collect();
+    let shards = dictionary.shard_chains().filter_map(|(id, chain)| {
+        let ranges: Vec<u16> = dictionary.shard_with(id).ranges().iter().map(|range| range.0).collect();
         (ranges.len() > 1).then(|| ShardRanges { id: id.first_range().0, ranges, holders: replicas(dictionary, chain) })
     });
     let shards = shards.collect();

@@ -156,7 +156,7 @@ fn explain_range(view: &View<'_>, published: &Published, range: RangeId) -> Expl
         None => "not served; MESH STATUS shows what the mesh is doing about it".to_owned(),
     });
     now.push(format!("last change: {}", dictionary.describe_cause(&chain.cause)));
-    let shard = dictionary.shard(range);
+    let shard = dictionary.shard_with(range);
     if shard.ranges().len() > 1 {
         now.push(format!(
             "part of shard {}, whose {} ranges share this chain and one log",

@@ -22,6 +22,7 @@ macro_rules! convert {
 pub mod election;
 pub mod heartbeat;
 pub mod ownership;
+mod shards;
 
 use keyval_types::{Instant, Now};
 pub use keyval_wire::legacy::control::{decode_problems, encode_order as released_order, reserved_setting};

@@ -53,8 +53,8 @@ impl Dictionary {
             match self.classify(change) {
                 Ok(step) => {
                     let chain = self.next_chain(change, step, version);
-                    self.put_chain(self.shard_id(change.range), chain);
-                    done.extend(self.shard(change.range).ranges().iter().map(|range| (*range, &change.cause)));
+                    self.put_chain(self.shard_of(change.range), chain);
+                    done.extend(self.shard_with(change.range).ranges().iter().map(|range| (*range, &change.cause)));
                 }
                 Err(reason) => refusal = refusal.or(Some(format!("range {}: {reason}", change.range))),
             }
@@ -63,7 +63,7 @@ impl Dictionary {
             return Err(refusal.unwrap_or_else(|| "no chain was named".into()));
         }
         // The ranges of different shards interleave, and events list ranges as runs.
-        if done.iter().any(|(range, _)| self.shard_id(*range).first_range() != *range) {
+        if done.iter().any(|(range, _)| self.shard_of(*range).first_range() != *range) {
             done.sort_by_key(|(range, _)| *range);
         }
         Ok(self.events_for(&done))
@@ -72,8 +72,8 @@ impl Dictionary {
     /// Classifies a change as a legal step, or explains why it is not one.
     fn classify(&self, change: &SetChain) -> Result<Step, String> {
         let chain = self.chains.get(change.range.0 as usize).ok_or("there is no such range")?;
-        if self.shard_id(change.range).first_range() != change.range {
-            return Err(format!("it is part of shard {}", self.shard_id(change.range)));
+        if self.shard_of(change.range).first_range() != change.range {
+            return Err(format!("it is part of shard {}", self.shard_of(change.range)));
         }
         // The change names the epoch that it was computed from, and has no effect on any other epoch (guard G2).
         if chain.epoch != change.expected {

@@ -462,7 +462,7 @@ impl Dictionary {
     /// Replaces a shard's chain.
     fn put_chain(&mut self, shard: ShardId, chain: Chain) {
         let chain = Arc::new(chain);
-        self.shard(shard).ranges().iter().for_each(|range| self.put_range_chain(*range, &chain));
+        self.shard_with(shard).ranges().iter().for_each(|range| self.put_range_chain(*range, &chain));
     }
 
     /// Replaces a range's chain and updates the counts.

@@ -176,14 +176,14 @@ impl Dictionary {
     /// The id of the shard that has this range.
     #[doc(hidden)]
     #[inline]
-    pub fn shard_id(&self, range: RangeId) -> ShardId {
+    pub fn shard_of(&self, range: RangeId) -> ShardId {
         self.shards.ids.get(usize::from(range.0)).copied().unwrap_or(ShardId::starting_at(range))
     }
 
     /// Whether a shard has this id.
     #[doc(hidden)]
     pub fn has_shard(&self, shard: ShardId) -> bool {
-        shard.index() < self.chains.len() && self.shard_id(shard.first_range()) == shard
+        shard.index() < self.chains.len() && self.shard_of(shard.first_range()) == shard
     }
 
     /// The chain of a shard, whose first range must exist.
@@ -195,22 +195,22 @@ impl Dictionary {
 
     /// The shard that has this range, or this id.
     #[doc(hidden)]
-    pub fn shard(&self, range: impl Into<RangeId>) -> Shard {
+    pub fn shard_with(&self, range: impl Into<RangeId>) -> Shard {
         let range = range.into();
         let record = self.shards.by_range.get(usize::from(range.0)).cloned().flatten();
-        Shard { id: self.shard_id(range), record }
+        Shard { id: self.shard_of(range), record }
     }
 
     /// The id of every shard, with its chain. All ranges of a shard have that chain.
     #[doc(hidden)]
-    pub fn shards(&self) -> impl Iterator<Item = (ShardId, &Arc<Chain>)> {
+    pub fn shard_chains(&self) -> impl Iterator<Item = (ShardId, &Arc<Chain>)> {
         self.ranges().map(|(range, chain)| (ShardId::starting_at(range), chain)).filter(|(id, _)| self.has_shard(*id))
     }
 
     /// The index of the worker that has this range's shard, on a node with this many workers.
     #[doc(hidden)]
     #[inline]
-    pub fn worker_of(&self, range: impl Into<RangeId>, workers: usize) -> usize {
+    pub fn worker_for(&self, range: impl Into<RangeId>, workers: usize) -> usize {
         usize::from(self.worker_index(range.into())) % workers
     }
 
@@ -261,12 +261,12 @@ impl Dictionary {
         let base = Stamp { epoch: chain.epoch, sequence: highest.next() };
         let seals: BTreeMap<ShardId, Stamp> = change.parents.iter().copied().collect();
         let record = |ranges: &Vec<RangeId>| {
-            let begun_of = |range: &RangeId| self.shard(*range).begun_of(*range, self.chain(*range));
+            let begun_of = |range: &RangeId| self.shard_with(*range).begun_of(*range, self.chain(*range));
             let begun: Vec<Epoch> = ranges.iter().map(begun_of).collect();
             ShardRecord {
                 ranges: ranges.clone(),
                 base,
-                seals: ranges.iter().map(|range| seals[&self.shard_id(*range)]).collect(),
+                seals: ranges.iter().map(|range| seals[&self.shard_of(*range)]).collect(),
                 begun: if begun.iter().all(|epoch| *epoch == chain.begun) { Vec::new() } else { begun },
                 worker: self.planned_worker(ShardId::starting_at(ranges[0])),
             }
@@ -309,7 +309,7 @@ impl Dictionary {
             if chain.holders.iter().any(|it| !it.state.serves() || self.is_dead(it.node, it.incarnation)) {
                 return Err(format!("shard {id} has a replica that does not serve"));
             }
-            before.extend_from_slice(self.shard(*id).ranges());
+            before.extend_from_slice(self.shard_with(*id).ranges());
         }
         let mut after = change.children.concat();
         before.sort_unstable();

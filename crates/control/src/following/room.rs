@@ -84,7 +84,7 @@ impl<'a> Room<'a> {
     /// The other ranges that the range's worker on a node heads, each with its work.
     fn neighbours(&self, range: RangeId, node: NodeId) -> Vec<(RangeId, f64)> {
         let workers = self.loads.node(node).map_or(1, |load| load.workers.max(1));
-        let worker = |range: RangeId| self.dictionary.worker_of(range, workers);
+        let worker = |range: RangeId| self.dictionary.worker_for(range, workers);
         let others = self.ranges_at(node).filter(|other| *other != range && worker(*other) == worker(range));
         others.map(|other| (other, self.traffic.work(other))).collect()
     }

@@ -444,12 +444,12 @@ fn a_merge_is_no_incident_whether_it_is_called_off_or_done() {
     let before = mesh.history.incidents().clone();
     mesh.set_chains(&[(1, Serving), (2, Serving)], Cause::CalledOff);
     let seal = |epoch| keyval_types::Stamp { epoch, ..Default::default() };
-    let parents: Vec<_> = mesh.dictionary.shards().map(|(shard, chain)| (shard, seal(chain.epoch))).collect();
+    let parents: Vec<_> = mesh.dictionary.shard_chains().map(|(shard, chain)| (shard, seal(chain.epoch))).collect();
     let children = vec![parents.iter().map(|(shard, _)| shard.first_range()).collect()];
     let merge = Proposal::Regroup(keyval_messages::node::Regroup { parents, children });
     let (_, events) = mesh.dictionary.apply_proposal(&merge);
     mesh.history.track_applied(mesh.now_ms, &merge, &events, &mesh.dictionary);
-    assert_eq!(mesh.dictionary.shards().count(), 1);
+    assert_eq!(mesh.dictionary.shard_chains().count(), 1);
     assert_eq!(*mesh.history.incidents(), before);
 }
 

@@ -68,7 +68,7 @@ impl Avoidance {
         let mut choices = BTreeMap::new();
         for ((range, chain), planned) in dictionary.ranges().zip(plan) {
             let current: Vec<NodeId> = chain.holders.iter().map(|replica| replica.node).collect();
-            let chosen = choices.entry((dictionary.shard_id(range), planned.clone())).or_insert_with(|| {
+            let chosen = choices.entry((dictionary.shard_of(range), planned.clone())).or_insert_with(|| {
                 // Replicas that have the range already come first, so that as little as possible is copied.
                 let position = |node: &NodeId| current.iter().position(|it| it == node).unwrap_or(usize::MAX);
                 let mut candidates: Vec<NodeId> = drones.iter().chain(&*planned).copied().collect();

@@ -100,7 +100,7 @@ impl HeadSharing {
         let sharded = dictionary.sharded_ranges();
         let mut targets = plan.plan.clone();
         for (shard, _) in dictionary.ranges().take(sharded) {
-            targets[usize::from(shard.0)] = plan.of_shard(dictionary.shard_id(shard)).to_vec();
+            targets[usize::from(shard.0)] = plan.of_shard(dictionary.shard_of(shard)).to_vec();
         }
         let planned = self.count_heads(plan.plan[..sharded].iter().filter_map(|target| target.first()));
         let total = planned.values().sum::<usize>().max(1);
@@ -134,8 +134,8 @@ impl HeadSharing {
         let mut room = shares.clone();
         let sharded = dictionary.sharded_ranges();
         let mut possible = vec![CurrentReplicas::default(); dictionary.chains.len()];
-        for (id, chain) in dictionary.shards().filter(|(id, _)| id.index() < sharded) {
-            let shard = dictionary.shard(id);
+        for (id, chain) in dictionary.shard_chains().filter(|(id, _)| id.index() < sharded) {
+            let shard = dictionary.shard_with(id);
             let ranges = shard.ranges();
             let head = chain.holders[0].node;
             let target = plan.of_shard(id);

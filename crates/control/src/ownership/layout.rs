@@ -38,8 +38,8 @@ impl ShardTargets {
         let mut this = Self::default();
         let workers = dictionary.max_workers();
         let mut surplus = Surplus::default();
-        for (id, chain) in dictionary.shards() {
-            let shard = dictionary.shard(id);
+        for (id, chain) in dictionary.shard_chains() {
+            let shard = dictionary.shard_with(id);
             if shard.ranges().len() == 1 {
                 continue;
             }
@@ -86,7 +86,7 @@ pub(super) fn next_merge(dictionary: &Dictionary, settled: impl Iterator<Item = 
             .push(shard);
     }
     let max_ranges = if is_packed { usize::MAX } else { dictionary.max_shard_ranges() };
-    let size = |shard: &ShardId| dictionary.shard(*shard).ranges().len();
+    let size = |shard: &ShardId| dictionary.shard_with(*shard).ranges().len();
     alike.into_values().filter(|shards| shards.len() > 1).find_map(|mut shards| {
         // The largest shards have the most clients, so they wait for the last merge.
         shards.sort_by_cached_key(size);
@@ -111,9 +111,9 @@ pub(super) fn next_worker_change(
 
 /// Whether some shards would still split or merge if no range had to move.
 pub(crate) fn needs_regroup(dictionary: &Dictionary) -> bool {
-    let shards = || dictionary.shards().map(|(id, _)| id);
+    let shards = || dictionary.shard_chains().map(|(id, _)| id);
     let workers = dictionary.max_workers();
-    let needs_split = |id: ShardId| by_worker(dictionary, workers, dictionary.shard(id).ranges()).len() > 1;
+    let needs_split = |id: ShardId| by_worker(dictionary, workers, dictionary.shard_with(id).ranges()).len() > 1;
     dictionary.feature_level() >= FeatureLevel::SHARDS
         && (next_merge(dictionary, shards()).is_some()
             || next_worker_change(dictionary, shards()).is_some()
@@ -198,8 +198,8 @@ impl Surplus {
 /// Shards merge only if their replicas are in the same order, and only a hand-over changes the
 /// order. So in a packed mesh, these targets lead the other shards to the order of the largest.
 fn reorderings(dictionary: &Dictionary, plan: &[Vec<NodeId>]) -> BTreeMap<ShardId, Vec<NodeId>> {
-    let arrived = dictionary.shards().filter(|(shard, chain)| is_at(chain, &plan[shard.index()]));
-    let largest = arrived.max_by_key(|(shard, _)| (dictionary.shard(*shard).ranges().len(), Reverse(*shard)));
+    let arrived = dictionary.shard_chains().filter(|(shard, chain)| is_at(chain, &plan[shard.index()]));
+    let largest = arrived.max_by_key(|(shard, _)| (dictionary.shard_with(*shard).ranges().len(), Reverse(*shard)));
     let Some(order) = largest.map(|(_, chain)| nodes_of(chain)) else { return BTreeMap::new() };
     let next_target = |(shard, chain): (ShardId, &std::sync::Arc<Chain>)| {
         let position = |node: &NodeId| chain.holders.iter().position(|replica| replica.node == *node);
@@ -210,5 +210,5 @@ fn reorderings(dictionary: &Dictionary, plan: &[Vec<NodeId>]) -> BTreeMap<ShardI
         target[..=next_head].rotate_right(1);
         Some((shard, target))
     };
-    dictionary.shards().filter_map(next_target).collect()
+    dictionary.shard_chains().filter_map(next_target).collect()
 }

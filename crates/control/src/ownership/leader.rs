@@ -367,7 +367,7 @@ impl LeaderState {
     /// A returning drone takes its own ranges back without a check of its memory. So the ranges of
     /// stopping nodes get only the room that is left after those.
     fn reserve_own_ranges(&mut self, dictionary: &Dictionary) {
-        for (shard, chain) in dictionary.shards() {
+        for (shard, chain) in dictionary.shard_chains() {
             // Any drone may have to take a shard whose replicas are all stopping.
             let is_ending = chain.serving().all(|replica| dictionary.is_stopping(replica.node));
             for node in dictionary.drones().map(|member| member.node.id) {
@@ -422,7 +422,7 @@ impl LeaderState {
             None => match next_merge(dictionary, steps.mergeable.iter().copied()) {
                 Some(parents) => (parents, None),
                 None => match next_worker_change(dictionary, steps.mergeable.iter().copied()) {
-                    Some(shard) => (vec![shard], Some(vec![dictionary.shard(shard).ranges().to_vec()])),
+                    Some(shard) => (vec![shard], Some(vec![dictionary.shard_with(shard).ranges().to_vec()])),
                     None => return false,
                 },
             },
@@ -453,7 +453,7 @@ impl LeaderState {
         let context = self.step_context(now, dictionary, &eligible, &healthy);
         let mut steps = PendingSteps::default();
         let mut cancelled = Vec::new();
-        for (range, chain) in dictionary.shards() {
+        for (range, chain) in dictionary.shard_chains() {
             let is_open = self.regrouper.state(range, chain) == SealState::Open;
             let may_regroup = || is_open && !self.regrouper.is_backing_off(now, range) && context.can_regroup(range);
             let needs_split = self.target.shards.split_of(range).is_some();
@@ -477,7 +477,7 @@ impl LeaderState {
                 }
                 continue;
             }
-            let shard = dictionary.shard(range);
+            let shard = dictionary.shard_with(range);
             steps.urgent |= next_step.is_urgent();
             if next_step == NextStep::Wait(WaitReason::Regrouping) || !is_open {
                 // A regroup moves nothing by itself, but these ranges move after it.
@@ -540,7 +540,7 @@ impl LeaderState {
             if chosen.len() >= MAX_BATCH || all >= MAX_LOADING_IN_MESH {
                 break;
             }
-            let shard = dictionary.shard_id(change.range);
+            let shard = dictionary.shard_of(change.range);
             // Each copy fits by itself, but the earlier ones may have taken the room.
             if needs_room && self.room.fit(shard, joiner) != Fit::Yes {
                 continue;
@@ -563,9 +563,9 @@ impl LeaderState {
     /// `chosen` changes.
     fn loading(&self, dictionary: &Dictionary, chosen: &[SetChain]) -> BTreeMap<NodeId, Loading> {
         let promoted: BTreeSet<ShardId> =
-            chosen.iter().filter(|it| promotes(it)).map(|it| dictionary.shard_id(it.range)).collect();
+            chosen.iter().filter(|it| promotes(it)).map(|it| dictionary.shard_of(it.range)).collect();
         let mut loading: BTreeMap<NodeId, Loading> = BTreeMap::new();
-        for (shard, chain) in dictionary.shards() {
+        for (shard, chain) in dictionary.shard_chains() {
             if let Some(joiner) = chain.holders.last().filter(|it| !it.state.serves() && !promoted.contains(&shard)) {
                 loading.entry(joiner.node).or_default().add(self.is_exempt(dictionary, chain));
             }
@@ -664,7 +664,7 @@ impl LeaderState {
     /// What the commander is doing and waiting for, one line each.
     pub fn activity(&self, dictionary: &Dictionary) -> Vec<String> {
         let mut lines = self.waits.activity(dictionary);
-        let parked: usize = self.reports.told_to_park().map(|shard| dictionary.shard(shard).ranges().len()).sum();
+        let parked: usize = self.reports.told_to_park().map(|shard| dictionary.shard_with(shard).ranges().len()).sum();
         if parked > 0 {
             lines.push(format!("{parked} ranges: the head is handing over"));
         }

@@ -73,7 +73,7 @@ impl Plan {
     /// For each planned range, where its shard was going.
     fn followed(&self, dictionary: &Dictionary) -> Vec<Vec<NodeId>> {
         let ranges = dictionary.ranges().zip(&self.plan);
-        ranges.map(|((range, _), own)| self.shards.get(dictionary.shard_id(range)).unwrap_or(own).to_vec()).collect()
+        ranges.map(|((range, _), own)| self.shards.get(dictionary.shard_of(range)).unwrap_or(own).to_vec()).collect()
     }
 
     /// Whether some drone holds less than half of its planned ranges, as a new one does.
@@ -226,12 +226,13 @@ impl LeaderState {
             };
             let missing = factor.saturating_sub(present.holders.len());
             present.holders.extend(former_replicas(chain).filter(keeps).map(|copy| copy.node).take(missing));
-            let shard = dictionary.shard_id(range);
+            let shard = dictionary.shard_of(range);
             // A shard that was on its way to another head continues. Otherwise a new plan might
             // pick other ranges, and split it. A move away from a poor link is decided afresh, because
             // later reports may show that the link's other end is at fault.
             let was_avoided = chain.head().is_some_and(|head| self.target.avoidance.has_poor_link(head.node));
-            if dictionary.shard(shard).ranges().len() > 1 && shard.index() < self.target.plan.len() && !was_avoided {
+            if dictionary.shard_with(shard).ranges().len() > 1 && shard.index() < self.target.plan.len() && !was_avoided
+            {
                 let head = self.target.of_shard(shard).first();
                 present.holders.sort_by_key(|node| Some(node) != head);
             }

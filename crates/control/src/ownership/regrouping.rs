@@ -240,7 +240,7 @@ fn patience(timing: &Timing, failures: u32) -> Duration {
 /// The ranges of these shards, in ascending order.
 fn ranges_of(dictionary: &Dictionary, shards: &[(ShardId, Stamp)]) -> Vec<RangeId> {
     let mut ranges = Vec::new();
-    shards.iter().for_each(|(shard, _)| ranges.extend_from_slice(dictionary.shard(*shard).ranges()));
+    shards.iter().for_each(|(shard, _)| ranges.extend_from_slice(dictionary.shard_with(*shard).ranges()));
     ranges.sort_unstable();
     ranges
 }

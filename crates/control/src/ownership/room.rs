@@ -55,7 +55,7 @@ impl RangeSizes {
             None if usize::from(range.0) < dictionary.sharded_ranges() => self.average,
             None => 0.0,
         };
-        dictionary.shard(shard).ranges().iter().map(size).sum()
+        dictionary.shard_with(shard).ranges().iter().map(size).sum()
     }
 }
 
@@ -85,7 +85,7 @@ impl MemoryFigures {
         }
         if let Some(sizes) = &self.sizes {
             let is_own = |replica: &Replica| replica.node == node && !dictionary.is_dead(node, replica.incarnation);
-            let served = dictionary.shards().filter(|(_, chain)| chain.serving().any(is_own));
+            let served = dictionary.shard_chains().filter(|(_, chain)| chain.serving().any(is_own));
             let key_bytes: f64 = served.map(|(shard, _)| sizes.of_shard(dictionary, shard)).sum();
             memory.overhead = (key_bytes > 0.0).then(|| load.memory_used as f64 / key_bytes);
         }
@@ -109,7 +109,7 @@ impl MemoryFigures {
         let Some(sizes) = &self.sizes else { return room };
         // The other figures include copies that are incomplete or outdated.
         let overhead = overheads.into_iter().reduce(f64::min).unwrap_or(1.0).max(1.0);
-        for (shard, chain) in dictionary.shards() {
+        for (shard, chain) in dictionary.shard_chains() {
             room.shards.insert(shard, sizes.of_shard(dictionary, shard) * overhead);
             let alive = chain.holders.iter().filter(|replica| !dictionary.is_dead(replica.node, replica.incarnation));
             alive.for_each(|replica| room.reserve(shard, replica.node));

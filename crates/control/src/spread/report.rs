@@ -28,7 +28,7 @@ pub struct ShardsStatus {
 impl ShardsStatus {
     /// The status of a mesh's shards.
     pub fn of(dictionary: &Dictionary) -> Self {
-        let total = dictionary.shards().count();
+        let total = dictionary.shard_chains().count();
         Self {
             total,
             spread: dictionary.spread(),
@@ -53,7 +53,7 @@ impl ShardCounts {
     pub fn by_node(dictionary: &Dictionary) -> BTreeMap<NodeId, Self> {
         let mut counts: BTreeMap<NodeId, Self> =
             dictionary.roster.keys().map(|node| (*node, Self::default())).collect();
-        for (_, chain) in dictionary.shards() {
+        for (_, chain) in dictionary.shard_chains() {
             for replica in &chain.holders {
                 let Some(counts) = counts.get_mut(&replica.node) else { continue };
                 counts.heads += usize::from(chain.head() == Some(replica));

@@ -34,7 +34,7 @@ impl ShardWorkers {
     /// None if a node cannot ask for another number now. That includes the time in which replicas
     /// are copied, because that load passes.
     pub fn of(dictionary: &Dictionary, node: NodeId) -> Option<Self> {
-        let is_copying = dictionary.shards().any(|(_, chain)| chain.holders.iter().any(|it| !it.state.serves()));
+        let is_copying = dictionary.shard_chains().any(|(_, chain)| chain.holders.iter().any(|it| !it.state.serves()));
         if is_copying || dictionary.feature_level() < FeatureLevel::ACTIVE_WORKERS {
             return None;
         }

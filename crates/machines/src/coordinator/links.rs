@@ -178,7 +178,7 @@ impl Links {
 
     /// The id of a range's shard, or the range itself if it is unknown.
     pub fn shard_of(&self, range: RangeId) -> ShardId {
-        self.dictionary.as_ref().map_or(ShardId::starting_at(range), |known| known.shard_id(range))
+        self.dictionary.as_ref().map_or(ShardId::starting_at(range), |known| known.shard_of(range))
     }
 
     /// Divides requests whose commands need no other range's data. None if they do.
@@ -355,7 +355,7 @@ impl Links {
 
 /// The id of a range's shard. None if the range has yet to be created.
 pub(super) fn shard_in(dictionary: &Dictionary, range: RangeId) -> Option<ShardId> {
-    (usize::from(range.0) < dictionary.chains.len()).then(|| dictionary.shard_id(range))
+    (usize::from(range.0) < dictionary.chains.len()).then(|| dictionary.shard_of(range))
 }
 
 /// Decodes a head's reply to a transaction request. Returns the error reply if the router or the decoding failed.

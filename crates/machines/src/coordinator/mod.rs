@@ -460,8 +460,8 @@ impl Coordinator {
         let locator = self.links.locator(request.to);
         let args = arg_list(&request.words);
         let mut ranges = Call::new(Args(&args))?.keys().map(|key| locator.range_of(key));
-        let first = ranges.next().filter(|first| dictionary.shard(*first).ranges().len() > 1)?;
-        ranges.all(|range| dictionary.shard_id(range) == dictionary.shard_id(first)).then_some(first)
+        let first = ranges.next().filter(|first| dictionary.shard_with(*first).ranges().len() > 1)?;
+        ranges.all(|range| dictionary.shard_of(range) == dictionary.shard_of(first)).then_some(first)
     }
 
     /// Queues consecutive transactions of one pipeline.

@@ -160,7 +160,7 @@ struct Fetch {
 
 impl Fetch {
     fn send(&mut self, recipient: Recipient, links: &mut Links) {
-        let shard_of = |range| self.job.dictionary.shard_id(range);
+        let shard_of = |range| self.job.dictionary.shard_of(range);
         let shards: BTreeMap<ShardId, RangeId> = self.copies.ranges().map(|range| (shard_of(range), range)).collect();
         self.outstanding = shards.len();
         for (shard, range) in shards {

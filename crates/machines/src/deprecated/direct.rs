@@ -116,7 +116,7 @@ impl Store {
         let candidates = if here && dictionary.settings.read_any.is_some() { usize::MAX } else { 1 };
         let mut replicas = dictionary.chains.get(usize::from(range.0))?.holders.iter().take(candidates);
         let is_local = replicas.any(|holder| holder.node == self.config.me && holder.state.serves());
-        is_local.then(|| dictionary.worker_of(range, self.config.workers))
+        is_local.then(|| dictionary.worker_for(range, self.config.workers))
     }
 
     fn execute_brief(

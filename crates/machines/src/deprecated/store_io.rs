@@ -21,6 +21,12 @@ keyval_control::released_machine!(Store, Input, Effect);
 
 impl Store {
     #[doc(hidden)]
+    #[deprecated(note = "use `shard_commit_points`")]
+    pub fn commit_points(&self) -> impl Iterator<Item = (RangeId, u64, u64)> {
+        self.shard_commit_points().map(|(shard, last, clean)| (shard.first_range(), last, clean))
+    }
+
+    #[doc(hidden)]
     pub fn receive_frame(
         &mut self,
         now: Now,

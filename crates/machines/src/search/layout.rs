@@ -43,7 +43,7 @@ pub(super) fn by_shard(dictionary: &Dictionary, ranges: impl Iterator<Item = Ran
         // The router creates the range of a database on its first use.
         let exists = usize::from(range.0) < dictionary.chains.len();
         shards
-            .entry(if exists { dictionary.shard_id(range) } else { ShardId::starting_at(range) })
+            .entry(if exists { dictionary.shard_of(range) } else { ShardId::starting_at(range) })
             .or_default()
             .push(range);
     }

@@ -47,7 +47,7 @@ impl Store {
     /// Divides the backlog memory among the ranges. Those with a whole (pinned) database or a key group get half, because each may
     /// take all writes of the mesh.
     pub(super) fn share_backlog(&mut self, dictionary: &Dictionary) {
-        let owns = |range| dictionary.worker_of(range, self.config.workers) == self.config.worker;
+        let owns = |range| dictionary.worker_for(range, self.config.workers) == self.config.worker;
         let sharded = dictionary.sharded().filter(|(range, _)| owns(*range)).count();
         let pinned = dictionary.ranges().skip(dictionary.sharded_ranges());
         let pinned = pinned.filter(|(range, _)| owns(*range) && self.is_in_use(*range, dictionary)).count();

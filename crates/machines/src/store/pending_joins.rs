@@ -132,7 +132,7 @@ impl Store {
         effects: &mut Vec<Effect>,
     ) {
         let Some(dictionary) = self.shared.mesh.dictionary() else { return };
-        let id = dictionary.shard_id(frame.range);
+        let id = dictionary.shard_of(frame.range);
         let is_current = dictionary.chains.get(id.index()).is_some_and(|chain| chain.epoch == frame.epoch);
         let join = self.pending_joins.by_shard.get_mut(&id);
         let Some(join) = join.filter(|join| is_current && join.epoch == frame.epoch && join.source == sender) else {
@@ -171,7 +171,7 @@ impl Store {
 
     /// Has all workers stop loading the ranges of a shard.
     fn discard_archived(&mut self, now: Now, id: ShardId, effects: &mut Vec<Effect>) {
-        let Some(shard) = self.shared.mesh.dictionary().map(|dictionary| dictionary.shard(id)) else { return };
+        let Some(shard) = self.shared.mesh.dictionary().map(|dictionary| dictionary.shard_with(id)) else { return };
         self.cancel_loads_elsewhere(shard.ranges());
         self.cancel_loads(now, shard.ranges(), effects);
     }

@@ -155,7 +155,7 @@ impl Store {
         let mut lookups = Vec::new();
         let mut loads = Vec::new();
         for (range, epoch) in shards.iter().copied() {
-            let shard = adoption.published.dictionary.shard(range);
+            let shard = adoption.published.dictionary.shard_with(range);
             let is_known = chain_of(&adoption, range).is_some_and(|chain| chain.epoch == epoch);
             if !is_known || !self.has_adopted(&shard) {
                 continue;
@@ -199,7 +199,7 @@ impl Store {
         effects: &mut Vec<Effect>,
     ) {
         let Some(adoption) = self.adoption.clone() else { return };
-        let shard = adoption.published.dictionary.shard(range);
+        let shard = adoption.published.dictionary.shard_with(range);
         // A lookup from an earlier epoch may miss the writes since then. If the shard has moved to a later epoch, its replicas have
         // newer data.
         let Some(chain) = chain_of(&adoption, range).filter(|chain| chain.epoch == epoch) else {

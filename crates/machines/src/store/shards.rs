@@ -135,23 +135,23 @@ impl Store {
         }
         self.hand_off(now, ranges, dictionary, effects);
         let known = ranges.iter().filter(|range| usize::from(range.0) < dictionary.chains.len());
-        for id in known.map(|range| dictionary.shard_id(*range)).collect::<BTreeSet<_>>() {
-            if dictionary.worker_of(id, self.config.workers) == self.config.worker {
-                self.adopt_shard(now, &dictionary.shard(id), &adoption, effects);
+        for id in known.map(|range| dictionary.shard_of(*range)).collect::<BTreeSet<_>>() {
+            if dictionary.worker_for(id, self.config.workers) == self.config.worker {
+                self.adopt_shard(now, &dictionary.shard_with(id), &adoption, effects);
             }
         }
     }
 
     /// Cuts a replica into fragments, unless it is that of a current shard.
     pub(super) fn cut_replica(&mut self, now: Now, id: ShardId, dictionary: &Dictionary, effects: &mut Vec<Effect>) {
-        if self.replicas.shard(id).is_none_or(|replica| replica.replication.is_log_of(&dictionary.shard(id))) {
+        if self.replicas.shard(id).is_none_or(|replica| replica.replication.is_log_of(&dictionary.shard_with(id))) {
             return;
         }
         self.with(now, id, effects, |replica, ctx| replica.replication.restore_old_copy(&mut replica.executor, ctx));
         self.flush_archive_now(now, effects);
         let Some(replica) = self.replicas.remove(id) else { return };
         let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
-        for fragment in replica.into_fragments(|range| dictionary.shard_id(range), &mut ctx) {
+        for fragment in replica.into_fragments(|range| dictionary.shard_of(range), &mut ctx) {
             self.replicas.insert(fragment);
         }
     }
@@ -160,7 +160,7 @@ impl Store {
     fn hand_off(&mut self, now: Now, ranges: &[RangeId], dictionary: &Dictionary, effects: &mut Vec<Effect>) {
         let mut handoffs: BTreeMap<usize, Handoff> = BTreeMap::new();
         for range in ranges.iter().copied() {
-            let worker = dictionary.worker_of(range, self.config.workers);
+            let worker = dictionary.worker_for(range, self.config.workers);
             if worker == self.config.worker || !self.has_custody(range) {
                 continue;
             }

@@ -20,7 +20,7 @@ impl Store {
 
     /// Each shard that this store heads, with the sequence numbers of its last write and its commit point.
     #[doc(hidden)]
-    pub fn commit_points(&self) -> impl Iterator<Item = (ShardId, u64, u64)> {
+    pub fn shard_commit_points(&self) -> impl Iterator<Item = (ShardId, u64, u64)> {
         let logs = self.replicas.shards().map(|replica| &replica.replication).filter(|log| log.is_head());
         logs.map(|log| (log.id(), log.applied().sequence.0, log.clean().0))
     }

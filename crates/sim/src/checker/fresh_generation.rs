@@ -28,7 +28,7 @@ impl Checker for FreshGeneration {
     fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
         match fact {
             Fact::Agreed { range, dictionary, .. } => {
-                self.on_chain(*range, dictionary.chain(*range), dictionary.shard(*range).base().epoch);
+                self.on_chain(*range, dictionary.chain(*range), dictionary.shard_with(*range).base().epoch);
             }
             Fact::Answered { range, newest, copies, .. } => {
                 return copies.iter().try_for_each(|copied| self.check_replica(*range, newest, copied));

@@ -34,7 +34,7 @@ pub(crate) fn find_avoidable_imbalance(dictionary: &Dictionary) -> Option<String
 /// Describes a drone that heads more or fewer ranges than its share, if there is one.
 pub fn find_imbalance(dictionary: &Dictionary) -> Option<String> {
     if dictionary.is_packed() {
-        let shards = dictionary.shards().count();
+        let shards = dictionary.shard_chains().count();
         return (shards > 1).then(|| format!("the mesh is packed, but has {shards} shards"));
     }
     let weights: BTreeMap<NodeId, f64> = dictionary

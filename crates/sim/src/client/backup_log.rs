@@ -69,7 +69,7 @@ impl BackupLog {
         };
         let cut = match &self.stage {
             Stage::Holding(replies) if replies.is_empty() => {
-                self.shards = dictionary.shards().map(|(id, _)| id).collect();
+                self.shards = dictionary.shard_chains().map(|(id, _)| id).collect();
                 return marks(&self.shards[..self.shards.len().div_ceil(2)], true);
             }
             Stage::Holding(replies) => return marks(&self.shards[replies.len()..], true),
@@ -85,7 +85,7 @@ impl BackupLog {
                 until: Some(*until),
                 skips_keys: false,
             };
-            by_shard.entry(dictionary.shard_id(*range)).or_default().push(cursor);
+            by_shard.entry(dictionary.shard_of(*range)).or_default().push(cursor);
         }
         by_shard.into_iter().map(|(shard, cursors)| cuts::request_for(shard, &LogRequest::Read(cursors))).collect()
     }

@@ -90,7 +90,7 @@ impl Node {
         let max_write = if has_groups { MAX_MOVE_BYTES } else { MAX_WRITE_BYTES };
         // A shard's backlog has the allowances of all its ranges.
         let dictionaries = self.stores.iter().filter_map(Store::dictionary);
-        let sizes = dictionaries.flat_map(|it| it.shards().map(|(id, _)| it.shard(id).ranges().len()));
+        let sizes = dictionaries.flat_map(|it| it.shard_chains().map(|(id, _)| it.shard_with(id).ranges().len()));
         let max_backlog =
             backlog_bytes * sizes.max().unwrap_or(1) + dirty_bytes.max(streaming_bytes) + chunk_bytes + max_write;
         let backlog = self.stores.iter().map(Store::largest_backlog).max().unwrap_or(0);

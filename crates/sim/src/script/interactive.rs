@@ -95,7 +95,7 @@ mod tests {
             let mut scenario = InteractiveScenario::default();
             scenario.run_line(&format!("mesh {options}")).output.expect(options);
             let world = scenario.scenario.world.expect("there is a mesh");
-            world.newest_dictionary().expect("the mesh has settled").shards().count()
+            world.newest_dictionary().expect("the mesh has settled").shard_chains().count()
         };
         assert_eq!(shards("nodes=3 copies=2"), 1);
         assert_eq!(shards("nodes=3 copies=1 commander=bare"), 2, "a second spare spreads the mesh");

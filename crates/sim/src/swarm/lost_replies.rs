@@ -65,7 +65,7 @@ impl Nemesis {
     /// Breaks that link once the shard that has run the writes is split or merged.
     pub(super) fn lose_reply_before_regroup(&mut self, world: &mut World) -> Option<()> {
         let target = self.find_target(world, |_| true)?;
-        let base = |world: &World| world.newest_dictionary().map(|newest| newest.shard(target.range).base());
+        let base = |world: &World| world.newest_dictionary().map(|newest| newest.shard_with(target.range).base());
         let before = base(world);
         self.write_unanswered(world, &target);
         self.change_spread(world);

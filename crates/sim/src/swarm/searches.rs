@@ -29,7 +29,7 @@ impl Nemesis {
     /// Stalls a head's stores, so that they take a new definition of the index and a query on it at one instant.
     fn search_during_backfill(&mut self, world: &mut World) -> Option<()> {
         let commander = world.commander()?.host;
-        let chains = world.newest_dictionary()?.shards();
+        let chains = world.newest_dictionary()?.shard_chains();
         let head = chains.filter_map(|(_, chain)| host_of(world, chain.head()?)).choose(&mut self.random)?;
         world.rebuild_index(commander)?;
         for worker in 0..world.places[head.0].spec.workers {

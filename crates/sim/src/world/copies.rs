@@ -82,7 +82,7 @@ impl World {
                 if position(store) != position(source) {
                     return None;
                 }
-                let shard = store.dictionary()?.shard(range);
+                let shard = store.dictionary()?.shard_with(range);
                 let differing = shard.ranges().iter().find(|range| store.digest(**range) != source.digest(**range))?;
                 Some(("rewinds", format!("range {differing} differs on {me:?} and {to:?} after a rewind")))
             }

@@ -139,7 +139,8 @@ impl World {
         before.into_iter().for_each(|before| self.count_regroups(&before.dictionary, dictionary));
         for (range, chain) in dictionary.ranges() {
             let known = before.and_then(|before| before.dictionary.chains.get(usize::from(range.0)));
-            match known.filter(|known| known.epoch < chain.epoch && chain.epoch == dictionary.shard(range).base().epoch)
+            match known
+                .filter(|known| known.epoch < chain.epoch && chain.epoch == dictionary.shard_with(range).base().epoch)
             {
                 Some(known) => {
                     let skipped = chain.generation.0 - known.generation.0;

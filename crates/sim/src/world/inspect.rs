@@ -163,9 +163,9 @@ impl World {
         let (place, now) = (&self.places[host.0], self.queue.now());
         let Some((node, life)) = place.node.as_ref().map(Node::me) else { return };
         let (Some(owed), Some(newest)) = (place.archive_deadline(now), &self.newest) else { return };
-        for (shard, chain) in newest.dictionary.shards() {
+        for (shard, chain) in newest.dictionary.shard_chains() {
             if chain.serving().any(|replica| (replica.node, replica.incarnation) == (node, life)) {
-                let shard = newest.dictionary.shard(shard);
+                let shard = newest.dictionary.shard_with(shard);
                 let kept = archived_shard(place, shard.ranges());
                 for range in shard.ranges().iter().copied() {
                     self.checkers.observe(now, &Fact::Archived { node, range, chain, kept, owed });

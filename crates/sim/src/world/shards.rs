@@ -46,8 +46,8 @@ impl ShardHistory {
 impl World {
     pub(super) fn count_regroups(&mut self, before: &Dictionary, dictionary: &Dictionary) {
         if before.chains.len() == dictionary.chains.len() {
-            self.shards.splits += u64::from(dictionary.shards().count() > before.shards().count());
-            self.shards.merges += u64::from(dictionary.shards().count() < before.shards().count());
+            self.shards.splits += u64::from(dictionary.shard_chains().count() > before.shard_chains().count());
+            self.shards.merges += u64::from(dictionary.shard_chains().count() < before.shard_chains().count());
         }
     }
 
@@ -55,7 +55,7 @@ impl World {
     /// seal in memory and in its archive (guards S1 and S2 in docs/internals/protocol.md).
     pub(super) fn on_regrouped(&mut self, range: RangeId, dictionary: &Dictionary) {
         let chain = dictionary.chain(range);
-        let Some(seal) = dictionary.shard(range).seal_of(range) else { return };
+        let Some(seal) = dictionary.shard_with(range).seal_of(range) else { return };
         self.shards.seals.insert(range, (seal, chain.generation));
         let lacks_seal = |place: &HostState| {
             let node = place.node.as_ref().filter(|node| chain.replica(node.me().0, node.me().1).is_some())?;

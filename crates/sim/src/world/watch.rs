@@ -64,7 +64,7 @@ impl Subject {
 
     fn includes(self, range: RangeId, dictionary: Option<&Dictionary>) -> bool {
         match (self, dictionary) {
-            (Self::Shard(id), Some(dictionary)) => id == dictionary.shard_id(range),
+            (Self::Shard(id), Some(dictionary)) => id == dictionary.shard_of(range),
             _ => self.id() == range,
         }
     }

@@ -66,9 +66,9 @@ fn roster(out: &mut Output<'_>, node: &Node, published: &Published) -> fmt::Resu
 
 fn shards(out: &mut Output<'_>, node: &Node, published: &Published) -> fmt::Result {
     let dictionary = &published.dictionary;
-    let heads = dictionary.shards().filter_map(|(_, chain)| chain.head());
+    let heads = dictionary.shard_chains().filter_map(|(_, chain)| chain.head());
     let headed = heads.filter(|head| (head.node, head.incarnation) == (node.me.id, node.me.incarnation)).count();
-    out.gauge("shards", "Shards in the mesh.", dictionary.shards().count())?;
+    out.gauge("shards", "Shards in the mesh.", dictionary.shard_chains().count())?;
     out.gauge("shards_headed", "Shards that this node heads.", headed)?;
     out.flag("packed", "1 if all ranges belong in one shard.", dictionary.is_packed())
 }

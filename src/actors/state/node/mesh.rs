@@ -105,7 +105,7 @@ impl Node {
     pub fn range_workers(&self) -> impl Fn(RangeId) -> usize + use<> {
         let workers = self.workers;
         let adopted = (workers > 1).then(|| self.adopted()).flatten();
-        move |range| adopted.as_ref().map_or(range.worker(workers), |it| it.dictionary.worker_of(range, workers))
+        move |range| adopted.as_ref().map_or(range.worker(workers), |it| it.dictionary.worker_for(range, workers))
     }
 
     /// How many workers may have connections or shards. They are the first ones.

@@ -57,7 +57,7 @@ pub(super) async fn account(node: &Arc<Node>, command: &TraceCommand) -> Vec<(Ph
         return overlay(&spans, start, end);
     }
     let known = command.shards.iter().filter(|shard| shard.index() < published.dictionary.chains.len());
-    let workers: BTreeSet<usize> = known.map(|shard| published.dictionary.worker_of(*shard, node.workers)).collect();
+    let workers: BTreeSet<usize> = known.map(|shard| published.dictionary.worker_for(*shard, node.workers)).collect();
     let mut spans = Vec::new();
     for worker in workers {
         let delays: Option<Vec<Delay>> = Worker::visit(node, worker, |it| delays(&it.store()).collect()).await;

@@ -81,9 +81,9 @@ fn heads_of(command: &Untraced, dictionary: &Dictionary) -> BTreeMap<NodeId, Vec
     let locator = dictionary.locator(command.database);
     let ranges = resolve(arguments).into_iter().flat_map(|spec| keys(spec, arguments)).map(|key| locator.range_of(key));
     let known = ranges.filter(|range| usize::from(range.0) < dictionary.chains.len());
-    let mut shards: BTreeSet<ShardId> = known.map(|range| dictionary.shard_id(range)).collect();
+    let mut shards: BTreeSet<ShardId> = known.map(|range| dictionary.shard_of(range)).collect();
     if shards.is_empty() {
-        shards.extend(dictionary.shards().map(|(id, _)| id));
+        shards.extend(dictionary.shard_chains().map(|(id, _)| id));
     }
     let mut heads: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
     for (head, shard) in shards.into_iter().filter_map(|shard| Some((dictionary.head_of(shard.first_range())?, shard)))

@@ -174,7 +174,7 @@ impl StepContext<'_> {
                 None => asked.push(node),
                 Some(None) => {}
                 Some(Some(until)) => {
-                    has_all |= extent == CopyExtent::All && self.dictionary.shard(shard).is_exact(until, chain);
+                    has_all |= extent == CopyExtent::All && self.dictionary.shard_with(shard).is_exact(until, chain);
                     reached = reached.max(until.epoch);
                     if let CopyExtent::Until(epoch) = extent {
                         reached = reached.max(epoch);
@@ -210,7 +210,7 @@ impl StepContext<'_> {
         let incarnation = self.dictionary.roster[&from].node.incarnation;
         let replica = Replica { node: from, incarnation, state: ReplicaState::Serving };
         let offered = self.reports.reported_copy(shard, chain.epoch, NodeIncarnation { node: from, incarnation });
-        let is_exact = offered.flatten().is_none_or(|stamp| self.dictionary.shard(shard).is_exact(stamp, chain));
+        let is_exact = offered.flatten().is_none_or(|stamp| self.dictionary.shard_with(shard).is_exact(stamp, chain));
         // A copy that lacks ranges is no better than that of a former replica, and is reported as a loss.
         let lost = chain.serving().map(|replica| replica.node).filter(|node| is_exact || *node != from).collect();
         let cause = Cause::Recalled { from, lost };

@@ -131,7 +131,7 @@ fn only_the_shard_of_a_large_range_waits() {
     case.limit = Box::new(move |id| if id == outsider { 60 * RANGE_BYTES } else { 100 * RANGE_BYTES });
     case.run(2);
     case.lose(holders[1].node.0);
-    assert_eq!(case.short_of_copies(), case.mesh.dictionary.shard(RangeId(0)).ranges().len());
+    assert_eq!(case.short_of_copies(), case.mesh.dictionary.shard_with(RangeId(0)).ranges().len());
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::groups::{Affinity, GroupChange};
 use crate::spread::Spread;
 
 fn shards(mesh: &TestMesh) -> usize {
-    mesh.dictionary.shards().count()
+    mesh.dictionary.shard_chains().count()
 }
 
 fn nodes_of(mesh: &TestMesh, range: u16) -> Vec<u64> {
@@ -48,9 +48,9 @@ fn assert_regrouped(mesh: &TestMesh, ids: &[u64]) {
     mesh.assert_balanced(ids);
     let workers = mesh.workers.expect("the mesh regroups");
     let kinds: BTreeSet<_> = (0..RANGES).map(|range| (nodes_of(mesh, range), RangeId(range).worker(workers))).collect();
-    assert_eq!(mesh.dictionary.shards().filter(|(shard, _)| shard.first_range().0 < RANGES).count(), kinds.len());
+    assert_eq!(mesh.dictionary.shard_chains().filter(|(shard, _)| shard.first_range().0 < RANGES).count(), kinds.len());
     for range in (0..RANGES).map(RangeId) {
-        assert_eq!(mesh.dictionary.worker_of(range, workers), range.worker(workers));
+        assert_eq!(mesh.dictionary.worker_for(range, workers), range.worker(workers));
     }
 }
 
@@ -100,10 +100,10 @@ fn shards_follow_the_most_workers_that_any_drone_wants() {
         mesh.settle();
         let dictionary = &mesh.dictionary;
         let workers = dictionary.workers_with_shards(4);
-        assert!(dictionary.ranges().all(|(range, _)| dictionary.worker_of(range, 4) == range.worker(workers)));
+        assert!(dictionary.ranges().all(|(range, _)| dictionary.worker_for(range, 4) == range.worker(workers)));
         assert_eq!(codec::decode::<Dictionary>(&codec::encode(&**dictionary)).as_ref(), Ok(&**dictionary));
         assert_eq!(mesh.sealed(), []);
-        (workers, dictionary.shards().filter(|(shard, _)| shard.first_range().0 < RANGES).count())
+        (workers, dictionary.shard_chains().filter(|(shard, _)| shard.first_range().0 < RANGES).count())
     };
     assert_eq!(want([1, 1, 1]), (1, 3));
     assert_eq!(want([1, 2, 1]).0, 2);
@@ -119,7 +119,7 @@ fn a_mesh_of_level_10_uses_all_workers_for_shards() {
     mesh.want_workers(1, 1);
     mesh.run(Duration::from_secs(5));
     assert_eq!(shards(&mesh), 4);
-    assert!((0..RANGES).map(RangeId).all(|range| mesh.dictionary.worker_of(range, 4) == range.worker(4)));
+    assert!((0..RANGES).map(RangeId).all(|range| mesh.dictionary.worker_for(range, 4) == range.worker(4)));
 }
 
 #[test]
@@ -317,7 +317,7 @@ fn a_mesh_packs_and_spreads_again_with_its_databases() {
             assert_eq!(shards(&mesh) == 1, spread == Spread::Never);
             assert_eq!(mesh.sealed(), []);
         }
-        assert!((RANGES..RANGES + 2).all(|range| mesh.dictionary.shard(RangeId(range)).ranges().len() == 1));
+        assert!((RANGES..RANGES + 2).all(|range| mesh.dictionary.shard_with(RangeId(range)).ranges().len() == 1));
         assert!(ids.iter().all(|id| mesh.headed(*id) >= usize::from(RANGES) / ids.len()));
         assert_eq!(mesh.lost(), 0);
     }
@@ -329,7 +329,7 @@ fn a_packed_mesh_stays_one_shard_through_failures_and_new_databases() {
     assert_eq!(mesh.regroups, []);
     mesh.create_range(RangeId(RANGES + 2));
     mesh.run(Duration::from_millis(100));
-    assert_eq!(mesh.dictionary.shard(RangeId(0)).ranges().len(), usize::from(RANGES) + 3);
+    assert_eq!(mesh.dictionary.shard_with(RangeId(0)).ranges().len(), usize::from(RANGES) + 3);
     mesh.kill(1);
     mesh.elect(2);
     mesh.settle();
@@ -388,7 +388,10 @@ fn a_packed_mesh_spreads_to_one_shard_for_each_drone_and_worker() {
 #[test]
 fn only_the_loss_of_a_range_changes_the_epoch_in_which_it_began() {
     let begun = |mesh: &TestMesh| -> Vec<Epoch> {
-        mesh.dictionary.ranges().map(|(range, chain)| mesh.dictionary.shard(range).begun_of(range, chain)).collect()
+        mesh.dictionary
+            .ranges()
+            .map(|(range, chain)| mesh.dictionary.shard_with(range).begun_of(range, chain))
+            .collect()
     };
     let mut mesh = TestMesh::with_shards(Spread::Always, 3, 1, 1);
     let lost = mesh.headed(3);
@@ -532,7 +535,7 @@ fn a_snapshot_keeps_the_shards_and_is_refused_if_they_contradict_the_chains() {
     let restore = |dictionary: &Dictionary| codec::decode::<Dictionary>(&codec::encode(dictionary));
     assert_eq!(restore(&mesh.dictionary).unwrap(), *mesh.dictionary);
     let mut damaged = Dictionary::clone(&mesh.dictionary);
-    let range = (0..RANGES).map(RangeId).find(|range| damaged.shard_id(*range).first_range() != *range).unwrap();
+    let range = (0..RANGES).map(RangeId).find(|range| damaged.shard_of(*range).first_range() != *range).unwrap();
     Arc::make_mut(&mut damaged.chains[usize::from(range.0)]).epoch = Epoch(99);
     assert!(restore(&damaged).is_err());
     assert!(restore(&Dictionary::clone(&mesh.dictionary).with_feature_level(FeatureLevel::KEY_GROUPS)).is_err());

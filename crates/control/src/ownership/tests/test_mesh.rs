@@ -460,7 +460,7 @@ impl TestMesh {
         }
         self.sealed().into_iter().for_each(|(node, shard)| self.report_seal(node, shard));
         let mut copies = self.copies_per_beat;
-        for (range, chain) in self.dictionary.clone().shards() {
+        for (range, chain) in self.dictionary.clone().shard_chains() {
             self.catch_up(range.first_range(), chain, &mut copies);
         }
     }
@@ -481,10 +481,10 @@ impl TestMesh {
         }
         assert_eq!(fake.data.get(&range), Some(&chain.generation), "a source without data");
         let data = &mut self.nodes.get_mut(&joiner.node).expect("just seen").data;
-        if self.dictionary.shard(range).ranges().iter().any(|range| data.get(range) != Some(&chain.generation)) {
+        if self.dictionary.shard_with(range).ranges().iter().any(|range| data.get(range) != Some(&chain.generation)) {
             let Some(left) = copies.checked_sub(1) else { return };
             *copies = left;
-            data.extend(self.dictionary.shard(range).ranges().iter().map(|range| (*range, chain.generation)));
+            data.extend(self.dictionary.shard_with(range).ranges().iter().map(|range| (*range, chain.generation)));
         }
         let epoch = chain.epoch;
         let (joiner, incarnation) = (joiner.node, joiner.incarnation);

@@ -544,7 +544,7 @@ mod tests {
             push(&mut backlog, stamp(1, sequence), target, WriteRef::One(ChangeRef::Put(b"k", data, None)));
         }
         let batch = backlog.batch_after(Stamp::default(), None, 1, &mut pool());
-        let sent: Vec<Target> = batch.writes.entries_after(Stamp::default(), SHARD).map(|it| it.1).collect();
+        let sent: Vec<Target> = batch.writes.entries_after(Stamp::default(), WHOLE.range).map(|it| it.1).collect();
         assert_eq!(sent, targets[..3]);
         let stamps_of =
             |range, after| backlog.writes_to(RangeId(range), Sequence(after)).map(|it| it.0).collect::<Vec<_>>();

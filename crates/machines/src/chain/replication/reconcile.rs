@@ -318,7 +318,7 @@ impl Replication {
         writes: &Writes,
         ctx: &mut Context,
     ) -> bool {
-        for (stamp, target, write) in writes.entries_after(previous, self.id) {
+        for (stamp, target, write) in writes.entries_after(previous, self.id.first_range()) {
             let Some(recipe) = write.recipe() else {
                 self.receive_write(dataset, stamp, target, write, ctx);
                 continue;

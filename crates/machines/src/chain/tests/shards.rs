@@ -250,7 +250,7 @@ fn a_copy_that_lacks_a_write_of_one_parent_ranks_lower_and_is_replaced() {
     (0..5).for_each(|_| drop(mesh.run_in(RANGES[1], "APPEND k x")));
     mesh.commit_regroup(&RANGES[..2], &[&RANGES]);
     let sealed = mesh.nodes[&B].synced.clone();
-    let base = mesh.dictionary.shard(R).base();
+    let base = mesh.dictionary.shard_with(R).base();
 
     mesh.restart_from(B, &sealed, &RANGES);
     mesh.serving(&[A]);
@@ -278,7 +278,7 @@ fn a_shard_recovers_its_other_ranges_if_the_only_archive_has_lost_one() {
     let last = mesh.inspect(A).applied;
     mesh.restart_from(A, &records, &[R, RANGES[2]]);
     mesh.adopt(A);
-    assert!(mesh.offered_copy(A).is_some_and(|stamp| stamp < mesh.dictionary.shard(R).base()));
+    assert!(mesh.offered_copy(A).is_some_and(|stamp| stamp < mesh.dictionary.shard_with(R).base()));
 
     let holders = vec![Replica { node: A, incarnation: Incarnation(2), state: ReplicaState::Serving }];
     let cause = Cause::Recalled { from: A, lost: vec![A] };

@@ -102,7 +102,7 @@ impl RawCommands {
         let mut unanswered = self.commands.iter().enumerate().filter(|(_, command)| command.reply.is_none()).peekable();
         let Some(first) = unanswered.peek().map(|(_, command)| command.range) else { return Default::default() };
         // The cluster port promises no order across ranges.
-        let spans_shard = self.client.forwards && self.dictionary.shard(self.shard).ranges().len() > 1;
+        let spans_shard = self.client.forwards && self.dictionary.shard_with(self.shard).ranges().len() > 1;
         let home = spans_shard.then_some(first);
         let is_sharded = |range: RangeId| usize::from(range.0) < self.dictionary.sharded_ranges();
         let is_alike = |range: RangeId| home.is_none_or(|home| home == range || is_sharded(home) && is_sharded(range));
@@ -134,7 +134,7 @@ impl RawCommands {
         let Some(call) = Call::new(args) else { return true };
         // In a spread mesh a script is queued only if it has always stayed in its range. Confining it
         // there lets the node learn when that is no longer true.
-        let is_packed = dictionary.shard(self.shard).ranges().len() == dictionary.chains.len();
+        let is_packed = dictionary.shard_with(self.shard).ranges().len() == dictionary.chains.len();
         let is_confined = call.command.work.is_compound && !is_packed && command.number.is_none();
         !is_confined && call.may_leave_range(dictionary.locator(dictionary.database_of(command.range)))
     }

@@ -36,7 +36,7 @@ impl<'a> Census<'a> {
                 store.chain(range).filter(|known| known.epoch == chain.epoch)?;
                 let settled = |range| store.keyspace(range).filter(|keyspace| !keyspace.has_ledger(Ledger::Intents));
                 // The shard's first range may store the intents of this one, and belong to another database.
-                let keyspace = settled(dictionary.shard_id(range).first_range()).and(settled(range))?;
+                let keyspace = settled(dictionary.shard_of(range).first_range()).and(settled(range))?;
                 if replica.node == head && store.may_reply(range, world.clock(host)) {
                     heads.push((range, keyspace));
                 }

@@ -49,7 +49,7 @@ impl GroupView {
             is_moving: table.is_moving(),
             version: table.version(),
             table,
-            shards: Arc::new(ShardMap::new(dictionary.ranges().map(|(range, _)| dictionary.shard_id(range)))),
+            shards: Arc::new(ShardMap::new(dictionary.ranges().map(|(range, _)| dictionary.shard_of(range)))),
             zero: dictionary.key_map(Database::ZERO),
             sharded_ranges,
             mesh_ranges: dictionary.chains.len(),

@@ -374,7 +374,7 @@ impl Replication {
         if !self.whole {
             self.apply_to_partial_copy(dataset, previous, writes, ctx);
         } else if previous == self.applied {
-            for (stamp, target, write) in writes.entries_after(previous, self.id) {
+            for (stamp, target, write) in writes.entries_after(previous, self.id.first_range()) {
                 self.receive_write(dataset, stamp, target, write, ctx);
             }
         }
@@ -389,7 +389,7 @@ impl Replication {
         ctx: &mut Context,
     ) {
         let mut last = previous;
-        for (stamp, target, write) in writes.entries_after(previous, self.id) {
+        for (stamp, target, write) in writes.entries_after(previous, self.id.first_range()) {
             let before = std::mem::replace(&mut last, stamp);
             if self.predecessor.as_mut().is_some_and(|it| !it.transfer.note_streamed(stamp.sequence)) {
                 continue;

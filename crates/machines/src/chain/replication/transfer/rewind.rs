@@ -279,7 +279,8 @@ impl Replication {
             self.patch_record(dataset, range, deletion, ctx);
         }
         let id = self.id;
-        let mut missed = batches.iter().flat_map(|(previous, writes)| writes.entries_after(*previous, id)).peekable();
+        let mut missed =
+            batches.iter().flat_map(|(previous, writes)| writes.entries_after(*previous, id.first_range())).peekable();
         while let Some((_, target, write)) = missed.next_if(|(stamp, ..)| *stamp <= patch.until) {
             self.load_write(dataset, target.range, write, ctx);
         }
