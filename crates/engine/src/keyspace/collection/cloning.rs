@@ -50,7 +50,9 @@ impl CloneSource<'_> {
 
     /// Whether a transaction that has cloned `used_bytes` may clone it.
     pub fn is_within(self, limits: CloneLimits, used_bytes: usize) -> bool {
-        self.large.len() >= limits.min_elements as usize && used_bytes + self.bytes() <= limits.max_bytes as usize
+        // The clone of an empty collection would be a write without changes, which has no encoding.
+        let min_elements = limits.min_elements.max(1) as usize;
+        self.large.len() >= min_elements && used_bytes + self.bytes() <= limits.max_bytes as usize
     }
 
     /// A digest of the clone's records.
