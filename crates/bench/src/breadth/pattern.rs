@@ -3,7 +3,7 @@
 //! | Placeholder | Becomes |
 //! |---|---|
 //! | `<i>` | The number of the operation |
-//! | `<n>` | A random number, anew at each place |
+//! | `<n>` | A random number, drawn again for each occurrence |
 //! | `<k>` | A random number that all commands of the operation share |
 //! | `<v>` | The value, if it is a whole argument |
 //!
