@@ -231,7 +231,8 @@ impl KeyWalk {
         }
         if self.open.is_empty() && self.found.is_empty() && self.recheck == Recheck::IfEmpty {
             self.recheck = Recheck::Sent;
-            let (to, words) = (Address::Coordinator(Database::ZERO), vec![Bytes::from_static(b"RANDOMKEY")].into());
+            let to = Address::Coordinator(Database::ZERO);
+            let words = vec![Bytes::from_static(b"RANDOMKEY")].into();
             return Step::Send(vec![RangeRequest::command(to, words, false)]);
         }
         if self.open.is_empty() {

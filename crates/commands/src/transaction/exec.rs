@@ -72,7 +72,8 @@ pub(super) fn destination(queue: &Queue, watches: &Watches, routing: &Routing<'_
 
 /// The range that can run the whole transaction by itself, or else the coordinator.
 fn choose_address(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Address {
-    let (layout, coordinator) = (routing.layout, Address::Coordinator(routing.layout.database));
+    let layout = routing.layout;
+    let coordinator = Address::Coordinator(routing.layout.database);
     let planner = routing.planner();
     let range_of = |(spec, arguments): &(&Spec, CommandArgsVec)| match spec.work {
         _ if spec.name == "flushall" => Some(coordinator),

@@ -38,7 +38,9 @@ impl Router {
     pub(super) fn park(&mut self, now: Instant, command: CommandId, reason: ParkReason, effects: &mut Vec<Effect>) {
         self.entry_mut(command).park_reason = reason;
         let request = self.request(command);
-        let (range, session, bytes) = (request.range(), request.session, refusals::bytes_of(request));
+        let range = request.range();
+        let session = request.session;
+        let bytes = refusals::bytes_of(request);
         let deadline = self.command_deadline(command);
         let is_withdrawn_pop =
             session & OWN_SESSION != 0 && self.batches[&command.batch].is_withdrawn && !self.is_pop_in_doubt(command);
@@ -67,7 +69,9 @@ impl Router {
 
     fn unpark(&mut self, command: CommandId) {
         let request = self.request(command);
-        let (range, session, bytes) = (request.range(), request.session, refusals::bytes_of(request));
+        let range = request.range();
+        let session = request.session;
+        let bytes = refusals::bytes_of(request);
         self.parked.remove(&(self.entry(command).check_at, command));
         self.parked_bytes -= bytes;
         let queue = self.queues.get_or_create(range, session);

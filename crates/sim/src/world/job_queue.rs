@@ -192,7 +192,8 @@ impl World {
             true => format!("BLPOP {a} {b} {seconds}"),
             false => format!("BRPOP {b} {a} {seconds}"),
         };
-        let (range, now) = (self.queue_address_at(connection.host), self.clock(connection.host).instant);
+        let range = self.queue_address_at(connection.host);
+        let now = self.clock(connection.host).instant;
         let config = Config {
             id: connection.next_command,
             request: Request { range: range.to_released(), words: arguments(&line).into(), write: true, session: 0 },

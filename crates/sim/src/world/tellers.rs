@@ -202,7 +202,8 @@ impl World {
         });
         let spec = commands::resolve(&arguments).expect("a teller sends valid commands");
         if matches!(spec.name, "mget" | "mset") {
-            let (range, words) = (Address::Coordinator(self.database), arguments.into_iter().collect());
+            let range = Address::Coordinator(self.database);
+            let words = arguments.into_iter().collect();
             return self.teller_sends(index, vec![RangeRequest::command(range, words, spec.writes())], None);
         }
         if !teller.transaction.queues(spec) && !matches!(spec.work, commands::Work::Transaction(_)) {

@@ -86,7 +86,8 @@ impl Blocking {
             Ok(plan) => unreachable!("a blocking command has one range: {plan:?}"),
             Err(reply) => return core.reply(reply),
         };
-        let (incarnation, first_attempt) = (core.node.me.incarnation, self.next_attempt);
+        let incarnation = core.node.me.incarnation;
+        let first_attempt = self.next_attempt;
         let id = WaiterId { incarnation, client: core.client.id, first_attempt };
         let config = Config { id, request, timeout, park: core.node.settings.park() };
         self.command = Some(Box::new(BlockingCommand::new(config, core.node.now().instant)));

@@ -54,7 +54,8 @@ impl Session {
             context.run_later(PAUSE_CHECK_INTERVAL, |_, context| deliver(&context.address(), RetryHeld));
             return;
         }
-        let (output_length, place) = (self.core.output.buffer.len(), self.core.pipeline.batch.next_place());
+        let output_length = self.core.output.buffer.len();
+        let place = self.core.pipeline.batch.next_place();
         self.dispatch(arguments, context);
         if !self.core.connection.state.reply_mode.advance() {
             self.core.mute_since(output_length, place);

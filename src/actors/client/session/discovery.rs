@@ -52,7 +52,8 @@ pub(super) fn reply_with_replicas(core: &mut Core, reply: Reply, context: &mut C
     let state = discovery_state(&core.node).filter(|_| has_replicas && discovery(core) == Discovery::Auto);
     let Some(change) = state.and_then(|state| sentinel::first_use(&state)) else { return core.reply(reply) };
     let place = core.pipeline.batch.add_pending(core.connection.protocol());
-    let (session, node) = (context.address(), core.node.clone());
+    let session = context.address();
+    let node = core.node.clone();
     actix_rt::spawn(async move {
         announce_first_use(&node, change).await;
         deliver(&session, Later { place, reply });

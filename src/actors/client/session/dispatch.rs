@@ -219,7 +219,9 @@ fn on_cached(
     let is_map = spec.name.starts_with("cluster|");
     if is_map && let Some(hold) = SlotMapDelay::of(&core.node) {
         let place = core.pipeline.batch.add_pending(protocol);
-        let (session, node, arguments) = (context.address(), core.node.clone(), arguments.to_vec());
+        let session = context.address();
+        let node = core.node.clone();
+        let arguments = arguments.to_vec();
         let mut connection = core.connection.clone();
         actix_rt::spawn(async move {
             hold.wait(&node).await;

@@ -58,7 +58,8 @@ pub(super) struct ExecTail {
 
 impl Session {
     pub(super) fn begin_exec_tail(&mut self, remainder: Remainder, progress: Progress) {
-        let (acknowledgements, is_muted) = (BTreeMap::new(), self.core.connection.state.reply_mode != ReplyMode::On);
+        let acknowledgements = BTreeMap::new();
+        let is_muted = self.core.connection.state.reply_mode != ReplyMode::On;
         self.exec_tail =
             Some(Box::new(ExecTail { remainder, progress, acknowledgements, is_unconfirmed: false, is_muted }));
     }
@@ -127,7 +128,8 @@ impl Session {
 
     fn finish_exec_tail(&mut self, tail: ExecTail) {
         let ExecTail { remainder, acknowledgements, is_muted, .. } = tail;
-        let (replies, protocol) = (remainder.finish(), self.core.connection.protocol());
+        let replies = remainder.finish();
+        let protocol = self.core.connection.protocol();
         let has_subscribed = !acknowledgements.is_empty();
         let encoded = (has_subscribed && !is_muted).then(|| encode_exec(&self.core, &replies, acknowledgements));
         let batch = &mut self.core.pipeline.batch;
@@ -168,7 +170,9 @@ fn subscribe_queued(
     tail: &mut ExecTail,
 ) -> Reply {
     listening.register(core);
-    let (now, client, mut pushes) = (core.node.now().instant, core.client.id, Vec::new());
+    let now = core.node.now().instant;
+    let client = core.client.id;
+    let mut pushes = Vec::new();
     let changed = core.node.pubsub.with(|broker, effects| {
         match adds {
             true => broker.subscribe(now, client, names, effects)?,
@@ -193,7 +197,8 @@ fn subscribe_queued(
 
 /// As in Valkey, the array counts one element for each command, although a subscription command sends one for each name.
 fn encode_exec(core: &Core, replies: &[Reply], mut acknowledgements: BTreeMap<usize, Vec<Push>>) -> BytesMut {
-    let (state, mut encoded) = (&core.connection.state, BytesMut::new());
+    let state = &core.connection.state;
+    let mut encoded = BytesMut::new();
     resp::encode_array(replies.len(), &mut encoded);
     for (index, reply) in replies.iter().enumerate() {
         match acknowledgements.remove(&index) {

@@ -175,7 +175,8 @@ impl Login {
 
     /// Until when a command waits for the node to learn the users. None if it does not wait.
     fn joining_deadline(&mut self, core: &mut Core) -> Option<Instant> {
-        let (now, park) = (core.node.now().instant, core.node.settings.park());
+        let now = core.node.now().instant;
+        let park = core.node.settings.park();
         let deadline = match self.waited_until {
             // A restarted node waits only briefly after its start. Then it uses the users from its disk, as there may be no commander.
             _ if self.knowledge == Knowledge::Stored => core.node.started + park,
@@ -212,7 +213,8 @@ impl Session {
 
     #[cold]
     fn on_users_changed(&mut self, context: &mut Context) {
-        let (earlier, was_provisional) = (self.login.user.clone(), self.login.knowledge != Knowledge::Current);
+        let earlier = self.login.user.clone();
+        let was_provisional = self.login.knowledge != Knowledge::Current;
         let exists =
             self.login.refresh(&self.core.node, &mut self.core.connection) && self.login.user.continues(&earlier);
         let is_void = was_provisional && !self.login.user.accepts_logins_of(&earlier);
@@ -281,7 +283,8 @@ impl Session {
 
     /// Checks the permissions of the queued commands again before `EXEC`, and appends the user's identity to those that run scripts.
     pub(super) fn authorize_transaction(&mut self) {
-        let (mut transaction, database) = (std::mem::take(&mut self.transaction), self.core.connection.database());
+        let mut transaction = std::mem::take(&mut self.transaction);
+        let database = self.core.connection.database();
         transaction.revise(database, |spec, arguments, database| {
             if let Some(refusal) = self.login.refusal_of_write(spec) {
                 return Err(refusal);
@@ -310,7 +313,8 @@ impl Session {
         if self.core.has_caught_up || code_of(&reply) != Some("WRONGPASS") {
             return self.core.reply(reply);
         }
-        let (node, name) = (self.core.node.clone(), acl::login_name(spec, &arguments).unwrap_or_default());
+        let node = self.core.node.clone();
+        let name = acl::login_name(spec, &arguments).unwrap_or_default();
         let (now, exists) = (node.now().instant, node.known_users().get(name, None).is_some());
         node.users.report_failed_login(now, self.core.client.from, exists.then_some(name));
         log_refusal(&self.core, Refusal::new("auth", "toplevel", spec.name.as_bytes(), name));
@@ -331,7 +335,8 @@ pub(super) fn run_acl(core: &mut Core, spec: &'static Spec, arguments: CommandAr
         core.suspension = Suspension::AfterBatch(Box::new(arguments));
         return;
     }
-    let (state, view) = (core.connection.state.clone(), core.connection.view(&core.node, spec));
+    let state = core.connection.state.clone();
+    let view = core.connection.view(&core.node, spec);
     let command = AclCommand { node: core.node.clone(), state, view, spec, arguments };
     core.suspend(async { Resume::Reply(command.run().await) }, context);
 }

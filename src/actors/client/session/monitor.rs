@@ -19,7 +19,8 @@ impl Listening {
             return;
         }
         let sees_mesh = core.connection.forwards() && core.connection.published.is_some();
-        let (now, scope) = (core.node.now().instant, if sees_mesh { Scope::Mesh } else { Scope::Node });
+        let now = core.node.now().instant;
+        let scope = if sees_mesh { Scope::Mesh } else { Scope::Node };
         self.register(core);
         core.node.pubsub.with(|broker, effects| broker.add_monitor(now, core.client.id, scope, effects));
         self.await_confirmation(core, context);
@@ -34,6 +35,7 @@ pub(super) fn lines(core: &Core, transaction: &Transaction, spec: &Spec, argumen
     }
     let queued = transaction.commands().filter(|_| spec.name == "exec");
     let shown = queued.chain([(spec, arguments)]).filter(|(spec, _)| !spec.flags.has(Flags::ADMIN));
-    let (wall_ms, database) = (core.node.now().wall_ms, core.connection.database());
+    let wall_ms = core.node.now().wall_ms;
+    let database = core.connection.database();
     shown.map(|(_, arguments)| monitor_line(wall_ms, database, core.client.from, arguments)).collect()
 }

@@ -46,7 +46,9 @@ impl OtherClients {
     ) {
         let commands = transaction.commands().filter(|(spec, _)| is_mesh_wide(spec));
         let commands: BTreeSet<Vec<Bytes>> = commands.map(|(_, arguments)| arguments.to_vec()).collect();
-        let (node, caller, prepared) = (core.node.clone(), core.client.id, Prepared::default());
+        let node = core.node.clone();
+        let caller = core.client.id;
+        let prepared = Prepared::default();
         self.0 = Some(prepared.clone());
         let selected = async move {
             let selections = select_all(&node, peers, caller, commands).await;
@@ -119,7 +121,8 @@ impl Session {
         if !is_partial(&own, &arguments) {
             return self.core.reply(own);
         }
-        let (node, caller) = (self.core.node.clone(), self.core.client.id);
+        let node = self.core.node.clone();
+        let caller = self.core.client.id;
         let merged = async move {
             let Selection { lines, targets, .. } = mesh_clients::select(&node, &peers, caller, &arguments).await;
             let count = targets.act(node).await;

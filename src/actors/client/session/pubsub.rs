@@ -139,7 +139,8 @@ impl Listening {
     pub(super) fn await_confirmation(&mut self, core: &mut Core, context: &mut Context) {
         (core.suspension, self.is_confirming) = (Suspension::Waiting, true);
         core.node.pubsub.with(|broker, effects| broker.send_subscriptions(core.node.now().instant, effects));
-        let (node, session) = (core.node.clone(), context.address());
+        let node = core.node.clone();
+        let session = context.address();
         actix_rt::spawn(async move {
             confirmation(&node).await;
             deliver(&session, Confirmed);
@@ -166,7 +167,8 @@ impl Listening {
         let exists = |id| core.node.clients.find(id).is_some();
         let tracking = tracking::configure(core.connection.state.tracking.as_deref(), arguments, exists)?;
         self.register(core);
-        let (now, client) = (core.node.now().instant, core.client.id);
+        let now = core.node.now().instant;
+        let client = core.client.id;
         core.node.pubsub.with(|broker, effects| {
             let Some(Tracking { mode, prefixes, no_loop, .. }) = &tracking else {
                 broker.forget(now, client, &TRACKING, effects);

@@ -84,7 +84,8 @@ impl Session {
         }
         if let Suspension::AfterBatch(arguments) = std::mem::take(&mut self.core.suspension) {
             self.core.refresh_for_batch();
-            let (output_length, place) = (self.core.output.buffer.len(), self.core.pipeline.batch.next_place());
+            let output_length = self.core.output.buffer.len();
+            let place = self.core.pipeline.batch.next_place();
             self.dispatch(*arguments, context);
             if self.core.is_suspended_mute {
                 self.core.mute_since(output_length, place);

@@ -226,7 +226,9 @@ impl Simulation {
             let mut request = if write && !self.is_numbered { unnumbered(key) } else { request(key, write) };
             let number = self.commands.len();
             request.words = request.words.iter().cloned().chain([number.to_string().into()]).collect();
-            let (range, write, at) = (request.range(), request.write, self.case.now);
+            let range = request.range();
+            let write = request.write;
+            let at = self.case.now;
             self.commands.push(Submitted {
                 ticket,
                 id_number: None,

@@ -138,7 +138,8 @@ mod tests {
         /// Also covers keys that all have the same hash, which a client can craft.
         #[test]
         fn sorted_changes_yield_the_net_effect_on_each_key(batches in vec(vec(any_change(), 1..9), 0..9), collide: bool) {
-            let (mut tail_changes, mut all) = (SortedChanges::default(), Vec::new());
+            let mut tail_changes = SortedChanges::default();
+            let mut all = Vec::new();
             for changes in batches {
                 let changes: Vec<Change> = changes.into_iter().filter(|change| *change != Change::Clear).collect();
                 let mut encoded = Vec::new();

@@ -93,7 +93,8 @@ impl Pair {
 
     /// Asserts that a command has the same reply, notifications and effect on its keys in both places.
     fn check(&mut self, line: &str) -> Traffic {
-        let (arguments, range) = (arguments(line), Address::Coordinator(Database::ZERO));
+        let arguments = arguments(line);
+        let range = Address::Coordinator(Database::ZERO);
         let request = RangeRequest::command(range, arguments.iter().cloned().collect(), true);
         let scripting = &|| Scripting::on_coordinator(Arc::default(), None, false);
         let layout = Layout { events: EVENTS, ..LAYOUT };

@@ -272,7 +272,8 @@ impl Node {
             BlockingReply::Woken => self.attempt(id),
             reply => {
                 client.is_confirmed |= matches!(reply, BlockingReply::Blocked(_));
-                let (worker, to) = (client.worker, client.to);
+                let worker = client.worker;
+                let to = client.to;
                 self.submit(worker, (id, !id), RangeRequest::blocking(to, waiter(id), BlockingStep::Await(PARK)));
             }
         }
