@@ -3,6 +3,7 @@
 //! They are newtypes, so that a term is never compared with an epoch.
 
 mod address;
+mod compression;
 mod database;
 mod deprecated;
 mod eviction;
@@ -17,6 +18,7 @@ pub mod span;
 mod time;
 
 pub use address::Address;
+pub use compression::CompressionMode;
 pub use database::Database;
 #[allow(deprecated)]
 pub use deprecated::near;

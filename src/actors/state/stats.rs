@@ -21,6 +21,13 @@ pub struct WorkerStats {
     pub dataset: AtomicU64,
     /// Bytes that count toward `memory.max`.
     pub held: AtomicU64,
+    /// The plain size of the values that are compressed.
+    pub compressed_plain_bytes: AtomicU64,
+    /// The memory that those values take.
+    pub compressed_stored_bytes: AtomicU64,
+    /// About how much of `held` compression has yet to free, or would free if it were on. It comes
+    /// from a sample, which is taken once the data takes half of a limit.
+    pub compressible_bytes: AtomicU64,
     /// The memory of the flushed keys that are kept. It is no part of `bytes` or `held`.
     pub flushed_bytes: AtomicU64,
     /// The Unix times of the flushes whose keys are kept, in milliseconds.
