@@ -19,6 +19,7 @@ use super::Keyspaces;
 use super::outbox::{Mark, Outbox};
 use super::tally::Tally;
 use crate::keyspace::collection::{CollectionId, Stored, expiring};
+use crate::keyspace::compression::SavedValue;
 use crate::keyspace::{Collection, Element, Entry, Hint, Keyspace, Ledger, earliest};
 
 /// Buffers that grew beyond these sizes are freed instead of reused.
@@ -95,6 +96,8 @@ enum Action {
 enum Undo {
     /// The action that restores the key or the element of the change.
     Record(Action),
+    /// The key's value, if that was compressed.
+    Compressed(Box<SavedValue>),
     /// The keyspace before it was cleared.
     Keyspace(Box<Keyspace>),
 }
@@ -280,6 +283,10 @@ impl ChangeLog {
                 Undo::Record(action) => {
                     keyspace.apply(self.change(&Staged { action, ..self.staged[self.undo.len()].clone() }))
                 }
+                Undo::Compressed(value) => {
+                    let staged = &self.staged[self.undo.len()];
+                    value.restore(keyspace, staged.hint, self.change(staged).key().expect("the change is to a key"));
+                }
                 Undo::Keyspace(cleared) => *keyspace = *cleared,
             }
         }
@@ -318,26 +325,30 @@ impl ChangeLog {
             };
             let staged = &self.staged[self.undo.len()];
             apply_at(keyspace, staged.hint, self.change(staged));
-            self.undo.push(Undo::Record(undo));
+            self.undo.push(undo);
         }
     }
 
-    /// The action that undoes the first change that is not applied yet. None if that change clears the keyspace.
-    fn next_undo(&mut self, keyspace: &Keyspace) -> Option<Action> {
+    /// What undoes the first change that is not applied yet. None if that change clears the keyspace.
+    fn next_undo(&mut self, keyspace: &Keyspace) -> Option<Undo> {
         let staged = &self.staged[self.undo.len()];
         let change = self.change(staged);
         let key = change.key()?;
         if change.is_element() {
-            return Some(match keyspace.element(key) {
+            return Some(Undo::Record(match keyspace.element(key) {
                 Some(old) => self.put_action(RecordKind::Element, old.value, old.expires_ms),
                 None => Action::DeleteElement,
-            });
+            }));
         }
-        Some(match keyspace.peek_at(staged.hint, key).map(|entry| entry.as_change()) {
+        let old = keyspace.peek_at(staged.hint, key);
+        if let Some(saved) = old.and_then(SavedValue::of) {
+            return Some(Undo::Compressed(saved));
+        }
+        Some(Undo::Record(match old.map(|entry| entry.as_change()) {
             Some(ChangeRef::Put(_, data, expiry)) => self.put_action(RecordKind::String, data, expiry),
             Some(ChangeRef::PutCollection(_, data, expiry)) => self.put_action(RecordKind::Collection, data, expiry),
             _ => Action::Delete,
-        })
+        }))
     }
 
     #[inline(always)]

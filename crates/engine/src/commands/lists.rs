@@ -187,10 +187,10 @@ impl Search {
     }
 
     fn indexes(&self, list: Collection<'_>, value: &[u8]) -> Vec<usize> {
-        let compared = self.from.walk(list.iter()).take(self.max_compared).enumerate();
-        let matches = compared.filter(|(_, element)| element.value.slice() == value);
-        let index = |(distance, _)| if self.from == End::Front { distance } else { list.len() - 1 - distance };
-        matches.skip(self.skipped_matches).take(self.count.unwrap_or(1)).map(index).collect()
+        let mut indexes = Vec::new();
+        let wanted = self.skipped_matches.saturating_add(self.count.unwrap_or(1));
+        list::find_equal(list, value, self.from, self.max_compared, wanted, |index| indexes.push(index));
+        indexes.split_off(self.skipped_matches.min(indexes.len()))
     }
 }
 
@@ -231,7 +231,9 @@ fn linsert(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
         return Err(CommandError::Syntax);
     }
     let mut list = ListMut::edit(txn, args[1])?;
-    let Some(pivot) = list.view().iter().position(|element| element.value.slice() == args[3]) else {
+    let mut pivot = None;
+    list::find_equal(list.view(), args[3], End::Front, usize::MAX, 1, |index| pivot = Some(index));
+    let Some(pivot) = pivot else {
         reply.integer(if list.is_empty() { 0 } else { -1 });
         return Ok(());
     };

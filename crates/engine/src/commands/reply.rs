@@ -10,6 +10,7 @@ use keyval_messages::response::{Rejection, Response};
 
 use super::reply_builder::{Aggregate, ReplyBuilder};
 use crate::keyspace::Entry;
+use crate::keyspace::compression::copies::ReadLimit;
 use keyval_resp::{self as resp, Protocol};
 
 /// An aggregate is not encoded in place beyond this size of the output buffer, which bounds the memory that a slow client can occupy.
@@ -201,6 +202,7 @@ impl<'a> ReplyWriter<'a> {
     #[inline(always)]
     pub fn value(&mut self, entry: Option<Entry<'_>>) {
         match entry {
+            Some(entry) if entry.is_compressed() && ReadLimit::cuts_off() => self.null(),
             Some(entry) => self.bulk_or(entry.data(), || entry.to_data()),
             None => self.null(),
         }

@@ -1,7 +1,7 @@
 //! The subcommands of `OBJECT` and `MEMORY` that inspect a key. None of them counts as an access.
 
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Route, Txn};
-use crate::keyspace::Sample;
+use crate::keyspace::{Keyspace, Sample};
 use crate::values::StoredValue;
 
 /// Replies with a statistic of the key at index 2, or with null if the key is missing.
@@ -9,11 +9,12 @@ fn statistic(
     txn: &mut Txn<'_>,
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
-    select: fn(&Sample<'_>) -> i64,
+    select: fn(&Keyspace, &Sample<'_>) -> i64,
 ) -> Result<(), CommandError> {
     let exists = txn.peek(args[2]).is_some();
-    match exists.then(|| txn.keyspace().usage(args[2])).flatten() {
-        Some(usage) => reply.integer(select(&usage)),
+    let keyspace = txn.keyspace();
+    match keyspace.usage(args[2]).filter(|_| exists) {
+        Some(usage) => reply.integer(select(keyspace, &usage)),
         None => reply.null(),
     }
     Ok(())
@@ -37,7 +38,7 @@ fn usage(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
             return Err(CommandError::Syntax);
         }
     }
-    statistic(txn, args, reply, |key| key.bytes as i64)
+    statistic(txn, args, reply, |keyspace, key| keyspace.plain_bytes(key) as i64)
 }
 
 const OF_KEY: DataCommand = DataCommand {
@@ -66,19 +67,19 @@ pub(super) const SUBCOMMANDS: &[DataCommand] = &[
         name: "object|freq",
         since: "4.0.0",
         summary: "Returns the logarithmic access frequency of a key, up to 255. Under noeviction most reads do not count.",
-        work: DataWork::new(Route::Keys, |txn, args, reply| statistic(txn, args, reply, |key| key.frequency.into())),
+        work: DataWork::new(Route::Keys, |txn, args, reply| statistic(txn, args, reply, |_, key| key.frequency.into())),
         ..OBJECT
     },
     DataCommand {
         name: "object|idletime",
         summary: "Returns the seconds since a key was written, or read on the node that replies.",
-        work: DataWork::new(Route::Keys, |txn, args, reply| statistic(txn, args, reply, |key| key.idle.into())),
+        work: DataWork::new(Route::Keys, |txn, args, reply| statistic(txn, args, reply, |_, key| key.idle.into())),
         ..OBJECT
     },
     DataCommand {
         name: "object|refcount",
         summary: "Returns 1 for a key that exists, because keys do not share values.",
-        work: DataWork::new(Route::Keys, |txn, args, reply| statistic(txn, args, reply, |_| 1)),
+        work: DataWork::new(Route::Keys, |txn, args, reply| statistic(txn, args, reply, |_, _| 1)),
         ..OBJECT
     },
     DataCommand {

@@ -25,6 +25,7 @@ mod access;
 mod branch;
 mod bulk_load;
 pub(crate) mod collection;
+pub mod compression;
 mod discarded;
 mod elements;
 mod entry;
@@ -53,6 +54,7 @@ pub use collection::{
     CloneLimits, CloneSource, Collection, CollectionClone, Element, ElementPrefetch, Elements, Kind, RankRuns,
     is_deferred_write,
 };
+use compression::CompressedValues;
 pub use discarded::{Amount, DiscardedKeyspace};
 pub use entry::Entry;
 use expiry::Expiries;
@@ -102,6 +104,8 @@ pub struct Keyspace {
     /// The elements of large collections.
     large: LargeTable,
     reads: ReadSampler,
+    /// Present if any value is compressed.
+    compressed: Option<Box<CompressedValues>>,
 }
 
 /// Where an entry is, or would be inserted.
@@ -147,6 +151,7 @@ impl Keyspace {
             hash,
             large,
             reads: ReadSampler::default(),
+            compressed: None,
         }
     }
 
@@ -164,13 +169,13 @@ impl Keyspace {
     #[inline]
     pub fn peek_at(&self, hint: Hint, key: &[u8]) -> Option<Entry<'_>> {
         if let Some(location) = self.hinted_location(hint) {
-            let entry = self.page(location).entry(location.slot);
+            let entry = self.entry(location);
             if entry.key() == key {
                 return Some(entry);
             }
         }
         let location = self.find(hint.hash, key).ok()?;
-        Some(self.page(location).entry(location.slot))
+        Some(self.entry(location))
     }
 
     /// Hashes a key for a later lookup. The returned hint has no location yet, which prefetching can add.
@@ -239,12 +244,12 @@ impl Keyspace {
 
     /// Applies a [`ChangeRef::Put`] to a key that was prefetched. A short value is copied into its page, and a long one may be shared.
     pub fn set(&mut self, hint: Hint, key: &[u8], data: DataRef<'_>, expiry: Option<u64>) {
-        self.put(hint, Entry { key: DataRef::Among(key), value: data, expires_ms: expiry, is_collection: false });
+        self.put(hint, Entry::plain(key, data, expiry, false));
     }
 
     /// Like [`Keyspace::set`], for a [`ChangeRef::PutCollection`].
     pub(crate) fn set_collection(&mut self, hint: Hint, key: &[u8], data: DataRef<'_>, expires_ms: Option<u64>) {
-        self.put(hint, Entry { key: DataRef::Among(key), value: data, expires_ms, is_collection: true });
+        self.put(hint, Entry::plain(key, data, expires_ms, true));
     }
 
     #[inline(always)]
@@ -256,9 +261,10 @@ impl Keyspace {
         let found = self.find_hinted(hint, key);
         let mut keeps_field_expiries = true;
         if entry.is_collection || !self.large.is_empty() {
-            let old = found.ok().map(|location| self.page(location).entry(location.slot));
+            let old = found.ok().map(|location| self.entry(location));
             keeps_field_expiries = old.is_none_or(|old| old.expiries().field == entry.expiries().field);
-            self.large.change_owner(key, old.and_then(|old| old.collection_id()), entry.collection_id());
+            let old_id = old.and_then(|old| old.collection_id());
+            self.large.change_owner(key, old_id, entry.collection_id());
         }
         if let Ok(Location { branch, page, slot }) = found
             && keeps_field_expiries
@@ -271,10 +277,14 @@ impl Keyspace {
             self.list_memory = self.list_bytes();
         }
         let (location, old) = match found {
-            Ok(location) => (location, Some(self.page(location).entry(location.slot))),
+            Ok(location) => (location, Some(self.entry(location))),
             Err(location) => (location, None),
         };
-        let old = old.map(|entry| (entry.data().len(), entry.expiries()));
+        let old = old.map(|entry| (entry.data_len(), entry.expiries()));
+        match old {
+            Some(_) => self.forget_compressed(location),
+            None => self.release_value_copies(),
+        }
         let page = &mut self.branches[location.branch].pages[location.page];
         let before = page.memory();
         match old {
@@ -289,7 +299,7 @@ impl Keyspace {
             Some((length, _)) => self.data -= length,
             None => (self.data, self.count) = (self.data + key.len(), self.count + 1),
         }
-        self.data += entry.data().len();
+        self.data += entry.data_len();
         self.expiry_changed(location, old.map(|(_, expiries)| expiries).unwrap_or_default(), entry.expiries());
         self.rebalance(location);
     }
@@ -325,7 +335,7 @@ impl Keyspace {
             self.count_read(hint.hash, location, seconds);
         }
         let page = &mut self.branches[location.branch].pages[location.page];
-        Some(page.read(location.slot, seconds))
+        Some(page.read(location.slot, seconds, &self.compressed))
     }
 
     /// Like [`Keyspace::read`], and also returns the collection that the key holds.
@@ -341,7 +351,7 @@ impl Keyspace {
         if counts {
             self.count_read(hint.hash, location, seconds);
         }
-        let entry = self.branches[location.branch].pages[location.page].read(location.slot, seconds);
+        let entry = self.branches[location.branch].pages[location.page].read(location.slot, seconds, &self.compressed);
         Some((entry, entry.stored().map(|stored| Collection::new(stored, &self.large))))
     }
 
@@ -386,11 +396,12 @@ impl Keyspace {
     }
 
     fn remove(&mut self, location: Location) {
+        self.forget_compressed(location);
         let page = &mut self.branches[location.branch].pages[location.page];
         let before = page.memory();
-        let entry = page.entry(location.slot);
+        let entry = page.entry(location.slot, &self.compressed);
         let expiries = entry.expiries();
-        let data = entry.key().len() + entry.data().len();
+        let data = entry.key().len() + entry.data_len();
         self.large.change_owner(entry.key(), entry.collection_id(), None);
         page.remove(location.slot);
         self.memory = self.memory + page.memory() - before;
@@ -403,8 +414,9 @@ impl Keyspace {
     /// Like [`Keyspace::set`], for a [`ChangeRef::Expire`].
     pub(crate) fn expire(&mut self, hint: Hint, key: &[u8], expires_ms: Option<u64>) {
         let Ok(location) = self.find_hinted(hint, key) else { return };
+        self.release_value_copies();
         let page = &mut self.branches[location.branch].pages[location.page];
-        let old = page.entry(location.slot).expiries();
+        let old = page.entry(location.slot, &self.compressed).expiries();
         let before = page.memory();
         page.expire(location.slot, expires_ms);
         self.memory = self.memory + page.memory() - before;
@@ -424,6 +436,29 @@ impl Keyspace {
     #[inline(always)]
     fn page(&self, location: Location) -> &Page {
         &self.branches[location.branch].pages[location.page]
+    }
+
+    #[inline(always)]
+    fn entry(&self, location: Location) -> Entry<'_> {
+        self.page(location).entry(location.slot, &self.compressed)
+    }
+
+    /// Must precede whatever moves records, because the copies are found by the addresses of those.
+    #[inline(always)]
+    fn release_value_copies(&mut self) {
+        if let Some(values) = &mut self.compressed {
+            values.release_copies();
+        }
+    }
+
+    /// Like `release_value_copies`, before the value at `location` is replaced or removed.
+    #[inline(always)]
+    fn forget_compressed(&mut self, location: Location) {
+        let Some(values) = &mut self.compressed else { return };
+        values.release_copies();
+        if let Some(stored) = self.branches[location.branch].pages[location.page].compressed_value(location.slot) {
+            values.remove(stored);
+        }
     }
 
     /// Like `find`, but first tries the location in `hint`. The hint may be stale, so it is used only if the key there matches.

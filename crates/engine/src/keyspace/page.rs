@@ -11,10 +11,12 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::access::Access;
-use super::entry::Entry;
+use super::compression::CompressedValues;
+use super::entry::{Entry, field_expiry};
+use super::expiry::earliest;
 use super::external::External;
 use super::order::{Hash, partition_point};
-use super::record::{self, Field, MAX_INLINE_BYTES, Record};
+use super::record::{self, Field, Form, MAX_INLINE_BYTES, Record};
 use super::relocation::Mover;
 use keyval_messages::chain::{DataRef, Value};
 use keyval_types::prefetch;
@@ -53,7 +55,9 @@ impl Page {
                 ..=MAX_INLINE_BYTES => Field::Inline(bytes),
                 _ => Field::External(indexes.next().expect("the range is unbounded")),
             });
-            let more = SLOT_BYTES + Record { access, key, value, expires_ms: *expires_ms, is_collection: false }.len();
+            let more = SLOT_BYTES
+                + Record { access, key, value, expires_ms: *expires_ms, is_collection: false, is_compressed: false }
+                    .len();
             if count > 0 && used + more > MAX_BYTES {
                 break;
             }
@@ -71,7 +75,8 @@ impl Page {
                 ..=MAX_INLINE_BYTES => Field::Inline(bytes),
                 _ => Field::External(page.insert_external(std::mem::take(bytes))),
             });
-            let record = Record { access, key, value, expires_ms: *expires_ms, is_collection: false };
+            let record =
+                Record { access, key, value, expires_ms: *expires_ms, is_collection: false, is_compressed: false };
             offset += record.len();
             page.set_slot(slot, upper(*hash), offset);
             record.write(&mut page.tail_mut(slot)[..record.len()]);
@@ -182,25 +187,24 @@ impl Page {
         slots.partition_point(|[a, b, c, d, ..]| u32::from_le_bytes([*a, *b, *c, *d]) < upper)
     }
 
+    /// `values` are those of the page's keyspace.
     #[inline(always)]
-    pub fn entry(&self, slot: usize) -> Entry<'_> {
-        self.entry_of(self.record(slot))
+    pub fn entry<'a>(&'a self, slot: usize, values: &'a Option<Box<CompressedValues>>) -> Entry<'a> {
+        let Record { key, value, expires_ms, is_collection, is_compressed, .. } = self.record(slot);
+        let compressed = if is_compressed { values.as_deref() } else { None };
+        debug_assert_eq!(compressed.is_some(), is_compressed);
+        Entry { key: self.resolve(key), raw_value: self.resolve(value), expires_ms, is_collection, compressed }
     }
 
     /// Returns the entry at index `slot`, and records `seconds` as its last use without incrementing its LFU counter.
     #[inline(always)]
-    pub fn read(&mut self, slot: usize, seconds: u32) -> Entry<'_> {
+    pub fn read<'a>(&'a mut self, slot: usize, seconds: u32, values: &'a Option<Box<CompressedValues>>) -> Entry<'a> {
         let bytes = self.tail_mut(slot);
         let access = record::access(bytes);
         if access.idle(seconds) > 0 {
             record::set_access(bytes, access.seen(seconds));
         }
-        self.entry(slot)
-    }
-
-    #[inline(always)]
-    fn entry_of<'a>(&'a self, Record { key, value, expires_ms, is_collection, .. }: Record<'a>) -> Entry<'a> {
-        Entry { key: self.resolve(key), value: self.resolve(value), expires_ms, is_collection }
+        self.entry(slot, values)
     }
 
     #[inline(always)]
@@ -222,7 +226,8 @@ impl Page {
     /// When an entry or one of its packed fields expires.
     pub fn due_ms(&self, slot: usize) -> Option<u64> {
         if record::is_collection(self.tail(slot)) {
-            self.entry(slot).expiries().due_ms()
+            let Record { value, expires_ms, is_compressed, .. } = self.record(slot);
+            earliest(expires_ms, field_expiry(self.resolve(value).slice(), is_compressed))
         } else {
             self.expires_ms(slot)
         }
@@ -257,15 +262,22 @@ impl Page {
 
     /// Inserts a new entry at index `slot`, shifting the later slots.
     pub fn insert(&mut self, slot: usize, hash: u64, entry: Entry<'_>, access: Access) {
-        let (key, value) = (self.store(entry.key), self.store(entry.value));
-        let record = Record { access, key, value, expires_ms: entry.expires_ms, is_collection: entry.is_collection };
+        let (key, value) = (self.store(entry.key), self.store(entry.raw_value));
+        let record = Record {
+            access,
+            key,
+            value,
+            expires_ms: entry.expires_ms,
+            is_collection: entry.is_collection,
+            is_compressed: entry.is_compressed(),
+        };
         let gap = self.make_room(slot, upper(hash), record.len());
         record.write(gap);
     }
 
     /// Replaces the value and expiry of the entry at index `slot`.
     pub fn replace(&mut self, slot: usize, entry: Entry<'_>, access: Access) {
-        let Entry { key, value, expires_ms, is_collection } = entry;
+        let Entry { key, raw_value: value, expires_ms, is_collection, .. } = entry;
         let old = self.record(slot);
         let (old_key, old_value, old_len) = (external(old.key), external(old.value), old.len());
         let value = match (old_value, &mut self.external) {
@@ -279,7 +291,7 @@ impl Page {
             }
         };
         let key = old_key.map_or(Field::Inline(key.slice()), Field::External);
-        let record = Record { access, key, value, expires_ms, is_collection };
+        let record = Record { access, key, value, expires_ms, is_collection, is_compressed: entry.is_compressed() };
         let gap = self.resize(slot, old_len, record.len());
         record.write(gap);
     }
@@ -291,7 +303,8 @@ impl Page {
         let bytes = &mut self.buffer[start..];
         let record = Record::read(bytes);
         let Record { access, value: old, expires_ms, is_collection, .. } = record;
-        match (old, entry.value) {
+        match (old, entry.raw_value) {
+            _ if record.is_compressed || entry.is_compressed() => return false,
             _ if (expires_ms, is_collection) != (entry.expires_ms, entry.is_collection) => return false,
             (Field::Inline(old), value) if old.len() == value.slice().len() => {
                 let (length, end) = (old.len(), record.len());
@@ -306,7 +319,32 @@ impl Page {
             _ => return false,
         }
         record::set_access(bytes, used(access));
+        record::set_form(bytes, Form::Plain);
         true
+    }
+
+    pub fn form_and_access(&self, slot: usize) -> (Form, Access) {
+        let bytes = self.tail(slot);
+        (record::form(bytes), record::access(bytes))
+    }
+
+    /// The stored bytes of the value at index `slot`, if it is compressed.
+    pub fn compressed_value(&self, slot: usize) -> Option<&[u8]> {
+        let record = self.record(slot);
+        record.is_compressed.then(|| self.resolve(record.value).slice())
+    }
+
+    pub fn mark_incompressible(&mut self, slot: usize) {
+        record::set_form(self.tail_mut(slot), Form::Incompressible);
+    }
+
+    /// Replaces the value of the entry at index `slot` by another form of it.
+    pub fn change_form(&mut self, slot: usize, value: &[u8], form: Form) {
+        let Record { access, key, expires_ms, is_collection, .. } = self.record(slot);
+        // An external key keeps its index, whatever key is given.
+        let key = if let Field::Inline(key) = key { key.to_vec() } else { Vec::new() };
+        self.replace(slot, Entry::plain(&key, DataRef::Among(value), expires_ms, is_collection), access);
+        record::set_form(self.tail_mut(slot), form);
     }
 
     /// Sets or clears the expiry of the entry at index `slot`.
@@ -524,7 +562,7 @@ impl Page {
     }
 
     /// Shrinks the buffer, leaving `room` spare bytes.
-    fn shrink(&mut self, room: usize) {
+    pub fn shrink(&mut self, room: usize) {
         let wanted = capacity(usize::from(self.used) + room);
         if wanted < self.buffer.len() {
             self.reallocate(wanted);

@@ -17,6 +17,7 @@ const LONG_EXPIRY: u8 = 2;
 const KEY_EXTERNAL: u8 = 4;
 const VALUE_EXTERNAL: u8 = 8;
 const COLLECTION: u8 = 16;
+const FORM: u8 = Form::Compressed as u8 | Form::Incompressible as u8;
 /// The bytes of a record that hold the key's LRU time and LFU counter.
 const ACCESS: std::ops::Range<usize> = 1..5;
 
@@ -25,6 +26,15 @@ const ACCESS: std::ops::Range<usize> = 1..5;
 pub(super) enum Field<'a> {
     Inline(&'a [u8]),
     External(u16),
+}
+
+/// How a value is stored. The numbers are flags of its record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    Plain = 0,
+    Compressed = 32,
+    /// Plain, and known to compress too little.
+    Incompressible = 64,
 }
 
 /// One key's record in a page, decoded: its eviction data, key, value and expiry.
@@ -36,6 +46,7 @@ pub(super) struct Record<'a> {
     pub expires_ms: Option<u64>,
     /// Whether the value is a whole small collection or the header of a large one, and not a plain string.
     pub is_collection: bool,
+    pub is_compressed: bool,
 }
 
 impl<'a> Record<'a> {
@@ -49,7 +60,8 @@ impl<'a> Record<'a> {
         let (expires_ms, at) = expiry(flags, bytes, at);
         let (key, at) = part(bytes, at, key, flags & KEY_EXTERNAL != 0);
         let (value, _) = part(bytes, at, value, flags & VALUE_EXTERNAL != 0);
-        Self { access, key, value, expires_ms, is_collection: flags & COLLECTION != 0 }
+        let is_compressed = flags & Form::Compressed as u8 != 0;
+        Self { access, key, value, expires_ms, is_collection: flags & COLLECTION != 0, is_compressed }
     }
 
     /// The number of bytes that the record takes in its page.
@@ -66,7 +78,8 @@ impl<'a> Record<'a> {
             | flag(expiry_len == 8, LONG_EXPIRY)
             | flag(self.key.is_external(), KEY_EXTERNAL)
             | flag(self.value.is_external(), VALUE_EXTERNAL)
-            | flag(self.is_collection, COLLECTION);
+            | flag(self.is_collection, COLLECTION)
+            | flag(self.is_compressed, Form::Compressed as u8);
         to[ACCESS].copy_from_slice(&self.access.0.to_le_bytes());
         let mut at = put_number(to, ACCESS.end, self.key.number());
         at = put_number(to, at, self.value.number());
@@ -125,6 +138,21 @@ pub(super) fn expires_ms(bytes: &[u8]) -> Option<u64> {
 /// Whether the record at the start of `bytes` holds a collection.
 pub(super) fn is_collection(bytes: &[u8]) -> bool {
     bytes[0] & COLLECTION != 0
+}
+
+/// Decodes only the form of the record at the start of `bytes`.
+pub(super) fn form(bytes: &[u8]) -> Form {
+    match bytes[0] & FORM {
+        0 => Form::Plain,
+        flags if flags == Form::Compressed as u8 => Form::Compressed,
+        _ => Form::Incompressible,
+    }
+}
+
+/// Overwrites the form of the record at the start of `bytes`.
+#[inline]
+pub(super) fn set_form(bytes: &mut [u8], form: Form) {
+    bytes[0] = bytes[0] & !FORM | form as u8;
 }
 
 /// Decodes only the LRU time and LFU counter of the record at the start of `bytes`.

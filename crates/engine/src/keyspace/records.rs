@@ -100,13 +100,13 @@ impl Keyspace {
 
     /// Calls `visit` with a change for each key and each collection element. Applied to an empty keyspace, they rebuild this one.
     pub fn for_each_record(&self, mut visit: impl FnMut(ChangeRef<'_>)) {
-        self.as_changes().for_each(&mut visit);
+        self.keys().for_each(|entry| entry.with_plain(|plain| visit(plain.as_change())));
         let mut key = Vec::new();
-        for (id, element) in self.large.elements_after(None) {
+        self.large.for_each_element(|id, element| {
             key.clear();
             key.extend_from_slice(&id.to_bytes());
             key.extend_from_slice(&element.subkey);
             visit(ChangeRef::PutElement(&key, element.value, element.expires_ms));
-        }
+        });
     }
 }

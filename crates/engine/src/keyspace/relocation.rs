@@ -84,6 +84,7 @@ impl Mover {
 impl Keyspace {
     /// Moves the next buffers. Returns whether the end is reached.
     pub fn relocate(&mut self, cursor: &mut RelocationCursor, mover: &mut Mover) -> bool {
+        super::compression::release_copies(self);
         while cursor.elements.is_none() && mover.has_budget() {
             let Some(branch) = self.branches.get_mut(cursor.branch) else {
                 cursor.elements = Some(ElementCursor::default());

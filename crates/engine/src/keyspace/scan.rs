@@ -49,7 +49,7 @@ impl Keyspace {
         for (_, entry) in
             self.hashed_entries_from(from).take_while(|(hash, _)| to.is_none_or(|to| order::cursor(*hash) < to))
         {
-            contents.add(IntervalDigest { keys: 1, digest: self.digest_of(entry) });
+            contents.add(IntervalDigest { keys: 1, digest: entry.with_plain(|plain| self.digest_of(plain)) });
         }
         contents
     }
@@ -64,8 +64,8 @@ impl Keyspace {
             if full && last != Some(here) {
                 return (contents, Some(here));
             }
-            contents.add(IntervalDigest { keys: 1, digest: self.digest_of(entry) });
-            size += entry.key().len() + entry.data().len();
+            contents.add(IntervalDigest { keys: 1, digest: entry.with_plain(|plain| self.digest_of(plain)) });
+            size += entry.key().len() + entry.data_len();
             last = Some(here);
         }
         (contents, None)
@@ -158,19 +158,32 @@ impl Keyspace {
         self.find((self.hash)(key), key).ok().map(|location| self.sample_at(location))
     }
 
+    /// The memory that a key would take without compression. The stored size would tell a client how much
+    /// its value resembles those of others.
+    pub(crate) fn plain_bytes(&self, Sample { entry, bytes, .. }: &Sample<'_>) -> usize {
+        if entry.is_compressed() {
+            return super::record::MAX_OVERHEAD_BYTES + entry.key().len() + entry.data_len();
+        }
+        self.large_collection(*entry).map_or(*bytes, |large| bytes - large.memory() + large.plain_memory())
+    }
+
+    fn large_collection<'a>(&'a self, entry: Entry<'a>) -> Option<Collection<'a>> {
+        entry.collection_id().and_then(|_| self.collection(entry))
+    }
+
     fn sample_at(&self, location: Location) -> Sample<'_> {
         let page = self.page(location);
         let access = page.access(location.slot);
         let (idle, frequency) = (access.idle(self.clock), access.frequency(self.clock));
-        let entry = page.entry(location.slot);
-        let elements = self.collection(entry).map_or(0, Collection::memory);
+        let entry = self.entry(location);
+        let elements = self.large_collection(entry).map_or(0, Collection::memory);
         Sample { entry, idle, frequency, bytes: page.memory_of(location.slot) + elements }
     }
 
     /// For each key, the change that sets it. [`Keyspace::for_each_record`] also covers the elements of large collections.
     pub fn as_changes(&self) -> impl Iterator<Item = ChangeRef<'_>> {
         let pages = self.branches.iter().flat_map(|branch| &branch.pages).inspect(|page| page.prefetch_all());
-        let entries = pages.flat_map(|page| (0..page.count()).map(|slot| page.entry(slot)));
+        let entries = pages.flat_map(|page| (0..page.count()).map(|slot| page.entry(slot, &self.compressed)));
         entries.map(|entry| entry.as_change())
     }
 
@@ -189,7 +202,7 @@ impl Keyspace {
             if let (0, [_, next, ..]) = (location.slot, pages) {
                 next.prefetch_all();
             }
-            pages[0].entry(location.slot)
+            pages[0].entry(location.slot, &self.compressed)
         })
     }
 
@@ -224,12 +237,12 @@ impl Keyspace {
 pub(super) fn take_entries<'a>(entries: impl Iterator<Item = Entry<'a>>, limit_bytes: usize) -> (Vec<Entry<'a>>, bool) {
     let (mut size, mut taken) = (0, Vec::new());
     for entry in entries {
-        if !taken.is_empty() && (size >= limit_bytes || entry.data().len() > limit_bytes) {
+        if !taken.is_empty() && (size >= limit_bytes || entry.data_len() > limit_bytes) {
             return (taken, false);
         }
-        size += entry.key().len() + entry.data().len();
+        size += entry.key().len() + entry.data_len();
         // Prefetch a long value: it is about to be sent, and is probably not in the CPU cache.
-        if let DataRef::Alone(value) = entry.value {
+        if let DataRef::Alone(value) = entry.raw_value {
             prefetch::prefetch_value(value);
         }
         taken.push(entry);
@@ -240,7 +253,7 @@ pub(super) fn take_entries<'a>(entries: impl Iterator<Item = Entry<'a>>, limit_b
 /// Owned copies of entries, for short-lived use: all short keys and values share one allocation.
 pub(super) fn to_owned_entries(entries: &[Entry<'_>]) -> Vec<(Bytes, Value)> {
     let inline = |data| if let DataRef::Among(slice) = data { Some(slice) } else { None };
-    let copied = || entries.iter().flat_map(|entry| [entry.key, entry.value]).filter_map(inline);
+    let copied = || entries.iter().flat_map(|entry| [entry.key, entry.value()]).filter_map(inline);
     let mut text = Vec::with_capacity(copied().map(<[u8]>::len).sum());
     copied().for_each(|slice| text.extend_from_slice(slice));
     let mut text = Bytes::from(text);
@@ -250,6 +263,6 @@ pub(super) fn to_owned_entries(entries: &[Entry<'_>]) -> Vec<(Bytes, Value)> {
     };
     entries
         .iter()
-        .map(|entry| (to_owned(entry.key), Value { data: to_owned(entry.value), expires_ms: entry.expires_ms }))
+        .map(|entry| (to_owned(entry.key), Value { data: to_owned(entry.value()), expires_ms: entry.expires_ms }))
         .collect()
 }

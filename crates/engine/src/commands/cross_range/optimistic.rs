@@ -85,7 +85,7 @@ impl Copies {
     /// Appends a head's copy of a key, if the key exists. None if it is too large to be fetched.
     pub fn put_copy(keyspace: &Keyspace, key: &[u8], records: &mut BytesMut) -> Option<()> {
         let Some(entry) = keyspace.peek(key) else { return Some(()) };
-        let is_small = entry.collection_id().is_none() && entry.data().len() <= MAX_VALUE_BYTES;
+        let is_small = entry.collection_id().is_none() && entry.data_len() <= MAX_VALUE_BYTES;
         is_small.then(|| put_change(records, entry.as_change()))
     }
 

@@ -83,7 +83,7 @@ fn copied_size(call: Call<'_>, keyspace_of: KeyspaceOf<'_, '_>) -> (usize, usize
         None => (0, 0),
         Some((keyspace, entry)) => match entry.collection_id().and(keyspace.collection(entry)) {
             Some(large) => (large.len(), large.data_bytes()),
-            None => (1, entry.data().len()),
+            None => (1, entry.data_len()),
         },
     };
     let mut sources = call.keys().skip(1).map(size);

@@ -39,7 +39,7 @@ impl Page {
         let scale = if from == 0 { 1 } else { GROWTH };
         let (elements, bytes) = (first_elements.max(1).saturating_mul(scale), FIRST_PAGE_BYTES * scale);
         let Some(collection) = entry.collection_id().and(keyspace.collection(entry)) else {
-            return match !entry.is_collection() && entry.data().len() > MAX_WHOLE_STRING_BYTES {
+            return match !entry.is_collection() && entry.data_len() > MAX_WHOLE_STRING_BYTES {
                 true => Self::of_string(entry, from, bytes / BLOCK_BYTES),
                 false => Self { records: vec![entry.as_change().to_change()], next: None },
             };
@@ -94,7 +94,7 @@ pub(super) fn large_keys(keyspace: &Keyspace, first_elements: usize) -> impl Ite
         Some(large) => {
             large.len() > first_elements.saturating_mul(GROWTH) || large.data_bytes() > MAX_WHOLE_STRING_BYTES
         }
-        None => entry.data().len() > MAX_WHOLE_STRING_BYTES,
+        None => entry.data_len() > MAX_WHOLE_STRING_BYTES,
     };
     keyspace.keys().filter(is_large).map(|entry| entry.to_key())
 }

@@ -156,7 +156,7 @@ pub(super) fn export(keyspace: &Keyspace, room: &mut usize) -> Option<Vec<Change
     for (entry, number) in keyspace.keys().zip(0..) {
         let large = entry.collection_id().and(keyspace.collection(entry));
         let elements = large.map_or(0, |large| large.data_bytes() + large.len() * OVERHEAD_BYTES);
-        *room = room.checked_sub(OVERHEAD_BYTES + entry.key().len() + entry.data().len() + elements)?;
+        *room = room.checked_sub(OVERHEAD_BYTES + entry.key().len() + entry.data_len() + elements)?;
         let Some((id, large)) = entry.collection_id().zip(large) else {
             records.push(entry.as_change().to_change());
             continue;

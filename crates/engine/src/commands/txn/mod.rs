@@ -11,7 +11,9 @@ use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now};
 
 use super::scripting::Scripting;
 use super::write_limit::check_write_size;
-use super::{Audience, Call, ChangeLog, ReplyWriter};
+use super::{Audience, Call, ChangeLog, CommandError, ReplyWriter};
+use crate::keyspace::compression::copies::{self, ReadLimit};
+use crate::keyspace::compression::release_copies;
 use crate::keyspace::{CloneLimits, Entry, Hint, Keyspace};
 use crate::values::stream::NodeLimits;
 
@@ -50,6 +52,8 @@ pub struct Options {
     pub defers_writes: bool,
     /// Whether the mesh reports Redis 8 or later, whose behaviour then counts where Valkey's differs.
     pub follows_redis_8: bool,
+    /// A command fails if it has to hold more than this many MiB of decompressed values. Zero is no limit.
+    pub max_decompressed_mib: u16,
 }
 
 impl Default for Options {
@@ -62,6 +66,7 @@ impl Default for Options {
             stream_nodes: NodeLimits::default(),
             defers_writes: true,
             follows_redis_8: false,
+            max_decompressed_mib: 0,
         }
     }
 }
@@ -157,10 +162,22 @@ impl<'a> Txn<'a> {
     #[inline(always)]
     pub fn execute(&mut self, call: Call<'_>, reply: &mut ReplyWriter<'_>) {
         let start = self.savepoint();
-        if let Err(error) = call.run(self, reply).and_then(|()| check_write_size(self.log, start, reply)) {
+        let result =
+            if self.options.max_decompressed_mib == 0 { call.run(self, reply) } else { self.run_limited(call, reply) };
+        if let Err(error) = result.and_then(|()| check_write_size(self.log, start, reply)) {
             self.roll_back_to(start);
             reply.replace(error.into());
         }
+    }
+
+    #[inline(never)]
+    fn run_limited(&mut self, call: Call<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+        let mib = self.options.max_decompressed_mib;
+        ReadLimit::apply(usize::from(mib) << 20, || call.run(self, reply)).unwrap_or_else(|| {
+            Err(CommandError::other(format!(
+                "ERR the command reads more than {mib} MiB of compressed values; ask for fewer at a time, or raise client.memory_limit"
+            )))
+        })
     }
 
     /// Replaces the options.
@@ -265,6 +282,9 @@ impl<'a> Txn<'a> {
     /// Enters the key's range, applies the writes so far, and deletes the key's expired fields.
     #[inline(always)]
     fn prepare_read(&mut self, key: &[u8]) {
+        if copies::are_piling_up() {
+            release_copies(self.ranges.current_mut());
+        }
         self.enter(key);
         self.log.apply_early(&mut self.ranges);
         if self.has_passed(self.ranges.current().next_field_expiry()) {

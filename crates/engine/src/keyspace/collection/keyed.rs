@@ -1,10 +1,10 @@
 //! Elements together with subkeys that may have to be computed, because a large list does not store its positions one by one.
 
-use std::ops::Deref;
+use std::ops::{ControlFlow, Deref};
 
 use keyval_messages::chain::DataRef;
 
-use super::{Element, Elements, Source};
+use super::{Element, Elements, Source, scored};
 
 /// The bytes of a subkey.
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +57,31 @@ impl<'a> Elements<'a> {
     #[inline]
     pub(crate) fn keyed(self) -> KeyedElements<'a> {
         KeyedElements(self)
+    }
+
+    /// Visits the elements until `visit` breaks. Unlike iterating, that takes no memory if they are compressed.
+    #[inline]
+    pub(crate) fn stream(mut self, is_reversed: bool, mut visit: impl FnMut(Element<'_>) -> ControlFlow<()>) {
+        match self.0 {
+            Source::Records(records) => records.stream(is_reversed, |record| visit(record.into())),
+            Source::List(records) => records.stream(is_reversed, |record| visit(record.into())),
+            Source::MembersByScore(records) => records.stream(is_reversed, |record| visit(scored(record))),
+            _ if is_reversed => _ = self.rev().try_for_each(visit),
+            _ => _ = self.try_for_each(visit),
+        }
+    }
+
+    /// Like [`Elements::stream`], for all elements and with their subkeys.
+    #[inline]
+    pub(crate) fn stream_keyed(self, mut visit: impl FnMut(KeyedElement<'_>)) {
+        let mut visit = |element: KeyedElement<'_>| {
+            visit(element);
+            ControlFlow::Continue(())
+        };
+        match self.0 {
+            Source::List(records) => records.stream(false, |record| visit(record.into())),
+            _ => self.stream(false, |element| visit(element.into())),
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use super::tree::{
 };
 use super::{Element, Elements, KeyedElement, Kind, Order, Source};
 use crate::keyspace::Mover;
+use crate::keyspace::compression::{Compressor, Encoder, Sizes, Treatment};
 
 /// A scan cursor is the upper 48 bits of a subkey's hash, so that it fits a JavaScript number.
 const CURSOR_SHIFT: u32 = 16;
@@ -181,13 +182,16 @@ impl Large {
     /// The sum of the elements' digests. It visits the hidden elements or the others, whichever
     /// are fewer.
     pub fn digest(&self) -> u64 {
-        let add = |sum: u64, element: KeyedElement<'_>| sum.wrapping_add(element.element().digest());
+        let mut sum = 0_u64;
+        let mut add = |element: KeyedElement<'_>| sum = sum.wrapping_add(element.element().digest());
         if self.len() < self.hidden_len() {
-            return self.range(0..usize::MAX).keyed().fold(0, add);
+            self.range(0..usize::MAX).stream_keyed(add);
+            return sum;
         }
-        let tombstones = 0..self.tombstones().subkeys().len();
-        let hidden = tombstones.flat_map(|index| self.stored_range(self.hidden_ranks(index)).keyed());
-        self.totals.digest.wrapping_sub(hidden.fold(0, add))
+        for index in 0..self.tombstones().subkeys().len() {
+            self.stored_range(self.hidden_ranks(index)).stream_keyed(&mut add);
+        }
+        self.totals.digest.wrapping_sub(sum)
     }
 
     #[inline]
@@ -472,6 +476,49 @@ impl Large {
             (Storage::SortedSet(members), 1) => members.by_score.relocate_leaf(rank, mover),
             _ => None,
         }
+    }
+
+    /// [`Tree::rewrite_leaf`] for the tree with this index. The index of expiries stays plain.
+    pub fn rewrite_leaf(
+        &mut self,
+        tree: usize,
+        rank: usize,
+        treatment: Treatment,
+        compressor: &mut Compressor,
+        encoder: &Encoder,
+    ) -> Option<usize> {
+        let tree = match (&mut self.storage, tree) {
+            (Storage::List(list), 0) => return list.rewrite_leaf(rank, treatment, compressor, encoder),
+            (Storage::Records { elements, .. }, 0) => elements,
+            (Storage::SortedSet(members), 0) => &mut members.by_hash,
+            (Storage::SortedSet(members), 1) => &mut members.by_score,
+            _ => return None,
+        };
+        tree.rewrite_leaf(rank, treatment, compressor, encoder)
+    }
+
+    pub fn compressed_sizes(&self) -> Sizes {
+        let mut sizes = with_ranked_tree!(&self.storage, tree => tree.compressed_sizes());
+        if let Storage::SortedSet(members) = &self.storage {
+            sizes += members.by_hash.compressed_sizes();
+        }
+        sizes
+    }
+
+    pub fn release_copies(&mut self) {
+        match &mut self.storage {
+            Storage::Records { elements, .. } => elements.release_copies(),
+            Storage::List(list) => list.release_copies(),
+            Storage::SortedSet(members) => {
+                members.by_hash.release_copies();
+                members.by_score.release_copies();
+            }
+        }
+    }
+
+    /// See [`Tree::excerpt`].
+    pub fn excerpt(&self, random: u64) -> Option<Vec<u8>> {
+        with_ranked_tree!(&self.storage, tree => tree.excerpt(random))
     }
 
     /// Frees one leaf. Returns the number of its records and its memory, or None if none is left. Only for a collection that is being

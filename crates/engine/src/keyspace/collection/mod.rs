@@ -39,7 +39,7 @@ use large::Large;
 use members::Members;
 use packed::PackedElements;
 pub use rank_runs::RankRuns;
-pub(super) use table::{ElementCursor, LargeTable};
+pub(super) use table::{ElementCursor, LargeTable, LeafCursor};
 pub use tree::ElementPrefetch;
 use tree::{Chunk, Record, Records};
 
@@ -60,7 +60,7 @@ pub struct Element<'a> {
 }
 
 impl Element<'_> {
-    /// Whether the element's value is unchanged since `data` was taken from it. A long value is compared by address, not by content.
+    /// Whether the element's value is unchanged since `data` was taken from it. A very long value is compared by address, not by content.
     pub fn still_holds(&self, data: &Bytes) -> bool {
         super::entry::is_same_value(self.value, data)
     }
@@ -252,6 +252,14 @@ impl<'a> Collection<'a> {
     /// The memory of a large collection's elements. Zero for a small one, whose elements are part of its key's value.
     pub(super) fn memory(self) -> usize {
         self.large().map_or(0, |large| large.memory() - large.hidden_memory())
+    }
+
+    /// Like [`Collection::memory`], if no leaf were compressed.
+    pub(super) fn plain_memory(self) -> usize {
+        let Some(large) = self.large() else { return 0 };
+        let sizes = large.compressed_sizes();
+        let memory = large.memory() + sizes.plain - sizes.stored;
+        memory - memory / large.stored_len().max(1) * (large.stored_len() - large.len())
     }
 
     /// A digest of the data type, the metadata and the elements. It is the same whether the collection is stored packed or large.

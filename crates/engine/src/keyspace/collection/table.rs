@@ -18,6 +18,10 @@ use super::large::Large;
 use super::tree::Tombstone;
 use super::{CollectionId, Element, KeyedElement, Kind};
 use crate::keyspace::{Amount, Mover};
+use compression::CompressedCollections;
+pub(in crate::keyspace) use compression::LeafCursor;
+
+mod compression;
 
 #[derive(Clone, Debug, Default)]
 pub(in crate::keyspace) struct LargeTable {
@@ -40,6 +44,7 @@ pub(in crate::keyspace) struct LargeTable {
     /// Empty tables of transaction records, kept for reuse. Most hold one record at a time, so
     /// without reuse each transaction would allocate them again.
     emptied: Vec<(CollectionId, Box<Owned>)>,
+    compressed: Option<Box<CompressedCollections>>,
 }
 
 #[derive(Clone, Debug)]
@@ -164,7 +169,16 @@ impl LargeTable {
 
     #[inline]
     pub fn get(&self, id: CollectionId) -> Option<&Large> {
-        self.collections.get(&id).map(|owned| &owned.large)
+        self.collections.get(&id).map(|owned| self.lend(id, owned))
+    }
+
+    /// Whatever reads elements gets their collection here, so that its copies of leaves are released.
+    #[inline(always)]
+    fn lend<'a>(&self, id: CollectionId, owned: &'a Owned) -> &'a Large {
+        if let Some(compressed) = &self.compressed {
+            compressed.note_read(id, &owned.large);
+        }
+        &owned.large
     }
 
     /// A collection id that nothing in the range currently uses. It may have belonged to a collection that is now completely deleted.
@@ -215,6 +229,9 @@ impl LargeTable {
 
     /// Replaces the records of a collection.
     pub fn insert(&mut self, id: CollectionId, large: Large) {
+        if large.compressed_sizes().stored > 0 {
+            self.compressed.get_or_insert_default();
+        }
         self.update(id, |owned| owned.large = large);
     }
 
@@ -282,7 +299,15 @@ impl LargeTable {
             Some(index) => self.emptied.swap_remove(index).1,
             None => Box::new(Owned { large: Large::new(id.kind()), keys: SmallVec::new(), bound_by: 0 }),
         });
+        if let Some(compressed) = &mut self.compressed {
+            compressed.sizes -= owned.large.compressed_sizes();
+        }
         change(owned);
+        if let Some(compressed) = &mut self.compressed {
+            compressed.sizes += owned.large.compressed_sizes();
+            compressed.note_read(id, &owned.large);
+            self.compressed.take_if(|compressed| compressed.sizes.stored == 0);
+        }
         let mut after = owned.summary();
         if after.is_orphan && after.usage.elements == 0 {
             let removed = self.collections.remove(&id).filter(|_| id.is_reserved() && id != CollectionId::RECEIPTS);
@@ -327,14 +352,27 @@ impl LargeTable {
         let last = element_key.and_then(CollectionId::split);
         let first = last.map_or(Bound::Unbounded, |(id, _)| Bound::Included(id.collection()));
         self.collections.range((first, Bound::Unbounded)).flat_map(move |(id, owned)| {
-            records_after(*id, &owned.large, last.filter(|(last, _)| last.collection() == *id))
+            records_after(*id, self.lend(*id, owned), last.filter(|(last, _)| last.collection() == *id))
         })
+    }
+
+    /// Visits all stored elements and tombstones, and keeps no copies of compressed leaves.
+    pub fn for_each_element(&self, mut visit: impl FnMut(CollectionId, KeyedElement<'_>)) {
+        for (id, large) in self.starting_at(None) {
+            // In storage order, a sorted set looks its members up in random leaves.
+            let is_plain = large.compressed_sizes().stored == 0;
+            let elements = if is_plain { large.after(None) } else { large.stored_range(0..usize::MAX) };
+            elements.stream_keyed(|element| visit(id, element));
+            for subkey in large.tombstones().subkeys() {
+                visit(id.tombstones(), tombstone_record(subkey).into());
+            }
+        }
     }
 
     /// The collections from this id on, or all with None.
     pub fn starting_at(&self, first: Option<CollectionId>) -> impl Iterator<Item = (CollectionId, &Large)> {
         let first = first.map_or(Bound::Unbounded, Bound::Included);
-        self.collections.range((first, Bound::Unbounded)).map(|(id, owned)| (*id, &owned.large))
+        self.collections.range((first, Bound::Unbounded)).map(|(id, owned)| (*id, self.lend(*id, owned)))
     }
 
     /// All stored elements and tombstones of one collection.
@@ -356,8 +394,9 @@ impl LargeTable {
     pub fn sweep(&self, limit: Amount, is_spared: impl Fn(CollectionId) -> bool) -> Vec<Change> {
         // Delete in reverse order, because removing the last element of a B-tree leaf does not shift the others.
         let orphans = self.orphans.iter().filter(|id| !is_spared(**id));
-        let keyless = orphans.flat_map(|id| records_after(*id, &self.collections[id].large, None).rev());
-        let hidden = self.with_tombstones.iter().flat_map(|id| hidden_records(*id, &self.collections[id].large));
+        let keyless = orphans.flat_map(|id| records_after(*id, self.lend(*id, &self.collections[id]), None).rev());
+        let hidden =
+            self.with_tombstones.iter().flat_map(|id| hidden_records(*id, self.lend(*id, &self.collections[id])));
         let mut changes = Vec::new();
         let mut bytes = 0;
         for (id, element) in keyless.chain(hidden).take(limit.keys.max(1)) {

@@ -257,7 +257,7 @@ impl<'a> Reader<'a> {
                 Update::Patch(self.patch(entry, id, Held::All(updates), 0))
             }
             Some(_) => return self.add_whole(key),
-            None if is_received && !has_new_value && entry.data().len() > MAX_RESENT_BYTES => {
+            None if is_received && !has_new_value && entry.data_len() > MAX_RESENT_BYTES => {
                 Update::Expiry(entry.expires_ms)
             }
             // The backlog bounds the size of these values, so they take no room.
@@ -295,7 +295,7 @@ impl<'a> Reader<'a> {
             }
             _ => return Update::Deferred,
         };
-        self.room = room.saturating_sub(RECORD_BYTES + entry.key().len() + entry.data().len() + elements);
+        self.room = room.saturating_sub(RECORD_BYTES + entry.key().len() + entry.data_len() + elements);
         update
     }
 

@@ -13,7 +13,7 @@ mod position;
 #[cfg(test)]
 mod tests;
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 
@@ -128,9 +128,8 @@ impl<'t, 'a> ListMut<'t, 'a> {
     /// Removes up to `limit` elements that equal `value`, starting at one end. Returns how many.
     pub fn remove_equal(&mut self, value: &[u8], from: End, limit: usize) -> usize {
         let len = self.len();
-        let equal = from.walk(self.view().iter()).enumerate().filter(|(_, element)| element.value.slice() == value);
-        let indexes = equal.take(limit).map(|(steps, _)| if from == End::Front { steps } else { len - 1 - steps });
-        let runs: RankRuns = indexes.collect();
+        let mut runs = RankRuns::default();
+        find_equal(self.view(), value, from, usize::MAX, limit, |index| runs.push(index..index + 1));
         self.editor.remove_runs(runs);
         self.last_push = None;
         len - self.len()
@@ -241,4 +240,27 @@ pub fn trim(
     editor.remove_runs(RankRuns::from_iter([0..kept.start, kept.end..usize::MAX]));
     editor.save();
     Ok(())
+}
+
+/// Compares up to `max_compared` elements from one end on, and reports the indexes of the first `wanted`
+/// that equal `value`.
+pub(crate) fn find_equal(
+    list: Collection<'_>,
+    value: &[u8],
+    from: End,
+    max_compared: usize,
+    mut wanted: usize,
+    mut found: impl FnMut(usize),
+) {
+    let mut compared = 0;
+    let max_compared = if wanted == 0 { 0 } else { max_compared.min(list.len()) };
+    let ranks = if from == End::Front { 0..max_compared } else { list.len() - max_compared..list.len() };
+    list.range(ranks).stream(from == End::Back, |element| {
+        if element.value.slice() == value {
+            found(if from == End::Front { compared } else { list.len() - 1 - compared });
+            wanted -= 1;
+        }
+        compared += 1;
+        if wanted == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
 }

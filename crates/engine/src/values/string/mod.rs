@@ -91,7 +91,7 @@ impl<'a> Str<'a> {
     /// The length in bytes.
     #[inline]
     pub fn len(self) -> usize {
-        let Some(blocks) = self.blocks else { return self.entry.data().len() };
+        let Some(blocks) = self.blocks else { return self.entry.data_len() };
         blocks.meta().try_into().map_or(0, u64::from_be_bytes).min(MAX_BYTES as u64) as usize
     }
 

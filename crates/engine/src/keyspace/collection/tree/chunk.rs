@@ -147,6 +147,13 @@ impl LeafNode for Chunk {
         if slot < end && compare(slot) == Ordering::Equal { Ok(slot) } else { Err(slot) }
     }
 
+    fn with_record<T>(&self, slot: usize, read: impl FnOnce(NewRecord<'_>) -> T) -> T {
+        let record = self.record(slot);
+        let (value, expires_ms) = record.value();
+        let position = Position { order: self.keys.key(slot).order(), key: &record.key() };
+        read(NewRecord { position, value, expires_ms })
+    }
+
     fn partition_point(&self, is_before: impl Fn(Position<'_>) -> bool) -> usize {
         partition_point(0..self.len(), |slot| {
             is_before(Position { order: self.keys.key(slot).order(), key: &self.record(slot).key() })
@@ -180,7 +187,10 @@ impl LeafNode for Chunk {
     }
 
     fn split(&mut self) -> Self {
-        let at = self.growth_point().unwrap_or_else(|| self.middle());
+        self.split_at(self.growth_point().unwrap_or_else(|| self.middle()))
+    }
+
+    fn split_at(&mut self, at: usize) -> Self {
         let start = self.start(at);
         let mut external = self.external.split_off(self.external_before(at));
         external.iter_mut().for_each(|external| external.slot -= at);

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
+use super::compressed::CompressedLeaf;
 use super::{LeafNode, Position};
 use crate::keyspace::Mover;
-use crate::keyspace::order::partition_point;
 
 const MAX_CHILDREN: usize = 64;
 
@@ -12,6 +12,7 @@ const MAX_CHILDREN: usize = 64;
 pub(super) enum Node<L> {
     Leaf(L),
     Inner(Box<Inner<L>>),
+    Compressed(Box<CompressedLeaf>),
 }
 
 /// An inner node of the B-tree. Separator `i` sorts after every record of child `i`, and at or before every record of child `i + 1`.
@@ -66,23 +67,7 @@ impl<L: LeafNode> Node<L> {
                 }
                 added
             }
-        }
-    }
-
-    /// See [`Tree::partition_point`](super::Tree::partition_point).
-    pub fn partition_point(&self, is_before: impl Fn(Position<'_>) -> bool) -> usize {
-        let mut node = self;
-        let mut rank = 0;
-        loop {
-            match node {
-                Self::Inner(inner) => {
-                    let separator = |index: usize| Position { order: inner.orders[index], key: &inner.keys[index] };
-                    let child = partition_point(0..inner.orders.len(), |index| is_before(separator(index)));
-                    rank += inner.counts[..child].iter().sum::<usize>();
-                    node = &inner.children[child];
-                }
-                Self::Leaf(leaf) => return rank + leaf.partition_point(is_before),
-            }
+            Self::Compressed(_) => unreachable!("a leaf is made plain before it is written"),
         }
     }
 
@@ -91,6 +76,7 @@ impl<L: LeafNode> Node<L> {
         match self {
             Self::Leaf(leaf) => leaf.is_overfull(),
             Self::Inner(inner) => inner.children.len() > MAX_CHILDREN,
+            Self::Compressed(_) => false,
         }
     }
 
@@ -99,6 +85,7 @@ impl<L: LeafNode> Node<L> {
         match self {
             Self::Leaf(leaf) => leaf.is_underfull(),
             Self::Inner(inner) => inner.children.len() < MAX_CHILDREN / 4,
+            Self::Compressed(_) => false,
         }
     }
 
@@ -113,10 +100,12 @@ impl<L: LeafNode> Node<L> {
         }
     }
 
-    fn len(&self) -> usize {
+    #[inline]
+    pub fn len(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.len(),
             Self::Inner(inner) => inner.counts.iter().sum(),
+            Self::Compressed(leaf) => leaf.len,
         }
     }
 
@@ -125,6 +114,7 @@ impl<L: LeafNode> Node<L> {
         match self {
             Self::Leaf(leaf) => leaf.memory(),
             Self::Inner(inner) => inner.children.iter().map(Self::memory).sum(),
+            Self::Compressed(leaf) => leaf.sizes().stored,
         }
     }
 
@@ -149,6 +139,7 @@ impl<L: LeafNode> Node<L> {
                 inner.children.shrink_to_fit();
                 (separator, Self::Inner(Box::new(right)))
             }
+            Self::Compressed(_) => unreachable!("a compressed leaf is never overfull"),
         }
     }
 
@@ -197,8 +188,13 @@ impl<L: LeafNode> Inner<L> {
         low + self.keys[low..high].partition_point(|key| &key[..] <= position.key)
     }
 
-    fn split_child(&mut self, child: usize, memory: &mut usize) {
-        let ((order, key), right) = self.children[child].split(memory);
+    pub fn split_child(&mut self, child: usize, memory: &mut usize) {
+        let (separator, right) = self.children[child].split(memory);
+        self.insert_after(child, separator, right);
+    }
+
+    /// Inserts a node with the records that were split off a child.
+    pub fn insert_after(&mut self, child: usize, (order, key): Separator, right: Node<L>) {
         self.counts[child] -= right.len();
         self.orders.insert(child, order);
         self.keys.insert(child, key);

@@ -145,6 +145,11 @@ impl LeafNode for Leaf {
         }
     }
 
+    fn with_record<T>(&self, slot: usize, read: impl FnOnce(NewRecord<'_>) -> T) -> T {
+        let record = self.record(slot);
+        read(NewRecord { position: record.position(), value: record.value, expires_ms: record.expires_ms })
+    }
+
     fn partition_point(&self, is_before: impl Fn(Position<'_>) -> bool) -> usize {
         partition_point(0..self.len(), |slot| is_before(self.record(slot).position()))
     }
@@ -183,7 +188,10 @@ impl LeafNode for Leaf {
             true => self.len() / 2,
             false => self.slots.partition_point(|slot| usize::from(slot.end) <= self.bytes.len() / 2),
         };
-        let at = at.clamp(1, self.len() - 1);
+        self.split_at(at.clamp(1, self.len() - 1))
+    }
+
+    fn split_at(&mut self, at: usize) -> Self {
         let start = self.start(at);
         let mut right = Self { slots: self.slots.split_off(at), bytes: self.bytes.split_off(start), external: None };
         right.slots.iter_mut().for_each(|slot| slot.end -= start as u16);

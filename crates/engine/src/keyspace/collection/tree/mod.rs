@@ -14,8 +14,11 @@ use bytes::Bytes;
 use keyval_messages::chain::{DataRef, MAX_COPIED_BYTES};
 
 use crate::keyspace::Mover;
+use crate::keyspace::compression::copies::ReadLimit;
+use crate::keyspace::order::partition_point;
 
 mod chunk;
+mod compressed;
 mod deque;
 mod inner;
 mod leaf;
@@ -26,10 +29,14 @@ mod tests;
 mod tombstones;
 
 pub(super) use chunk::{Chunk, ChunkRecord};
+use compressed::CompressedLeaves;
 use inner::{Inner, Node};
 use leaf::Leaf;
 pub use prefetch::ElementPrefetch;
 pub(super) use tombstones::{Tombstone, Tombstones};
+
+/// An iteration over fewer leaves is never cut off by a [`ReadLimit`], because lookups rely on short ones.
+const MIN_CUT_LEAVES: usize = 32;
 
 /// A record's sort key in the tree: first the 64-bit `order`, such as a hash or a score, and then the key bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,7 +91,7 @@ pub(super) fn prefix(bytes: &[u8]) -> u64 {
 }
 
 /// The sorted records at the bottom of a tree. A *slot* is the index of a record in its leaf.
-pub(super) trait LeafNode: Default + 'static {
+pub(super) trait LeafNode: Clone + Default + 'static {
     type Record<'a>;
 
     fn len(&self) -> usize;
@@ -100,6 +107,9 @@ pub(super) trait LeafNode: Default + 'static {
 
     fn record(&self, slot: usize) -> Self::Record<'_>;
 
+    /// Lends a record in the form in which it was inserted.
+    fn with_record<T>(&self, slot: usize, read: impl FnOnce(NewRecord<'_>) -> T) -> T;
+
     /// `Ok` with the slot of the record at `position`, or `Err` with the slot at which it would be inserted.
     fn find(&self, position: Position<'_>) -> Result<usize, usize>;
 
@@ -114,6 +124,9 @@ pub(super) trait LeafNode: Default + 'static {
 
     /// Moves some of the last records of an overfull leaf to a new one.
     fn split(&mut self) -> Self;
+
+    /// Moves the records from this slot on to a new leaf. There must be records on both sides.
+    fn split_at(&mut self, at: usize) -> Self;
 
     fn append(&mut self, right: Self);
 
@@ -131,12 +144,13 @@ pub(super) struct Tree<L = Leaf> {
     memory: usize,
     /// None if there is no tombstone.
     tombstones: Option<Box<Tombstones>>,
+    compressed: Option<Box<CompressedLeaves<L>>>,
 }
 
 impl<L: LeafNode> Default for Tree<L> {
     fn default() -> Self {
         let root = Node::<L>::default();
-        Self { memory: root.memory(), root, len: 0, tombstones: None }
+        Self { memory: root.memory(), root, len: 0, tombstones: None, compressed: None }
     }
 }
 
@@ -152,7 +166,7 @@ impl Tree {
                     next_leaf_order = inner.orders.get(child).copied().or(next_leaf_order);
                     node = &inner.children[child];
                 }
-                Node::Leaf(leaf) => break leaf,
+                leaf => break self.plain(leaf),
             }
         };
         let (first, mut seen, mut later) = (leaf.first_slot_from(order), 0, None);
@@ -184,12 +198,11 @@ impl<L: LeafNode> Tree<L> {
     #[inline]
     pub fn get(&self, position: Position<'_>) -> Option<L::Record<'_>> {
         let mut node = &self.root;
-        loop {
-            match node {
-                Node::Inner(inner) => node = &inner.children[inner.child_of(position)],
-                Node::Leaf(leaf) => return leaf.find(position).ok().map(|slot| leaf.record(slot)),
-            }
+        while let Node::Inner(inner) = node {
+            node = &inner.children[inner.child_of(position)];
         }
+        let leaf = self.plain(node);
+        leaf.find(position).ok().map(|slot| leaf.record(slot))
     }
 
     /// Inserts or replaces a record. If one is replaced, `replaced` is first called with the old record.
@@ -216,7 +229,15 @@ impl<L: LeafNode> Tree<L> {
     /// The number of leading records for which `is_before` holds. The predicate is also called with the separators of inner
     /// nodes, which may stem from removed records.
     pub fn partition_point(&self, is_before: impl Fn(Position<'_>) -> bool) -> usize {
-        self.root.partition_point(is_before)
+        let mut node = &self.root;
+        let mut rank = 0;
+        while let Node::Inner(inner) = node {
+            let separator = |index: usize| Position { order: inner.orders[index], key: &inner.keys[index] };
+            let child = partition_point(0..inner.orders.len(), |index| is_before(separator(index)));
+            rank += inner.counts[..child].iter().sum::<usize>();
+            node = &inner.children[child];
+        }
+        rank + self.plain(node).partition_point(is_before)
     }
 
     /// The records at these zero-based ranks. Ranks past the end are ignored.
@@ -235,12 +256,12 @@ impl<L: LeafNode> Tree<L> {
     /// The number of records before this rank that are not hidden.
     #[inline]
     pub fn visible_rank(&self, rank: usize) -> usize {
-        self.tombstones.as_ref().map_or(rank, |tombstones| tombstones.visible_rank(&self.root, rank))
+        self.tombstones.as_ref().map_or(rank, |tombstones| tombstones.visible_rank(self, rank))
     }
 
     /// The ranks of the records that the tombstone with this index hides.
     pub fn hidden_ranks(&self, index: usize) -> Range<usize> {
-        self.tombstones().stored_ranks(&self.root, index)
+        self.tombstones().stored_ranks(self, index)
     }
 
     #[inline]
@@ -250,12 +271,12 @@ impl<L: LeafNode> Tree<L> {
 
     /// Adds or removes the tombstone whose record has this subkey. A damaged one is ignored.
     pub fn set_tombstone(&mut self, subkey: &[u8], exists: bool) {
-        let tombstones = self.tombstones.get_or_insert_default();
+        let mut tombstones = self.tombstones.take().unwrap_or_default();
         match exists {
-            true => tombstones.insert(&self.root, subkey),
-            false => tombstones.remove(&self.root, subkey),
+            true => tombstones.insert(self, subkey),
+            false => tombstones.remove(self, subkey),
         }
-        self.tombstones.take_if(|tombstones| tombstones.subkeys().is_empty());
+        self.tombstones = (!tombstones.subkeys().is_empty()).then_some(tombstones);
     }
 
     /// Moves the leaf that has this rank to new allocations, and the inner nodes that begin there.
@@ -263,7 +284,7 @@ impl<L: LeafNode> Tree<L> {
     pub fn relocate_leaf(&mut self, rank: usize, mover: &mut Mover) -> Option<usize> {
         let mut node = &mut self.root;
         let mut start = 0;
-        loop {
+        let len = loop {
             match node {
                 Node::Inner(inner) => {
                     if rank == start {
@@ -279,10 +300,15 @@ impl<L: LeafNode> Tree<L> {
                 }
                 Node::Leaf(leaf) => {
                     leaf.relocate(mover);
-                    return Some(start + leaf.len()).filter(|next| rank < *next && *next < self.len);
+                    break leaf.len();
+                }
+                Node::Compressed(leaf) => {
+                    mover.slice(&mut leaf.frame);
+                    break leaf.len;
                 }
             }
-        }
+        };
+        Some(start + len).filter(|next| rank < *next && *next < self.len)
     }
 
     /// Frees the last leaf, and returns its record count and memory. None if the tree is empty. Only for a tree that is being
@@ -295,14 +321,15 @@ impl<L: LeafNode> Tree<L> {
     }
 
     fn edit(&mut self, position: Position<'_>, edit: impl FnOnce(&mut L)) {
+        if self.compressed.is_some() {
+            self.expand_leaf(position);
+        }
         let added = self.root.edit(position, &mut self.memory, edit);
         self.len = self.len.wrapping_add_signed(added);
         if let Some(tombstones) = &mut self.tombstones {
             tombstones.note_edit(position, added);
         }
-        if self.root.is_overfull() {
-            self.root = Node::Inner(Box::new(Inner::above(std::mem::take(&mut self.root), &mut self.memory)));
-        }
+        self.split_overfull_root();
         while let Node::Inner(inner) = &mut self.root
             && let [only] = &mut inner.children[..]
         {
@@ -310,8 +337,15 @@ impl<L: LeafNode> Tree<L> {
         }
     }
 
+    #[inline(always)]
+    fn split_overfull_root(&mut self) {
+        if self.root.is_overfull() {
+            self.root = Node::Inner(Box::new(Inner::above(std::mem::take(&mut self.root), &mut self.memory)));
+        }
+    }
+
     /// The leaf that holds the record at this zero-based rank, and the rank of that leaf's first record.
-    fn leaf_of(&self, rank: usize) -> (&L, usize) {
+    fn leaf_of(&self, rank: usize) -> (&Node<L>, usize) {
         let (mut node, mut ranks) = (&self.root, 0..self.len);
         loop {
             match node {
@@ -320,7 +354,7 @@ impl<L: LeafNode> Tree<L> {
                     (child, ranks) = child_by_rank(&inner.counts, ranks, rank);
                     node = &inner.children[child];
                 }
-                Node::Leaf(leaf) => return (leaf, ranks.start),
+                leaf => return (leaf, ranks.start),
             }
         }
     }
@@ -345,11 +379,8 @@ fn child_by_rank(counts: &[usize], Range { mut start, mut end }: Range<usize>, r
     (child, end - counts[child]..end)
 }
 
-fn pop_leaf<L: LeafNode>(node: &mut Node<L>) -> Option<L> {
-    let inner = match node {
-        Node::Leaf(leaf) => return Some(std::mem::take(leaf)),
-        Node::Inner(inner) => inner,
-    };
+fn pop_leaf<L: LeafNode>(node: &mut Node<L>) -> Option<Node<L>> {
+    let Node::Inner(inner) = node else { return Some(std::mem::take(node)) };
     let leaf = pop_leaf(inner.children.last_mut()?);
     inner.children.pop_if(|last| !matches!(last, Node::Inner(inner) if !inner.children.is_empty()));
     leaf
@@ -363,52 +394,68 @@ pub(super) struct Records<'a, L = Leaf> {
     /// Present if the ranks count only the records that these do not hide.
     tombstones: Option<&'a Tombstones>,
     /// The records around the one that was read last.
-    window: Option<Window<'a, L>>,
+    window: Option<(&'a L, Window)>,
+    /// How many compressed leaves the iterator has entered.
+    compressed_leaves: usize,
 }
 
 /// Records that are consecutive in a leaf, and in the ranks of an iterator.
-#[derive(Clone, Debug)]
-struct Window<'a, L> {
-    leaf: &'a L,
+#[derive(Clone, Copy, Debug)]
+struct Window {
     first_rank: usize,
     first_slot: u32,
     len: u32,
 }
 
+impl Window {
+    #[inline]
+    fn slot_of(self, rank: usize) -> usize {
+        self.first_slot as usize + (rank - self.first_rank)
+    }
+}
+
 impl<'a, L: LeafNode> Records<'a, L> {
     #[inline]
     fn new(tree: &'a Tree<L>, ranks: Range<usize>, tombstones: Option<&'a Tombstones>) -> Self {
-        let mut records = Self { tree, ranks, tombstones, window: None };
+        let mut records = Self { tree, ranks, tombstones, window: None, compressed_leaves: 0 };
         // A single record is found at once, so that clones of the iterator share the descent.
         if records.ranks.len() == 1 {
-            records.window = Some(records.window_around(records.ranks.start));
+            records.enter_window(records.ranks.start);
         }
         records
     }
 
     #[inline]
     fn record(&mut self, rank: usize) -> L::Record<'a> {
-        let window = match &self.window {
-            Some(window) if rank.wrapping_sub(window.first_rank) < window.len as usize => window,
-            _ => self.window.insert(self.window_around(rank)),
+        let (leaf, window) = match self.window {
+            Some((leaf, window)) if rank.wrapping_sub(window.first_rank) < window.len as usize => (leaf, window),
+            _ => self.enter_window(rank),
         };
-        window.leaf.record(window.first_slot as usize + (rank - window.first_rank))
+        leaf.record(window.slot_of(rank))
     }
 
-    fn window_around(&self, rank: usize) -> Window<'a, L> {
+    fn enter_window(&mut self, rank: usize) -> (&'a L, Window) {
+        let (node, window) = self.locate(rank);
+        if let Node::Compressed(_) = node {
+            self.compressed_leaves += 1;
+            if self.compressed_leaves >= MIN_CUT_LEAVES && ReadLimit::cuts_off() {
+                self.ranks = 0..0;
+            }
+        }
+        *self.window.insert((self.tree.plain(node), window))
+    }
+
+    #[inline]
+    fn locate(&self, rank: usize) -> (&'a Node<L>, Window) {
         let (gap, hidden) = match self.tombstones {
-            Some(tombstones) => tombstones.gap_around(&self.tree.root, rank),
+            Some(tombstones) => tombstones.gap_around(self.tree, rank),
             None => (0..usize::MAX, 0),
         };
         let (leaf, leaf_start) = self.tree.leaf_of(rank + hidden);
         let first_rank = gap.start.max(leaf_start.saturating_sub(hidden));
         let end = gap.end.min(leaf_start + leaf.len() - hidden);
-        Window {
-            leaf,
-            first_rank,
-            first_slot: (first_rank + hidden - leaf_start) as u32,
-            len: (end - first_rank) as u32,
-        }
+        let first_slot = (first_rank + hidden - leaf_start) as u32;
+        (leaf, Window { first_rank, first_slot, len: (end - first_rank) as u32 })
     }
 }
 

@@ -66,7 +66,7 @@ impl<'a> ElementPrefetch<'a> {
                 }
                 _ => Step::Done,
             },
-            Step::Done => Step::Done,
+            Step::Node(Node::Compressed(_)) | Step::Done => Step::Done,
         };
         !matches!(self.next, Step::Done)
     }

@@ -27,7 +27,7 @@ fn assert_equal(tree: &Tree, model: &Model) {
 
 fn height(node: &Node<Leaf>) -> usize {
     match node {
-        Node::Leaf(_) => 1,
+        Node::Leaf(_) | Node::Compressed(_) => 1,
         Node::Inner(inner) => 1 + height(&inner.children[0]),
     }
 }

@@ -10,8 +10,7 @@
 
 use std::ops::Range;
 
-use super::inner::Node;
-use super::{LeafNode, Position};
+use super::{LeafNode, Position, Tree};
 use crate::keyspace::order::partition_point;
 
 /// Hides the records from `first` to `last`, both included. Neither need exist.
@@ -98,22 +97,22 @@ impl Tombstones {
         self.count_up_to(position).checked_sub(1).filter(|index| position <= self.get(*index).last)
     }
 
-    pub(super) fn insert<L: LeafNode>(&mut self, root: &Node<L>, subkey: &[u8]) {
+    pub(super) fn insert<L: LeafNode>(&mut self, tree: &Tree<L>, subkey: &[u8]) {
         let Some(Err(index)) = Tombstone::decode(subkey).map(|tombstone| self.find(tombstone)) else { return };
         self.hidden.insert(index, self.hidden_before(index));
         self.subkeys.insert(index, subkey.into());
         self.subkey_bytes += subkey.len();
-        (index.saturating_sub(1)..=index).for_each(|index| self.recount(root, index));
+        (index.saturating_sub(1)..=index).for_each(|index| self.recount(tree, index));
     }
 
-    pub(super) fn remove<L: LeafNode>(&mut self, root: &Node<L>, subkey: &[u8]) {
+    pub(super) fn remove<L: LeafNode>(&mut self, tree: &Tree<L>, subkey: &[u8]) {
         let Some(Ok(index)) = Tombstone::decode(subkey).map(|tombstone| self.find(tombstone)) else { return };
         self.set_count(index, 0);
         self.hidden.remove(index);
         self.subkeys.remove(index);
         self.subkey_bytes -= subkey.len();
         if let Some(previous) = index.checked_sub(1) {
-            self.recount(root, previous);
+            self.recount(tree, previous);
         }
     }
 
@@ -125,32 +124,32 @@ impl Tombstones {
     }
 
     /// The stored ranks of the records that a tombstone hides.
-    pub(super) fn stored_ranks<L: LeafNode>(&self, root: &Node<L>, index: usize) -> Range<usize> {
-        let start = self.start(root, index);
+    pub(super) fn stored_ranks<L: LeafNode>(&self, tree: &Tree<L>, index: usize) -> Range<usize> {
+        let start = self.start(tree, index);
         start..start + self.count(index)
     }
 
     /// The number of visible records before a stored rank.
-    pub(super) fn visible_rank<L: LeafNode>(&self, root: &Node<L>, stored: usize) -> usize {
-        let earlier = partition_point(0..self.subkeys.len(), |index| self.start(root, index) < stored);
+    pub(super) fn visible_rank<L: LeafNode>(&self, tree: &Tree<L>, stored: usize) -> usize {
+        let earlier = partition_point(0..self.subkeys.len(), |index| self.start(tree, index) < stored);
         let Some(last) = earlier.checked_sub(1) else { return stored };
-        let ranks = self.stored_ranks(root, last);
+        let ranks = self.stored_ranks(tree, last);
         stored - self.hidden_before(last) - (stored.min(ranks.end) - ranks.start)
     }
 
     /// The visible ranks around `rank` that no tombstone interrupts, and the number of hidden
     /// records before them.
-    pub(super) fn gap_around<L: LeafNode>(&self, root: &Node<L>, rank: usize) -> (Range<usize>, usize) {
-        let visible_start = |index| self.start(root, index) - self.hidden_before(index);
+    pub(super) fn gap_around<L: LeafNode>(&self, tree: &Tree<L>, rank: usize) -> (Range<usize>, usize) {
+        let visible_start = |index| self.start(tree, index) - self.hidden_before(index);
         let next = partition_point(0..self.subkeys.len(), |index| visible_start(index) <= rank);
         let start = next.checked_sub(1).map_or(0, visible_start);
         let end = if next < self.subkeys.len() { visible_start(next) } else { usize::MAX };
         (start..end, self.hidden_before(next))
     }
 
-    fn start<L: LeafNode>(&self, root: &Node<L>, index: usize) -> usize {
+    fn start<L: LeafNode>(&self, tree: &Tree<L>, index: usize) -> usize {
         let first = self.get(index).first;
-        root.partition_point(|position| position < first)
+        tree.partition_point(|position| position < first)
     }
 
     fn hidden_before(&self, index: usize) -> usize {
@@ -166,10 +165,10 @@ impl Tombstones {
         self.hidden[index..].iter_mut().for_each(|sum| *sum = sum.wrapping_add(difference));
     }
 
-    fn recount<L: LeafNode>(&mut self, root: &Node<L>, index: usize) {
+    fn recount<L: LeafNode>(&mut self, tree: &Tree<L>, index: usize) {
         let last = self.get(index).last;
         let next = (index + 1 < self.subkeys.len()).then(|| self.get(index + 1).first);
-        let end = root.partition_point(|position| position <= last && next.is_none_or(|next| position < next));
-        self.set_count(index, end.saturating_sub(self.start(root, index)));
+        let end = tree.partition_point(|position| position <= last && next.is_none_or(|next| position < next));
+        self.set_count(index, end.saturating_sub(self.start(tree, index)));
     }
 }

@@ -1,0 +1,103 @@
+//! zstd with a compression dictionary. Frames have no magic number, length or dictionary id, because
+//! they never leave the process, and those would add a tenth to a small value.
+
+use std::cell::RefCell;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use keyval_types::Database;
+use zstd::zstd_safe::{CCtx, CDict, CParameter, DCtx, DDict, DParameter, FrameFormat, compress_bound};
+
+const LEVEL: i32 = 3;
+
+thread_local! {
+    // Working memory only: no frame depends on what a context has done before.
+    static COMPRESSION: RefCell<CCtx<'static>> = RefCell::new(compression_context());
+    static DECOMPRESSION: RefCell<DCtx<'static>> = RefCell::new(decompression_context());
+}
+
+fn compression_context() -> CCtx<'static> {
+    let mut context = CCtx::create();
+    for parameter in
+        [CParameter::Format(FrameFormat::Magicless), CParameter::ContentSizeFlag(false), CParameter::DictIdFlag(false)]
+    {
+        context.set_parameter(parameter).expect("zstd knows the parameter");
+    }
+    context
+}
+
+fn decompression_context() -> DCtx<'static> {
+    let mut context = DCtx::create();
+    context.set_parameter(DParameter::Format(FrameFormat::Magicless)).expect("zstd knows the parameter");
+    context
+}
+
+/// What decompresses the frames of one [`Encoder`]. It holds fragments of its database's values.
+pub struct CompressionDictionary {
+    tables: DDict<'static>,
+    database: Database,
+    is_retired: AtomicBool,
+}
+
+impl CompressionDictionary {
+    /// Has every walk rewrite the values that use this dictionary, so that it is freed.
+    pub fn retire(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
+    }
+
+    pub(in crate::keyspace) fn decompress(&self, frame: &[u8], length: usize) -> Vec<u8> {
+        let mut plain = Vec::with_capacity(length);
+        let written =
+            DECOMPRESSION.with_borrow_mut(|context| context.decompress_using_ddict(&mut plain, frame, &self.tables));
+        assert_eq!(written, Ok(length), "a frame decompresses with the dictionary that compressed it");
+        plain
+    }
+}
+
+impl fmt::Debug for CompressionDictionary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CompressionDictionary").field("database", &self.database).finish_non_exhaustive()
+    }
+}
+
+/// Compresses the values of one database. Its tables are several times as large as the dictionary,
+/// so values keep only that alive. Clones share both.
+#[derive(Clone)]
+pub struct Encoder {
+    tables: CDict<'static>,
+    dictionary: Arc<CompressionDictionary>,
+}
+
+impl Encoder {
+    /// `contents` are a dictionary that zstd has trained, some typical text, or empty.
+    pub fn new(database: Database, contents: &[u8]) -> Self {
+        let dictionary = CompressionDictionary { tables: DDict::create(contents), database, is_retired: false.into() };
+        Self { tables: CDict::create(contents, LEVEL), dictionary: Arc::new(dictionary) }
+    }
+
+    /// What decompresses this encoder's frames.
+    pub fn dictionary(&self) -> &Arc<CompressionDictionary> {
+        &self.dictionary
+    }
+
+    /// Whether a value of this encoder's database may go on using a dictionary. A collection that was
+    /// copied from another database has that one's.
+    pub(in crate::keyspace) fn tolerates(&self, dictionary: &CompressionDictionary) -> bool {
+        dictionary.database == self.dictionary.database && !dictionary.is_retired.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn compress(&self, plain: &[u8]) -> Vec<u8> {
+        let mut frame = Vec::with_capacity(compress_bound(plain.len()));
+        let written =
+            COMPRESSION.with_borrow_mut(|context| context.compress_with_cdict(&mut frame, plain, &self.tables));
+        written.expect("the buffer has room for any frame");
+        frame
+    }
+}
+
+impl fmt::Debug for Encoder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.dictionary.fmt(f)
+    }
+}

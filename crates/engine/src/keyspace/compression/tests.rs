@@ -1,0 +1,180 @@
+use std::sync::Arc;
+
+use bytes::Bytes;
+use keyval_messages::client::Reply;
+use keyval_types::{Database, Now};
+use twox_hash::XxHash3_64;
+
+use super::*;
+use crate::commands::{Options, execute_with};
+
+fn random(seed: u64, number: u64) -> u64 {
+    XxHash3_64::oneshot_with_seed(seed, &number.to_le_bytes())
+}
+
+/// A value without spaces, of about 50 bytes for each part, that resembles the others.
+fn record(number: u64, parts: u64) -> String {
+    let part = |part| format!("package:lib{:x},section:utils,priority:optional;", random(part, number) >> 40);
+    (0..parts).map(part).collect()
+}
+
+fn encoder(number: u64) -> Encoder {
+    Encoder::new(Database::ZERO, record(number, 8).as_bytes())
+}
+
+fn run_with(options: Options, keyspace: &mut Keyspace, line: &str) -> Reply {
+    let arguments: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
+    let executed = execute_with(options, keyspace, Now::default(), &arguments);
+    executed.changes.iter().for_each(|change| keyspace.apply(change));
+    executed.reply
+}
+
+fn run(keyspace: &mut Keyspace, line: &str) -> Reply {
+    run_with(Options::default(), keyspace, line)
+}
+
+/// Strings, packed hashes, and one large collection of each kind, with 2,000 values each.
+fn filled() -> Keyspace {
+    let mut keyspace = Keyspace::new();
+    for number in 1..=2_000 {
+        for line in ["SET k# $", "HSET p# f $", "RPUSH l $$", "HSET h # $", "SADD s $", "ZADD z # $", "XADD x #-0 f $"]
+        {
+            run(&mut keyspace, &line.replace('#', &number.to_string()).replace('$', &record(number, 16)));
+        }
+    }
+    keyspace
+}
+
+fn compressed() -> Keyspace {
+    let mut keyspace = filled();
+    Compressor::run(Goal::AllButHot, &encoder(0), &mut keyspace);
+    keyspace
+}
+
+fn compressor(goal: Goal, budget: usize) -> Compressor {
+    let mut compressor = Compressor::default();
+    compressor.goal = goal;
+    compressor.budget = budget;
+    compressor.room = usize::MAX;
+    compressor
+}
+
+#[test]
+fn commands_cannot_tell_which_values_are_compressed() {
+    let lines: Vec<&str> = "SET k# $|GET k#|APPEND k# $|STRLEN k#|DEL k# p# k1|PEXPIRE k# 9#|RENAME k# k7|HSET p# f $|\
+        HPEXPIRE p# 7# FIELDS 1 f|HGETALL p#|RPUSH l $ #|LPUSH l $|LPOP l|LSET l # $|LREM l -1 #|LINSERT l BEFORE # $|\
+        LPOS l # RANK -1|LRANGE l # 2#|HSET h # $|HDEL h #|HGET h #|HPEXPIRE h 5# FIELDS 1 #|SADD s $|SREM s $|ZADD z # $|\
+        ZREM z $|ZRANK z $|ZRANGE z 0 #|XADD x MAXLEN 3# * f $|XREVRANGE x + - COUNT #|JSON.SET j# . [\"$\",\"$\"]|JSON.GET j#"
+        .split('|')
+        .collect();
+    for seed in 0..3 {
+        let mut plain = Keyspace::new();
+        let mut keyspace = Keyspace::new();
+        let mut cursor = Cursor::default();
+        let encoders = [0, 1, 2].map(encoder);
+        for step in 0..5_000 {
+            let [line, number, parts, goal, budget, chosen, ..] = random(seed, step).to_le_bytes().map(usize::from);
+            let value = record(number as u64, [1, 3, 15, 30][parts % 4]);
+            let line = lines[line % lines.len()].replace('#', &number.to_string()).replace('$', &value);
+            assert_eq!(run(&mut keyspace, &line), run(&mut plain, &line), "seed {seed}: {line:.40}");
+            let goal = [Goal::Nothing, Goal::AllButHot, Goal::Everything, Goal::Everything][goal % 4];
+            let mut compressor = compressor(goal, 16 * budget);
+            compressor.retries = chosen < 32;
+            if compressor.step(&encoders[chosen % 3], &mut keyspace, &mut cursor) {
+                cursor = Cursor::default();
+            }
+        }
+        assert!(Sizes::of(&keyspace).saved() > 0);
+        assert_eq!((keyspace.digest(), keyspace.data_bytes()), (plain.digest(), plain.data_bytes()));
+        assert_eq!(keyspace.expire_fields(u64::MAX - 1, 9_999), plain.expire_fields(u64::MAX - 1, 9_999));
+        let mut rebuilt = Keyspace::new();
+        keyspace.for_each_record(|record| rebuilt.apply(record));
+        assert_eq!(rebuilt.digest(), plain.digest());
+        Compressor::run(Goal::Nothing, &encoders[0], &mut keyspace);
+        assert_eq!(Sizes::of(&keyspace), Sizes::default());
+        assert!(encoders.iter().all(|encoder| Arc::strong_count(encoder.dictionary()) == 1));
+    }
+}
+
+#[test]
+fn each_step_compresses_no_more_than_its_budget_and_one_leaf() {
+    let mut keyspace = filled();
+    let plain_bytes = keyspace.bytes();
+    let trained = TrainingSample::draw(Database::ZERO, &[&keyspace], 1).train(None);
+    let encoder = trained.encoder.unwrap();
+    let mut cursor = Cursor::default();
+    let mut is_done = false;
+    while !is_done {
+        let before = Sizes::of(&keyspace).plain;
+        let mut compressor = compressor(Goal::AllButHot, 64 << 10);
+        is_done = compressor.step(&encoder, &mut keyspace, &mut cursor);
+        assert!(compressor.spent < 80 << 10, "{}", compressor.spent);
+        assert!(Sizes::of(&keyspace).plain - before < 2 * compressor.spent);
+    }
+    assert!(keyspace.bytes() < plain_bytes / 3 && trained.gain > 0.66, "{} of {plain_bytes}", keyspace.bytes());
+}
+
+#[test]
+fn scans_deletions_searches_and_digests_keep_no_plain_copies() {
+    let mut keyspace = compressed();
+    take_copied_bytes(0);
+    for line in
+        ["DEL k1 k2 p1 p2", "PEXPIRE k3 100", "STRLEN k4", "TYPE p3", "MEMORY USAGE p4", "LPOS l a", "LREM l 0 a"]
+    {
+        assert!(!matches!(run(&mut keyspace, line), Reply::Error(_)), "{line}");
+        assert_eq!(take_copied_bytes(0), Some(0), "{line}");
+    }
+    keyspace.sample(0, 1_000);
+    keyspace.digest();
+    keyspace.for_each_record(|_| {});
+    assert_eq!(take_copied_bytes(0), Some(0));
+}
+
+#[test]
+fn a_command_that_would_decompress_too_much_fails_without_effect() {
+    let mut keyspace = compressed();
+    let digest = keyspace.digest();
+    let options = Options { max_decompressed_mib: 1, ..Options::default() };
+    let keys: Vec<String> = (1..=2_000).map(|number| format!("k{number}")).collect();
+    let lines = "LRANGE l 0 -1|LPOP l 1999|HGETALL h|HSCAN h 0 COUNT 5000|SMEMBERS s|SUNIONSTORE u s|SDIFF s none|\
+        ZRANGE z 0 -1 REV|ZPOPMIN z 1999|ZUNIONSTORE u 2 z s|ZRANGESTORE u z 0 -1|XRANGE x - +|SORT l ALPHA|DUMP l|DUMP h|\
+        DUMP z|DUMP x|COPY l m|HRANDFIELD h 1999|SRANDMEMBER s 2000|ZRANDMEMBER z 1999|SPOP s 1999|XINFO STREAM x FULL COUNT 0";
+    let mut accepted = Vec::new();
+    for line in lines.split('|').chain([&format!("MGET {}", keys.join(" "))[..]]) {
+        let mut copy = keyspace.clone();
+        match run_with(options, &mut copy, line) {
+            Reply::Error(text) if text.contains("more than 1 MiB") => assert_eq!(copy.digest(), digest, "{line:.20}"),
+            _ => accepted.push(format!("{line:.20}")),
+        }
+    }
+    // Random draws look their elements up one by one, which the limit leaves alone.
+    accepted.retain(|line| !line.contains("RAND") && !line.starts_with("SPOP"));
+    assert_eq!(accepted, [""; 0]);
+    assert!(matches!(run_with(options, &mut keyspace, "LRANGE l 0 99"), Reply::Array(values) if values.len() == 100));
+}
+
+#[test]
+fn a_key_that_is_read_often_becomes_plain_and_still_holds_its_value() {
+    let mut keyspace = Keyspace::new();
+    run(&mut keyspace, &format!("MSET hot {0} cold {0}", record(1, 2_000)));
+    let data = keyspace.peek(b"hot").unwrap().to_data();
+    Compressor::run(Goal::AllButHot, &encoder(0), &mut keyspace);
+    (0..1_000).for_each(|_| keyspace.touch(b"hot"));
+    let mut compressor = compressor(Goal::Idle, usize::MAX);
+    compressor.hot_bytes = 1 << 20;
+    compressor.step(&encoder(0), &mut keyspace, &mut Cursor::default());
+    let entries = ["hot", "cold"].map(|key| keyspace.peek(key.as_bytes()).unwrap());
+    assert_eq!(entries.map(|entry| (entry.is_compressed(), entry.still_holds(&data))), [(false, true), (true, true)]);
+    assert!(matches!(run(&mut keyspace, "MEMORY USAGE cold"), Reply::Integer(bytes) if bytes as usize > data.len()));
+}
+
+#[test]
+fn the_walk_frees_a_retired_dictionary() {
+    let mut keyspace = filled();
+    let old = encoder(1);
+    Compressor::run(Goal::AllButHot, &old, &mut keyspace);
+    let digest = keyspace.digest();
+    old.dictionary().retire();
+    Compressor::run(Goal::Idle, &encoder(2), &mut keyspace);
+    assert_eq!((Arc::strong_count(old.dictionary()), keyspace.digest()), (1, digest));
+}
